@@ -7,9 +7,8 @@
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, StderrLock, StdoutLock, Write};
 use std::os::fd::AsFd;
-use std::time::Duration;
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 
 use crate::golang;
@@ -38,8 +37,8 @@ impl Read for Stdin {
     }
 }
 
-/// Stdout or stderr.
-pub struct Output<S>(S);
+/// Stdout, stderr, or a duplicate of one of them.
+pub struct Output<S>(pub S);
 
 /// This process's stdout, locked against other threads.
 pub fn stdout() -> Output<StdoutLock<'static>> {
@@ -69,27 +68,17 @@ fn patiently<S: AsFd, T>(
 ) -> io::Result<T> {
     loop {
         match act(stream) {
-            Err(error) if error.kind() == ErrorKind::WouldBlock => wait(&*stream, ready, None)?,
-            Err(error) if error.kind() == ErrorKind::Interrupted => true,
+            Err(error) if error.kind() == ErrorKind::WouldBlock => wait(&*stream, ready)?,
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
             done => return done,
-        };
+        }
     }
 }
 
-/// Whether a stream becomes writable, or has failed, within `limit`. A writable pipe accepts 4 KiB at once.
-///
-/// # Errors
-/// The system call failed.
-pub fn takes_more(stream: impl AsFd, limit: Duration) -> io::Result<bool> {
-    wait(stream, PollFlags::OUT, Some(limit))
-}
-
-fn wait(stream: impl AsFd, ready: PollFlags, limit: Option<Duration>) -> io::Result<bool> {
-    let limit = limit.and_then(|limit| Timespec::try_from(limit).ok());
-    match poll(&mut [PollFd::new(&stream, ready)], limit.as_ref()) {
-        Ok(count) => Ok(count > 0),
+fn wait(stream: impl AsFd, ready: PollFlags) -> io::Result<()> {
+    match poll(&mut [PollFd::new(&stream, ready)], None) {
         // The caller tries again.
-        Err(Errno::INTR) => Ok(true),
+        Ok(_) | Err(Errno::INTR) => Ok(()),
         Err(error) => Err(error.into()),
     }
 }

@@ -93,6 +93,7 @@ pub fn not_started(kind: SignalKind) -> ExitCode {
 /// container has no default action and exits with 0.
 fn die_by(kind: SignalKind) -> ExitCode {
     if std::process::id() != 1 {
+        crate::logging::flush();
         // Only returns if the signal does not end the process.
         let _ = signal_hook::low_level::emulate_default_handler(kind.as_raw_value());
     }

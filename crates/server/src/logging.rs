@@ -4,11 +4,12 @@
 use std::collections::HashMap;
 use std::fmt::Write as _;
 use std::fs::{File, OpenOptions};
-use std::io::{ErrorKind, Write};
+use std::io::Write;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use dolmen_cli::stdio;
 use parking_lot::Mutex;
@@ -20,13 +21,12 @@ use tracing::{Event, Level, Metadata, Subscriber};
 
 use crate::config::LogConfig;
 use crate::log_files::RotatingFile;
+use crate::log_queue::{Item, LogQueue};
 
 /// Lines per second that are written from each source location; beyond that, only every hundredth. As in etcd.
 const LINES_A_SECOND: u64 = 100;
-/// How long a line waits for a log reader that has stalled.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// The amount that a pipe accepts at once if it accepts anything; a larger write could block forever.
-const PIECE: usize = 4096;
+/// How long the end of the process waits for an output that has stalled.
+const LAST_LINES: Duration = Duration::from_secs(5);
 /// The socket of systemd's journal.
 const JOURNAL: &str = "/run/systemd/journal/socket";
 
@@ -39,11 +39,11 @@ pub fn init(config: &LogConfig) -> Result<(), String> {
     if !config.outputs.iter().any(|output| output == "/dev/null") {
         for output in &config.outputs {
             sinks.push(match output.as_str() {
-                "default" | "stderr" => Sink::Stream(Stream::of(&std::io::stderr())?),
-                "stdout" => Sink::Stream(Stream::of(&std::io::stdout())?),
+                "default" | "stderr" => Sink::Stream(duplicate(&std::io::stderr())?),
+                "stdout" => Sink::Stream(duplicate(&std::io::stdout())?),
                 "systemd/journal" => {
                     let journal = journal().map_err(|error| format!("cannot use the journal: {error}"))?;
-                    Sink::Journal(journal, Stream::of(&std::io::stderr())?)
+                    Sink::Journal(journal, duplicate(&std::io::stderr())?)
                 }
                 path => {
                     let opened = match &config.rotation {
@@ -55,10 +55,22 @@ pub fn init(config: &LogConfig) -> Result<(), String> {
             });
         }
     }
-    let logger = Logger { level: config.level, json: config.json, written: Mutex::default(), sinks: Mutex::new(sinks) };
+    let format: Format = if config.json { json_line } else { console_line };
+    let outputs = sinks.into_iter().map(|mut sink| LogQueue::start(move |item| sink.write(item, format)));
+    let outputs = outputs.collect::<Result<_, _>>().map_err(|error| format!("cannot start the log: {error}"))?;
+    let logger = Logger { level: config.level, format, written: Mutex::default(), outputs };
     // In tests, several servers in one process share the first one's log.
     let _already = tracing::subscriber::set_global_default(logger);
     Ok(())
+}
+
+/// Waits for lines that are not written yet. Call it before the process ends.
+pub fn flush() {
+    tracing::dispatcher::get_default(|dispatch| {
+        if let Some(logger) = dispatch.downcast_ref::<Logger>() {
+            logger.outputs.iter().for_each(|output| output.flush(LAST_LINES));
+        }
+    });
 }
 
 enum Sink {
@@ -69,43 +81,35 @@ enum Sink {
     Journal(UnixDatagram, Stream),
 }
 
-/// Stdout or stderr, whose reader may stall. The member must not: it waits for a while once, and then drops lines until
-/// the reader continues.
-struct Stream {
-    file: File,
-    patience: Duration,
-    /// The reader has stalled.
-    stuck: bool,
-    /// The last line was written only in part.
-    cut: bool,
+impl Sink {
+    fn write(&mut self, item: Item, format: Format) {
+        let (level, line) = match item {
+            Item::Line(level, line) => (level, line),
+            Item::Dropped(count) => {
+                let message = "dropped log lines while this output did not take them".to_owned();
+                let fields = Fields { message, rest: Map::from_iter([("lines".to_owned(), count.into())]) };
+                (Level::WARN, format(Level::WARN, format!("dolmen/logging.rs:{}", line!()), fields))
+            }
+        };
+        // There is nowhere to report that the log cannot be written.
+        let _lost = match self {
+            Self::Stream(stream) => stream.write_all(line.as_bytes()),
+            Self::File(file) => file.write_all(line.as_bytes()),
+            Self::Rotating(file) => file.write_line(line.as_bytes()),
+            Self::Journal(socket, stderr) => to_journal(socket, stderr, level, &line),
+        };
+    }
 }
 
-impl Stream {
-    /// Duplicates the descriptor, which avoids a buffer.
-    fn of(stream: &impl AsFd) -> Result<Self, String> {
-        let file = stream.as_fd().try_clone_to_owned().map_err(|error| format!("cannot open log output: {error}"))?;
-        Ok(Self { file: file.into(), patience: PATIENCE, stuck: false, cut: false })
-    }
+/// Makes a line of its level, caller and fields.
+type Format = fn(Level, String, Fields) -> String;
 
-    fn write_line(&mut self, line: &str) -> std::io::Result<()> {
-        let bytes = if self.cut { ["\n", line].concat() } else { line.to_owned() }.into_bytes();
-        let until = Instant::now() + if self.stuck { Duration::ZERO } else { self.patience };
-        let mut left = &bytes[..];
-        while !left.is_empty() {
-            self.stuck = !stdio::takes_more(&self.file, until.saturating_duration_since(Instant::now()))?;
-            if self.stuck {
-                break;
-            }
-            match self.file.write(&left[..left.len().min(PIECE)]) {
-                Ok(written) => left = &left[written..],
-                // Another process has filled the pipe in the meantime.
-                Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
-                Err(error) => return Err(error),
-            }
-        }
-        self.cut = !left.is_empty() && (self.cut || left.len() < bytes.len());
-        Ok(())
-    }
+type Stream = stdio::Output<File>;
+
+/// Duplicates stdout or stderr, which avoids their buffer and lock.
+fn duplicate(stream: &impl AsFd) -> Result<Stream, String> {
+    let file = stream.as_fd().try_clone_to_owned().map_err(|error| format!("cannot open log output: {error}"))?;
+    Ok(stdio::Output(file.into()))
 }
 
 fn journal() -> std::io::Result<UnixDatagram> {
@@ -124,7 +128,7 @@ fn to_journal(socket: &UnixDatagram, stderr: &mut Stream, level: Level, line: &s
     };
     let entry =
         format!("PRIORITY={priority}\nSYSLOG_IDENTIFIER=etcd\nMESSAGE={}\n", line.trim_end().replace('\n', " "));
-    socket.send(entry.as_bytes()).map(|_| ()).or_else(|_| stderr.write_line(line))
+    socket.send(entry.as_bytes()).map(|_| ()).or_else(|_| stderr.write_all(line.as_bytes()))
 }
 
 /// The last second in which a source location logged, and the number of lines in it.
@@ -147,10 +151,10 @@ impl Written {
 
 struct Logger {
     level: Level,
-    json: bool,
+    format: Format,
     /// One entry per source location that logs.
     written: Mutex<HashMap<Identifier, Written>>,
-    sinks: Mutex<Vec<Sink>>,
+    outputs: Vec<Arc<LogQueue>>,
 }
 
 impl Subscriber for Logger {
@@ -175,16 +179,9 @@ impl Subscriber for Logger {
         }
         let mut fields = Fields::default();
         event.record(&mut fields);
-        let line = if self.json { json_line(event.metadata(), fields) } else { console_line(event.metadata(), fields) };
-        for sink in self.sinks.lock().iter_mut() {
-            // There is nowhere to report that the log cannot be written.
-            let _lost = match sink {
-                Sink::Stream(stream) => stream.write_line(&line),
-                Sink::File(file) => file.write_all(line.as_bytes()),
-                Sink::Rotating(file) => file.write_line(line.as_bytes()),
-                Sink::Journal(socket, stderr) => to_journal(socket, stderr, *event.metadata().level(), &line),
-            };
-        }
+        let level = *event.metadata().level();
+        let line = (self.format)(level, caller(event.metadata()), fields);
+        self.outputs.iter().for_each(|output| output.push(level, line.clone()));
     }
 
     fn enter(&self, _span: &Id) {}
@@ -252,11 +249,11 @@ fn caller(metadata: &Metadata<'_>) -> String {
     format!("{module}/{name}:{}", metadata.line().unwrap_or(0))
 }
 
-fn json_line(metadata: &Metadata<'_>, fields: Fields) -> String {
+fn json_line(level: Level, caller: String, fields: Fields) -> String {
     let head = [
-        ("level", level_name(*metadata.level()).to_owned()),
+        ("level", level_name(level).to_owned()),
         ("ts", timestamp(SystemTime::now())),
-        ("caller", caller(metadata)),
+        ("caller", caller),
         ("msg", fields.message),
     ];
     // Formatted by hand for the order of fields: people and tools expect the level first.
@@ -273,14 +270,8 @@ fn json_line(metadata: &Metadata<'_>, fields: Fields) -> String {
     line
 }
 
-fn console_line(metadata: &Metadata<'_>, fields: Fields) -> String {
-    let mut line = format!(
-        "{}\t{}\t{}\t{}",
-        timestamp(SystemTime::now()),
-        level_name(*metadata.level()),
-        caller(metadata),
-        fields.message
-    );
+fn console_line(level: Level, caller: String, fields: Fields) -> String {
+    let mut line = format!("{}\t{}\t{}\t{}", timestamp(SystemTime::now()), level_name(level), caller, fields.message);
     if !fields.rest.is_empty() {
         // Writing to a string cannot fail.
         let _ = write!(line, "\t{}", Value::Object(fields.rest));
@@ -296,42 +287,7 @@ pub fn timestamp(now: SystemTime) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Read;
-    use std::os::unix::net::UnixStream;
-
     use super::*;
-
-    #[test]
-    fn a_reader_who_stands_still_costs_lines_and_not_the_member() {
-        for nonblocking in [false, true] {
-            let (ours, mut theirs) = UnixStream::pair().expect("sockets");
-            ours.set_nonblocking(nonblocking).expect("a socket");
-            let mut log = Stream { patience: Duration::ZERO, ..Stream::of(&ours).expect("a stream") };
-            let line = format!("{}\n", "x".repeat(10_000));
-            let mut kept = 0;
-            while !log.stuck {
-                log.write_line(&line).expect("somebody is there");
-                kept += usize::from(!log.stuck);
-            }
-            log.write_line("lost\n").expect("somebody is there");
-            let mut read = Vec::new();
-            theirs.set_nonblocking(true).expect("a socket");
-            assert!(theirs.read_to_end(&mut read).is_err_and(|error| error.kind() == ErrorKind::WouldBlock));
-            assert!(kept > 0 && read.starts_with(line.repeat(kept).as_bytes()) && read.len() < (kept + 1) * line.len());
-
-            // The reader continues.
-            log.patience = PATIENCE;
-            theirs.set_nonblocking(false).expect("a socket");
-            let reader = std::thread::spawn(move || {
-                let mut rest = String::new();
-                theirs.read_to_string(&mut rest).map(|_| rest)
-            });
-            (0..100).for_each(|_| log.write_line(&line).expect("somebody is there"));
-            drop((log, ours));
-            let rest = reader.join().expect("no panic").expect("text");
-            assert_eq!(rest.trim_start().len(), 100 * line.len(), "{nonblocking}");
-        }
-    }
 
     #[test]
     fn a_flood_of_one_line_is_thinned_out() {

@@ -20,6 +20,7 @@ mod flags;
 mod gates;
 mod links;
 mod log_files;
+mod log_queue;
 mod logging;
 mod memory;
 mod network_metrics;
@@ -79,14 +80,16 @@ fn main() -> ExitCode {
             _ => return tool::TOOL.main(arguments),
         },
     }
-    match arguments.first().map(String::as_str) {
+    let code = match arguments.first().map(String::as_str) {
         Some("gateway") => tcp_gateway::main(arguments),
         Some("grpc-proxy") => {
             complain("not yet supported: grpc-proxy\n");
             ExitCode::FAILURE
         }
         _ => server(arguments),
-    }
+    };
+    logging::flush();
+    code
 }
 
 /// The environment variables that are valid text; no flag accepts anything else.
