@@ -18,7 +18,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use dolmen_api::{Config, Forwarder, Listener, Mode, Options, PeerAnswer, Runtimes, serve};
 use dolmen_env::{Memory, Mono, RealClock, SimDisk};
 use dolmen_net::{Bound, Room};
-use dolmen_node::{Bootstrap, Layout, Member, PeerAddress, PeerSender, StartOptions, spawn, start};
+use dolmen_node::{Bootstrap, Layout, Member, NoStreams, PeerAddress, PeerSender, StartOptions, spawn, start};
 use dolmen_proto::etcdserverpb::{PutRequest, RangeRequest};
 use dolmen_types::MemberId;
 use http::Request;
@@ -116,7 +116,8 @@ fn member() {
     };
     let started = start(disk.clone(), &options, config, RealClock::mono()).expect("an empty disk starts");
     let (runtimes, sinks) = Runtimes::per_core();
-    let running = spawn(started, disk, Arc::new(NoPeers), sinks, Memory::untold()).expect("threads");
+    let running = spawn(started, disk, Arc::new(NoPeers), Arc::new(NoStreams::default()), sinks, Memory::untold())
+        .expect("threads");
     let socket = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = socket.local_addr().expect("a bound socket has an address");
     let listener =

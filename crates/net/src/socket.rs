@@ -305,6 +305,17 @@ impl Stream {
         };
         Ok(Accepted { socket, remote })
     }
+
+    /// Removes it from its runtime, for a thread that has none. The descriptor does not block.
+    ///
+    /// # Errors
+    /// The socket has already failed.
+    pub fn into_fd(self) -> io::Result<std::os::fd::OwnedFd> {
+        Ok(match self {
+            Stream::Tcp(stream) => stream.into_std()?.into(),
+            Stream::Unix(stream) => stream.into_std()?.into(),
+        })
+    }
 }
 
 macro_rules! each {

@@ -17,7 +17,7 @@ use dolmen_wal::{Released, Wal};
 
 use crate::history::HistoryJob;
 use crate::node::{Done, Effects, Input, LogJob, Node, Patience, RecordJob, StopReason, WalJob};
-use crate::peers::PeerSender;
+use crate::peers::{PeerReceiver, PeerSender};
 use crate::request::Sink;
 use crate::shared::{Handle, Shared, SlowApply};
 use crate::start::Started;
@@ -108,6 +108,7 @@ pub fn spawn(
     started: Started,
     disk: Arc<dyn Disk>,
     peers: Arc<dyn PeerSender>,
+    streams: Arc<dyn PeerReceiver>,
     sinks: Vec<Box<dyn Sink>>,
     memory: Memory,
 ) -> std::io::Result<Running> {
@@ -160,6 +161,7 @@ pub fn spawn(
         node,
         shared,
         peers,
+        streams,
         sinks,
         wal_jobs,
         store_jobs,
@@ -193,6 +195,7 @@ struct Driver {
     node: Node,
     shared: Arc<Shared>,
     peers: Arc<dyn PeerSender>,
+    streams: Arc<dyn PeerReceiver>,
     sinks: Vec<Box<dyn Sink>>,
     wal_jobs: Sender<WalJob>,
     store_jobs: Sender<StoreWork>,
@@ -220,12 +223,12 @@ impl Driver {
         // The first tick is immediate, so that a lone voter does not have to wait for it.
         let mut next_tick = RealClock::mono();
         let mut inputs = VecDeque::new();
-        let (mut wait, mut patience) = (Duration::ZERO, Patience::default());
+        let (mut sleep_until, mut patience) = (next_tick, Patience::default());
         let mut rests = Rests::new(self.memory);
         let mut served = RealClock::mono();
         loop {
             if inputs.is_empty() {
-                self.shared.inbox.take(&mut inputs, wait, patience);
+                self.shared.inbox.take(&mut inputs, &self.streams, sleep_until, patience);
             }
             let now = RealClock::mono();
             let idle = inputs.iter().all(|input| patience.covers(input));
@@ -266,11 +269,7 @@ impl Driver {
             if idle && now.since(served) >= QUIET.as_nanos() as u64 {
                 rests.rest(now);
             }
-            wait = if busy || !inputs.is_empty() {
-                Duration::ZERO
-            } else {
-                Duration::from_nanos(wake_at.since(RealClock::mono()))
-            };
+            sleep_until = if busy { now } else { wake_at };
         }
     }
 

@@ -44,7 +44,7 @@ pub use node::{
     Config, Effects, Input, LOG_BYTES, LOG_DISK_BYTES, LogJob, LogRead, Node, Patience, RecordJob, RecordRead,
     StopReason, WalJob,
 };
-pub use peers::{PeerAddress, PeerSender, RaftSink};
+pub use peers::{NoStreams, PeerAddress, PeerReceiver, PeerSender, RaftSink};
 pub use request::{ProposeKind, Reply, ReplyAddress, Request, RequestError, Sink, Submission};
 pub use shared::{Agreement, Handle, Shared, SlowApply, Status};
 pub use start::{Bootstrap, Identity, Layout, StartError, StartOptions, Started, identity, is_initialized, start};

@@ -1,10 +1,12 @@
 //! The interface between the node and the transport that carries messages to other members.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use dolmen_env::Mono;
 use dolmen_proto::raftpb::Message;
 use dolmen_types::MemberId;
+use parking_lot::{Condvar, Mutex};
 
 /// A member's id and addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,6 +31,37 @@ pub trait PeerSender: Send + Sync {
     fn set_peers(&self, peers: Vec<PeerAddress>, removed: Vec<MemberId>);
     /// Since when a member has been connected without a break; `None` when it is not.
     fn active_since(&self, id: MemberId) -> Option<Mono>;
+}
+
+/// The streams from other members, on which the node's thread sleeps. Implemented by the transport.
+pub trait PeerReceiver: Send + Sync {
+    /// Returns when a stream has data, [`PeerReceiver::wake`] is called, or `limit` has passed; perhaps earlier.
+    fn wait(&self, limit: Duration);
+    /// Ends the current wait, or else the next one. Called by any thread.
+    fn wake(&self);
+    /// Passes a bounded part of what the last wait has found to [`RaftSink::receive`]. Never blocks.
+    fn receive(&self);
+}
+
+/// The receiver of a node without a transport.
+#[derive(Default)]
+pub struct NoStreams {
+    is_woken: Mutex<bool>,
+    woken: Condvar,
+}
+
+impl PeerReceiver for NoStreams {
+    fn wait(&self, limit: Duration) {
+        let mut is_woken = self.is_woken.lock();
+        self.woken.wait_while_for(&mut is_woken, |is_woken| !std::mem::take(is_woken), limit);
+    }
+
+    fn wake(&self) {
+        *self.is_woken.lock() = true;
+        self.woken.notify_one();
+    }
+
+    fn receive(&self) {}
 }
 
 /// Receives messages. Implemented by [`crate::Handle`].

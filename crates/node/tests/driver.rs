@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use common::{TICK, found, id_of};
 use dolmen_env::{Memory, Mono, RealClock, SimDisk};
-use dolmen_node::{PeerAddress, PeerSender, RaftSink as _, driver};
+use dolmen_node::{NoStreams, PeerAddress, PeerSender, RaftSink as _, driver};
 use dolmen_proto::raftpb::{Message, MessageType};
 use dolmen_types::MemberId;
 
@@ -39,7 +39,8 @@ fn an_idle_leader_returns_memory_although_others_answer_it() {
     let disk = Arc::new(SimDisk::new(0));
     let options = common::options(found(1), log, 4096);
     let started = dolmen_node::start(disk.clone(), &options, common::config(1, 1), RealClock::mono()).expect("starts");
-    let running = driver::spawn(started, disk, Arc::new(Alone), Vec::new(), memory).expect("starts");
+    let running = driver::spawn(started, disk, Arc::new(Alone), Arc::new(NoStreams::default()), Vec::new(), memory)
+        .expect("starts");
     let handle = running.handle();
     let answer =
         Message { r#type: MessageType::MsgHeartbeatResp as i32, from: 2, to: 1, term: 2, ..Message::default() };

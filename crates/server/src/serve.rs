@@ -131,12 +131,13 @@ async fn start(
         // The other members computed this hash at the compaction, and compare it with this member's.
         tokio::task::spawn_blocking(|| hash.run());
     }
-    let transport = Transport::new(wiring::transport_config(config, layout, &identity, peer_client.clone()));
+    let transport = Transport::new(wiring::transport_config(config, layout, &identity, peer_client.clone()))
+        .map_err(|error| format!("cannot start the peer port: {error}"))?;
     transport.set_peers(identity.peers, Vec::new());
     let (runtimes, mut sinks) = Runtimes::per_core();
     let mailbox = Mailbox::new(sinks.len() as u16);
     sinks.push(mailbox.letterbox());
-    let running = dolmen_node::spawn(started, disk.clone(), transport.clone(), sinks, MEMORY)
+    let running = dolmen_node::spawn(started, disk.clone(), transport.clone(), transport.receiver(), sinks, MEMORY)
         .map_err(|error| format!("cannot start the node's threads: {error}"))?;
     let node = running.handle().clone();
     let traces = match &config.tracing {

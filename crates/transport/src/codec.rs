@@ -16,8 +16,9 @@
 //! Encoded data is passed on as [`Segments`]: small parts are combined, and larger payloads are not copied.
 
 use std::collections::VecDeque;
+use std::io::IoSlice;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf as _, BufMut, Bytes, BytesMut};
 use dolmen_proto::raftpb::{Entry, Message, MessageType};
 use dolmen_types::{LogPosition, MemberId};
 use prost::Message as _;
@@ -63,6 +64,32 @@ impl Segments {
         Some(part)
     }
 
+    /// The parts, for a vectored write.
+    pub(crate) fn slices(&self) -> impl Iterator<Item = IoSlice<'_>> {
+        self.parts.iter().map(|part| &part[..]).chain([&self.tail[..]]).map(IoSlice::new)
+    }
+
+    /// Removes the first `len` bytes.
+    pub(crate) fn advance(&mut self, mut len: usize) {
+        self.len -= len as u64;
+        while let Some(part) = self.parts.pop_front_if(|part| part.len() <= len) {
+            len -= part.len();
+        }
+        match self.parts.front_mut() {
+            Some(part) => part.advance(len),
+            None if len == self.tail.len() => self.tail.clear(),
+            None => self.tail.advance(len),
+        }
+    }
+
+    /// Makes everything one chunk of an HTTP body. An empty chunk ends the body.
+    pub(crate) fn make_chunk(&mut self) {
+        let line = format!("{:x}\r\n", self.len);
+        self.len += line.len() as u64;
+        self.parts.push_front(line.into());
+        self.put_with(|tail| tail.extend_from_slice(b"\r\n"));
+    }
+
     fn put_u8(&mut self, value: u8) {
         self.tail.put_u8(value);
         self.len += 1;
@@ -79,7 +106,7 @@ impl Segments {
         self.len += (self.tail.len() - before) as u64;
     }
 
-    fn put_payload(&mut self, payload: Bytes) {
+    pub(crate) fn put_payload(&mut self, payload: Bytes) {
         self.len += payload.len() as u64;
         if payload.len() < BY_REFERENCE {
             self.tail.extend_from_slice(&payload);
@@ -307,7 +334,7 @@ mod tests {
     /// Complete data: reading past the end is an error.
     impl ByteSource for Bytes {
         async fn u64(&mut self) -> Result<u64, DecodeError> {
-            Ok(u64::from_be_bytes(self.take(8).await?[..].try_into().expect("8 bytes")))
+            Ok(u64::from_be_bytes(ByteSource::take(self, 8).await?[..].try_into().expect("8 bytes")))
         }
 
         async fn take(&mut self, len: usize) -> Result<Bytes, DecodeError> {

@@ -20,7 +20,6 @@ use tokio::time::timeout;
 
 use crate::codec::{DecodeError, Segments};
 use crate::net::{BodyReader, Dialer};
-use crate::stream::StreamBody;
 use crate::url::PeerUrl;
 
 /// The body of a response or request that we send.
@@ -32,8 +31,6 @@ pub(crate) enum Outgoing {
         receiver: mpsc::Receiver<io::Result<Bytes>>,
         left: u64,
     },
-    /// The endless body of a stream.
-    Stream(StreamBody),
 }
 
 impl Outgoing {
@@ -68,14 +65,13 @@ impl Body for Outgoing {
                     None => None,
                 })
             }
-            Self::Stream(stream) => stream.poll_part(cx).map(|part| part.map(|part| Ok(Frame::data(part)))),
         }
     }
 
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Full(bytes) => bytes.is_empty(),
-            Self::Channel { .. } | Self::Stream(_) => false,
+            Self::Channel { .. } => false,
         }
     }
 
@@ -83,7 +79,6 @@ impl Body for Outgoing {
         match self {
             Self::Full(bytes) => SizeHint::with_exact(bytes.len() as u64),
             Self::Channel { left, .. } => SizeHint::with_exact(*left),
-            Self::Stream(_) => SizeHint::new(),
         }
     }
 }
@@ -110,6 +105,12 @@ pub(crate) fn no_content() -> Response<Outgoing> {
     let mut response = Response::new(Outgoing::empty());
     *response.status_mut() = StatusCode::NO_CONTENT;
     response
+}
+
+/// The head of a request or response that begins with `line`.
+pub(crate) fn encode_head(line: &str, headers: &HeaderMap) -> Vec<u8> {
+    let fields = headers.iter().flat_map(|(name, value)| [name.as_ref(), b": ".as_slice(), value.as_bytes(), b"\r\n"]);
+    [line.as_bytes(), b"\r\n"].into_iter().chain(fields).chain([b"\r\n".as_slice()]).flatten().copied().collect()
 }
 
 /// Why a request to a peer failed.

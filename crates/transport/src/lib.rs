@@ -27,8 +27,9 @@
 //!
 //! # Threads
 //!
-//! Everything runs on one thread ([`Transport`]) with its own tokio runtime. Other threads reach it through a single queue,
-//! and enqueue a batch of messages at a time. Messages queued for a peer are sent with one write. Only snapshots use
+//! One thread ([`Transport`]) with its own tokio runtime accepts, dials and serves. Messages on open streams do not pass
+//! through it: the thread that sends a batch writes it, with one write for each stream, and the node's thread reads what
+//! arrives ([`Transport::receiver`]). What a socket does not take at once is left to the transport's thread. Snapshots use
 //! additional threads, because they access files.
 //!
 //! # Not included
@@ -46,6 +47,7 @@ mod client;
 mod codec;
 mod config;
 mod http1;
+mod inbound;
 mod leases;
 mod lobby;
 mod metrics;
@@ -54,6 +56,7 @@ mod peer;
 mod presence;
 mod probe;
 mod removal;
+mod response;
 mod server;
 mod shared;
 mod snapshot;
@@ -65,7 +68,7 @@ mod version;
 pub use api::{ApiFuture, ApiRequest, ApiResponse, PeerApi};
 pub use client::{PeerClient, RemoteMembers};
 pub use config::{Config, PeerListener};
-pub use dolmen_node::{PeerAddress, PeerSender, RaftSink};
+pub use dolmen_node::{PeerAddress, PeerReceiver, PeerSender, RaftSink};
 pub use http1::{PeerResponse, RequestError};
 pub use leases::{LeasePipes, Pending, PipeAnswer};
 pub use lobby::{Lobby, MEMBER_PATH};

@@ -15,6 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpSocket, TcpStream, UnixStream, lookup_host};
 use tokio::time::{Sleep, sleep, timeout};
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 use crate::codec::{ByteSource, DecodeError};
 use crate::url::PeerUrl;
@@ -36,6 +37,10 @@ pub(crate) struct WriteTimeout<T> {
 impl<T> WriteTimeout<T> {
     pub(crate) fn new(inner: T) -> Self {
         Self { inner, waiting: None }
+    }
+
+    pub(crate) fn into_inner(self) -> T {
+        self.inner
     }
 
     fn watch<R>(&mut self, cx: &mut Context<'_>, result: Poll<io::Result<R>>) -> Poll<io::Result<R>> {
@@ -85,6 +90,21 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<T> {
     }
 }
 
+/// A connection that this member has opened.
+pub(crate) enum Connection {
+    Plain(Stream),
+    Tls(Box<TlsStream<Stream>>),
+}
+
+impl Connection {
+    pub(crate) fn io(&mut self) -> &mut dyn Io {
+        match self {
+            Self::Plain(stream) => stream,
+            Self::Tls(secured) => secured,
+        }
+    }
+}
+
 /// Connects to peer URLs.
 #[derive(Clone)]
 pub(crate) struct Dialer {
@@ -96,12 +116,20 @@ pub(crate) struct Dialer {
 }
 
 impl Dialer {
-    /// Connects with TCP_NODELAY, and with TLS if the URL requires it.
+    /// Like [`Dialer::open`], with a time limit for writes.
     pub(crate) async fn dial(&self, url: &PeerUrl) -> io::Result<Box<dyn Io>> {
+        Ok(match self.open(url).await? {
+            Connection::Plain(stream) => Box::new(WriteTimeout::new(stream)),
+            Connection::Tls(secured) => Box::new(WriteTimeout::new(secured)),
+        })
+    }
+
+    /// Connects with TCP_NODELAY, and with TLS if the URL requires it.
+    pub(crate) async fn open(&self, url: &PeerUrl) -> io::Result<Connection> {
         let timed_out = |what| move |_| io::Error::new(io::ErrorKind::TimedOut, what);
         let plain = timeout(self.timeout, self.connect(url)).await.map_err(timed_out("dial timed out"))??;
         if !url.tls {
-            return Ok(Box::new(WriteTimeout::new(plain)));
+            return Ok(Connection::Plain(plain));
         }
         let Some(tls) = &self.tls else {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "no TLS configuration for an https peer URL"));
@@ -110,7 +138,7 @@ impl Dialer {
         let name = ServerName::try_from(name).map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let connecting = TlsConnector::from(tls.config()).connect(name, plain);
         let secured = timeout(HANDSHAKE_TIMEOUT, connecting).await.map_err(timed_out("TLS handshake timed out"))??;
-        Ok(Box::new(WriteTimeout::new(secured)))
+        Ok(Connection::Tls(Box::new(secured)))
     }
 
     async fn connect(&self, url: &PeerUrl) -> io::Result<Stream> {
@@ -176,29 +204,19 @@ impl BodyReader {
         }
     }
 
-    /// Reads the whole body.
+    /// Reads the whole body, into memory of its own size: it may hold entries, which are kept for long.
     ///
     /// # Errors
     /// `TooLong` if the body has more than `limit` bytes.
     pub(crate) async fn read_to_end(&mut self, limit: u64) -> Result<Bytes, DecodeError> {
-        let Some(mut first) = self.chunk().await? else { return Ok(Bytes::new()) };
-        let mut more = match self.chunk().await? {
-            None if first.len() as u64 <= limit => return Ok(first),
-            None => return Err(DecodeError::TooLong(first.len() as u64)),
-            Some(more) => more,
-        };
-        let mut all = BytesMut::with_capacity(FIRST_RESERVE.max(first.len() + more.len()));
-        all.extend_from_slice(&std::mem::take(&mut first));
-        loop {
+        let mut all = Vec::new();
+        while let Some(more) = self.chunk().await? {
             all.extend_from_slice(&more);
             if all.len() as u64 > limit {
                 return Err(DecodeError::TooLong(all.len() as u64));
             }
-            match self.chunk().await? {
-                Some(next) => more = next,
-                None => return Ok(all.freeze()),
-            }
         }
+        Ok(all.into_boxed_slice().into())
     }
 
     /// Reads and discards up to `limit` more bytes, for a short time. A sender whose connection breaks while it is still

@@ -1,6 +1,7 @@
 //! A peer: the streams between it and us in both directions, and the pipeline for messages that cannot use a stream.
 
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -9,7 +10,6 @@ use bytes::Bytes;
 use dolmen_proto::raftpb::{Message, MessageType};
 use dolmen_types::{MemberId, error_chain};
 use http::{HeaderMap, Method, StatusCode};
-use hyper::body::Incoming;
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::mpsc;
@@ -17,10 +17,11 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::codec::{DecodeError, Decoder, is_link_heartbeat};
-use crate::http1::{Call, Outgoing, RequestError, request};
+use crate::http1::{Call, RequestError};
 use crate::metrics::PeerStats;
-use crate::net::{BodyReader, IO_TIMEOUT};
+use crate::net::IO_TIMEOUT;
 use crate::presence::Presence;
+use crate::response::{Body, StreamResponse};
 use crate::shared::Shared;
 use crate::stream::{Push, StreamKind, StreamSlot};
 use crate::url::{PeerUrl, UrlPicker};
@@ -57,7 +58,6 @@ impl Peer {
         let tasks = [
             tokio::spawn(run_reader(Arc::clone(&peer), StreamKind::Message)).abort_handle(),
             tokio::spawn(run_reader(Arc::clone(&peer), StreamKind::MsgApp)).abort_handle(),
-            tokio::spawn(run_heartbeats(Arc::clone(&peer))).abort_handle(),
             tokio::spawn(probe::run(Arc::clone(&peer))).abort_handle(),
         ];
         peer.tasks.lock().extend(tasks);
@@ -89,8 +89,8 @@ impl Peer {
         for task in self.tasks.lock().drain(..) {
             task.abort();
         }
-        self.message.close();
-        self.msgapp.close();
+        self.message.close(self);
+        self.msgapp.close(self);
         self.stats.forget_active();
         tracing::info!(remote_peer_id = self.id.to_string(), "stopped remote peer");
     }
@@ -147,6 +147,12 @@ impl Peer {
         message.is_some_and(|message| self.pipeline.try_send(message).is_ok())
     }
 
+    /// Writes what [`Peer::send`] has queued for the streams.
+    pub(crate) fn flush(&self) {
+        self.msgapp.flush(self);
+        self.message.flush(self);
+    }
+
     /// Sends a snapshot in a separate task, which reports the result.
     pub(crate) fn send_snapshot(self: &Arc<Self>, message: Message, source: Box<dyn dolmen_bolt::Source + Send>) {
         let task = tokio::spawn(snapshot::send(Arc::clone(self), message, source)).abort_handle();
@@ -156,21 +162,13 @@ impl Peer {
     }
 }
 
-async fn run_heartbeats(peer: Arc<Peer>) {
-    let mut ticks = tokio::time::interval(IO_TIMEOUT / 3);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        ticks.tick().await;
-        peer.message.heartbeat();
-        peer.msgapp.heartbeat();
-    }
-}
-
 /// Why a stream could not be opened.
 #[derive(Debug, thiserror::Error)]
 enum DialError {
     #[error(transparent)]
     Request(#[from] RequestError),
+    #[error("cannot read the answer")]
+    Io(#[from] std::io::Error),
     #[error("no answer within {IO_TIMEOUT:?}")]
     TimedOut,
     /// The peer's version does not have this stream, or is invalid.
@@ -194,8 +192,10 @@ async fn run_reader(peer: Arc<Peer>, kind: StreamKind) {
     loop {
         let began = Instant::now();
         let url = peer.picker.pick();
-        match open(&peer, kind, &url).await {
-            Ok(body) => {
+        // Connecting has its own time limit; this one also covers the wait for the response.
+        let opening = timeout(peer.shared.config.dial_timeout + IO_TIMEOUT, open(&peer, kind, &url));
+        match opening.await.unwrap_or(Err(DialError::TimedOut)) {
+            Ok((socket, body)) => {
                 peer.activate();
                 tracing::info!(
                     remote_peer_id,
@@ -203,7 +203,7 @@ async fn run_reader(peer: Arc<Peer>, kind: StreamKind) {
                     "established TCP streaming connection with remote peer"
                 );
                 let stream = peer.presence.opened();
-                let error = read(&peer, kind, body).await;
+                let error = peer.shared.inbound.read(socket, read(Arc::clone(&peer), kind, body)).await;
                 drop(stream);
                 tracing::warn!(
                     remote_peer_id,
@@ -240,29 +240,28 @@ async fn run_reader(peer: Arc<Peer>, kind: StreamKind) {
     }
 }
 
-async fn open(peer: &Peer, kind: StreamKind, url: &PeerUrl) -> Result<Incoming, DialError> {
+async fn open(peer: &Peer, kind: StreamKind, url: &PeerUrl) -> Result<(Arc<File>, Body), DialError> {
     let shared = &peer.shared;
     let mut headers = shared.headers.clone();
     headers.insert(RAFT_TO, version::value(&peer.id.to_string()));
     let path = format!("/raft/stream/{}/{}", kind.endpoint(), shared.member_hex);
-    let opening = shared.http.open(url, request(url, Method::GET, &path, headers, Outgoing::empty()));
-    // Connecting has its own time limit; this one also covers the wait for the response.
-    let limit = shared.config.dial_timeout + IO_TIMEOUT;
-    let response = timeout(limit, opening).await.map_err(|_| DialError::TimedOut)??;
+    let dialled = shared.http.dialer().open(url).await;
+    let connection = dialled.map_err(|source| RequestError::Dial { url: url.as_str().into(), source })?;
+    let response = StreamResponse::get(connection, url, &path, headers).await?;
 
-    let remote = version::version_of(response.headers(), &SERVER_VERSION).ok_or(DialError::Unsupported)?;
+    let remote = version::version_of(&response.headers, &SERVER_VERSION).ok_or(DialError::Unsupported)?;
     if remote < shared.version && !version::serves_streams(remote) {
         return Err(DialError::Unsupported);
     }
-    peer.greeted(response.headers());
-    let status = response.status();
-    let cluster = version::text(response.headers(), &CLUSTER_ID).to_owned();
+    peer.greeted(&response.headers);
+    let status = response.status;
+    let cluster = version::text(&response.headers, &CLUSTER_ID).to_owned();
     match status {
-        StatusCode::OK => Ok(response.into_body()),
+        StatusCode::OK => Ok(response.into_body()?),
         StatusCode::GONE => Err(DialError::Removed),
         StatusCode::NOT_FOUND => Err(DialError::NotFound),
         StatusCode::PRECONDITION_FAILED => {
-            let body = BodyReader::new(response.into_body()).read_to_end(4096).await.unwrap_or_default();
+            let body = response.text().await;
             Err(DialError::Refused(explain_precondition(peer, &body, &cluster)))
         }
         _ => Err(DialError::Status(status)),
@@ -270,7 +269,7 @@ async fn open(peer: &Peer, kind: StreamKind, url: &PeerUrl) -> Result<Incoming, 
 }
 
 /// Explains, in etcd's words, why a peer has rejected us, for the log.
-fn explain_precondition(peer: &Peer, body: &Bytes, remote_cluster: &str) -> String {
+fn explain_precondition(peer: &Peer, body: &[u8], remote_cluster: &str) -> String {
     let text = String::from_utf8_lossy(body);
     let text = text.trim_end_matches('\n');
     let remote_peer_id = peer.id.to_string();
@@ -291,9 +290,8 @@ fn explain_precondition(peer: &Peer, body: &Bytes, remote_cluster: &str) -> Stri
     text.to_owned()
 }
 
-/// Reads messages until the stream ends, and returns the reason.
-async fn read(peer: &Peer, kind: StreamKind, body: Incoming) -> DecodeError {
-    let mut source = BodyReader::new(body);
+/// Reads messages until the stream ends, and returns the reason. Runs on the node's thread.
+async fn read(peer: Arc<Peer>, kind: StreamKind, mut source: Body) -> DecodeError {
     let mut decoder = match kind {
         StreamKind::Message => Decoder::Message,
         StreamKind::MsgApp => Decoder::msgapp(peer.shared.config.member_id, peer.id),

@@ -41,19 +41,14 @@ impl Presence {
 
     /// Counts an open stream until the guard is dropped.
     pub(crate) fn opened(&self) -> OpenStream<'_> {
-        self.count_opened();
-        OpenStream(self)
-    }
-
-    /// Like [`Presence::opened`], but without a guard: call [`Presence::count_closed`] afterwards.
-    pub(crate) fn count_opened(&self) {
         let mut state = self.state.lock();
         state.open += 1;
         state.closed_at = None;
         state.refused.clear();
+        OpenStream(self)
     }
 
-    pub(crate) fn count_closed(&self) {
+    fn count_closed(&self) {
         let mut state = self.state.lock();
         state.open -= 1;
         if state.open == 0 {

@@ -19,24 +19,24 @@ use std::time::Duration;
 use dolmen_net::{Accepted, Listener, Rewind, Seat, ServerTls};
 use dolmen_proto::raftpb::Message;
 use dolmen_types::{MemberId, error_chain};
-use http::header::{ALLOW, CONNECTION, HeaderValue};
+use http::header::{ALLOW, CONNECTION, HeaderValue, TRANSFER_ENCODING};
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use prost::Message as _;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 use crate::api::ApiRequest;
 use crate::codec::{DecodeError, MESSAGE_LIMIT, Refusal, SNAPSHOT_MESSAGE_LIMIT, decode_framed};
 use crate::config::PeerListener;
-use crate::http1::{Outgoing, answer, error, no_content};
+use crate::http1::{Outgoing, answer, encode_head, error, no_content};
 use crate::leases::{self, Left};
 use crate::lobby::{self, Door};
 use crate::net::{BodyReader, Io, WriteTimeout};
 use crate::shared::Shared;
-use crate::stream::{StreamBody, StreamKind};
+use crate::stream::{self, Granted, StreamKind};
 use crate::version::{self, CLUSTER_ID, PEER_URLS, RAFT_TO, SERVER_FROM, SERVER_VERSION};
 use crate::{probe, snapshot};
 
@@ -77,19 +77,35 @@ async fn serve(mut door: watch::Receiver<Door>, accepted: Accepted, seat: Seat, 
     };
     let Some((shared, io)) = begun else { return };
     let seat = &seat;
+    let (grant, mut granted) = mpsc::channel(1);
     let service = service_fn(|request| {
-        let (shared, open) = (Arc::clone(&shared), seat.open());
-        async move { Ok::<_, Infallible>(route(&shared, request).await.map(|body| open.during(body))) }
+        let (shared, grant, open) = (Arc::clone(&shared), grant.clone(), seat.open());
+        Box::pin(async move {
+            let mut response = route(&shared, request).await;
+            if let Some(stream) = response.extensions_mut().remove::<Granted>() {
+                // hyper does not get to answer: the connection is taken from it below.
+                let _is_leaving = grant.try_send((stream, encode_head("HTTP/1.1 200 OK", response.headers())));
+                drop(open);
+                return std::future::pending().await;
+            }
+            Ok::<_, Infallible>(response.map(|body| open.during(body)))
+        })
     });
-    let connection = http1::Builder::new()
+    let mut connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT)
         .serve_connection(TokioIo::new(io), service);
-    let mut connection = std::pin::pin!(connection);
     let served = tokio::select! {
-        served = connection.as_mut() => served,
+        // In this order, so that a stream begins in the poll that grants it, while its peer is still there.
+        biased;
+        served = &mut connection => served,
+        Some((granted, head)) = granted.recv() => {
+            let _open = seat.open();
+            let (io, _) = connection.into_parts().io.into_inner().into_parts();
+            return stream::serve(granted, head, io.into_parts().0.into_inner()).await;
+        }
         () = seat.asked_to_leave() => {
-            connection.as_mut().graceful_shutdown();
+            std::pin::Pin::new(&mut connection).graceful_shutdown();
             tokio::select! {
                 served = connection => served,
                 () = seat.overstayed() => return,
@@ -230,7 +246,9 @@ fn attach(shared: &Arc<Shared>, request: &Request<Incoming>) -> Response<Outgoin
         return error(StatusCode::PRECONDITION_FAILED, "to field mismatch");
     }
     peer.greeted(request.headers());
-    let mut response = Response::new(Outgoing::Stream(StreamBody::attach(peer, kind)));
+    let mut response = Response::new(Outgoing::empty());
+    response.extensions_mut().insert(Granted { peer, kind });
+    response.headers_mut().insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
     // The body ends when a newer connection replaces this one, which must then not be reused.
     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     response

@@ -13,6 +13,7 @@ use crate::api::PeerApi;
 use crate::codec::{Refusal, check_type};
 use crate::config::Config;
 use crate::http1::HttpClient;
+use crate::inbound::Inbound;
 use crate::metrics::NetworkStats;
 use crate::net::Dialer;
 use crate::peer::Peer;
@@ -34,6 +35,7 @@ pub(crate) struct Shared {
     pub(crate) headers: HeaderMap,
     pub(crate) http: Arc<HttpClient>,
     pub(crate) stats: Arc<NetworkStats>,
+    pub(crate) inbound: Arc<Inbound>,
     pub(crate) sink: Arc<dyn RaftSink>,
     pub(crate) api: Arc<dyn PeerApi>,
     /// Current snapshot uploads: one for each peer, and one for all unknown senders together.
@@ -48,6 +50,7 @@ impl Shared {
     pub(crate) fn new(
         config: Config,
         stats: Arc<NetworkStats>,
+        inbound: Arc<Inbound>,
         sink: Arc<dyn RaftSink>,
         api: Arc<dyn PeerApi>,
     ) -> Arc<Self> {
@@ -69,6 +72,7 @@ impl Shared {
             headers,
             http: HttpClient::new(dialer),
             stats,
+            inbound,
             sink,
             api,
             uploads: Mutex::default(),
@@ -115,32 +119,28 @@ impl Shared {
         Ok(())
     }
 
-    /// Queues messages for their receivers. Messages to unknown members are dropped. A receiver whose queue is full is
-    /// reported once.
+    /// Sends messages, from any thread. Messages to unknown members are dropped. A receiver whose queue is full is reported
+    /// once.
     pub(crate) fn send(&self, messages: Vec<Message>) {
-        let mut full = BTreeMap::new();
-        {
-            let peers = self.peers.lock();
-            for message in messages {
-                // Raft sets the receiver to 0 if a message must not be sent.
-                let Some(to) = MemberId::new(message.to) else { continue };
-                match peers.get(&to) {
-                    Some(peer) => {
-                        if !peer.send(message) {
-                            full.insert(to, Arc::clone(peer));
-                        }
-                    }
-                    None => self.send_to_remote(to, message),
-                }
+        let mut receivers = BTreeMap::new();
+        for message in messages {
+            // Raft sets the receiver to 0 if a message must not be sent.
+            let Some(to) = MemberId::new(message.to) else { continue };
+            match receivers.entry(to).or_insert_with(|| self.peer(to).map(|peer| (peer, false))) {
+                Some((peer, is_full)) => *is_full |= !peer.send(message),
+                None => self.send_to_remote(to, message),
             }
         }
-        for (id, peer) in full {
-            tracing::warn!(
-                remote_peer_id = id.to_string(),
-                remote_peer_active = peer.stats.is_active(),
-                "dropped internal Raft message since sending buffer is full"
-            );
-            peer.report_unreachable();
+        for (peer, is_full) in receivers.into_values().flatten() {
+            peer.flush();
+            if is_full {
+                tracing::warn!(
+                    remote_peer_id = peer.id.to_string(),
+                    remote_peer_active = peer.stats.is_active(),
+                    "dropped internal Raft message since sending buffer is full"
+                );
+                peer.report_unreachable();
+            }
         }
     }
 

@@ -1,27 +1,34 @@
 //! The sending side of a stream: a queue that is sent over a connection opened by the peer.
 //!
-//! The peer requests `GET /raft/stream/...` and reads the response continuously. The body is a [`StreamBody`], which hyper
-//! polls whenever the socket accepts data. Each poll encodes all queued messages at once, so that a thousand messages take
-//! one write. A [`StreamSlot`] has at most one connection, and a new one replaces the old. Without a connection, messages
-//! are rejected and sent in another way.
+//! The peer requests `GET /raft/stream/...` and reads the response continuously. Whichever thread has queued messages writes
+//! them ([`StreamSlot::flush`]), all with one write that does not block. If anything remains, the connection's task takes
+//! over ([`serve`]), and others only queue until it has caught up. A [`StreamSlot`] has at most one connection, and a new one
+//! replaces the old. Without a connection, messages are rejected and sent in another way.
 
 use std::collections::VecDeque;
+use std::io::{self, IoSlice};
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 
-use bytes::Bytes;
 use dolmen_proto::raftpb::Message;
 use dolmen_types::LogPosition;
 use parking_lot::Mutex;
+use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
+use tokio::time::{Instant, sleep};
 
 use crate::codec::{Encoder, Segments, link_heartbeat};
+use crate::net::{IO_TIMEOUT, Io};
 use crate::peer::Peer;
 
 /// Maximum number of messages waiting for a stream. Further ones are dropped, and the receiver is reported as unreachable.
 pub(crate) const STREAM_BUFFER: usize = 4096;
-/// Number of bytes that are encoded at a time. Further messages wait for the next poll.
-const ENCODE_AT_ONCE: u64 = 1 << 20;
+/// No further message is encoded, and no further part written, beyond this many bytes. A message has up to a megabyte, or one
+/// entry: so a sender spends about a millisecond on a stream at most, or waits as long for another.
+const WRITE_AT_ONCE: usize = 256 << 10;
+/// Maximum number of parts in one write.
+const SLICES: usize = 64;
 
 /// The two kinds of streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,14 +72,103 @@ pub(crate) enum Push {
     Full,
 }
 
+/// A connection, and what waits for it.
+struct Link {
+    io: Box<dyn Io>,
+    queue: VecDeque<Message>,
+    encoder: Encoder,
+    /// Whole chunks, but for what has been written.
+    encoded: Segments,
+    /// While the task has to write: when the socket last took anything.
+    behind_since: Option<Instant>,
+    task: Waker,
+}
+
+impl Link {
+    /// Writes once, and returns whether that was all. If the socket is full, the task is woken when it has room.
+    fn poll_write(&mut self, peer: &Peer) -> Poll<io::Result<bool>> {
+        if self.encoded.is_empty() {
+            self.encode(peer);
+        }
+        let cx = &mut Context::from_waker(&self.task);
+        if !self.encoded.is_empty() {
+            let mut slices = [IoSlice::new(&[]); SLICES];
+            let (mut count, mut bytes) = (0, 0);
+            for slice in self.encoded.slices().take(SLICES) {
+                (slices[count], count, bytes) = (slice, count + 1, bytes + slice.len());
+                if bytes >= WRITE_AT_ONCE {
+                    break;
+                }
+            }
+            match ready!(Pin::new(&mut self.io).poll_write_vectored(cx, &slices[..count]))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                len => self.encoded.advance(len),
+            }
+        }
+        if self.has_unsent() {
+            return Poll::Ready(Ok(false));
+        }
+        Pin::new(&mut self.io).poll_flush(cx).map_ok(|()| true)
+    }
+
+    fn encode(&mut self, peer: &Peer) {
+        while self.encoded.len() < WRITE_AT_ONCE as u64
+            && let Some(message) = self.queue.pop_front()
+        {
+            if !peer.is_outdated(&message) {
+                self.encoder.encode(message, &mut self.encoded);
+            }
+        }
+        if !self.encoded.is_empty() {
+            peer.stats.sent_bytes.fetch_add(self.encoded.len(), Relaxed);
+            self.encoded.make_chunk();
+        }
+    }
+
+    fn has_unsent(&self) -> bool {
+        !self.queue.is_empty() || !self.encoded.is_empty()
+    }
+
+    /// The task's turn: notices the end of the connection, and writes what others have left.
+    fn tend(&mut self, peer: &Peer, cx: &mut Context<'_>) -> io::Result<()> {
+        self.task.clone_from(cx.waker());
+        // The peer has nothing more to say on this connection.
+        if Pin::new(&mut self.io).poll_read(cx, &mut ReadBuf::new(&mut [0]))?.is_ready() {
+            return Err(io::Error::other("the connection was closed"));
+        }
+        match self.poll_write(peer)? {
+            Poll::Ready(true) => self.behind_since = None,
+            Poll::Ready(false) => {
+                self.behind_since = Some(Instant::now());
+                cx.waker().wake_by_ref();
+            }
+            Poll::Pending => {
+                if self.behind_since.get_or_insert_with(Instant::now).elapsed() >= IO_TIMEOUT {
+                    return Err(io::Error::new(io::ErrorKind::TimedOut, "write timed out"));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Closes the connection. If the socket takes it, the body gets its proper end, so that the peer sees no failure.
+    /// Returns true if messages were lost.
+    fn close(mut self, peer: &Peer) -> bool {
+        let lost = self.has_unsent();
+        if self.encoded.is_empty() {
+            self.encoded.make_chunk();
+            let _unsent = self.poll_write(peer);
+        }
+        self.task.wake();
+        lost
+    }
+}
+
 #[derive(Default)]
 struct SlotState {
     /// Number of connections so far, which identifies the current one.
     generation: u64,
-    attached: bool,
-    queue: VecDeque<Message>,
-    heartbeat_due: bool,
-    waker: Option<Waker>,
+    link: Option<Link>,
 }
 
 /// A stream to a peer.
@@ -82,144 +178,89 @@ pub(crate) struct StreamSlot {
 }
 
 impl StreamSlot {
-    /// Queues a message, and takes it from the option, if there is a connection.
+    /// Queues a message for the next [`StreamSlot::flush`], and takes it from the option, if there is a connection.
     pub(crate) fn push(&self, message: &mut Option<Message>) -> Push {
-        let mut state = self.state.lock();
-        if !state.attached {
-            return Push::Detached;
+        match &mut self.state.lock().link {
+            None => Push::Detached,
+            Some(link) if link.queue.len() >= STREAM_BUFFER => Push::Full,
+            Some(link) => {
+                link.queue.extend(message.take());
+                Push::Queued
+            }
         }
-        if state.queue.len() >= STREAM_BUFFER {
-            return Push::Full;
-        }
-        state.queue.extend(message.take());
-        if let Some(waker) = state.waker.take() {
-            drop(state);
-            waker.wake();
-        }
-        Push::Queued
     }
 
-    /// Sends a link heartbeat. Call this three times per read timeout.
-    pub(crate) fn heartbeat(&self) {
-        let mut state = self.state.lock();
-        state.heartbeat_due = state.attached;
-        if let Some(waker) = state.waker.take() {
-            waker.wake();
+    /// Sends what is queued, from any thread.
+    pub(crate) fn flush(&self, peer: &Peer) {
+        if let Some(link) = &mut self.state.lock().link
+            && link.behind_since.is_none()
+            && link.has_unsent()
+            && !matches!(link.poll_write(peer), Poll::Ready(Ok(true)))
+        {
+            // After an error, the task gets one as well.
+            link.behind_since = Some(Instant::now());
+            link.task.wake_by_ref();
         }
     }
 
     /// Ends the current connection, if any. Returns true if messages were lost.
-    pub(crate) fn close(&self) -> bool {
-        let mut state = self.state.lock();
-        let lost = state.attached && !state.queue.is_empty();
-        state.generation += 1;
-        state.attached = false;
-        state.queue.clear();
-        if let Some(waker) = state.waker.take() {
-            waker.wake();
-        }
-        lost
+    pub(crate) fn close(&self, peer: &Peer) -> bool {
+        let link = self.state.lock().link.take();
+        link.is_some_and(|link| link.close(peer))
     }
 
-    fn attach(&self) -> u64 {
+    fn attach(&self, link: Link) -> u64 {
         let mut state = self.state.lock();
-        state.attached = true;
+        state.link = Some(link);
+        state.generation += 1;
         state.generation
     }
 }
 
-/// The body of the response to a stream request.
-pub(crate) struct StreamBody {
-    peer: Arc<Peer>,
-    kind: StreamKind,
-    generation: u64,
-    encoder: Encoder,
-    backlog: VecDeque<Message>,
-    encoded: Segments,
+/// A request for a stream that has been accepted.
+#[derive(Clone)]
+pub(crate) struct Granted {
+    pub(crate) peer: Arc<Peer>,
+    pub(crate) kind: StreamKind,
 }
 
-impl StreamBody {
-    /// Attaches a new connection to a peer's slot, which replaces the current one.
-    pub(crate) fn attach(peer: Arc<Peer>, kind: StreamKind) -> Self {
-        let slot = peer.slot(kind);
-        if slot.close() {
-            peer.report_unreachable();
-        }
-        let generation = slot.attach();
-        peer.presence.count_opened();
-        peer.activate();
-        tracing::info!(
-            remote_peer_id = peer.id.to_string(),
-            stream_writer_type = kind.name(),
-            "established TCP streaming connection with remote peer"
-        );
-        Self { peer, kind, generation, encoder: kind.encoder(), backlog: VecDeque::new(), encoded: Segments::default() }
+/// Makes a connection the peer's stream, in place of the current one, beginning with the `head` of the response. Returns when
+/// it has failed or was replaced, or the peer was stopped.
+pub(crate) async fn serve(Granted { peer, kind }: Granted, head: Vec<u8>, io: Box<dyn Io>) {
+    let (slot, remote_peer_id, stream_writer_type) = (peer.slot(kind), peer.id.to_string(), kind.name());
+    if slot.close(&peer) {
+        peer.report_unreachable();
     }
+    let mut encoded = Segments::default();
+    encoded.put_payload(head.into());
+    let (behind_since, task) = (Some(Instant::now()), Waker::noop().clone());
+    let generation =
+        slot.attach(Link { io, queue: VecDeque::new(), encoder: kind.encoder(), encoded, behind_since, task });
+    let _open = peer.presence.opened();
+    peer.activate();
+    tracing::info!(remote_peer_id, stream_writer_type, "established TCP streaming connection with remote peer");
 
-    /// The next bytes to write; `None` if another connection has replaced this one, or the peer was stopped.
-    pub(crate) fn poll_part(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
-        if self.encoded.is_empty() && !self.encode_more(cx) {
-            return Poll::Ready(None);
-        }
-        match self.encoded.pop() {
-            Some(part) => {
-                self.peer.stats.sent_bytes.fetch_add(part.len() as u64, Relaxed);
-                Poll::Ready(Some(part))
-            }
-            None => Poll::Pending,
-        }
-    }
-
-    /// Encodes queued messages, or registers the waker if there are none. Returns false if the body has ended.
-    fn encode_more(&mut self, cx: &mut Context<'_>) -> bool {
-        let mut heartbeat = false;
-        {
-            let mut state = self.peer.slot(self.kind).state.lock();
-            if state.generation != self.generation {
-                return false;
-            }
-            if self.backlog.is_empty() {
-                std::mem::swap(&mut self.backlog, &mut state.queue);
-                heartbeat = std::mem::take(&mut state.heartbeat_due);
-            }
-            if self.backlog.is_empty() && !heartbeat {
-                state.waker = Some(cx.waker().clone());
-                return true;
+    // Three heartbeats in the time for which the peer waits. They also make the task look at a write that hangs.
+    let mut heartbeat = pin!(sleep(IO_TIMEOUT / 3));
+    let tended = std::future::poll_fn(|cx| {
+        let mut state = slot.state.lock();
+        let is_current = state.generation == generation;
+        let Some(link) = state.link.as_mut().filter(|_| is_current) else { return Poll::Ready(Ok(())) };
+        while heartbeat.as_mut().poll(cx).is_ready() {
+            heartbeat.as_mut().reset(Instant::now() + IO_TIMEOUT / 3);
+            if !link.has_unsent() {
+                link.queue.push_back(link_heartbeat());
             }
         }
-        while self.encoded.len() < ENCODE_AT_ONCE {
-            let Some(message) = self.backlog.pop_front() else { break };
-            if !self.peer.is_outdated(&message) {
-                self.encoder.encode(message, &mut self.encoded);
-            }
-        }
-        if heartbeat {
-            self.encoder.encode(link_heartbeat(), &mut self.encoded);
-        }
-        true
-    }
-}
-
-impl Drop for StreamBody {
-    fn drop(&mut self) {
-        self.peer.presence.count_closed();
-        let mut state = self.peer.slot(self.kind).state.lock();
-        if state.generation != self.generation {
-            return;
-        }
-        state.generation += 1;
-        state.attached = false;
-        let lost = !state.queue.is_empty() || !self.backlog.is_empty() || !self.encoded.is_empty();
-        state.queue.clear();
-        drop(state);
-        self.peer.stats.deactivate(self.kind.name(), "write", &"the connection was closed");
-        tracing::warn!(
-            remote_peer_id = self.peer.id.to_string(),
-            stream_writer_type = self.kind.name(),
-            "lost TCP streaming connection with remote peer"
-        );
+        link.tend(&peer, cx)?;
+        Poll::<io::Result<()>>::Pending
+    });
+    if let Err(error) = tended.await {
+        let lost = slot.close(&peer);
+        peer.stats.deactivate(stream_writer_type, "write", &error);
+        tracing::warn!(remote_peer_id, stream_writer_type, "lost TCP streaming connection with remote peer");
         if lost {
-            self.peer.report_unreachable();
+            peer.report_unreachable();
         }
     }
 }

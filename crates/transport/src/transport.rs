@@ -1,8 +1,8 @@
 //! The transport's thread, and the queue through which other threads reach it.
 
 use std::io;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 
 use dolmen_env::Mono;
@@ -13,11 +13,12 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::api::PeerApi;
 use crate::config::Config;
+use crate::inbound::Inbound;
 use crate::lobby::Lobby;
 use crate::metrics::NetworkStats;
 use crate::shared::Shared;
 use crate::snapshot;
-use dolmen_node::{PeerAddress, PeerSender, RaftSink};
+use dolmen_node::{PeerAddress, PeerReceiver, PeerSender, RaftSink};
 
 /// Maximum number of messages waiting for the transport's thread. It is only reached if the thread has stopped.
 const MAX_QUEUED: usize = 1 << 16;
@@ -37,25 +38,37 @@ pub struct Transport {
     config: Config,
     stats: Arc<NetworkStats>,
     commands: UnboundedSender<Command>,
+    /// Number of messages and changes of the peers among the commands. Later messages must not overtake them.
     queued: Arc<AtomicUsize>,
     receiver: Mutex<Option<UnboundedReceiver<Command>>>,
-    sink: Mutex<Option<Arc<dyn RaftSink>>>,
+    inbound: Arc<Inbound>,
+    /// Set when the transport starts.
+    shared: OnceLock<Arc<Shared>>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Transport {
     /// Creates a transport without starting it.
-    pub fn new(config: Config) -> Arc<Self> {
+    ///
+    /// # Errors
+    /// The process has no descriptor left.
+    pub fn new(config: Config) -> io::Result<Arc<Self>> {
         let (commands, receiver) = unbounded_channel();
-        Arc::new(Self {
+        Ok(Arc::new(Self {
             config,
             stats: Arc::default(),
             commands,
             queued: Arc::default(),
             receiver: Mutex::new(Some(receiver)),
-            sink: Mutex::default(),
+            inbound: Arc::new(Inbound::new()?),
+            shared: OnceLock::new(),
             thread: Mutex::default(),
-        })
+        }))
+    }
+
+    /// The streams from other members. Their messages only arrive while a thread waits and receives here.
+    pub fn receiver(&self) -> Arc<dyn PeerReceiver> {
+        self.inbound.clone()
     }
 
     /// Begins to serve connections from the lobby and to connect to peers. Messages are passed to `sink`, and requests
@@ -68,8 +81,8 @@ impl Transport {
         let Some(receiver) = self.receiver.lock().take() else {
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the transport was started before"));
         };
-        *self.sink.lock() = Some(Arc::clone(&sink));
-        let shared = Shared::new(self.config.clone(), Arc::clone(&self.stats), sink, api);
+        let shared = Shared::new(self.config.clone(), Arc::clone(&self.stats), Arc::clone(&self.inbound), sink, api);
+        self.shared.get_or_init(|| Arc::clone(&shared));
         let queued = Arc::clone(&self.queued);
         let work = run(Arc::clone(&shared), receiver, queued);
         let thread = lobby.open(shared, Box::pin(work));
@@ -93,8 +106,8 @@ impl Transport {
     }
 
     fn report_unreachable(&self, id: MemberId) {
-        if let Some(sink) = &*self.sink.lock() {
-            sink.unreachable(id);
+        if let Some(shared) = self.shared.get() {
+            shared.sink.unreachable(id);
         }
     }
 }
@@ -104,9 +117,14 @@ impl PeerSender for Transport {
         if messages.is_empty() {
             return;
         }
+        if let Some(shared) = self.shared.get()
+            && self.queued.load(SeqCst) == 0
+        {
+            return shared.send(messages);
+        }
         let count = messages.len();
-        if self.queued.fetch_add(count, Relaxed) + count > MAX_QUEUED {
-            self.queued.fetch_sub(count, Relaxed);
+        if self.queued.fetch_add(count, SeqCst) + count > MAX_QUEUED {
+            self.queued.fetch_sub(count, SeqCst);
             let receivers: std::collections::BTreeSet<MemberId> =
                 messages.iter().filter_map(|message| MemberId::new(message.to)).collect();
             receivers.into_iter().for_each(|id| self.report_unreachable(id));
@@ -121,6 +139,7 @@ impl PeerSender for Transport {
     }
 
     fn set_peers(&self, peers: Vec<PeerAddress>, removed: Vec<MemberId>) {
+        self.queued.fetch_add(1, SeqCst);
         let _ = self.commands.send(Command::Peers(peers, removed));
     }
 
@@ -135,8 +154,9 @@ async fn run(shared: Arc<Shared>, mut receiver: UnboundedReceiver<Command>, queu
         for command in commands.drain(..) {
             match command {
                 Command::Messages(messages) => {
-                    queued.fetch_sub(messages.len(), Relaxed);
+                    let count = messages.len();
                     shared.send(messages);
+                    queued.fetch_sub(count, SeqCst);
                 }
                 Command::Snapshot(message, source) => {
                     let Some(to) = MemberId::new(message.to) else { continue };
@@ -145,7 +165,10 @@ async fn run(shared: Arc<Shared>, mut receiver: UnboundedReceiver<Command>, queu
                         None => shared.sink.snapshot_status(to, false),
                     }
                 }
-                Command::Peers(peers, removed) => shared.set_peers(peers, removed),
+                Command::Peers(peers, removed) => {
+                    shared.set_peers(peers, removed);
+                    queued.fetch_sub(1, SeqCst);
+                }
                 Command::Stop => {
                     shared.stop();
                     return;

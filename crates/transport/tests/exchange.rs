@@ -70,6 +70,30 @@ fn a_large_entry_crosses_whole() {
     }
 }
 
+/// Raft's log counts the bytes of its entries, not those of the buffers in which they came.
+#[test]
+fn an_entry_holds_no_more_memory_than_its_message() {
+    let (a, b, stranger) = (Member::start(1), Member::start(2), Member::start(3));
+    connect(&a, &b);
+    // It gets no stream, and posts its messages.
+    stranger.transport.set_peers(vec![b.address()], vec![]);
+    let mut sent = 0;
+    for from in [&a, &stranger] {
+        for kind in [MessageType::MsgApp, MessageType::MsgProp] {
+            for len in [10, 300, 20_000, 300_000] {
+                let mut message = append(from.id, 2, sent, &[vec![7; len].into()]);
+                message.r#type = kind as i32;
+                from.transport.send(vec![message]);
+                sent += 1;
+                wait("it arrives", || b.sink.received.load(SeqCst) == sent);
+                let data = b.sink.messages.lock().remove(0).entries.remove(0).data;
+                let held = data.try_into_mut().expect("it shares its buffer with nothing").capacity();
+                assert!(held < len + 64, "{held} bytes for {len}, {kind:?} of {}", from.id);
+            }
+        }
+    }
+}
+
 #[test]
 fn a_restarted_peer_is_found_again() {
     let listener = bind();

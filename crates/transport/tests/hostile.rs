@@ -197,3 +197,48 @@ fn bad_streams_are_closed_and_dialled_again() {
     still_works(&a, &b);
     assert_eq!(a.sink.received.load(SeqCst), 1);
 }
+
+#[test]
+fn a_peer_that_reads_nothing_holds_up_no_sender_and_loses_its_stream() {
+    let (a, c) = (Member::start(1), Member::start(3));
+    let deaf = PeerAddress { id: id_of(2), urls: vec![bad_peer(b"")] };
+    a.transport.set_peers(vec![deaf, c.address()], vec![]);
+    c.transport.set_peers(vec![a.address()], vec![]);
+    common::settle(&a, &c);
+    let mut stream = dial(&a);
+    stream.write_all(&request("GET /raft/stream/msgapp/2", HEADERS, b"")).expect("writes");
+    let mut status = [0; 12];
+    stream.read_exact(&mut status).expect("an answer");
+    assert_eq!(&status, b"HTTP/1.1 200");
+    let data = [vec![0; 1 << 20].into()];
+    for index in 0..100 {
+        a.transport.send(vec![common::append(1, 2, index, &data), heartbeat(1, 3, index)]);
+    }
+    wait("the other one hears all", || c.sink.received.load(SeqCst) == 100);
+    wait("the loss is reported", || a.sink.unreachable.lock().contains_key(&2));
+    assert!(std::io::copy(&mut stream, &mut std::io::sink()).expect("it ends") < 100 << 20);
+}
+
+#[test]
+fn a_stream_is_closed_when_it_is_silent_or_its_peer_is_dropped() {
+    for is_dropped in [false, true] {
+        let (a, listener) = (Member::start(1), common::bind());
+        let url = format!("http://{}", listener.local_addr().expect("address"));
+        a.transport.set_peers(vec![PeerAddress { id: id_of(2), urls: vec![url] }], vec![]);
+        let asks_for_stream = |mut stream: &TcpStream| {
+            let mut head = [0; 4096];
+            stream.read(&mut head).is_ok() && head.starts_with(b"GET /raft/stream/msgapp")
+        };
+        let mut stream =
+            listener.incoming().map_while(Result::ok).find(|stream| asks_for_stream(stream)).expect("dials");
+        stream.write_all(b"HTTP/1.1 200 OK\r\nX-Server-Version: 3.7.0\r\n\r\n\0").expect("writes");
+        wait("it is read", || a.transport.stats().heartbeat_bytes.load(SeqCst) == 1);
+        if is_dropped {
+            a.transport.set_peers(vec![], vec![]);
+            wait("heartbeats are refused", || stream.write_all(b"\0").is_err());
+        } else {
+            stream.set_read_timeout(Some(Duration::from_secs(30))).expect("timeout");
+            assert_eq!(stream.read(&mut [0]).expect("closed, not waited for"), 0);
+        }
+    }
+}

@@ -137,7 +137,8 @@ fn leftovers_of_a_crash_are_removed() {
         local_addr: None,
         clock: Arc::new(|| dolmen_env::Mono(1)),
         memory: dolmen_env::Memory::untold(),
-    });
+    })
+    .expect("has descriptors");
     let listener = dolmen_transport::PeerListener {
         socket: dolmen_net::Bound::Tcp(listener),
         tls: None,

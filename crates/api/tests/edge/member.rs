@@ -10,7 +10,9 @@ use bytes::Bytes;
 use dolmen_api::{Config, Edge, Forwarder, Listener, Mode, Options, PeerAnswer, Runtimes, serve};
 use dolmen_env::{Memory, Mono, RealClock, SimDisk};
 use dolmen_net::{Bound, Room};
-use dolmen_node::{Bootstrap, Handle, Layout, Member, PeerAddress, PeerSender, Running, StartOptions, spawn, start};
+use dolmen_node::{
+    Bootstrap, Handle, Layout, Member, NoStreams, PeerAddress, PeerSender, Running, StartOptions, spawn, start,
+};
 use dolmen_types::MemberId;
 
 /// Nobody to send anything to.
@@ -110,7 +112,8 @@ impl TestMember {
         };
         let started = start(disk.clone(), &options, node_config, RealClock::mono()).unwrap();
         let (runtimes, sinks) = Runtimes::new(2);
-        let running = spawn(started, disk, Arc::new(NoPeers), sinks, Memory::untold()).unwrap();
+        let running =
+            spawn(started, disk, Arc::new(NoPeers), Arc::new(NoStreams::default()), sinks, Memory::untold()).unwrap();
         let socket = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = socket.local_addr().unwrap();
         let listener = Listener { socket: Bound::Tcp(socket), mode, plain: true, tls: None, room: Room::new(1000) };

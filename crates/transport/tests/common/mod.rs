@@ -140,6 +140,15 @@ impl Member {
             local_addr: None,
             clock: Arc::new(move || Mono(1 + u64::try_from(start.elapsed().as_nanos()).expect("fits"))),
             memory: Memory::untold(),
+        })
+        .expect("has descriptors");
+        // Stands in for the node's thread.
+        let (streams, alive) = (transport.receiver(), Arc::downgrade(&transport));
+        std::thread::spawn(move || {
+            while alive.strong_count() > 0 {
+                streams.wait(Duration::from_millis(100));
+                streams.receive();
+            }
         });
         let sink = Arc::new(Recorder::default());
         let listener = PeerListener { socket: Bound::Tcp(listener), tls: tls.server, room: Room::new(4096) };
