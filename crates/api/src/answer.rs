@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 use prost::Message;
 
 use crate::body::Emitter;
@@ -17,7 +17,7 @@ use crate::status::{Code, Status};
 /// One encoded message.
 pub struct Answer {
     /// [`PREFIX`] reserved bytes, then the message or its beginning.
-    head: BytesMut,
+    head: Vec<u8>,
     /// The rest of the message, if it is in several pieces.
     rest: Vec<Bytes>,
     /// For the log: number of keys found or deleted; for a transaction, 1 if its comparisons succeeded.
@@ -39,8 +39,7 @@ impl Answer {
     pub fn within(message: &impl Message, budget: &Arc<Budget>) -> Result<Self, Status> {
         let len = message.encoded_len();
         check_len(len)?;
-        let mut hold = budget.hold();
-        hold.set(len)?;
+        budget.check(len)?;
         Ok(Self::new(message))
     }
 
@@ -50,15 +49,15 @@ impl Answer {
     }
 
     /// A buffer for the first `len` bytes of a message, to be filled and given to [`Answer::of`].
-    pub fn room(len: usize) -> BytesMut {
-        let mut head = BytesMut::with_capacity(PREFIX + len);
+    pub fn room(len: usize) -> Vec<u8> {
+        let mut head = Vec::with_capacity(PREFIX + len);
         head.put_bytes(0, PREFIX);
         head
     }
 
     /// Makes a response from `head`, a filled buffer from [`Answer::room`], and the remaining pieces, which are not
     /// copied.
-    pub fn of(head: BytesMut, rest: Vec<Bytes>) -> Self {
+    pub fn of(head: Vec<u8>, rest: Vec<Bytes>) -> Self {
         Self { head, rest, count: 0 }
     }
 
@@ -75,12 +74,12 @@ impl Answer {
         check_len(self.len())?;
         let prefix = prefix(self.len());
         self.head[..PREFIX].copy_from_slice(&prefix);
-        Ok((self.head.freeze(), self.rest))
+        Ok((self.head.into(), self.rest))
     }
 
     /// The message without the prefix; copied into one buffer if it is in several pieces.
-    pub fn into_message(mut self) -> Bytes {
-        let head = self.head.split_off(PREFIX).freeze();
+    pub fn into_message(self) -> Bytes {
+        let head = Bytes::from(self.head).slice(PREFIX..);
         if self.rest.is_empty() {
             return head;
         }

@@ -82,6 +82,14 @@ impl Budget {
         Hold { budget: self.clone(), bytes: 0 }
     }
 
+    /// Checks that there is room for a message of `len` bytes, without taking it.
+    ///
+    /// # Errors
+    /// The budget is exhausted.
+    pub fn check(self: &Arc<Self>, len: usize) -> Result<(), Status> {
+        if len < SMALL { Ok(()) } else { self.hold().set(len) }
+    }
+
     /// Counts the pieces of a response until the last of them is dropped.
     ///
     /// # Errors

@@ -9,13 +9,15 @@
 //! A slot's number contains a generation: a caller that gives up (deadline, cancelled call) frees its slot at once, and
 //! a late reply is dropped.
 //!
+//! Proposals go to the node in the same way: the pump hands in all that the runtime's connections have read since its last
+//! run ([`Mailbox::post`]).
+//!
 //! Linearizable reads share rounds: all callers that ask between two runs of the pump wait for the same `ReadIndex`. It
 //! is sent after all of them have arrived, so it confirms leadership for each. A member that leads alone needs no round.
 
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use dolmen_node::{Handle, Reply, ReplyAddress, Request, RequestError, Sink};
@@ -27,8 +29,6 @@ pub struct Mailbox {
     runtime: u16,
     slots: Mutex<Slots>,
     inbox: Mutex<Inbox>,
-    /// A caller waits for a read round that has not been requested yet.
-    reads_wanted: AtomicBool,
 }
 
 #[derive(Default)]
@@ -45,6 +45,8 @@ struct Slots {
     generation: u32,
     /// Slots waiting for the next read round.
     next_round: Vec<u64>,
+    /// Requests for the next run of the pump: no more than each connection reads in one turn.
+    posted: Vec<(Request, ReplyAddress)>,
 }
 
 struct Slot {
@@ -112,12 +114,7 @@ impl Slots {
 impl Mailbox {
     /// Creates the mailbox of the runtime with the given number.
     pub fn new(runtime: u16) -> Arc<Self> {
-        Arc::new(Self {
-            runtime,
-            slots: Mutex::default(),
-            inbox: Mutex::default(),
-            reads_wanted: AtomicBool::new(false),
-        })
+        Arc::new(Self { runtime, slots: Mutex::default(), inbox: Mutex::default() })
     }
 
     /// The number of the runtime.
@@ -137,6 +134,24 @@ impl Mailbox {
         Answer { mailbox: self.clone(), slot }
     }
 
+    /// Like [`Mailbox::call`], but the request leaves together with others, when the runtime's ready tasks have run.
+    pub fn post(self: &Arc<Self>, request: Request) -> Answer {
+        self.for_pump(|slots, slot| slots.posted.push((request, ReplyAddress { runtime: self.runtime, slot })))
+    }
+
+    /// Takes a slot, has `leave` note what it waits for, and makes the pump run.
+    fn for_pump(self: &Arc<Self>, leave: impl FnOnce(&mut Slots, u64)) -> Answer {
+        let mut slots = self.slots.lock();
+        let is_first = slots.posted.is_empty() && slots.next_round.is_empty();
+        let slot = slots.insert(State::Waiting(None));
+        leave(&mut slots, slot);
+        drop(slots);
+        if is_first {
+            self.wake_pump();
+        }
+        Answer { mailbox: self.clone(), slot }
+    }
+
     /// Waits until leadership is confirmed and everything committed before this call is applied here.
     ///
     /// # Errors
@@ -145,16 +160,7 @@ impl Mailbox {
         if node.leads_alone() {
             return Ok(());
         }
-        let answer = {
-            let mut slots = self.slots.lock();
-            let slot = slots.insert(State::Waiting(None));
-            slots.next_round.push(slot);
-            Answer { mailbox: self.clone(), slot }
-        };
-        if !self.reads_wanted.swap(true, Ordering::AcqRel) {
-            self.wake_pump();
-        }
-        match answer.await {
+        match self.for_pump(|slots, slot| slots.next_round.push(slot)).await {
             Reply::ReadReady(result) => result,
             _ => Err(RequestError::Stopped),
         }
@@ -166,9 +172,9 @@ impl Mailbox {
         Bell { mailbox: self.clone(), slot }
     }
 
-    /// A future that distributes replies and requests read rounds until the runtime ends.
+    /// A future that distributes replies and hands in requests until the runtime ends.
     pub fn pump(self: &Arc<Self>, node: Handle) -> Pump {
-        Pump { mailbox: self.clone(), node, wake: Vec::new() }
+        Pump { mailbox: self.clone(), node, wake: Vec::new(), posted: Vec::new() }
     }
 
     fn wake_pump(&self) {
@@ -198,39 +204,35 @@ impl Sink for Letterbox {
 pub struct Pump {
     mailbox: Arc<Mailbox>,
     node: Handle,
-    /// Kept to reuse its memory.
+    /// Kept to reuse their memory.
     wake: Vec<Waker>,
+    posted: Vec<(Request, ReplyAddress)>,
 }
 
 impl Future for Pump {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        let Self { mailbox, node, wake } = &mut *self;
+        let Self { mailbox, node, wake, posted } = &mut *self;
         let batches = {
             let mut inbox = mailbox.inbox.lock();
-            // Must precede the check for wanted reads: a caller that registers after the check then finds a waker.
+            // Must precede the check for requests: a caller that registers after the check then finds a waker.
             inbox.pump = Some(cx.waker().clone());
             std::mem::take(&mut inbox.batches)
         };
-        if !batches.is_empty() {
-            let mut slots = mailbox.slots.lock();
-            for (slot, reply) in batches.into_iter().flatten() {
-                slots.answer(slot, reply, wake);
-            }
+        let mut slots = mailbox.slots.lock();
+        for (slot, reply) in batches.into_iter().flatten() {
+            slots.answer(slot, reply, wake);
         }
-        for waker in wake.drain(..) {
-            waker.wake();
+        std::mem::swap(posted, &mut slots.posted);
+        if !slots.next_round.is_empty() {
+            let round = State::Round(std::mem::take(&mut slots.next_round));
+            posted.push((Request::ReadIndex, ReplyAddress { runtime: mailbox.runtime, slot: slots.insert(round) }));
         }
-        if mailbox.reads_wanted.swap(false, Ordering::AcqRel) {
-            let round = {
-                let mut slots = mailbox.slots.lock();
-                let waiting = std::mem::take(&mut slots.next_round);
-                (!waiting.is_empty()).then(|| slots.insert(State::Round(waiting)))
-            };
-            if let Some(slot) = round {
-                node.submit(Request::ReadIndex, ReplyAddress { runtime: mailbox.runtime, slot });
-            }
+        drop(slots);
+        wake.drain(..).for_each(Waker::wake);
+        if !posted.is_empty() {
+            node.submit_all(posted.drain(..));
         }
         Poll::Pending
     }
@@ -310,7 +312,7 @@ impl Drop for Bell {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::AtomicUsize;
+    use std::sync::atomic::{AtomicUsize, Ordering};
     use std::task::Wake;
 
     use super::*;

@@ -17,6 +17,7 @@ use crate::body::{Body, RequestBody};
 use crate::call::{Call, Transport};
 use crate::frame::{self, MessageReader};
 use crate::methods::{self, Method};
+use crate::seldom::seldom;
 use crate::server::{Deadline, Local};
 use crate::slow;
 use crate::stats::CallGuard;
@@ -54,7 +55,7 @@ pub async fn answer(
             return frame::error_response(&status);
         }
     };
-    let budget = call.local.server.budget.clone();
+    let budget = &call.local.server.budget;
     let mut requests = MessageReader::new(body, call.encoding, call.local.config().max_message_bytes(), budget.hold());
     if method.info().is_stream() {
         return stream(call, requests, guard);
@@ -129,12 +130,18 @@ fn stream(call: Call, requests: MessageReader, guard: CallGuard) -> Response<Bod
 async fn while_allowed(call: &Call, work: impl Future<Output = Result<(), Status>>) -> Result<(), Status> {
     let mut stopping = call.local.server.stopping.clone();
     let ends_with_server = !call.method.is_finite();
+    let interrupted = async {
+        tokio::select! {
+            biased;
+            status = unfit(call) => status,
+            _ = stopping.wait_for(|stopping| *stopping), if ends_with_server => status::STOPPED,
+            () = sleep_until(call.deadline) => status::DEADLINE_EXCEEDED,
+        }
+    };
     tokio::select! {
         biased;
         result = work => result,
-        status = unfit(call) => Err(status),
-        _ = stopping.wait_for(|stopping| *stopping), if ends_with_server => Err(status::STOPPED),
-        () = sleep_until(call.deadline) => Err(status::DEADLINE_EXCEEDED),
+        status = seldom(interrupted) => Err(status),
     }
 }
 

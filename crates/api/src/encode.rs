@@ -4,7 +4,7 @@
 //! are copied together, large ones are sent without a copy. Every function here must produce the same bytes as prost
 //! (tested below).
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 use dolmen_auth::Identity;
 use dolmen_proto::etcdserverpb::ResponseHeader;
 use prost::Message;
@@ -95,9 +95,9 @@ impl RangeBody<'_> {
 /// A message assembled from copied small parts and shared large ones.
 struct Pieces {
     /// The first piece, which has room for a prefix, once it is complete.
-    head: Option<BytesMut>,
+    head: Option<Vec<u8>>,
     done: Vec<Bytes>,
-    buf: BytesMut,
+    buf: Vec<u8>,
     /// Bytes still to be copied. Buffers are not made larger than that, because a response keeps them until it is read.
     left: usize,
 }
@@ -121,19 +121,19 @@ impl Pieces {
 
     fn cut(&mut self) {
         self.left = self.left.saturating_sub(self.buf.len());
-        let next = BytesMut::with_capacity(self.left.min(CHUNK));
+        let next = Vec::with_capacity(self.left.min(CHUNK));
         let full = std::mem::replace(&mut self.buf, next);
         if self.head.is_none() {
             self.head = Some(full);
         } else if !full.is_empty() {
-            self.done.push(full.freeze());
+            self.done.push(full.into());
         }
     }
 
     fn finish(mut self) -> Answer {
         let Some(head) = self.head else { return Answer::of(self.buf, self.done) };
         if !self.buf.is_empty() {
-            self.done.push(self.buf.freeze());
+            self.done.push(self.buf.into());
         }
         Answer::of(head, self.done)
     }
@@ -186,8 +186,7 @@ pub fn raft_request(id: u64, command: Command, message: &[u8], who: Option<&Iden
     // An etcd member stops at an entry without a request it knows, so this adds a request to list the alarms.
     let for_others: &[u8] = if command == Command::Purge { &[ALARM_TAG, 0] } else { &[] };
     let len = for_others.len() + encoded_len_varint(tag) + encoded_len_varint(message.len() as u64) + message.len();
-    let mut buf =
-        BytesMut::with_capacity(len + HEADER_TAG.len() + encoded_len_varint(header as u64) + header + OWN_LEN);
+    let mut buf = Vec::with_capacity(len + HEADER_TAG.len() + encoded_len_varint(header as u64) + header + OWN_LEN);
     buf.put_slice(for_others);
     // Fields are written in the order of their numbers, although any order would be valid.
     let before = tag < 100 << 3;
@@ -214,7 +213,7 @@ pub fn raft_request(id: u64, command: Command, message: &[u8], who: Option<&Iden
     }
     buf.put_slice(&TIME_TAG);
     buf.put_u64_le(time);
-    buf.freeze()
+    buf.into()
 }
 
 #[cfg(test)]

@@ -37,6 +37,7 @@ use tokio::time::{Instant, Sleep};
 use crate::body::{Body, Inbox, Next, RequestBody, StreamBody};
 use crate::call::Transport;
 use crate::edge::{self, Mode};
+use crate::seldom::seldom;
 use crate::server::{Config, Local};
 use crate::status::Status;
 use crate::{dispatch, frame, http_mux};
@@ -86,9 +87,9 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(io: S, service: Service, s
         tokio::select! {
             biased;
             () = &mut connection => break (false, false),
-            _ = stopping.wait_for(|stopping| *stopping) => break (true, false),
-            () = seat.asked_to_leave() => break (true, true),
-            () = budget.pressed() => if connection.stands_still() { return },
+            _ = seldom(stopping.wait_for(|stopping| *stopping)) => break (true, false),
+            () = seldom(seat.asked_to_leave()) => break (true, true),
+            () = seldom(budget.pressed()) => if connection.stands_still() { return },
         }
     };
     if has_to_go {
@@ -225,7 +226,7 @@ struct Over;
 struct Connection<'a, S> {
     io: S,
     seat: &'a Seat,
-    service: Arc<Service>,
+    service: Service,
     session: Session,
     calls: Slab<Call>,
     /// The wakers of the calls, by slot.
@@ -268,7 +269,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         Self {
             io,
             seat,
-            service: Arc::new(service),
+            service,
             session,
             calls: Slab::new(),
             wakers: Vec::new(),
@@ -375,7 +376,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             }
         };
         let is_coming = inbox.is_some();
-        let work = Work::Answering(Box::pin(answer(self.service.clone(), head, body)));
+        let work = answer(&self.service, head, body);
         let slot = self.calls.insert(Call { stream, inbox, work, _open: self.seat.open() });
         self.session.accept(stream, slot);
         if slot == self.wakers.len() {
@@ -596,15 +597,16 @@ fn page(session: &mut Session, stream: StreamId, head: &http::response::Parts, b
     session.finish(stream, [None, None]);
 }
 
-async fn answer(service: Arc<Service>, head: Head, body: RequestBody) -> Response<Body> {
-    let Service { local, transport, mode } = &*service;
+fn answer(service: &Service, head: Head, body: RequestBody) -> Work {
+    let (local, transport, mode) = (service.local.clone(), service.transport.clone(), service.mode);
     let speaks_grpc = matches!(mode, Mode::GrpcAndHttp | Mode::Grpc);
     if speaks_grpc && frame::is_grpc(head.get("content-type").unwrap_or_default()) {
-        return dispatch::call(local.clone(), transport.clone(), head, body).await;
+        return Work::Answering(Box::pin(dispatch::call(local, transport, head, body)));
     }
-    let Some(parts) = parts(&head) else { return http_mux::error(StatusCode::BAD_REQUEST, "400 Bad Request") };
-    // Boxed because it is rare and large: see `edge::page`.
-    Box::pin(page_behind_request(local.clone(), Request::from_parts(parts, body), *mode, transport)).await
+    Work::Answering(Box::pin(async move {
+        let Some(parts) = parts(&head) else { return http_mux::error(StatusCode::BAD_REQUEST, "400 Bad Request") };
+        page_behind_request(local, Request::from_parts(parts, body), mode, &transport).await
+    }))
 }
 
 /// Answers a request for a page after the announced body has arrived, even if it is not needed: curl treats a response

@@ -25,11 +25,10 @@ impl Call {
     /// # Errors
     /// An unknown or expired token.
     pub async fn identify(&self) -> Result<Option<Identity>, Status> {
-        let auth = self.local.node().auth();
-        if !auth.is_enabled() {
+        if !self.local.node().is_auth_enabled() {
             return Ok(None);
         }
-        let Some(token) = self.caller.bare_token()? else { return Ok(self.certified(&auth)) };
+        let Some(token) = self.caller.bare_token()? else { return Ok(self.certified(&self.local.node().auth())) };
         if let Some(signed) = &self.local.config().signed_tokens {
             let identity = signed.identity(token, now());
             return identity.map(Some).map_err(|why| {
@@ -66,7 +65,7 @@ impl Call {
     /// The errors of [`Call::identify`]; an anonymous call; a user who is not root.
     pub async fn authorise(&self) -> Result<(), Status> {
         let access = self.method.info().access;
-        if matches!(access, Access::Anyone | Access::Request) || !self.local.node().auth().is_enabled() {
+        if matches!(access, Access::Anyone | Access::Request) || !self.local.node().is_auth_enabled() {
             return Ok(());
         }
         if access == Access::User { self.is_known().await } else { self.is_root().await }
@@ -95,6 +94,9 @@ impl Call {
     /// # Errors
     /// The errors of [`Call::identify`]; keys that this user may not read.
     pub async fn may_read(&self, key: &[u8], range_end: &[u8]) -> Result<Option<Identity>, Status> {
+        if !self.local.node().is_auth_enabled() {
+            return Ok(None);
+        }
         let who = self.identify().await?;
         self.local.node().auth().check_range(who.as_ref(), key, range_end, dolmen_auth::Access::Read)?;
         Ok(who)
@@ -105,7 +107,7 @@ impl Call {
     /// # Errors
     /// The errors of [`Call::identify`]; a key that this user may not access.
     pub async fn may_on_lease(&self, lease: Option<LeaseId>, access: dolmen_auth::Access) -> Result<(), Status> {
-        if !self.local.node().auth().is_enabled() {
+        if !self.local.node().is_auth_enabled() {
             return Ok(());
         }
         let who = self.identify().await?;

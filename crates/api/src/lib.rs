@@ -73,6 +73,7 @@ mod pipe;
 mod porch;
 pub mod prometheus;
 mod propose;
+mod seldom;
 mod server;
 mod signed_tokens;
 mod slow;

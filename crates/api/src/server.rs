@@ -261,7 +261,7 @@ impl Local {
 
     /// A response header; revision 0 means the current one.
     pub fn header(&self, revision: i64) -> ResponseHeader {
-        let revision = if revision == 0 { self.node().reader().revision() } else { revision };
+        let revision = if revision == 0 { self.node().revision() } else { revision };
         ResponseHeader { revision, ..self.header_without_revision() }
     }
 
@@ -320,7 +320,7 @@ impl Local {
             return Err(status::REQUEST_TOO_LARGE);
         }
         let kind = if command == Command::LeaseRevoke { ProposeKind::LeaseRevoke } else { ProposeKind::Normal };
-        let answer = self.mailbox.call(self.node(), Request::Propose { id, data, kind });
+        let answer = self.mailbox.post(Request::Propose { id, data, kind });
         // As in etcd, a caller's deadline that passes while waiting for the log gives the server's own timeout error.
         match within(deadline, status::TIMEOUT, answer).await? {
             Reply::Applied(result) => result.map_err(Status::from),
@@ -332,7 +332,7 @@ impl Local {
     pub fn propose_unheard(&self, command: Command, message: &[u8], who: Option<&Identity>) {
         let id = self.node().next_id();
         let data = encode::raft_request(id, command, message, who, RealClock::unix_millis());
-        drop(self.mailbox.call(self.node(), Request::Propose { id, data, kind: ProposeKind::Normal }));
+        drop(self.mailbox.post(Request::Propose { id, data, kind: ProposeKind::Normal }));
     }
 
     /// Sends a request whose reply is [`Reply::Done`].

@@ -78,10 +78,11 @@ pub async fn admit(call: &Call, cost: u64) -> Result<(), Status> {
     }
     // A negative value means no quota.
     let Ok(quota) = u64::try_from(quota(local.config().quota_bytes)) else { return Ok(()) };
-    if local.node().reader().sizes().live_bytes + cost < quota {
+    if local.node().live_bytes() + cost < quota {
         return Ok(());
     }
-    raise_alarm(call).await;
+    // Boxed because it is rare, so that the future of a write stays small.
+    Box::pin(raise_alarm(call)).await;
     Err(status::NO_SPACE)
 }
 

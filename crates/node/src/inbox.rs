@@ -8,10 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dolmen_env::{Mono, RealClock};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::node::{Input, Patience};
 use crate::peers::PeerReceiver;
+use crate::request::{Request, Submission};
 
 /// Limit for the data of waiting proposals and peers' entries. Small items, and results of work that the node itself has
 /// handed out, are bounded elsewhere. Above the limit, callers' proposals are rejected, and peers' messages are dropped as
@@ -26,34 +27,44 @@ pub struct Inbox {
 #[derive(Default)]
 struct State {
     queue: VecDeque<Input>,
-    /// Bytes counted by `push_counted`.
+    /// What counts for [`MAX_BYTES`].
     bytes: usize,
     /// What the consumer sleeps through, and where, if it sleeps.
     sleeping: Option<(Patience, Arc<dyn PeerReceiver>)>,
 }
 
+impl State {
+    /// Counts an item, and returns what to queue for it.
+    fn admit(&mut self, item: Input) -> Option<Input> {
+        let (bytes, caller) = match &item {
+            Input::Submit(Submission { request: Request::Propose { data, .. }, completion, .. }) => {
+                (data.len(), Some(*completion))
+            }
+            Input::Peer(message) => (message.entries.iter().map(|entry| entry.data.len()).sum(), None),
+            _ => (0, None),
+        };
+        if self.bytes + bytes > MAX_BYTES {
+            return caller.map(Input::Overflow);
+        }
+        self.bytes += bytes;
+        Some(item)
+    }
+}
+
 impl Inbox {
     /// Appends an item; never blocks.
     pub fn push(&self, item: Input) {
-        let state = self.state.lock();
-        self.put(state, item);
+        self.extend([item]);
     }
 
-    /// Appends an item of `bytes` bytes. Returns false, and drops it, if more than [`MAX_BYTES`] would then be waiting.
-    #[must_use]
-    pub fn push_counted(&self, item: Input, bytes: usize) -> bool {
-        let mut state = self.state.lock();
-        if state.bytes.saturating_add(bytes) > MAX_BYTES {
-            return false;
+    /// Appends items, within [`MAX_BYTES`].
+    pub fn extend(&self, items: impl IntoIterator<Item = Input>) {
+        let (mut state, mut sleeper) = (self.state.lock(), None);
+        for item in items {
+            let Some(item) = state.admit(item) else { continue };
+            sleeper = sleeper.or_else(|| state.sleeping.take_if(|(patience, _)| !patience.covers(&item)));
+            state.queue.push_back(item);
         }
-        state.bytes += bytes;
-        self.put(state, item);
-        true
-    }
-
-    fn put(&self, mut state: MutexGuard<'_, State>, item: Input) {
-        let sleeper = state.sleeping.take_if(|(patience, _)| !patience.covers(&item));
-        state.queue.push_back(item);
         drop(state);
         if let Some((_, streams)) = sleeper {
             streams.wake();
@@ -88,26 +99,33 @@ impl Inbox {
 
 #[cfg(test)]
 mod tests {
+    use dolmen_proto::raftpb::{Entry, Message};
+
     use super::*;
+    use crate::{ProposeKind, ReplyAddress};
 
     fn no_streams() -> Arc<dyn PeerReceiver> {
         Arc::new(crate::NoStreams::default())
     }
 
-    fn ids(taken: &VecDeque<Input>) -> Vec<u64> {
-        taken.iter().map(|input| if let Input::Hashed(id) = input { *id } else { 0 }).collect()
-    }
-
     #[test]
     fn what_is_counted_has_an_end_until_it_is_taken() {
+        let proposal = |bytes| {
+            let request = Request::Propose { id: 1, data: vec![0; bytes].into(), kind: ProposeKind::Normal };
+            Input::Submit(Submission { request, completion: ReplyAddress { runtime: 0, slot: 0 }, since: Mono(0) })
+        };
+        let entries = vec![Entry { data: "ab".into(), ..Entry::default() }];
+        let append = || Input::Peer(Message { entries: entries.clone(), ..Message::default() });
         let inbox = Inbox::default();
-        assert!(inbox.push_counted(Input::Hashed(1), MAX_BYTES - 1));
-        assert!(!inbox.push_counted(Input::Hashed(2), 2));
-        inbox.push(Input::Hashed(3));
-        let mut taken = VecDeque::new();
-        inbox.take(&mut taken, &no_streams(), Mono(0), Patience::default());
-        assert_eq!(ids(&taken), [1, 3]);
-        assert!(inbox.push_counted(Input::Hashed(4), 2));
+        let take = || {
+            let mut taken = VecDeque::new();
+            inbox.take(&mut taken, &no_streams(), Mono(0), Patience::default());
+            Vec::from(taken)
+        };
+        inbox.extend([proposal(MAX_BYTES - 1), proposal(2), append(), Input::Hashed(3)]);
+        assert!(matches!(take()[..], [Input::Submit(_), Input::Overflow(_), Input::Hashed(3)]));
+        inbox.extend([proposal(2), append()]);
+        assert!(matches!(take()[..], [Input::Submit(_), Input::Peer(_)]));
     }
 
     #[test]

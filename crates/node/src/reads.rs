@@ -66,10 +66,14 @@ impl<T> Reads<T> {
         !self.waiting.is_empty()
     }
 
+    /// Whether a question is under way, so that new readers wait for its answer.
+    pub(crate) fn is_asking(&self, now: Mono) -> bool {
+        !self.asked.is_empty() && self.asked_at.is_some_and(|at| now.since(at) < RETRY_NANOS)
+    }
+
     /// The context with which to ask raft now, if a question is due.
     pub(crate) fn ask(&mut self, now: Mono) -> Option<Bytes> {
-        let under_way = !self.asked.is_empty() && self.asked_at.is_some_and(|at| now.since(at) < RETRY_NANOS);
-        if under_way || (self.asked.is_empty() && self.waiting.is_empty()) {
+        if self.is_asking(now) || (self.asked.is_empty() && self.waiting.is_empty()) {
             return None;
         }
         self.next_context += 1;

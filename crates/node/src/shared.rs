@@ -90,6 +90,9 @@ pub struct Shared {
     membership: RwLock<Arc<Membership>>,
     alarms: RwLock<Arc<Vec<AlarmMember>>>,
     auth: RwLock<Arc<Auth>>,
+    /// Copies of what every request asks for. Even a shared lock moves its memory from core to core.
+    auth_enabled: AtomicBool,
+    live_bytes: AtomicU64,
     tokens: Arc<Tokens>,
     times: Arc<Times>,
     purges: Arc<Purges>,
@@ -126,6 +129,8 @@ impl Shared {
             membership: RwLock::default(),
             alarms: RwLock::default(),
             auth: RwLock::default(),
+            auth_enabled: AtomicBool::new(false),
+            live_bytes: AtomicU64::new(machine.store().log_ref().sizes().live_bytes),
             tokens: machine.tokens().clone(),
             times: machine.times().clone(),
             purges: machine.purges().clone(),
@@ -222,7 +227,13 @@ impl Shared {
     }
 
     pub(crate) fn set_auth(&self, auth: Auth) {
-        *self.auth.write() = Arc::new(auth);
+        let mut published = self.auth.write();
+        self.auth_enabled.store(auth.is_enabled(), Ordering::Release);
+        *published = Arc::new(auth);
+    }
+
+    pub(crate) fn set_live_bytes(&self, bytes: u64) {
+        self.live_bytes.store(bytes, Ordering::Relaxed);
     }
 
     pub(crate) fn set_alarms(&self, alarms: Vec<AlarmMember>) {
@@ -271,12 +282,14 @@ impl Handle {
 
     /// Hands a request in. The answer comes to `completion`, once.
     pub fn submit(&self, request: Request, completion: ReplyAddress) {
+        self.submit_all([(request, completion)]);
+    }
+
+    /// Hands in several requests, with one wake-up.
+    pub fn submit_all(&self, requests: impl IntoIterator<Item = (Request, ReplyAddress)>) {
         let since = (self.clock)();
-        let bytes = if let Request::Propose { data, .. } = &request { data.len() } else { 0 };
-        let submission = Input::Submit(Submission { request, completion, since });
-        if !self.shared.inbox.push_counted(submission, bytes) {
-            self.shared.inbox.push(Input::Overflow(completion));
-        }
+        let input = |(request, completion)| Input::Submit(Submission { request, completion, since });
+        self.shared.inbox.extend(requests.into_iter().map(input));
     }
 
     /// See [`Shared::renew_lease`].
@@ -292,6 +305,21 @@ impl Handle {
     /// A reader of the current key space. Get a new one for each use, because a snapshot from the leader replaces it.
     pub fn reader(&self) -> dolmen_mvcc::Reader {
         self.shared.reader.read().clone()
+    }
+
+    /// The current revision of the key space.
+    pub fn revision(&self) -> i64 {
+        self.shared.reader.read().revision()
+    }
+
+    /// Bytes that count for the quota, including all writes that this member has answered.
+    pub fn live_bytes(&self) -> u64 {
+        self.shared.live_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Whether authentication is enabled in [`Handle::auth`].
+    pub fn is_auth_enabled(&self) -> bool {
+        self.shared.auth_enabled.load(Ordering::Acquire)
     }
 
     /// The current state of this node.
@@ -475,9 +503,7 @@ impl Handle {
 
 impl RaftSink for Handle {
     fn receive(&self, message: Message) {
-        let bytes = message.entries.iter().map(|entry| entry.data.len()).sum();
-        // If the inbox is full, the message is dropped as on a network; raft recovers from that.
-        let _kept = self.shared.inbox.push_counted(Input::Peer(message), bytes);
+        self.shared.inbox.push(Input::Peer(message));
     }
 
     fn has_room_for(&self, bytes: u64) -> bool {

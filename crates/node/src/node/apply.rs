@@ -283,6 +283,7 @@ impl Node {
             learner,
             self.proposals.waiting(),
         );
+        self.cx.shared.set_live_bytes(self.machine.store().log_ref().sizes().live_bytes);
         let stats = self.hub.stats();
         let metrics = &self.cx.shared.metrics;
         metrics.watch_streams.set(stats.streams);

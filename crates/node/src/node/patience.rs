@@ -5,28 +5,39 @@ use dolmen_raft::{ProgressState, Role, Storage};
 
 use super::publication::Publication;
 use super::{Input, Node};
+use crate::request::Request;
 
 /// Inputs that bring an idle node nothing to do. They may wait for the next input that does, or for the next tick. For each
 /// write of a single caller, this spares every member a wake-up.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Patience {
-    /// Nothing waits for the log: a follower's answers leave without the node ([`super::WalJob::answers`]), and all committed
-    /// entries are durable here.
+    /// Nothing waits for the log: a follower's answers leave without the node ([`super::WalJob::answers`]), a leader has not
+    /// heard from its followers yet, and all committed entries are durable here.
     log: bool,
     /// Nothing waits for followers: all entries are committed and sent to all of them, and no read is unconfirmed.
     answers: bool,
+    /// Proposals are being gathered, and a turn is due when that ends.
+    proposals: bool,
+    /// Readers have to wait for the answer to the last question.
+    reads: bool,
 }
 
 impl Patience {
     #[cfg(test)]
     pub(crate) fn for_log() -> Self {
-        Self { log: true, answers: false }
+        Self { log: true, ..Self::default() }
     }
 
     /// Whether this input can wait.
     pub fn covers(self, input: &Input) -> bool {
         match input {
             Input::WalDone(_) => self.log,
+            Input::Submit(submission) => match submission.request {
+                Request::Propose { .. } => self.proposals,
+                Request::ReadIndex => self.reads,
+                _ => false,
+            },
+            Input::Peer(message) if message.r#type == MessageType::MsgProp as i32 => self.proposals,
             Input::Peer(message) if !message.reject => {
                 let kind = message.r#type;
                 self.answers && (kind == MessageType::MsgAppResp as i32 || kind == MessageType::MsgHeartbeatResp as i32)
@@ -44,11 +55,17 @@ impl Node {
             && status.transferee == dolmen_raft::NONE
             && matches!(self.publication, Publication::Done);
         let last = self.raft.raft().last_index();
+        let waits_for_others = match status.role {
+            Role::Follower => status.leader_id != dolmen_raft::NONE,
+            Role::Leader => {
+                !self.is_only_voter() && self.raft.progress().all(|(_, progress)| progress.matched <= status.commit)
+            }
+            _ => false,
+        };
         Patience {
-            log: is_calm
-                && status.role == Role::Follower
-                && status.leader_id != dolmen_raft::NONE
-                && status.commit <= self.raft.storage().last_index(),
+            log: is_calm && waits_for_others && status.commit <= self.raft.storage().last_index(),
+            proposals: is_calm && self.proposals.wake_at().is_some(),
+            reads: is_calm && self.reads.is_asking(self.cx.now),
             answers: is_calm
                 && status.role == Role::Leader
                 && status.commit == last

@@ -36,6 +36,9 @@ const MAX_PENDING_BYTES: usize = 512 << 20;
 const MAX_PENDING: usize = 200_000;
 /// Entries forwarded or proposed in one message.
 const MAX_PROPOSAL_BYTES: usize = 1 << 20;
+/// After a batch of this many entries, the next one waits for as long again as that one took, within [`GATHER_NANOS`]. Busy
+/// callers otherwise form two groups, each of which waits for the other's sync: for as long, but with twice as many syncs.
+const CROWD: usize = 8;
 
 /// The content of a log entry, and the id under which its outcome is returned.
 #[derive(Clone)]
@@ -120,6 +123,14 @@ pub(super) enum Sent {
     Done,
 }
 
+/// A batch that was given to raft.
+#[derive(Default)]
+struct Batch {
+    appended: Mono,
+    entries: usize,
+    committed: Option<Mono>,
+}
+
 /// All proposals of this member that have no outcome yet.
 #[derive(Default)]
 pub(super) struct Proposals {
@@ -137,9 +148,8 @@ pub(super) struct Proposals {
     deadlines: VecDeque<(Mono, u64)>,
     /// Proposals that other members have forwarded to this leader, for its next batch.
     passed_on: Vec<Message>,
-    /// When the last batch was appended.
-    appended: Mono,
-    /// The latest time for the next batch, if anything waits for it.
+    last: Batch,
+    /// The latest time for the next batch, if anything waits for it or is expected.
     due: Option<Mono>,
 }
 
@@ -227,8 +237,15 @@ impl Proposals {
 
     /// Whether new proposals wait for the leader's last batch; `committed` tells whether that is committed.
     fn gathers(&mut self, committed: bool, now: Mono) -> bool {
-        let due = Mono(self.appended.0 + GATHER_NANOS);
-        let waits = !committed && now < due && !(self.queued.is_empty() && self.passed_on.is_empty());
+        let last = &mut self.last;
+        let is_crowded = last.entries >= CROWD;
+        let nanos = match (committed, is_crowded) {
+            (false, _) => GATHER_NANOS,
+            (true, true) => GATHER_NANOS.min(2 * last.committed.get_or_insert(now).since(last.appended)),
+            (true, false) => 0,
+        };
+        let due = Mono(last.appended.0 + nanos);
+        let waits = now < due && (is_crowded || !self.queued.is_empty() || !self.passed_on.is_empty());
         self.due = waits.then_some(due);
         waits
     }
@@ -408,7 +425,7 @@ impl Node {
             if entries.is_empty() {
                 break;
             }
-            self.proposals.appended = self.cx.now;
+            self.proposals.last = Batch { appended: self.cx.now, entries: entries.len(), committed: None };
             has_appended = led.is_some();
             if let Err(dolmen_raft::Error::ProposalDropped) = self.raft.propose_entries(entries) {
                 // There is no leader at the moment.
@@ -460,6 +477,24 @@ mod tests {
         assert!(proposals.expired(Mono(4)).is_none());
         assert_eq!(proposals.answered(2), Some(completion(2)), "its answer comes later");
         assert_eq!(proposals.expired(Mono(9)).map(|expired| expired.completion), Some(completion(4)));
+    }
+
+    #[test]
+    fn only_a_crowd_is_waited_for_and_no_longer_than_its_last_batch_took() {
+        let after = |entries| Proposals {
+            last: Batch { appended: Mono(1000), entries, committed: None },
+            ..Proposals::default()
+        };
+        let mut few = after(CROWD - 1);
+        assert!(!few.gathers(false, Mono(1100)), "nothing to wait for");
+        few.take(Proposal::Normal { id: 1, data: Bytes::new() }, ReplyAddress { runtime: 0, slot: 0 }, Mono(1200));
+        assert!(few.gathers(false, Mono(1200)) && !few.gathers(true, Mono(1300)));
+
+        let mut crowd = after(CROWD);
+        assert!(crowd.gathers(true, Mono(1300)) && crowd.gathers(true, Mono(1599)));
+        assert_eq!(crowd.wake_at(), Some(Mono(1600)));
+        assert!(!crowd.gathers(true, Mono(1600)) && crowd.wake_at().is_none());
+        assert!(!after(CROWD).gathers(true, Mono(1000 + GATHER_NANOS)), "a slow disk has gathered enough");
     }
 
     /// A member without a leader, and clients that retry for hours.
