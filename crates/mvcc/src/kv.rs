@@ -7,7 +7,7 @@
 //! field  1 key   2 create_revision   3 mod_revision   4 version   5 value   6 lease
 //! ```
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 
 const KEY: u8 = 1 << 3 | 2;
 const CREATE_REVISION: u8 = 2 << 3;
@@ -32,12 +32,12 @@ fn varint_len(value: u64) -> usize {
     (63 - (value | 1).leading_zeros() as usize) / 7 + 1
 }
 
-fn put_varint(into: &mut BytesMut, mut value: u64) {
+fn put_varint(into: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
-        into.put_u8(value as u8 | 0x80);
+        into.push(value as u8 | 0x80);
         value >>= 7;
     }
-    into.put_u8(value as u8);
+    into.push(value as u8);
 }
 
 fn bytes_len(bytes: &[u8]) -> usize {
@@ -57,7 +57,7 @@ impl<'a> KeyValueRef<'a> {
             + int_len(self.version)
             + bytes_len(self.value)
             + int_len(self.lease);
-        let mut out = BytesMut::with_capacity(len);
+        let mut out = Vec::with_capacity(len);
         put_bytes(&mut out, KEY, self.key);
         put_int(&mut out, CREATE_REVISION, self.create_revision);
         put_int(&mut out, MOD_REVISION, self.mod_revision);
@@ -65,7 +65,7 @@ impl<'a> KeyValueRef<'a> {
         put_bytes(&mut out, VALUE, self.value);
         put_int(&mut out, LEASE, self.lease);
         debug_assert_eq!(out.len(), len);
-        out.freeze()
+        out.into()
     }
 
     /// Decodes any valid protobuf encoding: fields may be in any order, the last one of a kind counts, and unknown ones are
@@ -105,21 +105,21 @@ pub(crate) fn leading_key(payload: &Bytes, len: usize) -> Bytes {
 }
 
 /// Appends the payload of a tombstone, a `KeyValue` with only its key.
-pub(crate) fn put_key(out: &mut BytesMut, key: &[u8]) {
+pub(crate) fn put_key(out: &mut Vec<u8>, key: &[u8]) {
     put_bytes(out, KEY, key);
 }
 
-fn put_bytes(out: &mut BytesMut, tag: u8, bytes: &[u8]) {
+fn put_bytes(out: &mut Vec<u8>, tag: u8, bytes: &[u8]) {
     if !bytes.is_empty() {
-        out.put_u8(tag);
+        out.push(tag);
         put_varint(out, bytes.len() as u64);
         out.put_slice(bytes);
     }
 }
 
-fn put_int(out: &mut BytesMut, tag: u8, value: i64) {
+fn put_int(out: &mut Vec<u8>, tag: u8, value: i64) {
     if value != 0 {
-        out.put_u8(tag);
+        out.push(tag);
         put_varint(out, value as u64);
     }
 }

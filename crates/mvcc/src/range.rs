@@ -224,7 +224,8 @@ const TOGETHER: usize = 64;
 fn load(items: &mut [Item], read: ReadFirst<'_>, budget: &mut Budget) -> Result<usize, RangeError> {
     let is_logged = |item: &&Item| matches!(item.content, Content::Logged);
     let lacking = items.iter().take(TOGETHER).take_while(is_logged);
-    let revs: Vec<Revision> = lacking.map(|item| item.found.modified).collect();
+    let mut revs = Vec::with_capacity(TOGETHER);
+    revs.extend(lacking.map(|item| item.found.modified));
     if let Some(first) = revs.first() {
         let payloads = read(&revs, budget.take())?;
         if payloads.is_empty() {

@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use dolmen_revlog::{Sizes, Tables};
 use dolmen_types::{Event, Index as RaftIndex, KeyRange, Revision, Term};
 
@@ -208,12 +208,12 @@ impl Reader {
         let key = log.described(rev).map(|(meta, _)| meta.key).or_else(|| self.key_of(rev));
         // Compaction has removed the key, so its revision can no longer be read either.
         let key = key.ok_or(RangeError::Compacted)?;
-        let mut payload = BytesMut::new();
+        let mut payload = Vec::new();
         let tombstone = log.view().metas(rev, rev.main).next().is_some_and(|entry| entry.rev == rev && entry.tombstone);
         if tombstone {
             put_key(&mut payload, &key);
         }
-        Ok(Event { rev, tombstone, key, create: 0, payload: payload.freeze() })
+        Ok(Event { rev, tombstone, key, create: 0, payload: payload.into() })
     }
 
     /// The hash of all data readable at `revision` (0 for the current one), which is the same on every member, regardless of

@@ -1,6 +1,6 @@
 //! Damaged records: what is known about them, and what can replace them.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use dolmen_revlog::{RecordMeta, Verified};
 use dolmen_types::Revision;
 
@@ -46,9 +46,9 @@ impl Lost {
 
     /// The payload, if it can be reconstructed locally: that of a tombstone only has the key.
     pub fn rebuilt(&self) -> Option<Bytes> {
-        let mut payload = BytesMut::new();
+        let mut payload = Vec::new();
         put_key(&mut payload, &self.meta.key);
-        Some(payload.freeze()).filter(|payload| self.meta.tombstone && self.is(payload))
+        Some(payload.into()).filter(|payload| self.meta.tombstone && self.is(payload))
     }
 
     /// Whether a payload from another member is the original one.

@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use dolmen_revlog::NewRecord;
 use dolmen_types::{KeyRange, LeaseId, NEVER_COMPACTED, Revision};
 use parking_lot::RwLockWriteGuard;
@@ -31,7 +31,7 @@ struct Deleted {
 struct Tombstones {
     first: Revision,
     /// One buffer for all payloads, because small allocations would dominate the cost of deletions.
-    payloads: BytesMut,
+    payloads: Vec<u8>,
     deleted: Vec<Deleted>,
 }
 
@@ -266,12 +266,12 @@ impl<'s> Txn<'s> {
     }
 
     fn tombstones(&self) -> Tombstones {
-        Tombstones { first: Revision::new(self.main, self.subs), payloads: BytesMut::new(), deleted: Vec::new() }
+        Tombstones { first: Revision::new(self.main, self.subs), payloads: Vec::new(), deleted: Vec::new() }
     }
 
     fn record_deleted(&mut self, Tombstones { payloads, deleted, .. }: Tombstones) {
         self.subs += deleted.len() as i64;
-        let payloads = payloads.freeze();
+        let payloads = Bytes::from(payloads);
         let mut start = 0;
         for Deleted { slot, key_len, end, before, lease } in deleted {
             let payload = payloads.slice(start..end);

@@ -35,8 +35,15 @@ struct Inner {
     count: usize,
     /// The first bytes of the file, which are durable and never change again.
     mapped: Mapping,
-    /// The later frames, each with its offset in the file.
-    frames: VecDeque<(u32, Bytes)>,
+    /// The later frames.
+    frames: VecDeque<Frame>,
+}
+
+/// A frame in memory, with its offset in the file.
+type Frame = (u32, Bytes);
+
+fn holds((offset, frame): &Frame, slot: &Slot) -> bool {
+    slot.offset.checked_sub(*offset).is_some_and(|at| (at as usize) < frame.len())
 }
 
 impl Active {
@@ -109,7 +116,7 @@ impl Active {
             let inner = self.inner.read();
             let slot = inner.slot(inner.lower_bound(rev, limit), limit).filter(|slot| slot.rev() == rev);
             let Some(slot) = slot else { return Ok(None) };
-            (inner.mapped.clone(), *slot, inner.frame(slot))
+            (inner.mapped.clone(), *slot, inner.frame(slot).cloned())
         };
         self.open(&slot, &mapped, frame.as_ref(), may_wait).map(Some)
     }
@@ -148,7 +155,7 @@ impl Active {
         Ok(())
     }
 
-    fn open(&self, slot: &Slot, mapped: &Mapping, frame: Option<&Bytes>, may_wait: bool) -> Result<Bytes, Error> {
+    fn open(&self, slot: &Slot, mapped: &Mapping, frame: Option<&Frame>, may_wait: bool) -> Result<Bytes, Error> {
         if !may_wait && frame.is_none() && !is_at_hand(mapped, slot) {
             return Err(Error::Cold(slot.rev()));
         }
@@ -199,14 +206,13 @@ impl Inner {
         (chunk * CHUNK + inside).min(limit).min(self.count)
     }
 
-    /// The rest of a record's frame, from the record on; `None` if it has to be read from the file.
-    fn frame(&self, slot: &Slot) -> Option<Bytes> {
+    /// The frame of a record; `None` if it has to be read from the file.
+    fn frame(&self, slot: &Slot) -> Option<&Frame> {
         if (slot.offset as usize) < self.mapped.len() {
             return None;
         }
         let at = self.frames.partition_point(|(offset, _)| *offset <= slot.offset).checked_sub(1)?;
-        let (offset, frame) = &self.frames[at];
-        Some(frame.slice((slot.offset - offset) as usize..))
+        self.frames.get(at)
     }
 }
 
@@ -214,8 +220,8 @@ impl Inner {
 struct Found {
     slots: Vec<Slot>,
     mapped: Mapping,
-    /// What [`Inner::frame`] has returned for those that are not in the mapping.
-    frames: Vec<Bytes>,
+    /// The frames of those that are not in the mapping, in order; once for neighbours in the same frame.
+    frames: Vec<Frame>,
 }
 
 impl Found {
@@ -223,23 +229,29 @@ impl Found {
         let (mut found, mut frames) = (Vec::with_capacity(slots.size_hint().1.unwrap_or(0)), Vec::new());
         for slot in slots {
             found.push(*slot);
-            frames.extend(inner.frame(slot));
+            if !frames.last().is_some_and(|last| holds(last, slot)) {
+                frames.extend(inner.frame(slot).cloned());
+            }
         }
         Self { slots: found, mapped: inner.mapped.clone(), frames }
     }
 
-    fn iter(&self) -> impl Iterator<Item = (&Slot, Option<&Bytes>)> {
-        let mut frames = self.frames.iter();
+    fn iter(&self) -> impl Iterator<Item = (&Slot, Option<&Frame>)> {
+        let (mut frames, mut last) = (self.frames.iter(), None::<&Frame>);
         self.slots.iter().map(move |slot| {
-            let is_mapped = (slot.offset as usize) < self.mapped.len();
-            (slot, if is_mapped { None } else { frames.next() })
+            if (slot.offset as usize) < self.mapped.len() {
+                return (slot, None);
+            }
+            last = last.filter(|last| holds(last, slot)).or_else(|| frames.next());
+            (slot, last)
         })
     }
 }
 
 /// The place of the whole record, in its frame or the file. Does not verify the checksum.
-fn record<'b>(slot: &Slot, mapped: &'b Mapping, frame: Option<&'b Bytes>) -> Option<(&'b Bytes, Range<usize>)> {
-    let (bytes, start) = frame.map_or((&**mapped, slot.offset as usize), |frame| (frame, 0));
+fn record<'b>(slot: &Slot, mapped: &'b Mapping, frame: Option<&'b Frame>) -> Option<(&'b Bytes, Range<usize>)> {
+    let (bytes, start) =
+        frame.map_or((&**mapped, slot.offset as usize), |(offset, frame)| (frame, (slot.offset - offset) as usize));
     let end = start + slot.total(bytes.get(start..)?)?;
     (end <= bytes.len()).then_some((bytes, start..end))
 }

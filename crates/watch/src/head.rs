@@ -81,17 +81,15 @@ pub(crate) struct HeadFields {
 
 impl HeadFields {
     pub(crate) fn encode(&self) -> Head {
-        let mut header = Head::EMPTY;
-        header.field(1, self.cluster_id);
-        header.field(2, self.member_id);
-        header.field(3, self.revision as u64);
-        header.field(4, self.raft_term);
         let mut head = Head::EMPTY;
         head.push(1 << 3 | 2);
-        head.push(header.len);
-        for byte in &*header {
-            head.push(*byte);
-        }
+        // The length of the header, which is known after it.
+        head.push(0);
+        head.field(1, self.cluster_id);
+        head.field(2, self.member_id);
+        head.field(3, self.revision as u64);
+        head.field(4, self.raft_term);
+        head.bytes[1] = head.len - 2;
         head.field(2, self.watch_id as u64);
         head.field(3, u64::from(self.created));
         head.field(4, u64::from(self.canceled));
