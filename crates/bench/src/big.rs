@@ -2,6 +2,8 @@
 //!
 //! `memory`: the member's own memory with that many keys, and how long a restart takes.
 //!
+//! `keys`: the same with ten times as many keys and small values, where the index is what counts.
+//!
 //! `store`: every key is written twice, so that half of the store is superseded. The store is then compacted, saved and
 //! defragmented during small puts at a steady rate; the latency of those puts is the result.
 
@@ -17,7 +19,7 @@ use crate::member::{Cluster, disk_mib};
 use crate::run::{self, Result};
 
 /// Names of the parts, as `--only` takes them.
-pub const NAMES: [&str; 2] = ["memory", "store"];
+pub const NAMES: [&str; 3] = ["memory", "keys", "store"];
 /// Size of each value in the large stores.
 pub const VALUE_BYTES: u64 = 1024;
 
@@ -35,7 +37,29 @@ const AFTERMATH: Duration = Duration::from_secs(3);
 /// # Errors
 /// A server, a tool or a put fails.
 pub fn measure(bench: &Bench, side: usize, name: &str) -> Result<Figures> {
-    if name == "memory" { memory(bench, side) } else { store(bench, side) }
+    match name {
+        "memory" => memory(bench, side),
+        "keys" => keys(bench, side),
+        _ => store(bench, side),
+    }
+}
+
+fn keys(bench: &Bench, side: usize) -> Result<Figures> {
+    let mut figures = Figures::new();
+    let mut cluster = Cluster::start(&bench.servers[side], 1, &bench.data(), &[QUOTA])?;
+    let (keys, begin) = (10 * bench.request.keys, Instant::now());
+    let per_key = |cluster: &Cluster| {
+        std::thread::sleep(AFTERMATH);
+        cluster.anonymous_mib() * f64::from(1 << 20) / keys as f64
+    };
+    lean::fill(bench, &cluster, keys, 100)?;
+    figures.insert("load_s".into(), begin.elapsed().as_secs_f64());
+    figures.insert("key_bytes".into(), per_key(&cluster));
+    cluster.stop();
+    figures.insert("restart_stopped_s".into(), cluster.restart()?.as_secs_f64());
+    figures.insert("restarted_key_bytes".into(), per_key(&cluster));
+    cluster.stop();
+    Ok(figures)
 }
 
 fn memory(bench: &Bench, side: usize) -> Result<Figures> {

@@ -21,6 +21,10 @@ const MEMORY_BARS: &[Bar] = &[
     Bar { figure: "restart_killed_s", limit: Limit::Share(0.5) },
     Bar { figure: "restart_stopped_s", limit: Limit::Share(0.5) },
 ];
+const KEYS_BARS: &[Bar] = &[
+    Bar { figure: "key_bytes", limit: Limit::Share(0.15) },
+    Bar { figure: "restart_stopped_s", limit: Limit::Share(0.1) },
+];
 const BACKUP_BARS: &[Bar] = &[
     Bar { figure: "save_p99_share", limit: Limit::Worst(1.5) },
     Bar { figure: "grown_mib", limit: Limit::Worst(64.0) },
@@ -39,6 +43,7 @@ fn words(figure: &str) -> (&'static str, &'static str) {
         "p50_ms" => ("half of them within", "ms"),
         "p99_ms" => ("99 of 100 within", "ms"),
         "anonymous_mib" => ("anonymous memory", "MiB"),
+        "key_bytes" => ("anonymous memory for a key", "B"),
         "restart_killed_s" => ("ready again after kill -9", "s"),
         "restart_stopped_s" => ("ready again after a stop", "s"),
         "idle_max_ms" => ("slowest put beside nothing else", "ms"),
@@ -116,6 +121,7 @@ pub fn render(results: &Results) -> String {
         }
     }
     page.big(results);
+    page.keys(results);
     page.backup(results);
     page.tools(results);
     let mut text = heading(results);
@@ -267,6 +273,23 @@ impl Page {
                 self.figures(part, &rows, &verdict);
             }
         }
+    }
+
+    fn keys(&mut self, results: &Results) {
+        let what = "ten million keys of 100 B";
+        let Some(part) = results.get("keys/1/load") else { return self.absent.push(what.into()) };
+        let verdict = self.judge(what, part, KEYS_BARS);
+        self.tables.push_str(
+            "\n## Ten million keys of 100 bytes, one member\n\n\
+             Loaded in transactions. The memory is all anonymous memory of the server, most of which is its index.\n\n",
+        );
+        let rows = [
+            ("loading, s", "load_s"),
+            ("memory for a key, B", "key_bytes"),
+            ("restart after a stop, s", "restart_stopped_s"),
+            ("memory for a key after it, B", "restarted_key_bytes"),
+        ];
+        self.figures(part, &rows, &verdict);
     }
 
     fn backup(&mut self, results: &Results) {
