@@ -36,6 +36,20 @@ fn put(endpoint: &str, numbers: std::ops::Range<u64>) {
     }
 }
 
+/// Waits until a member says that it has a backup, and that all is well.
+fn wait_for_backup(server: &Server) {
+    let (begin, endpoint) = (Instant::now(), server.client[0].address.to_string());
+    loop {
+        let status = tool(&["ctl", "--endpoints", &endpoint, "backup", "status"]);
+        if status.status.success() {
+            return;
+        }
+        let told = String::from_utf8_lossy(&status.stdout);
+        assert!(begin.elapsed() < PATIENCE, "no backup was made: {told}{}", server.log());
+        std::thread::sleep(std::time::Duration::from_millis(50));
+    }
+}
+
 fn hash_kv(port: Port) -> Value {
     let answer = json(&["ctl", "--endpoints", &port.address.to_string(), "endpoint", "hashkv", "-w", "json"]);
     answer[0]["HashKV"]["hash"].clone()
@@ -55,11 +69,7 @@ fn a_member_backs_itself_up_and_comes_back_from_that() {
     };
 
     // The first comes by itself.
-    let begin = Instant::now();
-    while !tool(&["ctl", "--endpoints", &endpoint, "backup", "status"]).status.success() {
-        assert!(begin.elapsed() < PATIENCE, "no backup was made: {}", server.log());
-        std::thread::sleep(std::time::Duration::from_millis(50));
-    }
+    wait_for_backup(&server);
     put(&endpoint, 0..60);
     let full = ctl(&["backup", "now"]);
     put(&endpoint, 7..9);
@@ -221,6 +231,8 @@ fn a_disk_is_lost_again_and_again_and_the_flags_stay() {
             own = format!("{repo}/{cluster:x}");
         }
         wait_for_archive(&own, ctl_revision(&endpoint), &server);
+        // The repository may show the archive before the member counts its first backup as done.
+        wait_for_backup(&server);
         assert_eq!(ctl(&["backup", "status"])["repositories"][0]["repository"], own);
         assert_eq!(ctl(&["backup", "list", "--repo", &own])["damaged"], serde_json::json!([]));
         ports = Some(server.ports());
