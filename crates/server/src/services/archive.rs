@@ -96,6 +96,8 @@ async fn keep_place(place: Arc<Place>, rpo: Duration) {
 /// Writes new revisions, or makes a base if the archive cannot continue otherwise.
 async fn look(place: &Arc<Place>) -> Result<(), String> {
     let (begun, now_ms) = (Instant::now(), RealClock::unix_millis());
+    // Asked before the repository is read: a first base that is finished after that is not missing.
+    let is_early = place.awaits_first_base();
     let asked = place.clone();
     let pinned = async {
         let known = on_thread(move || asked.known_to_begin()).await?;
@@ -104,12 +106,12 @@ async fn look(place: &Arc<Place>) -> Result<(), String> {
     let (known, source) = pinned.await.inspect_err(|error: &String| place.lags(error))?;
     let writing = place.clone();
     let outcome = on_thread(move || Ok(writing.archive(&source, known.as_ref(), now_ms))).await?;
-    if place.settle(outcome, begun) { place.clone().make_if_idle().await } else { Ok(()) }
+    if place.settle(outcome, begun, is_early) { place.clone().make_if_idle().await } else { Ok(()) }
 }
 
 impl Place {
-    /// Records the result of an attempt. Returns true if a new base is needed.
-    fn settle(&self, outcome: Result<(), Error>, begun: Instant) -> bool {
+    /// Records the result of an attempt. `is_early`: it began before the first base. Returns true if a new base is needed.
+    fn settle(&self, outcome: Result<(), Error>, begun: Instant, is_early: bool) -> bool {
         let mut state = self.archiving.state.lock();
         let Err(error) = outcome else {
             state.synced = Some(begun);
@@ -117,7 +119,7 @@ impl Place {
             return false;
         };
         let needs_base = matches!(error, Error::NeedsBase { .. });
-        if needs_base && self.awaits_first_base() {
+        if needs_base && (is_early || self.awaits_first_base()) {
             return false;
         }
         // If the last base did not help, another one right away will not either.

@@ -17,7 +17,7 @@ pub fn tool(arguments: &[&str]) -> Output {
 pub fn json(arguments: &[&str]) -> Value {
     let output = tool(arguments);
     let (out, error) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success(), "{arguments:?}: {error}");
+    assert!(output.status.success(), "{arguments:?}: {error}{out}");
     serde_json::from_str(&out).unwrap_or_else(|error| panic!("{arguments:?}: {error}: {out}"))
 }
 
@@ -234,6 +234,7 @@ fn a_disk_is_lost_again_and_again_and_the_flags_stay() {
         // The repository may show the archive before the member counts its first backup as done.
         wait_for_backup(&server);
         assert_eq!(ctl(&["backup", "status"])["repositories"][0]["repository"], own);
+        assert!(!server.log().contains("there is no base yet"), "{}", server.log());
         assert_eq!(ctl(&["backup", "list", "--repo", &own])["damaged"], serde_json::json!([]));
         ports = Some(server.ports());
         server.kill();
