@@ -84,7 +84,13 @@ impl Node {
                 continue;
             }
             let Some(entry) = self.proposals.next_change() else { return };
-            if leads && self.leaves_first(removal_of(self.cx.config.member_id, &entry)) {
+            let removal = removal_of(self.cx.config.member_id, &entry);
+            if leads && self.leaves_first(removal) {
+                return;
+            }
+            // A new leader sends a member nothing more until it has answered, and nothing once it is removed. If the others
+            // were quicker, this member would never learn the outcome.
+            if !leads && removal.is_some() && self.machine.applied_term() < self.raft_status().term {
                 return;
             }
             if self.raft.propose_entries(vec![entry]).is_err() {

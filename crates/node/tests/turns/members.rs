@@ -83,6 +83,27 @@ fn a_leader_that_is_removed_hands_over_first() {
 }
 
 #[test]
+fn a_leader_that_removes_itself_answers_though_its_disk_is_slow() {
+    for beside_etcd in [false, true] {
+        let mut group = Group::new();
+        if !beside_etcd {
+            all_are_dolmens(&mut group);
+        }
+        let old = group.elect(&[1, 2, 3]);
+        let others: Vec<u64> = [1, 2, 3].into_iter().filter(|id| *id != old).collect();
+        group.tick(&[1, 2, 3]);
+        group.hang(old);
+        let request = change(&group, old, ConfChangeType::ConfChangeRemoveNode, old);
+        let slot = group.submit(old, request);
+        group.tick(&[1, 2, 3]);
+        assert_ne!(group.leader(), Some(old));
+        group.recover(old);
+        (0..2).for_each(|_| group.tick(&[1, 2, 3]));
+        assert_eq!(members_of(group.replies.get(&slot)), others);
+    }
+}
+
+#[test]
 fn only_the_leader_knows_how_far_a_learner_has_come() {
     let mut group = Group::new();
     let leader = group.elect(&[1, 2, 3]);
