@@ -67,7 +67,7 @@ pub async fn range_at(call: &Call, message: Bytes, answers: &Answers) -> Result<
     let request: RangeAtRequest = decode(message)?;
     let local = &*call.local;
     let keys = admit(call, request.key, request.range_end).await?;
-    let at = revision_of(local, request.at.unwrap_or_default())?.unwrap_or_else(|| local.node().reader().revision());
+    let at = revision_of(local, request.at.unwrap_or_default())?.unwrap_or_else(|| local.node().revision());
     let state = local.node().reader().past_state(&keys, at).map_err(|error| refused(local, error))?;
     let (mut state, ()) = on_helper(local, state, |state| Ok(state.turn()?.then_some(()))).await?;
     let mut header = Some(local.header(0));
@@ -213,7 +213,7 @@ fn revision_of(local: &Local, moment: Moment) -> Result<Option<i64>, Status> {
         return Ok((revision > 0).then_some(revision));
     }
     match local.node().times().revision_at(time as u64) {
-        Some(revision) => Ok(Some(revision.min(local.node().reader().revision()))),
+        Some(revision) => Ok(Some(revision.min(local.node().revision()))),
         None => Err(too_early(local)),
     }
 }

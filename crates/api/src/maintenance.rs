@@ -156,7 +156,7 @@ pub async fn hash(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let _: HashRequest = decode(message)?;
     let local = &*call.local;
     let since = Instant::now();
-    let revision = local.node().reader().revision();
+    let revision = local.node().revision();
     let source = snapshot_source(local).await?;
     let hash = local.server.helpers.hash(move || dolmen_mvcc::hash_all(&*source)).await?;
     let hash = hash.map_err(|error| source_failed(local, &error))?;

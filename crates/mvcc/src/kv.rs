@@ -8,6 +8,7 @@
 //! ```
 
 use bytes::{BufMut, Bytes};
+use dolmen_types::varint::{put_varint, varint_len};
 
 const KEY: u8 = 1 << 3 | 2;
 const CREATE_REVISION: u8 = 2 << 3;
@@ -25,19 +26,6 @@ pub struct KeyValueRef<'a> {
     pub version: i64,
     pub value: &'a [u8],
     pub lease: i64,
-}
-
-fn varint_len(value: u64) -> usize {
-    // Each byte has 7 bits, and 0 takes one byte.
-    (63 - (value | 1).leading_zeros() as usize) / 7 + 1
-}
-
-fn put_varint(into: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        into.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    into.push(value as u8);
 }
 
 fn bytes_len(bytes: &[u8]) -> usize {

@@ -1,5 +1,7 @@
 //! Varints and bounded reading, shared by every format of this crate.
 
+use dolmen_types::varint::put_varint;
+
 /// Reads values from a byte slice in order. Every method returns `None` if the bytes end too early or are invalid.
 pub(crate) struct Get<'a> {
     bytes: &'a [u8],
@@ -75,25 +77,15 @@ impl<'a> Get<'a> {
     }
 }
 
-pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
-}
-
 /// Appends a zigzag-encoded varint, which is short for small magnitudes of either sign.
 pub(crate) fn put_signed(out: &mut Vec<u8>, value: i64) {
     put_varint(out, ((value << 1) ^ (value >> 63)) as u64);
 }
 
-pub(crate) fn varint_len(value: u64) -> usize {
-    (64 - (value | 1).leading_zeros() as usize).div_ceil(7)
-}
-
 #[cfg(test)]
 mod tests {
+    use dolmen_types::varint::varint_len;
+
     use super::*;
 
     #[test]

@@ -4,10 +4,11 @@
 use std::path::Path;
 
 use bytes::Bytes;
+use dolmen_types::varint::put_varint;
 use dolmen_types::{Index, NEVER_COMPACTED, Term};
 
 use crate::Error;
-use crate::codec::{Get, put_varint};
+use crate::codec::Get;
 use crate::record::{Head, NewRecord, Slot, put_record};
 use crate::tables::{Table, TableOp, Tables};
 

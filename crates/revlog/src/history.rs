@@ -7,8 +7,9 @@
 use std::collections::VecDeque;
 
 use dolmen_types::Revision;
+use dolmen_types::varint::put_varint;
 
-use crate::codec::{Get, put_signed, put_varint};
+use crate::codec::{Get, put_signed};
 
 /// Dead records that are kept after their compaction.
 ///

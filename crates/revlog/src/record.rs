@@ -1,8 +1,9 @@
 use bytes::Bytes;
 use dolmen_env::Mapping;
+use dolmen_types::varint::{put_varint, varint_len};
 use dolmen_types::{Index, Revision, Term};
 
-use crate::codec::{Get, put_signed, put_varint, varint_len};
+use crate::codec::{Get, put_signed};
 use crate::tables::TableOp;
 
 /// A revision of a key, to be appended.

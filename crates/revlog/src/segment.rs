@@ -8,9 +8,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use dolmen_env::{Disk, DiskFile, Mapping, OpenMode};
 use dolmen_types::Revision;
+use dolmen_types::varint::put_varint;
 
 use crate::Error;
-use crate::codec::{Get, put_signed, put_varint};
+use crate::codec::{Get, put_signed};
 use crate::manifest::SegmentEntry;
 use crate::record::{Head, KEY_INSIDE, NewRecord, RecordMeta, Slot, TOMBSTONE, checks, put_record};
 use crate::slots::Slots;

@@ -5,8 +5,9 @@
 //! is stored in full, and the others as differences.
 
 use dolmen_types::Revision;
+use dolmen_types::varint::put_varint;
 
-use crate::codec::{Get, put_varint};
+use crate::codec::Get;
 use crate::record::Slot;
 
 /// Number of records from one full slot to the next.

@@ -190,7 +190,7 @@ impl PeerPort {
     fn who(&self) -> String {
         let (status, members) = (self.node.status(), self.node.members());
         let data = members.members.values().any(|member| !member.client_urls.is_empty());
-        let revision = self.node.reader().revision();
+        let revision = self.node.revision();
         bootstrap::own_words(status.cluster_id, status.member_id, data, revision)
     }
 }

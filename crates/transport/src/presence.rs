@@ -48,16 +48,6 @@ impl Presence {
         OpenStream(self)
     }
 
-    fn count_closed(&self) {
-        let mut state = self.state.lock();
-        state.open -= 1;
-        if state.open == 0 {
-            state.closed_at = Some(Instant::now());
-            drop(state);
-            self.closed.notify_waiters();
-        }
-    }
-
     /// Waits until the last open stream closes.
     pub(crate) async fn closed(&self) {
         self.closed.notified().await;
@@ -81,7 +71,13 @@ impl Presence {
 
 impl Drop for OpenStream<'_> {
     fn drop(&mut self) {
-        self.0.count_closed();
+        let mut state = self.0.state.lock();
+        state.open -= 1;
+        if state.open == 0 {
+            state.closed_at = Some(Instant::now());
+            drop(state);
+            self.0.closed.notify_waiters();
+        }
     }
 }
 

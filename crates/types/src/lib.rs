@@ -5,6 +5,7 @@
 
 pub mod kubernetes;
 pub mod marks;
+pub mod varint;
 
 use std::fmt;
 use std::num::{NonZeroI64, NonZeroU64};

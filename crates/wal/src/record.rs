@@ -16,6 +16,7 @@
 use dolmen_proto::fields::{Fields, Value};
 use dolmen_proto::raftpb::{Entry, HardState};
 use dolmen_proto::walpb::Snapshot;
+use dolmen_types::varint::{put_varint, varint_len};
 use dolmen_types::{LogPosition, MemberId};
 use prost::Message;
 
@@ -440,18 +441,6 @@ impl Small {
     fn as_slice(&self) -> &[u8] {
         &self.bytes[..self.len]
     }
-}
-
-fn varint_len(value: u64) -> usize {
-    (64 - (value | 1).leading_zeros() as usize).div_ceil(7)
-}
-
-fn put_varint(buffer: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        buffer.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    buffer.push(value as u8);
 }
 
 #[cfg(test)]

@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dolmen_types::Event;
+use dolmen_types::varint::{put_varint, varint_len};
 
 use crate::budget::Budget;
-use crate::head::{bytes_field_len, put_bytes, put_varint, varint_len};
+use crate::head::{bytes_field_len, put_bytes};
 
 /// Why the store could not return its history.
 #[derive(Debug, thiserror::Error)]

@@ -8,6 +8,8 @@
 //! Fields ascend and zeroes are omitted, as in every protobuf library; the reason of a rejection (6) can follow the
 //! head because it never occurs together with `fragment` (7) or events.
 
+use dolmen_types::varint::{put_varint, varint_len};
+
 use std::ops::Deref;
 
 /// Maximum length: 46 bytes of header, 11 of watch id, three flags of 2, 11 of compact revision.
@@ -97,19 +99,6 @@ impl HeadFields {
         head.field(7, u64::from(self.fragment));
         head
     }
-}
-
-/// Encoded length of a varint.
-pub(crate) fn varint_len(value: u64) -> usize {
-    (64 - (value | 1).leading_zeros() as usize).div_ceil(7)
-}
-
-pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
 }
 
 /// Appends a length-delimited field; `tag` must be below 16.

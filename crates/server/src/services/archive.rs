@@ -77,7 +77,7 @@ async fn keep_place(place: Arc<Place>, rpo: Duration) {
             // A former leader continues until it sees that another member archives here.
             own = is_folder;
         } else if is_folder && turn.is_multiple_of(LOOK) {
-            let (asked, before) = (place.clone(), seen.replace(place.node.reader().revision()));
+            let (asked, before) = (place.clone(), seen.replace(place.node.revision()));
             // If the repository is out of reach, the last result remains valid.
             own = on_thread(move || asked.is_left_to_us(before).map_err(|error| error_chain(&error)))
                 .await

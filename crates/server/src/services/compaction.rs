@@ -153,13 +153,13 @@ impl Periodic {
 pub async fn keep(services: Services, mut schedule: Schedule) {
     let began = Instant::now();
     loop {
-        schedule.note(services.node.reader().revision());
+        schedule.note(services.node.revision());
         // There must be a pause, however short the retention is.
         tokio::time::sleep(schedule.interval().max(Duration::from_millis(1))).await;
         if !services.node.status().is_leader() {
             continue;
         }
-        let Some(revision) = schedule.due(began.elapsed(), services.node.reader().revision()) else { continue };
+        let Some(revision) = schedule.due(began.elapsed(), services.node.revision()) else { continue };
         let begin = Instant::now();
         log_start(&schedule, revision);
         let compaction = Some(CompactionRequest { revision, physical: false });

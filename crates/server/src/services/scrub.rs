@@ -29,7 +29,7 @@ pub async fn keep(services: Services, damage: Arc<Damage>, interval: Duration) {
     }
     let mut rng = Rng::new(RealClock::unix_millis() ^ services.node.status().member_id.get());
     loop {
-        let from = Revision::new(rng.below(services.node.reader().revision().max(1) as u64) as i64, 0);
+        let from = Revision::new(rng.below(services.node.revision().max(1) as u64) as i64, 0);
         pass(&services, &damage, interval, from).await;
     }
 }
