@@ -1,6 +1,7 @@
 //! Runs the node on real threads: one for the loop, one for the WAL, one for the store, and several for slow reads. The
 //! simulator has its own driver.
 
+use std::cell::Cell;
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -36,6 +37,16 @@ const INPUTS: u32 = 8;
 const QUIET: Duration = Duration::from_secs(1);
 /// How long the store's or history thread must be idle before it does the same.
 const STORE_IDLE: Duration = Duration::from_millis(300);
+
+thread_local! {
+    static IS_URGENT: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Whether every write of the cluster may be waiting for the calling thread: that of the node or of the WAL. Code that
+/// they share with other threads, such as logging, must not make them wait.
+pub fn is_urgent_thread() -> bool {
+    IS_URGENT.get()
+}
 
 /// Work for the store's thread.
 enum StoreWork {
@@ -135,6 +146,7 @@ pub fn spawn(
     let to_close = released.clone();
     let to_peers = peers.clone();
     let wal_thread = spawn_named("wal").spawn(move || {
+        IS_URGENT.set(true);
         if let Err(error) = write_ahead(wal, &wal_queue, &to_node, &*to_peers, &released, memory) {
             fail(&broken, &to_node, "writing the write-ahead log", &error);
         }
@@ -173,6 +185,7 @@ pub fn spawn(
         memory,
     };
     let thread = spawn_named("node").spawn(move || {
+        IS_URGENT.set(true);
         let result = driver.run();
         // These threads end when the loop has dropped its ends of their queues; the last one ends after the WAL thread.
         for thread in [wal_thread, store_thread, hash_thread, history_thread, log_thread, close_thread] {

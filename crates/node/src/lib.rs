@@ -36,7 +36,7 @@ pub use chain_points::ChainPoint;
 pub use disk_room::DiskRoom;
 pub use dolmen_lease::TimeToLive;
 pub use dolmen_machine::{ApplyError, Backfill, Member, Membership, Past, Response};
-pub use driver::{DiskFailure, Running, spawn};
+pub use driver::{DiskFailure, Running, is_urgent_thread, spawn};
 pub use history::HistoryJob;
 pub use identity::{cluster_id, member_id};
 pub use metrics::Metrics;

@@ -1,7 +1,7 @@
 //! Keeps a log output that stalls from stalling the member: a pipe that nobody reads, a journal that is behind, a file on a
 //! disk that hangs. Threads that serve clients and members write to the log, too.
 //!
-//! Each output has a thread. Whoever logs waits for it, so that a line is out before its effects are, but only for
+//! Each output has a thread. Whoever logs may wait for it, so that a line is out before its effects are, but only for
 //! [`PATIENCE`], and then not again until the output has caught up.
 
 use std::collections::VecDeque;
@@ -63,7 +63,7 @@ impl LogQueue {
         Ok(queue)
     }
 
-    /// Adds a line, which ends with a line feed.
+    /// Adds a line, which ends with a line feed. Does not wait for the output.
     pub fn push(&self, level: Level, line: String) {
         let mut state = self.state.lock();
         if state.bytes < MAX_BYTES {
@@ -74,12 +74,20 @@ impl LogQueue {
         } else {
             state.items.push_back(Item::Dropped(1));
         }
-        if state.output != Output::Behind {
+        if state.output == Output::Idle {
             state.output = Output::Writing;
             self.arrived.notify_one();
-            if self.emptied.wait_for(&mut state, PATIENCE).timed_out() && state.output == Output::Writing {
-                state.output = Output::Behind;
-            }
+        }
+    }
+
+    /// Waits up to [`PATIENCE`] until everything is written, unless the output is known to be behind.
+    pub fn wait(&self) {
+        let mut state = self.state.lock();
+        if state.output != Output::Writing {
+            return;
+        }
+        if self.emptied.wait_for(&mut state, PATIENCE).timed_out() && state.output == Output::Writing {
+            state.output = Output::Behind;
         }
     }
 
@@ -120,6 +128,9 @@ mod tests {
             std::thread::yield_now();
         }
         (1..100_000).for_each(|number| queue.push(Level::INFO, line(number)));
+        assert!(queue.state.lock().output == Output::Writing, "adding lines does not wait");
+        queue.wait();
+        assert!(queue.state.lock().output == Output::Behind);
         drop(stalled);
         queue.flush(Duration::from_secs(60));
         queue.push(Level::WARN, line(7));

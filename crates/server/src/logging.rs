@@ -182,6 +182,9 @@ impl Subscriber for Logger {
         let level = *event.metadata().level();
         let line = (self.format)(level, caller(event.metadata()), fields);
         self.outputs.iter().for_each(|output| output.push(level, line.clone()));
+        if !dolmen_node::is_urgent_thread() {
+            self.outputs.iter().for_each(|output| output.wait());
+        }
     }
 
     fn enter(&self, _span: &Id) {}
