@@ -69,16 +69,24 @@ impl StreamResponse {
 
     /// As much of a short body as can be had, for the log. The caller limits the time.
     pub(crate) async fn text(mut self) -> Vec<u8> {
-        let len = version::text(&self.headers, &CONTENT_LENGTH).parse().unwrap_or(0).min(MAX_TEXT);
-        let missing = len.saturating_sub(self.ahead.len());
-        let _broke_off = self.connection.io().take(missing as u64).read_to_end(&mut self.ahead).await;
-        self.ahead.truncate(MAX_TEXT);
-        self.ahead
+        let len = version::text(&self.headers, &CONTENT_LENGTH).parse().unwrap_or(MAX_TEXT).min(MAX_TEXT);
+        loop {
+            let mut body = Body::new(io::empty(), self.ahead.clone(), self.is_chunked(), false);
+            let (text, is_whole) = body.text(len).await;
+            let room = MAX_TEXT.saturating_sub(self.ahead.len()) as u64;
+            if is_whole || self.connection.io().take(room).read_buf(&mut self.ahead).await.unwrap_or(0) == 0 {
+                return text;
+            }
+        }
+    }
+
+    fn is_chunked(&self) -> bool {
+        version::text(&self.headers, &TRANSFER_ENCODING).eq_ignore_ascii_case("chunked")
     }
 
     /// Takes the connection from its runtime. Returns the socket to wait for, and the body.
     pub(crate) fn into_body(self) -> io::Result<(Arc<File>, Body)> {
-        let is_chunked = version::text(&self.headers, &TRANSFER_ENCODING).eq_ignore_ascii_case("chunked");
+        let is_chunked = self.is_chunked();
         let (stream, tls) = match self.connection {
             Connection::Plain(stream) => (stream, None),
             Connection::Tls(secured) => {
@@ -169,6 +177,18 @@ impl Body {
         }
     }
 
+    /// Up to `most` bytes, and whether those or the last chunk have arrived.
+    async fn text(&mut self, most: usize) -> (Vec<u8>, bool) {
+        let mut text = Vec::new();
+        while text.len() < most {
+            match self.next(most - text.len()).await {
+                Ok(part) => text.extend_from_slice(part),
+                Err(error) => return (text, matches!(error, DecodeError::Ended)),
+            }
+        }
+        (text, true)
+    }
+
     /// The next bytes of the body: at least one, and no more than `most`.
     async fn next(&mut self, most: usize) -> Result<&[u8], DecodeError> {
         loop {
@@ -215,7 +235,10 @@ impl ByteSource for Body {
 mod tests {
     use std::task::{Context, Waker};
 
+    use dolmen_proto::raftpb::{Entry, Message};
+
     use super::*;
+    use crate::codec::{Decoder, Encoder, Segments};
 
     /// Gives `step` bytes at a time, and nothing in between.
     struct Trickle {
@@ -271,6 +294,54 @@ mod tests {
         let bad: [&[u8]; 5] = [b"x\r\nab", b"1\r\naXX1\r\nb", b"11111111111111111\r\nab", b"2\r\na", &endless];
         for bytes in bad {
             assert!(matches!(finish(chunked(bytes, 0, 100).take(2)), Err(DecodeError::Read(_))));
+        }
+    }
+
+    #[test]
+    fn no_damage_to_a_stream_panics_or_hangs() {
+        let (mut sent, mut encoder) = (Vec::new(), Encoder::MsgApp { last: Default::default() });
+        for index in 0..2 {
+            let entries = vec![Entry { term: 1, index: index + 1, data: "data".into(), ..Entry::default() }];
+            let mut chunk = Segments::default();
+            encoder.encode(Message { term: 1, log_term: 1, index, entries, ..Message::default() }, &mut chunk);
+            chunk.make_chunk();
+            sent.extend(std::iter::from_fn(|| chunk.pop()).flatten());
+        }
+        let messages = |bytes: &[u8]| {
+            let member = dolmen_types::MemberId::new(1).unwrap();
+            let (mut body, mut decoder) = (chunked(bytes, 0, 7), Decoder::msgapp(member, member));
+            (0..).take_while(|_| finish(decoder.decode(&mut body)).is_ok()).count()
+        };
+        assert_eq!(messages(&sent), 2);
+        for (at, byte) in (0..sent.len()).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
+            for rest in [at, at + 1] {
+                messages(&[&sent[..at], &[byte], &sent[rest..]].concat());
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_refusal_is_read_however_its_end_is_marked() {
+        let refusals = [
+            ("content-length: 6\r\n\r\nno way", false),
+            ("transfer-encoding: chunked\r\n\r\n2\r\nno\r\n4\r\n way\r\n0\r\n\r\n", false),
+            ("\r\nno way", true),
+            ("content-length: 60\r\n\r\nno way", true),
+        ];
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = PeerUrl::parse(&format!("http://{}", listener.local_addr().unwrap())).unwrap();
+        for (rest, closes) in refusals {
+            let ours = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            let (mut theirs, _) = listener.accept().await.unwrap();
+            let (first, last) = rest.split_at(rest.len() - 4);
+            theirs.write_all(format!("HTTP/1.1 412 No\r\n{first}").as_bytes()).await.unwrap();
+            let connection = Connection::Plain(dolmen_net::Stream::Tcp(ours));
+            let response = StreamResponse::get(connection, &url, "/", HeaderMap::new()).await.unwrap();
+            theirs.write_all(last.as_bytes()).await.unwrap();
+            if closes {
+                theirs.shutdown().await.unwrap();
+            }
+            assert_eq!(response.text().await, b"no way", "{rest}");
         }
     }
 
