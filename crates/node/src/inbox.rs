@@ -75,11 +75,12 @@ impl Inbox {
     /// at most `until` that time. The streams are read in any case, so that a busy node still hears the other members.
     pub fn take(&self, into: &mut VecDeque<Input>, streams: &Arc<dyn PeerReceiver>, until: Mono, patience: Patience) {
         debug_assert!(into.is_empty(), "what was taken before has been handled");
-        let mut has_read = false;
+        let (mut has_read, mut covered) = (false, 0);
         loop {
             let mut limit = Duration::from_nanos(until.since(RealClock::mono()));
             let mut state = self.state.lock();
-            if !limit.is_zero() && state.queue.iter().all(|item| patience.covers(item)) {
+            if !limit.is_zero() && state.queue.range(covered..).all(|item| patience.covers(item)) {
+                covered = state.queue.len();
                 state.sleeping = Some((patience, streams.clone()));
             } else if has_read {
                 std::mem::swap(&mut state.queue, into);
