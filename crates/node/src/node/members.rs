@@ -32,6 +32,8 @@ pub(super) struct Reconfiguration {
     held: VecDeque<Message>,
     /// The id of the change that removes this leader, once it has tried to transfer leadership because of it.
     handed_over_for: Option<u64>,
+    /// The id of the change that removes this follower, and since when it has waited: see [`Node::awaits_feed`].
+    unfed: Option<(u64, Mono)>,
     /// The other members, as last told to the transport.
     peers: BTreeMap<MemberId, PeerAddress>,
     /// Recently removed members, and until when connections to them are kept so that they learn of their removal.
@@ -88,9 +90,7 @@ impl Node {
             if leads && self.leaves_first(removal) {
                 return;
             }
-            // A new leader sends a member nothing more until it has answered, and nothing once it is removed. If the others
-            // were quicker, this member would never learn the outcome.
-            if !leads && removal.is_some() && self.machine.applied_term() < self.raft_status().term {
+            if !leads && self.awaits_feed(removal) {
                 return;
             }
             if self.raft.propose_entries(vec![entry]).is_err() {
@@ -105,6 +105,17 @@ impl Node {
     fn leaves_first(&mut self, removal: Option<u64>) -> bool {
         let Some(id) = removal else { return false };
         self.reconfiguration.handed_over_for.replace(id) != Some(id) && self.hand_over()
+    }
+
+    /// Whether this follower holds back its own removal. A new leader sends a member nothing more until it has answered, and
+    /// nothing once it is removed: if the others were quicker, this member would never learn the outcome. It waits for an
+    /// election timeout at most, since a disk that has failed is a likely reason to remove it.
+    fn awaits_feed(&mut self, removal: Option<u64>) -> bool {
+        let Some(id) = removal.filter(|_| self.machine.applied_term() < self.raft_status().term) else { return false };
+        let unfed = &mut self.reconfiguration.unfed;
+        unfed.take_if(|(earlier, _)| *earlier != id);
+        let (_, since) = *unfed.get_or_insert((id, self.cx.now));
+        self.cx.now.since(since) < self.cx.config.election_nanos()
     }
 
     /// Checks whether a member has enough of this leader's log to vote.

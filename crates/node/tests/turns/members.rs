@@ -104,6 +104,20 @@ fn a_leader_that_removes_itself_answers_though_its_disk_is_slow() {
 }
 
 #[test]
+fn a_member_whose_disk_hangs_for_good_can_ask_for_its_own_removal() {
+    let mut group = Group::new();
+    all_are_dolmens(&mut group);
+    let old = group.elect(&[1, 2, 3]);
+    group.tick(&[1, 2, 3]);
+    group.hang(old);
+    let request = change(&group, old, ConfChangeType::ConfChangeRemoveNode, old);
+    group.submit(old, request);
+    (0..20).for_each(|_| group.tick(&[1, 2, 3]));
+    let new = group.leader().expect("another member leads");
+    assert!(!group.members[&new].node.machine().conf_state().voters.contains(&old));
+}
+
+#[test]
 fn only_the_leader_knows_how_far_a_learner_has_come() {
     let mut group = Group::new();
     let leader = group.elect(&[1, 2, 3]);
