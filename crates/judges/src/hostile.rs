@@ -49,6 +49,7 @@ const TRIALS: &[Trial] = &[
     divergent::TRIAL,
     divergent::ALARM,
     divergent::BESIDE_GO,
+    divergent::LARGE,
     failover::TRIAL,
     founding::TRIAL,
     giants::TRIAL,

@@ -1,6 +1,7 @@
 //! Changes a value in one member's store, with correct checksums.
 
 use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use super::{Trial, World};
@@ -13,7 +14,7 @@ pub const TRIAL: Trial = Trial {
     name: "divergent",
     bar: "a member of three that holds a wrong value serves no keys 10 s after it serves at all, leading or not; the others go on",
     quick: true,
-    run: |world| run(world, false),
+    run: |world| run(world, Setting::Small),
 };
 
 /// A member with a wrong value alongside two Go members.
@@ -21,7 +22,15 @@ pub const BESIDE_GO: Trial = Trial {
     name: "divergent-beside-go",
     bar: "the same, the other two members being Go's etcd 3.7",
     quick: false,
-    run: |world| run(world, true),
+    run: |world| run(world, Setting::BesideGo),
+};
+
+/// A wrong value in a store that takes a while to hash.
+pub const LARGE: Trial = Trial {
+    name: "divergent-large",
+    bar: "as divergent, in a store of 1 GB",
+    quick: false,
+    run: |world| run(world, Setting::Large),
 };
 
 /// The alarm CORRUPT in a cluster with a Go member.
@@ -36,14 +45,26 @@ const FOUND: Duration = Duration::from_secs(10);
 const RIGHT: &[u8] = b"the value that everybody agreed on";
 const WRONG: &[u8] = b"the value that nobody agreed on ..";
 
-fn run(world: &World, beside_go: bool) -> Result<String> {
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Setting {
+    Small,
+    Large,
+    BesideGo,
+}
+
+fn run(world: &World, setting: Setting) -> Result<String> {
     let dir = world.scratch.dir.join("cluster");
     let mut cluster = Cluster::prepare(&world.server, &member::free_ports(9)?, &dir, &[], None)?;
-    if beside_go {
+    if setting == Setting::BesideGo {
         let etcd = Judge::Etcd37.build()?;
         (0..2).for_each(|member| cluster.set_program_of(member, &etcd));
     }
     cluster.restart()?;
+    if setting == Setting::Large {
+        let mut fill = Command::new(world.load()?);
+        fill.args(["put", "--clients=4", "--total=10000", "--value-size=100000", "--endpoints", cluster.client(2)]);
+        crate::run::output(&mut fill)?;
+    }
     world.ctl(cluster.client(0), &["put", "a", &String::from_utf8_lossy(RIGHT)])?;
     // The third member leads if possible, because a wrong leader is the worse case.
     lead(world, &cluster, 2)?;

@@ -4,7 +4,7 @@
 //! members have reached as well: this is cheap and covers leases and members, but only works between Dolmen members
 //! whose hashes began at the same index. Second, `HashKV`, at the same revision and compact revision: this covers
 //! stored keys and works with every member, including Go members, but reads the whole index, so it may take at most a
-//! hundredth of the time.
+//! hundredth of the time, except to confirm a difference.
 //!
 //! ```text
 //!   all members agree                    nothing happens
@@ -30,7 +30,7 @@ use super::others::Word;
 
 /// Pause between two comparisons.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// `HashKV` may take one part in this many of this member's time.
+/// `HashKV` may take one part in this many of this member's time, including the hashes that the others ask it for.
 const HASH_SHARE: u32 = 100;
 /// A difference counts after being seen this many times in a row.
 const SEEN: u32 = 2;
@@ -89,6 +89,11 @@ impl Finding {
         self.times = if outcome == self.outcome { self.times.saturating_add(1) } else { 1 };
         self.outcome = outcome;
         self.times == SEEN && self.differs()
+    }
+
+    /// Whether `outcome` is a difference, and the last result was none.
+    fn is_first_difference(&self, outcome: &Outcome) -> bool {
+        !self.differs() && !matches!(outcome, Outcome::Same(_))
     }
 
     fn differs(&self) -> bool {
@@ -188,18 +193,24 @@ impl Comparing {
         let now = Instant::now();
         let made = tokio::task::spawn_blocking(move || reader.hash_kv(0)).await;
         drop(turn);
-        self.hash_at = now + HASH_SHARE * now.elapsed();
+        // Each member asks all the others, so each makes as many hashes as there are members, one after the other.
+        let round = now.elapsed() * (self.services.others().len() as u32 + 1);
+        self.hash_at = now + HASH_SHARE * round;
         let own = made.ok()?.ok()?;
         let same = |theirs: &HashKv| {
             theirs.compact_revision == own.compact_revision && theirs.hash_revision == own.hash_revision
         };
-        let answers = self.services.hashes_of_others(own.hash_revision).await;
+        let answers = self.services.hashes_of_others(own.hash_revision, round).await;
         let others = answers.len();
         let votes: Vec<(MemberId, u32)> = answers
             .into_iter()
             .filter_map(|(id, answer)| answer.ok().filter(same).map(|theirs| (id, theirs.hash)))
             .collect();
         let outcome = judge(others + 1, own.hash, &votes);
+        if outcome.as_ref().is_some_and(|outcome| self.keys.is_first_difference(outcome)) {
+            // The pause is minutes for a large store, in which a member that is wrong would go on serving.
+            self.hash_at = now;
+        }
         let all = outcome == Some(Outcome::Same(others));
         self.agreed = (all && own.hash_revision == stands.0).then_some(stands);
         outcome

@@ -6,7 +6,7 @@
 //! the others continue ([`super::agreement`]).
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dolmen_mvcc::{HashKv, Reader};
 use dolmen_proto::etcdserverpb::AlarmType;
@@ -32,7 +32,8 @@ pub async fn check_at_start(
     tracing::info!(local_member_id, timeout = ?ANSWER_TIMEOUT, "starting initial corruption check");
     let hash = hash(reader).await.map_err(|error| format!("{local_member_id} failed to fetch hash ({error})"))?;
     let mut differ = false;
-    for (id, answer) in others::hashes(client, cluster, others, hash.hash_revision).await {
+    // As in etcd, slow members do not hold up a start.
+    for (id, answer) in others::hashes(client, cluster, others, hash.hash_revision, Duration::ZERO).await {
         let remote_peer_id = id.to_string();
         match answer {
             Ok(theirs) if theirs.hash == hash.hash => {}
@@ -90,8 +91,9 @@ pub async fn keep_comparing_members(services: Services, interval: Duration) {
 
 async fn compare_members(services: &Services) -> Result<(), String> {
     let _turn = services.heavy_turn().await;
+    let began = Instant::now();
     let before = hash(services.node.reader()).await?;
-    let answers = services.hashes_of_others(before.hash_revision).await;
+    let answers = services.hashes_of_others(before.hash_revision, began.elapsed()).await;
     let answers: Vec<(MemberId, HashKv)> =
         answers.into_iter().filter_map(|(id, answer)| Some((id, answer.ok()?))).collect();
     // After this, everything that the others had applied when they responded is applied here as well.
@@ -158,7 +160,7 @@ async fn compare_compactions(services: &Services, agreed: &mut i64) {
     let mut checked = 0;
     for hash in unchecked.iter().rev().filter(|_| !alone) {
         checked += 1;
-        let answers = services.hashes_of_others(hash.hash_revision).await;
+        let answers = services.hashes_of_others(hash.hash_revision, Duration::ZERO).await;
         match compare(own, hash, &answers) {
             Compared::Same => {
                 tracing::info!(

@@ -174,9 +174,9 @@ impl Services {
         others::words(&self.client, &self.others(), path).await
     }
 
-    /// Requests `HashKV` at a revision from all other members. The error is the reason why there is none.
-    pub async fn hashes_of_others(&self, revision: i64) -> Vec<(MemberId, Result<HashKv, String>)> {
-        others::hashes(&self.client, self.node.status().cluster_id, &self.others(), revision).await
+    /// Requests `HashKV` at a revision from all other members: see [`others::hashes`].
+    pub async fn hashes_of_others(&self, revision: i64, work: Duration) -> Vec<(MemberId, Result<HashKv, String>)> {
+        others::hashes(&self.client, self.node.status().cluster_id, &self.others(), revision, work).await
     }
 
     /// The other members; empty if this one is not a member itself.

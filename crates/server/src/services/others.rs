@@ -1,6 +1,8 @@
 //! Requests to the peer ports of all other members. They are sent concurrently, and the responses are in the order of
 //! the members.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use dolmen_mvcc::HashKv;
 use dolmen_node::Membership;
@@ -42,13 +44,18 @@ pub async fn words(client: &PeerClient, others: &[Other], path: &'static str) ->
 }
 
 /// Requests `HashKV` at `revision` from `others`, as etcd does. The error is the reason why there is none.
+///
+/// `work`: for how long they are expected to hash, which grows with the store. They get twice that, on top of the usual limit.
 pub async fn hashes(
     client: &PeerClient,
     cluster: u64,
     others: &[Other],
     revision: i64,
+    work: Duration,
 ) -> Vec<(MemberId, Result<HashKv, String>)> {
-    let asked = ask(client, others, move |client, urls| async move { hash(&client, cluster, &urls, revision).await });
+    let limit = ANSWER_TIMEOUT + 2 * work;
+    let asked =
+        ask(client, others, move |client, urls| async move { hash(&client, cluster, &urls, revision, limit).await });
     let unasked = || Err("not asked".to_owned());
     asked.await.into_iter().map(|(id, answer)| (id, answer.unwrap_or_else(unasked))).collect()
 }
@@ -69,11 +76,17 @@ async fn ask<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
 }
 
 /// Returns the response of the first URL that gives one.
-async fn hash(client: &PeerClient, cluster: u64, urls: &[String], revision: i64) -> Result<HashKv, String> {
+async fn hash(
+    client: &PeerClient,
+    cluster: u64,
+    urls: &[String],
+    revision: i64,
+    limit: Duration,
+) -> Result<HashKv, String> {
     let mut reason = "no peer URL".to_owned();
     for text in urls {
         let Ok(url) = PeerUrl::parse(text) else { continue };
-        reason = match client.get_hashkv(&url, cluster, revision, ANSWER_TIMEOUT).await {
+        reason = match client.get_hashkv(&url, cluster, revision, limit).await {
             Ok(answer) if answer.status == 200 => match parse(&answer.body) {
                 Some(hash) => return Ok(hash),
                 None => format!("{text} gave no hash"),
@@ -100,6 +113,22 @@ fn parse(json: &[u8]) -> Option<HashKv> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_member_with_a_large_store_is_given_time_to_hash() {
+        use tokio::io::AsyncWriteExt as _;
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let others = [(MemberId::new(2).unwrap(), vec![format!("http://{}", listener.local_addr().unwrap())])];
+        let slow = async {
+            let (mut asked, _) = listener.accept().await.unwrap();
+            tokio::time::sleep(ANSWER_TIMEOUT + Duration::from_millis(500)).await;
+            asked.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 10\r\n\r\n{\"hash\":7}").await.unwrap();
+            asked
+        };
+        let client = PeerClient::new(None, ANSWER_TIMEOUT, None);
+        let (answers, _open) = tokio::join!(hashes(&client, 1, &others, 9, Duration::from_secs(30)), slow);
+        assert_eq!(answers[0].1.as_ref().map(|theirs| theirs.hash), Ok(7));
+    }
 
     #[test]
     fn a_hash_reads_as_go_writes_it() {
