@@ -4,6 +4,8 @@ use std::fmt;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use super::reads::{self, Figures};
@@ -52,6 +54,8 @@ struct Felt {
     failed: bool,
     elections: u64,
     grown_mib: f64,
+    /// The slowest sync of a [`DiskProbe`], which is not judged.
+    disk: Duration,
 }
 
 impl Felt {
@@ -68,6 +72,35 @@ impl Felt {
     }
 }
 
+/// Syncs a few bytes on the members' disk fifty times a second. No put is quicker than a sync, so this tells a disk that
+/// stalls, under the act or by itself, from a member that does.
+struct DiskProbe {
+    running: Sender<()>,
+    thread: JoinHandle<std::io::Result<Duration>>,
+}
+
+impl DiskProbe {
+    fn start(path: PathBuf) -> Self {
+        let (running, stopped) = channel();
+        let thread = std::thread::spawn(move || {
+            let (mut file, mut slowest) = (std::fs::File::create(path)?, Duration::ZERO);
+            while stopped.recv_timeout(Duration::from_millis(20)) == Err(RecvTimeoutError::Timeout) {
+                let begin = Instant::now();
+                file.write_all(&[1; 256])?;
+                file.sync_data()?;
+                slowest = slowest.max(begin.elapsed());
+            }
+            Ok(slowest)
+        });
+        Self { running, thread }
+    }
+
+    fn slowest(self) -> Result<Duration> {
+        drop(self.running);
+        self.thread.join().expect("it does not panic").map_err(|error| format!("cannot probe the disk: {error}"))
+    }
+}
+
 /// Where the requests of others are in the log.
 #[derive(Clone, Copy)]
 enum Others {
@@ -81,10 +114,10 @@ enum Others {
 
 impl fmt::Display for Felt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { took, p99, max, elections, grown_mib, .. } = self;
+        let Self { took, p99, max, elections, grown_mib, disk, .. } = self;
         let took = took.as_secs_f64();
         write!(f, "{took:.2} s, others' puts p99 {p99:.0} ms, slowest {max:.0} ms, ")?;
-        write!(f, "{elections} elections, {grown_mib:+.0} MiB")
+        write!(f, "{elections} elections, {grown_mib:+.0} MiB, the disk's slowest sync {} ms", disk.as_millis())
     }
 }
 
@@ -170,6 +203,7 @@ impl Stage {
         let (term, before) = (self.term()?, self.cluster.anonymous_mib());
         let first = format!("--first={OTHERS}");
         let flags = ["--clients=8", "--conns=4", "--rate=200", "--keys=1000", "--until-closed", &first];
+        let probe = DiskProbe::start(self.cluster.data(0).with_file_name("probe"));
         let others = run::spawn(self.load("put", &flags).stdin(Stdio::piped()).stdout(Stdio::piped()))?;
         std::thread::sleep(Duration::from_secs(1));
         let begin = Instant::now();
@@ -188,7 +222,15 @@ impl Stage {
         done?;
         let (Figures { p99, max, .. }, failed) = reads::figures_and_failures(&others.stdout)?;
         let (max, failed) = (max.max(failed.unwrap_or_default()), failed.is_some());
-        Ok(Felt { took, p99, max, failed, elections: self.term()? - term, grown_mib: most - before })
+        Ok(Felt {
+            took,
+            p99,
+            max,
+            failed,
+            elections: self.term()? - term,
+            grown_mib: most - before,
+            disk: probe.slowest()?,
+        })
     }
 
     fn load(&self, workload: &str, flags: &[&str]) -> Command {
