@@ -25,8 +25,8 @@ use crate::peer::Peer;
 /// Maximum number of messages waiting for a stream. Further ones are dropped, and the receiver is reported as unreachable.
 pub(crate) const STREAM_BUFFER: usize = 4096;
 /// No further message is encoded, and no further part written, beyond this many bytes. A message has up to a megabyte, or one
-/// entry, or 4 MiB for a member that is served from the log on disk: so a sender spends a few milliseconds on a stream at most,
-/// or waits as long for another.
+/// entry, or 4 MiB for a member that is served from the log on disk: so a sender spends a few milliseconds on a stream at
+/// most, or waits as long for another.
 const WRITE_AT_ONCE: usize = 256 << 10;
 /// Maximum number of parts in one write.
 const SLICES: usize = 64;
