@@ -123,7 +123,6 @@ impl fmt::Display for Felt {
 
 fn run(world: &World) -> Result<String> {
     let keys = if world.quick { 100_000 } else { 1_000_000 };
-    let mut etcds_delete = f64::INFINITY;
     let mut measured = Vec::new();
     let mut note = |name: &str, felt: &Felt| {
         let line = format!("{name}: {felt}");
@@ -131,11 +130,6 @@ fn run(world: &World) -> Result<String> {
         run::flush();
         measured.push(line);
     };
-    if !world.quick {
-        let felt = Stage::new(world, &Judge::Etcd36.build()?, "etcd", keys)?.measure(Stage::patient_delete)?;
-        note("delete, with etcd 3.6", &felt);
-        etcds_delete = felt.max;
-    }
     let mut stage = Stage::new(world, &world.server, "dolmen", keys)?;
     let acts: [(&str, Prepare, Others); 7] = [
         ("100 sorted reads in a transaction", Stage::sorted_reads, Others::Beside),
@@ -146,17 +140,25 @@ fn run(world: &World) -> Result<String> {
         ("compaction of one key", Stage::compaction, Others::Beside),
         ("a snapshot is installed", Stage::snapshot, Others::Beside),
     ];
-    let mut missed = Vec::new();
+    let mut results = Vec::new();
     for (name, prepare, others) in acts {
         let felt = stage.measure(prepare).map_err(|why| format!("{name}: {why}"))?;
         if felt.failed {
             return Err(format!("{name}: others' puts failed"));
         }
         note(name, &felt);
-        if !(felt.well() && (world.quick || felt.in_time(others, etcds_delete))) {
-            missed.push(name);
-        }
+        results.push((name, felt, others));
     }
+    drop(stage);
+    let mut etcds_delete = f64::INFINITY;
+    // Last, because a virtual disk may stall for seconds after processes that held gigabytes have ended.
+    if !world.quick {
+        let felt = Stage::new(world, &Judge::Etcd36.build()?, "etcd", keys)?.measure(Stage::patient_delete)?;
+        note("delete, with etcd 3.6", &felt);
+        etcds_delete = felt.max;
+    }
+    results.retain(|(_, felt, others)| !(felt.well() && (world.quick || felt.in_time(*others, etcds_delete))));
+    let missed: Vec<_> = results.iter().map(|(name, ..)| *name).collect();
     let measured = measured.join("; ");
     if missed.is_empty() { Ok(measured) } else { Err(format!("{} missed it: {measured}", missed.join(", "))) }
 }
@@ -197,7 +199,7 @@ impl Stage {
     /// Runs an act while other clients put keys, and measures the effect.
     fn measure(&mut self, prepare: Prepare) -> Result<Felt> {
         let mut prepared = prepare(self)?;
-        // The effects of loading the data do not count, nor those of removing what the cluster before has written.
+        // The effects of loading the data do not count.
         run::output(&mut Command::new("sync"))?;
         std::thread::sleep(AFTERMATH);
         let (term, before) = (self.term()?, self.cluster.anonymous_mib());
