@@ -243,6 +243,16 @@ impl Cluster {
         self.members.iter().map(|member| member.client.as_str()).collect::<Vec<_>>().join(",")
     }
 
+    /// Renumbers the members so that the leader is the last.
+    ///
+    /// # Errors
+    /// No member leads.
+    pub fn put_leader_last(&mut self) -> Result {
+        let leader = self.members.iter().position(|member| leads(&member.health)).ok_or("no member leads")?;
+        self.members.rotate_left(leader + 1);
+        Ok(())
+    }
+
     /// Client address of one member, as `HOST:PORT`.
     pub fn client(&self, member: usize) -> &str {
         &self.members[member].client
@@ -381,6 +391,11 @@ pub fn healthy(address: &str) -> bool {
     let Some(answer) = get(address, "/health") else { return false };
     // With a full quota a member reports itself unhealthy, but still serves reads.
     answer.contains("\"health\":\"true\"") || answer.contains("\"reason\":\"ALARM NOSPACE\"")
+}
+
+/// Whether a member is the leader, by its metrics.
+pub fn leads(address: &str) -> bool {
+    get(address, "/metrics").is_some_and(|page| page.contains("\netcd_server_is_leader 1"))
 }
 
 /// First port for servers, and number of ports. They are below the system's ephemeral ports, so that no other program

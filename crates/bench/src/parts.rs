@@ -292,6 +292,9 @@ pub fn measure(bench: &Bench, side: usize, work: &Work, members: usize, client: 
         Setting::Plain | Setting::Archived => &[QUOTA],
     };
     let mut cluster = Cluster::start(&bench.servers[side], members, &bench.data(), flags)?;
+    // A lone client takes the first endpoint, and a put costs a sixth more there if that is a follower. The election must
+    // not decide which server pays for it: both do.
+    cluster.put_leader_last()?;
     if work.keys > 0 {
         lean::fill(bench, &cluster, work.keys, 256)?;
         // Serializable reads from a follower must find the keys too.

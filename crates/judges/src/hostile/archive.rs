@@ -94,11 +94,7 @@ fn live(
 ) -> Result<(Instant, BTreeMap<i64, Value>)> {
     for _ in 0..kills {
         std::thread::sleep(lives);
-        let leads = |member: &usize| {
-            member::get(cluster.client(*member), "/metrics")
-                .is_some_and(|page| page.contains("\netcd_server_is_leader 1"))
-        };
-        let leader = (0..3).find(leads).ok_or("nobody leads")?;
+        let leader = (0..3).find(|at| member::leads(cluster.client(*at))).ok_or("nobody leads")?;
         cluster.kill_one(leader);
         std::thread::sleep(Duration::from_secs(1));
         cluster.restart()?;
