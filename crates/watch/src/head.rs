@@ -8,9 +8,9 @@
 //! Fields ascend and zeroes are omitted, as in every protobuf library; the reason of a rejection (6) can follow the
 //! head because it never occurs together with `fragment` (7) or events.
 
-use dolmen_types::varint::{put_varint, varint_len};
-
 use std::ops::Deref;
+
+use dolmen_types::varint::{put_varint, varint_len};
 
 /// Maximum length: 46 bytes of header, 11 of watch id, three flags of 2, 11 of compact revision.
 const CAPACITY: usize = 79;

@@ -24,6 +24,7 @@ use dolmen_mvcc::HashKv;
 use dolmen_node::{Agreement, ChainPoint, Handle};
 use dolmen_types::{Index, MemberId};
 use serde_json::{Value, json};
+use tokio::sync::mpsc;
 
 use super::Services;
 use super::others::Word;
@@ -50,24 +51,65 @@ enum Outcome {
     Split(Vec<MemberId>),
 }
 
-/// Compares states until the member stops.
-pub async fn keep(services: Services) {
-    let (entries, keys) = (Finding::of("applied entries"), Finding::of("keys and values"));
-    let mut comparing = Comparing { services, hash_at: Instant::now(), agreed: None, entries, keys };
-    loop {
-        tokio::time::sleep(INTERVAL).await;
-        comparing.turn().await;
+impl Outcome {
+    fn differs(&self) -> bool {
+        !matches!(self, Self::Same(_))
     }
 }
 
-struct Comparing {
-    services: Services,
-    /// The earliest time for the next `HashKV`.
-    hash_at: Instant,
-    /// The revision and compact revision at which all members last agreed.
-    agreed: Option<(i64, Option<i64>)>,
-    entries: Finding,
-    keys: Finding,
+/// What is compared.
+#[derive(Clone, Copy)]
+enum Subject {
+    Entries,
+    Keys,
+}
+
+/// Compares states until the member stops.
+pub async fn keep(services: Services) {
+    // Each comparison has its own pace: `HashKV` may take a minute, which the running hashes must not wait for.
+    let (found, outcomes) = mpsc::channel(1);
+    let entries = async {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            let _outvoted = found.send((Subject::Entries, compare_chains(&services).await)).await;
+        }
+    };
+    let keys = async {
+        let mut hashes = Hashes { due: Instant::now(), agreed: None, differed: false };
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            let _outvoted = found.send((Subject::Keys, hashes.compare(&services).await)).await;
+        }
+    };
+    tokio::select! {
+        () = until_outvoted(&services, outcomes) => {}
+        () = entries => {}
+        () = keys => {}
+    }
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        // This member may have been elected since.
+        services.hand_over(&services.others().iter().map(|(id, _)| *id).collect::<Vec<_>>()).await;
+    }
+}
+
+/// Acts on the results of both comparisons. Being outvoted is final: no later result lets the member serve again.
+async fn until_outvoted(services: &Services, mut outcomes: mpsc::Receiver<(Subject, Option<Outcome>)>) {
+    let (mut entries, mut keys) = (Finding::of("applied entries"), Finding::of("keys and values"));
+    while services.node.agreement() != Agreement::Outvoted
+        && let Some((subject, outcome)) = outcomes.recv().await
+    {
+        let finding = match subject {
+            Subject::Entries => &mut entries,
+            Subject::Keys => &mut keys,
+        };
+        if finding.note(outcome) {
+            finding.report(services).await;
+        }
+        if !entries.outcome.differs() && !keys.outcome.differs() {
+            services.node.set_agreement(Agreement::Agrees);
+        }
+    }
 }
 
 /// The last result of one of the two comparisons.
@@ -88,47 +130,13 @@ impl Finding {
         let Some(outcome) = outcome else { return false };
         self.times = if outcome == self.outcome { self.times.saturating_add(1) } else { 1 };
         self.outcome = outcome;
-        self.times == SEEN && self.differs()
+        self.times == SEEN && self.outcome.differs()
     }
 
-    /// Whether `outcome` is a difference, and the last result was none.
-    fn is_first_difference(&self, outcome: &Outcome) -> bool {
-        !self.differs() && !matches!(outcome, Outcome::Same(_))
-    }
-
-    fn differs(&self) -> bool {
-        !matches!(self.outcome, Outcome::Same(_))
-    }
-}
-
-impl Comparing {
-    async fn turn(&mut self) {
-        let others = self.services.others();
-        if others.is_empty() {
-            return;
-        }
-        if self.services.node.agreement() == Agreement::Outvoted {
-            // This member may have been elected since.
-            self.services.hand_over(&others.iter().map(|(id, _)| *id).collect::<Vec<_>>()).await;
-            return;
-        }
-        let (chains, hashes) = (self.chains().await, self.hashes().await);
-        let (entries, keys) = (self.entries.note(chains), self.keys.note(hashes));
-        if entries {
-            self.report(&self.entries).await;
-        }
-        if keys {
-            self.report(&self.keys).await;
-        }
-        if !self.entries.differs() && !self.keys.differs() {
-            self.services.node.set_agreement(Agreement::Agrees);
-        }
-    }
-
-    async fn report(&self, finding: &Finding) {
-        let what = finding.what;
+    async fn report(&self, services: &Services) {
+        let what = self.what;
         let shown = |ids: &[MemberId]| ids.iter().map(|id| id.to_string()).collect::<Vec<_>>().join(", ");
-        match &finding.outcome {
+        match &self.outcome {
             Outcome::Same(_) => {}
             Outcome::Others(ids) => tracing::error!(
                 what,
@@ -144,8 +152,8 @@ impl Comparing {
                     "found data inconsistency with peers: CORRUPT: this member differs from the majority, and serves no \
                      keys any more"
                 );
-                self.services.hand_over(ids).await;
-                self.services.node.set_agreement(Agreement::Outvoted);
+                services.hand_over(ids).await;
+                services.node.set_agreement(Agreement::Outvoted);
             }
             Outcome::Split(ids) => {
                 tracing::error!(
@@ -154,66 +162,77 @@ impl Comparing {
                     remedy = "compare the members with etcdctl endpoint hashkv, and keep the one whose data is right",
                     "found data inconsistency with peers: CORRUPT: members differ, and there is no majority"
                 );
-                self.services.node.set_agreement(Agreement::Split);
+                services.node.set_agreement(Agreement::Split);
             }
         }
     }
+}
 
-    /// Compares the running hashes at the index that most members have in common.
-    async fn chains(&self) -> Option<Outcome> {
-        let words = self.services.ask_others(CHAIN_PATH).await;
-        let members = words.len() + 1;
-        let read = |(id, word)| if let Word::Said(json) = word { Some((id, read_points(&json))) } else { None };
-        let theirs: Vec<_> = words.into_iter().filter_map(read).collect();
-        // Read after the others have responded: this member has most likely applied what they had by then.
-        let own = self.services.node.chain();
-        let votes = |point: &ChainPoint| -> Vec<(MemberId, u32)> {
-            let at = |(id, points): &(MemberId, BTreeMap<(Index, Index), u32>)| {
-                points.get(&(point.index, point.from)).map(|value| (*id, *value))
-            };
-            theirs.iter().filter_map(at).collect()
+/// Compares the running hashes at the index that most members have in common.
+async fn compare_chains(services: &Services) -> Option<Outcome> {
+    let words = services.ask_others(CHAIN_PATH).await;
+    let members = words.len() + 1;
+    let read = |(id, word)| if let Word::Said(json) = word { Some((id, read_points(&json))) } else { None };
+    let theirs: Vec<_> = words.into_iter().filter_map(read).collect();
+    // Read after the others have responded: this member has most likely applied what they had by then.
+    let own = services.node.chain();
+    let votes = |point: &ChainPoint| -> Vec<(MemberId, u32)> {
+        let at = |(id, points): &(MemberId, BTreeMap<(Index, Index), u32>)| {
+            points.get(&(point.index, point.from)).map(|value| (*id, *value))
         };
-        let (point, votes) =
-            own.iter().map(|point| (point, votes(point))).rev().max_by_key(|(_, votes)| votes.len())?;
-        judge(members, point.value, &votes)
-    }
+        theirs.iter().filter_map(at).collect()
+    };
+    let (point, votes) = own.iter().map(|point| (point, votes(point))).rev().max_by_key(|(_, votes)| votes.len())?;
+    judge(members, point.value, &votes)
+}
 
+/// The comparison of `HashKV`.
+struct Hashes {
+    /// The earliest time for the next one.
+    due: Instant,
+    /// The revision and compact revision at which all members last agreed.
+    agreed: Option<(i64, Option<i64>)>,
+    /// Whether the last result was a difference.
+    differed: bool,
+}
+
+impl Hashes {
     /// Compares `HashKV` at this member's revision, if enough time has passed since the last one.
-    async fn hashes(&mut self) -> Option<Outcome> {
-        let now = Instant::now();
-        if now < self.hash_at {
+    async fn compare(&mut self, services: &Services) -> Option<Outcome> {
+        if Instant::now() < self.due || services.others().is_empty() {
             return None;
         }
-        let reader = self.services.node.reader();
+        let reader = services.node.reader();
         let stands = (reader.revision(), reader.compact_revision());
         if self.agreed == Some(stands) {
             return None;
         }
-        let turn = self.services.heavy_turn().await;
+        let turn = services.heavy_turn().await;
         let now = Instant::now();
         let made = tokio::task::spawn_blocking(move || reader.hash_kv(0)).await;
         drop(turn);
         // Each member asks all the others, so each makes as many hashes as there are members, one after the other.
-        let round = now.elapsed() * (self.services.others().len() as u32 + 1);
-        self.hash_at = now + HASH_SHARE * round;
+        let round = now.elapsed() * (services.others().len() as u32 + 1);
+        self.due = now + HASH_SHARE * round;
         let own = made.ok()?.ok()?;
         let same = |theirs: &HashKv| {
             theirs.compact_revision == own.compact_revision && theirs.hash_revision == own.hash_revision
         };
-        let answers = self.services.hashes_of_others(own.hash_revision, round).await;
+        let answers = services.hashes_of_others(own.hash_revision, round).await;
         let others = answers.len();
         let votes: Vec<(MemberId, u32)> = answers
             .into_iter()
             .filter_map(|(id, answer)| answer.ok().filter(same).map(|theirs| (id, theirs.hash)))
             .collect();
-        let outcome = judge(others + 1, own.hash, &votes);
-        if outcome.as_ref().is_some_and(|outcome| self.keys.is_first_difference(outcome)) {
+        let outcome = judge(others + 1, own.hash, &votes)?;
+        if outcome.differs() && !self.differed {
             // The pause is minutes for a large store, in which a member that is wrong would go on serving.
-            self.hash_at = now;
+            self.due = now;
         }
-        let all = outcome == Some(Outcome::Same(others));
+        self.differed = outcome.differs();
+        let all = outcome == Outcome::Same(others);
         self.agreed = (all && own.hash_revision == stands.0).then_some(stands);
-        outcome
+        Some(outcome)
     }
 }
 
