@@ -14,7 +14,7 @@ use dolmen_machine::InstallJob;
 use dolmen_mvcc::CompactionHash;
 use dolmen_revlog::Job;
 use dolmen_types::error_chain;
-use dolmen_wal::{Released, Wal};
+use dolmen_wal::{Append, Released, Wal};
 
 use crate::history::HistoryJob;
 use crate::node::{Done, Effects, Input, LogJob, Node, Patience, RecordJob, StopReason, WalJob};
@@ -451,19 +451,13 @@ fn write_ahead(
     wal.close()
 }
 
-/// Appends jobs in order. Only the last of several hard states matters, and entries are passed on in as few calls as there
-/// are jobs.
+/// Appends jobs in order, with one write.
 pub fn append_all(wal: &mut Wal, jobs: &[WalJob]) -> Result<(), dolmen_wal::WalError> {
-    for job in jobs {
-        // The record of a received snapshot must precede the hard state that commits it.
-        if let Some(snapshot) = &job.snapshot {
-            wal.append_snapshot(snapshot)?;
-        }
-        if job.hard_state.is_some() || !job.entries.is_empty() {
-            wal.append(job.hard_state.as_ref(), &job.entries)?;
-        }
-    }
-    Ok(())
+    wal.append_all(jobs.iter().map(|job| Append {
+        snapshot: job.snapshot.as_ref(),
+        entries: &job.entries,
+        hard_state: job.hard_state.as_ref(),
+    }))
 }
 
 fn keep_store(queue: &Receiver<StoreWork>, shared: &Shared, memory: Memory) -> Result<(), dolmen_revlog::Error> {

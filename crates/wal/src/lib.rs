@@ -44,7 +44,7 @@ pub use error::WalError;
 pub use reader::{LogReader, Stretch};
 pub use record::RecordKind;
 pub use recover::{Inspected, Recovered, TornTail, inspect};
-pub use wal::{Released, Wal, WalOptions};
+pub use wal::{Append, Released, Wal, WalOptions};
 
 /// The cluster and member that own the log; recorded at the head of every segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -68,10 +68,9 @@ impl LogReader {
                     break Bad::End;
                 }
             };
-            if !matches!(stopped, Bad::End | Bad::Zero) {
-                return Ok(None);
-            }
+            // The last segment may end in a record that is being written: the next call begins there.
             match segments.iter().find(|next| next.seq == name.seq + 1) {
+                Some(_) if !matches!(stopped, Bad::End | Bad::Zero) => return Ok(None),
                 Some(next) if !self.has(bytes) => (name, offset) = (*next, 0),
                 _ => break,
             }

@@ -31,6 +31,9 @@ const MARKED_SEGMENTS: usize = 3;
 /// attempt.
 const STRETCHES: u64 = 64;
 
+/// Appends that are written together end at this many bytes, which bounds the memory for encoding them.
+const WRITE_BYTES: usize = 1 << 20;
+
 /// Size parameters of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WalOptions {
@@ -42,6 +45,16 @@ impl Default for WalOptions {
     fn default() -> Self {
         Self { segment_bytes: 64_000_000 }
     }
+}
+
+/// Records for [`Wal::append_all`], written in the order of the fields.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Append<'a> {
+    /// See [`Wal::append_snapshot`].
+    pub snapshot: Option<&'a Snapshot>,
+    /// See [`Wal::append`].
+    pub entries: &'a [Entry],
+    pub hard_state: Option<&'a HardState>,
 }
 
 /// An open log, ready for appending. One thread owns it.
@@ -383,27 +396,7 @@ impl Wal {
     /// # Panics
     /// If the entries would leave a gap, which would make the log unreadable.
     pub fn append(&mut self, hard_state: Option<&HardState>, entries: &[Entry]) -> Result<(), WalError> {
-        let hard_state = hard_state.filter(|state| **state != HardState::default());
-        if hard_state.is_none() && entries.is_empty() {
-            return Ok(());
-        }
-        self.begin()?;
-        let mut last = self.last_index;
-        for (at, entry) in entries.iter().enumerate() {
-            let index = entry.position().index;
-            let follows = if at == 0 { index <= last.next() } else { index == last.next() };
-            assert!(follows && index > Index::ZERO, "entry {index} cannot follow entry {last}");
-            last = index;
-            self.encoder.entry(entry);
-        }
-        if let Some(state) = hard_state {
-            self.encoder.hard_state(state);
-        }
-        self.write()?;
-        self.last_index = last;
-        self.hard_state = hard_state.copied().unwrap_or(self.hard_state);
-        self.dirty = true;
-        Ok(())
+        self.append_all([Append { snapshot: None, entries, hard_state }])
     }
 
     /// Records that the state machine is at `snapshot`; durable after the next [`Wal::sync`]. For a snapshot received
@@ -413,12 +406,47 @@ impl Wal {
     /// # Errors
     /// As [`Wal::append`].
     pub fn append_snapshot(&mut self, snapshot: &Snapshot) -> Result<(), WalError> {
-        self.begin()?;
-        self.encoder.snapshot(snapshot);
-        self.write()?;
-        self.last_index = self.last_index.max(snapshot.position().index);
-        self.dirty = true;
+        self.append_all([Append { snapshot: Some(snapshot), ..Append::default() }])
+    }
+
+    /// Makes several appends with one write.
+    ///
+    /// # Errors
+    /// As [`Wal::append`].
+    ///
+    /// # Panics
+    /// As [`Wal::append`].
+    pub fn append_all<'a>(&mut self, appends: impl IntoIterator<Item = Append<'a>>) -> Result<(), WalError> {
+        let mut appends = appends.into_iter().peekable();
+        while appends.peek().is_some() {
+            self.begin()?;
+            while let Some(append) = appends.next_if(|_| self.encoder.buffer.len() < WRITE_BYTES) {
+                self.encode(append);
+            }
+            if !self.encoder.buffer.is_empty() {
+                self.write()?;
+                self.dirty = true;
+            }
+        }
         Ok(())
+    }
+
+    fn encode(&mut self, Append { snapshot, entries, hard_state }: Append<'_>) {
+        if let Some(snapshot) = snapshot {
+            self.encoder.snapshot(snapshot);
+            self.last_index = self.last_index.max(snapshot.position().index);
+        }
+        for (at, entry) in entries.iter().enumerate() {
+            let (index, last) = (entry.position().index, self.last_index);
+            let follows = if at == 0 { index <= last.next() } else { index == last.next() };
+            assert!(follows && index > Index::ZERO, "entry {index} cannot follow entry {last}");
+            self.encoder.entry(entry);
+            self.last_index = index;
+        }
+        if let Some(state) = hard_state.filter(|state| **state != HardState::default()) {
+            self.encoder.hard_state(state);
+            self.hard_state = *state;
+        }
     }
 
     /// Makes everything appended durable, and starts the next segment when this one exceeds its size and the disk has

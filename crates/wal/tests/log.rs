@@ -11,7 +11,7 @@ use dolmen_env::{Disk, PowerLoss, RealDisk};
 use dolmen_proto::raftpb::{ConfState, Entry, HardState};
 use dolmen_proto::walpb::Snapshot;
 use dolmen_types::{Index, LogPosition, MemberId};
-use dolmen_wal::{LogReader, Metadata, RecordKind, Stretch, Wal, WalError, WalOptions, inspect};
+use dolmen_wal::{Append, LogReader, Metadata, RecordKind, Stretch, Wal, WalError, WalOptions, inspect};
 
 #[test]
 fn a_fresh_log_is_empty_and_knows_its_member() {
@@ -507,4 +507,48 @@ fn what_is_committed_is_read_back_while_the_log_is_written() {
         }
     }
     assert!(whole > 100 && given_up > 100, "{whole} read whole, {given_up} given up");
+}
+
+#[test]
+fn a_reader_goes_on_past_a_record_that_it_met_half_written() {
+    let disk = new_disk(1);
+    let mut wal = create(&disk);
+    let path = dir().join("0000000000000000-0000000000000000.wal");
+    wal.append(Some(&state(1, 1, 2)), &entries(1, 2, 1, 50)).unwrap();
+    let before = disk.read(&path).unwrap();
+    wal.append(Some(&state(1, 1, 3)), &entries(3, 3, 1, 50)).unwrap();
+    let after = disk.read(&path).unwrap();
+    let file = disk.open(&path, dolmen_env::OpenMode::ReadWrite).unwrap();
+    for arrived in (0..after.len()).filter(|at| before[*at] != after[*at]) {
+        let mut reader = LogReader::new(arc(&disk), dir().to_owned(), Index::ZERO);
+        let mut read = || reader.read(1 << 20).unwrap().map(|stretch| stretch.entries);
+        file.write_all_at(&before[arrived..], arrived as u64).unwrap();
+        assert_eq!(read(), Some(entries(1, 2, 1, 50)), "written up to {arrived}");
+        file.write_all_at(&after, 0).unwrap();
+        assert_eq!(read(), Some(entries(3, 3, 1, 50)), "written up to {arrived}");
+    }
+}
+
+#[test]
+fn appends_made_together_leave_the_same_bytes_as_one_by_one() {
+    // Small ones fit in one write, large ones do not.
+    for len in [10, 300_000] {
+        let (first, replacing, later) = (entries(1, 5, 1, len), entries(4, 8, 2, len), entries(21, 22, 3, len));
+        let (mark, hard_state) = (snapshot(20, 3), state(3, 1, 20));
+        let (together, singly) = (new_disk(1), new_disk(1));
+        let appends = [
+            Append { entries: &first, ..Append::default() },
+            Append::default(),
+            Append { entries: &replacing, ..Append::default() },
+            Append { snapshot: Some(&mark), entries: &later, hard_state: Some(&hard_state) },
+        ];
+        create(&together).append_all(appends).unwrap();
+        let mut wal = create(&singly);
+        wal.append(None, &first).unwrap();
+        wal.append(None, &replacing).unwrap();
+        wal.append_snapshot(&mark).unwrap();
+        wal.append(Some(&hard_state), &later).unwrap();
+        let path = dir().join("0000000000000000-0000000000000000.wal");
+        assert!(together.read(&path).unwrap() == singly.read(&path).unwrap(), "entries of {len} bytes");
+    }
 }
