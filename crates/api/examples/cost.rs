@@ -115,7 +115,7 @@ fn member() {
         incarnation: 1,
     };
     let started = start(disk.clone(), &options, config, RealClock::mono()).expect("an empty disk starts");
-    let (runtimes, sinks) = Runtimes::per_core();
+    let (runtimes, sinks) = Runtimes::new(Runtimes::count(0));
     let running = spawn(started, disk, Arc::new(NoPeers), Arc::new(NoStreams::default()), sinks, Memory::untold())
         .expect("threads");
     let socket = TcpListener::bind("127.0.0.1:0").expect("a free port");

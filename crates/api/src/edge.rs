@@ -60,6 +60,8 @@ const MISSED_LEADERS: u32 = 3;
 const BLOCKING_THREADS: usize = 8;
 /// Number of threads that render metrics pages.
 const PAGE_THREADS: usize = 2;
+/// A completion stores its runtime in 16 bits.
+const MAX_RUNTIMES: usize = 1024;
 
 /// Runtimes that have not been started. Their mailboxes must exist before the node, which is given the sending ends.
 pub struct Runtimes {
@@ -71,16 +73,17 @@ impl Runtimes {
     /// Prepares `threads` runtimes (1 to 1024) and returns the sinks for the node's replies, to be passed to
     /// [`dolmen_node::spawn`] in this order.
     pub fn new(threads: usize) -> (Self, Vec<Box<dyn Sink>>) {
-        // A completion stores its runtime in 16 bits.
-        let threads = threads.clamp(1, 1024) as u16;
+        let threads = threads.clamp(1, MAX_RUNTIMES) as u16;
         let mailboxes: Vec<Arc<Mailbox>> = (0..=threads).map(Mailbox::new).collect();
         let sinks = mailboxes.iter().map(Mailbox::letterbox).collect();
         (Self { mailboxes }, sinks)
     }
 
-    /// Prepares one runtime per core.
-    pub fn per_core() -> (Self, Vec<Box<dyn Sink>>) {
-        Self::new(std::thread::available_parallelism().map_or(1, usize::from))
+    /// The number of runtimes if `asked` for that many. 0 leaves one core to the node and the log, which every write
+    /// waits for (`docs/adr/0010-a-core-for-the-node.md`).
+    pub fn count(asked: u64) -> usize {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        (if asked == 0 { cores - 1 } else { asked as usize }).clamp(1, MAX_RUNTIMES)
     }
 }
 

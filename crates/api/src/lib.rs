@@ -4,7 +4,7 @@
 //! then either answered directly from the store or submitted to the node, which replies once the log has decided.
 //!
 //! ```text
-//! edge        sockets, TLS, HTTP/2 or HTTP/1; one runtime per core
+//! edge        sockets, TLS, HTTP/2 or HTTP/1; single-threaded runtimes
 //! http2       one gRPC connection: reads, polls its calls, writes
 //!  dispatch   message in, framed response out      call   caller, deadline, leader check
 //!   methods    table of methods, handlers and permissions

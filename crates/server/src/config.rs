@@ -86,6 +86,8 @@ pub struct Config {
     pub signed_tokens: Option<Arc<SignedTokens>>,
     /// Limit on the memory held by requests and responses in flight, in bytes; 0 means a quarter of the memory.
     pub max_in_flight_bytes: u64,
+    /// Number of threads that serve clients; at least 1.
+    pub client_threads: usize,
     /// The period in which the whole store is read once to find damage; 0: never.
     pub scrub_interval: Duration,
     /// How long superseded data is kept; 0: not at all. Longer than the flag says if the archive needs it.
@@ -297,6 +299,7 @@ impl Config {
             tracing: tracing(values)?,
             signed_tokens: auth_token::parse(values.text("auth-token"))?,
             max_in_flight_bytes: values.bytes("max-in-flight-bytes"),
+            client_threads: dolmen_api::Runtimes::count(values.unsigned("client-threads")),
             scrub_interval: nanos(values.duration("scrub-interval")),
             history_keep: nanos(values.duration("history-keep")).max(for_archive),
             history_max_bytes: values.bytes("history-max-bytes"),

@@ -134,7 +134,7 @@ async fn start(
     let transport = Transport::new(wiring::transport_config(config, layout, &identity, peer_client.clone()))
         .map_err(|error| format!("cannot start the peer port: {error}"))?;
     transport.set_peers(identity.peers, Vec::new());
-    let (runtimes, mut sinks) = Runtimes::per_core();
+    let (runtimes, mut sinks) = Runtimes::new(config.client_threads);
     let mailbox = Mailbox::new(sinks.len() as u16);
     sinks.push(mailbox.letterbox());
     let running = dolmen_node::spawn(started, disk.clone(), transport.clone(), transport.receiver(), sinks, MEMORY)

@@ -173,8 +173,7 @@ pub fn api_options(
     extra_metrics.extend(backups.clone().map(backup::families));
     extra_metrics.extend(backups.clone().map(archive::families));
     let backups = backups.map(|backups| backups as Arc<dyn dolmen_api::Backups>);
-    let runtimes = std::thread::available_parallelism().map_or(1, usize::from);
-    let forwarder = Arc::new(ToLeader::new(client, runtimes));
+    let forwarder = Arc::new(ToLeader::new(client, config.client_threads));
     let debug_pages = config.enable_pprof.then(profiler::pages);
     dolmen_api::Options { config: api, node, forwarder, extra_metrics, debug_pages, backups, memory: MEMORY }
 }
