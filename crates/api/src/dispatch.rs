@@ -30,9 +30,10 @@ pub async fn call(local: Arc<Local>, transport: Arc<Transport>, head: Head, body
         *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
         return response;
     }
-    let path = String::from_utf8_lossy(head.get(":path").unwrap_or_default());
-    let path = path.split('?').next().unwrap_or_default();
-    let Some(method) = Method::find(path) else { return frame::error_response(&unknown(path)) };
+    let path = head.get(":path").unwrap_or_default().split(|byte| *byte == b'?').next().unwrap_or_default();
+    let Some(method) = str::from_utf8(path).ok().and_then(Method::find) else {
+        return frame::error_response(&unknown(&String::from_utf8_lossy(path)));
+    };
     let headers = frame::headers(&head);
     drop(head);
     answer(local, transport, method, &headers, body).await
@@ -185,5 +186,14 @@ mod tests {
         ] {
             assert_eq!(unknown(path), Status::owned(Code::Unimplemented, text.into()));
         }
+    }
+
+    /// Every call allocates it, whatever its method.
+    #[test]
+    fn the_future_of_a_call_is_small() {
+        fn size<A, B, C, D, F>(_: impl Fn(A, B, C, D) -> F) -> usize {
+            size_of::<F>()
+        }
+        assert!(size(call) <= 2048, "{} bytes: box what only rare calls need", size(call));
     }
 }

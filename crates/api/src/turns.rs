@@ -74,27 +74,30 @@ impl Turns for ReadOnly {
 
 /// Runs a read to its end. `then` processes the result on the thread that has read it.
 ///
+/// The first turns are taken at once, so that the read is no part of the future, for which every call would need room.
+///
 /// # Errors
 /// A damaged store, too many long reads or disk reads, or no memory left for results in flight.
-pub async fn in_turns<R: Turns, T: Send + 'static>(
+pub fn in_turns<R: Turns, T: Send + 'static>(
     local: &Local,
     mut read: R,
     then: impl FnOnce(R::Output) -> T + Send + 'static,
-) -> Result<T, Status> {
-    let mut is_cold = false;
-    for _ in 0..TURNS {
-        match read.turn(&mut Budget::turn().at_hand()) {
-            Ok(Some(result)) => return Ok(then(result)),
-            Ok(None) => {}
-            Err(error) if error.is_cold() => {
-                is_cold = true;
-                break;
-            }
-            Err(error) => return Err(local.read_failed(error)),
+) -> impl Future<Output = Result<T, Status>> {
+    let ended = (0..TURNS).find_map(|_| read.turn(&mut Budget::turn().at_hand()).transpose());
+    let begun = match ended {
+        Some(Ok(result)) => ControlFlow::Break(Ok(then(result))),
+        Some(Err(error)) if !error.is_cold() => ControlFlow::Break(Err(local.read_failed(error))),
+        cold => {
+            let work = Work { read, then, hold: local.server.budget.hold() };
+            ControlFlow::Continue(Box::pin(on_helpers(local, work, cold.is_some())))
+        }
+    };
+    async move {
+        match begun {
+            ControlFlow::Break(result) => result,
+            ControlFlow::Continue(rest) => rest.await,
         }
     }
-    // Boxed, so that the future of a short read stays small.
-    Box::pin(on_helpers(local, Work { read, then, hold: local.server.budget.hold() }, is_cold)).await
 }
 
 /// A read in progress.
