@@ -583,7 +583,9 @@ impl Store {
     /// Ends an apply run: writes everything since the last commit, with the table changes and the raft position, to the log
     /// as one atomic batch.
     pub fn commit(&mut self, index: RaftIndex, term: Term, tables: Vec<TableOp>) {
-        let (records, compact) = (std::mem::take(&mut self.writer.records), self.compacted.take());
+        // Under load, one batch is much like the next.
+        let next = Vec::with_capacity(self.writer.records.len().next_power_of_two().min(512));
+        let (records, compact) = (std::mem::replace(&mut self.writer.records, next), self.compacted.take());
         let pending = !records.is_empty();
         self.log.append(Batch { index, term, records, tables, compact });
         if pending {

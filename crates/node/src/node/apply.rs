@@ -57,6 +57,11 @@ impl Applying {
         std::mem::take(&mut self.held)
     }
 
+    /// About how many entries the next turn applies.
+    fn expected(&self) -> usize {
+        self.queue.front().map_or(0, |message| (message.entries.len() - self.done).min(512))
+    }
+
     /// The next entry above `applied`. Moves the responses that came with completed messages to `responses`, for raft.
     fn next(&mut self, applied: Index, responses: &mut Vec<Message>) -> Option<&Entry> {
         while let Some(message) = self.queue.front_mut() {
@@ -90,10 +95,16 @@ struct Outcomes {
     bytes: u64,
 }
 
+impl Outcomes {
+    fn with_capacity(entries: usize) -> Self {
+        Self { answers: Vec::with_capacity(entries), events: Vec::with_capacity(entries), ..Self::default() }
+    }
+}
+
 impl Node {
     /// Applies committed entries until the budget is spent.
     pub(super) fn apply(&mut self, budget: &mut Budget) {
-        let mut outcomes = Outcomes::default();
+        let mut outcomes = Outcomes::with_capacity(self.applying.expected());
         while self.ending.damage().is_none() && !self.records.is_waiting() {
             if !self.machine.is_busy() {
                 let next = self.applying.next(self.machine.applied(), &mut outcomes.responses);

@@ -183,7 +183,7 @@ impl Proposals {
     /// empty. `led`: the term in which this member leads. `sent`: the new state of these proposals.
     fn next_run(&mut self, led: Option<Term>, sent: Sent) -> (Vec<Entry>, Vec<u64>) {
         let mut entries = Vec::with_capacity(self.queued.len().min(1024));
-        let mut ids = Vec::new();
+        let mut ids = Vec::with_capacity(entries.capacity());
         let mut bytes = 0;
         while let Some(next) = self.queued.pop_front() {
             // If a caller's request timed out while there was no leader, it must not be applied later.
