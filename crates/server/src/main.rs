@@ -33,6 +33,7 @@ mod server_help;
 mod services;
 mod systemd;
 mod tcp_gateway;
+mod thread_cache;
 mod to_leader;
 mod tool;
 mod unsynced;
