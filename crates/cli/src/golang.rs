@@ -313,7 +313,7 @@ pub fn parse_duration(text: &str) -> Result<i64, String> {
     }
 }
 
-fn leading_digits(text: &str) -> (&str, &str) {
+pub(crate) fn leading_digits(text: &str) -> (&str, &str) {
     text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()))
 }
 

@@ -86,6 +86,7 @@ pub mod progress;
 pub mod stdio;
 pub mod table;
 mod tool;
+pub mod units;
 pub mod words;
 pub mod zap;
 
