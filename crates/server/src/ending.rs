@@ -30,6 +30,16 @@ pub fn outlive_signals() {
     }
 }
 
+/// Makes a panic in any thread end the process, as it does in a release build. The builds that the tests run unwind, and
+/// would otherwise go on without the thread or task that panicked.
+pub fn abort_on_panic() {
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        report(panic);
+        std::process::abort();
+    }));
+}
+
 /// The signals that stop a member.
 pub struct Signals {
     interrupt: Signal,

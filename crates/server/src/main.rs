@@ -58,6 +58,7 @@ fn main() -> ExitCode {
     // Before the memory contains any secrets.
     memory::keep_out_of_core_files();
     ending::outlive_signals();
+    ending::abort_on_panic();
     let called_as = std::env::args_os().next().unwrap_or_default();
     let called_as = Path::new(&called_as).file_name().unwrap_or_default().to_string_lossy().into_owned();
     // Arguments need not be valid text: keys are bytes, and the server must report an invalid argument rather than
