@@ -5,7 +5,6 @@ use bytes::Bytes;
 use dolmen_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use dolmen_proto::etcdserverpb::{DowngradeRequest, DowngradeResponse};
 use dolmen_proto::membershippb::DowngradeInfoSetRequest;
-use prost::Message;
 
 use crate::answer::Answer;
 use crate::call::Call;
@@ -69,8 +68,7 @@ async fn cancel(call: &Call) -> Result<(), Status> {
 
 async fn set(call: &Call, request: DowngradeInfoSetRequest) -> Result<(), Status> {
     let who = call.identify().await?;
-    let message = request.encode_to_vec();
-    call.local.propose(Command::DowngradeInfoSet, &message, who.as_ref(), call.deadline).await.map(drop)
+    call.local.propose(Command::DowngradeInfoSet, request, who.as_ref(), call.deadline).await.map(drop)
 }
 
 /// Major and minor numbers of `3.6` or of a semantic version.

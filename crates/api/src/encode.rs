@@ -172,10 +172,13 @@ const TIME_TAG: [u8; 3] = [0xe9, 0xb5, 0x03];
 /// Length of the fields that Dolmen adds to an `InternalRaftRequest`.
 pub const OWN_LEN: usize = TIME_TAG.len() + 8;
 
-/// Wraps a client's encoded message in an `InternalRaftRequest` with request id `id`. The message is copied once and
-/// unmodified, including fields that only newer clients know. `who`: the user, if authentication is enabled. `time`:
-/// milliseconds since 1970.
-pub fn raft_request(id: u64, command: Command, message: &[u8], who: Option<&Identity>, time: u64) -> Bytes {
+/// Encodes a log entry: `request` in an `InternalRaftRequest` with request id `id`. `who`: the user, if authentication is
+/// enabled. `time`: milliseconds since 1970. Allocates once, and copies each key and value once.
+///
+/// The client's own bytes must never reach the log. Decoders disagree about encodings that no encoder of etcd writes: to
+/// etcd 3.6, an explicitly empty `range_end` means all following keys, and a oneof that is set twice is replaced, not merged.
+/// Unknown fields are left out too, because a newer member would act on them and this one would not.
+pub fn raft_request(id: u64, command: Command, request: &impl Message, who: Option<&Identity>, time: u64) -> Bytes {
     // Field 100, length-delimited: 802 as a varint.
     const HEADER_TAG: [u8; 2] = [0xa2, 0x06];
     const ALARM_TAG: u8 = (Command::Alarm as u8) << 3 | 2;
@@ -185,15 +188,16 @@ pub fn raft_request(id: u64, command: Command, message: &[u8], who: Option<&Iden
     let header = id_len + who_len;
     // An etcd member stops at an entry without a request it knows, so this adds a request to list the alarms.
     let for_others: &[u8] = if command == Command::Purge { &[ALARM_TAG, 0] } else { &[] };
-    let len = for_others.len() + encoded_len_varint(tag) + encoded_len_varint(message.len() as u64) + message.len();
+    let request_len = request.encoded_len();
+    let len = for_others.len() + encoded_len_varint(tag) + encoded_len_varint(request_len as u64) + request_len;
     let mut buf = Vec::with_capacity(len + HEADER_TAG.len() + encoded_len_varint(header as u64) + header + OWN_LEN);
     buf.put_slice(for_others);
     // Fields are written in the order of their numbers, although any order would be valid.
     let before = tag < 100 << 3;
     if before {
         encode_varint(tag, &mut buf);
-        encode_varint(message.len() as u64, &mut buf);
-        buf.put_slice(message);
+        encode_varint(request_len as u64, &mut buf);
+        request.encode_raw(&mut buf);
     }
     buf.put_slice(&HEADER_TAG);
     encode_varint(header as u64, &mut buf);
@@ -208,8 +212,8 @@ pub fn raft_request(id: u64, command: Command, message: &[u8], who: Option<&Iden
     }
     if !before {
         encode_varint(tag, &mut buf);
-        encode_varint(message.len() as u64, &mut buf);
-        buf.put_slice(message);
+        encode_varint(request_len as u64, &mut buf);
+        request.encode_raw(&mut buf);
     }
     buf.put_slice(&TIME_TAG);
     buf.put_u64_le(time);
@@ -278,7 +282,7 @@ mod tests {
     fn a_wrapped_request_decodes_to_the_same() {
         let put = PutRequest { key: "k".into(), value: vec![7; 300].into(), lease: 5, ..Default::default() };
         for id in [1, 0x8e9e_05c5_2164_694d] {
-            let wrapped = raft_request(id, Command::Put, &put.encode_to_vec(), None, 7);
+            let wrapped = raft_request(id, Command::Put, &put, None, 7);
             let expected = InternalRaftRequest {
                 header: Some(RequestHeader { id, ..Default::default() }),
                 put: Some(put.clone()),
@@ -289,7 +293,7 @@ mod tests {
             assert_eq!(wrapped, expected.encode_to_vec());
             let who = Identity { user: "u".repeat(200), revision: 300 };
             let grant = AuthUserGrantRoleRequest { user: "alice".into(), role: "r".into() };
-            let wrapped = raft_request(id, Command::UserGrantRole, &grant.encode_to_vec(), Some(&who), u64::MAX);
+            let wrapped = raft_request(id, Command::UserGrantRole, &grant, Some(&who), u64::MAX);
             let expected = InternalRaftRequest {
                 header: Some(RequestHeader { id, username: who.user, auth_revision: who.revision }),
                 auth_user_grant_role: Some(grant),
@@ -299,7 +303,7 @@ mod tests {
             assert_eq!(wrapped, expected.encode_to_vec());
         }
         let purge = InternalPurgeRequest { key: "k".into(), range_end: Bytes::new() };
-        let wrapped = raft_request(9, Command::Purge, &purge.encode_to_vec(), None, 7);
+        let wrapped = raft_request(9, Command::Purge, &purge, None, 7);
         let expected = InternalRaftRequest {
             header: Some(RequestHeader { id: 9, ..Default::default() }),
             alarm: Some(AlarmRequest::default()),

@@ -152,8 +152,8 @@ pub async fn purge(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let remote = call.transport.peer.map(tracing::field::display);
     let (from, to) = (String::from_utf8_lossy(&key).into_owned(), String::from_utf8_lossy(&range_end).into_owned());
     tracing::warn!(user, remote, key = from, range_end = to, "purging the history of keys");
-    let purge = InternalPurgeRequest { key, range_end }.encode_to_vec();
-    local.propose(Command::Purge, &purge, who.as_ref(), call.deadline).await?;
+    let purge = InternalPurgeRequest { key, range_end };
+    local.propose(Command::Purge, purge, who.as_ref(), call.deadline).await?;
     Ok(Answer::new(&PurgeResponse { header: Some(local.header(0)) }))
 }
 

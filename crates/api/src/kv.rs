@@ -200,8 +200,7 @@ pub async fn txn(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let request: TxnRequest = decode(message.clone())?;
     admit(call, &request).await?;
     if !validate::is_read_only(&request) {
-        drop(request);
-        return agree::<TxnRequest>(call, &message).await;
+        return agree(call, request).await;
     }
     let timed = Timed::start(&local.stats, RequestType::ReadonlyTxn);
     let result = read_only_txn(call, request).await;

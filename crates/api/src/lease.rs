@@ -43,7 +43,7 @@ pub async fn grant(call: &Call, message: Bytes) -> Result<Answer, Status> {
         // Positive, because clients print it in hexadecimal and expect that.
         request.id = (call.local.node().next_id() & i64::MAX as u64) as i64;
     }
-    agree::<LeaseGrantRequest>(call, &request.encode_to_vec()).await
+    agree(call, request).await
 }
 
 /// Lists the leases that this member knows, without asking the leader.

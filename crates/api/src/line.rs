@@ -95,7 +95,7 @@ impl Drop for Place<'_> {
         let who = self.who.take().map(|who| Identity { revision: local.node().auth().revision(), ..who });
         let txn = if_created(&self.key, self.created, delete(&self.key));
         // If this is lost, the key is deleted with its lease.
-        local.propose_unheard(Command::Txn, &txn.encode_to_vec(), who.as_ref());
+        local.propose_unheard(Command::Txn, &txn, who.as_ref());
     }
 }
 

@@ -102,11 +102,11 @@ fn alarm_text(alarm: &AlarmMember) -> String {
 /// # Errors
 /// The outcome of the log, when raising or clearing an alarm.
 pub async fn alarm(call: &Call, message: Bytes) -> Result<Answer, Status> {
-    let request: AlarmRequest = decode(message.clone())?;
+    let request: AlarmRequest = decode(message)?;
     if request.action != AlarmAction::Get as i32 {
         let who = call.identify().await?;
         call.local.node().auth().check_admin(who.as_ref())?;
-        return agree::<AlarmRequest>(call, &message).await;
+        return agree(call, request).await;
     }
     let local = &*call.local;
     let answer = local.mailbox.call(local.node(), Request::Alarms);

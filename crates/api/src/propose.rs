@@ -1,4 +1,4 @@
-//! Requests that go through the log: decode, check, replicate the original bytes, and return the outcome.
+//! Requests that go through the log: decode, check, replicate, and return the outcome.
 
 use std::sync::Arc;
 
@@ -157,11 +157,9 @@ of_users! {
 /// # Errors
 /// The errors of [`admit`] and of [`agree`].
 pub async fn propose<R: Logged>(call: &Call, message: Bytes) -> Result<Answer, Status> {
-    let request: R = decode(message.clone())?;
+    let request: R = decode(message)?;
     admit(call, &request).await?;
-    // Not kept in memory while waiting for the log.
-    drop(request);
-    agree::<R>(call, &message).await
+    agree(call, request).await
 }
 
 /// Checks that there is space for a request, then that it is valid.
@@ -173,15 +171,15 @@ pub async fn admit<R: Logged>(call: &Call, request: &R) -> Result<(), Status> {
     request.check(call)
 }
 
-/// Replicates a request that has been checked. `message`: its encoded form.
+/// Replicates a request that has been checked.
 ///
 /// # Errors
 /// The outcome of the log.
-pub async fn agree<R: Logged>(call: &Call, message: &[u8]) -> Result<Answer, Status> {
+pub async fn agree<R: Logged>(call: &Call, request: R) -> Result<Answer, Status> {
     let who = call.identify().await?;
     let timed = Timed::start(&call.local.stats, R::TYPE);
     let local = &*call.local;
-    let applied = local.propose(R::COMMAND, message, who.as_ref(), call.deadline).await;
+    let applied = local.propose(R::COMMAND, request, who.as_ref(), call.deadline).await;
     let result = match applied {
         Ok(Response::Unread(unread)) => {
             let header = local.header_without_revision();

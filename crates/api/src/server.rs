@@ -16,6 +16,7 @@ use dolmen_node::{Handle, ProposeKind, Reply, Request};
 use dolmen_proto::etcdserverpb::ResponseHeader;
 use dolmen_types::MemberId;
 use http::StatusCode;
+use prost::Message;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
@@ -303,19 +304,21 @@ impl Local {
         result
     }
 
-    /// Replicates a client's encoded message on behalf of `who`, and returns the outcome of applying it.
+    /// Replicates a request on behalf of `who`, and returns the outcome of applying it.
     ///
     /// # Errors
     /// A message that is too large; the outcome of the log, which includes not knowing whether it was applied.
     pub async fn propose(
         &self,
         command: Command,
-        message: &[u8],
+        request: impl Message,
         who: Option<&Identity>,
         deadline: Deadline,
     ) -> Result<Response, Status> {
         let id = self.node().next_id();
-        let data = encode::raft_request(id, command, message, who, RealClock::unix_millis());
+        let data = encode::raft_request(id, command, &request, who, RealClock::unix_millis());
+        // Not kept in memory while waiting for the log.
+        drop(request);
         if data.len() - encode::OWN_LEN > self.config().max_request_bytes {
             return Err(status::REQUEST_TOO_LARGE);
         }
@@ -328,10 +331,10 @@ impl Local {
         }
     }
 
-    /// Replicates a message without waiting for the outcome.
-    pub fn propose_unheard(&self, command: Command, message: &[u8], who: Option<&Identity>) {
+    /// Replicates a request without waiting for the outcome.
+    pub fn propose_unheard(&self, command: Command, request: &impl Message, who: Option<&Identity>) {
         let id = self.node().next_id();
-        let data = encode::raft_request(id, command, message, who, RealClock::unix_millis());
+        let data = encode::raft_request(id, command, request, who, RealClock::unix_millis());
         drop(self.mailbox.post(Request::Propose { id, data, kind: ProposeKind::Normal }));
     }
 

@@ -7,7 +7,6 @@
 use dolmen_node::{DiskRoom, Handle};
 use dolmen_proto::etcdserverpb::alarm_request::AlarmAction;
 use dolmen_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
-use prost::Message;
 
 use crate::call::Call;
 use crate::encode::Command;
@@ -95,6 +94,6 @@ async fn raise_alarm(call: &Call) {
         let AlarmMember { member_id, alarm } = own;
         let request = AlarmRequest { action: AlarmAction::Activate as i32, member_id, alarm };
         // If this fails, the next write over the quota tries again.
-        let _lost = call.local.propose(Command::Alarm, &request.encode_to_vec(), None, call.deadline).await;
+        let _lost = call.local.propose(Command::Alarm, request, None, call.deadline).await;
     }
 }

@@ -13,7 +13,6 @@ use dolmen_proto::etcdserverpb::{
     AuthStatusResponse, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserGetRequest, AuthUserGetResponse,
     AuthUserListRequest, AuthUserListResponse, AuthenticateRequest, AuthenticateResponse, InternalAuthenticateRequest,
 };
-use prost::Message;
 
 use crate::answer::Answer;
 use crate::call::Call;
@@ -101,7 +100,7 @@ pub async fn user_add(call: &Call, message: Bytes) -> Result<Answer, Status> {
     if !request.options.is_some_and(|options| options.no_password) {
         request.hashed_password = hashed(call, &request.name, false, std::mem::take(&mut request.password)).await?;
     }
-    agree::<AuthUserAddRequest>(call, &request.encode_to_vec()).await
+    agree(call, request).await
 }
 
 /// Changes a user's password.
@@ -115,7 +114,7 @@ pub async fn user_change_password(call: &Call, message: Bytes) -> Result<Answer,
     if !request.password.is_empty() {
         request.hashed_password = hashed(call, &request.name, false, std::mem::take(&mut request.password)).await?;
     }
-    agree::<AuthUserChangePasswordRequest>(call, &request.encode_to_vec()).await
+    agree(call, request).await
 }
 
 /// The password as the log carries it: never as it is.
@@ -145,7 +144,7 @@ pub async fn authenticate(call: &Call, message: Bytes) -> Result<Answer, Status>
         let simple_token = if signed.is_some() { String::new() } else { token_prefix()? };
         let name = request.name.clone();
         let logged = InternalAuthenticateRequest { name, simple_token, ..Default::default() };
-        let applied = call.local.propose(Command::Authenticate, &logged.encode_to_vec(), None, call.deadline).await?;
+        let applied = call.local.propose(Command::Authenticate, logged, None, call.deadline).await?;
         let Response::Users(Outcome::Token(simple)) = applied else { return Err(unexpected_reply()) };
         if call.local.node().auth().revision() == checked {
             let token = match signed {

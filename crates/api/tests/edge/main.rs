@@ -6,6 +6,7 @@ mod client;
 mod member;
 
 mod abuse;
+mod encodings;
 mod gateway;
 mod http;
 mod kv;

@@ -60,6 +60,7 @@ pub struct TestMember {
     pub address: SocketAddr,
     pub edge: Option<Edge>,
     running: Option<Running>,
+    disk: Arc<SimDisk>,
 }
 
 pub const MEMBER: u64 = 7;
@@ -113,7 +114,8 @@ impl TestMember {
         let started = start(disk.clone(), &options, node_config, RealClock::mono()).unwrap();
         let (runtimes, sinks) = Runtimes::new(2);
         let running =
-            spawn(started, disk, Arc::new(NoPeers), Arc::new(NoStreams::default()), sinks, Memory::untold()).unwrap();
+            spawn(started, disk.clone(), Arc::new(NoPeers), Arc::new(NoStreams::default()), sinks, Memory::untold())
+                .unwrap();
         let socket = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = socket.local_addr().unwrap();
         let listener = Listener { socket: Bound::Tcp(socket), mode, plain: true, tls: None, room: Room::new(1000) };
@@ -128,7 +130,7 @@ impl TestMember {
             memory: Memory::untold(),
         };
         let edge = serve(runtimes, vec![listener], options).unwrap();
-        let member = Self { address, edge: Some(edge), running: Some(running) };
+        let member = Self { address, edge: Some(edge), running: Some(running), disk };
         for _ in 0..1000 {
             let handle = member.running.as_ref().unwrap().handle();
             if handle.status().is_leader() && handle.is_published() {
@@ -143,6 +145,13 @@ impl TestMember {
 impl TestMember {
     pub fn node(&self) -> &Handle {
         self.running.as_ref().expect("it runs until it is dropped").handle()
+    }
+
+    /// The data of all entries in the write-ahead log.
+    pub fn log(&self) -> Vec<Bytes> {
+        let dir = Layout::new(Path::new("/data"), None).wal;
+        let log = dolmen_wal::Wal::read(&self.disk.fork(1), &dir, Default::default()).unwrap();
+        log.entries.into_iter().map(|entry| entry.data).collect()
     }
 }
 
