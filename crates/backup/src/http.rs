@@ -12,7 +12,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::BytesMut;
-use dolmen_tls::{Allowed, ServerVerifier, Trust};
+use dolmen_tls::{Allowed, Pem, ServerVerifier, Trust};
 use http::header::{AUTHORIZATION, HOST};
 use http::{HeaderName, HeaderValue, Method, StatusCode, Uri};
 use http_body_util::BodyExt;
@@ -25,8 +25,7 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpService,
 };
 use rustls::ClientConfig;
-use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, ServerName};
+use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -68,11 +67,7 @@ impl Connector {
             None => rustls_native_certs::load_native_certs().certs,
             Some(path) => {
                 let pem = std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-                let found: Vec<_> = CertificateDer::pem_slice_iter(&pem).filter_map(Result::ok).collect();
-                if found.is_empty() {
-                    return Err(format!("{} has no certificate", path.display()));
-                }
-                found
+                Pem::parse(&pem).certificates().map_err(|_| format!("{} has no certificate", path.display()))?
             }
         };
         let provider = Arc::new(dolmen_tls::provider());

@@ -152,7 +152,7 @@ fn identity(key: &str) -> Option<Box<dyn age::Identity + Send + Sync>> {
 
 /// The lines that contain a key, with their line numbers. Comments begin with `#`.
 fn lines(file: &str) -> impl Iterator<Item = (usize, &str)> {
-    let lines = (1..).zip(file.lines().map(str::trim));
+    let lines = (1..).zip(file.trim_start_matches('\u{feff}').lines().map(str::trim));
     lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
 }
 
@@ -311,6 +311,7 @@ mod tests {
     fn files_without_a_key_are_told_what_they_lack() {
         let wrong = |text: &str| text.parse::<Identities>().map(drop).expect_err("no key");
         assert!(wrong("# a comment\n").contains("has no key"));
+        assert_eq!(wrong("\u{feff}# created: today\r\nsecret"), "line 2 is no key of age (AGE-SECRET-KEY-1...)");
         assert_eq!(wrong("\nsecret\n"), "line 2 is no key of age (AGE-SECRET-KEY-1...)");
     }
 }
