@@ -23,6 +23,8 @@ import (
 type Config struct {
 	// Binary is the server; it is started under the name etcd.
 	Binary string
+	// Others are the servers of the second and further members, for a mixed cluster.
+	Others []string
 	// Members is how many, 1 or more.
 	Members int
 	// Spares is how many more may join later.
@@ -106,7 +108,11 @@ func prepare(config Config) (*Cluster, error) {
 			Log:     filepath.Join(dir, fmt.Sprintf("m%d.log", i)),
 			flags:   config.Flags,
 		}
-		if err := m.Install(config.Binary); err != nil {
+		binary := config.Binary
+		if i > 0 && i <= len(config.Others) {
+			binary = config.Others[i-1]
+		}
+		if err := m.Install(binary); err != nil {
 			return nil, err
 		}
 		if i < config.Members {
