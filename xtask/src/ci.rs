@@ -1,34 +1,120 @@
-//! `cargo xtask ci`: all checks that a change must pass, quick ones first, sized for two cores.
+//! `cargo xtask ci`: the checks that a change must pass in addition to `cargo xtask test`, sized for two cores.
 
 use std::process::Command;
-use std::sync::atomic::Ordering;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::run::{self, Result, stage};
-use crate::{crash, dist, go, judge, sim, tidy};
+use crate::builds::{self, program};
+use crate::lint;
+use crate::plan::{self, BUILD, Need, Stage};
+use crate::run::{self, Result};
 
 /// Number of seeds that every run simulates, always the same ones.
 const FIXED_SEEDS: &str = "300";
 /// Number of additional seeds, which change daily: over time CI covers new ground, and all runs of a day agree.
 const FRESH_SEEDS: u64 = 300;
 
-/// Runs `cargo xtask ci`; it takes no arguments.
-pub fn run(arguments: &[String]) -> Result {
-    if let Some(unknown) = arguments.first() {
-        return Err(format!("unknown argument {unknown}"));
-    }
-    let begin = std::time::Instant::now();
-    let outcome = stages();
-    let (passed, failed) = (run::PASSED.load(Ordering::Relaxed), run::FAILED.load(Ordering::Relaxed));
-    println!("\nci took {:.0} s", begin.elapsed().as_secs_f64());
-    if let Err(why) = &outcome {
-        println!("ci failed: {why}");
-    }
-    // A stage may fail without a failing test, such as the formatter.
-    let failed = if outcome.is_err() { failed.max(1) } else { failed };
-    println!("{passed} passed, {failed} failed");
-    run::flush();
-    outcome
+const BUILD_AND_GO: &[Need] = &[Need::Build, Need::Go];
+
+pub const STAGES: &[Stage] = &[
+    Stage {
+        name: "shellcheck",
+        what: "lint shell scripts",
+        needs: &[Need::Program("shellcheck", "install the package shellcheck")],
+        run: lint::shell,
+    },
+    Stage { name: "vet", what: "lint Go files", needs: &[Need::Go], run: lint::go },
+    Stage {
+        name: "alerts",
+        what: "check the Prometheus alert rules",
+        needs: &[Need::Program("promtool", "Debian's package prometheus has it")],
+        run: alerts,
+    },
+    Stage {
+        name: "clippy",
+        what: "lint all Rust, including tests and examples",
+        needs: &[Need::Program("cargo-clippy", "run `rustup component add clippy`")],
+        run: clippy,
+    },
+    Stage {
+        name: "features",
+        what: "the server compiles without the features that tests turn on in its dependencies",
+        needs: &[],
+        run: || run::run(builds::cargo("check").args(["-q", "-p", "dolmen"])),
+    },
+    Stage {
+        name: "go-tests",
+        what: "the Rust tests that need Go, such as etcd's raft scripts",
+        needs: &[Need::Go],
+        run: || builds::test(&["-q", "--tests", "--", "--ignored"]),
+    },
+    Stage {
+        name: BUILD,
+        what: "compile the optimized server and its test programs",
+        needs: &[],
+        run: builds::programs,
+    },
+    Stage {
+        name: "sim",
+        what: "the simulator: fixed seeds and seeds of the day",
+        needs: &[Need::Build],
+        run: simulate,
+    },
+    Stage {
+        name: "kill9",
+        what: "kill -9 under load",
+        needs: BUILD_AND_GO,
+        run: || judge(&["interop", "--quick", "--suite", "kill9"], &[("--server", "dolmen")]),
+    },
+    Stage {
+        name: "hostile",
+        what: "full and stalled disks, damaged files, misbehaving peers and clients",
+        needs: BUILD_AND_GO,
+        run: || hostile(&[]),
+    },
+    Stage {
+        name: "mixed",
+        what: "Dolmen members join and leave a cluster of etcd 3.6 under writes",
+        needs: BUILD_AND_GO,
+        run: || hostile(&["--only", "growing-into-go"]),
+    },
+    Stage {
+        name: "interop",
+        what: "etcd's client, tools and test suites, and the commands of the manual",
+        needs: BUILD_AND_GO,
+        run: || judge(&["interop", "--quick"], &[("--server", "dolmen"), ("--bolt", "bolt")]),
+    },
+    Stage {
+        name: "tools-diff",
+        what: "the same command lines given to etcd's tools and to Dolmen's",
+        needs: BUILD_AND_GO,
+        run: || judge(&["tools-diff"], &[("--tools", "dolmen")]),
+    },
+];
+
+fn alerts() -> Result {
+    run::run(Command::new("promtool").args(["check", "rules"]).arg(run::root().join("deploy/prometheus/rules.yaml")))
+}
+
+fn clippy() -> Result {
+    // In the profile of the tests, whose build scripts and procedural macros are compiled already.
+    run::run(builds::cargo("clippy").args([
+        "-q",
+        "--workspace",
+        "--all-targets",
+        "--keep-going",
+        "--",
+        "-D",
+        "warnings",
+    ]))
+}
+
+fn simulate() -> Result {
+    let first = seed_of_the_day();
+    println!("seeds of the day: {first} to {}", first + FRESH_SEEDS - 1);
+    let (first, fresh) = (first.to_string(), FRESH_SEEDS.to_string());
+    let runs: [&[&str]; 3] =
+        [&["--seeds", FIXED_SEEDS], &["--from", &first, "--seeds", &fresh], &["--twice", "--seeds", "20"]];
+    plan::all(runs.map(|arguments| run::run(Command::new(program("dolmen-sim")).args(arguments))))
 }
 
 /// The first seed of the day: far from the fixed ones, short enough to type, and with no overlap between days.
@@ -37,40 +123,16 @@ fn seed_of_the_day() -> u64 {
     1_000_000 + now / 86_400 * FRESH_SEEDS
 }
 
-fn stages() -> Result {
-    // Before any build, so that a missing Go is reported at once and not after half an hour.
-    stage("go", go::check)?;
-    stage("format", || {
-        run::run(&mut run::cargo(["fmt", "--all", "--check"]))?;
-        run::run(&mut run::cargo(["fmt", "--check", "--manifest-path", "tools/codegen/Cargo.toml"]))
-    })?;
-    stage("tidy", || tidy::run(&[]))?;
-    if Command::new("promtool").arg("--version").output().is_ok() {
-        let rules = run::root().join("deploy/prometheus/rules.yaml");
-        stage("alert rules", || run::run(Command::new("promtool").args(["check", "rules"]).arg(rules)))?;
-    } else {
-        println!("\n=== alert rules: NOT CHECKED: promtool is missing (Debian's package prometheus has it)");
+fn hostile(arguments: &[&str]) -> Result {
+    judge(&[&["hostile", "--quick"], arguments].concat(), &[("--server", "dolmen"), ("--load", "dolmen-load")])
+}
+
+/// Runs the judges. `programs`: flags, each with the name of the built program that it takes.
+fn judge(arguments: &[&str], programs: &[(&str, &str)]) -> Result {
+    let mut judges = Command::new(program("dolmen-judges"));
+    judges.args(arguments).current_dir(run::root());
+    for (flag, name) in programs {
+        judges.arg(flag).arg(program(name));
     }
-    stage("clippy", || {
-        run::run(&mut run::cargo(["clippy", "-q", "--workspace", "--all-targets", "--", "-D", "warnings"]))
-    })?;
-    // Includes etcd's 41 raft scripts.
-    stage("tests", || run::run(&mut run::cargo(["test", "--workspace", "--no-fail-fast"])))?;
-    // Built with the options of the later stages, since other features would cause another build.
-    stage("release build", || run::release("dolmen").map(|_| ()))?;
-    stage("simulator, fixed seeds", || sim::run(&["--seeds".into(), FIXED_SEEDS.into()]))?;
-    stage("simulator, seeds of the day", || {
-        let first = seed_of_the_day();
-        println!("seeds of the day: {first} to {}", first + FRESH_SEEDS - 1);
-        sim::run(&["--from".into(), first.to_string(), "--seeds".into(), FRESH_SEEDS.to_string()])
-    })?;
-    stage("simulator, a seed twice is the same", || sim::run(&["--twice".into(), "--seeds".into(), "20".into()]))?;
-    match dist::missing()? {
-        None => stage("dist", || dist::run(&["--quick".into()]))?,
-        Some(what) => println!("\n=== dist: NOT CHECKED: {what}"),
-    }
-    stage("crash", || crash::run(&["--quick".into()]))?;
-    stage("hostile", || judge(&["hostile", "--quick"]))?;
-    stage("interop", || judge(&["interop", "--quick"]))?;
-    stage("tools-diff", || judge(&["tools-diff"]))
+    run::run_to_total(&mut judges)
 }

@@ -54,19 +54,18 @@ fn triple() -> String {
     format!("{}-unknown-linux-musl", MACHINE.0)
 }
 
-/// What is missing to build a static binary, with how to install it; `None` if nothing is.
-pub fn missing() -> Result<Option<String>> {
+/// Checks that a static binary can be built; the error says what to install.
+pub fn check_tools() -> Result {
     let sysroot = run::text(Command::new("rustc").args(["--print", "sysroot"]).current_dir(run::root()))?;
     let (triple, compiler) = (triple(), Command::new("musl-gcc").arg("--version").output().is_ok());
-    let target = Path::new(sysroot.trim()).join("lib/rustlib").join(&triple).exists();
-    let missing = !target || !compiler;
-    Ok(missing.then(|| format!("rustup target add {triple}; C needs musl-gcc, of Debian's musl-tools")))
+    if compiler && Path::new(sysroot.trim()).join("lib/rustlib").join(&triple).exists() {
+        return Ok(());
+    }
+    Err(format!("a static build needs `rustup target add {triple}`, and musl-gcc from Debian's musl-tools"))
 }
 
 fn build(quick: bool) -> Result<PathBuf> {
-    if let Some(what) = missing()? {
-        return Err(format!("something to build with is missing: {what}"));
-    }
+    check_tools()?;
     let triple = triple();
     // A separate folder, since the settings below would invalidate all other builds.
     let target = run::target().join("musl");

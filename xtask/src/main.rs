@@ -7,12 +7,17 @@
 // Developer tools need real clocks, files and processes; the ban protects the core.
 #![allow(clippy::disallowed_methods)]
 
+mod builds;
 mod ci;
 mod codegen;
 mod crash;
 mod dist;
 mod fuzz;
+mod lint;
+mod nightly;
+mod plan;
 mod sim;
+mod test;
 mod tidy;
 
 use std::process::ExitCode;
@@ -21,12 +26,14 @@ use xtask::{go, member, run};
 
 const USAGE: &str = "usage: cargo xtask COMMAND
 
-  ci                        what CI runs, quick parts first
+  test [STAGE...]           format, tidy and the Rust tests; needs only Rust and a C compiler
+  ci [STAGE...]             what CI runs after `test`: linters, the simulator, process scenarios, etcd's suites; needs Go
+  nightly [STAGE...]        what takes too long for CI; each of these three prints its stages with --list
   tidy                      crate arrows, leftovers, line width
   codegen [--check]         generate crates/proto/src/gen from the .proto files, or compare
-  interop [--quick] [--suite client|files|import|differential|kill9|common|mixed|e2e|tools|scripts|operations|
-                             metrics|buckets|kubernetes]
-          [--run FUNCTION] [--server PATH] [--control]
+  interop [--quick] [--suite client|files|import|differential|gateway|kill9|common|mixed|e2e|tools|scripts|
+                             operations|metrics|buckets|kubernetes]
+          [--run FUNCTION] [--server PATH] [--bolt PATH] [--control]
                             etcd's own programs, client and tests against this server (or another), and against these tools
                             (--control: etcd's own tools); needs Go
   tools-diff [--only PART] [--list] [--self] [--verbose] [--tools PATH] [--judges DIR] [--defrag PATH]
@@ -63,7 +70,9 @@ fn main() -> ExitCode {
         return ExitCode::from(2);
     };
     let outcome = match command.as_str() {
-        "ci" => ci::run(rest),
+        "test" => return plan::run(command, test::STAGES, rest),
+        "ci" => return plan::run(command, ci::STAGES, rest),
+        "nightly" => return plan::run(command, nightly::STAGES, rest),
         "tidy" => tidy::run(rest),
         "codegen" => codegen::run(rest),
         "sim" => sim::run(rest),

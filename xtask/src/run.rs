@@ -4,8 +4,8 @@ use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Output, Stdio};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -53,15 +53,58 @@ pub fn shown(command: &Command) -> String {
     text
 }
 
-/// Number of tests that passed since this process started; see [`count`].
-pub static PASSED: AtomicU64 = AtomicU64::new(0);
-/// Number of tests that failed since this process started.
-pub static FAILED: AtomicU64 = AtomicU64::new(0);
+/// Numbers of checks by outcome. A check that could not run is skipped, never passed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Tally {
+    pub passed: u64,
+    pub failed: u64,
+    pub skipped: u64,
+}
 
-/// Adds to [`PASSED`] and [`FAILED`].
+static TOTAL: Mutex<Tally> = Mutex::new(Tally { passed: 0, failed: 0, skipped: 0 });
+
+impl Tally {
+    /// All that this process has counted so far.
+    pub fn now() -> Self {
+        *TOTAL.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// What was counted after `earlier`.
+    pub fn since(self, earlier: Self) -> Self {
+        Self {
+            passed: self.passed - earlier.passed,
+            failed: self.failed - earlier.failed,
+            skipped: self.skipped - earlier.skipped,
+        }
+    }
+
+    /// Adds these numbers to those of the process.
+    pub fn record(self) {
+        TOTAL.lock().unwrap_or_else(PoisonError::into_inner).add(self);
+    }
+
+    fn add(&mut self, more: Self) {
+        self.passed += more.passed;
+        self.failed += more.failed;
+        self.skipped += more.skipped;
+    }
+}
+
+impl std::fmt::Display for Tally {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} passed, {} failed, {} skipped", self.passed, self.failed, self.skipped)
+    }
+}
+
+/// Counts checks that ran.
 pub fn count(passed: u64, failed: u64) {
-    PASSED.fetch_add(passed, Ordering::Relaxed);
-    FAILED.fetch_add(failed, Ordering::Relaxed);
+    Tally { passed, failed, skipped: 0 }.record();
+}
+
+/// Reports and counts a check that could not run.
+pub fn skip(what: &str, why: &str) {
+    println!("{what}: SKIPPED: {why}");
+    Tally { skipped: 1, ..Tally::default() }.record();
 }
 
 /// Builds a program of this repository in release mode and returns its path.
@@ -78,25 +121,30 @@ pub fn release(package: &str) -> Result<PathBuf> {
 /// # Errors
 /// The build or the command fails.
 pub fn delegate(package: &str, arguments: &[String]) -> Result {
-    let mut command = cargo(["run", "-q", "-p", package, "--"]);
-    let mut counted = None;
-    let ended = watch(command.args(arguments), None, &mut |line| {
+    run_to_total(cargo(["run", "-q", "-p", package, "--"]).args(arguments))
+}
+
+/// Runs a program that ends with [`conclude`], prints its output, and counts its tests.
+///
+/// # Errors
+/// The program cannot be started, or fails.
+pub fn run_to_total(command: &mut Command) -> Result {
+    let mut total = Tally::default();
+    let ended = watch(command, None, &mut |line| {
         println!("{line}");
-        counted = test_result(line).or(counted);
+        // The last such line has the total.
+        total = test_result(line).unwrap_or(total);
     })?;
-    // The last line has the total.
-    if let Some((passed, failed)) = counted {
-        count(passed, failed);
-    }
-    ended.ok(&command)
+    total.record();
+    ended.ok(command)
 }
 
 /// Ends a program that [`delegate`] runs: prints the number of tests, and the error if there is one.
 pub fn conclude(name: &str, outcome: Result) -> ExitCode {
-    let (passed, failed) = (PASSED.load(Ordering::Relaxed), FAILED.load(Ordering::Relaxed));
-    if passed + failed > 0 {
+    let total @ Tally { passed, failed, skipped } = Tally::now();
+    if total != Tally::default() {
         let word = if outcome.is_ok() { "ok" } else { "FAILED" };
-        println!("test result: {word}. {passed} passed; {failed} failed");
+        println!("test result: {word}. {passed} passed; {failed} failed; {skipped} ignored");
     }
     flush();
     match outcome {
@@ -113,23 +161,46 @@ pub fn conclude(name: &str, outcome: Result) -> ExitCode {
 /// # Errors
 /// The program cannot be started, or fails.
 pub fn run(command: &mut Command) -> Result {
+    let mut results = TestResults::default();
     let ended = watch(command, None, &mut |line| {
         println!("{line}");
-        if let Some((passed, failed)) = test_result(line) {
-            count(passed, failed);
-        }
+        results.see(line);
     })?;
+    results.tally().record();
     ended.ok(command)
 }
 
-/// Parses `test result: ok. 12 passed; 0 failed; ...`.
-fn test_result(line: &str) -> Option<(u64, u64)> {
+/// What a test writes to stderr, before its reason, if it finds that it cannot run. The test runner has no way to skip
+/// a test that has started, and reports it as passed.
+const SKIP_MARKER: &str = "SKIPPED TEST: ";
+
+/// The results in the output of Cargo's test runner.
+#[derive(Default)]
+struct TestResults {
+    reported: Tally,
+    marked: u64,
+}
+
+impl TestResults {
+    fn see(&mut self, line: &str) {
+        self.reported.add(test_result(line).unwrap_or_default());
+        self.marked += u64::from(line.starts_with(SKIP_MARKER));
+    }
+
+    fn tally(&self) -> Tally {
+        let Tally { passed, failed, skipped } = self.reported;
+        Tally { passed: passed.saturating_sub(self.marked), failed, skipped: skipped + self.marked }
+    }
+}
+
+/// Parses `test result: ok. 12 passed; 0 failed; 0 ignored; ...`.
+fn test_result(line: &str) -> Option<Tally> {
     let rest = line.trim_start().strip_prefix("test result: ")?.split_once(". ")?.1;
     let number = |word: &str| {
         let part = rest.split("; ").find(|part| part.ends_with(word))?;
         part.split(' ').next()?.parse().ok()
     };
-    Some((number(" passed")?, number(" failed")?))
+    Some(Tally { passed: number(" passed")?, failed: number(" failed")?, skipped: number(" ignored")? })
 }
 
 /// How a program run by [`watch`] ended.
@@ -473,9 +544,13 @@ mod tests {
 
     #[test]
     fn test_results_are_read() {
-        let line = "test result: ok. 12 passed; 3 failed; 0 ignored; 0 measured; 0 filtered out; finished in 0.01s";
-        assert_eq!(test_result(line), Some((12, 3)));
+        let line = "test result: ok. 12 passed; 3 failed; 1 ignored; 0 measured; 0 filtered out; finished in 0.01s";
+        assert_eq!(test_result(line), Some(Tally { passed: 12, failed: 3, skipped: 1 }));
         assert_eq!(test_result("test foo ... ok"), None);
+        let mut results = TestResults::default();
+        results.see(&format!("{SKIP_MARKER}no IPv6"));
+        results.see(line);
+        assert_eq!(results.tally(), Tally { passed: 11, failed: 3, skipped: 2 });
     }
 
     #[test]

@@ -132,9 +132,8 @@ pub fn run(arguments: &[String]) -> Result {
     let root = run::root();
     let mut faults = arrows(&root)?;
     faults.extend(documents(&root)?);
-    let mut files = Vec::new();
-    walk(&root, &mut files);
-    files.sort();
+    let mut files = files(&root);
+    files.retain(|path| is_source(path));
     faults.extend(unused(&root, &files)?);
     for path in &files {
         let relative = path.strip_prefix(&root).unwrap_or(path);
@@ -152,21 +151,25 @@ pub fn run(arguments: &[String]) -> Result {
     }
 }
 
-/// Collects the text files that are written by hand: sources, documents, manifests and CI files.
-fn walk(dir: &Path, found: &mut Vec<PathBuf>) {
+/// The files below `dir` in order, without generated ones.
+pub fn files(dir: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
     for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
         let path = entry.path();
-        let name = entry.file_name().to_string_lossy().into_owned();
-        if path.is_dir() {
-            if !SKIPPED.contains(&name.as_str()) {
-                walk(&path, found);
-            }
-        } else if ["rs", "md", "toml", "go", "proto"].iter().any(|end| name.ends_with(&format!(".{end}")))
-            || dir.file_name().is_some_and(|name| name == ".ci")
-        {
+        if !path.is_dir() {
             found.push(path);
+        } else if !SKIPPED.iter().any(|name| path.ends_with(name)) {
+            found.extend(files(&path));
         }
     }
+    found.sort();
+    found
+}
+
+/// Whether this is a text file written by hand: a source, document, manifest or CI file.
+fn is_source(path: &Path) -> bool {
+    path.extension().is_some_and(|end| ["rs", "md", "toml", "go", "proto"].iter().any(|known| end == *known))
+        || path.parent().is_some_and(|dir| dir.ends_with(".ci"))
 }
 
 // ---- arrows ----
@@ -427,8 +430,9 @@ fn source(path: &Path, text: &str) -> Vec<String> {
                 fault(format!("left over: {}", word.trim_end_matches('(')));
             }
         }
-        if line.trim_start().starts_with("#[ignore") {
-            fault("a test that does not run proves nothing: #[ignore]".into());
+        // `cargo xtask ci` runs the tests that need Go.
+        if line.trim_start().starts_with("#[ignore") && !line.contains("#[ignore = \"needs Go") {
+            fault("a test that does not run proves nothing: #[ignore] is only for \"needs Go\"".into());
         }
         in_tests |= line.trim() == "#[cfg(test)]";
         if core && !in_tests && !line.trim_start().starts_with("//") {
@@ -528,6 +532,7 @@ mod tests {
         assert_eq!(find("crates/api/src/a.rs", "let now = Instant::now();"), 0);
         assert_eq!(find("crates/node/src/a.rs", "#[cfg(test)]\nmod tests { let now = Instant::now(); }"), 0);
         assert_eq!(find("crates/api/src/a.rs", "#[ignore]\n    dbg!(1);\n// FIXME"), 3);
+        assert_eq!(find("crates/api/src/a.rs", "#[ignore = \"needs Go\"]\n#[ignore = \"slow\"]"), 1);
         assert_eq!(find("docs/a.md", "see `/home/me/notes`"), 1);
         assert_eq!(find("docs/a.md", "see https://example.org/home/ and a/work/b"), 0);
         assert_eq!(find("crates/api/src/a.rs", &format!("// {}", "x".repeat(WIDEST))), 1);

@@ -14,7 +14,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use crate::go::{self, Judge};
-use crate::run::{self, Result, Scratch};
+use crate::run::{self, Result, Scratch, Tally};
 
 /// The forms of clusters to test.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -265,12 +265,14 @@ impl Suite<'_> {
 
     fn report(&self, results: &Results, expected: &Expected) -> Result {
         let leaves = results.leaves();
-        let (mut good, mut faults) = (0, Vec::new());
+        let (mut tally, mut faults) = (Tally::default(), Vec::new());
         let mut lines = String::new();
         for (path, outcome) in &leaves {
             lines.push_str(&format!("{outcome:?} {path}\n"));
             match expected.judge(path, *outcome) {
-                Ok(()) => good += 1,
+                Ok(()) if *outcome == Outcome::Pass => tally.passed += 1,
+                // An expected failure proves as little as a test that the suite skips.
+                Ok(()) => tally.skipped += 1,
                 Err(why) => faults.push(format!("{path}: {why}")),
             }
         }
@@ -299,7 +301,7 @@ impl Suite<'_> {
             of(Outcome::Skip),
             faults.len()
         );
-        run::count(good, faults.len() as u64);
+        Tally { failed: faults.len() as u64, ..tally }.record();
         if leaves.is_empty() {
             return Err(NOTHING_RAN.into());
         }

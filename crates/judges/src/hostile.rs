@@ -27,6 +27,7 @@ mod wiped;
 
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::OnceLock;
 use std::time::Instant;
 
 use crate::run::{self, Arguments, Result, Scratch};
@@ -38,7 +39,7 @@ pub struct Trial {
     pub bar: &'static str,
     /// Whether `--quick` includes it; such a trial takes at most a minute.
     pub quick: bool,
-    /// Runs the trial and returns the measurements in one line.
+    /// Runs the trial and returns the measurements in one line, or [`World::skip`].
     pub run: fn(&World) -> Result<String>,
 }
 
@@ -83,6 +84,8 @@ pub struct World {
     load: Option<PathBuf>,
     /// The folder of the trial, which also knows the processes to kill at the end.
     pub scratch: Scratch,
+    /// Why the trial could not run.
+    skipped: OnceLock<&'static str>,
 }
 
 impl World {
@@ -95,7 +98,13 @@ impl World {
             run::place(server, &at).map(|()| at)
         };
         let (server, etcdctl, etcdutl) = (place("etcd")?, place("etcdctl")?, place("etcdutl")?);
-        Ok(Self { server, etcdctl, etcdutl, quick, load, scratch })
+        Ok(Self { server, etcdctl, etcdutl, quick, load, scratch, skipped: OnceLock::new() })
+    }
+
+    /// What a trial returns if it cannot run on this machine. It is reported as skipped.
+    pub fn skip(&self, why: &'static str) -> Result<String> {
+        self.skipped.get_or_init(|| why);
+        Ok(String::new())
     }
 
     /// The path of `dolmen-load`, which is built unless `--load` is set.
@@ -144,18 +153,22 @@ pub fn run(arguments: &[String]) -> Result {
         println!("{}: {}", trial.name, trial.bar);
         run::flush();
         let begin = Instant::now();
-        let outcome = World::new(&server, trial.name, quick, load.clone()).and_then(|world| (trial.run)(&world));
-        run::count(u64::from(outcome.is_ok()), u64::from(outcome.is_err()));
+        let outcome = World::new(&server, trial.name, quick, load.clone())
+            .and_then(|world| Ok(((trial.run)(&world)?, world.skipped.get().copied())));
         let took = begin.elapsed().as_secs_f64();
         match outcome {
-            Ok(measured) => println!("{}: ok in {took:.1} s: {measured}", trial.name),
+            Ok((_, Some(why))) => run::skip(trial.name, why),
+            Ok((measured, None)) => {
+                run::count(1, 0);
+                println!("{}: ok in {took:.1} s: {measured}", trial.name);
+            }
             Err(why) => {
+                run::count(0, 1);
                 println!("{}: FAILED in {took:.1} s: {why}", trial.name);
                 failures.push(trial.name);
             }
         }
         run::flush();
     }
-    println!("{} passed, {} failed", wanted.len() - failures.len(), failures.len());
     if failures.is_empty() { Ok(()) } else { Err(format!("failed: {}", failures.join(", "))) }
 }

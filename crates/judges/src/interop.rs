@@ -10,7 +10,7 @@ use crate::go::{self, Judge};
 use crate::import;
 use crate::metrics;
 use crate::operations;
-use crate::run::{self, Arguments, Result, Scratch, stage};
+use crate::run::{self, Arguments, Result, Scratch, Tally, stage};
 use crate::scripts;
 
 /// Known differences between 3.6.16 and 3.7; `differential --list` explains them.
@@ -59,7 +59,7 @@ pub fn run(arguments: &[String]) -> Result {
     let (mut quick, mut only) = (false, None);
     // Any server can be tested, for example Go's as a control.
     let mut server = None;
-    let mut functions = None;
+    let (mut functions, mut bolt) = (None, None);
     let mut control = false;
     let mut arguments = Arguments::new(arguments);
     while let Some(name) = arguments.next_name() {
@@ -67,6 +67,7 @@ pub fn run(arguments: &[String]) -> Result {
             "--quick" => quick = true,
             "--control" => control = true,
             "--server" => server = Some(PathBuf::from(arguments.value(name)?)),
+            "--bolt" => bolt = Some(PathBuf::from(arguments.value(name)?)),
             "--run" => functions = Some(arguments.value(name)?.to_owned()),
             "--suite" => {
                 let wanted = arguments.value(name)?;
@@ -91,7 +92,7 @@ pub fn run(arguments: &[String]) -> Result {
             continue;
         }
         let outcome = stage(&format!("interop {name}"), || match suite {
-            Suite::Client => client(&server),
+            Suite::Client => client(&server, bolt.as_deref()),
             Suite::Files => formats::run(&server),
             Suite::Import => import::run(&server, if quick { import::QUICK } else { 50 }, functions.as_deref()),
             Suite::Differential => differential(&server, quick),
@@ -119,7 +120,8 @@ fn judge(scratch: &Scratch, command: &mut Command, tests: bool) -> Result {
         println!("{line}");
         let word = line.trim_start();
         if tests && !line.starts_with(' ') {
-            run::count(u64::from(word.starts_with("--- PASS")), u64::from(word.starts_with("--- FAIL")));
+            let [passed, failed, skipped] = ["--- PASS", "--- FAIL", "--- SKIP"].map(|it| word.starts_with(it).into());
+            Tally { passed, failed, skipped }.record();
         }
         if !word.is_empty() {
             last = line.to_owned();
@@ -145,17 +147,24 @@ fn kubernetes(server: &Path) -> Result {
     judge(&scratch, &mut trial, false)
 }
 
-/// Runs our tests with the Go client against one member and three, and those of bbolt files.
-fn client(server: &Path) -> Result {
+/// Runs our tests with the Go client against one member and three, and those of bbolt files. `bolt`: the example
+/// program of `dolmen-bolt`, if it is built already.
+fn client(server: &Path, bolt: Option<&Path>) -> Result {
     go::build(&[Judge::InteropTest, Judge::Etcdutl])?;
-    run::run(&mut run::cargo(["build", "-q", "-p", "dolmen-bolt", "--example", "bolt"]))?;
+    let bolt = match bolt {
+        Some(path) => path.canonicalize().map_err(|error| format!("{}: {error}", path.display()))?,
+        None => {
+            run::run(&mut run::cargo(["build", "-q", "-p", "dolmen-bolt", "--example", "bolt"]))?;
+            run::target().join("debug/examples/bolt")
+        }
+    };
     let scratch = Scratch::new("client")?;
     for members in ["1", "3"] {
         println!("--- members: {members}");
         let mut tests = Command::new(Judge::InteropTest.path());
         tests.current_dir(run::root().join("interop")).arg("-test.v").arg("-test.timeout=15m");
         tests.env("DOLMEN_SERVER", server).env("DOLMEN_MEMBERS", members);
-        tests.env("DOLMEN_BOLT_TOOL", run::target().join("debug/examples/bolt"));
+        tests.env("DOLMEN_BOLT_TOOL", &bolt);
         tests.env("DOLMEN_ETCDUTL", Judge::Etcdutl.path());
         judge(&scratch, &mut tests, true)?;
     }

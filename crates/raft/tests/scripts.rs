@@ -41,6 +41,7 @@ fn runner(folder: &str) -> Runner {
 }
 
 #[test]
+#[ignore = "needs Go, which downloads the scripts; `cargo xtask ci go-tests` runs it"]
 fn raft_scripts() {
     let module = corpus::module_dir();
     let (mut good, mut total, mut failures) = (0, 0, Vec::new());

@@ -70,12 +70,12 @@ impl Drop for Small {
     }
 }
 
-pub(super) const NOT_RUN: &str = "not run: it takes root to mount a file system";
+pub(super) const CANNOT_MOUNT: &str = "cannot mount a file system; run it as root";
 
 fn alone(world: &World) -> Result<String> {
     let dir = world.scratch.dir.join("m");
     let mut cluster = Cluster::prepare(&world.server, &member::free_ports(3)?, &dir, &[], None)?;
-    let Some(small) = Small::mount(cluster.data(0))? else { return Ok(NOT_RUN.to_owned()) };
+    let Some(small) = Small::mount(cluster.data(0))? else { return world.skip(CANNOT_MOUNT) };
     cluster.restart()?;
     let at = cluster.client(0).to_owned();
     world.ctl(&at, &["put", "a", "1"])?;
@@ -98,7 +98,7 @@ fn alone(world: &World) -> Result<String> {
 fn beside_others(world: &World) -> Result<String> {
     let dir = world.scratch.dir.join("m");
     let mut cluster = Cluster::prepare(&world.server, &member::free_ports(9)?, &dir, &["--log-level=warn"], None)?;
-    let Some(small) = Small::mount(cluster.data(0))? else { return Ok(NOT_RUN.to_owned()) };
+    let Some(small) = Small::mount(cluster.data(0))? else { return world.skip(CANNOT_MOUNT) };
     cluster.restart()?;
     lead(world, &cluster)?;
     small.fill()?;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{Advice, fadvise};
 
-use super::disk::{NOT_RUN, lead, leads};
+use super::disk::{CANNOT_MOUNT, lead, leads};
 use super::reads::{self, Figures};
 use super::{Trial, World};
 use crate::member::{self, Cluster};
@@ -66,9 +66,12 @@ impl Drop for Disk {
 }
 
 fn run(world: &World) -> Result<String> {
-    let Some(beside) = beside_others(world)? else { return Ok(NOT_RUN.to_owned()) };
+    let Some(beside) = beside_others(world)? else { return world.skip(CANNOT_MOUNT) };
     let alone = alone(world)?;
     let reading = beside_reads(world)?;
+    if reading.is_none() {
+        run::skip("gets beside reads that hang", "no control group can throttle a disk here");
+    }
     let slow = [&beside.1, &beside.2, &alone].into_iter().chain(&reading).any(|gets| gets.p99 > GET_MS);
     let measured = format!(
         "another led after {:.2} s; gets p99: serializable there {:.2} ms, linearizable elsewhere {:.2} ms, of the only member \
@@ -77,8 +80,7 @@ fn run(world: &World) -> Result<String> {
         beside.1.p99,
         beside.2.p99,
         alone.p99,
-        reading
-            .map_or("not run: no control group holds up a disk here".to_owned(), |gets| format!("{:.2} ms", gets.p99))
+        reading.map_or("skipped".to_owned(), |gets| format!("{:.2} ms", gets.p99))
     );
     if beside.0 > HAND_OVER || slow && !world.quick { Err(measured) } else { Ok(measured) }
 }

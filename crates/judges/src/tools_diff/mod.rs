@@ -12,7 +12,7 @@
 //!
 //! The table consists of `offline` (help, mistakes, completion), `environment`, `concurrency`, `mirrors`, `kv`, `txn`,
 //! `lease`, `watch`, `cluster`, `auth`, `utl`, `defrag`. etcd-defrag is in no module that this repository pins, so the
-//! original has to be given with `--defrag PATH`; without it, its lines are counted as not compared.
+//! original has to be given with `--defrag PATH`; without it, its lines are counted as skipped.
 
 mod auth;
 mod cluster;
@@ -151,9 +151,11 @@ pub fn run(arguments: &[String]) -> Result {
         println!("\n{fault}");
     }
     let Tally { lines, equal, kept, not_compared, faults } = &tally;
+    let skipped = not_compared.values().sum::<usize>() as u64;
+    run::Tally { passed: (equal + kept) as u64, failed: faults.len() as u64, skipped }.record();
     for (tool, count) in not_compared {
         println!(
-            "{tool}: NOT COMPARED, {count} command lines: there is no program to compare with; see --defrag and --tools"
+            "{tool}: SKIPPED, {count} command lines: there is no program to compare with; see --defrag and --tools"
         );
     }
     println!(

@@ -1,0 +1,79 @@
+//! `cargo xtask nightly`: the checks that take too long for every change, against the release build.
+
+use std::process::Command;
+
+use crate::go::Judge;
+use crate::plan::{self, Need, Stage};
+use crate::run::{self, Result};
+use crate::{codegen, dist, fuzz, judge, sim};
+
+/// The commit of the last release.
+const RELEASE: &str = "61d79d9";
+
+const GO: &[Need] = &[Need::Go];
+
+/// The suites that `cargo xtask ci` runs in a shortened form.
+const SHORTENED: [&str; 8] = ["import", "differential", "gateway", "kill9", "common", "tools", "scripts", "operations"];
+
+pub const STAGES: &[Stage] = &[
+    Stage {
+        name: "codegen",
+        what: "the generated code matches the .proto files",
+        needs: &[],
+        run: || codegen::run(&["--check".into()]),
+    },
+    Stage {
+        name: "dist",
+        what: "the static build, run in a bare chroot, and its archives",
+        needs: &[Need::Other(dist::check_tools)],
+        run: || dist::run(&[]),
+    },
+    Stage { name: "fuzz", what: "every fuzz target for a minute", needs: &[], run: || fuzz::run(&[]) },
+    Stage {
+        name: "mutants",
+        what: "the simulator finds every planted bug",
+        needs: &[],
+        run: || sim::run(&["--mutants".into()]),
+    },
+    Stage {
+        name: "upgrade",
+        what: "a rolling upgrade under load from the last release",
+        needs: &[Need::Go, Need::Other(has_release)],
+        run: || judge(&["upgrade", "--from", RELEASE]),
+    },
+    Stage { name: "upgrade-etcd", what: "the same from etcd 3.6", needs: GO, run: upgrade_from_etcd },
+    Stage {
+        name: "hostile",
+        what: "all process scenarios, with latency limits",
+        needs: GO,
+        run: || judge(&["hostile"]),
+    },
+    Stage {
+        name: "interop",
+        what: "the suites that `ci` shortens, in full",
+        needs: GO,
+        run: || plan::all(SHORTENED.map(suite)),
+    },
+    Stage { name: "mixed", what: "etcd's tests/common on mixed clusters", needs: GO, run: || suite("mixed") },
+    Stage { name: "e2e", what: "etcd's tests/e2e", needs: GO, run: || suite("e2e") },
+    Stage {
+        name: "buckets",
+        what: "backups in an emulated S3 bucket with Object Lock",
+        needs: &[Need::Go, Need::Program("python3", "install Python 3 with venv and pip")],
+        run: || suite("buckets"),
+    },
+    Stage { name: "kubernetes", what: "a real API server on three members", needs: GO, run: || suite("kubernetes") },
+];
+
+fn suite(name: &str) -> Result {
+    judge(&["interop", "--suite", name])
+}
+
+fn has_release() -> Result {
+    let found = run::text(Command::new("git").args(["cat-file", "-e", RELEASE]).current_dir(run::root()));
+    found.map(drop).map_err(|_| format!("commit {RELEASE} is missing: use a Git clone with its history"))
+}
+
+fn upgrade_from_etcd() -> Result {
+    judge(&["upgrade", "--from", &Judge::Etcd36.build()?.to_string_lossy()])
+}

@@ -1,0 +1,35 @@
+//! `cargo xtask test`: the checks that need only Rust and a C compiler, and no root.
+
+use crate::plan::{self, BUILD, Need, Stage};
+use crate::run::{self, Result};
+use crate::{builds, tidy};
+
+pub const STAGES: &[Stage] = &[
+    Stage {
+        name: "format",
+        what: "rustfmt",
+        needs: &[Need::Program("rustfmt", "run `rustup component add rustfmt`")],
+        run: format,
+    },
+    Stage { name: "tidy", what: "crate dependencies, leftovers, stale documents", needs: &[], run: || tidy::run(&[]) },
+    Stage { name: BUILD, what: "compile the tests", needs: &[], run: || builds::test(&["-q", "--tests", "--no-run"]) },
+    Stage {
+        name: "tests",
+        what: "unit, script and process tests, short simulator runs, compatibility with releases",
+        needs: &[Need::Build],
+        run: || builds::test(&["--tests"]),
+    },
+    Stage {
+        name: "doctests",
+        what: "the examples in the API documentation",
+        needs: &[Need::Build],
+        run: || builds::test(&["-q", "--doc"]),
+    },
+];
+
+fn format() -> Result {
+    plan::all([
+        run::run(&mut run::cargo(["fmt", "--all", "--check"])),
+        run::run(&mut run::cargo(["fmt", "--check", "--manifest-path", "tools/codegen/Cargo.toml"])),
+    ])
+}
