@@ -32,6 +32,8 @@ pub struct Command {
     /// A command that etcd's tool does not have: it works, but is listed separately, after everything that etcd's tool
     /// prints.
     pub hidden: bool,
+    /// A command that etcd's tool does not have, although it is not `hidden`.
+    pub own: bool,
     /// If not empty, the command works but is not listed, and prints `Command "x" is deprecated, TEXT` on stderr.
     pub deprecated: &'static str,
     /// How many positional arguments cobra accepts before `run` is called.
@@ -83,6 +85,7 @@ impl Command {
         commands: &[],
         run: None,
         hidden: false,
+        own: false,
         deprecated: "",
         args: Args::Any,
         valid_args: &[],
@@ -159,6 +162,8 @@ pub enum ValueKind {
     Text,
     /// `1h2m3.5s`
     Duration,
+    /// Also `7d` and all else that [`crate::units::parse_duration`] reads; for flags that etcd's tools do not have.
+    OwnDuration,
     /// Values separated by commas, quoted as in CSV; repeating the flag appends to the list.
     List,
 }
@@ -172,6 +177,17 @@ pub enum Complete {
     Dirs,
     /// These words.
     Choices(&'static [&'static str]),
+}
+
+/// What of a flag's value is repeated in suggested commands, so that they reach the same cluster as the same user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Carry {
+    /// Nothing: it does not matter for that, or is a secret.
+    No,
+    /// All of it.
+    Value,
+    /// `name` of `name:password`.
+    UpToColon,
 }
 
 /// One flag. Created by the constructors, refined by `short`, `hidden`, `required` and so on.
@@ -193,13 +209,25 @@ pub struct Flag {
     /// If not empty, the flag is hidden and prints `Flag --x has been deprecated, TEXT` on stderr.
     pub deprecated: &'static str,
     pub complete: Complete,
+    pub carry: Carry,
 }
 
 impl Flag {
     /// A flag of any kind.
     pub const fn new(name: &'static str, kind: ValueKind, default: &'static str, usage: &'static str) -> Flag {
-        let (hidden, required) = (false, false);
-        Flag { name, short: None, kind, default, usage, hidden, required, deprecated: "", complete: Complete::Files }
+        let (hidden, required, carry) = (false, false, Carry::No);
+        Flag {
+            name,
+            short: None,
+            kind,
+            default,
+            usage,
+            hidden,
+            required,
+            deprecated: "",
+            complete: Complete::Files,
+            carry,
+        }
     }
 
     /// A flag that is false until given.
@@ -269,6 +297,12 @@ impl Flag {
     /// Hides the flag and prints `text` on stderr when it is used.
     pub const fn deprecated(mut self, text: &'static str) -> Flag {
         self.deprecated = text;
+        self
+    }
+
+    /// Repeats the flag in suggested commands.
+    pub const fn carry(mut self, carry: Carry) -> Flag {
+        self.carry = carry;
         self
     }
 

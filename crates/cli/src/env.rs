@@ -82,6 +82,7 @@ pub(crate) fn defaults(set: &mut FlagSet, prefix: &str, variable_of: impl Fn(&st
                 Value::Duration(golang::parse_duration(&word).unwrap_or(0))
             }
             ValueKind::Duration => Value::Duration(golang::parse_duration(&format!("{word}ns")).unwrap_or(0)),
+            ValueKind::OwnDuration => Value::parse(entry.flag.kind, &word).unwrap_or(Value::Duration(0)),
             ValueKind::List => Value::List(word.split(',').map(str::to_owned).collect()),
         };
         entry.value = entry.default.clone();

@@ -2,6 +2,8 @@
 
 use std::fmt::Display;
 
+use crate::escape;
+
 /// A text for the `Error:` line on stderr, and an exit code.
 ///
 /// The codes are those of etcd's tools: 1 general, 2 bad connection, 3 invalid input, 4 valid flag with an unsupported value,
@@ -67,10 +69,15 @@ impl Failure {
         Failure { usage: true, ..Failure::error(text) }
     }
 
-    /// Adds a line `hint: TEXT` after the error line on stderr; may be called several times.
+    /// Adds a line `hint: TEXT` after the error line on stderr, escaped; may be called several times.
     pub fn hint(mut self, text: impl Display) -> Failure {
-        self.hints.push(text.to_string());
+        self.hints.push(escape::line(text.to_string()));
         self
+    }
+
+    /// With its text escaped, for Dolmen's own commands. etcd's print theirs as it is.
+    pub(crate) fn escaped(self) -> Failure {
+        Failure { text: self.text.map(escape::line), ..self }
     }
 
     /// The exit code.

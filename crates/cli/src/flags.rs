@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 
 use crate::command::{Command, Flag, ValueKind};
-use crate::golang;
+use crate::{golang, units};
 
 /// The value of a flag.
 #[derive(Clone, Debug, PartialEq)]
@@ -31,6 +31,10 @@ impl Value {
             ValueKind::Float64 => Value::Float(golang::parse_float(word)?),
             ValueKind::Text => Value::Text(word.to_owned()),
             ValueKind::Duration => Value::Duration(golang::parse_duration(word)?),
+            // Go's grammar goes first because it also has negative durations, which the command refuses itself.
+            ValueKind::OwnDuration => Value::Duration(golang::parse_duration(word).or_else(|_| {
+                units::parse_duration(word).map(|duration| duration.as_nanos() as i64).map_err(|why| why.to_string())
+            })?),
             ValueKind::List => Value::List(golang::csv_read(word)?),
         })
     }
@@ -58,7 +62,7 @@ impl ValueKind {
             ValueKind::Uint64 => "uint",
             ValueKind::Float64 => "float",
             ValueKind::Text => "string",
-            ValueKind::Duration => "duration",
+            ValueKind::Duration | ValueKind::OwnDuration => "duration",
             ValueKind::List => "strings",
         }
     }

@@ -61,6 +61,11 @@
 //!
 //! Go's strings are bytes. [`words`] turns the process's arguments into `String`s without loss, and back: use
 //! [`Call::arg_bytes`] and [`Call::text_bytes`] where the bytes go to a server, and [`print`] where they go to stdout.
+//!
+//! # Dolmen's own commands
+//!
+//! They read times with [`moment`], durations and sizes with [`units`], print user text through [`escape`], and suggest
+//! commands with [`shell::Suggestion`].
 
 #![forbid(unsafe_code)]
 // A tool may use the real clock; the lint protects the core crates.
@@ -70,6 +75,7 @@ mod call;
 mod command;
 pub mod completion;
 mod env;
+pub mod escape;
 mod failure;
 mod flags;
 pub mod golang;
@@ -83,6 +89,8 @@ pub mod json;
 pub mod moment;
 mod output;
 pub mod progress;
+mod running;
+pub mod shell;
 pub mod stdio;
 pub mod table;
 mod tool;
@@ -91,7 +99,7 @@ pub mod words;
 pub mod zap;
 
 pub use call::{Call, parse};
-pub use command::{Args, Command, Complete, Flag, Run, ValueKind};
+pub use command::{Args, Carry, Command, Complete, Flag, Run, ValueKind};
 pub use failure::Failure;
-pub use output::{complain, print};
+pub use output::{complain, note, print};
 pub use tool::{Help, Tool, distance};

@@ -1,87 +1,172 @@
-//! Points in time as users specify them: a revision, or a time by this machine's clock.
+//! Points in a cluster's history as people type them: a revision, an age, or a date and time.
+//!
+//! Every part of the text counts, or the text is refused. A text with several meanings is refused with the choices.
+//! `docs/reference/times-and-sizes.md` lists the forms.
 
-use jiff::civil::{DateTime, Time};
+mod calendar;
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+
+use jiff::civil::{Date, Time};
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, ZonedDateTime};
+use jiff::{SignedDuration, Timestamp, ZonedDateTime};
 
-use crate::{Failure, golang};
-
-/// The accepted formats, for help and errors.
-const MOMENTS: &str = "rev:N, 14:03, 14:03:11, -20m, or a date and time";
+use crate::units::{self, DurationError};
+use crate::{Failure, golang, note};
 
 /// A point in the history of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Moment {
     /// A main revision.
     Revision(i64),
-    /// Milliseconds since 1970.
+    /// Milliseconds since 1970; at least 1, because 0 means "now" in requests.
     Time(i64),
 }
 
-impl Moment {
-    /// Parses `rev:123`, `-20m` (before now), `14:03` or `14:03:11` (the most recent one), `2026-12-20 14:03` (local
-    /// time) or RFC 3339.
-    ///
-    /// # Errors
-    /// `word` has none of these formats (exit code 128).
-    pub fn parse(word: &str, now: &ZonedDateTime) -> Result<Self, Failure> {
-        let moment = match word.strip_prefix("rev:") {
-            Some(revision) => revision.parse().ok().filter(|revision| *revision > 0).map(Self::Revision),
-            None => time(word, now).map(|time| Self::Time(time.as_millisecond())),
-        };
-        let bad = || Failure::bad_args(format!("{} is no moment: expected {MOMENTS}", golang::quote(word)));
-        moment.ok_or_else(bad)
+/// Why a text is not a moment. The message leaves it to the caller to name the text and the flag.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MomentError {
+    /// None of the known forms, or no such date.
+    Syntax,
+    /// An age with a wrong duration.
+    Age(DurationError),
+    /// Neither a zone in the system's database nor the local zone's abbreviation at that time.
+    UnknownZone(String),
+    /// It has several meanings; each choice is a text with one of them.
+    Ambiguous { why: Ambiguity, choices: Vec<String> },
+}
+
+/// Why a text has several meanings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ambiguity {
+    /// `184717`
+    BareNumber,
+    /// `01/02/2026`
+    DayAndMonth,
+    /// Clocks were set forward over this time.
+    Gap,
+    /// Clocks were set back over this time.
+    Fold,
+    /// `14:03 +0100 UTC`
+    Zones,
+}
+
+impl fmt::Display for MomentError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Syntax => write!(f, "expected rev:N, 14:03, 20m ago, 2026-12-25 14:03 or 2026-12-25T14:03:11+01:00"),
+            Self::Age(error) => error.fmt(f),
+            Self::UnknownZone(zone) => write!(
+                f,
+                "cannot tell the offset of time zone {} at that time: write UTC, an offset such as +01:00, or a name in this \
+                 machine's time zone database such as Europe/Berlin",
+                golang::quote(zone)
+            ),
+            Self::Ambiguous { why, choices } => {
+                let why = match why {
+                    Ambiguity::BareNumber => "a number alone is ambiguous",
+                    Ambiguity::DayAndMonth => "the order of day and month is ambiguous",
+                    Ambiguity::Gap => "the clocks skipped this time when they were set forward",
+                    Ambiguity::Fold => "this time occurred twice because the clocks were set back",
+                    Ambiguity::Zones => "its time zones disagree",
+                };
+                write!(f, "{why}: write {}", choices.join(" or "))
+            }
+        }
     }
 }
 
-fn time(word: &str, now: &ZonedDateTime) -> Option<Timestamp> {
-    if word.starts_with('-') {
-        let ago = golang::parse_duration(word).ok().filter(|ago| *ago < 0)?;
-        return Timestamp::from_nanosecond(now.timestamp().as_nanosecond() + i128::from(ago)).ok();
+impl std::error::Error for MomentError {}
+
+impl Moment {
+    /// Parses the value of `flag` for a command, and says on stderr which date, time and zone it understood.
+    ///
+    /// # Errors
+    /// As [`Moment::parse`] (exit code 128).
+    pub fn read(flag: &str, text: &str, now: &ZonedDateTime) -> Result<Self, Failure> {
+        let typed = golang::quote(text);
+        let moment = Self::parse(text, now)
+            .map_err(|error| Failure::bad_args(format!("invalid time {typed} for --{flag}: {error}")))?;
+        if let Self::Time(millis) = moment {
+            note(format!("--{flag} {typed} is {}", describe(millis, now)));
+        }
+        Ok(moment)
     }
-    if let Ok(time) = word.parse::<Timestamp>() {
-        return Some(time);
+
+    /// Parses a moment. Times without a zone are in the zone of `now`. Commands use [`Moment::read`]; other callers
+    /// must report the result themselves, with [`describe`].
+    ///
+    /// # Errors
+    /// The text has no meaning, or more than one.
+    pub fn parse(text: &str, now: &ZonedDateTime) -> Result<Self, MomentError> {
+        let text = text.trim();
+        if let Some(revision) = text.strip_prefix("rev:") {
+            let revision = revision.parse().ok().filter(|revision| *revision > 0);
+            return revision.map(Self::Revision).ok_or(MomentError::Syntax);
+        }
+        Ok(Self::Time(time(text, now)?.as_millisecond().max(1)))
     }
-    if let Ok(time) = word.parse::<Time>() {
-        let today = now.date().to_datetime(time).to_zoned_datetime(now.time_zone().clone()).ok()?;
-        let last = if today > *now {
-            now.date().yesterday().ok()?.to_datetime(time).to_zoned_datetime(now.time_zone().clone()).ok()?
-        } else {
-            today
-        };
-        return Some(last.timestamp());
+}
+
+fn time(text: &str, now: &ZonedDateTime) -> Result<Timestamp, MomentError> {
+    if is_number(text) {
+        return Err(bare_number(text));
     }
-    let time: DateTime = word.parse().ok()?;
-    Some(time.to_zoned_datetime(now.time_zone().clone()).ok()?.timestamp())
+    if text.eq_ignore_ascii_case("now") {
+        return Ok(now.timestamp());
+    }
+    if let Some(seconds) = text.strip_prefix('@') {
+        return seconds
+            .parse()
+            .ok()
+            .and_then(|seconds| Timestamp::from_second(seconds).ok())
+            .ok_or(MomentError::Syntax);
+    }
+    let marked = text.strip_prefix('-').or_else(|| text.strip_suffix(" ago"));
+    let age = marked.unwrap_or(text);
+    match units::parse_duration(age) {
+        // `+1h` is not an hour ago.
+        Ok(_) if age.starts_with('+') => Err(MomentError::Syntax),
+        Ok(age) => now.timestamp().checked_sub(age).map_err(|_| MomentError::Syntax),
+        Err(error) if marked.is_some() => Err(MomentError::Age(error)),
+        Err(_) => calendar::parse(text, now),
+    }
+}
+
+fn is_number(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// The error for a number alone, with everything that it could mean.
+fn bare_number(digits: &str) -> MomentError {
+    let mut choices = vec![format!("rev:{digits}")];
+    choices.extend(digits.parse::<Time>().map(|time| time.to_string()));
+    choices.extend(digits.parse::<Date>().map(|date| date.to_string()));
+    match digits.len() {
+        ..=3 => choices.push(format!("-{digits}m")),
+        10 => choices.push(format!("@{digits}")),
+        _ => {}
+    }
+    MomentError::Ambiguous { why: Ambiguity::BareNumber, choices }
+}
+
+/// Formats milliseconds since 1970 in the zone of `now`: `2026-12-20 14:10:00 +01:00 (CET), 20m0s ago`.
+pub fn describe(millis: i64, now: &ZonedDateTime) -> String {
+    let time = Timestamp::from_millisecond(millis).unwrap_or(Timestamp::MAX);
+    let local = time.to_zoned_datetime(now.time_zone().clone());
+    let age = now.timestamp().duration_since(time);
+    let distance = match age.abs().as_secs() {
+        seconds @ ..172_800 => golang::format_duration(seconds * 1_000_000_000),
+        seconds => format!("{} days", seconds / 86_400),
+    };
+    let direction = if age < SignedDuration::ZERO { "in the future" } else { "ago" };
+    format!("{}, {distance} {direction}", local.strftime("%F %T %:z (%Z)"))
 }
 
 /// Formats milliseconds since 1970 in local time; empty when the time is unknown.
 pub fn shown(millis: i64) -> String {
     let time = Timestamp::from_millisecond(millis).ok().filter(|_| millis > 0);
     time.map_or_else(String::new, |time| time.to_zoned_datetime(TimeZone::system()).strftime("%F %T").to_string())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn moments_are_read_as_people_write_them() {
-        let now: ZonedDateTime = "2026-12-20T14:30:00+02:00[+02:00]".parse().expect("a time");
-        let ago = |word: &str| match Moment::parse(word, &now).expect("a moment") {
-            Moment::Time(time) => time - now.timestamp().as_millisecond(),
-            Moment::Revision(revision) => panic!("revision {revision}"),
-        };
-        let minute = 60_000;
-        assert_eq!(ago("-20m"), -20 * minute);
-        assert_eq!((ago("14:10"), ago("14:10:30")), (-20 * minute, -20 * minute + 30_000));
-        // Later than now, so it means yesterday.
-        assert_eq!(ago("14:31"), minute - 24 * 60 * minute);
-        assert_eq!((ago("2026-12-20 14:29"), ago("2026-12-20T12:29:00Z")), (-minute, -minute));
-        assert_eq!(Moment::parse("rev:77", &now).expect("a revision"), Moment::Revision(77));
-        for word in ["", "rev:", "rev:0", "rev:-3", "20m", "-", "yesterday", "25:00", "77"] {
-            assert!(Moment::parse(word, &now).is_err(), "{word}");
-        }
-        assert_eq!(shown(0), "");
-    }
 }

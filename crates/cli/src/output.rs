@@ -2,17 +2,19 @@
 
 use std::io::{ErrorKind, Write};
 
-use crate::{stdio, words};
+use crate::{escape, stdio, words};
 
 /// The exit code a shell reports for a process killed by SIGPIPE, which is how a Go program ends when its reader is
 /// gone.
 const BROKEN_PIPE: i32 = 128 + 13;
 
-/// Writes to stdout, unbuffered. Characters that encode raw bytes (see [`crate::words`]) are written as those bytes.
+/// Writes to stdout, unbuffered. Characters that encode raw bytes (see [`crate::words`]) are written as those bytes,
+/// except in Dolmen's own commands (see [`escape::output`]).
 ///
 /// The process ends when the reader is gone; other errors are ignored, as in Go's tools.
 pub fn print(text: impl AsRef<str>) {
     let bytes = words::bytes(text.as_ref());
+    let bytes = escape::output(&bytes);
     #[cfg(test)]
     if tests::keep(0, &bytes) {
         return;
@@ -27,11 +29,17 @@ pub fn print(text: impl AsRef<str>) {
 /// Writes to stderr, as [`print`] does to stdout; errors are ignored, since there is nowhere to report them.
 pub fn complain(text: impl AsRef<str>) {
     let bytes = words::bytes(text.as_ref());
+    let bytes = escape::output(&bytes);
     #[cfg(test)]
     if tests::keep(1, &bytes) {
         return;
     }
     let _ = stdio::stderr().write_all(&bytes);
+}
+
+/// Writes one line of Dolmen's own to stderr, escaped by [`escape::line`].
+pub fn note(line: impl AsRef<str>) {
+    complain(escape::lines([line]));
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! The tables of `-w table`, drawn with light lines as in etcd's tools since 3.7.
 
+use crate::{escape, running};
+
 /// Draws a table such as that of `endpoint hashkv`: headings in capitals and centred, cells right-aligned, no lines
 /// between rows.
 ///
@@ -16,8 +18,9 @@
 /// ```
 pub fn draw(headings: &[&str], rows: &[Vec<String>]) -> String {
     let headings: Vec<String> = headings.iter().map(|heading| heading.to_uppercase().replace('_', " ")).collect();
-    // Whitespace around a cell's text is dropped.
-    let cell = |row: &Vec<String>, at: usize| row.get(at).map(|cell| cell.trim().to_owned()).unwrap_or_default();
+    // etcd's tools drop the whitespace around a cell's text.
+    let shown = |cell: &String| if running::is_own() { escape::line(cell) } else { cell.trim().to_owned() };
+    let cell = |row: &Vec<String>, at: usize| row.get(at).map(shown).unwrap_or_default();
     let widths: Vec<usize> = (0..headings.len())
         .map(|at| {
             let cells = rows.iter().map(|row| width(&cell(row, at)));

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use crate::call::{Call, path_name};
 use crate::command::{Args, Command};
 use crate::flags::{FlagSet, Refused};
-use crate::{Failure, completion, env, golang, output, words};
+use crate::{Failure, completion, env, golang, output, running, words};
 
 /// A tool: its root command and its settings.
 #[derive(Clone, Copy)]
@@ -134,7 +134,7 @@ impl Tool {
         if !command.raw && !missing.is_empty() {
             return self.refuse(&call.path, &format!("required flag(s) \"{}\" not set", missing.join("\", \"")));
         }
-        match run(&call) {
+        match running::run(run, &call) {
             Ok(()) => Outcome::Done,
             Err(Failure { usage: true, text: Some(why), .. }) => self.refuse(&call.path, &why),
             Err(failure) => Outcome::Failed(failure),

@@ -1,12 +1,18 @@
 //! Advice for errors: lines `hint: ...` on stderr, after the `Error:` line that scripts read.
 
 use dolmen_cli::Failure;
+use dolmen_cli::shell::Suggestion;
 use dolmen_client::{Code, ConnectionError, ConnectionReason, Error, text};
 
 /// How to resolve the alarm NOSPACE.
-pub const MAKE_ROOM: &str = "reads and deletes still work: delete keys, then `etcdctl compaction <revision>`; a Dolmen lifts its \
-                             alarm itself once it is below 95 % of the quota, etcd needs `etcdctl defrag` and `etcdctl alarm \
-                             disarm`";
+pub fn make_room() -> String {
+    let [compact, defrag, disarm] =
+        ["etcdctl compaction REVISION", "etcdctl defrag", "etcdctl alarm disarm"].map(Suggestion::here);
+    format!(
+        "reads and deletes still work: delete keys, then `{compact}`; a Dolmen lifts its alarm itself once it is below 95 % of \
+         the quota, etcd needs `{defrag}` and `{disarm}`"
+    )
+}
 
 /// Ends a command because of a failed call, with exit code 1 and advice if there is any.
 pub fn failure(error: &Error) -> Failure {
@@ -44,15 +50,16 @@ pub fn advise(mut failure: Failure, error: &Error) -> Failure {
 pub fn hints(error: &Error) -> Vec<String> {
     let mut hints = Vec::new();
     if error.is(text::NO_SPACE) {
-        hints.push(
-            "a member has reached its quota (--quota-backend-bytes), or its disk is full: `etcdctl alarm list` says which"
-                .to_owned(),
-        );
-        hints.push(MAKE_ROOM.to_owned());
+        let list = Suggestion::here("etcdctl alarm list");
+        hints.push(format!(
+            "a member has reached its quota (--quota-backend-bytes), or its disk is full: `{list}` says which"
+        ));
+        hints.push(make_room());
     } else if error.is(text::USER_EMPTY) {
         hints.push("authentication is on: give --user name[:password]".to_owned());
     } else if error.is(text::NO_LEADER) {
-        hints.push("the member sees no leader; `etcdctl endpoint status --cluster` shows who answers".to_owned());
+        let status = Suggestion::here("etcdctl endpoint status --cluster");
+        hints.push(format!("the member sees no leader; `{status}` shows who answers"));
     }
     if let Some(connection) = error.connection() {
         hints.extend(connection_hint(connection));

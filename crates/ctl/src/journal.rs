@@ -5,7 +5,7 @@
 //! of the run's own key. Because a plan is determined by two revisions, the arguments of the command suffice to
 //! reconstruct it ([`crate::plan`]), on any machine.
 //!
-//! A user without write permission below [`PREFIX`] cannot undo anything. The keys are never removed: they document who
+//! A user without read and write permission below [`PREFIX`] cannot undo anything. The keys are never removed: they document who
 //! did what, and when.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use dolmen_cli::json::Object;
 use dolmen_cli::progress::Bar;
-use dolmen_cli::{Failure, complain, json};
+use dolmen_cli::shell::Suggestion;
+use dolmen_cli::{Failure, escape, json, note};
 use dolmen_client::history::{ChangesRequest, Moment};
 use dolmen_client::{Client, Code, Delete, Error, Is, Put, compare, pb, text};
 use dolmen_proto::mvccpb::KeyValue;
@@ -45,6 +46,29 @@ pub async fn note_purge(client: &Client, key: &[u8], range_end: &[u8]) -> Result
     let value = Object::new().int("time_unix_millis", time).bytes("key", key).bytes("range_end", range_end).end();
     let put = client.put([PURGES, time.to_string().as_bytes()].concat(), value);
     put.await.map(drop).map_err(|error| hints::failure(&error))
+}
+
+/// The hint for finding a run.
+pub fn list_hint() -> String {
+    format!("`{}` shows all runs and their progress", Suggestion::here("etcdctl undo list"))
+}
+
+/// The command that resumes a run.
+pub fn continue_command(id: i64) -> Suggestion {
+    Suggestion::here(&format!("etcdctl undo --continue {id}"))
+}
+
+/// The error for a failed access to the journal. Writing it needs read permission too, because each write compares.
+fn refused(error: &Error) -> Failure {
+    let failure = hints::failure(error);
+    if error.code() != Code::PermissionDenied {
+        return failure;
+    }
+    let grant =
+        Suggestion::here("etcdctl role grant-permission ROLE --prefix readwrite dolmen/undo/").instead("user", "root");
+    failure.hint(format!(
+        "undo records its runs below dolmen/undo/ and needs permission to read and write there; root can grant it with `{grant}`"
+    ))
 }
 
 /// Maximum number of operations in a transaction besides the journal's, and approximate size of their values in bytes:
@@ -84,7 +108,7 @@ impl Run {
     /// # Errors
     /// No permission to read them; a connection error.
     pub async fn list(client: &Client) -> Result<Vec<Run>, Failure> {
-        let found = client.get(PREFIX).prefix().await.map_err(|error| hints::failure(&error))?;
+        let found = client.get(PREFIX).prefix().await.map_err(|error| refused(&error))?;
         let run = |kv: &KeyValue| Some(Run { revision: kv.mod_revision, ..Run::parse(&kv.key, &kv.value)? });
         let mut runs: Vec<Run> = found.kvs.iter().filter_map(run).collect();
         runs.sort_by_key(|run| run.id);
@@ -97,7 +121,7 @@ impl Run {
     /// There is no such run.
     pub async fn find(client: &Client, id: i64) -> Result<Run, Failure> {
         let run = Run::list(client).await?.into_iter().find(|run| run.id == id);
-        run.ok_or_else(|| Failure::error(format!("there is no run {id}")).hint("`etcdctl undo list` shows all"))
+        run.ok_or_else(|| Failure::error(format!("there is no run {id}")).hint(list_hint()))
     }
 
     /// Opens the journal for a plan with the hash `plan_hash`, carried out by `user`.
@@ -114,19 +138,11 @@ impl Run {
         let time = Timestamp::now().as_millisecond();
         let run = Run { id: plan.seen, words, plan_hash, time, user, keys: plan.steps.len() as u64, ..Run::default() };
         let txn = client.txn().when([unchanged(run.key(), 0)]).then([Put::new(run.key(), run.value())]);
-        let response = txn.await.map_err(|error| {
-            let failure = hints::failure(&error);
-            if error.code() != Code::PermissionDenied {
-                return failure;
-            }
-            failure.hint(
-                "to undo is for root, or for who may also write below dolmen/undo/, where each run is written down",
-            )
-        })?;
+        let response = txn.await.map_err(|error| refused(&error))?;
         if response.succeeded {
             return Ok(Run { revision: revision_of(&response), ..run });
         }
-        Err(Failure::error("somebody else has just begun to undo").hint("`etcdctl undo list` shows what"))
+        Err(Failure::error("somebody else has just begun to undo").hint(list_hint()))
     }
 
     fn key(&self) -> Bytes {
@@ -203,8 +219,8 @@ impl Run {
     /// if another process carries out the same run; other errors that interrupted it.
     pub async fn carry_out(mut self, link: &Link, steps: &[Planned]) -> Result<(), Failure> {
         let id = self.id;
-        let go_on =
-            |failure: Failure| failure.hint(format!("`etcdctl undo --continue {id}` goes on where it has stopped"));
+        let resume = continue_command(id);
+        let go_on = |failure: Failure| failure.hint(format!("`{resume}` goes on where it has stopped"));
         let Left { changed, refused } = self.take(&link.client, steps).await.map_err(go_on)?;
         if link.printer.format() == Format::Json {
             let object = Object::new()
@@ -214,19 +230,18 @@ impl Run {
                 .list("refused", refused.iter().map(|(key, _)| json::bytes(key)));
             write_stdout((object.end() + "\n").as_bytes())?;
         } else {
-            let text = format!("{} keys are as they were. `etcdctl undo --revert {id}` takes it back.\n", self.done);
+            let revert = Suggestion::here(&format!("etcdctl undo --revert {id}"));
+            let text = format!("{} keys are as they were. `{revert}` takes it back.\n", self.done);
             write_stdout(text.as_bytes())?;
         }
         for key in &changed {
-            complain(format!("changed meanwhile, and kept: {}\n", String::from_utf8_lossy(key)));
+            note(format!("changed meanwhile, and kept: {}", escape::name(key)));
         }
         for (key, error) in &refused {
-            complain(format!("not as it was: {} ({error})\n", String::from_utf8_lossy(key)));
+            note(format!("not as it was: {} ({error})", escape::name(key)));
         }
         if !refused.is_empty() {
-            complain(format!(
-                "hint: `etcdctl undo --continue {id}` tries again, with a higher --max-request-bytes, say\n"
-            ));
+            note(format!("hint: `{resume}` tries again, with a higher --max-request-bytes, say"));
         }
         if changed.is_empty() && refused.is_empty() { Ok(()) } else { Err(Failure::silent(3)) }
     }
@@ -296,7 +311,7 @@ impl Run {
             return Ok(Outcome::Changed);
         }
         let failure = Failure::interrupted(format!("somebody else carries out run {}", self.id));
-        Err(failure.hint("`etcdctl undo list` shows how far it is"))
+        Err(failure.hint(list_hint()))
     }
 }
 

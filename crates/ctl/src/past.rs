@@ -16,12 +16,12 @@ use tokio::time::Instant;
 use crate::connect::Link;
 use crate::hints;
 
-/// Parses a moment with [`Moment::parse`].
+/// Reads the value of `flag` with [`Moment::read`].
 ///
 /// # Errors
-/// As for [`Moment::parse`].
-pub fn moment(word: &str, now: &ZonedDateTime) -> Result<history::Moment, Failure> {
-    Ok(match Moment::parse(word, now)? {
+/// As for [`Moment::read`].
+pub fn moment(flag: &str, word: &str, now: &ZonedDateTime) -> Result<history::Moment, Failure> {
+    Ok(match Moment::read(flag, word, now)? {
         Moment::Revision(revision) => history::Moment { revision, time: 0 },
         Moment::Time(time) => history::Moment { revision: 0, time },
     })

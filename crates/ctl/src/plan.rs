@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use dolmen_cli::Failure;
 use dolmen_cli::json::Object;
+use dolmen_cli::{Failure, escape};
 use dolmen_client::Client;
 use dolmen_client::history::{ChangesRequest, Moment};
 use dolmen_proto::mvccpb::KeyValue;
@@ -345,17 +345,17 @@ impl Plan {
         }
         line(self.dying.len(), "were being deleted then already, and are told of only so: left out");
         for (encryption, count) in &self.unreadable {
-            let with = String::from_utf8_lossy(encryption);
+            let with = escape::name(encryption);
             let why = "left out, since one that cannot be decrypted breaks every list (--force: also those)";
             line(*count, &format!("encrypted with {with} as nothing else is: {why}"));
         }
         line(self.orphans.len(), "belong to something that is gone: a collector will delete them again");
         for key in self.orphans.iter().take(NAMED) {
-            out.push_str(&format!("! {}\n", String::from_utf8_lossy(key)));
+            out.push_str(&format!("! {}\n", escape::name(key)));
         }
         for (key, _, step) in self.steps.iter().take(NAMED) {
             let mark = if *step == Step::Delete { '-' } else { '+' };
-            out.push_str(&format!("{mark} {}\n", String::from_utf8_lossy(key)));
+            out.push_str(&format!("{mark} {}\n", escape::name(key)));
         }
         if self.steps.len() > NAMED {
             out.push_str(&format!("  and {} more\n", self.steps.len() - NAMED));

@@ -1,6 +1,7 @@
 //! Formats values so that people can compare them line by line: indented JSON, the readable parts of Kubernetes'
 //! protobuf, and size and hash of everything else.
 
+use dolmen_cli::escape;
 use dolmen_proto::fields::{Fields, Value};
 use dolmen_types::hex;
 use sha2::{Digest, Sha256};
@@ -30,10 +31,10 @@ const MAX_DEPTH: usize = 32;
 /// Formats a value, with a separate line for each part that may differ.
 pub fn text(value: &[u8]) -> String {
     if let Some(with) = kubernetes::encryption(value) {
-        return format!("encrypted with {} {}\n", String::from_utf8_lossy(with), sum(value));
+        return format!("encrypted with {} {}\n", escape::name(with), sum(value));
     }
     if let Some((kind, object)) = kubernetes::envelope(value) {
-        let mut out = kind + "\n";
+        let mut out = escape::lines([kind]);
         for (number, field) in Fields(object).flatten() {
             match (number, field) {
                 (1, Value::Bytes(metadata)) => {

@@ -1,6 +1,6 @@
 //! The command table of etcdctl: the root with its global flags, and the order of the commands.
 
-use dolmen_cli::{Command, Flag, Tool};
+use dolmen_cli::{Carry, Command, Flag, Tool};
 
 use crate::commands::{
     alarm, auth, backup, check, cluster, compaction, completion, defrag, del, downgrade, elect, endpoint, get, history,
@@ -86,7 +86,7 @@ pub static ROOT: Command = Command {
 
 /// The flags of all commands, in etcdctl's order. Only `etcdctl options` lists them.
 pub static GLOBAL_FLAGS: &[Flag] = &[
-    Flag::list("endpoints", "127.0.0.1:2379", "gRPC endpoints").hidden(),
+    Flag::list("endpoints", "127.0.0.1:2379", "gRPC endpoints").carry(Carry::Value).hidden(),
     Flag::boolean("debug", "enable client-side debug logging").hidden(),
     Flag::text("write-out", "simple", "set the output format (fields, json, protobuf, simple, table)")
         .short('w')
@@ -109,25 +109,34 @@ pub static GLOBAL_FLAGS: &[Flag] = &[
         "client-side response receive limit in bytes (if 0, it defaults to \"math.MaxInt32\")",
     )
     .hidden(),
-    Flag::boolean("insecure-transport", "disable transport security for client connections").default("true").hidden(),
+    Flag::boolean("insecure-transport", "disable transport security for client connections")
+        .default("true")
+        .carry(Carry::Value)
+        .hidden(),
     Flag::boolean("insecure-discovery", "accept insecure SRV records describing cluster endpoints")
         .default("true")
+        .carry(Carry::Value)
         .hidden(),
     Flag::boolean(
         "insecure-skip-tls-verify",
         "skip server certificate verification (CAUTION: this option should be enabled only for testing purposes)",
     )
+    .carry(Carry::Value)
     .hidden(),
-    Flag::text("cert", "", "identify secure client using this TLS certificate file").hidden(),
-    Flag::text("key", "", "identify secure client using this TLS key file").hidden(),
-    Flag::text("cacert", "", "verify certificates of TLS-enabled secure servers using this CA bundle").hidden(),
+    Flag::text("cert", "", "identify secure client using this TLS certificate file").carry(Carry::Value).hidden(),
+    Flag::text("key", "", "identify secure client using this TLS key file").carry(Carry::Value).hidden(),
+    Flag::text("cacert", "", "verify certificates of TLS-enabled secure servers using this CA bundle")
+        .carry(Carry::Value)
+        .hidden(),
     Flag::text(
         "auth-jwt-token",
         "",
         "JWT token used for authentication (if this option is used, --user and --password should not be set)",
     )
     .hidden(),
-    Flag::text("user", "", "username[:password] for authentication (prompt if password is not supplied)").hidden(),
+    Flag::text("user", "", "username[:password] for authentication (prompt if password is not supplied)")
+        .carry(Carry::UpToColon)
+        .hidden(),
     Flag::text(
         "password",
         "",
@@ -136,8 +145,9 @@ pub static GLOBAL_FLAGS: &[Flag] = &[
     .hidden(),
     Flag::text("discovery-srv", "", "domain name to query for SRV records describing cluster endpoints")
         .short('d')
+        .carry(Carry::Value)
         .hidden(),
-    Flag::text("discovery-srv-name", "", "service name to query when using DNS discovery").hidden(),
+    Flag::text("discovery-srv-name", "", "service name to query when using DNS discovery").carry(Carry::Value).hidden(),
 ];
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use dolmen_backup::{Error, Point, Repository};
-use dolmen_cli::moment::Moment;
+use dolmen_cli::moment::{self, Moment, MomentError};
 use dolmen_datadir::RestoreOptions;
 use dolmen_env::Disk;
 use dolmen_net::ClientTls;
@@ -34,7 +34,9 @@ pub struct RestoreFrom {
     url: String,
     /// The requested state as written, which members compare.
     words: String,
-    wanted: Wanted,
+    /// The error is only reported when there is something to restore: the flag may stay set, and a time of day must not
+    /// keep a member with data from starting on the day on which it occurs twice.
+    wanted: Result<Wanted, String>,
 }
 
 impl RestoreFrom {
@@ -53,12 +55,15 @@ impl RestoreFrom {
         Repository::check_url(&url).map_err(|error| format!("--restore-from: {error}"))?;
         let words = to.last().map_or(recovery::LATEST, |part| &part["to=".len()..]).to_owned();
         let wanted = match words.as_str() {
-            recovery::LATEST => Wanted::Latest,
-            word => match Moment::parse(word, &ZonedDateTime::now()) {
-                Ok(Moment::Revision(revision)) => Wanted::Revision(revision),
-                Ok(Moment::Time(time)) => Wanted::Time(time.unsigned_abs()),
-                Err(error) => return Err(format!("--restore-from: {}", error.text().unwrap_or_default())),
-            },
+            recovery::LATEST => Ok(Wanted::Latest),
+            word => {
+                let invalid = |error| format!("--restore-from: invalid time {word:?}: {error}");
+                match Moment::parse(word, &ZonedDateTime::now()) {
+                    Ok(moment) => Ok(Wanted::from(Some(moment))),
+                    Err(error @ (MomentError::Syntax | MomentError::Age(_))) => return Err(invalid(error)),
+                    Err(error) => Err(invalid(error)),
+                }
+            }
         };
         Ok(Some(Self { url, words, wanted }))
     }
@@ -81,7 +86,15 @@ pub async fn restore(
     if config.existing || has_data {
         let why = if has_data { "this member has data" } else { "it joins a cluster that runs" };
         tracing::info!(why, "--restore-from is ignored");
+        if let Err(error) = &from.wanted {
+            tracing::warn!(error, "--restore-from would fail if this member lost its data");
+        }
         return Ok(false);
+    }
+    let wanted = from.wanted.clone().map_err(failed)?;
+    if let Wanted::Time(millis) = wanted {
+        let time = moment::describe(millis as i64, &ZonedDateTime::now());
+        tracing::info!(to = from.words, time, "read the time in --restore-from");
     }
     if disk.exists(&layout.member).unwrap_or(false) {
         // Only empty directories are left.
@@ -108,7 +121,7 @@ pub async fn restore(
         running = bootstrap::certainly_running(config, tls).await?;
     }
     let options = options(config);
-    on_thread(move || from.carry_out(&options, running, heir)).await.map_err(failed)
+    on_thread(move || from.carry_out(&wanted, &options, running, heir)).await.map_err(failed)
 }
 
 /// Whether a path is a file, or a directory with a file anywhere below it.
@@ -150,6 +163,7 @@ impl RestoreFrom {
     /// members. `heir`: the repository with the later backups of the cluster that `self` names.
     fn carry_out(
         &self,
+        wanted: &Wanted,
         options: &RestoreOptions,
         running: Option<Roster>,
         heir: Option<String>,
@@ -173,7 +187,7 @@ impl RestoreFrom {
                 };
                 Repository::open(&ours.from).map_err(told)?
             }
-            (None, Some(heir)) if self.wanted == Wanted::Latest => {
+            (None, Some(heir)) if *wanted == Wanted::Latest => {
                 let old_cluster = root.cluster_id();
                 tracing::info!(
                     repository = self.url,
@@ -199,7 +213,7 @@ impl RestoreFrom {
             }
             (None, None) => root,
         };
-        let recovery = Recovery::plan(&repository, &self.wanted, &self.words, options, true).map_err(told)?;
+        let recovery = Recovery::plan(&repository, wanted, &self.words, options, true).map_err(told)?;
         restore_point(&repository, &recovery, options)?;
         Ok(true)
     }
@@ -252,7 +266,8 @@ mod tests {
 
     #[test]
     fn where_from_and_to_when() {
-        let parse = |text: &str| RestoreFrom::parse(text).map(|from| from.map(|from| (from.url, from.wanted)));
+        let parse =
+            |text: &str| RestoreFrom::parse(text)?.map(|from| from.wanted.map(|wanted| (from.url, wanted))).transpose();
         assert_eq!(parse(""), Ok(None));
         assert_eq!(parse("/backups"), Ok(Some(("/backups".into(), Wanted::Latest))));
         let url = "s3://bucket/path?region=eu&path-style=true";
@@ -260,7 +275,9 @@ mod tests {
         assert_eq!(parse(with_to), Ok(Some((url.into(), Wanted::Revision(77)))));
         let time = Wanted::Time(1_797_000_000_000);
         assert_eq!(parse("/backups?to=2026-12-11T14:40:00Z"), Ok(Some(("/backups".into(), time))));
-        assert!(parse("/backups?to=soon").expect_err("no moment").contains("is no moment"));
+        assert!(parse("/backups?to=soon").expect_err("no moment").contains("invalid time"));
+        assert!(RestoreFrom::parse("/backups?to=184717").is_ok(), "a member with data still starts");
+        assert!(parse("/backups?to=184717").expect_err("ambiguous").contains("rev:184717 or 18:47:17"));
         assert!(parse("backups").expect_err("no URL").contains("a repository is a folder"));
     }
 }

@@ -1,6 +1,7 @@
 //! `alarm`: lists and clears the cluster's alarms.
 
-use dolmen_cli::{Call, Command, Failure, complain};
+use dolmen_cli::shell::Suggestion;
+use dolmen_cli::{Call, Command, Failure, note};
 use dolmen_client::{Client, Error};
 use dolmen_proto::etcdserverpb as pb;
 
@@ -51,7 +52,7 @@ fn list(call: &Call) -> Result<(), Failure> {
         link.printer.alarm(&response)?;
         let member = if response.alarms.is_empty() { None } else { link.client.status().await.ok() };
         for hint in explain(&response.alarms, member.as_ref()) {
-            complain(format!("hint: {hint}\n"));
+            note(format!("hint: {hint}"));
         }
         Ok(())
     })
@@ -73,14 +74,13 @@ fn explain(alarms: &[pb::AlarmMember], member: Option<&pb::StatusResponse>) -> V
             ),
             (None, None) => "NOSPACE: a member has reached its quota (--quota-backend-bytes), or its disk is full".to_owned(),
         });
-        lines.push(hints::MAKE_ROOM.to_owned());
+        lines.push(hints::make_room());
     }
     if raised(pb::AlarmType::Corrupt) {
-        lines.push(
-            "CORRUPT: members hold different data; `etcdctl endpoint hashkv --cluster` shows which. Replace the one that differs, \
-             then `etcdctl alarm disarm`"
-                .to_owned(),
-        );
+        let [hashkv, disarm] = ["etcdctl endpoint hashkv --cluster", "etcdctl alarm disarm"].map(Suggestion::here);
+        lines.push(format!(
+            "CORRUPT: members hold different data; `{hashkv}` shows which. Replace the one that differs, then `{disarm}`"
+        ));
     }
     lines
 }

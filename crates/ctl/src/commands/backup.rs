@@ -2,7 +2,8 @@
 //! commands.
 
 use dolmen_cli::json::{self, Object};
-use dolmen_cli::{Args, Call, Command, Failure, Flag, complain, humanize};
+use dolmen_cli::shell::Suggestion;
+use dolmen_cli::{Args, Call, Command, Failure, Flag, escape, humanize, note};
 use dolmen_client::{Code, Error};
 use dolmen_proto::dolmen::v1::{
     BackupArchive, BackupBase, BackupDrill, BackupDrillRequest, BackupListRequest, BackupNowRequest, BackupRepository,
@@ -79,9 +80,8 @@ fn refused(error: &Error) -> Failure {
     let failure = hints::failure_of_ours(error, "makes no backups");
     if error.code() == Code::FailedPrecondition && error.to_string().contains("--backup-repo") {
         let failure = Failure::new(10, failure.text().unwrap_or_default());
-        failure.hint(
-            "what was deleted within --history-keep comes back without one: `etcdctl restore points`, then `undo`",
-        )
+        let points = Suggestion::here("etcdctl restore points");
+        failure.hint(format!("what was deleted within --history-keep comes back without one: `{points}`, then `undo`"))
     } else {
         failure
     }
@@ -100,7 +100,7 @@ fn show(link: &Link, text: impl FnOnce() -> String, object: impl FnOnce() -> Obj
 /// Prints damage on stderr and returns the corresponding exit code.
 fn outcome(damaged: &[String]) -> Result<(), Failure> {
     for what in damaged {
-        complain(format!("damaged: {what}\n"));
+        note(format!("damaged: {what}"));
     }
     if damaged.is_empty() { Ok(()) } else { Err(Failure::silent(3)) }
 }
@@ -124,7 +124,7 @@ fn line(base: &BackupBase) -> String {
     let (time, bytes) = (past::shown(*time), humanize::bytes(bytes.unsigned_abs()));
     // Without the key, the name of the member cannot be read.
     let by = if member.is_empty() { "encrypted".to_owned() } else { format!("by {member}") };
-    format!("{id}  {time}  revision {revision}, {bytes}, {by}  {label}").trim_end().to_owned() + "\n"
+    escape::lines([format!("{id}  {time}  revision {revision}, {bytes}, {by}  {label}").trim_end()])
 }
 
 fn status(call: &Call) -> Result<(), Failure> {
@@ -189,7 +189,7 @@ fn repository_line(endpoint: &str, repository: &BackupRepository) -> String {
     if let Some(BackupArchive { failures, error, .. }) = archive.as_ref().filter(|archive| !archive.error.is_empty()) {
         line.push_str(&format!(", ARCHIVE FAILED ({failures} times so far): {error}"));
     }
-    line + "\n"
+    escape::lines([line])
 }
 
 fn repository_object(endpoint: &str, interval: i64, repository: &BackupRepository) -> Object {
@@ -279,9 +279,10 @@ fn verify(call: &Call) -> Result<(), Failure> {
         }
         let base = answer.base.unwrap_or_default();
         let good = if damaged.is_empty() { "good" } else { "damaged" };
+        let id = escape::line(&base.id);
         let text = || match base.encrypted {
-            true => format!("{} is {good}: revision {}; members cannot decrypt it\n", base.id, base.revision),
-            false => format!("{} is {good}: revision {}, HashKV {}\n", base.id, base.revision, base.hash_kv),
+            true => format!("{id} is {good}: revision {}; members cannot decrypt it\n", base.revision),
+            false => format!("{id} is {good}: revision {}, HashKV {}\n", base.revision, base.hash_kv),
         };
         show(&link, text, || object(&base).raw("damaged", &texts(&damaged)))?;
         outcome(&damaged)

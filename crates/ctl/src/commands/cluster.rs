@@ -1,7 +1,8 @@
 //! `cluster rescue`: shows what to do when a cluster has lost its quorum. etcdctl has no such command.
 
 use dolmen_cli::json::{self, Object};
-use dolmen_cli::{Call, Command, Failure};
+use dolmen_cli::shell::Suggestion;
+use dolmen_cli::{Call, Command, Failure, escape};
 use dolmen_proto::etcdserverpb as pb;
 use dolmen_types::hex_id;
 use dolmen_utl::RESCUE;
@@ -100,10 +101,12 @@ fn advice(asked: &[Asked]) -> String {
     let alive = || asked.iter().filter_map(|(member, status)| Some((member, status.as_ref()?)));
     if let Some((_, status)) = alive().find(|(_, status)| status.leader != 0) {
         let leader = asked.iter().find(|(member, _)| member.id == status.leader);
-        let name = leader.map_or_else(|| hex_id(status.leader), |(member, _)| member.name.clone());
+        let name = leader.map_or_else(|| hex_id(status.leader), |(member, _)| escape::name(&member.name));
+        let [remove, add] =
+            ["etcdctl member remove NAME", "etcdctl member add NAME --peer-urls=URL"].map(Suggestion::here);
         return format!(
             "The cluster has a leader, {name}, and so a majority: nothing has to be rescued. A member that is lost is replaced with \
-             `etcdctl member remove` and `etcdctl member add`.\n"
+             `{remove}` and `{add}`.\n"
         );
     }
     let Some((best, _)) = alive().max_by_key(|(_, status)| (status.raft_index, status.raft_term)) else {
@@ -114,6 +117,6 @@ fn advice(asked: &[Asked]) -> String {
          half of them are gone for good, let {name} go on alone, which holds most. On its machine, with its server stopped:\n  \
          etcdutl rescue DATA-DIR            (what it holds)\n  \
          etcdutl rescue DATA-DIR --apply    (start {name} again then; it says how the others come back)\n",
-        name = best.name
+        name = escape::name(&best.name)
     )
 }

@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use dolmen_cli::{Call, Command, Failure, golang};
+use dolmen_cli::{Call, Command, Failure, escape, golang};
 use dolmen_client::Client;
 use dolmen_proto::etcdserverpb as pb;
 
@@ -46,7 +46,7 @@ fn run(call: &Call) -> Result<(), Failure> {
         if member.id == leader_id {
             hand_over(&options, &leader, leader_id, &others, deadline).await?;
         }
-        say(format_args!("Member {:x} ({}) is safe to stop", member.id, member.name))
+        say(format_args!("Member {:x} ({}) is safe to stop", member.id, escape::name(&member.name)))
     })
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use dolmen_cli::{Call, Command, Failure, Flag, complain, golang};
+use dolmen_cli::{Call, Command, Failure, Flag, complain, golang, note};
 use dolmen_client::{Client, Config, Error, text};
 use dolmen_proto::etcdserverpb as pb;
 use tokio::task::JoinSet;
@@ -180,7 +180,7 @@ fn hashkv(call: &Call) -> Result<(), Failure> {
 /// Prints advice for an error that has already been reported.
 fn tell_hints(error: &Error) {
     for hint in hints::hints(error) {
-        complain(format!("hint: {hint}\n"));
+        note(format!("hint: {hint}"));
     }
 }
 

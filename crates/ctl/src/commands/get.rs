@@ -64,7 +64,7 @@ fn run_at(call: &Call, request: Get) -> Result<(), Failure> {
     if let Some(flag) = NOT_AT.iter().find(|flag| call.changed(flag)) {
         return Err(Failure::bad_args(format!("`--at` and `--{flag}` cannot be set at the same time, choose one")));
     }
-    let at = past::moment(call.text("at"), &ZonedDateTime::now())?;
+    let at = past::moment("at", call.text("at"), &ZonedDateTime::now())?;
     connect::run(call, Limit::IfGiven, async |link| {
         let printer = if call.boolean("print-value-only") { link.printer.with_value_only() } else { link.printer };
         check_count(call, printer.format())?;

@@ -2,7 +2,7 @@
 //! between two values.
 
 use dolmen_cli::json::{self, Object};
-use dolmen_cli::{Call, Command, Failure, Flag};
+use dolmen_cli::{Call, Command, Failure, Flag, escape, note};
 use dolmen_client::Client;
 use dolmen_client::history::{Change, ChangesRequest, Moment};
 use jiff::ZonedDateTime;
@@ -47,7 +47,7 @@ fn run(call: &Call) -> Result<(), Failure> {
     if call.args().len() != 1 {
         return Err(Failure::bad_args("history command needs one argument as key"));
     }
-    let moment = |flag: &str| call.changed(flag).then(|| past::moment(call.text(flag), &now)).transpose();
+    let moment = |flag: &str| call.changed(flag).then(|| past::moment(flag, call.text(flag), &now)).transpose();
     let (key, range_end) = range(call.arg_bytes(0), None, call.boolean("prefix"), false);
     let request = ChangesRequest {
         key: key.into(),
@@ -79,12 +79,12 @@ async fn show(link: &Link, request: ChangesRequest) -> Result<(), Failure> {
     }
     if is_empty && link.printer.format() == Format::Simple {
         let more = if one_key { "; --prefix takes in all keys that begin so" } else { "" };
-        dolmen_cli::complain(format!("(no changes{more})\n"));
+        note(format!("(no changes{more})"));
     }
     if all && first.revision > 1 && link.printer.format() == Format::Simple {
         let since = past::shown(first.time);
         let since = if since.is_empty() { String::new() } else { format!(", {since}") };
-        dolmen_cli::complain(format!("(the server's history begins at revision {}{since})\n", first.revision));
+        note(format!("(the server's history begins at revision {}{since})", first.revision));
     }
     Ok(())
 }
@@ -94,7 +94,7 @@ fn run_diff(call: &Call, now: &ZonedDateTime) -> Result<(), Failure> {
     // Plain numbers are revisions, as in the list of changes.
     let moment = |word: &str| match word.parse() {
         Ok(revision) if revision > 0 => Ok(Moment { revision, time: 0 }),
-        _ => past::moment(word, now),
+        _ => past::moment("diff", word, now),
     };
     let (from, to) = match call.args() {
         [_] => (moment(call.text("diff"))?, Moment::default()),
@@ -141,10 +141,10 @@ fn text(change: &Change, values: bool) -> String {
     } else {
         format!("version {}, {} bytes", kv.version, change.value_size)
     };
-    let key = String::from_utf8_lossy(&kv.key);
+    let key = escape::name(&kv.key);
     let mut line = format!("{:<10} {time:<19}  {what:<24} {key}\n", kv.mod_revision);
     if values && !change.deleted {
-        line.push_str(&String::from_utf8_lossy(&kv.value));
+        line.push_str(&escape::name(&kv.value));
         line.push('\n');
     }
     line

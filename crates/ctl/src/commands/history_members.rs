@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::progress::Bar;
-use dolmen_cli::{Call, Command, Failure, Flag, complain, humanize, table};
+use dolmen_cli::{Call, Command, Failure, Flag, escape, humanize, note, table};
 use dolmen_client::history::{Change, ChangesRequest, CoverageResponse, Purge};
 use dolmen_client::text;
 
@@ -39,7 +39,7 @@ fn status(call: &Call) -> Result<(), Failure> {
             match coverage {
                 Ok(coverage) => found.push((endpoint, coverage)),
                 Err(error) => {
-                    complain(format!("Failed to get the history of endpoint {endpoint} ({error})\n"));
+                    note(format!("Failed to get the history of endpoint {endpoint} ({error})"));
                     failed = Some(error);
                 }
             }
@@ -134,7 +134,7 @@ fn purge(call: &Call) -> Result<(), Failure> {
         let members = wait(&link, &keys, superseded.last).await?;
         write_stdout(superseded.shown(&link, &members).as_bytes())?;
         for (endpoint, why) in members.iter().filter_map(|(endpoint, why)| Some((endpoint, why.as_ref()?))) {
-            complain(format!("{endpoint} has not forgotten it yet: {why}\n"));
+            note(format!("{endpoint} has not forgotten it yet: {why}"));
         }
         if members.iter().all(|(_, why)| why.is_none()) { Ok(()) } else { Err(Failure::silent(3)) }
     })
@@ -194,7 +194,7 @@ impl Superseded {
         }
         let mut out = String::new();
         for (key, (values, bytes)) in self.keys.iter().take(NAMED) {
-            let key = String::from_utf8_lossy(key);
+            let key = escape::name(key);
             out.push_str(&format!("- {key}  {values} values, {}\n", humanize::bytes(*bytes)));
         }
         if self.keys.len() > NAMED {

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use dolmen_cli::json::Object;
-use dolmen_cli::{Args, Call, Command, Failure, Flag};
+use dolmen_cli::json::{self, Object};
+use dolmen_cli::{Args, Call, Command, Failure, Flag, ValueKind, escape};
 use dolmen_client::history::{Change, ChangesRequest, Moment};
 use jiff::ZonedDateTime;
 
@@ -29,7 +29,7 @@ static POINTS: Command = Command {
     short: "Shows how much was changed when, and names deletions of many keys at once",
     flags: &[
         Flag::text("around", "", "this time (14:03, 14:03:11, -20m, a date and time); now, if none is given"),
-        Flag::duration("within", "10m", "how long before and after it"),
+        Flag::new("within", ValueKind::OwnDuration, "10m", "how long before and after it"),
     ],
     args: Args::None,
     run: Some(run),
@@ -56,7 +56,7 @@ struct Point {
     /// Number of deletions, except for resources that controllers recreate.
     counted: usize,
     /// Number of changes by namespace or folder.
-    folders: BTreeMap<String, usize>,
+    folders: BTreeMap<Vec<u8>, usize>,
 }
 
 impl Point {
@@ -101,8 +101,8 @@ impl Point {
         }
     }
 
-    fn most_changed(&self) -> &str {
-        self.folders.iter().max_by_key(|(_, count)| **count).map_or("", |(folder, _)| folder)
+    fn most_changed(&self) -> &[u8] {
+        self.folders.iter().max_by_key(|(_, count)| **count).map_or(&[], |(folder, _)| folder)
     }
 
     /// The last revision before the deletions.
@@ -114,7 +114,7 @@ impl Point {
         let Point { revision, puts, deletes, .. } = self;
         let hint =
             self.before().map_or_else(String::new, |before| format!("  <- mass delete; before it: --at rev:{before}"));
-        let (time, folder) = (past::shown(self.time.0), self.most_changed());
+        let (time, folder) = (past::shown(self.time.0), escape::name(self.most_changed()));
         format!("{time:<19}  {revision:<10}  {puts:>7}  {deletes:>7}  {folder}{hint}\n")
     }
 
@@ -124,7 +124,7 @@ impl Point {
             .int("revision", self.revision)
             .uint("puts", self.puts as u64)
             .uint("deletes", self.deletes as u64)
-            .text("most_changed", self.most_changed())
+            .raw("most_changed", &json::text_of_bytes(self.most_changed()))
             .boolean("mass_delete", self.is_mass_delete())
             .int_or_none("revision_before", self.before().unwrap_or(0));
         object.end() + "\n"
@@ -132,10 +132,10 @@ impl Point {
 }
 
 /// The group of a key: its namespace in Kubernetes, or its folder.
-fn folder(key: &[u8]) -> String {
+fn folder(key: &[u8]) -> Vec<u8> {
     match kubernetes::namespace(key) {
-        Some(namespace) => format!("/registry/*/{}/", String::from_utf8_lossy(namespace)),
-        None => String::from_utf8_lossy(&past::folder(key)).into_owned(),
+        Some(namespace) => [b"/registry/*/", namespace, b"/"].concat(),
+        None => past::folder(key).into(),
     }
 }
 
@@ -173,7 +173,7 @@ fn run(call: &Call) -> Result<(), Failure> {
     let now = ZonedDateTime::now();
     let around = match call.text("around") {
         "" => now.timestamp().as_millisecond(),
-        word => match past::moment(word, &now)? {
+        word => match past::moment("around", word, &now)? {
             Moment { revision: 0, time } => time,
             _ => return Err(Failure::bad_args("`--around` takes a time")),
         },
@@ -222,8 +222,9 @@ mod tests {
         }
         found.extend(points.end_second());
         found.extend(points.point);
-        let told =
-            |point: Point| (point.revision, point.puts, point.deletes, point.most_changed().to_owned(), point.before());
+        let told = |point: Point| {
+            (point.revision, point.puts, point.deletes, escape::name(point.most_changed()), point.before())
+        };
         found.into_iter().map(told).collect()
     }
 

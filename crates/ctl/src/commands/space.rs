@@ -1,7 +1,7 @@
 //! `space`: shows the space used by the stores of members, and how full their quotas are.
 
 use dolmen_cli::json::Object;
-use dolmen_cli::{Call, Command, Failure, Flag, complain, humanize, json, table};
+use dolmen_cli::{Call, Command, Failure, Flag, escape, humanize, json, note, table};
 use dolmen_client::{Code, Error};
 use dolmen_proto::dolmen::v1::{Scrub, UsageRequest, UsageResponse};
 
@@ -51,7 +51,7 @@ fn run(call: &Call) -> Result<(), Failure> {
             match client.space_usage(UsageRequest::default()).await {
                 Ok(usage) => found.push((endpoint, usage)),
                 Err(error) => {
-                    complain(format!("Failed to get the space of endpoint {endpoint} ({error})\n"));
+                    note(format!("Failed to get the space of endpoint {endpoint} ({error})"));
                     failed = Some(error);
                 }
             }
@@ -150,16 +150,17 @@ fn object(endpoint: &str, usage: &UsageResponse) -> Object {
         .raw("scrub", &scrub)
 }
 
-/// Formats columns for people, with headings in capitals. All columns except the last are padded.
+/// Formats columns for people, with headings in capitals and cells escaped. All columns except the last are padded.
 pub(super) fn columns(headings: &[&str], rows: &[Vec<String>]) -> String {
     let headings: Vec<String> = headings.iter().map(|heading| heading.to_uppercase()).collect();
+    let rows: Vec<Vec<String>> = rows.iter().map(|row| row.iter().map(escape::line).collect()).collect();
     let width = |at: usize| {
         let cells = rows.iter().chain([&headings]).filter_map(|row| row.get(at));
         cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
     };
     let widths: Vec<usize> = (0..headings.len()).map(width).collect();
     let mut text = String::new();
-    for row in [&headings].into_iter().chain(rows) {
+    for row in [&headings].into_iter().chain(&rows) {
         let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}"));
         text.push_str(cells.collect::<Vec<_>>().join("  ").trim_end());
         text.push('\n');

@@ -1,7 +1,7 @@
 //! `top`: shows which keys use the most space, and which are written most.
 
 use dolmen_cli::json::Object;
-use dolmen_cli::{Call, Command, Failure, Flag, json, table};
+use dolmen_cli::{Call, Command, Failure, Flag, escape, json, table};
 use dolmen_client::{Client, Get};
 use dolmen_proto::dolmen::v1::usage_request::Grouping;
 use dolmen_proto::dolmen::v1::{KeyGroup, UsageRequest, UsageResponse};
@@ -76,9 +76,9 @@ fn rate(group: &KeyGroup, window: i64) -> Option<f64> {
 
 fn rows(usage: &UsageResponse) -> Vec<Vec<String>> {
     let row = |group: &KeyGroup| {
-        let name = if group.name.is_empty() { "(others)" } else { &group.name };
+        let name = if group.name.is_empty() { "(others)".to_owned() } else { escape::name(&group.name) };
         let rate = rate(group, usage.window).map_or_else(|| "-".to_owned(), |rate| format!("{rate:.1}"));
-        vec![name.to_owned(), group.keys.to_string(), size(group.bytes), rate, group.watchers.to_string()]
+        vec![name, group.keys.to_string(), size(group.bytes), rate, group.watchers.to_string()]
     };
     usage.groups.iter().map(row).collect()
 }

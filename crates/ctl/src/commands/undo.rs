@@ -7,7 +7,8 @@ use std::path::PathBuf;
 
 use dolmen_cli::json::Object;
 use dolmen_cli::moment::Moment as Point;
-use dolmen_cli::{Call, Command, Failure, Flag, parse};
+use dolmen_cli::shell::Suggestion;
+use dolmen_cli::{Call, Command, Failure, Flag, escape, parse, shell};
 use dolmen_client::history::Moment;
 use dolmen_client::{Client, Code};
 use dolmen_utl::Archived;
@@ -16,7 +17,7 @@ use jiff::ZonedDateTime;
 use super::get::range;
 use super::rewind;
 use crate::connect::{self, Limit, Link};
-use crate::journal::Run;
+use crate::journal::{self, Run};
 use crate::output::{Format, write_stdout};
 use crate::plan::{Plan, Scope};
 use crate::tool::KV;
@@ -139,7 +140,7 @@ fn run(call: &Call) -> Result<(), Failure> {
 
 fn id_of(word: &str) -> Result<i64, Failure> {
     let id = word.parse().ok().filter(|id| *id > 0);
-    id.ok_or_else(|| Failure::bad_args(format!("{word} is no run")).hint("`etcdctl undo list` shows all"))
+    id.ok_or_else(|| Failure::bad_args(format!("{word} is no run")).hint(journal::list_hint()))
 }
 
 fn wish(call: &Call) -> Result<Wish, Failure> {
@@ -181,11 +182,12 @@ pub(super) fn source(call: &Call) -> Result<Source, Failure> {
         ("", "") => {
             let name = call.command().name();
             let failure = Failure::bad_args(format!("{name} command needs --at: the moment before the mistake"));
-            Err(failure.hint("`etcdctl restore points` shows when much was deleted, and `history` each change"))
+            let points = Suggestion::here("etcdctl restore points");
+            Err(failure.hint(format!("`{points}` shows when much was deleted, and `history` each change")))
         }
-        (at, "") => Ok(Source::Past(past::moment(at, &ZonedDateTime::now())?)),
+        (at, "") => Ok(Source::Past(past::moment("at", at, &ZonedDateTime::now())?)),
         (at, from) if Archived::is_repository(from) => {
-            let at = Some(at).filter(|at| !at.is_empty()).map(|at| Point::parse(at, &ZonedDateTime::now()));
+            let at = Some(at).filter(|at| !at.is_empty()).map(|at| Point::read("at", at, &ZonedDateTime::now()));
             Ok(Source::Repository(Box::new(Archived::find(call, from, at.transpose()?)?)))
         }
         ("", from) => Ok(Source::File(from.into())),
@@ -230,7 +232,7 @@ pub(super) fn propose(call: &Call, wish: Wish) -> Result<(), Failure> {
 
 /// Has the member log what is about to happen, and returns the caller's user name.
 async fn announce(client: &Client, words: &[String]) -> Result<String, Failure> {
-    match client.history_announce(words.join(" ")).await {
+    match client.history_announce(shell::join(words)).await {
         Ok(answer) => Ok(answer.user),
         // A member of an earlier release does not have this call.
         Err(error) if error.code() == Code::Unimplemented => Ok(String::new()),
@@ -286,7 +288,7 @@ fn wish_again(words: &[String]) -> Result<Wish, Failure> {
         Some((name, words)) if name == rewind::COMMAND.name() => {
             rewind::wish(&parse(&rewind::COMMAND, words).map_err(unknown)?)
         }
-        _ => Err(unknown(words.join(" "))),
+        _ => Err(unknown(shell::join(words))),
     }
 }
 
@@ -327,13 +329,14 @@ fn list(call: &Call) -> Result<(), Failure> {
 /// `9670131    2026-12-20 14:10:03  61 of 61 keys          by root, ada  undo --namespace=shop --at=rev:9670130`
 fn text(run: &Run) -> String {
     let keys = format!("{} of {} keys", run.done, run.keys);
-    let left = if run.ended { String::new() } else { format!("  (not ended: undo --continue {})", run.id) };
+    let left = if run.ended { String::new() } else { format!("  (not ended: {})", journal::continue_command(run.id)) };
     // Who continued their own run is named once.
     let mut users: Vec<&str> = std::iter::once(&run.user).chain(&run.continued_by).map(String::as_str).collect();
     users.retain(|user| !user.is_empty());
     users.dedup();
     let by = if users.is_empty() { String::new() } else { format!("by {}  ", users.join(", ")) };
-    format!("{:<10} {:<19}  {keys:<22} {by}{}{left}\n", run.id, past::shown(run.time), run.words.join(" "))
+    let (time, command) = (past::shown(run.time), shell::join(&run.words));
+    escape::lines([format!("{:<10} {time:<19}  {keys:<22} {by}{command}{left}", run.id)])
 }
 
 fn object(run: &Run) -> String {

@@ -165,7 +165,7 @@ pub(super) fn of_process(run: fn(&Call) -> Result<(), Failure>) -> &'static Comm
 fn typed(kind: ValueKind, value: &str) -> String {
     match kind {
         ValueKind::Bool => golang::parse_bool(value).unwrap_or(false).to_string(),
-        ValueKind::Duration => {
+        ValueKind::Duration | ValueKind::OwnDuration => {
             let unit = if value.contains(['n', 's', 'u', 'µ', 'm', 'h']) { "" } else { "ns" };
             golang::format_duration(golang::parse_duration(&format!("{value}{unit}")).unwrap_or(0))
         }

@@ -27,7 +27,7 @@ mod tests;
 
 use std::io::Write;
 
-use dolmen_cli::{Failure, golang, stdio};
+use dolmen_cli::{Failure, escape, golang, stdio};
 use dolmen_proto::etcdserverpb as pb;
 use dolmen_proto::mvccpb::{self, Event};
 use prost::Message;
@@ -138,7 +138,7 @@ impl Printer {
     /// # Errors
     /// As for [`show`](Self::show).
     pub fn protobuf(&self, message: &impl Message) -> Result<(), Failure> {
-        write_stdout(&message.encode_to_vec())
+        write_binary(&message.encode_to_vec())
     }
 
     /// `get`, `lock` and `elect`.
@@ -274,6 +274,11 @@ pub fn event_type(kind: i32) -> String {
 /// # Errors
 /// For a closed pipe, a silent end with exit code 141, which shells report for the signal; any other error is printed.
 pub fn write_stdout(bytes: &[u8]) -> Result<(), Failure> {
+    write_binary(&escape::output(bytes))
+}
+
+/// As [`write_stdout`], but never escaped.
+fn write_binary(bytes: &[u8]) -> Result<(), Failure> {
     let mut stdout = stdio::stdout();
     match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
         Ok(()) => Ok(()),

@@ -8,7 +8,8 @@ use std::path::Path;
 use dolmen_backup::{Base, Error, Finding, Identities, Keep, Pruning, Repository, Run};
 use dolmen_cli::json::Object;
 use dolmen_cli::progress::Bar;
-use dolmen_cli::{Args, Call, Command, Failure, Flag, complain, humanize, print, table};
+use dolmen_cli::shell::Suggestion;
+use dolmen_cli::{Args, Call, Command, Failure, Flag, escape, humanize, note, print, table};
 use dolmen_env::RealClock;
 
 use super::backup_drill;
@@ -105,15 +106,15 @@ pub(super) fn newer(repository: &Repository) -> Result<String, Failure> {
     let url = heir.map(|heir| heir.url().to_owned()).unwrap_or_default();
     if !url.is_empty() {
         let (here, old) = (repository.url(), repository.cluster_id());
-        complain(format!(
-            "warning: a newer cluster has taken over, and has its backups in {url}; those in {here} are of the old one, {old}\n"
+        note(format!(
+            "warning: a newer cluster has taken over, and has its backups in {url}; those in {here} are of the old one, {old}"
         ));
     }
     if let Some(copy) = repository.newer_copy().map_err(|error| refused(&error))? {
         let (id, url) = (copy.cluster_id(), copy.url());
-        complain(format!(
+        note(format!(
             "warning: cluster {id} began while another lived, so it does not count as the latest; its backups are newer: if it has \
-             taken over, name {url}\n"
+             taken over, name {url}"
         ));
     }
     Ok(url)
@@ -125,8 +126,8 @@ pub(super) fn open_for(call: &Call, wanted: &Wanted) -> Result<Repository, Failu
     match newer(&repository)? {
         newer if newer.is_empty() || *wanted != Wanted::Latest => Ok(repository),
         newer => {
-            complain(
-                "the newest state of the newer one is taken; name a revision, a time or a base for one of the old one\n",
+            note(
+                "the newest state of the newer one is taken; name a revision, a time or a base for one of the old one",
             );
             open_at(call, &newer)
         }
@@ -178,7 +179,7 @@ pub(super) fn wrongs(findings: &[Finding]) -> Vec<String> {
 /// Prints the findings on stderr, and returns the matching exit code.
 pub(super) fn outcome(findings: &[Finding]) -> Result<(), Failure> {
     for finding in findings {
-        complain(format!("damaged: {finding}\n"));
+        note(format!("damaged: {finding}"));
     }
     if findings.is_empty() { Ok(()) } else { Err(Failure::silent(3)) }
 }
@@ -197,7 +198,7 @@ fn ls(call: &Call) -> Result<(), Failure> {
         }
         Format::Simple if bases.is_empty() => print("there is no base yet\n"),
         Format::Simple => {
-            print(bases.iter().map(|base| row(base).join(", ") + "\n").collect::<String>());
+            print(escape::lines(bases.iter().map(|base| row(base).join(", "))));
             print(runs.iter().map(run_line).collect::<String>());
         }
         Format::Table => {
@@ -256,12 +257,12 @@ fn verify(call: &Call) -> Result<(), Failure> {
         Format::Simple => {
             let line = |base: &Base| match base.is_locked() {
                 true => format!(
-                    "{} is as it was written: revision {}; to decrypt it takes --identity\n",
+                    "{} is as it was written: revision {}; to decrypt it takes --identity",
                     base.id, base.revision
                 ),
-                false => format!("{} is good: revision {}, HashKV {}\n", base.id, base.revision, base.hash_kv),
+                false => format!("{} is good: revision {}, HashKV {}", base.id, base.revision, base.hash_kv),
             };
-            print(good.iter().map(line).collect::<String>());
+            print(escape::lines(good.iter().map(line)));
         }
         _ => return Err(unsupported()),
     }
@@ -286,12 +287,13 @@ fn verify_base(
 ) -> Result<(Vec<Base>, Vec<Finding>), Failure> {
     let (timeline, others) = repository.timeline().map_err(|error| refused(&error))?;
     for finding in &others {
-        complain(format!("warning: {finding}\n"));
+        note(format!("warning: {finding}"));
     }
     let base = match id {
         None => timeline.newest().ok_or_else(|| Failure::error("there is no base in the repository"))?,
         Some(id) => timeline.bases().iter().find(|base| base.id == *id).ok_or_else(|| {
-            Failure::error(format!("there is no base {id} in the repository")).hint("backup ls shows what there is")
+            let ls = Suggestion::here("etcdutl backup ls").flag("repo", call.text("repo"));
+            Failure::error(format!("there is no base {id} in the repository")).hint(format!("`{ls}` lists the bases"))
         })?,
     };
     if base.is_locked() && !call.text("identity").is_empty() {
@@ -339,17 +341,14 @@ fn prune(call: &Call) -> Result<(), Failure> {
         _ => return Err(unsupported()),
     }
     if done.denied > 0 {
-        complain(format!(
-            "warning: {} objects stay, as the store lets nobody delete them with these keys\n",
-            done.denied
-        ));
+        note(format!("warning: {} objects stay, as the store lets nobody delete them with these keys", done.denied));
     }
     Ok(())
 }
 
 fn pruned(done: &Pruning, apply: bool) -> String {
     let lines = |word: &str, bases: &[Base]| {
-        bases.iter().map(|base| format!("{word}  {}  {}\n", base.id, time(base))).collect::<String>()
+        escape::lines(bases.iter().map(|base| format!("{word}  {}  {}", base.id, time(base))))
     };
     let (removed, frees) = if apply { ("removed", "freed") } else { ("remove ", "to be freed with --apply") };
     let (freed, left) = (humanize::bytes(done.bytes), humanize::bytes(done.left_bytes));

@@ -5,7 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use dolmen_cli::moment::{self, Moment};
-use dolmen_cli::{Args, Call, Command, Failure, Flag, complain, print};
+use dolmen_cli::shell::Suggestion;
+use dolmen_cli::{Args, Call, Command, Failure, Flag, escape, note, print};
 use dolmen_datadir::{BranchError, BranchOptions, Branched, RestoreOptions, branch, new_token};
 use dolmen_env::RealClock;
 use jiff::ZonedDateTime;
@@ -46,7 +47,7 @@ const PATIENCE: u64 = 3_000_000_000;
 const PAUSE: Duration = Duration::from_millis(200);
 
 fn run(call: &Call) -> Result<(), Failure> {
-    let at = call.changed("at").then(|| Moment::parse(call.text("at"), &ZonedDateTime::now())).transpose()?;
+    let at = call.changed("at").then(|| Moment::read("at", call.text("at"), &ZonedDateTime::now())).transpose()?;
     let to = call.text("to");
     let (revision, time) = match (call.text("data-dir"), call.text("repo")) {
         (data_dir, "") if !data_dir.is_empty() => {
@@ -57,12 +58,16 @@ fn run(call: &Call) -> Result<(), Failure> {
         ("", repo) if !repo.is_empty() => of_backup(call, at, to)?,
         _ => return Err(Failure::bad_args("branch command needs either --data-dir or --repo")),
     };
-    print(format!(
-        "{to} holds revision {revision} {}. To look at it, on ports that are free:\n  \
-         etcd --data-dir {to} --listen-client-urls http://localhost:12379 --advertise-client-urls http://localhost:12379 \
-         --listen-peer-urls http://localhost:12380\n",
-        moment::shown(time as i64)
-    ));
+    let start = Suggestion::here("etcd")
+        .flag("data-dir", to)
+        .flag("listen-client-urls", "http://localhost:12379")
+        .flag("advertise-client-urls", "http://localhost:12379")
+        .flag("listen-peer-urls", "http://localhost:12380");
+    let time = moment::shown(time as i64);
+    print(escape::lines([
+        format!("{to} holds revision {revision} {time}. To look at it, on ports that are free:"),
+        format!("  {start}"),
+    ]));
     Ok(())
 }
 
@@ -110,7 +115,7 @@ fn of_backup(call: &Call, at: Option<Moment>, to: &str) -> Result<(i64, u64), Fa
     write_by_any_base(&repository, &point, &options.snapshot)?;
     let restored = restore::from_snapshot(&options);
     if let Err(error) = recovery::remove_snapshot(&options.snapshot) {
-        complain(format!("warning: {} is left over: {error}\n", options.snapshot.display()));
+        note(format!("warning: {} is left over: {error}", options.snapshot.display()));
     }
     restored.map(|()| (point.revision, point.time_ms()))
 }

@@ -13,6 +13,7 @@ pub(super) static COMMAND: Command = Command {
     short: "Makes a data directory that etcd starts from, out of one of Dolmen",
     long: "Makes a data directory that etcd 3.6 or 3.7 starts from, out of one of Dolmen that no server has open.\n\
            Member id, cluster id, keys, revisions, leases, users and roles are the same; the source is left as it is.",
+    own: true,
     flags: &[
         Flag::text("data-dir", "", "Path to the data directory of a stopped Dolmen member").required().dir(),
         Flag::text("wal-dir", "", "Path to its WAL directory (use --data-dir if none given)").dir(),

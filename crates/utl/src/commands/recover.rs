@@ -9,7 +9,7 @@ use dolmen_backup::{Error, Point, Repository};
 use dolmen_cli::json::Object;
 use dolmen_cli::moment::{self, Moment};
 use dolmen_cli::progress::Bar;
-use dolmen_cli::{Args, Call, Command, Failure, Flag, complain, humanize, print, stdio};
+use dolmen_cli::{Args, Call, Command, Failure, Flag, complain, escape, humanize, note, print, stdio};
 use dolmen_datadir::RestoreOptions;
 use dolmen_types::hex_id;
 use jiff::ZonedDateTime;
@@ -81,7 +81,7 @@ pub(super) fn wanted(call: &Call, base: &str) -> Result<(Wanted, String), Failur
         (id, false, false) => Ok((Wanted::Base(id.into()), format!("base {id}"))),
         ("latest", true, false) if revision > 0 => Ok((Wanted::Revision(revision), format!("revision {revision}"))),
         ("latest", true, false) => Err(Failure::new(2, format!("--to-rev {revision}: there is no such revision"))),
-        ("latest", false, true) => match Wanted::from(Some(Moment::parse(word, &ZonedDateTime::now())?)) {
+        ("latest", false, true) => match Wanted::from(Some(Moment::read("to-time", word, &ZonedDateTime::now())?)) {
             Wanted::Revision(revision) => Ok((Wanted::Revision(revision), format!("revision {revision}"))),
             time => Ok((time, format!("time {word}"))),
         },
@@ -99,7 +99,7 @@ fn export(call: &Call) -> Result<(), Failure> {
     let (timeline, _) = repository.timeline().map_err(|error| refused(&error))?;
     let point = recovery::find(&repository, &timeline, &wanted).map_err(|error| refused(&error))?;
     if let Some(gap) = timeline.gap().filter(|_| wanted == Wanted::Latest) {
-        complain(format!("warning: {gap}\n"));
+        note(format!("warning: {gap}"));
     }
     if file == STDOUT {
         // By way of a file, as a database is not written from its begin to its end.
@@ -115,7 +115,7 @@ fn export(call: &Call) -> Result<(), Failure> {
     write_file(&repository, &point, &part)?;
     std::fs::rename(&part, file).map_err(|error| failed(format!("cannot name the snapshot {file}: {error}")))?;
     let hash = if point.segments.is_empty() { format!(", HashKV {}", point.base.hash_kv) } else { String::new() };
-    print(format!("Snapshot saved at {file}: revision {}{hash}\n", point.revision));
+    print(escape::lines([format!("Snapshot saved at {file}: revision {}{hash}", point.revision)]));
     Ok(())
 }
 
@@ -202,7 +202,7 @@ pub(super) fn write_by_any_base(repository: &Repository, point: &Point, path: &P
     let bar = Bar::bytes("reading", Some(point.bytes()));
     let told = |error: &Error, other: &Point| {
         let earlier = &other.base.id;
-        complain(format!("warning: {error}; the same state is made of the earlier base {earlier} and the archive\n"));
+        note(format!("warning: {error}; the same state is made of the earlier base {earlier} and the archive"));
     };
     let written = recovery::write_by_any_base(repository, point, path, &|bytes| bar.add(bytes), &told);
     bar.finish();
@@ -231,16 +231,16 @@ fn restore_point(call: &Call) -> Result<(), Failure> {
     options.takes_snapshot = true;
     let options = recovery.options(options);
     if recovery.left_out > 0 {
-        complain(format!(
+        note(format!(
             "warning: {} newer revisions are left out: another member took this state at {}; for those as well, restore all \
-             members with --to-rev {}\n",
+             members with --to-rev {}",
             recovery.left_out,
             moment::shown(recovery.pin.created_ms as i64),
             recovery.point.revision + recovery.left_out
         ));
     }
     if let Some(gap) = &recovery.gap {
-        complain(format!("warning: {gap}\n"));
+        note(format!("warning: {gap}"));
     }
     if !binding {
         return show(call, repository.url(), &recovery, &options, &wanted);
@@ -249,7 +249,7 @@ fn restore_point(call: &Call) -> Result<(), Failure> {
     write_by_any_base(&repository, &recovery.point, &options.snapshot)?;
     let restored = restore::from_snapshot(&options);
     if let Err(error) = recovery::remove_snapshot(&options.snapshot) {
-        complain(format!("warning: {} is left over: {error}\n", options.snapshot.display()));
+        note(format!("warning: {} is left over: {error}", options.snapshot.display()));
     }
     restored
 }
@@ -266,11 +266,14 @@ fn open_for_members(
     let Some((begun, own)) = begun.iter().rev().find_map(|begun| Some((begun, begun.own.as_ref()?))) else {
         return open_for(call, wanted);
     };
-    complain(format!(
-        "warning: cluster {} was restored with the same flags within a day, and has made backups since, in {own}\n  this member is \
-         to join it; if it is lost, restore all members with another --initial-cluster-token, which brings back its newest state\n",
+    note(format!(
+        "warning: cluster {} was restored with the same flags within a day, and has made backups since, in {own}",
         hex_id(begun.cluster_id)
     ));
+    note(
+        "  this member is to join it; if it is lost, restore all members with another --initial-cluster-token, which brings back \
+         its newest state",
+    );
     open_at(call, &begun.from)
 }
 
@@ -324,7 +327,7 @@ fn told(recovery: &Recovery, options: &RestoreOptions, wanted: &Wanted) -> Strin
         "restores revision {}{of}\n  out of base {} of {}{behind}\n  chosen at {}, for all members of the new cluster\n  \
          the new cluster begins at revision {}, above all that the old one served; its newest known is {newest_revision}\n",
         point.revision,
-        point.base.id,
+        escape::line(&point.base.id),
         time(point.base.time_ms),
         time(pin.created_ms),
         next_revision(recovery, options),

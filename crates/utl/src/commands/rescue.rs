@@ -4,7 +4,8 @@
 use std::path::Path;
 
 use dolmen_cli::json::{self, Object};
-use dolmen_cli::{Args, Call, Command, Failure, Flag, moment, print, table};
+use dolmen_cli::shell::Suggestion;
+use dolmen_cli::{Args, Call, Command, Failure, Flag, escape, moment, print, table};
 use dolmen_datadir::{Survivor, go_on_alone, survivor};
 use dolmen_types::hex_id;
 
@@ -80,7 +81,10 @@ fn run(call: &Call) -> Result<(), Failure> {
     }
     print(match format {
         Format::Json => object(best, &survivors, &archives, apply).end() + "\n",
-        _ => table::draw(&HEADINGS, &rows(best, &survivors, &archives)) + &next_steps(best, &archives, apply),
+        _ => {
+            table::draw(&HEADINGS, &rows(best, &survivors, &archives))
+                + &escape::lines(next_steps(call, best, &archives, apply))
+        }
     });
     Ok(())
 }
@@ -122,43 +126,41 @@ fn rows(best: &Survivor, survivors: &[Survivor], archives: &[Archive]) -> Vec<Ve
 }
 
 /// What is left to do, command by command.
-fn next_steps(best: &Survivor, archives: &[Archive], applied: bool) -> String {
+fn next_steps(call: &Call, best: &Survivor, archives: &[Archive], applied: bool) -> Vec<String> {
     let (name, dir) = (best.name(), best.data_dir.display());
-    let mut text = String::new();
+    let mut lines = Vec::new();
     for archive in archives.iter().filter(|archive| archive.revision > best.revision) {
         let (url, more) = (&archive.url, archive.revision - best.revision);
-        text.push_str(&format!(
-            "{url} holds {more} revisions more than any of these members: `etcdutl restore --repo {url}` brings them back as a new \
-             cluster\n"
+        let restore = Suggestion::here("etcdutl restore").flag("repo", url).flag("identity", call.text("identity"));
+        lines.push(format!(
+            "{url} holds {more} revisions more than any of these members: `{restore}` brings them back as a new cluster"
         ));
     }
-    let is_other = |member: &&dolmen_datadir::Member| member.id != best.member_id;
-    let others: Vec<_> = best.members.iter().filter(is_other).collect();
+    let (own, others): (Vec<_>, Vec<_>) = best.members.iter().partition(|member| member.id == best.member_id);
     if !applied {
-        text.push_str(&format!(
-            "{name} ({dir}) holds most, and can go on alone. What only lost members had is lost then.\nNothing is changed yet. The \
-             same command with --apply does it.\n"
-        ));
-        return text;
+        lines.push(format!("{name} ({dir}) holds most, and can go on alone. What only lost members had is lost then."));
+        lines.push("Nothing is changed yet. The same command with --apply does it.".to_owned());
+        return lines;
     }
-    text.push_str(&format!("{name} ({dir}) goes on alone from its next start on. Start it as always.\n"));
+    lines.push(format!("{name} ({dir}) goes on alone from its next start on. Start it as always."));
     if !others.is_empty() {
-        text.push_str(
-            "Each of the others comes back empty, one after the other. Delete its data directory, and then:\n",
+        lines.push(
+            "Each of the others comes back empty, one after the other. Delete its data directory, and then:".to_owned(),
         );
     }
-    let mut cluster: Vec<String> = named(best.members.iter().filter(|member| !is_other(member)), &name);
+    let endpoints = own.iter().map(|member| member.client_urls.join(",")).collect::<String>();
+    let mut cluster: Vec<String> = named(own.into_iter(), &name);
     for (at, member) in others.iter().enumerate() {
         let name = if member.name.is_empty() { format!("NAME{}", at + 1) } else { member.name.clone() };
         cluster.extend(named([*member].into_iter(), &name));
-        text.push_str(&format!(
-            "  etcdctl member add {name} --learner --peer-urls={}\n  etcd --name {name} --initial-cluster-state existing \
-             --initial-cluster {} ...\n  etcdctl member promote {name}\n",
-            member.peer_urls.join(","),
-            cluster.join(",")
-        ));
+        let add = Suggestion::elsewhere("etcdctl member add").arg(&name).switch("learner");
+        let add = add.flag("peer-urls", &member.peer_urls.join(",")).flag("endpoints", &endpoints);
+        let start = Suggestion::elsewhere("etcd").flag("name", &name).flag("initial-cluster-state", "existing");
+        let start = start.flag("initial-cluster", &cluster.join(","));
+        let promote = Suggestion::elsewhere("etcdctl member promote").arg(&name).flag("endpoints", &endpoints);
+        lines.extend([format!("  {add}"), format!("  {start} ..."), format!("  {promote}")]);
     }
-    text
+    lines
 }
 
 /// Members as `--initial-cluster` has them.

@@ -1,0 +1,227 @@
+//! Commands that we suggest, written so that pasting one into bash passes exactly the intended bytes to the same
+//! cluster.
+
+use std::fmt::{self, Write};
+use std::path::Path;
+
+use crate::command::Carry;
+use crate::flags::Value;
+use crate::{Call, env, golang, running, words};
+
+/// The names under which the binary is each program, and its subcommand for that program under any other name.
+const PROGRAMS: [(&str, &str); 3] = [("etcd", "serve"), ("etcdctl", "ctl"), ("etcdutl", "utl")];
+
+/// One argument for bash: bare, in single quotes, or as `$'...'` if some of it is not visible.
+pub fn quote(word: &str) -> String {
+    let is_bare = |c: char| c.is_ascii_alphanumeric() || "_-./:,=@%+".contains(c);
+    if !word.is_empty() && word.chars().all(is_bare) {
+        word.to_owned()
+    } else if word.chars().all(golang::printable) {
+        format!("'{}'", word.replace('\'', r"'\''"))
+    } else {
+        escaped(&words::bytes(word))
+    }
+}
+
+/// Arguments for bash, separated by blanks.
+pub fn join(words: &[impl AsRef<str>]) -> String {
+    words.iter().map(|word| quote(word.as_ref())).collect::<Vec<_>>().join(" ")
+}
+
+/// Bytes as `$'...'`. It uses `\x` throughout, because what bash makes of `\u` depends on the locale.
+pub(crate) fn escaped(bytes: &[u8]) -> String {
+    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect::<String>();
+    let mut out = String::from("$'");
+    for chunk in bytes.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            match c {
+                '\n' | '\r' | '\t' | '\\' => out.extend(c.escape_default()),
+                _ if c != '\'' && golang::printable(c) => out.push(c),
+                _ => out.push_str(&hex(c.encode_utf8(&mut [0; 4]).as_bytes())),
+            }
+        }
+        out.push_str(&hex(chunk.invalid()));
+    }
+    out + "'"
+}
+
+/// A command line to show to the user.
+#[derive(Clone, Debug, Default)]
+pub struct Suggestion {
+    /// Names and values of environment variables.
+    variables: Vec<(String, String)>,
+    words: Vec<String>,
+    args: Vec<String>,
+    /// Already quoted.
+    flags: Vec<String>,
+    /// The running command's flags that select the cluster.
+    carried: Vec<(&'static str, String)>,
+}
+
+impl Suggestion {
+    /// A command for the user's current shell: `etcdctl undo list`. `command` is split at blanks, so it must not
+    /// contain user text.
+    ///
+    /// The program is named as this process was started, because the `etcdctl` on the path may be etcd's. A command of
+    /// the running tool gets the flags and variables that are marked as [`Carry`].
+    pub fn here(command: &str) -> Self {
+        let mut suggestion = Self::elsewhere(command);
+        let (Some(call), Some(program)) = (running::call(), command.split(' ').next()) else { return suggestion };
+        let started_as = std::env::args_os().next().map(words::from_os).unwrap_or_default();
+        suggestion.words.splice(..1, invocation(&started_as, program));
+        if call.root().name() == program {
+            suggestion.carry(&call, |name| std::env::var_os(name).map(words::from_os));
+        }
+        suggestion
+    }
+
+    /// As [`Suggestion::here`], for another machine: nothing is taken from this process.
+    pub fn elsewhere(command: &str) -> Self {
+        Self { words: command.split(' ').map(str::to_owned).collect(), ..Self::default() }
+    }
+
+    /// Adds a positional argument.
+    pub fn arg(mut self, arg: &str) -> Self {
+        self.args.push(arg.to_owned());
+        self
+    }
+
+    /// Adds `--name`.
+    pub fn switch(mut self, name: &'static str) -> Self {
+        self.flags.push(format!("--{name}"));
+        self
+    }
+
+    /// Adds `--name=value`, unless the value is empty.
+    pub fn flag(mut self, name: &'static str, value: &str) -> Self {
+        if !value.is_empty() {
+            self.flags.push(format!("--{name}={}", quote(value)));
+        }
+        self
+    }
+
+    /// Gives a carried flag another value, whether it came as a flag, as a variable or not at all.
+    pub fn instead(mut self, name: &'static str, value: &str) -> Self {
+        let suffix = env::variable("_", name);
+        match self.variables.iter_mut().find(|(variable, _)| variable.ends_with(&suffix)) {
+            Some((_, old)) => value.clone_into(old),
+            None => {
+                self.carried.retain(|(flag, _)| *flag != name);
+                self.carried.push((name, value.to_owned()));
+            }
+        }
+        self
+    }
+
+    /// A variable is repeated because it may have been set for one command only. It stays a variable because etcdctl
+    /// refuses a flag whose variable is set.
+    fn carry(&mut self, call: &Call, variable: impl Fn(&str) -> Option<String>) {
+        for entry in call.set.entries() {
+            let public = |value: String| match entry.flag.carry {
+                Carry::No => None,
+                Carry::Value => Some(value),
+                Carry::UpToColon => value.split(':').next().map(str::to_owned),
+            };
+            if entry.changed {
+                let value = match &entry.value {
+                    Value::List(values) => golang::csv_write(values),
+                    value => value.shown(),
+                };
+                self.carried.extend(public(value).map(|value| (entry.flag.name, value)));
+            } else if let Some(prefix) = call.tool.env_prefix {
+                let name = env::variable(prefix, entry.flag.name);
+                let value = variable(&name).filter(|value| !value.is_empty()).and_then(public);
+                self.variables.extend(value.map(|value| (name, value)));
+            }
+        }
+    }
+}
+
+/// The words that start `program`, given the name under which this process was started.
+fn invocation(started_as: &str, program: &str) -> Vec<String> {
+    let path = Path::new(started_as);
+    let is_link = path.ends_with("etcd-defrag") || PROGRAMS.iter().any(|(name, _)| path.ends_with(name));
+    match PROGRAMS.iter().find(|(name, _)| *name == program) {
+        Some(_) if is_link => vec![path.with_file_name(program).display().to_string()],
+        Some((_, subcommand)) if !started_as.is_empty() => vec![started_as.to_owned(), (*subcommand).to_owned()],
+        _ => vec![program.to_owned()],
+    }
+}
+
+impl fmt::Display for Suggestion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (name, value) in &self.variables {
+            write!(f, "{name}={} ", quote(value))?;
+        }
+        f.write_str(&join(&self.words))?;
+        let (mut args, mut flags) = (String::new(), String::new());
+        for arg in &self.args {
+            write!(args, " {}", quote(arg))?;
+        }
+        for flag in &self.flags {
+            write!(flags, " {flag}")?;
+        }
+        for (name, value) in &self.carried {
+            write!(flags, " --{name}={}", quote(value))?;
+        }
+        if self.args.iter().any(|arg| arg.starts_with('-')) {
+            write!(f, "{flags} --{args}")
+        } else {
+            write!(f, "{args}{flags}")
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Command, Flag, Tool, escape};
+
+    #[test]
+    fn bash_reads_back_every_byte() {
+        let mut all: Vec<Vec<u8>> = (1..=255).flat_map(|byte| [vec![byte], vec![b'a', byte, b'f']]).collect();
+        let odd = ["", "a b", "$(id)", "`id`", "{a,b}", "a=~", "it's\n", "größe", "\u{202e}", "\u{10ff80}", "\\x41\n"];
+        all.extend(odd.map(|word| word.as_bytes().to_vec()));
+        let line = join(&all.iter().cloned().map(words::from_bytes).collect::<Vec<_>>());
+        assert_eq!(escape::line(&line), line, "quoted words are safe to print");
+        let script = format!("printf '%s\\0' {line}");
+        let printed = std::process::Command::new("bash").args(["-c", &script]).output().expect("bash starts").stdout;
+        assert_eq!(printed, all.iter().flat_map(|word| [word, &[0][..]].concat()).collect::<Vec<u8>>());
+    }
+
+    #[test]
+    fn an_argument_with_a_leading_dash_is_no_flag() {
+        let add = |name| Suggestion::elsewhere("etcdctl member add").arg(name).flag("urls", "-a b").to_string();
+        assert_eq!(add("m1"), "etcdctl member add m1 --urls='-a b'");
+        assert_eq!(add("--help"), "etcdctl member add --urls='-a b' -- --help");
+    }
+
+    #[test]
+    fn the_cluster_is_carried_over_and_secrets_are_not() {
+        static ROOT: Command = Command {
+            usage: "ctl",
+            flags: &[
+                Flag::list("endpoints", "", "").carry(Carry::Value),
+                Flag::text("cacert", "", "").carry(Carry::Value),
+                Flag::text("user", "", "").carry(Carry::UpToColon),
+                Flag::text("password", "", ""),
+            ],
+            ..Command::NEW
+        };
+        let given = ["--endpoints=a:1", "--endpoints=b:2", "--user=ann:secret", "--password=secret"].map(String::from);
+        let mut call = crate::parse(&ROOT, &given).expect("known flags");
+        call.tool = Tool { env_prefix: Some("CTL_"), ..call.tool };
+        let mut suggestion = Suggestion::elsewhere("ctl undo list");
+        suggestion.carry(&call, |name| Some(format!("{name} set")));
+        assert_eq!(suggestion.to_string(), "CTL_CACERT='CTL_CACERT set' ctl undo list --endpoints=a:1,b:2 --user=ann");
+        let other = suggestion.instead("user", "root").instead("cacert", "ca");
+        assert_eq!(other.to_string(), "CTL_CACERT=ca ctl undo list --endpoints=a:1,b:2 --user=root");
+    }
+
+    #[test]
+    fn a_program_is_named_as_this_one_was_started() {
+        assert_eq!(invocation("etcdctl", "etcdctl"), ["etcdctl"]);
+        assert_eq!(invocation("/opt/bin/etcdutl", "etcd"), ["/opt/bin/etcd"]);
+        assert_eq!(invocation("./dolmen", "etcdctl"), ["./dolmen", "ctl"]);
+    }
+}
