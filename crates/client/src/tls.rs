@@ -3,13 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use dolmen_tls::{Allowed, AnyServer, Certificate, Live, Pem, ServerVerifier, Trust};
+use dolmen_tls::{Allowed, AnyServer, Certificate, Live, Mismatch, Pem, ServerVerifier, Trust, check_pair, load_key};
 use rustls::client::ResolvesClientCert;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::crypto::CryptoProvider;
-use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
-use rustls::{ClientConfig, InconsistentKeys, SignatureScheme};
+use rustls::{ClientConfig, SignatureScheme};
 use rustls_pki_types::CertificateDer;
 
 use crate::config::Tls;
@@ -22,7 +20,7 @@ use crate::error::{ConnectionReason, Error};
 /// A file cannot be read or contains no certificate or key; worded as in Go.
 pub(crate) fn client_config(tls: &Tls) -> Result<ClientConfig, Error> {
     let provider = Arc::new(dolmen_tls::provider());
-    let identity = identity(tls, &provider)?;
+    let identity = identity(tls)?;
     let verifier: Arc<dyn ServerCertVerifier> = if tls.skip_verify {
         Arc::new(AnyServer::new(&provider))
     } else {
@@ -56,14 +54,14 @@ pub(crate) fn live_config(tls: &Tls) -> Result<Live<ClientConfig>, Error> {
 /// # Errors
 /// As [`client_config`].
 pub(crate) fn check(tls: &Tls) -> Result<(), Error> {
-    identity(tls, &dolmen_tls::provider())?;
+    identity(tls)?;
     match &tls.ca_file {
         Some(path) => trusted(Some(path)).map(|_| ()),
         None => Ok(()),
     }
 }
 
-/// The client's own certificate. It is presented as it is, even in an old format that rustls cannot read: the server
+/// The client's own certificate. It is presented as it is, even if it cannot be parsed here: the server
 /// decides whether to accept it.
 #[derive(Debug)]
 struct Identity(Arc<CertifiedKey>);
@@ -78,7 +76,7 @@ impl ResolvesClientCert for Identity {
     }
 }
 
-fn identity(tls: &Tls, provider: &CryptoProvider) -> Result<Option<Identity>, Error> {
+fn identity(tls: &Tls) -> Result<Option<Identity>, Error> {
     let (cert, key) = match (&tls.cert_file, &tls.key_file) {
         (None, None) => return Ok(None),
         (Some(cert), Some(key)) => (cert, key),
@@ -93,30 +91,12 @@ fn identity(tls: &Tls, provider: &CryptoProvider) -> Result<Option<Identity>, Er
     let (cert_pem, key_pem) = (Pem::parse(&read(cert)?), Pem::parse(&read(key)?));
     let chain = cert_pem.certificates().map_err(Error::client)?;
     let key = key_pem.private_key().map_err(Error::client)?;
-    let key = provider
-        .key_provider
-        .load_private_key(key)
-        .map_err(|error| Error::client(format!("tls: failed to parse private key: {error}")))?;
+    let key = load_key(&key).map_err(|why| Error::client(format!("tls: failed to parse private key: {why}")))?;
     let pair = CertifiedKey::new(chain, key);
-    if pair.keys_match() == Err(rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) {
-        return Err(Error::client(mismatch(&pair)));
-    }
-    Ok(Some(Identity(Arc::new(pair))))
-}
-
-fn mismatch(pair: &CertifiedKey) -> String {
-    // Object identifiers of RSA and elliptic curve keys, as encoded in a public key.
-    let kinds: [&[u8]; 2] = [&[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 1], &[0x2a, 0x86, 0x48, 0xce, 0x3d, 2, 1]];
-    let kind = |public: &[u8]| kinds.iter().position(|kind| public.windows(kind.len()).any(|part| part == *kind));
-    let of_certificate = pair.end_entity_cert().ok().and_then(|end_entity| {
-        let parsed = ParsedCertificate::try_from(end_entity).ok()?;
-        Some(kind(&parsed.subject_public_key_info()))
-    });
-    let of_key = pair.key.public_key().map(|public| kind(&public));
-    if of_certificate == of_key {
-        "tls: private key does not match public key".to_owned()
-    } else {
-        "tls: private key type does not match public key type".to_owned()
+    match check_pair(&pair) {
+        Ok(()) | Err(Mismatch::Malformed) => Ok(Some(Identity(Arc::new(pair)))),
+        Err(Mismatch::Key) => Err(Error::client("tls: private key does not match public key")),
+        Err(Mismatch::KeyType) => Err(Error::client("tls: private key type does not match public key type")),
     }
 }
 

@@ -3,12 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use dolmen_tls::{Certificate, Live, Pem, Revoked, Trust};
+use dolmen_tls::{Certificate, Live, Mismatch, Pem, Revoked, Trust, check_pair, load_key};
+use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
-use rustls::crypto::CryptoProvider;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use rustls::{InconsistentKeys, SignatureScheme};
 
 use crate::expiry::{Expires, Expiry};
 use crate::tls::TlsError;
@@ -67,15 +66,15 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     std::fs::read(path).map_err(|source| TlsError::Read { path: path.into(), source })
 }
 
-pub(crate) fn read_pair((cert, key): &(PathBuf, PathBuf), provider: &CryptoProvider) -> Result<CertifiedKey, TlsError> {
+pub(crate) fn read_pair((cert, key): &(PathBuf, PathBuf)) -> Result<CertifiedKey, TlsError> {
     let chain = Pem::parse(&read(cert)?).certificates().map_err(|error| wrong(cert, error))?;
     let der = Pem::parse(&read(key)?).private_key().map_err(|error| wrong(key, error))?;
-    let signer = provider.key_provider.load_private_key(der).map_err(|error| wrong(key, error))?;
+    let signer = load_key(&der).map_err(|error| wrong(key, error))?;
     let certified = CertifiedKey::new(chain, signer);
-    match certified.keys_match() {
-        Ok(()) | Err(rustls::Error::InconsistentKeys(InconsistentKeys::Unknown)) => Ok(certified),
-        Err(rustls::Error::InconsistentKeys(_)) => Err(wrong(key, "private key does not match public key")),
-        Err(error) => Err(wrong(cert, error)),
+    match check_pair(&certified) {
+        Ok(()) => Ok(certified),
+        Err(Mismatch::Key | Mismatch::KeyType) => Err(wrong(key, "private key does not match public key")),
+        Err(Mismatch::Malformed) => Err(wrong(cert, "x509: malformed certificate")),
     }
 }
 
@@ -84,9 +83,9 @@ pub(crate) fn read_pair((cert, key): &(PathBuf, PathBuf), provider: &CryptoProvi
 pub(crate) struct KeyFiles(Live<CertifiedKey>);
 
 impl KeyFiles {
-    pub(crate) fn load(pair: (PathBuf, PathBuf), provider: Arc<CryptoProvider>) -> Result<Self, TlsError> {
+    pub(crate) fn load(pair: (PathBuf, PathBuf)) -> Result<Self, TlsError> {
         let paths = vec![pair.0.clone(), pair.1.clone()];
-        Ok(Self(Live::new("certificate", paths, move || read_pair(&pair, &provider))?))
+        Ok(Self(Live::new("certificate", paths, move || read_pair(&pair))?))
     }
 }
 
@@ -168,7 +167,7 @@ mod tests {
         let (cert, key) = (made.cert.pem(), made.signing_key.serialize_pem());
         let read = |cert: &str, key: &str| {
             std::fs::write(&pair.0, cert).and_then(|()| std::fs::write(&pair.1, key)).expect("files");
-            read_pair(&pair, &dolmen_tls::provider()).map(drop).map_err(|error| error.to_string())
+            read_pair(&pair).map(drop).map_err(|error| error.to_string())
         };
         assert_eq!(read(&cert, &key), Ok(()));
         let nothing = |path: &Path, what: &str| {

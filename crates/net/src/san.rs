@@ -7,6 +7,8 @@
 use std::net::IpAddr;
 
 use dolmen_tls::Certificate;
+use hickory_resolver::TokioResolver;
+use hickory_resolver::proto::rr::RData;
 use rustls_pki_types::CertificateDer;
 use tokio::task::spawn_blocking;
 
@@ -26,21 +28,41 @@ pub async fn check_client_address(certificate: CertificateDer<'static>, remote: 
     }
     let names = certificate.dns_names;
     let listed = format!("{names:?}").replace("\", \"", "\" \"");
-    let matches = spawn_blocking(move || dns_leads_to(&names, remote)).await.unwrap_or(false);
-    if matches { Ok(()) } else { Err(format!("tls: \"{remote}\" does not match any of DNSNames {listed}")) }
+    if dns_leads_to(names, remote).await {
+        return Ok(());
+    }
+    Err(format!("tls: \"{remote}\" does not match any of DNSNames {listed}"))
 }
 
-/// May block, because it queries the resolver. If an address has several names, only one of them is checked.
-fn dns_leads_to(names: &[String], remote: IpAddr) -> bool {
-    if let Ok(found) = dns_lookup::lookup_addr(&remote)
-        && names.iter().any(|name| matches(name, found.trim_end_matches('.')))
-    {
+async fn dns_leads_to(names: Vec<String>, remote: IpAddr) -> bool {
+    let is_listed = |found: &String| names.iter().any(|name| matches(name, found.trim_end_matches('.')));
+    let first = spawn_blocking(move || dns_lookup::lookup_addr(&remote).ok()).await.ok().flatten();
+    if first.as_ref().is_some_and(is_listed) {
         return true;
     }
-    names
-        .iter()
-        .filter(|name| !name.starts_with("*."))
-        .any(|name| dns_lookup::lookup_host(name).is_ok_and(|mut found| found.any(|ip| ip.to_canonical() == remote)))
+    let exact: Vec<String> = names.iter().filter(|name| !name.starts_with("*.")).cloned().collect();
+    if spawn_blocking(move || exact.iter().any(|name| resolves_to(name, remote))).await.unwrap_or(false) {
+        return true;
+    }
+    first.is_some() && all_names_of(remote).await.unwrap_or_default().iter().any(is_listed)
+}
+
+/// Blocks while the system's resolver answers.
+fn resolves_to(name: &str, address: IpAddr) -> bool {
+    dns_lookup::lookup_host(name).is_ok_and(|mut found| found.any(|ip| ip.to_canonical() == address))
+}
+
+/// The names of an address in the hosts file or else in DNS. The system's resolver returns only the first, and a pod behind
+/// two services has two.
+async fn all_names_of(address: IpAddr) -> Option<Vec<String>> {
+    // Reads the system's files.
+    let resolver = spawn_blocking(|| TokioResolver::builder_tokio().ok()?.build().ok()).await.ok()??;
+    let found = resolver.reverse_lookup(address).await.ok()?;
+    let names = found.answers().iter().filter_map(|record| match &record.data {
+        RData::PTR(name) => Some(name.0.to_ascii()),
+        _ => None,
+    });
+    Some(names.collect())
 }
 
 /// A wildcard matches any number of labels, as in etcd.
@@ -63,9 +85,9 @@ mod tests {
         assert!(!matches("m1.etcd.local", "m2.etcd.local"));
     }
 
-    #[test]
-    fn forward_lookups_count() {
-        assert!(dns_leads_to(&["localhost".into()], "127.0.0.1".parse().expect("address")));
-        assert!(!dns_leads_to(&["localhost".into()], "192.0.2.1".parse().expect("address")));
+    #[tokio::test]
+    async fn forward_lookups_count() {
+        assert!(dns_leads_to(vec!["localhost".into()], "127.0.0.1".parse().expect("address")).await);
+        assert!(!resolves_to("localhost", "192.0.2.1".parse().expect("address")));
     }
 }

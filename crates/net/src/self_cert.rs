@@ -6,7 +6,6 @@ use std::io::Write;
 use std::net::IpAddr;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rcgen::{
@@ -38,8 +37,7 @@ impl TlsInfo {
         let dir = dir.canonicalize().map_err(in_dir)?;
         let pair = (dir.join("cert.pem"), dir.join("key.pem"));
         if pair.0.exists() && pair.1.exists() {
-            let provider = Arc::new(dolmen_tls::provider());
-            match KeyFiles::load(pair.clone(), provider) {
+            match KeyFiles::load(pair.clone()) {
                 Ok(_) => return Ok(Self::of_pair(pair)),
                 Err(error) => set_aside(&pair, &error)?,
             }

@@ -150,7 +150,7 @@ impl TlsInfo {
         let pair = self.pair()?;
         self.client_pair()?;
         let provider = Arc::new(self.provider()?);
-        let keys = Arc::new(KeyFiles::load(pair, Arc::clone(&provider))?);
+        let keys = Arc::new(KeyFiles::load(pair)?);
         let verifies = self.client_cert_auth || self.trusted_ca_file.is_some();
         let revoked = match &self.crl_file {
             Some(path) if verifies => {
@@ -214,7 +214,7 @@ impl TlsInfo {
                 Some(pair) => pair,
                 None => self.pair()?,
             };
-            Some(Arc::new(KeyFiles::load(pair, Arc::clone(&provider))?))
+            Some(Arc::new(KeyFiles::load(pair)?))
         };
         let believes_all = self.insecure_skip_verify || self.self_signed;
         let (info, shown) = (self.clone(), keys.clone());
@@ -261,7 +261,7 @@ impl TlsInfo {
         match (&self.client_cert_file, &self.client_key_file) {
             (Some(cert), Some(key)) => {
                 let pair = (cert.clone(), key.clone());
-                crate::files::read_pair(&pair, &dolmen_tls::provider())?;
+                crate::files::read_pair(&pair)?;
                 Ok(Some(pair))
             }
             (None, None) => Ok(None),

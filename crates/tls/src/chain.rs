@@ -1,135 +1,149 @@
-//! Verifies the chain of an authority's certificate that a server or client presents as its own.
+//! Finds a valid chain from a certificate to a trusted one, by the rules of Go's verifier.
 //!
-//! webpki does not support this: it rejects certificates marked as an authority as end entities. Go accepts them like
-//! any other, and `openssl req -x509 -CA` creates such certificates by default. Here the chain is followed link by
-//! link, with Go's conditions. An authority with name constraints is skipped, because only webpki can check those.
+//! webpki, which rustls uses by default, has the rules of browsers. It ignores the dates, usages and path length of a
+//! root, and rejects certificates that are common in private clusters: those of version 1, for any usage, or marked as an
+//! authority. Here a root is checked like an intermediate authority. Every issuer of the right name is tried, so an expired
+//! authority does no harm beside its renewed twin.
 
-use rustls::crypto::WebPkiSupportedAlgorithms;
-use rustls_pki_types::{CertificateDer, UnixTime};
-use x509_cert::der::asn1::{AnyRef, ObjectIdentifier};
-use x509_cert::der::{Decode, Encode, Reader, SliceReader};
-use x509_cert::ext::pkix::{BasicConstraints, KeyUsage, KeyUsages};
-use x509_cert::spki::AlgorithmIdentifierOwned;
+use std::time::Duration;
 
-use crate::x509::Certificate;
+use rustls::CertificateError;
+use rustls_pki_types::UnixTime;
 
-/// Maximum number of links after the first certificate.
-const LONGEST: u8 = 8;
+use crate::policies;
+use crate::public_key::Unsupported;
+use crate::words::refusal;
+use crate::x509::{Certificate, Oid};
 
-/// Maximum number of signatures checked for one chain. Each takes up to a millisecond of a thread that others wait for,
-/// and an unknown client may send hundreds of certificates with matching names.
-const CHECKS: usize = 16;
+/// Maximum number of signatures checked for one chain, as in Go.
+const MAX_CHECKS: usize = 100;
+/// Maximum number of those with keys that the peer has sent. Each takes up to a millisecond of a thread that others wait
+/// for, and an unknown client may send hundreds of certificates with matching names.
+const MAX_INTERMEDIATE_CHECKS: usize = 16;
 
-/// Critical extensions that are checked here or by the caller; any other one makes a certificate invalid.
-const UNDERSTOOD: [ObjectIdentifier; 4] = [
-    ObjectIdentifier::new_unwrap("2.5.29.15"), // key usage
-    ObjectIdentifier::new_unwrap("2.5.29.17"), // alternative names
-    ObjectIdentifier::new_unwrap("2.5.29.19"), // basic constraints
-    ObjectIdentifier::new_unwrap("2.5.29.37"), // extended key usage
-];
-const NAME_CONSTRAINTS: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.30");
+/// Checks what each certificate of a chain must satisfy by itself.
+pub(crate) fn check_alone(certificate: &Certificate, now: UnixTime) -> Result<(), CertificateError> {
+    let at = |seconds: i64| UnixTime::since_unix_epoch(Duration::from_secs(seconds.max(0).unsigned_abs()));
+    let (not_before, not_after) = (at(certificate.not_before), at(certificate.not_after));
+    if certificate.details.has_unhandled_extension {
+        Err(CertificateError::UnhandledCriticalExtension)
+    } else if now < not_before {
+        Err(CertificateError::NotValidYetContext { time: now, not_before })
+    } else if now > not_after {
+        Err(CertificateError::ExpiredContext { time: now, not_after })
+    } else {
+        Ok(())
+    }
+}
 
-/// Whether signatures lead from `first` through some of the certificates in `between` to one of the trusted `signers`,
-/// all of them valid `now` and for `usage`. The caller checks whether `first` itself is valid.
-pub(crate) fn is_signed(
-    first: &CertificateDer<'_>,
-    between: &[CertificateDer<'_>],
-    signers: &[CertificateDer<'_>],
-    usage: ObjectIdentifier,
+/// Checks that `first` is one of the `roots`, or that signatures lead from it through some of the `intermediates` to one,
+/// and that the chain is valid `now` and for `usage`. The caller has checked `first` with [`check_alone`].
+///
+/// # Errors
+/// The fault of the first issuer or chain that was rejected; `UnknownIssuer` if there was none to try.
+pub(crate) fn verify(
+    first: &Certificate,
+    intermediates: &[Certificate],
+    roots: &[Certificate],
+    usage: Oid,
     now: UnixTime,
-    algorithms: &WebPkiSupportedAlgorithms,
-) -> bool {
-    let Some(first) = Link::read(first) else { return false };
-    let read = |certificates: &[CertificateDer<'_>]| -> Vec<Link> {
-        certificates.iter().filter_map(|certificate| Link::read(certificate)).collect()
-    };
-    let (between, signers) = (read(between), read(signers));
-    let (mut link, mut checks) = (&first, CHECKS);
-    for below in 0..LONGEST {
-        let mut has_signed = |issuer: &&Link| {
-            if !issuer.is_issuer_of(link) || !issuer.may_issue(below, usage, now) || checks == 0 {
-                return false;
+) -> Result<(), CertificateError> {
+    if roots.contains(first) {
+        return check_whole(&[first], usage);
+    }
+    let mut search = Search { intermediates, roots, usage, now, checks: 0, intermediate_checks: 0, fault: None };
+    if search.complete(&[first]) { Ok(()) } else { Err(search.fault.unwrap_or(CertificateError::UnknownIssuer)) }
+}
+
+struct Search<'a> {
+    intermediates: &'a [Certificate],
+    roots: &'a [Certificate],
+    usage: Oid,
+    now: UnixTime,
+    checks: usize,
+    intermediate_checks: usize,
+    fault: Option<CertificateError>,
+}
+
+impl<'a> Search<'a> {
+    /// Whether `chain`, which begins with the end entity, can be extended to a valid one. Depth first, roots first.
+    fn complete(&mut self, chain: &[&'a Certificate]) -> bool {
+        let child = chain[chain.len() - 1];
+        let roots = self.roots.iter().map(|root| (root, true));
+        for (issuer, is_root) in roots.chain(self.intermediates.iter().map(|issuer| (issuer, false))) {
+            let is_candidate = issuer.details.subject == child.details.issuer
+                && issuer.may_sign()
+                && !chain.iter().any(|link| is_same_entity(link, issuer));
+            if !is_candidate || !self.spend_check(is_root) {
+                continue;
             }
-            checks -= 1;
-            issuer.has_signed(link, algorithms)
-        };
-        if signers.iter().any(|signer| has_signed(&signer)) {
-            return true;
+            let longer = [chain, &[issuer]].concat();
+            let outcome = match has_signed(issuer, child) {
+                Ok(false) => continue,
+                Ok(true) => self.check_issuer(issuer, is_root, chain.len() - 1),
+                Err(why) => Err(refusal(format!("certificate signed by unknown authority (possibly because {why})"))),
+            };
+            match outcome.and_then(|()| if is_root { check_whole(&longer, self.usage) } else { Ok(()) }) {
+                Ok(()) if is_root || self.complete(&longer) => return true,
+                Ok(()) => {}
+                Err(fault) => drop(self.fault.get_or_insert(fault)),
+            }
         }
-        let Some(next) = between.iter().find(has_signed) else { return false };
-        link = next;
-    }
-    false
-}
-
-/// One certificate of a chain.
-struct Link {
-    /// The signed part, byte for byte.
-    body: Vec<u8>,
-    certificate: x509_cert::Certificate,
-    facts: Certificate,
-}
-
-impl Link {
-    fn read(der: &[u8]) -> Option<Self> {
-        let mut reader = SliceReader::new(der).ok()?;
-        let body = reader.sequence(|inside| {
-            let body = inside.tlv_bytes()?.to_vec();
-            while !inside.is_finished() {
-                inside.tlv_bytes()?;
-            }
-            Ok::<_, x509_cert::der::Error>(body)
-        });
-        let certificate = x509_cert::Certificate::from_der(der).ok()?;
-        let facts = Certificate::of(certificate.tbs_certificate())?;
-        let mut extensions = certificate.tbs_certificate().extensions().into_iter().flatten();
-        let strange = extensions.any(|extension| {
-            extension.extn_id == NAME_CONSTRAINTS || extension.critical && !UNDERSTOOD.contains(&extension.extn_id)
-        });
-        if strange { None } else { Some(Self { body: body.ok()?, certificate, facts }) }
+        false
     }
 
-    /// Whether it may sign a certificate when `below` authorities lie between that one and the first.
-    fn may_issue(&self, below: u8, usage: ObjectIdentifier, now: UnixTime) -> bool {
-        let body = self.certificate.tbs_certificate();
-        let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        let length = match body.get_extension::<BasicConstraints>() {
-            Ok(constraints) => constraints.and_then(|(_, constraints)| constraints.path_len_constraint),
-            Err(_) => return false,
-        };
-        let signs = match body.get_extension::<KeyUsage>() {
-            Ok(usages) => usages.is_none_or(|(_, usages)| usages.0.contains(KeyUsages::KeyCertSign)),
-            Err(_) => return false,
-        };
-        self.facts.may_sign
-            && signs
-            && length.is_none_or(|length| below <= length)
-            && (self.facts.not_before..=self.facts.not_after).contains(&now)
-            && self.facts.allows(usage)
-    }
-
-    /// Whether the issuer's name matches; signatures are not checked.
-    fn is_issuer_of(&self, other: &Self) -> bool {
-        self.certificate.tbs_certificate().subject() == other.certificate.tbs_certificate().issuer()
-    }
-
-    fn has_signed(&self, other: &Self, algorithms: &WebPkiSupportedAlgorithms) -> bool {
-        let key = self.certificate.tbs_certificate().subject_public_key_info();
-        let (Some(of_key), Some(of_signature)) =
-            (identifier(&key.algorithm), identifier(other.certificate.signature_algorithm()))
-        else {
+    fn spend_check(&mut self, is_root: bool) -> bool {
+        if self.checks == MAX_CHECKS || !is_root && self.intermediate_checks == MAX_INTERMEDIATE_CHECKS {
             return false;
-        };
-        let (key, signature) = (key.subject_public_key.raw_bytes(), other.certificate.signature().raw_bytes());
-        let mut fitting = algorithms.all.iter().filter(|algorithm| {
-            *algorithm.public_key_alg_id() == *of_key && *algorithm.signature_alg_id() == *of_signature
-        });
-        fitting.any(|algorithm| algorithm.verify_signature(key, &other.body, signature).is_ok())
+        }
+        self.checks += 1;
+        self.intermediate_checks += usize::from(!is_root);
+        true
+    }
+
+    /// `below`: the number of intermediate authorities between the issuer and the end entity.
+    fn check_issuer(&self, issuer: &Certificate, is_root: bool, below: usize) -> Result<(), CertificateError> {
+        check_alone(issuer, self.now)?;
+        if !is_root && !issuer.is_authority {
+            return Err(refusal("certificate is not authorized to sign other certificates"));
+        }
+        if issuer.details.path_length.is_some_and(|length| below > length) {
+            return Err(refusal("too many intermediates for path length constraint"));
+        }
+        Ok(())
     }
 }
 
-/// The algorithm in rustls's form: the DER sequence without its header.
-pub(crate) fn identifier(algorithm: &AlgorithmIdentifierOwned) -> Option<Vec<u8>> {
-    let der = algorithm.to_der().ok()?;
-    Some(AnyRef::from_der(&der).ok()?.value().to_vec())
+/// Authorities that have signed each other must not form a loop.
+fn is_same_entity(one: &Certificate, other: &Certificate) -> bool {
+    (&one.details.subject, &one.details.key, &one.dns_names, &one.ip_names)
+        == (&other.details.subject, &other.details.key, &other.dns_names, &other.ip_names)
+}
+
+fn has_signed(issuer: &Certificate, child: &Certificate) -> Result<bool, Unsupported> {
+    let child = &child.details;
+    let all = crate::ALGORITHMS.all.iter();
+    let named: Vec<_> = all.filter(|algorithm| *algorithm.signature_alg_id() == *child.signature_algorithm).collect();
+    match issuer.details.key.has_signed(&child.signed, &child.signature, named.iter().copied()) {
+        // Another authority of the same name, with another type of key.
+        Err(Unsupported::SignatureAlgorithm) if !named.is_empty() => Ok(false),
+        outcome => outcome,
+    }
+}
+
+/// Checks the limits that authorities put on everything below them. `chain` runs from the end entity to the root.
+fn check_whole(chain: &[&Certificate], usage: Oid) -> Result<(), CertificateError> {
+    if !policies::are_valid(chain) {
+        return Err(refusal("no valid chains built: 1 candidate chains with invalid policies"));
+    }
+    if !chain.iter().all(|link| link.allows(usage)) {
+        return Err(CertificateError::InvalidPurpose);
+    }
+    for (at, authority) in chain.iter().enumerate() {
+        let Some(constraints) = &authority.details.name_constraints else { continue };
+        chain[..at].iter().try_for_each(|link| constraints.check(link)).map_err(|why| {
+            refusal(format!("a root or intermediate certificate is not authorized to sign for this name: {why}"))
+        })?;
+    }
+    Ok(())
 }

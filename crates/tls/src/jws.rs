@@ -8,10 +8,11 @@ use rustls::sign::SigningKey;
 use rustls_pki_types::SignatureVerificationAlgorithm;
 use x509_cert::der::asn1::UintRef;
 use x509_cert::der::{Decode, Encode};
-use x509_cert::spki::SubjectPublicKeyInfoOwned;
 
-use crate::chain::identifier;
-use crate::pem::Pem;
+use crate::pem::{ENCRYPTED, Pem};
+use crate::private_key::load_key;
+use crate::public_key::{PublicKey, Unsupported};
+use crate::x509::Certificate;
 
 /// Methods with a key pair. The number is the length of each half of an elliptic curve signature: tokens concatenate
 /// the two halves, TLS encodes them in DER.
@@ -40,6 +41,9 @@ pub enum KeyError {
     Mismatch,
     /// A file does not contain a key of the type that the method needs.
     Unfit,
+    /// A passphrase protects the private key.
+    Encrypted,
+    Unsupported(Unsupported),
 }
 
 impl std::fmt::Display for KeyError {
@@ -49,6 +53,8 @@ impl std::fmt::Display for KeyError {
             Self::Missing => "auth: missing key data",
             Self::Mismatch => "auth: public and private keys don't match",
             Self::Unfit => "invalid key: not a PEM encoded key for this signature method",
+            Self::Encrypted => return write!(f, "invalid key: {ENCRYPTED}"),
+            Self::Unsupported(why) => return write!(f, "invalid key: {why}"),
         })
     }
 }
@@ -94,19 +100,18 @@ impl TokenKeys {
         let (method, scheme, half) = found.ok_or(KeyError::Method)?;
         let private = Some(private).filter(|pem| !pem.is_empty()).map(|pem| private_key(pem, scheme)).transpose()?;
         let given = Some(public).filter(|pem| !pem.is_empty()).map(public_key).transpose()?;
-        let own = private.as_ref().and_then(|key| SubjectPublicKeyInfoOwned::from_der(key.public_key()?.as_ref()).ok());
+        let own = private.as_ref().and_then(|key| PublicKey::parse(&key.public_key()?));
         let public = match (own, given) {
             (None, None) => return Err(KeyError::Missing),
             (Some(own), Some(given)) if own != given => return Err(KeyError::Mismatch),
             (Some(public), _) | (None, Some(public)) => public,
         };
-        let of_key = identifier(&public.algorithm).ok_or(KeyError::Unfit)?;
+        public.check_supported().map_err(KeyError::Unsupported)?;
         let provider = crate::provider();
         let mut mapping = provider.signature_verification_algorithms.mapping.iter();
         let algorithms = mapping.find(|(known, _)| *known == scheme).map_or(&[][..], |(_, algorithms)| *algorithms);
-        let fits = |algorithm: &&&dyn SignatureVerificationAlgorithm| *algorithm.public_key_alg_id() == *of_key;
-        let algorithm = *algorithms.iter().find(fits).ok_or(KeyError::Unfit)?;
-        let public = public.subject_public_key.raw_bytes().to_vec();
+        let algorithm = *algorithms.iter().find(|algorithm| public.fits(**algorithm)).ok_or(KeyError::Unfit)?;
+        let public = public.bytes;
         // TLS combines any curve with any hash; a token's method specifies both. A point is one byte and two halves.
         if half.is_some_and(|half| public.len() != 1 + 2 * half) {
             return Err(KeyError::Unfit);
@@ -146,20 +151,20 @@ impl TokenKeys {
 }
 
 fn private_key(pem: &[u8], scheme: SignatureScheme) -> Result<Arc<dyn SigningKey>, KeyError> {
-    let der = Pem::parse(pem).private_key().map_err(|_| KeyError::Unfit)?;
-    let key = crate::provider().key_provider.load_private_key(der).map_err(|_| KeyError::Unfit)?;
+    let pem = Pem::parse(pem);
+    if pem.has_encrypted_key() {
+        return Err(KeyError::Encrypted);
+    }
+    let key = load_key(&pem.private_key().map_err(|_| KeyError::Unfit)?).map_err(KeyError::Unsupported)?;
     if key.choose_scheme(&[scheme]).is_some() { Ok(key) } else { Err(KeyError::Unfit) }
 }
 
-/// Reads a public key, or that of a certificate.
-fn public_key(pem: &[u8]) -> Result<SubjectPublicKeyInfoOwned, KeyError> {
-    let found = Pem::parse(pem).sections.iter().find_map(|section| match section.label.as_str() {
-        "PUBLIC KEY" => SubjectPublicKeyInfoOwned::from_der(&section.der).ok(),
-        "CERTIFICATE" => {
-            let certificate = x509_cert::Certificate::from_der(&section.der).ok()?;
-            Some(certificate.tbs_certificate().subject_public_key_info().clone())
-        }
-        _ => None,
+/// Reads a public key in either form, or that of a certificate. Labels are ignored, as in Go.
+fn public_key(pem: &[u8]) -> Result<PublicKey, KeyError> {
+    let found = Pem::parse(pem).sections.into_iter().find_map(|section| {
+        PublicKey::parse(&section.der)
+            .or_else(|| PublicKey::parse_pkcs1(&section.der))
+            .or_else(|| Some(Certificate::parse(&section.der)?.details.key))
     });
     found.ok_or(KeyError::Unfit)
 }
@@ -225,6 +230,17 @@ mod tests {
         let signature = secret.sign(b"message").expect("signs");
         assert!(secret.verify(b"message", &signature) && !secret.verify(b"message", &signature[1..]));
         assert!(!TokenKeys::new("HS256", b"", b"other").expect("a secret").verify(b"message", &signature));
+    }
+
+    #[test]
+    fn an_rsa_public_key_may_be_in_either_form() {
+        use base64::Engine as _;
+        let key = public_key(&certificate(RSA)).expect("a key");
+        for (label, der) in [("PUBLIC KEY", &key.der[..]), ("RSA PUBLIC KEY", &key.bytes)] {
+            let body = base64::engine::general_purpose::STANDARD.encode(der);
+            let file = format!("-----BEGIN {label}-----\n{body}\n-----END {label}-----\n");
+            assert_eq!(TokenKeys::new("RS256", file.as_bytes(), RSA).err(), None, "{label}");
+        }
     }
 
     #[test]

@@ -1,13 +1,12 @@
 //! TLS as etcd's programs use it: supported keys and signatures, and certificate verification.
 //!
-//! rustls implements the protocol, ring the cryptography, and webpki builds certificate chains. This crate adds two things
-//! that Go has and they lack, for servers, members and clients:
+//! rustls implements the protocol and ring most of the cryptography. This crate adds what Go has and they lack, for servers,
+//! members and clients:
 //!
-//! * **P-521.** The certificates that etcd generates (`--auto-tls`, `--peer-auto-tls`) have keys on this curve. [`provider`]
-//!   is ring's provider, extended to verify ECDSA signatures on it in handshakes and chains, and to sign with such keys.
-//! * **Directly trusted certificates.** Go accepts a certificate that is itself in the file of trusted ones, whether or not
-//!   it is marked as an authority. [`Trust`] holds these, and [`ServerVerifier`] and [`ClientVerifier`] check it before they
-//!   look for a chain.
+//! * **More keys and signatures,** from RustCrypto: the curve P-521, which etcd's `--auto-tls` uses, ECDSA with SHA-512, and
+//!   RSA keys of unusual sizes. [`provider`] is ring's provider, extended by them.
+//! * **Go's rules for certificates.** [`ServerVerifier`] and [`ClientVerifier`] accept the chains and names that Go accepts,
+//!   including a certificate that is itself in the [`Trust`], and no others.
 //!
 //! ```
 //! use dolmen_tls::{Allowed, ServerVerifier, Trust};
@@ -32,12 +31,21 @@
 // This crate is at the edge: it uses the real file system and clock.
 #![allow(clippy::disallowed_methods)]
 
+mod asn1;
 mod chain;
+mod constraints;
 pub mod date;
+mod ecdsa;
+mod hostname;
 mod jws;
 mod live;
 mod p521;
 mod pem;
+mod policies;
+mod private_key;
+mod public_key;
+mod revoked;
+mod rsa;
 mod verify;
 mod words;
 mod x509;
@@ -51,33 +59,36 @@ use rustls_pki_types::SignatureVerificationAlgorithm;
 pub use jws::{KeyError, TokenKeys};
 pub use live::{LOOK_INTERVAL, Live};
 pub use pem::{Pem, Section};
+pub use private_key::{Mismatch, check_pair, load_key};
+pub use public_key::Unsupported;
+pub use revoked::Revoked;
 pub use verify::{Allowed, AnyServer, ClientVerifier, LEGACY_COMMON_NAME, ServerVerifier, Trust};
 pub use words::{NOT_TLS, handshake_text};
-pub use x509::{Certificate, Revoked};
+pub use x509::Certificate;
 
-/// The TLS cryptography of ring, extended by the curve P-521.
+/// The TLS cryptography of ring, extended by the keys and signatures that it lacks.
 pub fn provider() -> CryptoProvider {
     CryptoProvider {
         signature_verification_algorithms: *ALGORITHMS,
-        key_provider: &p521::Keys,
+        key_provider: &private_key::Keys,
         ..rustls::crypto::ring::default_provider()
     }
 }
 
 type Algorithms = &'static [&'static dyn SignatureVerificationAlgorithm];
 
-/// ring's algorithms, with those for P-521 added to each scheme. rustls requires static references, so they are created
+/// ring's algorithms, with ours added to each scheme. rustls requires static references, so they are created
 /// once and leaked.
 static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
     let ring = rustls::crypto::ring::default_provider().signature_verification_algorithms;
     let mut mapping: Vec<(SignatureScheme, Algorithms)> = ring.mapping.to_vec();
-    for (scheme, added) in p521::SCHEMES {
+    for (scheme, added) in ecdsa::SCHEMES {
         match mapping.iter_mut().find(|(known, _)| *known == scheme) {
             // The first one of a scheme is for TLS 1.3, which ties the hash to the curve; TLS 1.2 tries each.
             Some((_, algorithms)) => *algorithms = [*algorithms, &[added]].concat().leak(),
             None => mapping.push((scheme, vec![added].leak())),
         }
     }
-    let all = ring.all.iter().copied().chain(p521::SCHEMES.map(|(_, algorithm)| algorithm));
+    let all = ring.all.iter().copied().chain(ecdsa::SCHEMES.map(|(_, algorithm)| algorithm));
     WebPkiSupportedAlgorithms { all: all.collect::<Vec<_>>().leak(), mapping: mapping.leak() }
 });

@@ -1,9 +1,14 @@
 //! Parses PEM files as Go does: unreadable parts are skipped, and if nothing useful remains, the error has Go's text.
+//! Unlike in Go, a file may have a byte order mark or be in UTF-16, as programs on Windows save it.
 //! Errors never quote the file, because a private key that has lost its newlines looks like one long first line.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+
+/// Why an encrypted key cannot be used, and the remedy.
+pub(crate) const ENCRYPTED: &str =
+    "the key is encrypted with a passphrase; decrypt it with `openssl pkey -in KEY -out NEW_KEY`";
 
 /// The readable sections of a file.
 pub struct Pem {
@@ -19,6 +24,8 @@ pub struct Section {
     pub der: Vec<u8>,
     /// Line number at which it begins.
     pub line: usize,
+    /// Whether a passphrase protects it.
+    is_encrypted: bool,
 }
 
 impl Pem {
@@ -26,10 +33,12 @@ impl Pem {
     pub fn parse(bytes: &[u8]) -> Self {
         let mut pem = Self { sections: Vec::new(), unreadable: Vec::new() };
         let mut open: Option<(usize, &str, String)> = None;
-        let text = String::from_utf8_lossy(bytes);
-        for (line, text) in (1..).zip(text.lines().map(str::trim_end)) {
+        let (text, mut is_encrypted) = (decode(bytes), false);
+        // Files that were joined have a mark in front of each part.
+        for (line, text) in (1..).zip(text.lines().map(|line| line.trim_end().trim_start_matches('\u{feff}'))) {
             if let Some(label) = text.strip_prefix("-----BEGIN ") {
                 pem.unreadable.extend(open.take().map(|(begin, ..)| begin));
+                is_encrypted = label.starts_with("ENCRYPTED ");
                 match label.strip_suffix("-----") {
                     Some(label) => open = Some((line, label, String::new())),
                     None => pem.unreadable.push(line),
@@ -38,12 +47,13 @@ impl Pem {
                 let Some((line, label, body)) = open.take() else { continue };
                 match STANDARD.decode(body) {
                     Ok(der) if end.strip_suffix("-----") == Some(label) => {
-                        pem.sections.push(Section { label: label.to_owned(), der, line });
+                        pem.sections.push(Section { label: label.to_owned(), der, line, is_encrypted });
                     }
                     _ => pem.unreadable.push(line),
                 }
             } else if let Some((.., body)) = &mut open {
                 // Lines with a colon are headers, for example in old encrypted keys.
+                is_encrypted |= text.starts_with("Proc-Type:") && text.ends_with("ENCRYPTED");
                 body.extend(text.split_whitespace().filter(|_| !text.contains(':')));
             }
         }
@@ -76,13 +86,25 @@ impl Pem {
         })
     }
 
+    /// Whether a passphrase protects the first private key.
+    pub(crate) fn has_encrypted_key(&self) -> bool {
+        self.sections.iter().find(|section| section.label.ends_with("PRIVATE KEY")).is_some_and(|key| key.is_encrypted)
+    }
+
     /// Returns the first private key.
     ///
     /// # Errors
     /// There is no private key, or it is encrypted.
     pub fn private_key(mut self) -> Result<PrivateKeyDer<'static>, String> {
+        if self.has_encrypted_key() {
+            return Err(format!("tls: failed to parse private key: {ENCRYPTED}"));
+        }
         if let Some(at) = self.sections.iter().position(|section| section.label.ends_with("PRIVATE KEY")) {
             let der = self.sections.swap_remove(at).der;
+            // rustls does not recognise an RSA key with a tenth field, the list of further primes.
+            if crate::asn1::sequence(&der).is_some_and(|fields| fields.len() == 10) {
+                return Ok(PrivateKeyDer::Pkcs1(der.into()));
+            }
             return PrivateKeyDer::try_from(der).map_err(|_| "tls: failed to parse private key".into());
         }
         Err(match &labels(&self.sections)[..] {
@@ -95,6 +117,16 @@ impl Pem {
             ),
         })
     }
+}
+
+/// UTF-16 if the file begins with its byte order mark, otherwise UTF-8.
+fn decode(bytes: &[u8]) -> String {
+    let unit = match bytes {
+        [0xff, 0xfe, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] => u16::from_be_bytes,
+        _ => return String::from_utf8_lossy(bytes).into_owned(),
+    };
+    String::from_utf16_lossy(&bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect::<Vec<_>>())
 }
 
 fn labels(sections: &[Section]) -> Vec<&str> {
@@ -122,5 +154,24 @@ mod tests {
         }
         let spaced = FILE.replace('\n', " \r\n");
         assert_eq!(Pem::parse(spaced.as_bytes()).sections.len(), 4, "line ends of another system");
+    }
+
+    #[test]
+    fn byte_order_marks_change_nothing() {
+        let content = |bytes: &[u8]| Pem::parse(bytes).sections.into_iter().map(|it| it.der).collect::<Vec<_>>();
+        let marked = FILE[FILE.find("-----BEGIN").expect("a section")..].replace("-----BEGIN", "\u{feff}-----BEGIN");
+        let wide = |unit: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(unit).collect::<Vec<_>>();
+        for file in [marked.clone().into_bytes(), wide(u16::to_le_bytes), wide(u16::to_be_bytes)] {
+            assert_eq!(content(&file), content(FILE.as_bytes()));
+        }
+    }
+
+    #[test]
+    fn a_passphrase_is_named_as_the_cause() {
+        let headers = "BEGIN PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n";
+        for file in [FILE.replace("PRIVATE", "ENCRYPTED PRIVATE"), FILE.replace("BEGIN PRIVATE KEY-----", headers)] {
+            let error = Pem::parse(file.as_bytes()).private_key().expect_err("encrypted");
+            assert!(error.contains("encrypted with a passphrase"), "{error}");
+        }
     }
 }

@@ -1,32 +1,24 @@
-//! Certificate verification: webpki's chains, plus Go's additional rules and those of etcd's flags.
+//! Verifies the certificates of servers and clients: Go's rules, and those of etcd's flags.
 //!
 //! A certificate is checked in Go's order, which determines the error for one with several faults: its dates, then its
-//! name (for servers), then whether it is trusted. It is trusted
-//!
-//! * if it is itself among the trusted ones, whether or not it is an authority's, and may be used for this purpose; or
-//! * if webpki finds a chain from it to a trusted one that may sign; or
-//! * if it is an authority's, for which webpki builds no chains, and `chain` finds one.
-//!
-//! Then `allowed-cn` and `allowed-hostname` are checked, names that a certificate must have, and a revocation list of
-//! serial numbers. [`AnyServer`] checks none of this.
+//! name (for servers), then its chain. Then `allowed-cn` and `allowed-hostname` are checked, names that a certificate must
+//! have, and a revocation list of serial numbers. [`AnyServer`] checks none of this.
 
 use std::sync::Arc;
 
 use dolmen_types::hex;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WebPkiServerVerifier, verify_server_name};
-use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
-use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, RootCertStore, SignatureScheme,
-};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, PeerMisbehaved, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
-use x509_cert::der::asn1::ObjectIdentifier;
 
-use crate::chain;
 use crate::live::Live;
-use crate::x509::{CLIENT_AUTH, Certificate, Revoked, SERVER_AUTH};
+use crate::public_key::PublicKey;
+use crate::revoked::Revoked;
+use crate::words::refusal;
+use crate::x509::{CLIENT_AUTH, Certificate, Oid, SERVER_AUTH};
+use crate::{chain, hostname};
 
 /// Go's error for a certificate that has the right name only in the common name, which has not been used since 2020.
 pub const LEGACY_COMMON_NAME: &str = "certificate relies on legacy Common Name field, use SANs instead";
@@ -42,18 +34,11 @@ pub enum Allowed {
 }
 
 impl Allowed {
-    fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
+    fn check(&self, certificate: &Certificate) -> Result<(), Error> {
         let passes = match self {
             Self::All => true,
-            Self::CommonNames(names) => Certificate::parse(certificate)
-                .and_then(|parsed| parsed.common_name)
-                .is_some_and(|name| names.contains(&name)),
-            Self::Hostnames(names) => {
-                let parsed = ParsedCertificate::try_from(certificate)?;
-                names.iter().any(|name| {
-                    ServerName::try_from(name.as_str()).is_ok_and(|name| verify_server_name(&parsed, &name).is_ok())
-                })
-            }
+            Self::CommonNames(names) => certificate.common_name.as_ref().is_some_and(|name| names.contains(name)),
+            Self::Hostnames(names) => names.iter().any(|name| certificate.is_valid_for(name)),
         };
         // The peer is told that the certificate is bad, as in Go.
         passes.then_some(()).ok_or(Error::InvalidCertificate(CertificateError::NotValidForName))
@@ -62,113 +47,73 @@ impl Allowed {
 
 /// The trusted certificates: all of them as end entities, and those that may sign others as roots of chains.
 #[derive(Clone, Debug)]
-pub struct Trust {
-    /// The certificates that may sign. webpki treats each one as an authority: with all certificates here, anyone who
-    /// has the key of a trusted server certificate could issue certificates for any name.
-    signers: Arc<RootCertStore>,
-    subjects: Vec<DistinguishedName>,
-    certificates: Vec<CertificateDer<'static>>,
-}
+pub struct Trust(Vec<Certificate>);
 
 impl Trust {
     /// Trusts `certificates` and ignores invalid ones: a single bad certificate in a system's bundle must not disable
     /// the others.
     pub fn lenient(certificates: Vec<CertificateDer<'static>>) -> Self {
-        let mut all = RootCertStore::empty();
-        all.add_parsable_certificates(certificates.iter().cloned());
-        let may_sign = |der: &&CertificateDer<'_>| Certificate::parse(der).is_some_and(|parsed| parsed.may_sign);
-        let mut signers = RootCertStore::empty();
-        signers.add_parsable_certificates(certificates.iter().filter(may_sign).cloned());
-        Self { signers: Arc::new(signers), subjects: all.subjects(), certificates }
+        Self(certificates.iter().filter_map(|der| Certificate::parse(der)).collect())
     }
 
-    /// Whether exactly this certificate is trusted.
-    fn holds(&self, certificate: &CertificateDer<'_>) -> bool {
-        self.certificates.iter().any(|trusted| trusted.as_ref() == certificate.as_ref())
-    }
-
-    /// Whether a chain leads from an authority's certificate to a trusted one that may sign.
-    fn has_signed(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        usage: ObjectIdentifier,
-        now: UnixTime,
-        algorithms: &WebPkiSupportedAlgorithms,
-    ) -> bool {
-        chain::is_signed(certificate, intermediates, &self.certificates, usage, now, algorithms)
-    }
-
-    /// When the last certificate that may sign expires, in seconds since 1970: from then on no chain is valid.
+    /// When the last certificate expires, in seconds since 1970: from then on no chain is valid.
     pub fn not_after(&self) -> Option<i64> {
-        let signers = self.certificates.iter().filter_map(|der| Certificate::parse(der));
-        signers.map(|certificate| certificate.not_after).max()
+        self.0.iter().map(|certificate| certificate.not_after).max()
+    }
+
+    fn check_chain(
+        &self,
+        certificate: &Certificate,
+        intermediates: &[CertificateDer<'_>],
+        usage: Oid,
+        now: UnixTime,
+    ) -> Result<(), CertificateError> {
+        let intermediates: Vec<_> = intermediates.iter().filter_map(|der| Certificate::parse(der)).collect();
+        chain::verify(certificate, &intermediates, &self.0, usage, now)
     }
 }
 
-fn parse(certificate: &CertificateDer<'_>) -> Result<Certificate, Error> {
-    Certificate::parse(certificate).ok_or(Error::InvalidCertificate(CertificateError::BadEncoding))
+fn parse(certificate: &CertificateDer<'_>) -> Result<Certificate, CertificateError> {
+    Certificate::parse(certificate).ok_or(CertificateError::BadEncoding)
 }
 
-fn check_time(certificate: &Certificate, now: UnixTime) -> Result<(), Error> {
-    let at = |seconds: i64| UnixTime::since_unix_epoch(std::time::Duration::from_secs(seconds.max(0).unsigned_abs()));
-    let (not_before, not_after) = (at(certificate.not_before), at(certificate.not_after));
-    Err(Error::InvalidCertificate(if now < not_before {
-        CertificateError::NotValidYetContext { time: now, not_before }
-    } else if now > not_after {
-        CertificateError::ExpiredContext { time: now, not_after }
-    } else {
+fn check_name(certificate: &Certificate, name: &ServerName<'_>) -> Result<(), CertificateError> {
+    let host = name.to_str();
+    if certificate.is_valid_for(&host) {
         return Ok(());
-    }))
-}
-
-fn check_usage(certificate: &Certificate, usage: ObjectIdentifier) -> Result<(), Error> {
-    if certificate.allows(usage) { Ok(()) } else { Err(Error::InvalidCertificate(CertificateError::InvalidPurpose)) }
-}
-
-fn check_name(certificate: &Certificate, der: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<(), Error> {
-    let wrong = match verify_server_name(&ParsedCertificate::try_from(der)?, name) {
-        Ok(()) => return Ok(()),
-        Err(wrong) => wrong,
-    };
+    }
     let common = certificate.common_name.as_deref().filter(|_| !certificate.has_alternative_names);
-    if common.is_some_and(|common| common.eq_ignore_ascii_case(&name.to_str())) {
-        return Err(Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(Legacy)))));
+    if common.is_some_and(|common| hostname::matches(common, &host)) {
+        return Err(refusal(LEGACY_COMMON_NAME));
     }
-    Err(wrong)
+    let presented = match name {
+        ServerName::IpAddress(_) => certificate.ip_names.iter().map(ToString::to_string).collect(),
+        _ => certificate.dns_names.clone(),
+    };
+    Err(CertificateError::NotValidForNameContext { expected: name.to_owned(), presented })
 }
 
-/// webpki's result for a chain or, if the certificate is an authority's and webpki rejects it for that, the result of
-/// `chain`.
-fn or_of_authority<T>(
-    verdict: Result<T, Error>,
-    certificate: &Certificate,
-    usage: ObjectIdentifier,
-    is_signed: impl FnOnce() -> bool,
-) -> Result<(), Error> {
-    match verdict {
-        // webpki has no specific error for this case.
-        Err(Error::InvalidCertificate(CertificateError::Other(_))) if certificate.is_authority => {
-            if !is_signed() {
-                return Err(Error::InvalidCertificate(CertificateError::UnknownIssuer));
-            }
-            check_usage(certificate, usage)
-        }
-        verdict => verdict.map(|_| ()),
-    }
+/// The key with which the peer must have signed the handshake.
+fn key_of(certificate: &CertificateDer<'_>) -> Result<PublicKey, CertificateError> {
+    let key = parse(certificate)?.details.key;
+    key.check_supported().map_err(refusal)?;
+    Ok(key)
 }
 
-/// [`LEGACY_COMMON_NAME`], as an error.
-#[derive(Debug)]
-struct Legacy;
-
-impl std::fmt::Display for Legacy {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(LEGACY_COMMON_NAME)
+/// Like rustls's function of this name, which cannot read all certificates.
+fn verify_tls12_signature(
+    message: &[u8],
+    key: &PublicKey,
+    signed: &DigitallySignedStruct,
+    supported: &WebPkiSupportedAlgorithms,
+) -> Result<HandshakeSignatureValid, Error> {
+    let found = supported.mapping.iter().find(|(scheme, _)| *scheme == signed.scheme);
+    let (_, algorithms) = found.ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
+    match key.has_signed(message, signed.signature(), *algorithms) {
+        Ok(true) => Ok(HandshakeSignatureValid::assertion()),
+        _ => Err(CertificateError::BadSignature.into()),
     }
 }
-
-impl std::error::Error for Legacy {}
 
 /// Methods common to the verifiers of clients and servers: they check that the peer has the certificate's key, using
 /// `self.algorithms`.
@@ -180,7 +125,7 @@ macro_rules! signatures {
             cert: &CertificateDer<'_>,
             dss: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            verify_tls12_signature(message, cert, dss, &self.algorithms)
+            verify_tls12_signature(message, &key_of(cert)?, dss, &self.algorithms)
         }
 
         fn verify_tls13_signature(
@@ -189,7 +134,7 @@ macro_rules! signatures {
             cert: &CertificateDer<'_>,
             dss: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            verify_tls13_signature(message, cert, dss, &self.algorithms)
+            verify_tls13_signature_with_raw_key(message, &key_of(cert)?.der, dss, &self.algorithms)
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -201,8 +146,8 @@ macro_rules! signatures {
 /// Verifies client certificates.
 #[derive(Debug)]
 pub struct ClientVerifier {
-    /// `None` when no trusted certificate may sign.
-    chains: Option<Arc<dyn ClientCertVerifier>>,
+    /// The names of the trusted certificates, by which a client chooses its own.
+    subjects: Vec<DistinguishedName>,
     algorithms: WebPkiSupportedAlgorithms,
     trust: Trust,
     allowed: Allowed,
@@ -221,14 +166,12 @@ impl ClientVerifier {
         allowed: Allowed,
         revoked: Option<Arc<Live<Revoked>>>,
     ) -> Result<Self, String> {
-        if trust.certificates.is_empty() {
+        if trust.0.is_empty() {
             return Err("no certificates are trusted".into());
         }
-        let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&trust.signers), Arc::clone(provider));
-        // The only possible error is that no certificate may sign.
-        let chains = builder.build().ok();
+        let subjects = trust.0.iter().map(|trusted| trusted.details.subject.clone().into()).collect();
         let algorithms = provider.signature_verification_algorithms;
-        Ok(Self { chains, algorithms, trust, allowed, revoked })
+        Ok(Self { subjects, algorithms, trust, allowed, revoked })
     }
 
     fn check_revoked(&self, presented: &[&CertificateDer<'_>]) -> Result<(), Error> {
@@ -243,7 +186,7 @@ impl ClientVerifier {
 
 impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &self.trust.subjects
+        &self.subjects
     }
 
     fn verify_client_cert(
@@ -253,18 +196,9 @@ impl ClientCertVerifier for ClientVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let certificate = parse(end_entity)?;
-        check_time(&certificate, now)?;
-        if self.trust.holds(end_entity) {
-            check_usage(&certificate, CLIENT_AUTH)?;
-        } else if let Some(chains) = &self.chains {
-            let verdict = chains.verify_client_cert(end_entity, intermediates, now);
-            or_of_authority(verdict, &certificate, CLIENT_AUTH, || {
-                self.trust.has_signed(end_entity, intermediates, CLIENT_AUTH, now, &self.algorithms)
-            })?;
-        } else {
-            return Err(Error::InvalidCertificate(CertificateError::UnknownIssuer));
-        }
-        self.allowed.check(end_entity)?;
+        chain::check_alone(&certificate, now)?;
+        self.trust.check_chain(&certificate, intermediates, CLIENT_AUTH, now)?;
+        self.allowed.check(&certificate)?;
         let presented: Vec<&CertificateDer<'_>> = std::iter::once(end_entity).chain(intermediates).collect();
         self.check_revoked(&presented)?;
         Ok(ClientCertVerified::assertion())
@@ -276,8 +210,6 @@ impl ClientCertVerifier for ClientVerifier {
 /// Verifies server certificates.
 #[derive(Debug)]
 pub struct ServerVerifier {
-    /// `None` when no trusted certificate may sign.
-    chains: Option<Arc<WebPkiServerVerifier>>,
     algorithms: WebPkiSupportedAlgorithms,
     trust: Trust,
     allowed: Allowed,
@@ -286,10 +218,7 @@ pub struct ServerVerifier {
 impl ServerVerifier {
     /// Accepts servers that `trust` and `allowed` admit; without any trusted certificate, none.
     pub fn new(trust: Trust, provider: &Arc<CryptoProvider>, allowed: Allowed) -> Self {
-        let builder = WebPkiServerVerifier::builder_with_provider(Arc::clone(&trust.signers), Arc::clone(provider));
-        // The only possible error is that no certificate may sign.
-        let chains = builder.build().ok();
-        Self { chains, algorithms: provider.signature_verification_algorithms, trust, allowed }
+        Self { algorithms: provider.signature_verification_algorithms, trust, allowed }
     }
 }
 
@@ -299,23 +228,14 @@ impl ServerCertVerifier for ServerVerifier {
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
+        _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let certificate = parse(end_entity)?;
-        check_time(&certificate, now)?;
-        check_name(&certificate, end_entity, server_name)?;
-        if self.trust.holds(end_entity) {
-            check_usage(&certificate, SERVER_AUTH)?;
-        } else if let Some(chains) = &self.chains {
-            let verdict = chains.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
-            or_of_authority(verdict, &certificate, SERVER_AUTH, || {
-                self.trust.has_signed(end_entity, intermediates, SERVER_AUTH, now, &self.algorithms)
-            })?;
-        } else {
-            return Err(Error::InvalidCertificate(CertificateError::UnknownIssuer));
-        }
-        self.allowed.check(end_entity)?;
+        chain::check_alone(&certificate, now)?;
+        check_name(&certificate, server_name)?;
+        self.trust.check_chain(&certificate, intermediates, SERVER_AUTH, now)?;
+        self.allowed.check(&certificate)?;
         Ok(ServerCertVerified::assertion())
     }
 

@@ -1,12 +1,31 @@
 //! Error texts for failed handshakes. They are Go's, because people search logs for them and scripts compare them.
 
-use rustls::{AlertDescription as Alert, CertificateError, Error, PeerIncompatible};
+use std::sync::Arc;
+
+use rustls::{AlertDescription as Alert, CertificateError, Error, OtherError, PeerIncompatible};
 use rustls_pki_types::UnixTime;
 
 use crate::date;
 
 /// The text for a client that does not speak TLS.
 pub const NOT_TLS: &str = "tls: first record does not look like a TLS handshake";
+
+/// A reason to reject a certificate for which rustls has no error.
+#[derive(Debug)]
+struct Refusal(String);
+
+impl std::fmt::Display for Refusal {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Refusal {}
+
+/// The error that [`handshake_text`] describes with `text`.
+pub(crate) fn refusal(text: impl ToString) -> CertificateError {
+    CertificateError::Other(OtherError(Arc::new(Refusal(text.to_string()))))
+}
 
 /// Go's text for a failed handshake, on either side. `name` is the server name that the client expected; empty on the
 /// server's side.
@@ -47,10 +66,10 @@ pub fn handshake_text(error: &Error, name: &str) -> String {
 
 fn certificate_text(error: &CertificateError, name: &str) -> String {
     match error {
-        // The second one means an authority with the same name but another key.
-        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "certificate signed by unknown authority".to_owned()
-        }
+        CertificateError::UnknownIssuer => "certificate signed by unknown authority".to_owned(),
+        CertificateError::BadSignature => "the handshake is not signed with the certificate's key".to_owned(),
+        CertificateError::BadEncoding => "malformed certificate".to_owned(),
+        CertificateError::UnhandledCriticalExtension => "unhandled critical extension".to_owned(),
         CertificateError::ExpiredContext { time, not_after } => dates_text(*time, "after", *not_after),
         CertificateError::NotValidYetContext { time, not_before } => dates_text(*time, "before", *not_before),
         CertificateError::Expired | CertificateError::NotValidYet => EXPIRED.to_owned(),
@@ -58,7 +77,6 @@ fn certificate_text(error: &CertificateError, name: &str) -> String {
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             "certificate specifies an incompatible key usage".to_owned()
         }
-        // Includes the errors of our own verifier.
         CertificateError::Other(other) => other.0.to_string(),
         other => other.to_string(),
     }
@@ -72,15 +90,9 @@ fn dates_text(time: UnixTime, relation: &str, bound: UnixTime) -> String {
     format!("{EXPIRED}: current time {time} is {relation} {bound}")
 }
 
-/// `presented`: the alternative names in rustls's format, `DnsName("a")` and `IpAddress(10.0.0.1)`.
-fn names_text(presented: &[String], name: &str) -> String {
+/// `names`: the certificate's alternative names of the same kind as `name`.
+fn names_text(names: &[String], name: &str) -> String {
     let wants_ip = name.parse::<std::net::IpAddr>().is_ok();
-    let inner = |shown: &String, kind: &str| {
-        let shown = shown.strip_prefix(kind)?.strip_prefix('(')?.strip_suffix(')')?;
-        Some(shown.trim_matches('"').to_owned())
-    };
-    let kind = if wants_ip { "IpAddress" } else { "DnsName" };
-    let names: Vec<String> = presented.iter().filter_map(|shown| inner(shown, kind)).collect();
     match (wants_ip, names.is_empty()) {
         (true, true) => format!("cannot validate certificate for {name} because it doesn't contain any IP SANs"),
         (false, true) => format!("certificate is not valid for any names, but wanted to match {name}"),

@@ -1,34 +1,42 @@
-//! Details of a certificate that rustls does not expose: names, serial number, validity and usages; and revocation
-//! lists. Parsed with `x509-cert`; the result is `None` for invalid input.
+//! The content of a certificate (RFC 5280), read as tolerantly as Go reads it.
 
-use std::collections::HashSet;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 
-use rustls_pki_types::CertificateDer;
-use x509_cert::TbsCertificate;
-use x509_cert::crl::CertificateList;
-use x509_cert::der::asn1::ObjectIdentifier;
-use x509_cert::der::{Decode, Tag, Tagged};
-use x509_cert::ext::pkix::name::GeneralName;
-use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage, SubjectAltName};
-use x509_cert::name::Name;
+use x509_cert::der::Decode;
 use x509_cert::time::Time;
 
-use crate::pem::Pem;
+use crate::asn1::{self, BIT_STRING, BOOLEAN, INTEGER, OCTET_STRING, OID, SEQUENCE, Value};
+use crate::constraints::NameConstraints;
+use crate::policies::Policies;
+use crate::public_key::PublicKey;
 
-const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
-pub(crate) const SERVER_AUTH: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.1");
-pub(crate) const CLIENT_AUTH: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.2");
-const ANY_USAGE: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.37.0");
+/// An object identifier, encoded, without tag and length.
+pub(crate) type Oid = &'static [u8];
+
+/// 2.5.4.3
+const COMMON_NAME: Oid = &[0x55, 4, 3];
+/// 1.3.6.1.5.5.7.3.1
+pub(crate) const SERVER_AUTH: Oid = &[0x2b, 6, 1, 5, 5, 7, 3, 1];
+/// 1.3.6.1.5.5.7.3.2
+pub(crate) const CLIENT_AUTH: Oid = &[0x2b, 6, 1, 5, 5, 7, 3, 2];
+/// 2.5.29.37.0
+const ANY_USAGE: Oid = &[0x55, 29, 37, 0];
+
+/// Tags of the kinds of `GeneralName`.
+pub(crate) const EMAIL: u8 = 0x81;
+pub(crate) const DNS: u8 = 0x82;
+pub(crate) const URI: u8 = 0x86;
+pub(crate) const IP: u8 = 0x87;
 
 /// The content of a certificate. Nothing is verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
     /// Big-endian, without leading zeroes.
     pub serial: Vec<u8>,
-    /// Seconds since 1970.
+    /// Seconds since 1970; 0 for earlier dates.
     pub not_before: i64,
-    /// Seconds since 1970.
+    /// Seconds since 1970; 0 for earlier dates.
     pub not_after: i64,
     /// The last one, if there are several.
     pub common_name: Option<String>,
@@ -36,123 +44,217 @@ pub struct Certificate {
     pub ip_names: Vec<IpAddr>,
     /// Whether it is marked as an authority's.
     pub is_authority: bool,
-    /// Whether its key may sign other certificates. Before version 3, certificates had no such mark, and always may.
-    pub(crate) may_sign: bool,
     /// Whether there is a list of alternative names, even if it has other types than the two above.
     pub has_alternative_names: bool,
-    /// `None` when the certificate does not limit its use.
-    usages: Option<Vec<ObjectIdentifier>>,
+    pub(crate) details: Box<Details>,
+}
+
+/// What only the verification of a chain needs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Details {
+    /// Encoded names, which are compared byte for byte.
+    pub(crate) subject: Vec<u8>,
+    pub(crate) issuer: Vec<u8>,
+    pub(crate) key: PublicKey,
+    /// The bytes that the signature covers.
+    pub(crate) signed: Vec<u8>,
+    /// In rustls's form: the DER sequence without its header.
+    pub(crate) signature_algorithm: Vec<u8>,
+    pub(crate) signature: Vec<u8>,
+    /// Before version 3, certificates had no extensions.
+    is_version_3: bool,
+    /// The key usages are limited, and signing certificates is not among them.
+    forbids_signing: bool,
+    /// The maximum number of intermediate authorities below this one.
+    pub(crate) path_length: Option<usize>,
+    /// Extended key usages; empty when the certificate does not limit its use.
+    usages: Vec<Vec<u8>>,
+    pub(crate) emails: Vec<String>,
+    pub(crate) uris: Vec<String>,
+    pub(crate) name_constraints: Option<NameConstraints>,
+    pub(crate) policies: Policies,
+    /// An extension that is marked as critical is not understood, which makes the certificate invalid.
+    pub(crate) has_unhandled_extension: bool,
 }
 
 impl Certificate {
     /// Parses a DER certificate; `None` when it is invalid.
     pub fn parse(der: &[u8]) -> Option<Self> {
-        Self::of(x509_cert::Certificate::from_der(der).ok()?.tbs_certificate())
-    }
-
-    pub(crate) fn of(body: &TbsCertificate) -> Option<Self> {
-        let names = body.get_extension::<SubjectAltName>().ok()?.map(|(_, names)| names.0);
-        let constraints = body.get_extension::<BasicConstraints>().ok()?;
-        let usages = body.get_extension::<ExtendedKeyUsage>().ok()?;
-        let is_authority = constraints.is_some_and(|(_, constraints)| constraints.ca);
-        let mut parsed = Self {
-            serial: unsigned(body.serial_number().as_bytes()),
-            not_before: seconds(body.validity().not_before),
-            not_after: seconds(body.validity().not_after),
-            common_name: common_name(body.subject()),
+        let [signed, algorithm, signature] = asn1::sequence(der)?[..] else { return None };
+        let fields = signed.sequence()?;
+        let (version, fields) = match fields.split_first()? {
+            (first, rest) if first.tag == 0xa0 => (Value::parse(first.content)?.count()?.saturating_add(1), rest),
+            _ => (1, &fields[..]),
+        };
+        let [serial, inner_algorithm, issuer, validity, subject, key, ref optional @ ..] = *fields else { return None };
+        let [not_before, not_after] = validity.sequence()?[..] else { return None };
+        if version > 3 || inner_algorithm != algorithm {
+            return None;
+        }
+        let mut certificate = Self {
+            serial: asn1::unsigned(serial.of(INTEGER)?).to_vec(),
+            not_before: date(not_before)?,
+            not_after: date(not_after)?,
+            common_name: common_name(subject)?.filter(|name| !name.is_empty()),
             dns_names: Vec::new(),
             ip_names: Vec::new(),
-            is_authority,
-            may_sign: is_authority || body.version() != x509_cert::Version::V3,
-            has_alternative_names: names.is_some(),
-            usages: usages.map(|(_, usages)| usages.0),
+            is_authority: false,
+            has_alternative_names: false,
+            details: Box::new(Details {
+                subject: subject.der.to_vec(),
+                issuer: issuer.der.to_vec(),
+                key: PublicKey::parse(key.der)?,
+                signed: signed.der.to_vec(),
+                signature_algorithm: algorithm.of(SEQUENCE)?.to_vec(),
+                signature: signature.bits()?.to_vec(),
+                is_version_3: version == 3,
+                forbids_signing: false,
+                path_length: None,
+                usages: Vec::new(),
+                emails: Vec::new(),
+                uris: Vec::new(),
+                name_constraints: None,
+                policies: Policies::default(),
+                has_unhandled_extension: false,
+            }),
         };
-        for name in names.unwrap_or_default() {
-            match name {
-                GeneralName::DnsName(name) => parsed.dns_names.push(name.as_str().to_owned()),
-                GeneralName::IpAddress(address) => parsed.ip_names.push(ip(address.as_bytes())?),
+        if let Some(extensions) = optional.iter().find(|field| field.tag == 0xa3) {
+            // An old version with extensions would be an authority whatever they say.
+            (version == 3).then(|| certificate.read_extensions(extensions.content))??;
+        }
+        Some(certificate)
+    }
+
+    fn read_extensions(&mut self, der: &[u8]) -> Option<()> {
+        let mut seen = BTreeSet::new();
+        for extension in asn1::sequence(der)? {
+            let (id, is_critical, value) = match extension.sequence()?[..] {
+                [id, value] => (id, false, value),
+                [id, critical, value] => (id, critical.of(BOOLEAN)? != [0], value),
+                _ => return None,
+            };
+            let id = id.of(OID).filter(|id| seen.insert(*id))?;
+            let is_handled = match *id {
+                [0x55, 29, number] => self.read_extension(number, value.of(OCTET_STRING)?)?,
+                _ => false,
+            };
+            self.details.has_unhandled_extension |= is_critical && !is_handled;
+        }
+        Some(())
+    }
+
+    /// Reads the extension 2.5.29.`number`, and returns whether all of it is understood.
+    fn read_extension(&mut self, number: u8, der: &[u8]) -> Option<bool> {
+        let details = &mut *self.details;
+        match number {
+            15 => {
+                const CERTIFICATE_SIGNING: u8 = 0x04;
+                let usages = Value::parse(der)?.of(BIT_STRING)?.get(1..)?;
+                details.forbids_signing = usages.iter().any(|byte| *byte != 0) && usages[0] & CERTIFICATE_SIGNING == 0;
+            }
+            17 => return self.read_alternative_names(der),
+            19 => {
+                for field in asn1::sequence(der)? {
+                    match field.tag {
+                        BOOLEAN => self.is_authority = field.content != [0],
+                        INTEGER => details.path_length = Some(field.count()?),
+                        _ => return None,
+                    }
+                }
+            }
+            30 => return Some(details.name_constraints.insert(NameConstraints::parse(der)?).is_understood),
+            // Where revocation lists are published: etcd does not fetch them.
+            31 => {}
+            32 => details.policies.read_policies(der)?,
+            33 => details.policies.read_mappings(der)?,
+            36 => details.policies.read_constraints(der)?,
+            37 => {
+                let usages = asn1::sequence(der)?.into_iter().map(|usage| usage.of(OID).map(<[u8]>::to_vec));
+                details.usages = usages.collect::<Option<_>>()?;
+            }
+            54 => details.policies.read_inhibit_any(der)?,
+            _ => return Some(false),
+        }
+        Some(true)
+    }
+
+    /// Returns whether any name is of a known kind.
+    fn read_alternative_names(&mut self, der: &[u8]) -> Option<bool> {
+        self.has_alternative_names = true;
+        let names = asn1::sequence(der)?;
+        for name in &names {
+            match name.tag {
+                EMAIL => self.details.emails.push(ascii(name.content)?),
+                DNS => self.dns_names.push(ascii(name.content)?),
+                URI => self.details.uris.push(ascii(name.content)?),
+                IP => self.ip_names.push(ip(name.content)?.to_canonical()),
                 _ => {}
             }
         }
-        Some(parsed)
+        Some(names.iter().any(|name| [EMAIL, DNS, URI, IP].contains(&name.tag)))
     }
 
     /// Whether the certificate may be used for `usage`.
-    pub(crate) fn allows(&self, usage: ObjectIdentifier) -> bool {
-        self.usages.as_ref().is_none_or(|usages| usages.iter().any(|listed| [usage, ANY_USAGE].contains(listed)))
+    pub(crate) fn allows(&self, usage: Oid) -> bool {
+        let usages = &self.details.usages;
+        usages.is_empty() || usages.iter().any(|listed| listed == usage || listed == ANY_USAGE)
+    }
+
+    /// Whether its key may sign other certificates. Before version 3 there was no mark for that, and all may.
+    pub(crate) fn may_sign(&self) -> bool {
+        (self.is_authority || !self.details.is_version_3) && !self.details.forbids_signing
     }
 }
 
-fn ip(bytes: &[u8]) -> Option<IpAddr> {
-    match bytes.len() {
-        4 => Some(Ipv4Addr::from(<[u8; 4]>::try_from(bytes).ok()?).into()),
-        16 => Some(Ipv6Addr::from(<[u8; 16]>::try_from(bytes).ok()?).into()),
-        _ => None,
-    }
+pub(crate) fn ascii(bytes: &[u8]) -> Option<String> {
+    bytes.is_ascii().then(|| String::from_utf8_lossy(bytes).into_owned())
 }
 
-fn common_name(subject: &Name) -> Option<String> {
-    let last = subject.iter().filter(|attribute| attribute.oid == COMMON_NAME).last()?;
-    let text = last.value.value();
-    let name = if last.value.tag() == Tag::BmpString {
-        let units: Vec<u16> = text.chunks_exact(2).map(|pair| u16::from_be_bytes([pair[0], pair[1]])).collect();
-        String::from_utf16_lossy(&units)
-    } else {
-        String::from_utf8_lossy(text).into_owned()
-    };
-    Some(name).filter(|name| !name.is_empty())
+pub(crate) fn ip(bytes: &[u8]) -> Option<IpAddr> {
+    <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
-fn seconds(time: Time) -> i64 {
-    i64::try_from(time.to_unix_duration().as_secs()).unwrap_or(i64::MAX)
-}
-
-fn unsigned(integer: &[u8]) -> Vec<u8> {
-    let zeroes = integer.iter().take_while(|byte| **byte == 0).count();
-    integer[zeroes..].to_vec()
-}
-
-/// A certificate revocation list.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Revoked {
-    serials: HashSet<Vec<u8>>,
-    /// When the next list is due, in seconds since 1970.
-    pub next_update: Option<i64>,
-}
-
-impl Revoked {
-    /// Parses a revocation list in DER or PEM; `None` when it is invalid.
-    pub fn parse(bytes: &[u8]) -> Option<Self> {
-        let pem = Pem::parse(bytes);
-        let der = pem.sections.iter().find(|section| section.label == "X509 CRL").map_or(bytes, |list| &list.der);
-        let list = CertificateList::<x509_cert::certificate::Rfc5280>::from_der(der);
-        let list = list.ok()?.tbs_cert_list;
-        let revoked = list.revoked_certificates.unwrap_or_default();
-        Some(Self {
-            serials: revoked.iter().map(|revoked| unsigned(revoked.serial_number.as_bytes())).collect(),
-            next_update: list.next_update.map(seconds),
-        })
-    }
-
-    /// The serial number of the first of these certificates that is on the list. Only serial numbers are compared, as
-    /// in etcd.
-    ///
-    /// # Errors
-    /// One of the certificates is invalid.
-    pub(crate) fn first_of(&self, presented: &[&CertificateDer<'_>]) -> Result<Option<Vec<u8>>, Unreadable> {
-        for certificate in presented {
-            let serial = Certificate::parse(certificate).ok_or(Unreadable)?.serial;
-            if self.serials.contains(&serial) {
-                return Ok(Some(serial));
+/// The last common name of a subject; the outer `None` if the subject is invalid.
+fn common_name(subject: Value<'_>) -> Option<Option<String>> {
+    const TELETEX_STRING: u8 = 0x14;
+    const BMP_STRING: u8 = 0x1e;
+    let mut last = None;
+    for set in subject.sequence()? {
+        for attribute in set.children()? {
+            let [id, text] = attribute.sequence()?[..] else { return None };
+            if id.of(OID)? == COMMON_NAME {
+                last = Some(text);
             }
         }
-        Ok(None)
     }
+    Some(last.map(|text| match text.tag {
+        BMP_STRING => {
+            let units = text.content.chunks_exact(2).map(|pair| u16::from_be_bytes([pair[0], pair[1]]));
+            String::from_utf16_lossy(&units.collect::<Vec<_>>())
+        }
+        // Latin-1, unless it is valid UTF-8.
+        TELETEX_STRING if str::from_utf8(text.content).is_err() => {
+            text.content.iter().copied().map(char::from).collect()
+        }
+        _ => String::from_utf8_lossy(text.content).into_owned(),
+    }))
 }
 
-/// The error for an invalid certificate.
-#[derive(Debug)]
-pub(crate) struct Unreadable;
+fn date(time: Value<'_>) -> Option<i64> {
+    const UTC_TIME: u8 = 0x17;
+    const GENERALIZED_TIME: u8 = 0x18;
+    // Go programs that set no start write the year 1.
+    let is_before_1970 = match time.tag {
+        UTC_TIME => matches!(time.content, [b'5' | b'6', ..]),
+        GENERALIZED_TIME => time.content < &b"1970"[..],
+        _ => false,
+    };
+    if is_before_1970 { Some(0) } else { Time::from_der(time.der).ok().map(unix_seconds) }
+}
+
+pub(crate) fn unix_seconds(time: Time) -> i64 {
+    i64::try_from(time.to_unix_duration().as_secs()).unwrap_or(i64::MAX)
+}
 
 #[cfg(test)]
 mod tests {
@@ -182,7 +284,7 @@ mod tests {
             let mut bad = der.clone();
             bad[at] ^= 0xff;
             let _ = Certificate::parse(&bad);
-            let _ = Revoked::parse(&bad);
+            let _ = crate::Revoked::parse(&bad);
         }
     }
 }

@@ -389,27 +389,77 @@ fn an_authoritys_certificate_is_believed_when_another_one_has_signed_it() {
     many.splice(0..0, (0..40).map(|_| authority("middle", None, plain).0));
     assert_eq!(verdict(&root, &shown, &many), unknown);
 
-    type Change = fn(&mut CertificateParams);
-    let useless: [(&str, Change); 5] = [
-        ("expired", |params| params.not_after = rcgen::date_time_ymd(2025, 1, 1)),
-        ("no signer", |params| params.key_usages = vec![rcgen::KeyUsagePurpose::DigitalSignature]),
-        ("no authority", |params| params.is_ca = IsCa::ExplicitNoCa),
-        ("for other ends", |params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::CodeSigning]),
-        ("constrained", |params| {
-            let permitted = vec![rcgen::GeneralSubtree::DnsName("example".into())];
-            let excluded = Vec::new();
-            params.name_constraints =
-                Some(rcgen::NameConstraints { permitted_subtrees: permitted, excluded_subtrees: excluded });
-        }),
-    ];
-    for (why, change) in useless {
-        let (middle, second) = authority("middle", Some(&signer), change);
-        let (shown, _) = authority("server", Some(&second), plain);
-        assert_eq!(verdict(&root, &shown, std::slice::from_ref(&middle)), unknown, "{why}");
-    }
     let (short, signer) = authority("short", None, |params| params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0)));
     let (shown, second) = authority("server", Some(&signer), plain);
     assert_eq!(verdict(&short, &shown, &[]), Ok(()));
     let (below, _) = authority("below", Some(&second), plain);
-    assert_eq!(verdict(&short, &below, std::slice::from_ref(&shown)), unknown, "the chain is too long");
+    assert_eq!(judge(&[short], &below, &[shown]), "too many intermediates for path length constraint");
+}
+
+/// What both a client and a server say of a chain: nothing, or the reason after Go's prefix.
+fn judge(trusted: &[CertificateDer<'static>], shown: &CertificateDer<'_>, between: &[CertificateDer<'_>]) -> String {
+    let (trust, provider) = (Trust::lenient(trusted.to_vec()), Arc::new(provider()));
+    let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs(1_800_000_000));
+    let name = ServerName::try_from("127.0.0.1").expect("name");
+    let of_server = ServerVerifier::new(trust.clone(), &provider, Allowed::All);
+    let of_client = ClientVerifier::new(trust, &provider, Allowed::All, None).expect("somebody is trusted");
+    let [of_server, of_client] = [
+        of_server.verify_server_cert(shown, between, &name, &[], now).err(),
+        of_client.verify_client_cert(shown, between, now).err(),
+    ]
+    .map(|error| error.map(|error| handshake_text(&error, "")).unwrap_or_default());
+    assert_eq!(of_server, of_client, "both ends are judged alike");
+    of_server.replace("tls: failed to verify certificate: x509: ", "")
+}
+
+fn end_entity(params: &mut CertificateParams) {
+    params.is_ca = IsCa::NoCa;
+}
+
+fn expired(params: &mut CertificateParams) {
+    params.not_after = rcgen::date_time_ymd(2025, 1, 1);
+}
+
+#[test]
+fn a_root_is_checked_like_an_intermediate() {
+    type Change = fn(&mut CertificateParams);
+    let faults: [(&str, Change); 7] = [
+        ("is after 2025-01-01T00:00:00Z", expired),
+        ("is before 2099-01-01T00:00:00Z", |params| params.not_before = rcgen::date_time_ymd(2099, 1, 1)),
+        ("unknown authority", |params| params.key_usages = vec![rcgen::KeyUsagePurpose::DigitalSignature]),
+        ("unknown authority", |params| params.is_ca = IsCa::ExplicitNoCa),
+        ("incompatible key usage", |params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::CodeSigning]),
+        ("unhandled critical extension", |params| {
+            params.custom_extensions = vec![rcgen::CustomExtension::from_oid_content(&[1, 2, 3], vec![5, 0])];
+            params.custom_extensions[0].set_criticality(true);
+        }),
+        ("IP address \"127.0.0.1\" is not permitted by any constraint", |params| {
+            let network = rcgen::GeneralSubtree::IpAddress("10.0.0.0/8".parse().expect("a network"));
+            params.name_constraints =
+                Some(rcgen::NameConstraints { permitted_subtrees: vec![network], excluded_subtrees: Vec::new() });
+        }),
+    ];
+    for (why, change) in faults {
+        let (root, signer) = authority("root", None, change);
+        let said = judge(&[root], &authority("server", Some(&signer), end_entity).0, &[]);
+        assert!(said.ends_with(why), "root: {why}: {said}");
+
+        let (root, signer) = authority("root", None, |_| {});
+        let (middle, signer) = authority("middle", Some(&signer), change);
+        let said = judge(&[root], &authority("server", Some(&signer), end_entity).0, &[middle]);
+        assert!(said.ends_with(why), "intermediate: {why}: {said}");
+    }
+}
+
+#[test]
+fn a_renewed_authority_works_beside_its_expired_twin() {
+    let (old, signer) = authority("root", None, expired);
+    let (shown, _) = authority("server", Some(&signer), end_entity);
+    let (mut params, key) = signer;
+    params.not_after = rcgen::date_time_ymd(2099, 1, 1);
+    let renewed = params.self_signed(&key).expect("certificate").der().clone();
+    assert_eq!(judge(&[old.clone(), renewed.clone()], &shown, &[]), "");
+    assert_eq!(judge(&[renewed, old.clone()], &shown, std::slice::from_ref(&old)), "");
+    let (namesake, _) = authority("root", None, |_| {});
+    assert!(judge(&[namesake, old], &shown, &[]).starts_with("certificate has expired"), "it has another key");
 }
