@@ -1,17 +1,21 @@
-//! Decodes entries that etcd's members accept, but our decoder does not: with groups, which the format does not use, nested
-//! up to 10,000 levels; with fields of the wrong type; and with transactions nested in more than a hundred levels of
-//! messages.
+//! Decodes entries that etcd's members accept, but our decoder does not. etcd encodes the fields that it knows anew, but
+//! passes on all others as the client sent them: groups of any depth, which the format does not use; fields of the wrong
+//! type (3.7); field numbers and varints that are too large (3.6). Its transactions may also be nested in more than a hundred
+//! levels of messages.
 //!
 //! Our own edge rejects them. But an etcd member may have accepted one, which is then in the log permanently: a member that
 //! stopped at it would do so at every start. So it is decoded field by field, ignoring what is invalid, as Go does.
 
 use dolmen_proto::etcdserverpb::request_op::Request as Op;
 use dolmen_proto::etcdserverpb::{InternalRaftRequest, RequestOp, TxnRequest};
-use dolmen_proto::fields::{Fields, Value};
+use dolmen_proto::fields::Value;
 use prost::Message;
 
 /// Field number in `InternalRaftRequest`.
 const TXN: u64 = 6;
+/// The requests other than transactions in which a client sends a nested message, and its field: the options of a new user,
+/// and the permission granted to a role.
+const NESTED: [(u64, u64); 2] = [(1100, 3), (1203, 2)];
 /// etcd limits the number of operations in a transaction, which also limits its depth.
 const MAX_TXN_DEPTH: usize = 128;
 
@@ -19,13 +23,14 @@ const MAX_TXN_DEPTH: usize = 128;
 pub fn decode(data: &[u8]) -> Option<InternalRaftRequest> {
     let takes = |field: &[u8]| InternalRaftRequest::decode(field).is_ok();
     let (mut kept, mut txn) = (Vec::new(), None::<Vec<u8>>);
-    for field in Fields(data) {
-        match field? {
+    for field in fields(data)? {
+        match field {
             // If a message occurs twice, both are merged.
             (TXN, Value::Bytes(bytes)) => txn.get_or_insert_default().extend_from_slice(bytes),
             (number, value) if takes(&encoded(number, value)) => value.put(number, &mut kept),
             (number, Value::Bytes(bytes)) => {
-                let inner = keep(bytes, |field| takes(&encoded(number, Value::Bytes(field))))?;
+                let nested = NESTED.iter().find(|(request, _)| *request == number).map(|(_, field)| *field);
+                let inner = keep(bytes, nested, &|field| takes(&encoded(number, Value::Bytes(field))))?;
                 Value::Bytes(&inner).put(number, &mut kept);
             }
             _ => {}
@@ -40,8 +45,8 @@ pub fn decode(data: &[u8]) -> Option<InternalRaftRequest> {
 
 fn read_txn(data: &[u8], depth: usize) -> Option<TxnRequest> {
     let mut txn = TxnRequest::default();
-    for field in Fields(data) {
-        match field? {
+    for field in fields(data)? {
+        match field {
             (1, Value::Bytes(compare)) => txn.compare.push(read(compare)?),
             (2, Value::Bytes(operation)) => txn.success.push(read_operation(operation, depth)?),
             (3, Value::Bytes(operation)) => txn.failure.push(read_operation(operation, depth)?),
@@ -54,8 +59,8 @@ fn read_txn(data: &[u8], depth: usize) -> Option<TxnRequest> {
 fn read_operation(data: &[u8], depth: usize) -> Option<RequestOp> {
     // The last kind of operation counts, with all its fields since the kind last changed.
     let (mut kind, mut request) = (0, Vec::new());
-    for field in Fields(data) {
-        if let (number @ 1..=4, Value::Bytes(bytes)) = field? {
+    for field in fields(data)? {
+        if let (number @ 1..=4, Value::Bytes(bytes)) = field {
             if number != kind {
                 request.clear();
             }
@@ -75,21 +80,63 @@ fn read_operation(data: &[u8], depth: usize) -> Option<RequestOp> {
 
 /// Decodes a message without nested messages.
 fn read<M: Message + Default>(data: &[u8]) -> Option<M> {
-    M::decode(&keep(data, |field| M::decode(field).is_ok())?[..]).ok()
+    M::decode(&keep(data, None, &|field| M::decode(field).is_ok())?[..]).ok()
 }
 
-/// The encoded fields for which `takes` returns true.
-fn keep(data: &[u8], takes: impl Fn(&[u8]) -> bool) -> Option<Vec<u8>> {
+/// The encoded fields for which `takes` returns true. The message in field `nested` is filtered in the same way.
+fn keep(data: &[u8], nested: Option<u64>, takes: &dyn Fn(&[u8]) -> bool) -> Option<Vec<u8>> {
     let mut kept = Vec::new();
-    for field in Fields(data) {
-        let (number, value) = field?;
-        let before = kept.len();
-        value.put(number, &mut kept);
-        if !takes(&kept[before..]) {
-            kept.truncate(before);
+    for (number, value) in fields(data)? {
+        let field = encoded(number, value);
+        if takes(&field) {
+            kept.extend(field);
+        } else if let Value::Bytes(message) = value
+            && nested == Some(number)
+            && let Some(inner) = keep(message, None, &|field| takes(&encoded(number, Value::Bytes(field))))
+        {
+            Value::Bytes(&inner).put(number, &mut kept);
         }
     }
     Some(kept)
+}
+
+/// The fields of a message outside of its groups, by the loosest rules of any etcd release: the numbers of groups need not
+/// match, and bits beyond the 64th are dropped. `None` if the bytes are no message even so.
+fn fields(mut data: &[u8]) -> Option<Vec<(u64, Value<'_>)>> {
+    let (mut found, mut groups) = (Vec::new(), 0usize);
+    while !data.is_empty() {
+        let key = varint(&mut data)?;
+        let value = match key & 7 {
+            0 => Value::Varint(varint(&mut data)?),
+            1 => Value::Fixed(data.split_off(..8)?),
+            2 => {
+                let len = usize::try_from(varint(&mut data)?).ok()?;
+                Value::Bytes(data.split_off(..len)?)
+            }
+            3 => {
+                groups += 1;
+                continue;
+            }
+            4 => {
+                groups = groups.checked_sub(1)?;
+                continue;
+            }
+            5 => Value::Fixed(data.split_off(..4)?),
+            _ => return None,
+        };
+        match (groups, key >> 3) {
+            (0, 0) => return None,
+            (0, number) => found.push((number, value)),
+            _ => {}
+        }
+    }
+    (groups == 0).then_some(found)
+}
+
+fn varint(data: &mut &[u8]) -> Option<u64> {
+    let len = data.iter().take(10).position(|byte| *byte < 0x80)? + 1;
+    let bytes = data.split_off(..len)?;
+    Some(bytes.iter().rev().fold(0, |value, byte| value << 7 | u64::from(byte & 0x7f)))
 }
 
 fn encoded(number: u64, value: Value<'_>) -> Vec<u8> {
@@ -100,7 +147,8 @@ fn encoded(number: u64, value: Value<'_>) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use dolmen_proto::etcdserverpb::{Compare, PutRequest};
+    use dolmen_proto::authpb::{Permission, UserAddOptions};
+    use dolmen_proto::etcdserverpb::{AuthRoleGrantPermissionRequest, AuthUserAddRequest, Compare, PutRequest};
 
     use super::*;
     use crate::legacy::decode_request;
@@ -131,8 +179,41 @@ mod tests {
         }
         let around = [groups(200), entry(PUT, &put)].concat();
         assert_eq!(decode_request(&around.into()).as_deref(), Ok(&expected));
-        for junk in [groups(10_001), vec![0x0a, 9], entry(PUT, &[0x0a, 9])] {
+        for junk in [vec![0xfb, 0x3e], vec![0xfc, 0x3e], vec![0x0a, 9], entry(PUT, &[0x0a, 9])] {
             assert!(decode_request(&junk.into()).is_err());
+        }
+    }
+
+    /// Unknown fields that a release of etcd passes on, and that prost rejects.
+    fn passed_on() -> [(&'static str, Vec<u8>); 6] {
+        [
+            ("deep groups", groups(10_001)),
+            ("a group that ends with another number", vec![0xfb, 0x3e, 0xf4, 0x3e]),
+            ("field 0 in a group", vec![0xfb, 0x3e, 0, 1, 0xfc, 0x3e]),
+            ("a field number of 30 bits", encoded(1 << 29, Value::Varint(1))),
+            ("a varint of 70 bits", [&[0xf8, 0x3e][..], &[0xff; 9], &[0x7f]].concat()),
+            ("a field of the wrong type", encoded(1, Value::Fixed(&[1; 4]))),
+        ]
+    }
+
+    #[test]
+    fn what_etcd_passes_on_changes_no_request() {
+        for (what, junk) in passed_on() {
+            let read = |number, message: &[u8]| decode_request(&entry(number, message).into()).expect(what);
+            let with_junk = |message: Vec<u8>| [message, junk.clone()].concat();
+            let inside = |number, message: Vec<u8>| encoded(number, Value::Bytes(&with_junk(message)));
+
+            let put = PutRequest { key: "k".into(), ..PutRequest::default() };
+            assert_eq!(read(PUT, &with_junk(put.encode_to_vec())).put.as_ref(), Some(&put), "{what}");
+            let txn = read(TXN, &with_junk(inside(2, inside(2, put.encode_to_vec())))).txn.expect(what);
+            assert_eq!(txn.success, [RequestOp { request: Some(Op::RequestPut(put)) }], "{what}");
+
+            let perm = Permission { key: "k".into(), ..Permission::default() };
+            let grant = AuthRoleGrantPermissionRequest { name: String::new(), perm: Some(perm.clone()) };
+            assert_eq!(read(1203, &inside(2, perm.encode_to_vec())).auth_role_grant_permission, Some(grant), "{what}");
+            let options = UserAddOptions { no_password: true };
+            let add = AuthUserAddRequest { options: Some(options), ..AuthUserAddRequest::default() };
+            assert_eq!(read(1100, &inside(3, options.encode_to_vec())).auth_user_add, Some(add), "{what}");
         }
     }
 
