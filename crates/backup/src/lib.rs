@@ -40,11 +40,13 @@
 // This is the edge, where the real clock, files and networks are used.
 #![allow(clippy::disallowed_methods)]
 
+mod access;
 mod ahead;
 mod archive;
 mod audit;
 mod chunk;
 mod copy;
+mod directory;
 mod drills;
 mod error;
 mod export;
@@ -65,6 +67,7 @@ mod tables;
 mod timeline;
 mod write;
 
+pub use access::restrict_access;
 pub use archive::{Archive, Written};
 pub use audit::Audit;
 pub use copy::Copied;

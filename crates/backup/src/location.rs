@@ -1,23 +1,22 @@
 //! Locations of repositories: directories and buckets.
 
-use std::fs::DirBuilder;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::local::LocalFileSystem;
 use object_store::prefix::PrefixStore;
 use object_store::{BackoffConfig, ObjectStore, RetryConfig};
 
 use crate::Error;
+use crate::access::Access;
+use crate::directory::Directory;
 use crate::http::{Connector, Signer};
 use crate::seal::{Identities, Keys, Recipients};
 
 /// Where buckets are that nobody says it of.
 const DEFAULT_REGION: &str = "us-east-1";
 
-/// The store that `url` means. `create`: makes a folder that is not there, for its owner alone.
+/// The store that `url` means. `create`: makes a folder that is not there; see [`Access`].
 ///
 /// # Errors
 /// `Url` if it is invalid or names a file that cannot be read, and `NoRepository` if the directory does not exist.
@@ -71,15 +70,14 @@ fn options(url: &str) -> impl Iterator<Item = (&str, &str)> {
 
 fn open_folder(url: &str, path: &Path, create: bool) -> Result<Arc<dyn ObjectStore>, Error> {
     if create {
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
+        let made = Access::of_new(path).and_then(|access| access.create_dir_all(path));
         made.map_err(|error| Error::Url { url: url.into(), why: format!("cannot make the folder: {error}") })?;
     }
     if !path.is_dir() {
         return Err(Error::NoRepository { url: url.into() });
     }
-    let store = LocalFileSystem::new_with_prefix(path);
-    let store = store.map_err(|error| Error::Url { url: url.into(), why: error.to_string() })?;
-    Ok(Arc::new(store.with_fsync(true)))
+    let store = Directory::open(path).map_err(|error| Error::Url { url: url.into(), why: error.to_string() })?;
+    Ok(Arc::new(store))
 }
 
 /// Creates the store for `bucket/path?region=..&endpoint=..&path-style=..&ca-file=..&credentials-file=..`.

@@ -20,7 +20,7 @@ use crate::objects::{Listed, Objects};
 use crate::seal::{Identities, Keys, SUFFIX};
 use crate::{Error, location};
 
-const REPO: &str = "repo.json";
+pub(crate) const REPO: &str = "repo.json";
 /// Maximum size of a manifest, which does not include the list of chunks.
 pub(crate) const MANIFEST_LIMIT: u64 = 16 << 20;
 

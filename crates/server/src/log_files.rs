@@ -5,7 +5,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -120,8 +120,15 @@ impl RotatingFile {
     }
 }
 
-fn append(path: &Path) -> io::Result<File> {
+/// Opens a log file. A new one is private, because logs name keys and users; an existing one keeps its mode.
+pub fn append(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).mode(0o600).open(path)
+}
+
+/// Creates a file that is no more open than `original`.
+fn create_like(path: &Path, original: &Path) -> io::Result<File> {
+    let mode = fs::metadata(original)?.mode() & 0o666;
+    OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(path)
 }
 
 /// Splits `/var/log/etcd.log` into `etcd` and `.log`.
@@ -151,7 +158,7 @@ fn tidy(path: &Path, rotation: &Rotation) -> io::Result<()> {
             fs::remove_file(&file)?;
         } else if rotation.compress && !name.ends_with(".gz") {
             let compressed = folder.join(format!("{name}.gz"));
-            let mut encoder = GzEncoder::new(File::create(&compressed)?, Compression::default());
+            let mut encoder = GzEncoder::new(create_like(&compressed, &file)?, Compression::default());
             io::copy(&mut File::open(&file)?, &mut encoder)?;
             encoder.finish()?;
             fs::remove_file(&file)?;

@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::Write;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixDatagram;
@@ -48,7 +48,7 @@ pub fn init(config: &LogConfig) -> Result<(), String> {
                 path => {
                     let opened = match &config.rotation {
                         Some(rotation) => RotatingFile::open(Path::new(path), rotation.clone()).map(Sink::Rotating),
-                        None => OpenOptions::new().create(true).append(true).open(path).map(Sink::File),
+                        None => crate::log_files::append(Path::new(path)).map(Sink::File),
                     };
                     opened.map_err(|error| format!("cannot open log output {path:?}: {error}"))?
                 }

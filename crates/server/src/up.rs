@@ -10,6 +10,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use dolmen_cli::{Call, Failure, stdio};
+use dolmen_env::{Disk, RealDisk};
 use tokio::signal::unix::{SignalKind, signal};
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -87,9 +88,9 @@ impl Plan {
 
     fn start(&self, member: u16) -> Result<Child, String> {
         let dir = self.dir.join(format!("m{}", member + 1));
-        std::fs::create_dir_all(&self.dir).map_err(|error| format!("cannot make {}: {error}", self.dir.display()))?;
+        RealDisk.create_dir_all(&self.dir).map_err(|error| format!("cannot make {}: {error}", self.dir.display()))?;
         let path = self.log(member);
-        let log = std::fs::OpenOptions::new().create(true).append(true).open(&path);
+        let log = crate::log_files::append(&path);
         let log = log.map_err(|error| format!("cannot write {}: {error}", path.display()))?;
         let cluster: Vec<String> = (0..self.members).map(|i| format!("m{}={}", i + 1, self.peer_url(i))).collect();
         let program = std::env::current_exe().map_err(|error| error.to_string())?;

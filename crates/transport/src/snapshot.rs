@@ -5,6 +5,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -347,7 +348,7 @@ fn write_file(dir: &Path, index: u64, receiver: mpsc::Receiver<Part>) -> io::Res
 const UNSYNCED: u64 = 4 << 20;
 
 fn fill(path: &Path, mut receiver: mpsc::Receiver<Part>) -> io::Result<u64> {
-    let mut file = OpenOptions::new().write(true).create_new(true).open(path)?;
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     let (mut written, mut synced) = (0, 0);
     loop {
         match receiver.blocking_recv() {

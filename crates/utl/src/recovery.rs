@@ -252,7 +252,9 @@ pub fn write_snapshot(
     path: &Path,
     progress: &Progress<'_>,
 ) -> Result<(), Error> {
-    let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path);
+    // A leftover file would keep its mode and owner.
+    let _usually_absent = std::fs::remove_file(path);
+    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     let written = file.map_err(Error::Export).and_then(|file| {
         std::thread::scope(|scope| {
             let (enough, synced) = sync_channel(1);

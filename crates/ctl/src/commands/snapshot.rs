@@ -137,7 +137,9 @@ async fn save_to(client: &Client, endpoint: &str, file: &str) -> Result<String, 
 
 async fn save_by_way_of(client: &Client, endpoint: &str, file: &str, part_name: &str) -> Result<String, Failure> {
     let (path, part_path) = (path_of(file), path_of(part_name));
-    let open = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&part_path);
+    // A leftover file would pass its mode and owner on to the snapshot. A directory fails to open, in etcd's words.
+    let _usually_absent = fs::remove_file(&part_path);
+    let open = OpenOptions::new().write(true).create_new(!part_path.is_dir()).mode(0o600).open(&part_path);
     let mut part = open
         .map_err(|e| Failure::interrupted(format!("could not open {part_name} (open {part_name}: {})", io_text(&e))))?;
     LOGGER.log(

@@ -14,6 +14,7 @@ mod handshakes;
 mod idle;
 mod junk;
 mod messages;
+mod modes;
 mod ports;
 mod replaced;
 mod rescue;

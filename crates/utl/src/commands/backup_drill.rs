@@ -4,7 +4,7 @@
 
 use std::io::{Read, Write};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -189,7 +189,9 @@ struct Member<'s> {
 impl<'s> Member<'s> {
     fn start(scratch: &'s Path) -> Result<Self, Failure> {
         let wrong = |error| failed(format!("cannot start the member: {error}"));
-        let log = std::fs::File::create(scratch.join("log")).map_err(wrong)?;
+        let log =
+            std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(scratch.join("log"));
+        let log = log.map_err(wrong)?;
         // Runs this same program, even if its file has been replaced since it started. Flags for another member in the
         // environment are removed.
         let mut program = Program::new("/proc/self/exe");

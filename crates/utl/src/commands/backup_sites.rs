@@ -40,6 +40,13 @@ fn copy(call: &Call) -> Result<(), Failure> {
     let keep: Option<Keep> = rules.map(str::parse).transpose().map_err(|error| Failure::new(2, error))?;
     let (from, to) = (open(call)?, place(call.text("to")));
     let heirs = from.heirs().map_err(|error| refused(&error))?;
+    match dolmen_backup::restrict_access(&to) {
+        Ok(0) => {}
+        Ok(files) => complain(format!("warning: other users could read {files} files in {to}; they no longer can\n")),
+        Err(error) => {
+            complain(format!("warning: other users can read the backups: {error}; run chmod o-rwx on {to}\n"))
+        }
+    }
     let bar = Bar::bytes("copying", None);
     let copied = copy_all(&from, &heirs, &to, keep.as_ref(), &bar);
     bar.finish();

@@ -239,7 +239,24 @@ impl Place {
     }
 
     async fn look_around(self: Arc<Self>) -> Result<(), String> {
-        on_thread(move || self.find_newest().inspect_err(|error| self.failed(error))).await
+        on_thread(move || {
+            self.restrict_access();
+            self.find_newest().inspect_err(|error| self.failed(error))
+        })
+        .await
+    }
+
+    fn restrict_access(&self) {
+        let repository = &self.url;
+        match dolmen_backup::restrict_access(repository) {
+            Ok(0) => {}
+            Ok(files) => tracing::warn!(repository, files, "other users could read the backups; they no longer can"),
+            Err(error) => tracing::warn!(
+                repository,
+                %error,
+                "other users can read the backups; run chmod o-rwx on the repository, or encrypt it with encrypt-to"
+            ),
+        }
     }
 
     /// Only the leader runs drills, and not for encrypted backups, because members have no key.
