@@ -36,6 +36,8 @@ mod config_file;
 #[allow(dead_code)]
 #[path = "../../crates/server/src/flags.rs"]
 mod flags;
+#[path = "../../crates/server/src/libyaml.rs"]
+mod libyaml;
 #[allow(dead_code)]
 #[path = "../../crates/server/src/old_flags.rs"]
 mod old_flags;
@@ -45,6 +47,8 @@ mod urls;
 #[allow(dead_code)]
 #[path = "../../crates/server/src/values.rs"]
 mod values;
+#[path = "../../crates/server/src/yaml.rs"]
+mod yaml;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;

@@ -80,7 +80,7 @@ pub use pin::Pin;
 pub use probe::Ability;
 pub use prune::Pruning;
 pub use repository::{Finding, Repository};
-pub use retention::{Keep, KeepError, parse_size};
+pub use retention::{Keep, KeepError};
 pub use seal::Identities;
 pub use segment::Segment;
 pub use timeline::{Point, Run, Timeline};

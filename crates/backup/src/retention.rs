@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::str::FromStr;
 
+use dolmen_cli::units::{parse_duration, parse_size};
+
 use crate::Base;
 
 const HOUR_MS: u64 = 3_600_000;
@@ -26,49 +28,41 @@ pub struct Keep {
 
 /// An invalid rule.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "{0:?} is no rule of what to keep; these are: within=48h, hourly=24, daily=14, weekly=8, monthly=12, max-bytes=200GiB"
-)]
-pub struct KeepError(String);
+pub enum KeepError {
+    #[error(
+        "{0:?} is no rule of what to keep; these are: within=48h, hourly=24, daily=14, weekly=8, monthly=12, max-bytes=200GiB"
+    )]
+    Rule(String),
+    #[error("invalid rule {rule:?}: {why}")]
+    Value { rule: String, why: String },
+}
 
 impl FromStr for Keep {
     type Err = KeepError;
 
     fn from_str(text: &str) -> Result<Self, KeepError> {
         let mut keep = Self::default();
-        for rule in text.split(',').map(str::trim) {
-            let wrong = || KeepError(rule.to_owned());
+        for rule in text.split(',').map(str::trim).filter(|rule| !rule.is_empty()) {
+            let wrong = || KeepError::Rule(rule.to_owned());
+            let invalid = |why: &dyn ToString| KeepError::Value { rule: rule.to_owned(), why: why.to_string() };
             let (name, value) = rule.split_once('=').ok_or_else(wrong)?;
-            let count = || value.parse().map_err(|_| wrong());
-            match name {
-                "within" => keep.within_ms = scaled(value, TIMES).ok_or_else(wrong)?,
+            let count = || value.trim().parse().map_err(|_| wrong());
+            match name.trim() {
+                "within" => keep.within_ms = parse_duration(value).map_err(|why| invalid(&why))?.as_millis() as u64,
                 "hourly" => keep.hourly = count()?,
                 "daily" => keep.daily = count()?,
                 "weekly" => keep.weekly = count()?,
                 "monthly" => keep.monthly = count()?,
-                "max-bytes" => keep.max_bytes = scaled(value, SIZES).ok_or_else(wrong)?,
+                "max-bytes" => keep.max_bytes = parse_size(value).map_err(|why| invalid(&why))?,
                 _ => return Err(wrong()),
             }
         }
         // Rules that only keep the newest base are probably a mistake.
         if keep == (Self { max_bytes: keep.max_bytes, ..Self::default() }) {
-            return Err(KeepError(text.to_owned()));
+            return Err(KeepError::Rule(text.to_owned()));
         }
         Ok(keep)
     }
-}
-
-const TIMES: &[(&str, u64)] = &[("m", 60_000), ("h", HOUR_MS), ("d", DAY_MS)];
-const SIZES: &[(&str, u64)] = &[("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("TiB", 1 << 40), ("", 1)];
-
-/// Bytes as people write them: `4GiB`, or a number alone.
-pub fn parse_size(text: &str) -> Option<u64> {
-    scaled(text, SIZES)
-}
-
-fn scaled(text: &str, units: &[(&str, u64)]) -> Option<u64> {
-    let (number, unit) = units.iter().find_map(|(name, unit)| Some((text.strip_suffix(name)?, *unit)))?;
-    number.parse::<u64>().ok()?.checked_mul(unit)
 }
 
 impl Keep {
@@ -133,9 +127,17 @@ mod tests {
         let keep: Keep = "within=48h, hourly=1,daily=2,weekly=3,monthly=4,max-bytes=5GiB".parse().expect("rules");
         let all = Keep { within_ms: 48 * HOUR_MS, hourly: 1, daily: 2, weekly: 3, monthly: 4, max_bytes: 5 << 30 };
         assert_eq!(keep, all);
-        for wrong in
-            ["", "daily", "daily=x", "yearly=1", "within=3", "within=3s", "max-bytes=1GB", "max-bytes=5GiB", "daily=0"]
-        {
+        for wrong in [
+            "",
+            "daily",
+            "daily=x",
+            "yearly=1",
+            "within=3",
+            "within=3y",
+            "daily=1,max-bytes=1x",
+            "max-bytes=5GiB",
+            "daily=0",
+        ] {
             assert!(wrong.parse::<Keep>().is_err(), "{wrong}");
         }
     }
@@ -150,6 +152,14 @@ mod tests {
         assert_eq!(stay("weekly=9", 24 * 12), [24 * 4 - 1, 24 * 11 - 1, 24 * 12 - 1]);
         assert_eq!(stay("monthly=2", 24 * 40), [24 * 31 - 1, 24 * 40 - 1]);
         assert_eq!(stay("within=1m", 5), [4]);
+    }
+
+    #[test]
+    fn rules_take_the_usual_durations_and_sizes() {
+        let keep = Keep { within_ms: 90 * 60_000, daily: 2, max_bytes: 1_500_000_000, ..Keep::default() };
+        assert_eq!("within=1h30m, daily = 2, max-bytes=1.5 GB,\r\n".parse(), Ok(keep));
+        let refused = "within=48".parse::<Keep>().expect_err("no unit").to_string();
+        assert_eq!(refused, "invalid rule \"within=48\": 48 has no unit: write 48s, 48m, 48h or 48d");
     }
 
     #[test]

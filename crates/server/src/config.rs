@@ -240,6 +240,14 @@ impl Config {
             },
         )?;
         let for_archive = backup.as_ref().map_or(Duration::ZERO, backup::Settings::history_keep);
+        if nanos(values.duration("history-keep")) < for_archive {
+            let history_keep =
+                dolmen_cli::golang::format_duration(for_archive.as_nanos().try_into().unwrap_or(i64::MAX));
+            tracing::info!(
+                history_keep,
+                "history is kept longer than --history-keep, because backups are made from it"
+            );
+        }
         let set = |flag: &str| values.list(flag).into_iter().collect();
         Ok(Self {
             data_dir,
@@ -395,19 +403,18 @@ fn initial_cluster(values: &Values, name: &str, own: &[Url]) -> Result<BTreeMap<
     parse_initial_cluster(values.text("initial-cluster"))
 }
 
-/// Parses `NAME=URL,...`, where a name may be repeated.
+/// Parses `NAME=URL,...`, where a name may be repeated, or empty for a member that has not started yet.
 ///
 /// # Errors
 /// etcd's message.
 pub fn parse_initial_cluster(text: &str) -> Result<BTreeMap<String, Vec<String>>, String> {
     let mut cluster: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for part in text.split(',').filter(|part| !part.is_empty()) {
+    for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         let (name, url) = part
             .split_once('=')
-            .filter(|(name, _)| !name.is_empty())
             .ok_or_else(|| format!("error setting up initial cluster: invalid member {part:?}, expected name=url"))?;
-        let url = parse_url(url).map_err(|what| format!("error setting up initial cluster: {what}"))?;
-        cluster.entry(name.to_owned()).or_default().push(url.to_string());
+        let url = parse_url(url.trim()).map_err(|what| format!("error setting up initial cluster: {what}"))?;
+        cluster.entry(name.trim().to_owned()).or_default().push(url.to_string());
     }
     let mut seen = BTreeSet::new();
     for urls in cluster.values_mut() {
@@ -516,6 +523,7 @@ fn client_tls(values: &Values) -> Result<TlsInfo, String> {
         trusted_ca_file: optional_path(values, "trusted-ca-file"),
         client_cert_auth: values.boolean("client-cert-auth"),
         crl_file: optional_path(values, "client-crl-file"),
+        allowed_cns: values.common_names(crate::flags::CLIENT_ALLOWED_CN.name),
         allowed_hostnames: values.list("client-cert-allowed-hostname"),
         min_version,
         max_version,
@@ -534,7 +542,7 @@ fn peer_tls(values: &Values) -> Result<TlsInfo, String> {
         trusted_ca_file: optional_path(values, "peer-trusted-ca-file"),
         client_cert_auth: values.boolean("peer-client-cert-auth"),
         crl_file: optional_path(values, "peer-crl-file"),
-        allowed_cns: values.list("peer-cert-allowed-cn"),
+        allowed_cns: values.common_names("peer-cert-allowed-cn"),
         allowed_hostnames: values.list("peer-cert-allowed-hostname"),
         skip_client_san_verify: values.boolean("peer-skip-client-san-verification"),
         min_version,
@@ -551,6 +559,15 @@ mod tests {
     fn config(arguments: &[&str]) -> Result<Config, String> {
         let values = Values::of_arguments(arguments.iter().map(ToString::to_string)).map_err(|e| e.to_string())?;
         Config::new(&values)
+    }
+
+    #[test]
+    fn an_initial_cluster_may_be_folded_over_lines() {
+        let plain = parse_initial_cluster("a=http://a:1,b=http://b:1").expect("fine");
+        for text in ["a=http://a:1, b=http://b:1\n", "a= http://a:1 ,\r\nb = http://b:1,\r\n"] {
+            assert_eq!(parse_initial_cluster(text).as_ref(), Ok(&plain), "{text:?}");
+        }
+        assert_eq!(parse_initial_cluster("a=http://a:1,=http://b:1").expect("as in etcd")[""], ["http://b:1"]);
     }
 
     #[test]

@@ -1,15 +1,19 @@
-//! The configuration file: YAML or JSON, with flags as keys. It is read like etcd's: types are strict, unknown keys are
-//! ignored, durations are nanoseconds, and settings for TLS, sockets and discovery are in sections. Flags that etcd
-//! lacks also accept the values of the command line: `24h`, `4GiB`.
+//! The configuration file: YAML or JSON, with flags as keys. It is read like etcd's: types are strict, case is ignored,
+//! durations are nanoseconds, and settings for TLS, sockets and discovery are in sections. Flags that etcd lacks also
+//! accept the values of the command line: `24h`, `4GiB`.
+//!
+//! What etcd ignores must not prevent a start, but gets a warning: unknown keys, overridden ones, further documents.
 
+use std::collections::BTreeMap;
 use std::io::Read as _;
 
 use dolmen_cli::golang;
-use serde::Deserialize as _;
-use serde_json::{Map, Value};
 
-use crate::flags::{Flag, FlagKind, all, find};
-use crate::values::Values;
+use crate::flags::{CLIENT_ALLOWED_CN, Flag, FlagKind, all, find};
+use crate::libyaml::SyntaxError;
+use crate::old_flags::{Now, find_old};
+use crate::values::{Severity, Values};
+use crate::yaml::{self, Entry, Map, Value};
 
 /// Size limit of the file in bytes.
 const MAX_BYTES: u64 = 1 << 20;
@@ -30,6 +34,7 @@ const SECTIONS: &[(&str, &str, Keys)] = &[
             ("client-cert-auth", "client-cert-auth"),
             ("trusted-ca-file", "trusted-ca-file"),
             ("auto-tls", "auto-tls"),
+            ("allowed-cn", CLIENT_ALLOWED_CN.name),
             ("allowed-hostname", "client-cert-allowed-hostname"),
         ],
     ),
@@ -49,6 +54,9 @@ const SECTIONS: &[(&str, &str, Keys)] = &[
             ("skip-client-san-verification", "peer-skip-client-san-verification"),
         ],
     ),
+    // Go matches fields without a key by their names. This is etcd's only way to name a revocation list in a file.
+    ("ClientTLSInfo", "transport.TLSInfo", &[("CRLFile", "client-crl-file")]),
+    ("PeerTLSInfo", "transport.TLSInfo", &[("CRLFile", "peer-crl-file")]),
     (
         "socket-options",
         "transport.SocketOpts",
@@ -112,10 +120,15 @@ const TAKEN_APART: &[&str] = &[
     "peer-transport-security",
 ];
 
-/// Whether a duration may be written as `24h`, which etcd refuses in a file.
-fn is_own(flag: &Flag) -> bool {
-    ["history-", "backup-", "scrub-"].iter().any(|begin| flag.name.starts_with(begin))
-}
+/// The sections that etcd does not have.
+const OWN_SECTIONS: [&str; 2] = ["history", "backup"];
+
+/// In Dolmen's own durations, a bare number below this means seconds. Larger ones are nanoseconds, as in etcd's keys.
+const SECONDS_BELOW: f64 = 1e8;
+
+/// A key that contains one of these is about who may connect.
+const SECURITY_WORDS: &[&str] =
+    &["allow", "auth", "ca-file", "cert", "cipher", "cors", "crl", "secur", "tls", "whitelist"];
 
 /// Flags that have no key: etcd does not read them from a file.
 const NO_KEY: &[&str] = &[
@@ -138,12 +151,13 @@ pub fn read(path: &str) -> Result<Values, String> {
         std::io::ErrorKind::PermissionDenied => format!("open {path}: permission denied"),
         _ => format!("read {path}: {error}"),
     };
-    let mut text = String::new();
+    let mut bytes = Vec::new();
     let file = std::fs::File::open(path).map_err(shown)?;
-    let length = file.take(MAX_BYTES + 1).read_to_string(&mut text).map_err(shown)?;
+    let length = file.take(MAX_BYTES + 1).read_to_end(&mut bytes).map_err(shown)?;
     if length as u64 > MAX_BYTES {
         return Err(format!("read {path}: larger than {MAX_BYTES} bytes"));
     }
+    let text = yaml::decode(&bytes).map_err(|why| format!("read {path}: {why}; save it as UTF-8"))?;
     let mut values = parse(&text)?;
     values.set_file(path.to_owned());
     Ok(values)
@@ -154,27 +168,19 @@ pub fn read(path: &str) -> Result<Values, String> {
 /// # Errors
 /// The reason why the file cannot be used, in etcd's words.
 pub fn parse(text: &str) -> Result<Values, String> {
-    // Go reads the first document of several, and passes over the mark that Windows' editors put before it.
-    let first = yaml_serde::Deserializer::from_str(text.trim_start_matches('\u{feff}')).next();
-    let whole = first.map_or(Ok(Value::Null), Value::deserialize);
-    let whole = whole.map_err(|error| format!("error converting YAML to JSON: yaml: {error}"))?;
-    let mut values = Values::default();
-    let top = match whole {
-        Value::Null => return Ok(values),
-        Value::Object(top) => top,
-        other => return Err(unfit(&other, "value", "embed.configYAML")),
-    };
-    for flag in all().filter(|flag| !NO_KEY.contains(&flag.name)) {
-        take(&mut values, flag, text, &top, "", flag.name)?;
+    let document = yaml::parse(text).map_err(|error| syntax(text, &error))?;
+    let mut reader = Reader::default();
+    if let Some(line) = document.ignored_from {
+        let text = "everything from here on is ignored, because the first YAML document has ended; remove the --- or ... \
+                    above it, or indent it like the first key";
+        reader.note(Severity::Security, line, text);
     }
-    for (path, _, keys) in SECTIONS {
-        let Some(section) = section(&top, path)? else { continue };
-        for (key, name) in *keys {
-            if let Some(flag) = find(name) {
-                take(&mut values, flag, text, section, path, key)?;
-            }
-        }
+    match &document.root {
+        Value::Null => return Ok(reader.values),
+        Value::Map(top) => reader.section("", top)?,
+        other => return Err(unfit(other, "value", "embed.configYAML")),
     }
+    let mut values = reader.values;
     // A file that sets where to listen but not what to advertise keeps the default; on the command line that is an
     // error.
     if let Some(flag) = find("advertise-client-urls").filter(|flag| !values.is_given(flag.name)) {
@@ -183,121 +189,256 @@ pub fn parse(text: &str) -> Result<Values, String> {
     Ok(values)
 }
 
-/// The value of a key; like Go, ignores case if there is no exact match.
-fn get<'a>(map: &'a Map<String, Value>, key: &str) -> Option<&'a Value> {
-    map.get(key).or_else(|| map.iter().find(|(name, _)| name.eq_ignore_ascii_case(key)).map(|(_, value)| value))
+fn syntax(text: &str, SyntaxError { line, problem }: &SyntaxError) -> String {
+    let place = if *line == 1 { String::new() } else { format!("line {line}: ") };
+    let indentation = text.lines().nth(line - 1).unwrap_or_default().trim_start_matches(' ');
+    let hint = if indentation.starts_with('\t') { " (indent with spaces, not tabs)" } else { "" };
+    format!("error converting YAML to JSON: yaml: {place}{problem}{hint}")
 }
 
-/// The section with a dotted path, if it exists.
-fn section<'a>(top: &'a Map<String, Value>, path: &str) -> Result<Option<&'a Map<String, Value>>, String> {
-    let mut map = top;
-    for name in path.split('.') {
-        map = match get(map, name) {
-            // etcd ignores empty sections, except this one.
-            Some(Value::Null) if name == "peer-transport-security" => return Err(format!("invalid {name}")),
-            None | Some(Value::Null) => return Ok(None),
-            Some(Value::Object(inside)) => inside,
-            Some(other) => {
-                let (outer, name) = path.rsplit_once('.').unwrap_or(("", path));
-                return Err(unfit(other, &field(outer, name), section_type(path)));
+#[derive(Default)]
+struct Reader {
+    values: Values,
+    /// The line that has set each flag.
+    lines: BTreeMap<&'static str, usize>,
+}
+
+impl Reader {
+    fn note(&mut self, severity: Severity, line: usize, text: &str) {
+        self.values.note(severity, format!("configuration file, line {line}: {text}"));
+    }
+
+    /// Warns that a key's value is not used.
+    fn dropped(&mut self, key: &str, line: usize, text: &str) {
+        let key = key.to_ascii_lowercase();
+        let guards = SECURITY_WORDS.iter().any(|word| key.contains(word));
+        self.note(if guards { Severity::Security } else { Severity::Warning }, line, text);
+    }
+
+    fn overridden(&mut self, key: &str, line: usize, by: usize) {
+        self.dropped(key, line, &format!("{key:?} is ignored, because line {by} overrides it; keep one of them"));
+    }
+
+    /// Reads the section with a dotted path, or the top level. Keys that differ in case all count, as in Go.
+    fn section(&mut self, path: &str, map: &Map) -> Result<(), String> {
+        let mut sections = Vec::new();
+        for (written, entry) in map {
+            let whole = dotted(path, written);
+            let mut paths = SECTIONS.iter().map(|(path, ..)| *path).filter(|_| !written.contains('.'));
+            if let Some(inner) = paths.find(|inner| inner.eq_ignore_ascii_case(&whole)) {
+                sections.push((inner, &entry.value));
+            } else if let Some((key, flag)) = keys(path).find(|(key, _)| key.eq_ignore_ascii_case(written)) {
+                self.set(path, key, flag, entry)?;
+            } else {
+                self.unknown(path, written, entry);
+                continue;
             }
-        };
+            if let Some(line) = entry.overridden {
+                self.overridden(&whole, line, entry.line);
+            }
+        }
+        // Last, because a key in a section overrides the same flag at the top level.
+        for (inner, value) in sections {
+            match value {
+                Value::Map(map) => self.section(inner, map)?,
+                // etcd ignores empty sections, except this one.
+                Value::Null if inner == "peer-transport-security" => return Err(format!("invalid {inner}")),
+                Value::Null => {}
+                _ if OWN_SECTIONS.contains(&inner) => {
+                    let keys: Vec<&str> = keys(inner).map(|(key, _)| key).collect();
+                    return Err(format!("invalid {inner}: expected a section with the keys {}", keys.join(", ")));
+                }
+                other => {
+                    let name = inner.rsplit('.').next().unwrap_or(inner);
+                    return Err(unfit(other, &field(path, name), section_type(inner)));
+                }
+            }
+        }
+        Ok(())
     }
-    Ok(Some(map))
+
+    fn unknown(&mut self, path: &str, key: &str, entry: &Entry) {
+        let advice = advice(path, key);
+        // By convention, these hold what other keys refer to.
+        let is_template = advice.is_none() && (entry.has_anchor || key.starts_with("x-"));
+        if !is_template && entry.value != Value::Null {
+            let (whole, advice) = (dotted(path, key), advice.map(|text| format!("; {text}")).unwrap_or_default());
+            let text = format!("unknown key {whole:?} is ignored{advice}");
+            self.dropped(&format!("{whole}{advice}"), entry.line, &text);
+        }
+    }
+
+    fn set(&mut self, path: &str, key: &str, flag: &'static Flag, entry: &Entry) -> Result<(), String> {
+        let before = (self.values.text(flag.name).to_owned(), self.lines.get(flag.name).copied());
+        match (flag.kind, &entry.value) {
+            (_, Value::Null) => return Ok(()),
+            (FlagKind::List, Value::List(items)) => {
+                let item = |item| list_item(item).ok_or_else(|| wrong_type(item, path, key, flag, "string"));
+                let items = items.iter().map(item).collect::<Result<Vec<_>, _>>()?;
+                if items.is_empty() {
+                    return Ok(());
+                }
+                self.values.give_list(flag, items);
+            }
+            (_, value) => {
+                let text = self.text(&dotted(path, key), flag, entry);
+                let text = text.ok_or_else(|| wrong_type(value, path, key, flag, go_type(flag)))?;
+                let Some(text) = checked(key, flag, text)? else { return Ok(()) };
+                self.values.give(flag, text);
+            }
+        }
+        self.lines.insert(flag.name, entry.line);
+        if let (text, Some(line)) = before
+            && text != self.values.text(flag.name)
+        {
+            self.overridden(flag.name, line, entry.line);
+        }
+        Ok(())
+    }
+
+    /// A scalar in the form of the command line; `None`: it has the wrong type.
+    fn text(&mut self, key: &str, flag: &Flag, entry: &Entry) -> Option<String> {
+        match (flag.kind, &entry.value) {
+            (FlagKind::Bool, Value::Bool(_, value)) => Some(value.to_string()),
+            (FlagKind::Int, value) => Some(i64::try_from(whole_number(value)?).ok()?.to_string()),
+            (FlagKind::Uint, value) => Some(u64::try_from(whole_number(value)?).ok()?.to_string()),
+            (FlagKind::Size, value @ (Value::Number(text, _) | Value::Text(text))) => {
+                Some(whole_number(value).map_or_else(|| text.to_string(), |bytes| bytes.to_string()))
+            }
+            (FlagKind::Duration, Value::Number(_, nanos)) => i64::try_from((*nanos)?).ok().map(golang::format_duration),
+            (FlagKind::OwnDuration, Value::Number(text, _) | Value::Text(text)) => {
+                let Some((nanos, unit)) = bare_duration(text.trim()) else { return Some(text.to_string()) };
+                let meant = golang::format_duration(nanos);
+                if nanos != 0 {
+                    let note = format!("{key}: {} has no unit and is read as {unit}: {meant}", text.trim());
+                    self.note(Severity::Info, entry.line, &note);
+                }
+                Some(meant)
+            }
+            (FlagKind::List, Value::Text(text)) if is_own(flag) => Some(text.to_string()),
+            (FlagKind::Text | FlagKind::Urls, value) => string(value),
+            _ => None,
+        }
+    }
 }
 
-fn take(
-    values: &mut Values,
-    flag: &Flag,
-    text: &str,
-    map: &Map<String, Value>,
-    path: &str,
-    key: &str,
-) -> Result<(), String> {
-    let Some(value) = get(map, key).filter(|value| !value.is_null()) else { return Ok(()) };
-    let old = value.as_str().and_then(|word| old_bool(word).filter(|_| is_plain(text, key, word)));
-    let value = &old.map_or_else(|| value.clone(), Value::Bool);
-    let text = as_text(flag, value).ok_or_else(|| {
-        let odd_word = value.as_array().and_then(|words| words.iter().find(|word| !word.is_string()));
-        match odd_word.filter(|_| flag.kind == FlagKind::List) {
-            Some(word) => unfit(word, &field(path, key), "string"),
-            None => unfit(value, &field(path, key), go_type(flag)),
-        }
+fn dotted(path: &str, key: &str) -> String {
+    if path.is_empty() { key.to_owned() } else { format!("{path}.{key}") }
+}
+
+/// Whether a flag belongs to a section that etcd does not have.
+fn is_own(flag: &Flag) -> bool {
+    OWN_SECTIONS.iter().any(|section| flag.name.starts_with(section))
+}
+
+/// The keys of a section or of the top level, and their flags.
+fn keys(path: &str) -> impl Iterator<Item = (&'static str, &'static Flag)> {
+    let top = all().filter(move |flag| path.is_empty() && !NO_KEY.contains(&flag.name)).map(|flag| (flag.name, flag));
+    let inside = SECTIONS.iter().filter(move |(section, ..)| *section == path).flat_map(|(_, _, keys)| *keys);
+    let flag = |name| find(name).or((name == CLIENT_ALLOWED_CN.name).then_some(&CLIENT_ALLOWED_CN));
+    top.chain(inside.filter_map(move |(key, name)| Some((*key, flag(*name)?))))
+}
+
+/// What to write instead of an unknown key.
+fn advice(path: &str, key: &str) -> Option<String> {
+    // No key is this long, and comparing takes time.
+    let key: String = key.trim().chars().take(64).map(|c| if c == '_' { '-' } else { c }).collect();
+    match find_old(&key).filter(|_| path.is_empty()) {
+        Some(Now::Flag(name)) => return Some(format!("it is now called {name:?}")),
+        Some(Now::Gate(gate)) => return Some(format!("use \"feature-gates: {gate}=true\"")),
+        Some(Now::Gone(_, why)) => return Some(why.to_owned()),
+        None => {}
+    }
+    let distance = |name: &str| dolmen_cli::distance(&key, name);
+    let here = keys(path).map(|(key, flag)| (distance(key).min(distance(flag.name)), key));
+    let sections = SECTIONS.iter().map(|(section, ..)| section.rsplit_once('.').unwrap_or(("", section)));
+    let sections = sections.filter(|(outer, _)| *outer == path).map(|(_, name)| (distance(name), name));
+    let (slips, nearest) = here.chain(sections).min()?;
+    let paths = std::iter::once("").chain(SECTIONS.iter().map(|(path, ..)| *path));
+    let everywhere = paths.flat_map(|path| keys(path).map(move |(key, flag)| (path, key, flag)));
+    let elsewhere: Vec<String> = everywhere
+        .filter(|(_, known, flag)| known.eq_ignore_ascii_case(&key) || flag.name == key)
+        .map(|(path, key, _)| match path {
+            "" => format!("{key:?} at the top level"),
+            _ => format!("{key:?} in the section {path:?}"),
+        })
+        .collect();
+    if slips > 0 && !elsewhere.is_empty() {
+        return Some(format!("did you mean {}?", elsewhere.join(" or ")));
+    }
+    // Short names allow fewer differences.
+    let is_near = slips <= if key.len() < 6 { 1 } else { 2 };
+    (is_near || OWN_SECTIONS.contains(&path)).then(|| format!("did you mean {nearest:?}?"))
+}
+
+/// Checks a value; `None` if it stands for the default.
+fn checked(key: &str, flag: &Flag, text: String) -> Result<Option<String>, String> {
+    let empty_is_default = matches!(flag.kind, FlagKind::Urls | FlagKind::List)
+        || matches!(flag.name, "initial-cluster-state" | "cors" | "host-whitelist");
+    if text.is_empty() && empty_is_default {
+        return Ok(None);
+    }
+    flag.check(&text).map_err(|error| match flag.kind {
+        FlagKind::Urls => format!("unexpected error setting up {key}: {error}"),
+        _ if flag.name == "initial-cluster-state" => format!("unexpected clusterState {text:?}"),
+        _ => format!("invalid value {text:?} for {}: {error}", flag.name),
     })?;
-    // Nothing is the default there, and not an empty list of URLs.
-    if text.is_empty() && matches!(flag.kind, FlagKind::Urls | FlagKind::List) {
-        return Ok(());
-    }
-    if flag.name == "initial-cluster-state" {
-        if text.is_empty() {
-            return Ok(());
-        }
-        flag.check(&text).map_err(|_| format!("unexpected clusterState {text:?}"))?;
-    }
-    if matches!(flag.kind, FlagKind::Duration | FlagKind::Size) {
-        flag.check(&text).map_err(|error| format!("invalid value {text:?} for {}: {error}", flag.name))?;
-    }
-    if flag.kind == FlagKind::Urls {
-        flag.check(&text).map_err(|error| format!("unexpected error setting up {key}: {error}"))?;
-    }
     // A validity of 0 is only an error on the command line.
-    let text = if flag.name == "self-signed-cert-validity" && text == "0" { "1".to_owned() } else { text };
-    values.give(flag, text);
-    Ok(())
+    Ok(Some(if flag.name == "self-signed-cert-validity" && text == "0" { "1".to_owned() } else { text }))
 }
 
-/// The value in the form of the command line; `None`: it has the wrong type.
-fn as_text(flag: &Flag, value: &Value) -> Option<String> {
-    match (flag.kind, value) {
-        (FlagKind::Bool, Value::Bool(value)) => Some(value.to_string()),
-        (FlagKind::Int | FlagKind::Uint, value) => {
-            let number = whole_number(value)?;
-            (flag.kind == FlagKind::Int || number >= 0).then(|| number.to_string())
-        }
-        (FlagKind::Size, value) => {
-            let number = whole_number(value).filter(|number| *number >= 0).map(|number| number.to_string());
-            number.or_else(|| value.as_str().map(str::to_owned))
-        }
-        (FlagKind::Duration, Value::String(text)) if is_own(flag) => Some(text.clone()),
-        (FlagKind::Duration, Value::Number(number)) => number.as_i64().map(golang::format_duration),
-        (FlagKind::Text | FlagKind::Urls, Value::String(text)) => Some(text.clone()),
-        (FlagKind::List, Value::Array(words)) => {
-            let words: Option<Vec<&str>> = words.iter().map(Value::as_str).collect();
-            words.map(|words| words.join(","))
-        }
-        _ => None,
+/// The nanoseconds that a number without a unit means in Dolmen's own keys, and the unit that it is read in.
+fn bare_duration(text: &str) -> Option<(i64, &'static str)> {
+    let Value::Number(_, whole) = yaml::number(text)? else { return None };
+    let number = whole.map(|whole| whole as f64).or_else(|| text.replace('_', "").parse().ok())?;
+    if number.abs() >= SECONDS_BELOW {
+        return Some((i64::try_from(whole?).ok()?, "nanoseconds"));
     }
+    let nanos = whole.map_or((number * 1e9).round() as i64, |seconds| seconds as i64 * 1_000_000_000);
+    Some((nanos, "seconds"))
 }
 
-/// Parses the other words that YAML 1.1 takes for true and false unless they are quoted.
-fn old_bool(word: &str) -> Option<bool> {
-    match word {
-        "y" | "Y" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" => Some(true),
-        "n" | "N" | "no" | "No" | "NO" | "off" | "Off" | "OFF" => Some(false),
-        _ => None,
-    }
+/// Whether a number is a string in YAML 1.2: `007`, `1_000`. Either meaning is accepted, with or without quotes.
+fn is_string_too(number: &str) -> bool {
+    number.contains('_') || (number.starts_with('0') && number.len() > 1 && number.bytes().all(|b| b.is_ascii_digit()))
 }
 
-/// Whether a key's value is written without quotes, which the parser does not report.
-fn is_plain(text: &str, key: &str, word: &str) -> bool {
-    text.split(key).skip(1).any(|rest| {
-        let rest = rest.trim_start_matches(['"', '\'', ' ']);
-        rest.strip_prefix(':').is_some_and(|rest| rest.trim_start().starts_with(word))
-    })
-}
-
-/// An integer as YAML 1.1 has it: also `8e9`, `8_000` and, in octal, `0100`.
-fn whole_number(value: &Value) -> Option<i64> {
+fn whole_number(value: &Value) -> Option<i128> {
     match value {
-        Value::Number(number) => {
-            let whole = |number: &f64| number.fract() == 0.0 && number.abs() < 9e15;
-            number.as_i64().or_else(|| number.as_f64().filter(whole).map(|number| number as i64))
-        }
-        Value::String(text) if text.contains('_') || text.starts_with('0') => {
-            golang::parse_int(&text.replace('_', ""), 0).ok()
-        }
+        Value::Number(_, whole) => *whole,
+        Value::Text(text) if text.contains('_') || text.starts_with('0') => whole_number(&yaml::number(text)?),
         _ => None,
     }
+}
+
+fn string(value: &Value) -> Option<String> {
+    match value {
+        Value::Text(text) => Some(text.to_string()),
+        Value::Number(text, _) if is_string_too(text) => Some(text.to_string()),
+        _ => None,
+    }
+}
+
+/// Like [`string`]; in a list, `y` and `no` are words as in YAML 1.2.
+fn list_item(value: &Value) -> Option<String> {
+    match value {
+        Value::Null => Some(String::new()),
+        Value::Bool(text, value) if !text.eq_ignore_ascii_case(&value.to_string()) => Some(text.to_string()),
+        other => string(other),
+    }
+}
+
+/// The message for a value of the wrong type: etcd's, unless the key is Dolmen's own.
+fn wrong_type(value: &Value, path: &str, key: &str, flag: &Flag, wanted: &str) -> String {
+    let expected = match flag.kind {
+        FlagKind::OwnDuration => "a duration such as 30s, 1h30m or 7d",
+        FlagKind::Size => "a size such as 500MB or 4GiB",
+        FlagKind::List if is_own(flag) => "a path or URL, or a list of them",
+        _ if flag.name == "backup-keep" => "a string such as within=48h,daily=14",
+        _ if is_own(flag) => "a string in quotes",
+        _ => return unfit(value, &field(path, key), wanted),
+    };
+    format!("invalid value for {}: expected {expected}", dotted(path, key))
 }
 
 /// The type of a section, or of the whole file.
@@ -308,7 +449,7 @@ fn section_type(path: &str) -> &'static str {
 /// A key as in Go's error messages: its type, the surrounding type, and its path.
 fn field(path: &str, key: &str) -> String {
     let (_, own) = section_type(path).split_once('.').unwrap_or_default();
-    let whole = if path.is_empty() { key.to_owned() } else { format!("{path}.{key}") };
+    let whole = dotted(path, key);
     let top = whole.split('.').next().unwrap_or_default();
     let around = if TAKEN_APART.contains(&top) { "configJSON" } else { "Config" };
     format!("struct field {own}.{around}.{whole}")
@@ -318,12 +459,12 @@ fn field(path: &str, key: &str) -> String {
 fn unfit(value: &Value, into: &str, wanted: &str) -> String {
     let found = match value {
         Value::Null => "null".to_owned(),
-        Value::Bool(_) => "bool".to_owned(),
-        Value::Number(number) if wanted.contains("int") => format!("number {number}"),
-        Value::Number(_) => "number".to_owned(),
-        Value::String(_) => "string".to_owned(),
-        Value::Array(_) => "array".to_owned(),
-        Value::Object(_) => "object".to_owned(),
+        Value::Bool(..) => "bool".to_owned(),
+        Value::Number(number, _) if wanted.contains("int") => format!("number {number}"),
+        Value::Number(..) => "number".to_owned(),
+        Value::Text(_) => "string".to_owned(),
+        Value::List(_) => "array".to_owned(),
+        Value::Map(_) => "object".to_owned(),
     };
     format!(
         "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal {found} into Go {into} of type {wanted}"
@@ -338,7 +479,7 @@ fn go_type(flag: &Flag) -> &'static str {
         (FlagKind::Bool, _) => "bool",
         (FlagKind::Int, _) => "int",
         (FlagKind::Uint | FlagKind::Size, _) => "uint",
-        (FlagKind::Duration, _) => "time.Duration",
+        (FlagKind::Duration | FlagKind::OwnDuration, _) => "time.Duration",
         (FlagKind::List, _) => "[]string",
         (FlagKind::Text | FlagKind::Urls, _) => "string",
     }
@@ -352,7 +493,7 @@ mod tests {
     fn every_flag_but_a_few_has_a_key() {
         let nested: Vec<&str> = SECTIONS.iter().flat_map(|(_, _, keys)| *keys).map(|(_, name)| *name).collect();
         for name in nested.iter().chain(NO_KEY) {
-            assert!(find(name).is_some(), "{name}");
+            assert!(find(name).is_some() || *name == CLIENT_ALLOWED_CN.name, "{name}");
         }
     }
 
@@ -405,19 +546,111 @@ mod tests {
         assert_eq!((values.text("backup-keep"), values.text("scrub-interval")), ("daily=7", "12h"));
         let refused = |text: &str| parse(text).expect_err(text);
         assert_eq!(
-            refused("history: {keep: 1d}"),
-            "invalid value \"1d\" for history-keep: parse error: write 24h, 90m or 30s"
+            refused("history: {keep: 1y}"),
+            "invalid value \"1y\" for history-keep: unknown unit \"y\": use ms, s, m, h, d (24 hours) or w (7 days)"
         );
-        assert!(refused("history-max-bytes: 4GB").ends_with("write 4GiB, 500MiB or a number of bytes"));
-        assert!(
-            refused("history: 24h").contains("cannot unmarshal string into Go struct field configYAML.Config.history")
+        assert!(refused("history-max-bytes: -1").ends_with("or a number of bytes"));
+        assert_eq!(refused("history: 24h"), "invalid history: expected a section with the keys keep, max-bytes");
+        assert_eq!(
+            refused("backup: {rpo: no}"),
+            "invalid value for backup.rpo: expected a duration such as 30s, 1h30m or 7d"
         );
+        let values = parse("history: {keep: 1d, max-bytes: 4 GB}\nbackup: {repo: /backups}").expect("fine");
+        assert_eq!(
+            (values.duration("history-keep"), values.bytes("history-max-bytes")),
+            (86_400_000_000_000, 4_000_000_000)
+        );
+        assert_eq!(values.list("backup-repo"), ["/backups"]);
         for (path, _, keys) in &SECTIONS[SECTIONS.len() - 2..] {
             for flag in all() {
                 let Some(key) = flag.name.strip_prefix(path).and_then(|rest| rest.strip_prefix('-')) else { continue };
                 assert!(keys.contains(&(key, flag.name)), "{} has no key", flag.name);
             }
         }
+    }
+
+    /// The only note about a file.
+    fn note(text: &str) -> (Severity, String) {
+        let values = parse(text).expect(text);
+        let [(severity, note)] = values.notes() else { panic!("{text}: {:?}", values.notes()) };
+        (*severity, note.trim_start_matches("configuration file, ").to_owned())
+    }
+
+    #[test]
+    fn a_bare_number_is_seconds_only_in_our_own_keys() {
+        for (written, millis) in [
+            ("3600", 3_600_000),
+            ("'3600'", 3_600_000),
+            ("1.5", 1_500),
+            ("86_400", 86_400_000),
+            ("99999999", 99_999_999_000),
+            ("100000000", 100),
+            ("5e9", 5_000),
+        ] {
+            let values = parse(&format!("backup: {{interval: {written}}}\nscrub-interval: {written}")).expect(written);
+            assert_eq!(
+                ["backup-interval", "scrub-interval"].map(|flag| values.duration(flag)),
+                [millis * 1_000_000; 2]
+            );
+        }
+        let read = "line 2: backup.interval: 3600 has no unit and is read as seconds: 1h0m0s";
+        assert_eq!(note("backup:\n  interval: 3600"), (Severity::Info, read.to_owned()));
+        assert_eq!(parse("corrupt-check-time: 3600").expect("etcd's key").duration("corrupt-check-time"), 3600);
+    }
+
+    #[test]
+    fn security_settings_arrive_however_they_are_written() {
+        for text in [
+            "common: &ca {client-cert-auth: true}\nclient-transport-security:\n  <<: *ca\n  cert-file: c",
+            "x-all: &all {client-transport-security: {client-cert-auth: on}}\n<<: *all",
+            "a: &a {client-cert-auth: yes}\nb: &b {client-cert-auth: no}\nclient-transport-security: {<<: [*a, *b]}",
+            "peer-transport-security: &tls {client-cert-auth: true}\nclient-transport-security: *tls",
+            "pre-vote: &t yes\nclient-transport-security: {client-cert-auth: *t}",
+            "Client-Transport-Security: {CLIENT-CERT-AUTH: true}\nclient-transport-security: {cert-file: c}",
+            "client-transport-security: {Client-Cert-Auth: true, client-cert-auth: ~}",
+            "\u{feff}---\r\nclient-transport-security:\r\n  client-cert-auth: true\r\n---\r\n",
+        ] {
+            let values = parse(text).expect(text);
+            assert!(values.boolean("client-cert-auth"), "{text}");
+            assert_eq!(values.notes(), [], "{text}");
+        }
+        let text = "client-transport-security: {allowed-cn: ['Doe, Jo', '']}\nClientTLSInfo: {CRLFile: c}\npeertlsinfo: {crlfile: p}";
+        let values = parse(text).expect("fine");
+        assert_eq!(values.common_names(CLIENT_ALLOWED_CN.name), ["Doe, Jo", ""]);
+        assert_eq!((values.text("client-crl-file"), values.text("peer-crl-file")), ("c", "p"));
+    }
+
+    #[test]
+    fn what_etcd_ignores_gets_a_warning() {
+        use Severity::{Security, Warning};
+        let tls = "client-transport-security";
+        for (text, severity, begin, end) in [
+            ("backup: {repos: /b}".into(), Warning, "line 1: unknown key \"backup.repos\"", "did you mean \"repo\"?"),
+            ("backup: {backup-repo: /b}".into(), Warning, "line 1: unknown", "did you mean \"repo\"?"),
+            ("history: {maximum-size: 1}".into(), Warning, "line 1: unknown", "did you mean \"max-bytes\"?"),
+            ("backup:\nrepo: /b".into(), Warning, "line 2: unknown", "\"repo\" in the section \"backup\"?"),
+            ("backups: &b {repo: /b}".into(), Warning, "line 1: unknown", "did you mean \"backup\"?"),
+            ("experimental-max-learners: 2".into(), Warning, "line 1: unknown", "now called \"max-learners\""),
+            ("client-crl-file: c".into(), Security, "line 1: unknown", "in the section \"ClientTLSInfo\"?"),
+            (format!("{tls}:\n  client_cert_auth: true"), Security, "line 2: unknown", "\"client-cert-auth\"?"),
+            (format!("{tls}:\n  tls-min-version: TLS1.3"), Security, "line 2: unknown", "at the top level?"),
+            (format!("{tls}:\n\u{a0}\u{a0}client-cert-auth: true"), Security, "line 2: unknown key \"\\u{a0}", "?"),
+            (
+                format!("{tls}: {{auto-tls: true}}\n{tls}:"),
+                Security,
+                "line 1: ",
+                "line 2 overrides it; keep one of them",
+            ),
+            (format!("a: &a {{auto-tls: no}}\n{tls}:\n  auto-tls: yes\n  <<: *a"), Security, "line 3: ", "one of them"),
+            (format!("auto-tls: true\n{tls}: {{auto-tls: false}}"), Security, "line 1: ", "one of them"),
+            ("Name: a\nname: b".into(), Warning, "line 1: \"name\" is ignored", "one of them"),
+            ("name: a\n---\nauto-tls: true".into(), Security, "line 3: everything", "first key"),
+            (" name: a\nauto-tls: true".into(), Security, "line 2: everything", "first key"),
+        ] {
+            let (found, note) = note(&text);
+            assert!(found == severity && note.starts_with(begin) && note.ends_with(end), "{text}: {found:?} {note}");
+        }
+        assert!(parse("backup:\n\trepo: /b").expect_err("a tab").ends_with("(indent with spaces, not tabs)"));
     }
 
     #[test]

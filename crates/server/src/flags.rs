@@ -4,6 +4,7 @@
 //! [`FLAGS`] has every flag that etcd 3.7 registers. [`crate::values`] reads them, [`crate::config`] interprets them.
 
 use dolmen_cli::golang;
+use dolmen_cli::units::{self, DurationError};
 
 /// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,10 +16,12 @@ pub enum FlagKind {
     List,
     Int,
     Uint,
-    /// A number of bytes, such as `4GiB` or `4096`.
+    /// A number of bytes, such as `4GiB`, `4 GB` or `4096`.
     Size,
     /// Go's form, `1h2m3.5s`; in a file nanoseconds.
     Duration,
+    /// A duration of a flag that etcd lacks: also `7d` or `90 min`, in a file as well.
+    OwnDuration,
     /// Comma-separated URLs, in the configuration file as well.
     Urls,
 }
@@ -109,13 +112,13 @@ pub const FLAGS: &[Group] = &[
             ),
             flag(
                 "scrub-interval",
-                FlagKind::Duration,
+                FlagKind::OwnDuration,
                 "24h0m0s",
                 "In which the whole store is read once to find damage; 0 never does.",
             ),
             flag(
                 "history-keep",
-                FlagKind::Duration,
+                FlagKind::OwnDuration,
                 "24h0m0s",
                 "How long overwritten and deleted keys are kept for history and undo; 0 keeps none.",
             ),
@@ -131,7 +134,7 @@ pub const FLAGS: &[Group] = &[
                 "",
                 "Where backups are kept: /folder or s3://bucket/path; several by commas.",
             ),
-            flag("backup-interval", FlagKind::Duration, "6h0m0s", "Between two backups."),
+            flag("backup-interval", FlagKind::OwnDuration, "6h0m0s", "Between two backups."),
             flag(
                 "backup-schedule",
                 FlagKind::Text,
@@ -152,7 +155,7 @@ pub const FLAGS: &[Group] = &[
             ),
             flag(
                 "backup-rpo",
-                FlagKind::Duration,
+                FlagKind::OwnDuration,
                 "10s",
                 "Changes are in the repositories after so long; 0: with the next backup.",
             ),
@@ -406,6 +409,10 @@ pub const FLAGS: &[Group] = &[
     },
 ];
 
+/// A setting that etcd has only in the configuration file, as `allowed-cn` of `client-transport-security`.
+pub const CLIENT_ALLOWED_CN: Flag =
+    flag("client-cert-allowed-cn", FlagKind::List, "", "Common names of clients that are let in.");
+
 /// All flags without their groups.
 pub fn all() -> impl Iterator<Item = &'static Flag> {
     FLAGS.iter().flat_map(|group| group.flags)
@@ -426,7 +433,8 @@ impl Flag {
             FlagKind::Bool => golang::parse_bool(value).is_ok(),
             FlagKind::Int => golang::parse_int(value, 0).is_ok(),
             FlagKind::Uint => golang::parse_uint(value, 0).is_ok(),
-            FlagKind::Size => size(value).is_some(),
+            FlagKind::Size => return units::parse_size(value).map(drop).map_err(|error| error.to_string()),
+            FlagKind::OwnDuration => return own_duration(value).map(drop).map_err(|error| error.to_string()),
             FlagKind::Duration => golang::parse_duration(value).is_ok(),
             FlagKind::Urls => return crate::urls::parse_urls(value).map(|_| ()),
             FlagKind::Text | FlagKind::List => match self.name {
@@ -438,16 +446,19 @@ impl Flag {
         let form = match self.kind {
             FlagKind::Duration => ": write 24h, 90m or 30s",
             FlagKind::Int | FlagKind::Uint => ": write a whole number",
-            FlagKind::Size => ": write 4GiB, 500MiB or a number of bytes",
             _ => "",
         };
         if fine { Ok(()) } else { Err(format!("parse error{form}")) }
     }
 }
 
-/// Bytes, as [`FlagKind::Size`] has them.
-pub fn size(value: &str) -> Option<u64> {
-    golang::parse_uint(value, 0).ok().or_else(|| dolmen_backup::parse_size(value))
+/// Parses a [`FlagKind::OwnDuration`] into nanoseconds. Go's negative durations pass, for [`crate::config`] to refuse.
+///
+/// # Errors
+/// It is not a duration.
+pub fn own_duration(value: &str) -> Result<i64, DurationError> {
+    let nanos = |duration: std::time::Duration| i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX);
+    golang::parse_duration(value).or_else(|_| units::parse_duration(value).map(nanos))
 }
 
 fn one_of(value: &str, allowed: &[&str]) -> Result<(), String> {

@@ -18,6 +18,7 @@ mod ending;
 mod failure;
 mod flags;
 mod gates;
+mod libyaml;
 mod links;
 mod log_files;
 mod log_queue;
@@ -42,6 +43,7 @@ mod urls;
 mod values;
 mod version;
 mod wiring;
+mod yaml;
 
 use std::path::Path;
 use std::process::ExitCode;

@@ -17,6 +17,7 @@ pub const USAGE: &str = "Usage:
 const NOTES: &str = "
 Every flag may also be given as a variable: ETCD_DATA_DIR for --data-dir. Not both at once. Or all of them are in a file of
 YAML or JSON, --config-file; then no others count.
+The durations and sizes of backups, history, scrub and --max-in-flight-bytes take units: 90s, 1h30m, 7d; 4GB, 1.5GiB.
 (no effect) is taken, and nothing is lost by it.
 ";
 
@@ -36,9 +37,12 @@ pub fn text() -> String {
 fn default(flag: &Flag) -> String {
     match flag.kind {
         FlagKind::Text | FlagKind::List | FlagKind::Urls => format!("'{}'", flag.default),
-        FlagKind::Bool | FlagKind::Int | FlagKind::Uint | FlagKind::Size | FlagKind::Duration => {
-            flag.default.to_owned()
-        }
+        FlagKind::Bool
+        | FlagKind::Int
+        | FlagKind::Uint
+        | FlagKind::Size
+        | FlagKind::Duration
+        | FlagKind::OwnDuration => flag.default.to_owned(),
     }
 }
 

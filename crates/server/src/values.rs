@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use dolmen_cli::golang;
+use dolmen_cli::{golang, units};
 
-use crate::flags::{Flag, FlagKind, Support, all, find};
+use crate::flags::{Flag, FlagKind, Support, all, find, own_duration};
 use crate::old_flags::{Now, deprecation, find_old};
 
 /// The reason why the flags cannot be used, which determines output and exit code.
@@ -28,10 +28,23 @@ pub enum FlagError {
     Shadowed(String),
 }
 
+/// How a note about the configuration is logged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Severity {
+    Info,
+    Warning,
+    /// A warning that may concern who can connect. It is logged at every log level.
+    Security,
+}
+
 /// The values of all flags, and which of them were set.
 #[derive(Clone, Debug, Default)]
 pub struct Values {
     given: BTreeMap<&'static str, String>,
+    /// The items of the lists in a configuration file, which may contain commas.
+    items: BTreeMap<&'static str, Vec<String>>,
+    /// Notes about the configuration file, to be logged once there is a log.
+    notes: Vec<(Severity, String)>,
     /// Feature gates set by flags of older releases: `InitialCorruptCheck=true`.
     old_gates: Vec<String>,
     /// Warnings about old flags, to be logged once there is a log.
@@ -194,6 +207,22 @@ impl Values {
         self.given.insert(flag.name, value);
     }
 
+    /// Sets a [`FlagKind::List`] flag.
+    pub fn give_list(&mut self, flag: &Flag, items: Vec<String>) {
+        self.give(flag, items.join(","));
+        self.items.insert(flag.name, items);
+    }
+
+    /// Keeps a note for the log.
+    pub fn note(&mut self, severity: Severity, text: String) {
+        self.notes.push((severity, text));
+    }
+
+    /// The notes so far.
+    pub fn notes(&self) -> &[(Severity, String)] {
+        &self.notes
+    }
+
     /// Records that the values come from this configuration file.
     pub fn set_file(&mut self, path: String) {
         self.file = Some(path);
@@ -224,21 +253,47 @@ impl Values {
 
     /// The value of a [`FlagKind::Size`] flag, in bytes.
     pub fn bytes(&self, name: &str) -> u64 {
-        crate::flags::size(self.text(name)).unwrap_or(0)
+        units::parse_size(self.text(name)).unwrap_or(0)
     }
 
     pub fn signed(&self, name: &str) -> i64 {
         golang::parse_int(self.text(name), 0).unwrap_or(0)
     }
 
-    /// The value of a [`FlagKind::Duration`] flag in nanoseconds.
+    /// The value of a [`FlagKind::Duration`] or [`FlagKind::OwnDuration`] flag in nanoseconds.
     pub fn duration(&self, name: &str) -> i64 {
-        golang::parse_duration(self.text(name)).unwrap_or(0)
+        own_duration(self.text(name)).unwrap_or(0)
     }
 
-    /// The comma-separated parts of a value, without empty ones.
+    /// The comma-separated parts of a value, without the blanks around them and without empty ones.
     pub fn list(&self, name: &str) -> Vec<String> {
-        self.text(name).split(',').filter(|part| !part.is_empty()).map(str::to_owned).collect()
+        self.text(name).split(',').map(str::trim).filter(|part| !part.is_empty()).map(str::to_owned).collect()
+    }
+
+    /// A list of common names, exactly as written: blanks, and in a file commas, are part of a name.
+    pub fn common_names(&self, name: &str) -> Vec<String> {
+        let split = || self.text(name).split(',').filter(|part| !part.is_empty()).map(str::to_owned).collect();
+        self.items.get(name).cloned().unwrap_or_else(split)
+    }
+
+    /// The flags that were given, and the durations and sizes of Dolmen's own, as they were understood. Without secrets.
+    fn settings(&self) -> String {
+        let mut shown = BTreeMap::new();
+        for (name, value) in &self.given {
+            let value = if is_secret(name) { "(not shown)".into() } else { without_credentials(value) };
+            shown.insert(*name, if value.contains(char::is_whitespace) { format!("{value:?}") } else { value });
+        }
+        let makes_backups = !self.list("backup-repo").is_empty();
+        for flag in all().filter(|flag| makes_backups || !flag.name.starts_with("backup-")) {
+            let value = match flag.kind {
+                FlagKind::OwnDuration => golang::format_duration(self.duration(flag.name)),
+                FlagKind::Size => self.bytes(flag.name).to_string(),
+                _ if flag.name == "backup-keep" && !self.is_given(flag.name) => flag.default.to_owned(),
+                _ => continue,
+            };
+            shown.insert(flag.name, value);
+        }
+        shown.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(" ")
     }
 
     /// The value of `--feature-gates`, preceded by the gates from old flags, so that it overrides them.
@@ -246,7 +301,7 @@ impl Values {
         format!("{},{}", self.old_gates.join(","), self.text("feature-gates"))
     }
 
-    /// Logs where the values come from, and which flags have no effect.
+    /// Logs where the values come from, what they are, and which flags have no effect.
     pub fn log(&self) {
         if let Some(path) = &self.file {
             tracing::info!(
@@ -256,7 +311,7 @@ impl Values {
             );
         }
         for (variable, value) in &self.from_environment {
-            let value = if is_secret(variable) { "(not shown)".into() } else { dolmen_backup::without_keys(value) };
+            let value = if is_secret(variable) { "(not shown)".into() } else { without_credentials(value) };
             tracing::info!(
                 variable_name = variable,
                 variable_value = value,
@@ -269,6 +324,15 @@ impl Values {
         for warning in &self.warnings {
             tracing::warn!("{warning}");
         }
+        for (severity, note) in self.notes() {
+            let note = without_credentials(note);
+            match severity {
+                Severity::Info => tracing::info!("{note}"),
+                Severity::Security if !tracing::enabled!(tracing::Level::WARN) => tracing::error!("{note}"),
+                Severity::Security | Severity::Warning => tracing::warn!("{note}"),
+            }
+        }
+        tracing::info!(settings = self.settings(), "settings in force");
         for flag in all().filter(|flag| self.is_given(flag.name)) {
             if let Some(warning) = deprecation(flag.name) {
                 tracing::warn!("{warning}");
@@ -281,8 +345,23 @@ impl Values {
 }
 
 /// Passwords must not appear in logs.
-fn is_secret(variable: &str) -> bool {
-    variable.ends_with("_PASSWORD")
+fn is_secret(flag_or_variable: &str) -> bool {
+    flag_or_variable.to_ascii_lowercase().ends_with("password")
+}
+
+/// Hides secret age keys, and the `user:password@` of URLs.
+fn without_credentials(text: &str) -> String {
+    let text = dolmen_backup::without_keys(text);
+    let mut parts = text.split("://");
+    let mut shown = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let authority = part.split(['/', '?', ' ']).next().unwrap_or_default();
+        shown += &match authority.rfind('@') {
+            Some(at) => format!("://(not shown){}", &part[at..]),
+            None => format!("://{part}"),
+        };
+    }
+    shown
 }
 
 /// The command line without passwords, for the log.
@@ -295,7 +374,7 @@ pub fn without_secrets(mut words: Vec<String>) -> Vec<String> {
         } else if word.strip_prefix(flag).is_some_and(|rest| rest.starts_with('=')) {
             words[at] = format!("--{flag}=(not shown)");
         }
-        words[at] = dolmen_backup::without_keys(&words[at]);
+        words[at] = without_credentials(&words[at]);
     }
     words
 }
@@ -337,7 +416,8 @@ mod tests {
         assert!(values.boolean("auto-tls"));
         assert_eq!(values.unsigned("heartbeat-interval"), 100);
         assert_eq!(values.text("initial-cluster-token"), "etcd-cluster");
-        for (text, bytes) in [("4GiB", 4 << 30), ("0x10", 16), ("500", 500), ("3MiB", 3 << 20)] {
+        for (text, bytes) in [("4GiB", 4 << 30), ("0x10", 16), ("500", 500), ("3MiB", 3 << 20), ("4 GB", 4_000_000_000)]
+        {
             let values = parse(&["--history-max-bytes", text]).expect("a size");
             assert_eq!(values.bytes("history-max-bytes"), bytes, "{text}");
         }
@@ -349,16 +429,15 @@ mod tests {
             ),
             (&["--name"], FlagError::Usage("flag needs an argument: -name".into())),
             (
-                &["--history-keep", "1d"],
+                &["--history-keep", "60"],
                 FlagError::Usage(
-                    "invalid value \"1d\" for flag -history-keep: parse error: write 24h, 90m or 30s".into(),
+                    "invalid value \"60\" for flag -history-keep: 60 has no unit: write 60s, 60m, 60h or 60d".into(),
                 ),
             ),
             (
-                &["--history-max-bytes", "4GB"],
+                &["--corrupt-check-time", "1d"],
                 FlagError::Usage(
-                    "invalid value \"4GB\" for flag -history-max-bytes: parse error: write 4GiB, 500MiB or a number of bytes"
-                        .into(),
+                    "invalid value \"1d\" for flag -corrupt-check-time: parse error: write 24h, 90m or 30s".into(),
                 ),
             ),
             (&["--auto-tls", "false"], FlagError::Invalid("\"false\" is not a valid flag".into())),
@@ -434,6 +513,26 @@ mod tests {
         let words = ["--name", "a", "--discovery-password", "b", "-discovery-password=c"].map(str::to_owned).to_vec();
         let shown = without_secrets(words).join(" ");
         assert_eq!(shown, "--name a --discovery-password (not shown) --discovery-password=(not shown)");
+    }
+
+    #[test]
+    fn the_log_shows_settings_as_understood_and_no_secrets() {
+        let repo = "--backup-repo=s3://b?endpoint=http://me:pw@h/&encrypt-to=AGE-SECRET-KEY-1X";
+        let values = parse(&[repo, "--history-keep=1d 1h", "--history-max-bytes=1k", "--discovery-password=pw"]);
+        assert_eq!(
+            values.expect("fine").settings(),
+            "backup-interval=6h0m0s backup-keep=within=48h,daily=14,weekly=8,monthly=12 \
+             backup-repo=\"s3://b?endpoint=http://(not shown)@h/&encrypt-to=(a secret key)\" backup-rpo=10s \
+             discovery-password=\"(not shown)\" history-keep=25h0m0s history-max-bytes=1000 max-in-flight-bytes=0 \
+             scrub-interval=24h0m0s"
+        );
+    }
+
+    #[test]
+    fn blanks_in_lists_are_dropped_except_in_common_names() {
+        let values = parse(&["--cors=http://a:1, http://b:1,\r\n", "--peer-cert-allowed-cn=a, b"]).expect("fine");
+        assert_eq!(values.list("cors"), ["http://a:1", "http://b:1"]);
+        assert_eq!(values.common_names("peer-cert-allowed-cn"), ["a", " b"]);
     }
 
     #[test]
