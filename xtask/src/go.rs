@@ -45,6 +45,10 @@ pub enum Judge {
     Differential,
     /// Sends the same requests to two JSON gateways.
     Gateway,
+    /// Sends requests in unusual encodings to mixed clusters.
+    Encodings,
+    /// Compares which certificates and keys two servers accept.
+    Certificates,
     Kill9,
     Rolling,
     Walcheck,
@@ -75,6 +79,8 @@ impl Judge {
             Judge::InteropTest => ("interop.test", "", &["test", "-c"], "."),
             Judge::Differential => ("differential", "", BUILD, "./cmd/differential"),
             Judge::Gateway => ("gateway", "", BUILD, "./cmd/gateway"),
+            Judge::Encodings => ("encodings", "", BUILD, "./cmd/encodings"),
+            Judge::Certificates => ("certificates", "", BUILD, "./cmd/certificates"),
             Judge::Kill9 => ("kill9", "", BUILD, "./cmd/kill9"),
             Judge::Rolling => ("rolling", "", BUILD, "./cmd/rolling"),
             Judge::Walcheck => ("walcheck", "", BUILD, "./cmd/walcheck"),

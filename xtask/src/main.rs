@@ -32,7 +32,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   tidy                      crate arrows, leftovers, line width
   codegen [--check]         generate crates/proto/src/gen from the .proto files, or compare
   interop [--quick] [--suite client|files|import|differential|gateway|kill9|common|mixed|e2e|tools|scripts|
-                             operations|metrics|buckets|kubernetes]
+                             operations|metrics|encodings|certificates|buckets|kubernetes]
           [--run FUNCTION] [--server PATH] [--bolt PATH] [--control]
                             etcd's own programs, client and tests against this server (or another), and against these tools
                             (--control: etcd's own tools); needs Go

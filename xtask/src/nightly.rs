@@ -13,7 +13,8 @@ const RELEASE: &str = "61d79d9";
 const GO: &[Need] = &[Need::Go];
 
 /// The suites that `cargo xtask ci` runs in a shortened form.
-const SHORTENED: [&str; 8] = ["import", "differential", "gateway", "kill9", "common", "tools", "scripts", "operations"];
+const SHORTENED: [&str; 9] =
+    ["import", "differential", "gateway", "encodings", "kill9", "common", "tools", "scripts", "operations"];
 
 pub const STAGES: &[Stage] = &[
     Stage {

@@ -25,6 +25,8 @@ enum Suite {
     E2e,
     Differential,
     Gateway,
+    Encodings,
+    Certificates,
     Kill9,
     Files,
     Import,
@@ -42,6 +44,8 @@ const SUITES: &[(&str, Suite)] = &[
     ("import", Suite::Import),
     ("differential", Suite::Differential),
     ("gateway", Suite::Gateway),
+    ("encodings", Suite::Encodings),
+    ("certificates", Suite::Certificates),
     ("kill9", Suite::Kill9),
     ("common", Suite::Common),
     ("mixed", Suite::Mixed),
@@ -97,6 +101,8 @@ pub fn run(arguments: &[String]) -> Result {
             Suite::Import => import::run(&server, if quick { import::QUICK } else { 50 }, functions.as_deref()),
             Suite::Differential => differential(&server, quick),
             Suite::Gateway => gateway(&server, quick),
+            Suite::Encodings => encodings(&server, quick),
+            Suite::Certificates => certificates(&server),
             Suite::Kill9 => kill9(&server, quick),
             Suite::Common => etcd_suites::run(&server, Forms::OneRelease, quick, functions.as_deref()),
             Suite::Mixed => etcd_suites::run(&server, Forms::Mixed, quick, functions.as_deref()),
@@ -178,6 +184,26 @@ fn gateway(server: &Path, quick: bool) -> Result {
     let damaged = if quick { "2000" } else { "50000" };
     let mut command = Command::new(Judge::Gateway.path());
     command.arg("--a").arg(Judge::Etcd37.path()).arg("--b").arg(server).args(["--damaged", damaged]);
+    judge(&scratch, &mut command, false)
+}
+
+/// Sends requests in unusual protobuf encodings to clusters of Dolmen and Go members, and compares the members' states.
+fn encodings(server: &Path, quick: bool) -> Result {
+    go::build(&[Judge::Encodings, Judge::Etcd36, Judge::Etcd37])?;
+    let scratch = Scratch::new("encodings")?;
+    let mut command = Command::new(Judge::Encodings.path());
+    command.arg("--server").arg(server).args(["--requests", if quick { "250" } else { "5000" }]);
+    command.arg("--etcd36").arg(Judge::Etcd36.path()).arg("--etcd37").arg(Judge::Etcd37.path());
+    judge(&scratch, &mut command, false)
+}
+
+/// Presents the same certificates and keys to the ports and the etcdctl of Dolmen and etcd.
+fn certificates(server: &Path) -> Result {
+    go::build(&[Judge::Certificates, Judge::Etcd37, Judge::Etcdctl])?;
+    let scratch = Scratch::new("certificates")?;
+    let mut command = Command::new(Judge::Certificates.path());
+    command.arg("--server").arg(server);
+    command.arg("--etcd").arg(Judge::Etcd37.path()).arg("--etcdctl").arg(Judge::Etcdctl.path());
     judge(&scratch, &mut command, false)
 }
 
