@@ -12,7 +12,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::BytesMut;
-use dolmen_tls::{Allowed, Pem, ServerVerifier, Trust};
+use dolmen_tls::{Allowed, Pem, ServerVerifier, Trust, handshake_text};
 use http::header::{AUTHORIZATION, HOST};
 use http::{HeaderName, HeaderValue, Method, StatusCode, Uri};
 use http_body_util::BodyExt;
@@ -204,7 +204,11 @@ impl Client {
             return shake(stream).await;
         }
         let name = ServerName::try_from(bare.to_owned()).map_err(io::Error::other)?;
-        shake(TlsConnector::from(self.tls.clone()).connect(name, stream).await?).await
+        let stream = TlsConnector::from(self.tls.clone()).connect(name, stream).await.map_err(|error| {
+            let text = error.get_ref().and_then(|inner| inner.downcast_ref()).map(|tls| handshake_text(tls, bare));
+            text.map_or(error, io::Error::other)
+        })?;
+        shake(stream).await
     }
 }
 
