@@ -113,3 +113,19 @@ impl Signer for Signing {
         self.scheme
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ring_verifies_the_signature_of_each_scheme() {
+        let pkcs8 = crate::Pem::parse(include_bytes!("../tests/fixtures/rsa2048.pem")).private_key().expect("a key");
+        let key = Key::parse(asn1::sequence(pkcs8.secret_der()).expect("PKCS #8")[2].content).expect("PKCS #1");
+        for scheme in SCHEMES {
+            let signature = key.choose_scheme(&[scheme]).expect("offered").sign(b"message").expect("signs");
+            let (_, algorithms) = crate::ALGORITHMS.mapping.iter().find(|(known, _)| *known == scheme).expect("known");
+            assert_eq!(key.public.has_signed(b"message", &signature, *algorithms), Ok(true), "{scheme:?}");
+        }
+    }
+}

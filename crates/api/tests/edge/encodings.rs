@@ -3,9 +3,8 @@
 use bytes::Bytes;
 use dolmen_env::Rng;
 use dolmen_proto::fields::{Fields, Value};
-use http_body_util::BodyExt as _;
 
-use crate::client::{Client, framed};
+use crate::client::{Answers, Client, framed};
 use crate::member::TestMember;
 
 /// The fields of a message, in the order in which they are encoded.
@@ -193,7 +192,7 @@ async fn every_encoding_of_a_request_becomes_the_same_entry() {
             let answer = client.raw(&format!("/etcdserverpb.{method}"), &[], vec![framed(&odd.concat())]).await;
             let status = answer.headers().get("grpc-status").cloned();
             assert!(status.is_none_or(|status| status != "13"), "{method} cannot decode {odd:02x?}");
-            answer.into_body().collect().await.unwrap();
+            Answers::new(answer).next::<()>().await;
         }
         // Some are refused or only read; the others are in the log in this order.
         let log = member.log();
