@@ -1,0 +1,9 @@
+//! What the release at commit 61d79d9 stored still opens ([`samples`]), and what it offered still exists ([`interface`]).
+//!
+//! `DOLMEN_RELEASED=PATH` runs these tests against another binary, such as the release itself.
+
+#![allow(clippy::disallowed_methods, reason = "a test has the real clock and real files")]
+
+mod interface;
+mod sample;
+mod samples;
