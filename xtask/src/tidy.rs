@@ -169,7 +169,7 @@ pub fn files(dir: &Path) -> Vec<PathBuf> {
 /// Whether this is a text file written by hand: a source, document, manifest or CI file.
 fn is_source(path: &Path) -> bool {
     path.extension().is_some_and(|end| ["rs", "md", "toml", "go", "proto"].iter().any(|known| end == *known))
-        || path.parent().is_some_and(|dir| dir.ends_with(".ci"))
+        || path.parent().and_then(Path::file_name).is_some_and(|name| name == ".ci")
 }
 
 // ---- arrows ----
