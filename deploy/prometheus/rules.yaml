@@ -234,6 +234,13 @@ groups:
           summary: Members of an etcd cluster hold different data.
           description: 'Cluster {{ $labels.job }}: the log of {{ $labels.instance }} says which members, and what to do.'
 
+      - alert: etcdTimelineConflict
+        expr: dolmen_timeline_conflicts{job=~".*etcd.*"} > 0
+        labels: { severity: critical }
+        annotations:
+          summary: Two different histories have the id of one etcd cluster.
+          description: 'Cluster {{ $labels.job }}: the log of {{ $labels.instance }} describes both, and what to do.'
+
       - alert: etcdDamagedRecords
         expr: dolmen_store_damaged_records{job=~".*etcd.*"} > 0
         for: 15m

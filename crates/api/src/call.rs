@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use dolmen_node::Agreement;
 use http::header::{AUTHORIZATION, HeaderName};
 use http::{HeaderMap, HeaderValue};
 use tokio::time::Instant;
@@ -77,7 +76,7 @@ impl Call {
             return Err(status::NOT_SUPPORTED_FOR_LEARNER);
         }
         // A member whose state is known to be wrong only serves methods for inspection.
-        if local.node().agreement() == Agreement::Outvoted && !method.is_for_inspection() {
+        if local.node().agreement().is_fenced() && !method.is_for_inspection() {
             return Err(status::CORRUPT);
         }
         let version = match headers.get(&CLIENT_API_VERSION) {

@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dolmen_http2::Head;
-use dolmen_node::Agreement;
 use http::{HeaderMap, Response, StatusCode};
 
 use crate::answer::Answers;
@@ -156,11 +155,11 @@ async fn unfit(call: &Call) -> Status {
             return std::future::pending().await;
         }
         // The same signal is used for both.
-        let outvoted = call.local.node().agreement() == Agreement::Outvoted;
-        if outvoted && !call.method.is_for_inspection() {
+        let fenced = call.local.node().agreement().is_fenced();
+        if fenced && !call.method.is_for_inspection() {
             return status::CORRUPT;
         }
-        if call.caller.wants_leader && !outvoted {
+        if call.caller.wants_leader && !fenced {
             return status::NO_LEADER;
         }
     }

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use dolmen_env::Memory;
 use dolmen_net::{Accepted, Bound, HANDSHAKE_TIMEOUT, NOT_TLS, Rewind, Room, Seat, ServerTls};
-use dolmen_node::{Agreement, Handle, Request as NodeRequest, Sink};
+use dolmen_node::{Handle, Request as NodeRequest, Sink};
 use dolmen_tls::Certificate;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
@@ -322,7 +322,7 @@ async fn watch_leader(server: Arc<Server>, lost: watch::Sender<u64>) {
     loop {
         tokio::time::sleep(server.config.election_timeout).await;
         missed = if server.node.follows() { 0 } else { missed + 1 };
-        if missed >= MISSED_LEADERS || server.node.agreement() == Agreement::Outvoted {
+        if missed >= MISSED_LEADERS || server.node.agreement().is_fenced() {
             lost.send_modify(|count| *count += 1);
         }
     }

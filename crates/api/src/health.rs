@@ -216,7 +216,10 @@ impl From<String> for Ailment {
 
 /// The result of `/health`: `None` if healthy.
 pub async fn health(local: &Local, excluded: &BTreeSet<String>, serializable: bool) -> Option<Ailment> {
-    let ailment = ailment(local, excluded, serializable).await;
+    let mut ailment = ailment(local, excluded, serializable).await;
+    if let Some(ailment) = &mut ailment {
+        ailment.detail = ailment.detail.take().or_else(|| local.node().timeline_conflicts().into_iter().next());
+    }
     let stats = &local.server.health;
     if ailment.is_none() {
         stats.success.add(1)

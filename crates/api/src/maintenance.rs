@@ -56,6 +56,7 @@ pub async fn status(call: &Call, message: Bytes) -> Result<Answer, Status> {
     }
     errors.extend(node.alarms().iter().map(alarm_text));
     errors.extend(local.server.damage.reason(&node.reader()));
+    errors.extend(node.timeline_conflicts());
     // An exceeded quota is visible in the sizes.
     errors.extend(Shortage::of(node, quota).filter(|lacks| *lacks == Shortage::Disk).map(|lacks| lacks.to_string()));
     let response = StatusResponse {

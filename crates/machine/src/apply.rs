@@ -15,7 +15,8 @@ use dolmen_mvcc::{Budget, Change, CompactError};
 use dolmen_proto::etcdserverpb::request_op::Request;
 use dolmen_proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, CompactionRequest, DeleteRangeRequest, InternalPurgeRequest, InternalRaftRequest,
-    LeaseCheckpointRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest,
+    InternalTimelineRequest, LeaseCheckpointRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RequestOp,
+    TxnRequest,
 };
 use dolmen_proto::membershippb::{ClusterMemberAttrSetRequest, ClusterVersionSetRequest, DowngradeInfoSetRequest};
 use dolmen_proto::raftpb::{ConfChange, Entry, EntryType};
@@ -41,6 +42,7 @@ pub(crate) enum Command {
     LeaseCheckpoint(LeaseCheckpointRequest),
     Alarm(AlarmRequest),
     Purge(InternalPurgeRequest),
+    Timeline(InternalTimelineRequest),
     ClusterVersion(ClusterVersionSetRequest),
     MemberAttributes(ClusterMemberAttrSetRequest),
     Downgrade(DowngradeInfoSetRequest),
@@ -68,6 +70,8 @@ impl Command {
             Self::LeaseRevoke(revoke)
         } else if let Some(purge) = request.purge.take() {
             Self::Purge(purge)
+        } else if let Some(timeline) = request.timeline.take() {
+            Self::Timeline(timeline)
         } else if let Some(alarm) = request.alarm.take() {
             Self::Alarm(alarm)
         } else if let Some(checkpoint) = request.lease_checkpoint.take() {
@@ -299,7 +303,7 @@ impl Machine {
                     .change_users(who.as_ref(), change, work.index, work.now)
                     .map(Response::Users)
                     .map_err(ReadError::from),
-                command => self.execute(command, work.now, wanted(id), &mut changes),
+                command => self.execute(command, work.term, work.now, wanted(id), &mut changes),
             },
         };
         let result = match result {
@@ -380,6 +384,7 @@ impl Machine {
     fn execute(
         &mut self,
         command: Command,
+        term: Term,
         now: Mono,
         wanted: bool,
         changes: &mut Vec<Change>,
@@ -403,6 +408,10 @@ impl Machine {
             Command::Purge(request) => {
                 let superseded = self.store.compact_revision().unwrap_or(NEVER_COMPACTED);
                 self.purges.add(self.applied + 1, request, superseded, &mut self.ops);
+                Response::Empty
+            }
+            Command::Timeline(request) => {
+                self.set_timeline(&request, term);
                 Response::Empty
             }
             Command::Alarm(request) => {

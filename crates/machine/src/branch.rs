@@ -6,6 +6,7 @@ use dolmen_revlog::{Table, TableOp, Tables};
 
 use crate::chain::CHAIN;
 use crate::membership::{CONF_STATE, conf_state_json};
+use crate::timeline::TIMELINE;
 use crate::{Member, times};
 
 /// The changes that make `member` the only one, at main revision `at`. They remove other members, records of removed
@@ -23,6 +24,8 @@ pub fn branch(tables: &Tables, member: &Member, at: i64) -> Vec<TableOp> {
         meta(CONF_STATE, Some(conf_state_json(&state).into())),
         // There are no other members with which to compare the hash.
         meta(CHAIN, None),
+        // A branch is another history.
+        meta(TIMELINE, None),
     ];
     gone.chain(own).chain(times::end_at(tables, at)).collect()
 }

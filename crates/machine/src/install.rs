@@ -14,6 +14,7 @@ use dolmen_revlog::{Builder, Table, TableOp};
 use dolmen_types::{Index, LogPosition};
 
 use crate::chain::{CHAIN, Chain};
+use crate::timeline::TIMELINE;
 use crate::{Machine, OpenError};
 use crate::{purges, times};
 
@@ -62,8 +63,8 @@ impl Machine {
     pub fn snapshot_source(&self) -> Result<SnapshotSource, RangeError> {
         assert!(!self.dirty, "a snapshot is taken between runs");
         let mut tables = self.store.log_ref().tables().clone();
-        let own = Bytes::from_static(CHAIN.as_bytes());
-        for key in times::rows(&tables).into_iter().chain(purges::rows(&tables)).chain([own]) {
+        let own = [CHAIN, TIMELINE].map(|key| Bytes::from_static(key.as_bytes()));
+        for key in times::rows(&tables).into_iter().chain(purges::rows(&tables)).chain(own) {
             tables.apply(TableOp { table: Table::Meta, key, value: None });
         }
         self.store.reader().snapshot_source(tables, self.applied, self.applied_term)

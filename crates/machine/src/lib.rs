@@ -32,6 +32,7 @@ mod lenient;
 mod membership;
 mod op;
 mod purges;
+mod timeline;
 mod times;
 pub mod txn;
 mod unread;
@@ -69,6 +70,7 @@ pub use membership::{
 };
 pub use op::Op;
 pub use purges::Purges;
+pub use timeline::{InvalidTimelineId, Origin, Timeline, TimelineId};
 use times::LogClock;
 pub use times::Times;
 pub use txn::ReadError;
@@ -171,6 +173,7 @@ pub struct Machine {
     applied: Index,
     applied_term: Term,
     chain: Chain,
+    timeline: Option<Timeline>,
     /// Table changes of the current run.
     ops: Vec<TableOp>,
     /// The last applied compaction, until its hash is requested.
@@ -217,6 +220,7 @@ impl Machine {
             applied: Index::ZERO,
             applied_term: Term::ZERO,
             chain: Chain::default(),
+            timeline: None,
             ops: Vec::new(),
             compaction: None,
             ranges: 0,
@@ -250,6 +254,7 @@ impl Machine {
             .get(Table::Meta, CHAIN.as_bytes())
             .and_then(|bytes| Chain::from_bytes(bytes))
             .unwrap_or(Chain { from: self.applied, value: 0 });
+        self.timeline = Timeline::load(tables);
         self.times.load(tables);
         self.clock = LogClock::new(&self.times);
         self.purges.load(tables);

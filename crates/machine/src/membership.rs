@@ -90,6 +90,11 @@ pub struct Membership {
 }
 
 impl Membership {
+    /// Whether a member has published its client URLs, which it does once it has caught up.
+    pub fn has_joined(&self, id: MemberId) -> bool {
+        self.members.get(&id).is_some_and(|member| !member.client_urls.is_empty())
+    }
+
     /// Reads the rows written by [`Membership`], or those of an imported etcd database.
     pub(crate) fn load(tables: &Tables) -> Result<Self, serde_json::Error> {
         let mut loaded = Self::default();

@@ -3,7 +3,8 @@
 //! The whole log is kept, with keys, leases and users, even the part that this member does not know to be committed: members
 //! learn of commits one message later, and clients may already have got their responses. Configuration changes that remove
 //! all other members are appended as if they had been committed. The removed ids are never reused, so a member that returns
-//! is told that it was removed, and must rejoin with an empty data directory.
+//! is told that it was removed, and must rejoin with an empty data directory. An entry before them begins a new
+//! [`Timeline`].
 //!
 //! Half of these changes would be a poison: a member that began with them in its log could win an election among the others,
 //! who know better. So a marker beside the log says that they are being written. As long as it is there, every start writes
@@ -13,9 +14,9 @@
 use std::path::PathBuf;
 
 use dolmen_env::{Disk, OpenMode};
-use dolmen_machine::{ConfChangeContext, Member, follow_conf_change};
+use dolmen_machine::{ConfChangeContext, Member, Timeline, follow_conf_change};
 use dolmen_proto::raftpb::{ConfChange, ConfChangeType, ConfState, Entry, EntryType, HardState};
-use dolmen_types::{Index, MemberId};
+use dolmen_types::{Index, MemberId, Term};
 use dolmen_wal::Wal;
 use prost::Message;
 
@@ -82,12 +83,18 @@ impl<'a> Marker<'a> {
     }
 }
 
-/// Makes this member the only one. `state`: raft's configuration as of `applied`. Does nothing if it is already the only
-/// member and its whole log is committed.
+/// Makes this member the only one. `state`: raft's configuration as of `applied`. `timeline` begins if there are other
+/// members to remove. Does nothing if it is already the only member and its whole log is committed.
 ///
 /// # Errors
 /// The member is no longer part of the cluster, or the disk fails.
-pub(crate) fn go_on(marker: &Marker<'_>, state: &ConfState, applied: Index, log: Log<'_>) -> Result<(), StartError> {
+pub(crate) fn go_on(
+    marker: &Marker<'_>,
+    state: &ConfState,
+    applied: Index,
+    timeline: &Timeline,
+    log: Log<'_>,
+) -> Result<(), StartError> {
     let Log { wal, entries, hard_state } = log;
     let own = wal.metadata().node_id;
     let commit = applied.max(Index::new(hard_state.commit));
@@ -107,13 +114,14 @@ pub(crate) fn go_on(marker: &Marker<'_>, state: &ConfState, applied: Index, log:
         let term = entries.last().map_or(0, |entry| entry.term).max(hard_state.term) + 1;
         entries.retain(|entry| entry.position().index <= last);
         let from = entries.len();
-        entries.extend((last.next().get()..).zip(&changes).map(|(index, change)| Entry {
-            term,
-            index,
-            r#type: EntryType::EntryConfChange as i32,
-            data: change.encode_to_vec().into(),
-        }));
-        *hard_state = HardState { term, vote: own.get(), commit: (last + changes.len() as u64).get() };
+        // First, so that no crash leaves the removals without it.
+        let begin = (!changes.is_empty()).then(|| timeline.request(Term::new(term)).encode_to_vec());
+        let begin = begin.map(|request| (EntryType::EntryNormal, request));
+        let changes = changes.iter().map(|change| (EntryType::EntryConfChange, change.encode_to_vec()));
+        for (index, (kind, data)) in (last.next().get()..).zip(begin.into_iter().chain(changes)) {
+            entries.push(Entry { term, index, r#type: kind as i32, data: data.into() });
+        }
+        *hard_state = HardState { term, vote: own.get(), commit: (last + (entries.len() - from) as u64).get() };
         wal.append(Some(hard_state), &entries[from..])?;
         wal.sync()?;
     }

@@ -11,6 +11,8 @@ pub struct ChainPoint {
     pub term: Term,
     pub from: Index,
     pub value: u32,
+    /// The revision of the key space after that entry. The hash says nothing of the state before `from`; this does.
+    pub revision: i64,
 }
 
 /// Points are kept at multiples of these. Members compare every few seconds: the fine ones serve when few entries are
@@ -64,7 +66,13 @@ mod tests {
     use super::*;
 
     fn point(index: u64, from: u64) -> ChainPoint {
-        ChainPoint { index: Index::new(index), term: Term::new(2), from: Index::new(from), value: index as u32 }
+        ChainPoint {
+            index: Index::new(index),
+            term: Term::new(2),
+            from: Index::new(from),
+            value: index as u32,
+            revision: 1,
+        }
     }
 
     #[test]

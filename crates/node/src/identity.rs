@@ -1,5 +1,6 @@
 //! Member and cluster ids, computed as etcd computes them.
 
+use dolmen_machine::TimelineId;
 use dolmen_types::{ClusterId, MemberId};
 use sha1::{Digest, Sha1};
 
@@ -29,6 +30,12 @@ pub fn cluster_id(members: &[MemberId]) -> ClusterId {
         hash.update(id.get().to_be_bytes());
     }
     first_eight(hash)
+}
+
+/// The id of a timeline that begins with this start. It is a hash because the seed must stay secret.
+pub(crate) fn timeline_id(seed: u64, incarnation: u64) -> TimelineId {
+    let hash = Sha1::new().chain_update(seed.to_be_bytes()).chain_update(incarnation.to_be_bytes());
+    TimelineId::from_random(first_eight(hash))
 }
 
 /// The first id for a member's requests, and the first context for its reads. As in etcd, it consists of 2 bytes of the

@@ -35,7 +35,7 @@ mod urls;
 pub use chain_points::ChainPoint;
 pub use disk_room::DiskRoom;
 pub use dolmen_lease::TimeToLive;
-pub use dolmen_machine::{ApplyError, Backfill, Member, Membership, Past, Response};
+pub use dolmen_machine::{ApplyError, Backfill, Member, Membership, Past, Response, Timeline, TimelineId};
 pub use driver::{DiskFailure, Running, is_urgent_thread, spawn};
 pub use history::HistoryJob;
 pub use identity::{cluster_id, member_id};

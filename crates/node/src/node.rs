@@ -135,7 +135,7 @@ pub struct Config {
     pub priority_request: bool,
     /// Seeds raft's election timeouts and the index of watchers. Must be kept secret: see [`dolmen_watch::Config::seed`].
     pub seed: u64,
-    /// Differs between starts of a member; unique ids are derived from it.
+    /// The time of this start in milliseconds since 1970; unique ids are derived from it.
     pub incarnation: u64,
 }
 

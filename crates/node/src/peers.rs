@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use dolmen_env::Mono;
+use dolmen_machine::TimelineId;
 use dolmen_proto::raftpb::Message;
 use dolmen_types::MemberId;
 use parking_lot::{Condvar, Mutex};
@@ -85,6 +86,10 @@ pub trait RaftSink: Send + Sync {
     /// Reports an error while reading the source of a snapshot: this member's store is damaged.
     fn store_damaged(&self, what: String);
     /// Reports a peer's claim, backed by the quorum of its cluster, that this member has been removed. The member stops,
-    /// unless it has a leader: then two clusters share an id, and it belongs to the other one.
+    /// unless it has a leader: then two clusters share an id, and it belongs to the other one, and the comparison of timelines stops it.
     fn removed_from_cluster(&self);
+    /// This member's timeline. Nothing from a member of another one may reach it.
+    fn timeline_id(&self) -> Option<TimelineId> {
+        None
+    }
 }

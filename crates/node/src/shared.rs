@@ -11,7 +11,7 @@ use bytes::Bytes;
 use dolmen_auth::{Auth, Tokens};
 use dolmen_env::Mono;
 use dolmen_lease::Renewals;
-use dolmen_machine::{ApplyError, Backfill, Machine, Membership, Purges, Times};
+use dolmen_machine::{ApplyError, Backfill, Machine, Membership, Purges, Timeline, TimelineId, Times};
 use dolmen_proto::etcdserverpb::{AlarmMember, AlarmType};
 use dolmen_proto::raftpb::Message;
 use dolmen_types::{ClusterId, Index, LeaseId, MemberId, Revision, Term};
@@ -55,6 +55,15 @@ pub enum Agreement {
     Split,
     /// A majority agrees on a different state: this member must not serve its data.
     Outvoted,
+    /// A rescued member has continued the cluster without this one, which must not serve its data either.
+    Superseded,
+}
+
+impl Agreement {
+    /// Whether this member serves no keys until it is restarted.
+    pub fn is_fenced(self) -> bool {
+        matches!(self, Self::Outvoted | Self::Superseded)
+    }
 }
 
 /// An entry that took long to apply.
@@ -97,6 +106,10 @@ pub struct Shared {
     times: Arc<Times>,
     purges: Arc<Purges>,
     agreement: AtomicU8,
+    timeline: RwLock<Option<Timeline>>,
+    /// A copy for the transport, which asks for each message; 0 if there is none.
+    timeline_id: AtomicU64,
+    timeline_conflicts: RwLock<Vec<String>>,
     disk: Disk,
     chain: Mutex<ChainPoints>,
     slow_applies: Mutex<Vec<SlowApply>>,
@@ -135,6 +148,9 @@ impl Shared {
             times: machine.times().clone(),
             purges: machine.purges().clone(),
             agreement: AtomicU8::new(Agreement::Agrees as u8),
+            timeline: RwLock::default(),
+            timeline_id: AtomicU64::new(0),
+            timeline_conflicts: RwLock::default(),
             disk: Disk::default(),
             chain: Mutex::default(),
             slow_applies: Mutex::default(),
@@ -224,6 +240,16 @@ impl Shared {
 
     pub(crate) fn set_membership(&self, membership: Membership) {
         *self.membership.write() = Arc::new(membership);
+    }
+
+    pub(crate) fn set_timeline(&self, timeline: Option<Timeline>) {
+        self.timeline_id.store(timeline.as_ref().map_or(0, |timeline| timeline.id.get()), Ordering::Relaxed);
+        *self.timeline.write() = timeline;
+    }
+
+    /// The id of [`Handle::timeline`].
+    pub fn timeline_id(&self) -> Option<TimelineId> {
+        TimelineId::new(self.timeline_id.load(Ordering::Relaxed))
     }
 
     pub(crate) fn set_auth(&self, auth: Auth) {
@@ -372,21 +398,37 @@ impl Handle {
         alarms
     }
 
+    /// The history that this member belongs to. `None` until it has joined, and until a leader has committed one.
+    pub fn timeline(&self) -> Option<Timeline> {
+        self.shared.timeline.read().clone()
+    }
+
+    /// For each member that was found in another timeline, a description of both for operators.
+    pub fn timeline_conflicts(&self) -> Vec<String> {
+        self.shared.timeline_conflicts.read().clone()
+    }
+
+    /// Records what [`Handle::timeline_conflicts`] returns.
+    pub fn set_timeline_conflicts(&self, conflicts: Vec<String>) {
+        *self.shared.timeline_conflicts.write() = conflicts;
+    }
+
     /// The result of the last comparison with other members.
     pub fn agreement(&self) -> Agreement {
         match self.shared.agreement.load(Ordering::Relaxed) {
+            agreement if agreement == Agreement::Superseded as u8 => Agreement::Superseded,
             agreement if agreement == Agreement::Outvoted as u8 => Agreement::Outvoted,
             agreement if agreement == Agreement::Split as u8 => Agreement::Split,
             _ => Agreement::Agrees,
         }
     }
 
-    /// Records the result of a comparison. `Outvoted` is permanent, because a wrong state does not correct itself.
+    /// Records the result of a comparison. A fence is permanent, because a wrong state does not correct itself.
     pub fn set_agreement(&self, agreement: Agreement) {
         self.shared.agreement.fetch_max(agreement as u8, Ordering::Relaxed);
         if agreement == Agreement::Agrees {
             let (split, agrees) = (Agreement::Split as u8, agreement as u8);
-            // If this fails, the value is already the new one or `Outvoted`.
+            // If this fails, the value is already the new one, or a fence.
             let _other = self.shared.agreement.compare_exchange(split, agrees, Ordering::Relaxed, Ordering::Relaxed);
         }
     }
@@ -536,5 +578,9 @@ impl RaftSink for Handle {
 
     fn removed_from_cluster(&self) {
         self.shared.inbox.push(Input::RemovedFromCluster);
+    }
+
+    fn timeline_id(&self) -> Option<TimelineId> {
+        self.shared.timeline_id()
     }
 }

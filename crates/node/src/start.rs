@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dolmen_env::{Disk, DiskLock, Mono};
-use dolmen_machine::{ConfChangeContext, Machine, Member, OpenError};
+use dolmen_machine::{ConfChangeContext, Machine, Member, OpenError, Origin, Timeline};
 use dolmen_proto::raftpb::{ConfChange, ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata};
 use dolmen_proto::walpb;
 use dolmen_raft::{MemoryStorage, RawNode};
@@ -14,7 +14,7 @@ use dolmen_wal::{Metadata, Wal, WalError, WalOptions};
 use prost::Message;
 
 use crate::alone::{self, Marker};
-use crate::identity::cluster_id;
+use crate::identity::{cluster_id, timeline_id};
 use crate::node::{Config, Node, Parts};
 use crate::shared::Shared;
 
@@ -178,7 +178,7 @@ pub fn start(disk: Arc<dyn Disk>, options: &StartOptions, config: Config, now: M
         }
         drop(Wal::create(disk.clone(), &layout.wal, metadata, options.wal)?);
     }
-    let (wal, begin) = open_log(&disk, options, &machine)?;
+    let (wal, begin) = open_log(&disk, options, &config, &machine)?;
     let shared = Shared::new(config.member_id, config.cluster_id, config.incarnation, &machine);
     let Begin { storage, hard_state, marked } = begin;
     let raft = RawNode::new(&raft_config(&config, machine.applied()), storage)
@@ -198,7 +198,12 @@ struct Begin {
 /// Opens or creates the log, and makes sure that it and the store agree on the term of the applied index; if not, the log is
 /// brought to the store's position. Comparing only indexes is not enough: a tail that was never committed can be longer than
 /// its replacement.
-fn open_log(disk: &Arc<dyn Disk>, options: &StartOptions, machine: &Machine) -> Result<(Wal, Begin), StartError> {
+fn open_log(
+    disk: &Arc<dyn Disk>,
+    options: &StartOptions,
+    config: &Config,
+    machine: &Machine,
+) -> Result<(Wal, Begin), StartError> {
     let layout = &options.layout;
     let applied = machine.position();
     // The newest mark that the store has reached. A log without one starts at zero.
@@ -262,7 +267,9 @@ fn open_log(disk: &Arc<dyn Disk>, options: &StartOptions, machine: &Machine) -> 
     if options.bootstrap == Bootstrap::Alone || marker.is_set()? {
         let state = base.conf_state.clone().unwrap_or_default();
         let log = alone::Log { wal: &mut wal, entries: &mut entries, hard_state: &mut hard_state };
-        alone::go_on(&marker, &state, applied.index, log)?;
+        let id = timeline_id(config.seed, config.incarnation);
+        let timeline = Timeline::new(id, Origin::Rescue, config.incarnation, machine.timeline());
+        alone::go_on(&marker, &state, applied.index, &timeline, log)?;
     }
     let mut storage = MemoryStorage::new();
     if base.index > 0 || base.conf_state.as_ref().is_some_and(|state| *state != ConfState::default()) {

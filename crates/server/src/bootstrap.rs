@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use dolmen_datadir::{ImportOptions, Imported, Level, Report};
 use dolmen_env::Disk;
-use dolmen_machine::Member;
+use dolmen_machine::{Member, Origin};
 use dolmen_net::ClientTls;
 use dolmen_node::first_start::{self, Answer, Configured, Newcomer, Past, Refusal, Roster, Verdict};
 use dolmen_node::{Bootstrap, Layout, PeerAddress, cluster_id, member_id};
@@ -62,6 +62,8 @@ pub struct Identity {
     /// The other members as configured; the log's membership replaces them.
     pub peers: Vec<PeerAddress>,
     pub initialized: bool,
+    /// How the cluster began, if this member is a founder that has never been in an elected term.
+    pub founded: Option<Origin>,
 }
 
 /// Determines the identity of this member. Before a first start, asks all other members and waits until enough of them
@@ -102,7 +104,7 @@ pub async fn identify(
             // The store is behind the log and contains no members yet.
             known = founders(config);
         }
-        may_go_on_alone(&client, own.member_id, &known, marked).await?;
+        may_go_on_alone(&client, own, &known, marked).await?;
         tracing::warn!(
             cluster_id = hex_id(own.cluster_id),
             local_member_id = own.member_id.to_string(),
@@ -114,14 +116,16 @@ pub async fn identify(
             bootstrap: Bootstrap::Alone,
             peers: Vec::new(),
             initialized: true,
+            founded: None,
         });
     }
-    let mut known = founders(config);
+    let (mut known, mut founded) = (founders(config), None);
     if let Past::Founding { members, revision } = past {
         let newcomer = newcomer(own.member_id, own.cluster_id, &members, revision);
         may_found(config, &members, &newcomer, lobby, &client).await?;
         // If the flags have another token than the restore had, the ids differ from those derived from the flags.
         known = members;
+        founded = Some(if revision > FIRST_REVISION { Origin::Restore } else { Origin::Founding });
     }
     Ok(Identity {
         member_id: own.member_id,
@@ -130,6 +134,7 @@ pub async fn identify(
         // Only used if the first start was interrupted before its first sync.
         bootstrap: if config.existing { Bootstrap::Join } else { Bootstrap::New { members: known } },
         initialized: true,
+        founded,
     })
 }
 
@@ -223,6 +228,7 @@ async fn found(config: &Config, lobby: &Lobby, client: &PeerClient) -> Result<Id
         peers: peers_of(&members, own),
         bootstrap: Bootstrap::New { members },
         initialized: false,
+        founded: Some(Origin::Founding),
     })
 }
 
@@ -276,35 +282,65 @@ async fn join(config: &Config, lobby: &Lobby, client: &PeerClient) -> Result<Ide
         bootstrap: Bootstrap::Join,
         peers: peers_of(&joining.members, joining.id),
         initialized: false,
+        founded: None,
     })
 }
 
-/// Refuses to continue alone while the cluster still has a quorum, since that would create a second cluster with the
-/// same id. `--force-new-cluster` would do so too if it is still set at a restart, after other members have joined.
-/// `marked`: `etcdutl rescue` has requested it, or a start with the flag was interrupted, and the log may contain a
-/// part of what is written then.
-async fn may_go_on_alone(client: &PeerClient, own: MemberId, known: &[Member], marked: bool) -> Result<(), Failure> {
-    let others = known.iter().filter(|member| member.id != own);
-    let asked: Vec<Asked> = others.map(|member| Asked::new(&member.name, &member.peer_urls)).collect();
-    let found = ask_all(client, &asked, None, true).await;
-    for (asked, found) in asked.iter().zip(found) {
-        if matches!(&found, Ok(Answer::Running(roster)) if roster.confirmed) {
-            let (what, next) = if marked {
-                (
-                    "this member was told to go on alone, which is",
-                    "remove this member there, and start it again with an empty data directory",
-                )
-            } else {
-                ("--force-new-cluster is", "start this member without the flag")
-            };
-            let (name, urls) = (&asked.name, asked.urls.join(","));
-            return Err(format!(
-                "{what} for a cluster that has lost its quorum, and this one has not: member {name} at {urls} serves; {next}"
-            )
-            .into());
+/// Refuses to continue alone while the cluster has a quorum, or would have one with this member: that would create a second
+/// cluster with the same id, and lose the writes that this member has missed. `--force-new-cluster` would do so too if it is
+/// still set at a restart. `marked`: `etcdutl rescue` has requested it, or a start with the flag was interrupted, and the log
+/// may contain a part of what is written then.
+async fn may_go_on_alone(
+    client: &PeerClient,
+    own: dolmen_node::Identity,
+    known: &[Member],
+    marked: bool,
+) -> Result<(), Failure> {
+    let others: Vec<&Member> = known.iter().filter(|member| member.id != own.member_id).collect();
+    let asked: Vec<Asked> = others.iter().map(|member| Asked::new(&member.name, &member.peer_urls)).collect();
+    let until = Instant::now() + RESTART_GRACE;
+    let running = loop {
+        let is_last = Instant::now() >= until;
+        let found = ask_all(client, &asked, None, true).await;
+        let runs = |found: &Result<Answer, String>| match found {
+            Ok(Answer::Running(roster)) => roster.confirmed || roster.cluster_id == own.cluster_id,
+            Ok(Answer::Newcomer { .. }) => false,
+            // Until it answers, it may turn out to have no data.
+            Err(error) => is_last && error == STARTING,
+        };
+        let running: Vec<&Member> =
+            others.iter().zip(&found).filter(|(_, found)| runs(found)).map(|(member, _)| *member).collect();
+        let serves = found.iter().any(|found| matches!(found, Ok(Answer::Running(roster)) if roster.confirmed));
+        if serves || completes_quorum(own.member_id, known, &running) {
+            break running;
         }
-    }
-    Ok(())
+        if is_last || others.is_empty() {
+            return Ok(());
+        }
+        tokio::time::sleep(PAUSE.1).await;
+    };
+    let (what, next) = if marked {
+        (
+            "this member was told to go on alone, which is",
+            "remove this member there, and start it again with an empty data directory",
+        )
+    } else {
+        ("--force-new-cluster is", "start this member without the flag")
+    };
+    let running: Vec<String> = running.iter().map(|it| format!("{} at {}", it.name, it.peer_urls.join(","))).collect();
+    Err(format!(
+        "{what} for a cluster that has lost its quorum, but enough members are running ({}). To keep their data, {next}. To keep \
+         only this member's data, stop them first",
+        running.join("; ")
+    )
+    .into())
+}
+
+/// Whether `own` and the other members that are `running` are a majority of the voters.
+fn completes_quorum(own: MemberId, known: &[Member], running: &[&Member]) -> bool {
+    let voters = || known.iter().filter(|member| !member.is_learner);
+    let others = voters().filter(|voter| running.contains(voter)).count();
+    others > 0 && 2 * (others + voters().filter(|voter| voter.id == own).count()) > voters().count()
 }
 
 // ---- asking ----
@@ -317,8 +353,13 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(200));
 /// How long to wait for a member that may run a cluster before creating another from a backup.
 const PATIENCE: Duration = Duration::from_secs(5);
+/// How long to wait for members that are being restarted together with one that is to continue alone.
+const RESTART_GRACE: Duration = Duration::from_secs(3);
 /// Time before the first log line about waiting, and between further ones.
 const SILENCE: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(15));
+
+/// Why there is no answer from a member whose process runs, and is still opening its data.
+const STARTING: &str = "is starting";
 
 /// Another member that is asked.
 #[derive(Clone)]
@@ -588,7 +629,10 @@ async fn ask_at(
     own: Option<&str>,
     confirm: bool,
 ) -> Result<Answer, String> {
-    let failed = |error: RequestError| error_chain(&error);
+    let failed = |error: RequestError| match error {
+        RequestError::Unexpected { status: 503, .. } => STARTING.to_owned(),
+        error => error_chain(&error),
+    };
     if let Some(json) = client.get_member(url, own, ASK_TIMEOUT).await.map_err(failed)? {
         let said: serde_json::Value = serde_json::from_slice(&json).map_err(|error| error.to_string())?;
         if said["asking"] == true {
@@ -683,6 +727,16 @@ mod tests {
         let roster = Roster { from: Some(list[1].id), cluster_id: CLUSTER, members: founders.clone(), confirmed: true };
         assert_eq!(answers(&[words(2), runs(&START)]), [Answer::Running(roster)], "the last word counts");
         assert!(answers(&[runs("of an earlier process")]).is_empty(), "this member may have served since");
+    }
+
+    #[test]
+    fn a_quorum_counts_this_member_and_no_learner() {
+        let quorum = |voters: u64, running: &[usize]| {
+            let known: Vec<Member> = (1..=5).map(|id| Member { is_learner: id > voters, ..named(id) }).collect();
+            completes_quorum(known[0].id, &known, &running.iter().map(|id| &known[id - 1]).collect::<Vec<_>>())
+        };
+        assert!(quorum(3, &[2]) && quorum(2, &[2]) && quorum(5, &[2, 3]));
+        assert!(!quorum(3, &[]) && !quorum(3, &[4, 5]) && !quorum(5, &[2]) && !quorum(1, &[2]));
     }
 
     #[test]

@@ -26,6 +26,8 @@ mod logging;
 mod memory;
 mod network_metrics;
 mod old_flags;
+mod peer_auth;
+mod peer_port;
 mod ports;
 mod profiler;
 mod restore;

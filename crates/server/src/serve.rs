@@ -19,13 +19,14 @@ use crate::config::Config;
 use crate::ending::{self, Outcome, Signals};
 use crate::failure::Failure;
 use crate::memory::MEMORY;
+use crate::peer_auth::PeerAuth;
+use crate::peer_port::PeerPort;
 use crate::ports::{self, ClientPort, Ports, Rooms, Secrets};
 use crate::services::backup::Backups;
 use crate::services::traces::Traces;
-use crate::services::{self, corruption, others};
+use crate::services::{self, Services, corruption, others};
 use crate::unsynced::Unsynced;
-use crate::wiring::{self, PeerPort};
-use crate::{data_dir, profiler, restore, systemd, version};
+use crate::{data_dir, profiler, restore, systemd, version, wiring};
 
 /// Time limit for connecting to a peer.
 pub const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -119,7 +120,10 @@ async fn start(
     let node_config = wiring::node_config(config, &identity);
     let started = dolmen_node::start(disk.clone(), &options, node_config, RealClock::mono())?;
     let peer_client = secrets.peer_client.clone();
-    let client = PeerClient::new(peer_client.clone(), DIAL_TIMEOUT, config.local_address());
+    let [client, callbacks] = [(); 2].map(|()| {
+        PeerClient::new(peer_client.clone(), DIAL_TIMEOUT, config.local_address())
+            .on_behalf_of(started.node.shared().clone())
+    });
     if identity.initialized && config.gates.on("InitialCorruptCheck") {
         let (machine, ids) = (started.node.machine(), (identity.cluster_id, identity.member_id));
         let others = others::of(machine.membership(), identity.member_id);
@@ -149,12 +153,15 @@ async fn start(
     let options = wiring::api_options(config, node.clone(), client.clone(), &transport, rooms, secrets.clone(), rest);
     let edge = dolmen_api::serve(runtimes, Vec::new(), options)
         .map_err(|error| format!("cannot start the client port: {error}"))?;
+    let auth = Arc::new(PeerAuth::new(identity.member_id));
+    let peer_port = PeerPort { edge: edge.peer_http(), node: node.clone(), auth: auth.clone(), client: callbacks };
     transport
-        .start(lobby, Arc::new(node.clone()), Arc::new(PeerPort { edge: edge.peer_http(), node: node.clone() }))
+        .start(lobby, Arc::new(node.clone()), Arc::new(peer_port))
         .map_err(|error| format!("cannot start the peer port: {error}"))?;
 
     tokio::spawn(dolmen_api::give_back(MEMORY));
-    services::start(config, node.clone(), client, mailbox, edge.damage(), secrets, backups);
+    let services = Services::new(node.clone(), client, auth, mailbox);
+    services::start(config, services, identity.founded, edge.damage(), secrets, backups);
     let (tell, ended) = oneshot::channel();
     let waiting = std::thread::Builder::new().name("wait".into()).spawn(move || tell.send(running.wait()));
     waiting.map_err(|error| error.to_string())?;

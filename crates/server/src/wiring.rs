@@ -4,29 +4,24 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use dolmen_api::{PeerHttp, PeerRequest};
 use dolmen_env::RealClock;
 use dolmen_net::ClientTls;
 use dolmen_node::{Bootstrap, Handle, Layout, StartOptions};
-use dolmen_transport::{ApiFuture, ApiRequest, ApiResponse, MEMBER_PATH, PeerApi, PeerClient, Transport};
-use http::header::{CONTENT_TYPE, HeaderValue};
-use http::{HeaderMap, StatusCode};
+use dolmen_transport::{PeerClient, Transport};
 
-use crate::bootstrap::{self, Identity};
+use crate::bootstrap::Identity;
 use crate::config::Config;
 use crate::memory::MEMORY;
 use crate::network_metrics;
 use crate::ports::{Rooms, Secrets, shown};
 use crate::profiler;
 use crate::serve::DIAL_TIMEOUT;
-use crate::services::agreement::{self, CHAIN_PATH};
+use crate::services::agreement;
 use crate::services::archive;
 use crate::services::backup::{self, Backups};
 use crate::services::certificates;
-use crate::services::past::{self, PAST_PATH};
-use crate::services::repair::{self, RECORD_PATH};
-use crate::services::space::{self, SPACE_PATH};
+use crate::services::space;
+use crate::services::timeline;
 use crate::services::traces::Traces;
 use crate::to_leader::ToLeader;
 use crate::version;
@@ -166,6 +161,7 @@ pub fn api_options(
     let mut extra_metrics = vec![
         network_metrics::families(node.status().member_id, transport.stats().clone(), rooms),
         agreement::families(node.clone()),
+        timeline::families(node.clone()),
         config.gates.family(),
         certificates::families(secrets),
     ];
@@ -176,61 +172,4 @@ pub fn api_options(
     let forwarder = Arc::new(ToLeader::new(client, config.client_threads));
     let debug_pages = config.enable_pprof.then(profiler::pages);
     dolmen_api::Options { config: api, node, forwarder, extra_metrics, debug_pages, backups, memory: MEMORY }
-}
-
-/// Answers requests on the peer port outside raft. Most are passed to the edge; those about this member's identity and
-/// data are answered here.
-pub struct PeerPort {
-    pub edge: PeerHttp,
-    pub node: Handle,
-}
-
-impl PeerPort {
-    fn who(&self) -> String {
-        let (status, members) = (self.node.status(), self.node.members());
-        let data = members.members.values().any(|member| !member.client_urls.is_empty());
-        let revision = self.node.revision();
-        bootstrap::own_words(status.cluster_id, status.member_id, data, revision)
-    }
-}
-
-fn json(body: String) -> ApiFuture {
-    let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
-    let answer = ApiResponse { status: StatusCode::OK, headers, body: body.into() };
-    Box::pin(async move { answer })
-}
-
-/// The response is an error if `body` gives `None`, which means that the store cannot be read.
-fn protobuf(body: impl Future<Output = Option<Vec<u8>>> + Send + 'static) -> ApiFuture {
-    let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/protobuf"))]);
-    Box::pin(async move {
-        let (status, body) = match body.await {
-            Some(body) => (StatusCode::OK, body),
-            None => (StatusCode::INTERNAL_SERVER_ERROR, Vec::new()),
-        };
-        ApiResponse { status, headers, body: body.into() }
-    })
-}
-
-impl PeerApi for PeerPort {
-    fn handle(&self, request: ApiRequest) -> ApiFuture {
-        match request.path.as_str() {
-            MEMBER_PATH => return json(self.who()),
-            SPACE_PATH => return json(space::own_words(&self.node)),
-            CHAIN_PATH => return json(agreement::points(&self.node, &request.query)),
-            RECORD_PATH => return json(repair::record(&self.node, &request.query)),
-            PAST_PATH => return protobuf(past::page(self.node.clone(), request.query)),
-            _ => {}
-        }
-        let edge = self.edge.clone();
-        Box::pin(async move {
-            let ApiRequest { method, path, headers, body, .. } = request;
-            let answer = edge.handle(PeerRequest { method, path, headers, body }).await;
-            ApiResponse { status: answer.status, headers: answer.headers, body: answer.body }
-        })
-    }
-
-    fn renew_lease(&self, request: &[u8]) -> Option<Bytes> {
-        self.edge.renew_at_once(request)
-    }
 }

@@ -13,6 +13,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use crate::http1::{Call, HttpClient, PeerResponse, RequestError};
 use crate::lobby::{ASKER, MEMBER_PATH};
 use crate::net::Dialer;
+use crate::timeline;
 use crate::url::PeerUrl;
 use crate::version::{self, CLUSTER_ID};
 
@@ -31,18 +32,28 @@ pub struct RemoteMembers {
 /// Sends requests to peers by URL (`http://host:port`). Each call is limited by its `timeout`, and leaves its connection
 /// open for the next one. Must be used inside a tokio runtime. Clones share the connections.
 #[derive(Clone)]
-pub struct PeerClient(Arc<HttpClient>);
+pub struct PeerClient {
+    http: Arc<HttpClient>,
+    /// The member whose timeline the requests announce.
+    member: Option<Arc<dolmen_node::Shared>>,
+}
 
 impl PeerClient {
     /// Creates a client. `tls`: for `https` URLs; `dial_timeout`: for connecting; `local_addr`: the source address of
     /// connections, or `None` to let the system choose.
     pub fn new(tls: Option<ClientTls>, dial_timeout: Duration, local_addr: Option<IpAddr>) -> Self {
-        Self(HttpClient::new(Dialer { timeout: dial_timeout, tls, local_addr }))
+        Self::over(HttpClient::new(Dialer { timeout: dial_timeout, tls, local_addr }))
+    }
+
+    /// Makes the requests those of a running member, which members of another timeline refuse with 412.
+    #[must_use]
+    pub fn on_behalf_of(self, member: Arc<dolmen_node::Shared>) -> Self {
+        Self { member: Some(member), ..self }
     }
 
     /// Creates a client that shares the connections of `http`.
     pub(crate) fn over(http: Arc<HttpClient>) -> Self {
-        Self(http)
+        Self { http, member: None }
     }
 
     /// The JSON of `GET /version`: `etcdserver`, `etcdcluster` and, from 3.6, `storage`.
@@ -145,15 +156,16 @@ impl PeerClient {
         // A name that no header can hold is not worth a failure.
         let own = own.and_then(|own| HeaderValue::from_bytes(own.as_bytes()).ok());
         let headers = own.map(|own| (HeaderName::from_static(ASKER), own)).into_iter().collect();
-        self.get_dolmen(url, MEMBER_PATH, headers, timeout).await
+        self.get_own_with(url, MEMBER_PATH, headers, timeout).await
     }
 
     /// What a member says of itself under a path of Dolmen's own, `/dolmen/v1/...`; `None` from a Go member.
     pub async fn get_own(&self, url: &PeerUrl, path: &str, timeout: Duration) -> Result<Option<Bytes>, RequestError> {
-        self.get_dolmen(url, path, HeaderMap::new(), timeout).await
+        self.get_own_with(url, path, HeaderMap::new(), timeout).await
     }
 
-    async fn get_dolmen(
+    /// Like [`PeerClient::get_own`], with further headers.
+    pub async fn get_own_with(
         &self,
         url: &PeerUrl,
         path: &str,
@@ -177,7 +189,7 @@ impl PeerClient {
     }
 
     pub(crate) fn dialer(&self) -> &Dialer {
-        self.0.dialer()
+        self.http.dialer()
     }
 
     async fn get_ok(&self, url: &PeerUrl, path: &str, timeout: Duration) -> Result<PeerResponse, RequestError> {
@@ -190,11 +202,12 @@ impl PeerClient {
         url: &PeerUrl,
         method: Method,
         path: &str,
-        headers: HeaderMap,
+        mut headers: HeaderMap,
         body: Bytes,
         timeout: Duration,
     ) -> Result<PeerResponse, RequestError> {
-        self.0.call(url, Call { method, path, headers, body, limit: ANSWER_LIMIT, timeout }).await
+        timeline::announce(&mut headers, self.member.as_ref().and_then(|member| member.timeline_id()));
+        self.http.call(url, Call { method, path, headers, body, limit: ANSWER_LIMIT, timeout }).await
     }
 }
 

@@ -224,6 +224,8 @@ pub(crate) enum DecodeError {
     UnknownForm(u8),
     #[error("cannot parse a message")]
     Protobuf(#[from] prost::DecodeError),
+    #[error("the sender belongs to another timeline")]
+    ForeignTimeline,
     #[error("cannot read")]
     Read(#[source] Box<dyn std::error::Error + Send + Sync>),
 }

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
+use dolmen_node::TimelineId;
 use dolmen_proto::raftpb::{Message, MessageType};
 use dolmen_types::{MemberId, error_chain};
 use http::{HeaderMap, Method, StatusCode};
@@ -26,7 +27,7 @@ use crate::shared::Shared;
 use crate::stream::{Push, StreamKind, StreamSlot};
 use crate::url::{PeerUrl, UrlPicker};
 use crate::version::{self, CLUSTER_ID, RAFT_TO, SERVER_VERSION};
-use crate::{probe, removal, snapshot};
+use crate::{probe, removal, snapshot, timeline};
 
 /// Maximum number of messages that are posted to a peer at the same time.
 const PIPELINE_IN_FLIGHT: usize = 4;
@@ -195,7 +196,7 @@ async fn run_reader(peer: Arc<Peer>, kind: StreamKind) {
         // Connecting has its own time limit; this one also covers the wait for the response.
         let opening = timeout(peer.shared.config.dial_timeout + IO_TIMEOUT, open(&peer, kind, &url));
         match opening.await.unwrap_or(Err(DialError::TimedOut)) {
-            Ok((socket, body)) => {
+            Ok((socket, body, timeline)) => {
                 peer.activate();
                 tracing::info!(
                     remote_peer_id,
@@ -203,7 +204,7 @@ async fn run_reader(peer: Arc<Peer>, kind: StreamKind) {
                     "established TCP streaming connection with remote peer"
                 );
                 let stream = peer.presence.opened();
-                let error = peer.shared.inbound.read(socket, read(Arc::clone(&peer), kind, body)).await;
+                let error = peer.shared.inbound.read(socket, read(Arc::clone(&peer), kind, body, timeline)).await;
                 drop(stream);
                 tracing::warn!(
                     remote_peer_id,
@@ -240,9 +241,14 @@ async fn run_reader(peer: Arc<Peer>, kind: StreamKind) {
     }
 }
 
-async fn open(peer: &Peer, kind: StreamKind, url: &PeerUrl) -> Result<(Arc<File>, Body), DialError> {
+/// Opens a stream, and returns it with the timeline that the peer has announced.
+async fn open(
+    peer: &Peer,
+    kind: StreamKind,
+    url: &PeerUrl,
+) -> Result<(Arc<File>, Body, Option<TimelineId>), DialError> {
     let shared = &peer.shared;
-    let mut headers = shared.headers.clone();
+    let mut headers = shared.headers();
     headers.insert(RAFT_TO, version::value(&peer.id.to_string()));
     let path = format!("/raft/stream/{}/{}", kind.endpoint(), shared.member_hex);
     let dialled = shared.http.dialer().open(url).await;
@@ -257,7 +263,11 @@ async fn open(peer: &Peer, kind: StreamKind, url: &PeerUrl) -> Result<(Arc<File>
     let status = response.status;
     let cluster = version::text(&response.headers, &CLUSTER_ID).to_owned();
     match status {
-        StatusCode::OK => Ok(response.into_body()?),
+        StatusCode::OK => {
+            let timeline = timeline::announced(&response.headers);
+            let (socket, body) = response.into_body()?;
+            Ok((socket, body, timeline))
+        }
         StatusCode::GONE => Err(DialError::Removed),
         StatusCode::NOT_FOUND => Err(DialError::NotFound),
         StatusCode::PRECONDITION_FAILED => {
@@ -285,13 +295,15 @@ fn explain_precondition(peer: &Peer, body: &[u8], remote_cluster: &str) -> Strin
             remedy = version::TWO_CLUSTERS,
             "request sent was ignored by remote peer due to cluster ID mismatch"
         ),
+        // The comparison of timelines logs this, with both sides.
+        timeline::MISMATCH => {}
         _ => return format!("unhandled error {text:?} when precondition failed"),
     }
     text.to_owned()
 }
 
 /// Reads messages until the stream ends, and returns the reason. Runs on the node's thread.
-async fn read(peer: Arc<Peer>, kind: StreamKind, mut source: Body) -> DecodeError {
+async fn read(peer: Arc<Peer>, kind: StreamKind, mut source: Body, timeline: Option<TimelineId>) -> DecodeError {
     let mut decoder = match kind {
         StreamKind::Message => Decoder::Message,
         StreamKind::MsgApp => Decoder::msgapp(peer.shared.config.member_id, peer.id),
@@ -303,6 +315,9 @@ async fn read(peer: Arc<Peer>, kind: StreamKind, mut source: Body) -> DecodeErro
             Ok(message) => message,
             Err(error) => return error,
         };
+        if peer.shared.is_foreign(timeline) {
+            return DecodeError::ForeignTimeline;
+        }
         let heartbeat = is_link_heartbeat(&message);
         let counter = if heartbeat { &peer.shared.stats.heartbeat_bytes } else { &peer.stats.received_bytes };
         counter.fetch_add(source.received - counted, Relaxed);
@@ -340,7 +355,7 @@ async fn post(peer: Arc<Peer>, message: Message) {
     let url = peer.picker.pick();
     let body = Bytes::from(message.encode_to_vec());
     let len = body.len() as u64;
-    let mut headers = peer.shared.headers.clone();
+    let mut headers = peer.shared.headers();
     headers.insert(http::header::CONTENT_TYPE, version::value("application/protobuf"));
     let call = Call {
         method: Method::POST,

@@ -37,6 +37,7 @@ use crate::lobby::{self, Door};
 use crate::net::{BodyReader, Io, WriteTimeout};
 use crate::shared::Shared;
 use crate::stream::{self, Granted, StreamKind};
+use crate::timeline::{self, TIMELINE_PATH};
 use crate::version::{self, CLUSTER_ID, PEER_URLS, RAFT_TO, SERVER_FROM, SERVER_VERSION};
 use crate::{probe, snapshot};
 
@@ -119,6 +120,11 @@ async fn serve(mut door: watch::Receiver<Door>, accepted: Accepted, seat: Seat, 
 
 async fn route(shared: &Arc<Shared>, request: Request<Incoming>) -> Response<Outgoing> {
     match request.uri().path() {
+        _ if is_foreign(shared, &request) => {
+            let mut response = error(StatusCode::PRECONDITION_FAILED, timeline::MISMATCH);
+            response.headers_mut().insert(SERVER_VERSION, version::value(&shared.config.server_version));
+            with_cluster_id(shared, response)
+        }
         "/raft" => raft(shared, request).await,
         "/raft/snapshot" => take_snapshot(shared, request).await,
         "/raft/probing" => answer(StatusCode::OK, "text/plain; charset=utf-8", probe::answer_body()),
@@ -126,6 +132,21 @@ async fn route(shared: &Arc<Shared>, request: Request<Incoming>) -> Response<Out
         path if path.starts_with("/raft/") => error(StatusCode::NOT_FOUND, "404 page not found"),
         _ => api(shared, request).await,
     }
+}
+
+/// Whether a request must be refused because it comes from another timeline. A member of another cluster, or one that was
+/// removed, is told that instead.
+fn is_foreign<T>(shared: &Shared, request: &Request<T>) -> bool {
+    let headers = request.headers();
+    let is_other_cluster = || headers.get(CLUSTER_ID).is_some_and(|id| id != shared.cluster_hex.as_str());
+    shared.is_foreign(timeline::announced(headers))
+        && request.uri().path() != TIMELINE_PATH
+        && !is_other_cluster()
+        && !sender(request).is_some_and(|id| shared.is_removed(id))
+}
+
+fn sender<T>(request: &Request<T>) -> Option<MemberId> {
+    version::parse_id(version::text(request.headers(), &SERVER_FROM)).and_then(MemberId::new)
 }
 
 fn method_not_allowed(allow: &'static str) -> Response<Outgoing> {
@@ -146,7 +167,7 @@ fn with_cluster_id(shared: &Shared, mut response: Response<Outgoing>) -> Respons
 }
 
 fn add_remote<T>(shared: &Arc<Shared>, request: &Request<T>) {
-    if let Some(from) = version::parse_id(version::text(request.headers(), &SERVER_FROM)).and_then(MemberId::new) {
+    if let Some(from) = sender(request) {
         if let Some(peer) = shared.peer(from) {
             peer.greeted(request.headers());
         }
@@ -247,7 +268,8 @@ fn attach(shared: &Arc<Shared>, request: &Request<Incoming>) -> Response<Outgoin
     }
     peer.greeted(request.headers());
     let mut response = Response::new(Outgoing::empty());
-    response.extensions_mut().insert(Granted { peer, kind });
+    response.extensions_mut().insert(Granted { peer, kind, timeline: timeline::announced(request.headers()) });
+    timeline::announce(response.headers_mut(), shared.sink.timeline_id());
     response.headers_mut().insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
     // The body ends when a newer connection replaces this one, which must then not be reused.
     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));

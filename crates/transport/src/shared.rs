@@ -18,9 +18,10 @@ use crate::metrics::NetworkStats;
 use crate::net::Dialer;
 use crate::peer::Peer;
 use crate::removal::RemovalCheck;
+use crate::timeline;
 use crate::url::PeerUrl;
 use crate::version::{self, MajorMinor};
-use dolmen_node::{PeerAddress, RaftSink};
+use dolmen_node::{PeerAddress, RaftSink, TimelineId};
 
 /// Maximum number of members that are only known because they contacted us.
 const MAX_REMOTES: usize = 64;
@@ -31,8 +32,8 @@ pub(crate) struct Shared {
     pub(crate) min_version: MajorMinor,
     pub(crate) member_hex: String,
     pub(crate) cluster_hex: String,
-    /// The headers of all our requests.
-    pub(crate) headers: HeaderMap,
+    /// The headers of our requests that never change.
+    headers: HeaderMap,
     pub(crate) http: Arc<HttpClient>,
     pub(crate) stats: Arc<NetworkStats>,
     pub(crate) inbound: Arc<Inbound>,
@@ -82,6 +83,18 @@ impl Shared {
             removal: RemovalCheck::default(),
             config,
         })
+    }
+
+    /// The headers of all our requests.
+    pub(crate) fn headers(&self) -> HeaderMap {
+        let mut headers = self.headers.clone();
+        timeline::announce(&mut headers, self.sink.timeline_id());
+        headers
+    }
+
+    /// Whether a peer that has announced `timeline` belongs to another history than this member.
+    pub(crate) fn is_foreign(&self, timeline: Option<TimelineId>) -> bool {
+        timeline.is_some_and(|theirs| self.sink.timeline_id().is_some_and(|own| own != theirs))
     }
 
     pub(crate) fn peer(&self, id: MemberId) -> Option<Arc<Peer>> {

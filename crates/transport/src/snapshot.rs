@@ -15,7 +15,7 @@ use bytes::Bytes;
 use dolmen_bolt::{BoltWriter, PagePlan, Pieces, Source, WriteError};
 use dolmen_proto::raftpb::{Message, MessageType};
 use dolmen_types::{MemberId, error_chain};
-use http::{HeaderMap, Method};
+use http::Method;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -116,7 +116,7 @@ async fn post(peer: &Peer, message: Message, source: Box<dyn Source + Send>) -> 
         bytes = left,
         "sending database snapshot"
     );
-    let mut headers: HeaderMap = peer.shared.headers.clone();
+    let mut headers = peer.shared.headers();
     headers.insert(http::header::CONTENT_TYPE, version::value("application/octet-stream"));
     let body = Outgoing::Channel { head, receiver, left };
     let posting = peer.shared.http.open(&url, request(&url, Method::POST, "/raft/snapshot", headers, body));

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, Waker, ready};
 
+use dolmen_node::TimelineId;
 use dolmen_proto::raftpb::Message;
 use dolmen_types::LogPosition;
 use parking_lot::Mutex;
@@ -21,6 +22,7 @@ use tokio::time::{Instant, sleep};
 use crate::codec::{Encoder, Segments, link_heartbeat};
 use crate::net::{IO_TIMEOUT, Io};
 use crate::peer::Peer;
+use crate::timeline;
 
 /// Maximum number of messages waiting for a stream. Further ones are dropped, and the receiver is reported as unreachable.
 pub(crate) const STREAM_BUFFER: usize = 4096;
@@ -76,6 +78,8 @@ pub(crate) enum Push {
 /// A connection, and what waits for it.
 struct Link {
     io: Box<dyn Io>,
+    /// The receiver's timeline when it connected.
+    timeline: Option<TimelineId>,
     queue: VecDeque<Message>,
     encoder: Encoder,
     /// Whole chunks, but for what has been written.
@@ -88,6 +92,9 @@ struct Link {
 impl Link {
     /// Writes once, and returns whether that was all. If the socket is full, the task is woken when it has room.
     fn poll_write(&mut self, peer: &Peer) -> Poll<io::Result<bool>> {
+        if peer.shared.is_foreign(self.timeline) {
+            return Poll::Ready(Err(io::Error::other(timeline::MISMATCH)));
+        }
         if self.encoded.is_empty() {
             self.encode(peer);
         }
@@ -223,11 +230,13 @@ impl StreamSlot {
 pub(crate) struct Granted {
     pub(crate) peer: Arc<Peer>,
     pub(crate) kind: StreamKind,
+    /// The timeline that the request has announced.
+    pub(crate) timeline: Option<TimelineId>,
 }
 
 /// Makes a connection the peer's stream, in place of the current one, beginning with the `head` of the response. Returns when
 /// it has failed or was replaced, or the peer was stopped.
-pub(crate) async fn serve(Granted { peer, kind }: Granted, head: Vec<u8>, io: Box<dyn Io>) {
+pub(crate) async fn serve(Granted { peer, kind, timeline }: Granted, head: Vec<u8>, io: Box<dyn Io>) {
     let (slot, remote_peer_id, stream_writer_type) = (peer.slot(kind), peer.id.to_string(), kind.name());
     if slot.close(&peer) {
         peer.report_unreachable();
@@ -235,8 +244,15 @@ pub(crate) async fn serve(Granted { peer, kind }: Granted, head: Vec<u8>, io: Bo
     let mut encoded = Segments::default();
     encoded.put_payload(head.into());
     let (behind_since, task) = (Some(Instant::now()), Waker::noop().clone());
-    let generation =
-        slot.attach(Link { io, queue: VecDeque::new(), encoder: kind.encoder(), encoded, behind_since, task });
+    let generation = slot.attach(Link {
+        io,
+        timeline,
+        queue: VecDeque::new(),
+        encoder: kind.encoder(),
+        encoded,
+        behind_since,
+        task,
+    });
     let _open = peer.presence.opened();
     peer.activate();
     tracing::info!(remote_peer_id, stream_writer_type, "established TCP streaming connection with remote peer");

@@ -143,7 +143,8 @@ impl Node {
     /// Publishes the running hash to other threads.
     pub(super) fn note_chain(&self) {
         let (chain, index, term) = (self.machine.chain(), self.machine.applied(), self.machine.applied_term());
-        self.cx.shared.note_chain(ChainPoint { index, term, from: chain.from, value: chain.value });
+        let revision = self.machine.store().revision();
+        self.cx.shared.note_chain(ChainPoint { index, term, from: chain.from, value: chain.value, revision });
     }
 
     /// Whether an entry can be applied now.
@@ -271,9 +272,12 @@ impl Node {
         self.cx.shared.metrics.put_bytes.add(bytes as u64);
     }
 
-    /// Publishes the current members to readers and peers.
+    /// Publishes the current members and timeline to readers and peers.
     pub(super) fn publish_configuration(&mut self) {
         let membership = self.machine.membership();
+        // A member that joins passes through the cluster's earlier timelines, and must not take one of them for its own.
+        let has_joined = membership.has_joined(self.cx.config.member_id);
+        self.cx.shared.set_timeline(self.machine.timeline().filter(|_| has_joined).cloned());
         self.cx.shared.set_membership(membership.clone());
         self.cx.shared.set_alarms(self.machine.alarms(0));
         self.cx.shared.set_auth(self.machine.auth().clone());

@@ -1060,6 +1060,18 @@ pub struct InternalRaftRequest {
     /// Of our own: what is superseded of these keys is to be forgotten. A read of the alarms stands beside it, for members of etcd's.
     #[prost(message, optional, tag = "7006")]
     pub purge: ::core::option::Option<InternalPurgeRequest>,
+    /// Of our own: sets the identity of the cluster's history. A read of the alarms stands beside it, too.
+    #[prost(message, optional, tag = "7007")]
+    pub timeline: ::core::option::Option<InternalTimelineRequest>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InternalTimelineRequest {
+    /// The timeline as JSON.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub timeline: ::prost::bytes::Bytes,
+    /// The request has no effect in an entry of another term.
+    #[prost(uint64, tag = "2")]
+    pub term: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InternalPurgeRequest {

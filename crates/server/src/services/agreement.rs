@@ -1,10 +1,13 @@
 //! Compares this member's state with that of the others.
 //!
-//! Two things are compared every few seconds. First, the running hash over applied entries, at an index that other
+//! Three things are compared every few seconds. First, the running hash over applied entries, at an index that other
 //! members have reached as well: this is cheap and covers leases and members, but only works between Dolmen members
-//! whose hashes began at the same index. Second, `HashKV`, at the same revision and compact revision: this covers
-//! stored keys and works with every member, including Go members, but reads the whole index, so it may take at most a
-//! hundredth of the time, except to confirm a difference.
+//! whose hashes began at the same index. Second, the revision at such an index, which finds members that apply the same
+//! entries to different data. Third, `HashKV`, at the same revision and compact revision: this covers stored keys and
+//! works with every member, including Go members, but reads the whole index, so it may take at most a hundredth of the
+//! time, except to confirm a difference.
+//!
+//! Members of another timeline refuse these requests, so they are never compared: see [`super::timeline`].
 //!
 //! ```text
 //!   all members agree                    nothing happens
@@ -15,7 +18,6 @@
 //!
 //! This service writes nothing: no log entry, no cluster alarm, and it does not replace any member's data.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use dolmen_api::ExtraMetrics;
@@ -23,6 +25,7 @@ use dolmen_api::prometheus::Type;
 use dolmen_mvcc::HashKv;
 use dolmen_node::{Agreement, ChainPoint, Handle};
 use dolmen_types::{Index, MemberId};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
@@ -57,10 +60,11 @@ impl Outcome {
     }
 }
 
-/// What is compared.
+/// What is compared, in the order of the findings.
 #[derive(Clone, Copy)]
 enum Subject {
     Entries,
+    Revisions,
     Keys,
 }
 
@@ -71,7 +75,9 @@ pub async fn keep(services: Services) {
     let entries = async {
         loop {
             tokio::time::sleep(INTERVAL).await;
-            let _outvoted = found.send((Subject::Entries, compare_chains(&services).await)).await;
+            for outcome in compare_chains(&services).await {
+                let _outvoted = found.send(outcome).await;
+            }
         }
     };
     let keys = async {
@@ -86,33 +92,30 @@ pub async fn keep(services: Services) {
         () = entries => {}
         () = keys => {}
     }
-    loop {
+    while services.node.agreement() == Agreement::Outvoted {
         tokio::time::sleep(INTERVAL).await;
         // This member may have been elected since.
         services.hand_over(&services.others().iter().map(|(id, _)| *id).collect::<Vec<_>>()).await;
     }
 }
 
-/// Acts on the results of both comparisons. Being outvoted is final: no later result lets the member serve again.
+/// Acts on the results of all comparisons. Being outvoted is final: no later result lets the member serve again.
 async fn until_outvoted(services: &Services, mut outcomes: mpsc::Receiver<(Subject, Option<Outcome>)>) {
-    let (mut entries, mut keys) = (Finding::of("applied entries"), Finding::of("keys and values"));
-    while services.node.agreement() != Agreement::Outvoted
+    let mut findings = ["applied entries", "revision", "keys and values"].map(Finding::of);
+    while !services.node.agreement().is_fenced()
         && let Some((subject, outcome)) = outcomes.recv().await
     {
-        let finding = match subject {
-            Subject::Entries => &mut entries,
-            Subject::Keys => &mut keys,
-        };
+        let finding = &mut findings[subject as usize];
         if finding.note(outcome) {
             finding.report(services).await;
         }
-        if !entries.outcome.differs() && !keys.outcome.differs() {
+        if findings.iter().all(|finding| !finding.outcome.differs()) {
             services.node.set_agreement(Agreement::Agrees);
         }
     }
 }
 
-/// The last result of one of the two comparisons.
+/// The last result of one of the comparisons.
 struct Finding {
     what: &'static str,
     outcome: Outcome,
@@ -168,22 +171,35 @@ impl Finding {
     }
 }
 
-/// Compares the running hashes at the index that most members have in common.
-async fn compare_chains(services: &Services) -> Option<Outcome> {
+/// Compares the running hashes, and the revisions.
+async fn compare_chains(services: &Services) -> [(Subject, Option<Outcome>); 2] {
     let words = services.ask_others(CHAIN_PATH).await;
-    let members = words.len() + 1;
-    let read = |(id, word)| if let Word::Said(json) = word { Some((id, read_points(&json))) } else { None };
-    let theirs: Vec<_> = words.into_iter().filter_map(read).collect();
+    let read = |(id, word)| (id, if let Word::Said(json) = word { read_points(&json) } else { Vec::new() });
+    let theirs: Vec<_> = words.into_iter().map(read).collect();
     // Read after the others have responded: this member has most likely applied what they had by then.
     let own = services.node.chain();
-    let votes = |point: &ChainPoint| -> Vec<(MemberId, u32)> {
-        let at = |(id, points): &(MemberId, BTreeMap<(Index, Index), u32>)| {
-            points.get(&(point.index, point.from)).map(|value| (*id, *value))
+    let hashes = |own: &ChainPoint, theirs: &PeerPoint| (theirs.from == own.from.get()).then_some(theirs.value);
+    [
+        (Subject::Entries, compare_points(&own, &theirs, |own| own.value, hashes)),
+        (Subject::Revisions, compare_points(&own, &theirs, |own| own.revision, |_, theirs| theirs.revision)),
+    ]
+}
+
+/// Compares one value at the newest index at which most other members have it. `peer_value` gets two points of the same index.
+fn compare_points<T: Copy + Eq>(
+    own: &[ChainPoint],
+    theirs: &[(MemberId, Vec<PeerPoint>)],
+    own_value: impl Fn(&ChainPoint) -> T,
+    peer_value: impl Fn(&ChainPoint, &PeerPoint) -> Option<T>,
+) -> Option<Outcome> {
+    let votes = |own: &ChainPoint| -> Vec<(MemberId, T)> {
+        let vote = |(id, points): &(MemberId, Vec<PeerPoint>)| {
+            Some((*id, peer_value(own, points.iter().find(|point| point.index == own.index.get())?)?))
         };
-        theirs.iter().filter_map(at).collect()
+        theirs.iter().filter_map(vote).collect()
     };
     let (point, votes) = own.iter().map(|point| (point, votes(point))).rev().max_by_key(|(_, votes)| votes.len())?;
-    judge(members, point.value, &votes)
+    judge(theirs.len() + 1, own_value(point), &votes)
 }
 
 /// The comparison of `HashKV`.
@@ -197,7 +213,7 @@ struct Hashes {
 }
 
 impl Hashes {
-    /// Compares `HashKV` at this member's revision, if enough time has passed since the last one.
+    /// Compares `HashKV` at this member's revision or an earlier one, if enough time has passed since the last one.
     async fn compare(&mut self, services: &Services) -> Option<Outcome> {
         if Instant::now() < self.due || services.others().is_empty() {
             return None;
@@ -207,18 +223,23 @@ impl Hashes {
         if self.agreed == Some(stands) {
             return None;
         }
-        let turn = services.heavy_turn().await;
         let now = Instant::now();
-        let made = tokio::task::spawn_blocking(move || reader.hash_kv(0)).await;
-        drop(turn);
-        // Each member asks all the others, so each makes as many hashes as there are members, one after the other.
-        let round = now.elapsed() * (services.others().len() as u32 + 1);
+        let (mut own, round) = hash(services, 0).await?;
         self.due = now + HASH_SHARE * round;
-        let own = made.ok()?.ok()?;
+        let mut answers = services.hashes_of_others(own.hash_revision, round).await;
+        let is_behind =
+            |answer: &Result<HashKv, String>| answer.as_ref().is_err_and(|why| why.contains("future revision"));
+        if 2 * answers.iter().filter(|(_, answer)| is_behind(answer)).count() > answers.len() {
+            // If this member's data is ahead, they may never reach its revision. Compare at one that they have.
+            self.due += 2 * HASH_SHARE * round;
+            let newest = services.hashes_of_others(0, round).await;
+            let common = newest.into_iter().filter_map(|(_, answer)| Some(answer.ok()?.hash_revision)).min()?;
+            (own, _) = hash(services, common).await?;
+            answers = services.hashes_of_others(common, round).await;
+        }
         let same = |theirs: &HashKv| {
             theirs.compact_revision == own.compact_revision && theirs.hash_revision == own.hash_revision
         };
-        let answers = services.hashes_of_others(own.hash_revision, round).await;
         let others = answers.len();
         let votes: Vec<(MemberId, u32)> = answers
             .into_iter()
@@ -236,13 +257,22 @@ impl Hashes {
     }
 }
 
+/// This member's `HashKV` at a revision (0: the newest), and the time that a round of comparisons takes.
+async fn hash(services: &Services, revision: i64) -> Option<(HashKv, Duration)> {
+    let (_turn, reader) = (services.heavy_turn().await, services.node.reader());
+    let begin = Instant::now();
+    let hash = tokio::task::spawn_blocking(move || reader.hash_kv(revision)).await.ok()?.ok()?;
+    // Each member asks all the others, so each makes as many hashes as there are members, one after the other.
+    Some((hash, begin.elapsed() * (services.others().len() as u32 + 1)))
+}
+
 /// Interprets the hashes of other members (`votes`) in a cluster of `members`; `None` if there are none.
-fn judge(members: usize, own: u32, votes: &[(MemberId, u32)]) -> Option<Outcome> {
+fn judge<T: Copy + Eq>(members: usize, own: T, votes: &[(MemberId, T)]) -> Option<Outcome> {
     if votes.is_empty() {
         return None;
     }
-    let ids = |value: u32| votes.iter().filter(|vote| vote.1 == value).map(|vote| vote.0).collect::<Vec<_>>();
-    let differing: Vec<(MemberId, u32)> = votes.iter().copied().filter(|vote| vote.1 != own).collect();
+    let ids = |value: T| votes.iter().filter(|vote| vote.1 == value).map(|vote| vote.0).collect::<Vec<_>>();
+    let differing: Vec<(MemberId, T)> = votes.iter().copied().filter(|vote| vote.1 != own).collect();
     let majority = |count: usize| count > members / 2;
     Some(if differing.is_empty() {
         Outcome::Same(votes.len())
@@ -258,8 +288,7 @@ fn judge(members: usize, own: u32, votes: &[(MemberId, u32)]) -> Option<Outcome>
 /// The metric for the agreement of this member's state with the others.
 pub fn families(node: Handle) -> ExtraMetrics {
     Box::new(move |page| {
-        let help =
-            "Whether this member agrees with the others: 0 yes, 1 they differ without a majority, 2 it is outvoted.";
+        let help = "Whether this member agrees with the others: 0 yes, 1 they differ without a majority, 2 it is outvoted, 3 a rescue has superseded it.";
         page.single("dolmen_divergence", Type::Gauge, help, f64::from(node.agreement() as u8));
     })
 }
@@ -270,21 +299,25 @@ pub fn points(node: &Handle, query: &str) -> String {
     let most = most.map_or(Index::MAX, Index::new);
     let points = node.chain().into_iter().filter(|point| point.index <= most);
     let shown = points.map(|point| {
-        let ChainPoint { index, term, from, value } = point;
-        json!({ "index": index, "term": term, "from": from, "value": value })
+        let ChainPoint { index, term, from, value, revision } = point;
+        json!({ "index": index, "term": term, "from": from, "value": value, "revision": revision })
     });
     json!({ "points": shown.collect::<Vec<_>>() }).to_string()
 }
 
-/// The running hashes by index and beginning.
-fn read_points(json: &[u8]) -> BTreeMap<(Index, Index), u32> {
+/// A [`ChainPoint`] of another member.
+#[derive(Debug, PartialEq, Eq, Deserialize)]
+struct PeerPoint {
+    index: u64,
+    from: u64,
+    value: u32,
+    /// Earlier releases do not send it.
+    revision: Option<i64>,
+}
+
+fn read_points(json: &[u8]) -> Vec<PeerPoint> {
     let json: Value = serde_json::from_slice(json).unwrap_or_default();
-    let point = |point: &Value| {
-        let number = |name: &str| point[name].as_u64();
-        let index = |name: &str| number(name).map(Index::new);
-        Some(((index("index")?, index("from")?), number("value")? as u32))
-    };
-    json["points"].as_array().into_iter().flatten().filter_map(point).collect()
+    json["points"].as_array().into_iter().flatten().filter_map(|point| PeerPoint::deserialize(point).ok()).collect()
 }
 
 #[cfg(test)]
@@ -316,7 +349,7 @@ mod tests {
     #[test]
     fn points_are_read_as_they_are_told() {
         let told = br#"{"points":[{"index":64,"term":2,"from":0,"value":4000000000,"more":1},{"index":"x"}]}"#;
-        assert_eq!(read_points(told), BTreeMap::from([((Index::new(64), Index::ZERO), 4_000_000_000)]));
-        assert_eq!(read_points(b"junk"), BTreeMap::new());
+        assert_eq!(read_points(told), [PeerPoint { index: 64, from: 0, value: 4_000_000_000, revision: None }]);
+        assert_eq!(read_points(b"junk"), []);
     }
 }

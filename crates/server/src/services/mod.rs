@@ -20,6 +20,7 @@
 //! | [`scrub`] | every member | reads the whole store, slowly, to find such records |
 //! | [`slow_applies`] | every member | logs what took long to apply |
 //! | [`space`] | every member | watches quota and disk; raises NOSPACE, and lifts it again |
+//! | [`timeline`] | every member | commits the identity of the cluster's history, and reports members of another |
 //! | [`traces`] | every member | sends the spans of traced calls, where the flags ask for it; started by itself, as the edge needs it |
 
 pub mod agreement;
@@ -37,6 +38,7 @@ pub mod repair;
 mod scrub;
 mod slow_applies;
 pub mod space;
+pub mod timeline;
 pub mod traces;
 
 use std::sync::Arc;
@@ -44,6 +46,7 @@ use std::time::Duration;
 
 use dolmen_api::{Damage, Mailbox};
 use dolmen_env::RealClock;
+use dolmen_machine::Origin;
 use dolmen_mvcc::HashKv;
 use dolmen_node::{Handle, ProposeKind, Reply, Request, RequestError, Response};
 use dolmen_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -55,23 +58,22 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use self::others::{Other, Word};
 use crate::config::Config;
+use crate::peer_auth::PeerAuth;
 use crate::ports::Secrets;
 
 /// Time limit for a response of another member, and for a leadership transfer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Starts all services of a member. They end with the runtime.
+/// Starts all services of a member. They end with the runtime. `founded`: see [`timeline::run`].
 pub fn start(
     config: &Config,
-    node: Handle,
-    client: PeerClient,
-    mailbox: Arc<Mailbox>,
+    services: Services,
+    founded: Option<Origin>,
     damage: Arc<Damage>,
     secrets: Secrets,
     backups: Option<Arc<backup::Backups>>,
 ) {
-    tokio::spawn(mailbox.pump(node.clone()));
-    let services = Services { node, client, mailbox, heavy: Arc::new(Semaphore::new(1)) };
+    tokio::spawn(services.mailbox.pump(services.node.clone()));
     tokio::spawn(agreement::keep(services.clone()));
     tokio::spawn(certificates::keep(secrets));
     tokio::spawn(compaction::tell(services.clone()));
@@ -85,6 +87,7 @@ pub fn start(
     tokio::spawn(scrub::keep(services.clone(), damage, config.scrub_interval));
     tokio::spawn(slow_applies::keep(services.clone(), config.slow_apply));
     tokio::spawn(space::keep(services.clone(), space::Limits::of(config)));
+    tokio::spawn(timeline::run(services.clone(), founded));
     if let Some(backups) = backups {
         backup::keep(&backups);
         archive::keep(&backups);
@@ -106,12 +109,19 @@ pub struct Services {
     pub node: Handle,
     /// For requests to the peer ports of other members.
     pub client: PeerClient,
+    /// For those that read keys and values.
+    pub auth: Arc<PeerAuth>,
     /// Receives the node's replies.
     mailbox: Arc<Mailbox>,
     heavy: Arc<Semaphore>,
 }
 
 impl Services {
+    /// `mailbox` must be one of the node's sinks.
+    pub fn new(node: Handle, client: PeerClient, auth: Arc<PeerAuth>, mailbox: Arc<Mailbox>) -> Self {
+        Self { node, client, auth, mailbox, heavy: Arc::new(Semaphore::new(1)) }
+    }
+
     /// Waits for permission to do work that loads the disk or a core for long. Only one service at a time has it, until
     /// the permit is dropped.
     pub async fn heavy_turn(&self) -> OwnedSemaphorePermit {

@@ -21,7 +21,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use super::Services;
-use super::others::{Other, Word};
+use super::others::Other;
 
 /// The path at which a member reports records superseded by compactions, as a [`PastPage`]. A Go member responds with
 /// 404.
@@ -83,15 +83,16 @@ pub async fn keep(services: Services) {
 
 /// The member with the longest history and its first revision, if that is before `floor`.
 async fn furthest(services: &Services, floor: i64) -> Option<(Other, i64)> {
-    let words = services.ask_others(PAST_PATH).await;
-    let pages = words.into_iter().filter_map(|(id, word)| match word {
-        Word::Said(page) => Some((PastPage::decode(page).ok()?, id)),
-        Word::OfGo | Word::Nothing => None,
-    });
+    let mut pages = Vec::new();
+    for other in services.others() {
+        match ask(services, &other, PAST_PATH).await {
+            Ok(page) => pages.extend(page.map(|page| (other, page))),
+            Err(error) => tracing::info!(member = %other.0, error, "cannot ask a member how much history it has"),
+        }
+    }
     // A member that has compacted less would send records that are not superseded there yet, so it is not suitable.
-    let able = pages.filter(|(page, _)| page.floor < floor && page.compact_revision >= floor);
-    let (page, id) = able.min_by_key(|(page, _)| page.floor)?;
-    Some((services.others().into_iter().find(|other| other.0 == id)?, page.floor))
+    let able = pages.into_iter().filter(|(_, page)| page.floor < floor && page.compact_revision >= floor);
+    able.map(|(other, page)| (other, page.floor)).min_by_key(|(_, floor)| *floor)
 }
 
 /// Adds the part of `teller`'s history before `floor` to the store. Returns the first revision of the resulting
@@ -129,7 +130,8 @@ async fn fetch(services: &Services, teller: &Other, to: i64) -> Result<Copied, S
     let (mut copied, mut batch, mut bytes) = (Copied::default(), Vec::new(), 0);
     let mut next = Some(Revision::default());
     while let Some(from) = next {
-        let page = ask(services, teller, from, to).await?;
+        let path = format!("{PAST_PATH}?main={}&sub={}&to={to}", from.main, from.sub);
+        let page = ask(services, teller, &path).await?.ok_or("it has become a Go member")?;
         copied.floor = copied.floor.max(page.floor);
         if copied.floor >= to {
             return Err("it has forgotten meanwhile what is missing here".into());
@@ -183,13 +185,12 @@ fn take(records: Vec<PastRecord>, from: Revision, next: Revision, batch: &mut Ve
     Ok(())
 }
 
-async fn ask(services: &Services, (_, urls): &Other, from: Revision, to: i64) -> Result<PastPage, String> {
-    let path = format!("{PAST_PATH}?main={}&sub={}&to={to}", from.main, from.sub);
+/// Requests a page from a member; `None` if it runs etcd.
+async fn ask(services: &Services, (_, urls): &Other, path: &str) -> Result<Option<PastPage>, String> {
     let mut error = "it has no peer URL".to_owned();
     for url in urls.iter().filter_map(|url| PeerUrl::parse(url).ok()) {
-        match services.client.get_own(&url, &path, TIMEOUT).await {
-            Ok(Some(page)) => return PastPage::decode(page).map_err(|error| error.to_string()),
-            Ok(None) => error = "it has become a Go member".into(),
+        match services.auth.get(&services.client, &url, path, TIMEOUT).await {
+            Ok(page) => return page.map(PastPage::decode).transpose().map_err(|error| error.to_string()),
             Err(failed) => error = error_chain(&failed),
         }
     }

@@ -162,7 +162,7 @@ fn remedy(revision: Revision, key: &[u8], silent: &[String]) -> String {
 async fn from_dolmen(services: &Services, urls: &[String], revision: Revision) -> Option<Option<Bytes>> {
     let path = format!("{RECORD_PATH}?main={}&sub={}", revision.main, revision.sub);
     for url in urls.iter().filter_map(|url| PeerUrl::parse(url).ok()) {
-        if let Ok(answer) = services.client.get_own(&url, &path, TIMEOUT).await {
+        if let Ok(answer) = services.auth.get(&services.client, &url, &path, TIMEOUT).await {
             let json: Value = serde_json::from_slice(&answer?).unwrap_or_default();
             return Some(json["payload"].as_str().and_then(|text| STANDARD.decode(text).ok()).map(Bytes::from));
         }

@@ -468,7 +468,7 @@ impl Place {
     /// # Errors
     /// A text for people. A member that a majority disagrees with makes no backups.
     pub(in crate::services) async fn pinned(&self) -> Result<Box<SnapshotSource>, String> {
-        self.is_not_outvoted()?;
+        self.is_not_fenced()?;
         self.mailbox.read_index(&self.node).await.map_err(|error| format!("this member may be behind: {error}"))?;
         match self.mailbox.call(&self.node, Request::Snapshot).await {
             Reply::Snapshot(source) => Ok(source),
@@ -476,10 +476,13 @@ impl Place {
         }
     }
 
-    fn is_not_outvoted(&self) -> Result<(), String> {
-        let outvoted = self.node.agreement() == Agreement::Outvoted;
-        let why = "this member's data differs from the majority's, so it makes no backups: remove it, and add it again";
-        if outvoted { Err(why.into()) } else { Ok(()) }
+    fn is_not_fenced(&self) -> Result<(), String> {
+        let why = match self.node.agreement() {
+            Agreement::Agrees | Agreement::Split => return Ok(()),
+            Agreement::Outvoted => "this member's data differs from the majority's",
+            Agreement::Superseded => "a rescued member continues the cluster without this one",
+        };
+        Err(format!("{why}, so it makes no backups: remove it, and add it again"))
     }
 
     pub(in crate::services) fn known(&self) -> Result<Timeline, String> {
@@ -518,7 +521,7 @@ impl Place {
             return Err(Error::OtherKeys { revision: read.revision, found: read.hash_kv, ours: own.hash });
         }
         // This may have been found out in the meantime.
-        self.is_not_outvoted().map_err(|why| Error::Source(std::io::Error::other(why)))?;
+        self.is_not_fenced().map_err(|why| Error::Source(std::io::Error::other(why)))?;
         let base = draft.publish()?;
         // If the clock were days ahead for a moment, the backups of these days would be removed. If they have really
         // passed, the next base confirms that.

@@ -1,0 +1,94 @@
+//! Answers requests on the peer port outside raft. etcd's paths are passed to the edge; Dolmen's own are answered here.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use dolmen_api::{PeerHttp, PeerRequest};
+use dolmen_node::Handle;
+use dolmen_transport::{ApiFuture, ApiRequest, ApiResponse, MEMBER_PATH, PeerApi, PeerClient, TIMELINE_PATH};
+use http::header::{CONTENT_TYPE, HeaderValue};
+use http::{HeaderMap, StatusCode};
+
+use crate::bootstrap;
+use crate::peer_auth::{CONFIRM_PATH, CONFIRMED, PeerAuth};
+use crate::services::agreement::{self, CHAIN_PATH};
+use crate::services::past::{self, PAST_PATH};
+use crate::services::repair::{self, RECORD_PATH};
+use crate::services::space::{self, SPACE_PATH};
+use crate::services::timeline::Report;
+
+/// The handler of the peer port. Cheap to clone.
+#[derive(Clone)]
+pub struct PeerPort {
+    pub edge: PeerHttp,
+    pub node: Handle,
+    pub auth: Arc<PeerAuth>,
+    /// For calls back. Its connections belong to the transport's runtime, so it must not be shared with another.
+    pub client: PeerClient,
+}
+
+impl PeerPort {
+    async fn respond(self, request: ApiRequest) -> ApiResponse {
+        match request.path.as_str() {
+            MEMBER_PATH => json(self.who()),
+            SPACE_PATH => json(space::own_words(&self.node)),
+            CHAIN_PATH => json(agreement::points(&self.node, &request.query)),
+            TIMELINE_PATH => json(serde_json::to_string(&Report::of(&self.node)).expect("plain strings and numbers")),
+            CONFIRM_PATH if self.auth.confirm(&request.headers) => json(CONFIRMED.to_owned()),
+            CONFIRM_PATH => forbidden("this member has no such request open"),
+            RECORD_PATH | PAST_PATH => self.read_store(request).await,
+            _ => {
+                let ApiRequest { method, path, headers, body, .. } = request;
+                let answer = self.edge.handle(PeerRequest { method, path, headers, body }).await;
+                ApiResponse { status: answer.status, headers: answer.headers, body: answer.body }
+            }
+        }
+    }
+
+    /// Serves the paths that return keys and values.
+    async fn read_store(&self, request: ApiRequest) -> ApiResponse {
+        let members = self.node.members();
+        // A member that is still catching up may not have applied `auth enable` yet.
+        let is_open = !self.node.is_auth_enabled() && members.has_joined(self.node.status().member_id);
+        if !is_open && let Err(error) = self.auth.verify(&self.client, &members, &request.headers).await {
+            return forbidden(&format!("only members may read this path: {error}"));
+        }
+        if request.path == RECORD_PATH {
+            return json(repair::record(&self.node, &request.query));
+        }
+        match past::page(self.node.clone(), request.query).await {
+            Some(page) => response(StatusCode::OK, "application/protobuf", page),
+            None => response(StatusCode::INTERNAL_SERVER_ERROR, "text/plain", "cannot read the store\n"),
+        }
+    }
+
+    fn who(&self) -> String {
+        let (status, members) = (self.node.status(), self.node.members());
+        let data = members.members.values().any(|member| !member.client_urls.is_empty());
+        let revision = self.node.revision();
+        bootstrap::own_words(status.cluster_id, status.member_id, data, revision)
+    }
+}
+
+fn response(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> ApiResponse {
+    let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(content_type))]);
+    ApiResponse { status, headers, body: body.into() }
+}
+
+fn json(body: String) -> ApiResponse {
+    response(StatusCode::OK, "application/json", body)
+}
+
+fn forbidden(reason: &str) -> ApiResponse {
+    response(StatusCode::FORBIDDEN, "text/plain", format!("{reason}\n"))
+}
+
+impl PeerApi for PeerPort {
+    fn handle(&self, request: ApiRequest) -> ApiFuture {
+        Box::pin(self.clone().respond(request))
+    }
+
+    fn renew_lease(&self, request: &[u8]) -> Option<Bytes> {
+        self.edge.renew_at_once(request)
+    }
+}

@@ -1,0 +1,349 @@
+//! Gives the cluster's history an identity, and finds members that belong to another one.
+//!
+//! The transport keeps members of different timelines apart; this service tells the operator. Every two seconds it asks all
+//! other members for their [`Report`]:
+//!
+//! ```text
+//!   a rescued member has removed members of ours, and we have a quorum   this member stops serving keys
+//!   a member is in another timeline                                      log, endpoint status and a metric name both
+//!   a member has none, and this one leads                                ours is committed again
+//! ```
+//!
+//! A leader without a timeline commits one, if it is certain that no member has another: at once if it has applied the whole
+//! log since the cluster was founded, and otherwise when all members have answered. If one of them has a timeline, the leader
+//! commits that one.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
+use std::time::{Duration, Instant};
+
+use dolmen_api::ExtraMetrics;
+use dolmen_api::prometheus::Type;
+use dolmen_env::RealClock;
+use dolmen_machine::{Origin, Timeline, TimelineId};
+use dolmen_node::{Agreement, Handle};
+use dolmen_transport::TIMELINE_PATH;
+use dolmen_types::{ClusterId, Index, MemberId, Term};
+use serde::{Deserialize, Serialize};
+use tokio::time::{sleep, timeout};
+
+use super::others::Word;
+use super::{ANSWER_TIMEOUT, Services};
+
+/// Pause between two rounds of reports.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// How often a founder checks whether it leads.
+const FOUNDING_POLL: Duration = Duration::from_millis(5);
+/// A conflict that lasts is logged again after this time.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+const CONFLICT_REMEDY: &str = "no data was changed. Decide which timeline to keep, and stop the members of the other. If those \
+     that remain have no quorum, run `etcdutl rescue` on one of them. Then add the stopped members again, with empty data \
+     directories";
+const SUPERSEDED_REMEDY: &str = "save what was written here since the rescue with `etcdctl snapshot save`, stop this member, and \
+     add it to the rescued cluster with an empty data directory. To keep this side instead, stop the rescued cluster and restart \
+     this member";
+
+/// The response at [`TIMELINE_PATH`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Report {
+    cluster: ClusterId,
+    timeline: Option<Timeline>,
+    /// Whether the member has joined; until then it reports no timeline.
+    joined: bool,
+    applied: u64,
+    revision: i64,
+    keys: u64,
+    /// The members that its log has removed.
+    removed: Vec<u64>,
+}
+
+impl Report {
+    /// The report of this member.
+    pub fn of(node: &Handle) -> Self {
+        let (status, members, reader) = (node.status(), node.members(), node.reader());
+        Self {
+            cluster: status.cluster_id,
+            timeline: node.timeline(),
+            joined: members.has_joined(status.member_id),
+            applied: status.applied.get(),
+            revision: reader.revision(),
+            keys: reader.keys(),
+            removed: members.removed.iter().map(|id| id.get()).collect(),
+        }
+    }
+
+    fn timeline_id(&self) -> Option<TimelineId> {
+        self.timeline.as_ref().map(|timeline| timeline.id)
+    }
+
+    fn conflicts_with(&self, other: &Self) -> bool {
+        self.timeline_id().zip(other.timeline_id()).is_some_and(|(own, theirs)| own != theirs)
+    }
+
+    /// Whether this is a rescue of `own`'s history that has removed one of `members`.
+    fn is_rescue_of(&self, own: &Self, members: &[MemberId]) -> bool {
+        let Some(rescue) = self.timeline.as_ref().filter(|timeline| timeline.origin == Origin::Rescue) else {
+            return false;
+        };
+        // Where a side has no record of its past, the shared cluster id has to do.
+        let descends = own
+            .timeline_id()
+            .is_none_or(|id| id != rescue.id && (rescue.ancestors.is_empty() || rescue.ancestors.contains(&id)));
+        descends && members.iter().any(|id| self.removed.contains(&id.get()))
+    }
+}
+
+impl std::fmt::Display for Report {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.timeline {
+            None => write!(f, "no timeline")?,
+            Some(Timeline { id, origin, time, revision, .. }) => {
+                let event = match origin {
+                    Origin::Founding => "founded",
+                    Origin::Restore => "restored",
+                    Origin::Rescue => "rescued",
+                    Origin::Upgrade | Origin::Unknown => "founded before",
+                };
+                let time = jiff::Timestamp::from_second((time / 1000) as i64).unwrap_or_default();
+                write!(f, "timeline {id} ({event} {time}, from revision {revision})")?;
+            }
+        }
+        write!(f, " at revision {} with {} keys", self.revision, self.keys)
+    }
+}
+
+/// Runs until the member stops. `founded`: how the cluster began, if this is the first start of one of its founders.
+pub async fn run(services: Services, founded: Option<Origin>) {
+    let id = TimelineId::from_random(RandomState::new().hash_one(std::process::id()));
+    tokio::join!(found(&services, id, founded), compare(&services, id));
+}
+
+/// Commits the first timeline without waiting for absent founders, if this member becomes the leader.
+async fn found(services: &Services, id: TimelineId, origin: Option<Origin>) {
+    let Some(origin) = origin else { return };
+    let node = &services.node;
+    // A snapshot may hide an entry with a timeline.
+    let may_found = || node.timeline().is_none() && node.metrics().snapshots_applied.get() == 0;
+    let begin = Instant::now();
+    while may_found() {
+        if let Some(term) = confirmed_term(services).await
+            && may_found()
+        {
+            commit(services, &Timeline::new(id, origin, RealClock::unix_millis(), None), term).await;
+        }
+        // Under a leader that runs etcd, this lasts.
+        sleep((begin.elapsed() / 200).clamp(FOUNDING_POLL, INTERVAL)).await;
+    }
+}
+
+/// The term in which this member leads, once it has applied everything from earlier terms. `None` if it does not lead, or has
+/// not joined yet.
+async fn confirmed_term(services: &Services) -> Option<Term> {
+    let before = services.node.status();
+    if !before.is_leader() || !services.node.members().has_joined(before.member_id) || !is_current(services).await {
+        return None;
+    }
+    let after = services.node.status();
+    (after.is_leader() && after.term == before.term).then_some(after.term)
+}
+
+/// Whether a quorum confirms that this member has applied everything committed before the call.
+async fn is_current(services: &Services) -> bool {
+    matches!(timeout(ANSWER_TIMEOUT, services.read_index()).await, Ok(Ok(())))
+}
+
+async fn commit(services: &Services, timeline: &Timeline, term: Term) {
+    // After a failure, the next round tries again.
+    let _outcome = services.propose(timeline.request(term)).await;
+}
+
+/// Compares timelines with the other members. `id`: for a timeline that this member begins.
+async fn compare(services: &Services, id: TimelineId) {
+    let node = &services.node;
+    let mut log = ConflictLog::default();
+    let (mut logged_id, mut committed_at) = (None, Index::ZERO);
+    loop {
+        sleep(INTERVAL).await;
+        // A leader's decision rests on reports that are no older than its term.
+        let term = confirmed_term(services).await;
+        let (reports, complete) = reports(services).await;
+        let rescued = rescued(services, &reports).await;
+        let own = Report::of(node);
+        if let Some(timeline) = own.timeline.as_ref().filter(|_| logged_id != own.timeline_id()) {
+            logged_id = own.timeline_id();
+            tracing::info!(timeline = %timeline.id, origin = timeline.origin.name(), "the cluster's timeline is known");
+        }
+        let describe = |member: MemberId| {
+            let name = node.members().members.get(&member).map(|member| member.name.clone()).unwrap_or_default();
+            format!("this member has {own}; member {member} ({}) has {}", name.escape_debug(), reports[&member])
+        };
+        if let Some(member) = rescued {
+            return fence(node, format!("superseded by a rescue: {}", describe(member))).await;
+        }
+        let foreign: Vec<MemberId> =
+            reports.iter().filter(|(_, report)| report.conflicts_with(&own)).map(|(id, _)| *id).collect();
+        let conflicts: Vec<String> = foreign.iter().map(|id| format!("timeline conflict: {}", describe(*id))).collect();
+        log.update(foreign, &conflicts);
+        node.set_timeline_conflicts(conflicts);
+
+        let Some(term) = term else { continue };
+        let new = || Timeline::new(id, Origin::Upgrade, RealClock::unix_millis(), None);
+        if let Some(timeline) = to_commit(&own, &reports, complete, committed_at, new) {
+            commit(services, &timeline, term).await;
+            committed_at = node.status().applied;
+        }
+    }
+}
+
+/// The reports of the other members of this cluster, and whether all of them have sent one.
+async fn reports(services: &Services) -> (BTreeMap<MemberId, Report>, bool) {
+    let cluster = services.node.status().cluster_id;
+    let answers = services.ask_others(TIMELINE_PATH).await;
+    let asked = answers.len();
+    let read = |(id, word)| match word {
+        Word::Said(json) => Some((id, serde_json::from_slice::<Report>(&json).ok()?)),
+        Word::OfGo | Word::Nothing => None,
+    };
+    let reports: BTreeMap<_, _> =
+        answers.into_iter().filter_map(read).filter(|(_, report)| report.cluster == cluster).collect();
+    let complete = reports.len() == asked;
+    (reports, complete)
+}
+
+/// The member that was rescued from this cluster while this side has a quorum of its own.
+async fn rescued(services: &Services, reports: &BTreeMap<MemberId, Report>) -> Option<MemberId> {
+    let find = || {
+        let own = Report::of(&services.node);
+        let members: Vec<MemberId> = services.node.members().members.keys().copied().collect();
+        reports.iter().find(|(_, report)| report.is_rescue_of(&own, &members)).map(|(id, _)| *id)
+    };
+    find()?;
+    // If the two shared a log, this member would now have applied every removal in the report.
+    if is_current(services).await { find() } else { None }
+}
+
+/// Stops serving keys, and keeps saying why.
+async fn fence(node: &Handle, conflict: String) {
+    node.set_timeline_conflicts(vec![conflict.clone()]);
+    node.set_agreement(Agreement::Superseded);
+    loop {
+        tracing::error!(
+            error = conflict,
+            remedy = SUPERSEDED_REMEDY,
+            "another member was rescued and continues this cluster; this member has stopped serving keys"
+        );
+        sleep(LOG_INTERVAL).await;
+    }
+}
+
+/// The timeline that a leader commits. `complete`: all other members have reported. `committed_at`: its applied index after
+/// it last did so; a member that has not come that far needs no further entry.
+fn to_commit(
+    own: &Report,
+    reports: &BTreeMap<MemberId, Report>,
+    complete: bool,
+    committed_at: Index,
+    new: impl FnOnce() -> Timeline,
+) -> Option<Timeline> {
+    if own.timeline.is_some() {
+        let lacks =
+            |report: &Report| report.joined && report.timeline.is_none() && report.applied >= committed_at.get();
+        return own.timeline.clone().filter(|_| reports.values().any(lacks));
+    }
+    let mut known = reports.values().filter_map(|report| report.timeline.as_ref());
+    match known.next() {
+        Some(first) => known.all(|other| other.id == first.id).then(|| first.clone()),
+        None => complete.then(new),
+    }
+}
+
+/// Logs conflicts when they change, and now and then while they last.
+#[derive(Default)]
+struct ConflictLog {
+    members: Vec<MemberId>,
+    logged: Option<Instant>,
+}
+
+impl ConflictLog {
+    fn update(&mut self, members: Vec<MemberId>, conflicts: &[String]) {
+        if members == self.members && self.logged.is_some_and(|at| at.elapsed() < LOG_INTERVAL) {
+            return;
+        }
+        (self.members, self.logged) = (members, Some(Instant::now()));
+        for error in conflicts {
+            tracing::error!(
+                error,
+                remedy = CONFLICT_REMEDY,
+                "two different histories have this cluster's id; their members refuse each other"
+            );
+        }
+    }
+}
+
+/// The metrics of this member's timeline.
+pub fn families(node: Handle) -> ExtraMetrics {
+    Box::new(move |page| {
+        let name = "dolmen_timeline_info";
+        page.family(name, Type::Gauge, "The identity of the history that this member belongs to.");
+        if let Some(timeline) = node.timeline() {
+            page.sample(name, &[("id", &timeline.id.to_string()), ("origin", timeline.origin.name())], 1.0);
+        }
+        let help = "Members that answer with this cluster's id, but belong to another history.";
+        page.single("dolmen_timeline_conflicts", Type::Gauge, help, node.timeline_conflicts().len() as f64);
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn timeline(id: u64, origin: Origin, parent: Option<&Timeline>) -> Timeline {
+        Timeline::new(TimelineId::from_random(id), origin, 0, parent)
+    }
+
+    fn report(timeline: Option<&Timeline>) -> Report {
+        let timeline = timeline.cloned();
+        Report { cluster: 1, timeline, joined: true, applied: 10, revision: 1, keys: 0, removed: Vec::new() }
+    }
+
+    fn decide(own: Option<&Timeline>, others: &[Report], complete: bool, committed_at: u64) -> Option<u64> {
+        let reports = (2..).filter_map(MemberId::new).zip(others.iter().cloned()).collect();
+        let new = || timeline(99, Origin::Upgrade, None);
+        to_commit(&report(own), &reports, complete, Index::new(committed_at), new).map(|timeline| timeline.id.get())
+    }
+
+    #[test]
+    fn a_leader_invents_a_timeline_only_if_no_member_can_have_one() {
+        let (x, y) = (timeline(1, Origin::Founding, None), timeline(2, Origin::Founding, None));
+        assert_eq!(decide(None, &[report(None), report(None)], true, 0), Some(99));
+        assert_eq!(decide(None, &[report(None)], false, 0), None);
+        assert_eq!(decide(None, &[report(Some(&x))], false, 0), Some(1));
+        assert_eq!(decide(None, &[report(Some(&x)), report(Some(&y))], true, 0), None);
+    }
+
+    #[test]
+    fn a_leader_repeats_its_timeline_once_for_a_member_that_lacks_it() {
+        let x = timeline(1, Origin::Founding, None);
+        assert_eq!(decide(Some(&x), &[report(Some(&x))], true, 0), None);
+        assert_eq!(decide(Some(&x), &[report(None)], false, 0), Some(1));
+        assert_eq!(decide(Some(&x), &[report(None)], false, 11), None, "it has not applied the last entry yet");
+        assert_eq!(decide(Some(&x), &[Report { joined: false, ..report(None) }], true, 0), None);
+    }
+
+    #[test]
+    fn only_a_rescue_of_this_history_supersedes_it() {
+        let (x, other) = (timeline(1, Origin::Founding, None), timeline(2, Origin::Restore, None));
+        let rescue = timeline(3, Origin::Rescue, Some(&x));
+        let members: Vec<MemberId> = (1..=3).filter_map(MemberId::new).collect();
+        let supersedes = |theirs: &Timeline, removed: u64, own: Option<&Timeline>| {
+            Report { removed: vec![removed], ..report(Some(theirs)) }.is_rescue_of(&report(own), &members)
+        };
+        assert!(supersedes(&rescue, 2, Some(&x)) && supersedes(&rescue, 2, None));
+        assert!(supersedes(&timeline(4, Origin::Rescue, Some(&rescue)), 2, Some(&x)), "rescued twice");
+        assert!(!supersedes(&rescue, 2, Some(&rescue)), "an ordinary removal after the rescue");
+        assert!(!supersedes(&rescue, 2, Some(&other)), "a restore that took the old ids");
+        assert!(!supersedes(&rescue, 7, None), "a new member that has not learnt the timeline yet");
+        assert!(!supersedes(&other, 2, Some(&x)));
+    }
+}
