@@ -227,6 +227,14 @@ fn restore_point(repository: &Repository, recovery: &Recovery, options: &Restore
         let remedy = format!("for these as well, start all members with to=rev:{}", revision + recovery.left_out);
         tracing::warn!(revisions = recovery.left_out, remedy, "left out what is newer than another member has taken");
     }
+    if recovery.overruled {
+        let remedy = "to choose again, restore all members with another --initial-cluster-token";
+        tracing::warn!(
+            revision,
+            remedy,
+            "another member chose a different state for the same time; restoring that one"
+        );
+    }
     if let Some(gap) = &recovery.gap {
         tracing::warn!(object = gap.object, what = gap.what, "the archive has a gap");
     }

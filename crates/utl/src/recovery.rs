@@ -51,6 +51,9 @@ pub struct Recovery {
     /// Number of revisions archived since another member selected the newest state. They are missing in the new
     /// cluster.
     pub left_out: i64,
+    /// Whether a time was wanted, and another member has selected a different state with the same words. That member
+    /// may have run earlier, in another time zone, or with a release that misread the time.
+    pub overruled: bool,
     /// When the newest state was wanted: the gap after which the rest of the archive is unusable, if any.
     pub gap: Option<Finding>,
 }
@@ -138,6 +141,8 @@ impl Recovery {
         let key = key(options, words);
         let latest = *wanted == Wanted::Latest;
         let taken = key.as_ref().map(|key| repository.pinned(key, latest, now_ms)).transpose()?.flatten();
+        let is_wanted = |pin: &Pin| find(repository, &timeline, wanted).is_ok_and(|own| own.revision == pin.revision);
+        let overruled = matches!(wanted, Wanted::Time(_)) && taken.as_ref().is_some_and(|pin| !is_wanted(pin));
         let pin = match (taken, &key) {
             (Some(pin), _) => pin,
             (None, key) => {
@@ -150,7 +155,14 @@ impl Recovery {
         };
         let left_out = if latest { (timeline.latest()?.revision - pin.revision).max(0) } else { 0 };
         let gap = timeline.gap().filter(|_| latest);
-        Ok(Self { point: pin.point(&timeline)?, pin, newest_revision: timeline.newest_revision(), left_out, gap })
+        Ok(Self {
+            point: pin.point(&timeline)?,
+            pin,
+            newest_revision: timeline.newest_revision(),
+            left_out,
+            overruled,
+            gap,
+        })
     }
 
     /// Completes the options for [`dolmen_datadir::restore`]. Revisions are bumped, unless `options` already do that.

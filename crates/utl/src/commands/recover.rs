@@ -239,6 +239,14 @@ fn restore_point(call: &Call) -> Result<(), Failure> {
             recovery.point.revision + recovery.left_out
         ));
     }
+    if recovery.overruled {
+        note(format!(
+            "warning: this restores revision {}, which is not the state at that time: another member chose it at {} with the same \
+             --to-time; to choose again, restore all members with another --initial-cluster-token",
+            recovery.point.revision,
+            moment::shown(recovery.pin.created_ms as i64)
+        ));
+    }
     if let Some(gap) = &recovery.gap {
         note(format!("warning: {gap}"));
     }
@@ -313,10 +321,10 @@ fn told(recovery: &Recovery, options: &RestoreOptions, wanted: &Wanted) -> Strin
     let Recovery { point, pin, newest_revision, .. } = recovery;
     let time = |ms: u64| moment::shown(ms as i64);
     let of = match wanted {
-        Wanted::Time(asked) => format!(" of {}", time(*asked)),
+        Wanted::Time(asked) if !recovery.overruled => format!(" of {}", time(*asked)),
         // The time of a state is only known to within a few seconds.
         Wanted::Revision(_) => String::new(),
-        Wanted::Latest | Wanted::Base(_) => format!(" of {}", time(point.time_ms())),
+        Wanted::Latest | Wanted::Base(_) | Wanted::Time(_) => format!(" of {}", time(point.time_ms())),
     };
     let archived: u64 = point.segments.iter().map(|segment| segment.bytes).sum();
     let behind = match point.segments.len() {
