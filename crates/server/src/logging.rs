@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use dolmen_cli::stdio;
+use dolmen_cli::{escape, stdio};
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
 use tracing::callsite::Identifier;
@@ -269,15 +269,17 @@ fn json_line(level: Level, caller: String, fields: Fields) -> String {
     for (name, value) in fields.rest {
         let _ = write!(line, ",{}:{value}", Value::from(name));
     }
-    line.push_str("}\n");
-    line
+    line.push('}');
+    // JSON itself lets C1 and bidirectional controls through.
+    escape::lines([line])
 }
 
 fn console_line(level: Level, caller: String, fields: Fields) -> String {
-    let mut line = format!("{}\t{}\t{}\t{}", timestamp(SystemTime::now()), level_name(level), caller, fields.message);
+    let (time, message) = (timestamp(SystemTime::now()), escape::line(fields.message));
+    let mut line = format!("{time}\t{}\t{caller}\t{message}", level_name(level));
     if !fields.rest.is_empty() {
         // Writing to a string cannot fail.
-        let _ = write!(line, "\t{}", Value::Object(fields.rest));
+        let _ = write!(line, "\t{}", escape::line(Value::Object(fields.rest).to_string()));
     }
     line.push('\n');
     line
@@ -291,6 +293,18 @@ pub fn timestamp(now: SystemTime) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_control_character_reaches_the_log() {
+        let nasty = "a\n\x1b\x7f\u{9b}\u{202e}";
+        let fields = || Fields { message: nasty.into(), rest: Map::from_iter([("key".to_owned(), nasty.into())]) };
+        let [json, console] = [json_line, console_line].map(|format| format(Level::WARN, "a.rs:1".into(), fields()));
+        for line in [&json, &console] {
+            assert!(line.trim_end().chars().all(|c| c == '\t' || (' '..='~').contains(&c)), "{line:?}");
+        }
+        let read: Value = serde_json::from_str(&json).expect("JSON");
+        assert!(read["msg"] == nasty && read["key"] == nasty, "{read}");
+    }
 
     #[test]
     fn a_flood_of_one_line_is_thinned_out() {

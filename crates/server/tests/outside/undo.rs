@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use dolmen_client::{Client, Config, Put, Watch};
 
 use crate::backups::{json, tool};
-use crate::server::{Server, Start};
+use crate::server::{PATIENCE, Server, Start};
 
 /// Enough for an undo to be met on its way.
 const KEYS: usize = 12_000;
@@ -340,7 +340,7 @@ fn whoever_slips_is_told_the_next_step() {
     assert_eq!(ctl(&["history", "/app/3"]), "(no changes; --prefix takes in all keys that begin so)\n");
     assert!(ctl(&["undo", "/app/3", "--at", "rev:2"]).ends_with("(--prefix takes in all keys that begin so.)\n"));
     let early = ctl(&["undo", "--prefix", "/app", "--at", "-1h"]);
-    assert!(early.starts_with("Error: dolmen: that moment is before the history of this member"), "{early}");
+    assert!(early.contains("\nError: dolmen: that moment is before the history of this member"), "{early}");
     assert!(early.contains("begins at revision 1 (20"), "it says since when: {early}");
     assert!(ctl(&["member", "remove", "n"]).contains("re-configuration failed"), "the name is found");
 }
@@ -388,4 +388,158 @@ fn an_undo_says_who_ran_it() {
     let log = server.log();
     let line = log.lines().find(|line| line.contains("a part of the past is brought back")).unwrap_or_default();
     assert!(line.contains(r#""user":"root""#) && line.contains("undo --at=rev:"), "{log}");
+}
+
+/// Runs the binary in a zone five and a half hours east of UTC; returns its exit code, stdout and stderr.
+fn dolmen(words: &[&str]) -> (Option<i32>, String, String) {
+    let output = Command::new(env!("CARGO_BIN_EXE_dolmen")).args(words).env("TZ", "IST-5:30").output();
+    let output = output.expect("the tool starts");
+    let text = |bytes| String::from_utf8(bytes).expect("valid UTF-8");
+    (output.status.code(), text(output.stdout), text(output.stderr))
+}
+
+#[test]
+fn every_command_says_which_time_it_understood_and_refuses_an_ambiguous_one() {
+    let server = Server::start();
+    let scratch = tempfile::tempdir().expect("a directory");
+    let (endpoint, folder) = (server.client[0].address.to_string(), scratch.path().display().to_string());
+    assert_eq!(dolmen(&["ctl", "--endpoints", &endpoint, "put", "k", "v"]).0, Some(0));
+    let commands = [
+        "ctl --endpoints ENDPOINT get k --at",
+        "ctl --endpoints ENDPOINT undo k --at",
+        "ctl --endpoints ENDPOINT undo k --from FOLDER --at",
+        "ctl --endpoints ENDPOINT rewind --at",
+        "ctl --endpoints ENDPOINT history k --since",
+        "ctl --endpoints ENDPOINT history k --until",
+        "ctl --endpoints ENDPOINT history k --diff",
+        "ctl --endpoints ENDPOINT restore points --within 1d --around",
+        "utl branch --repo FOLDER --to FOLDER --at",
+        "utl backup restore --repo FOLDER --data-dir FOLDER --to-time",
+        "utl backup export latest FOLDER --repo FOLDER --to-time",
+        "utl backup drill --repo FOLDER --to-time",
+    ];
+    for command in commands {
+        let filled = |word| match word {
+            "ENDPOINT" => endpoint.as_str(),
+            "FOLDER" => folder.as_str(),
+            word => word,
+        };
+        let words: Vec<&str> = command.split(' ').map(filled).collect();
+        let with = |time| dolmen(&[&words[..], &[time]].concat());
+        let (code, _, errors) = with("2020-12-22 18:47:10");
+        assert!(errors.contains(" is 2020-12-22 18:47:10 +05:30 (IST), "), "{command}: {errors}");
+        assert!(code != Some(0) || command.ends_with("--since"), "{command}: nothing existed then");
+        let (code, _, errors) = with("01/02/2026");
+        assert!(code == Some(128) && errors.contains("2026-01-02 or 2026-02-01"), "{command}: {errors}");
+    }
+}
+
+#[test]
+fn a_member_that_reads_the_time_differently_is_told_whose_state_it_gets() {
+    let scratch = tempfile::tempdir().expect("a directory");
+    let at = |name: &str| scratch.path().join(name).display().to_string();
+    let repo = at("backups");
+    let flags = ["--backup-repo", &repo, "--backup-rpo", "1s"];
+    let mut server = Start { flags: &flags, ..Start::on(&scratch.path().join("data")) }.spawn();
+    server.wait_until_ready();
+    let endpoint = server.client[0].address.to_string();
+    let ctl = |words: &[&str]| json(&[&["ctl", "--endpoints", &endpoint, "-w", "json"], words].concat());
+    ctl(&["backup", "now", "--command-timeout", "60s"]);
+    let time = jiff::Timestamp::now().strftime("%F %T%.3f").to_string();
+    let restore = |name: &str, zone: &str| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_dolmen"));
+        command.env("TZ", zone).args(["utl", "restore", "--repo", &repo, "--to-time", &time, "--data-dir", &at(name)]);
+        command.args(["--name", name, "--initial-cluster", "a=http://a:1,b=http://b:1,c=http://c:1"]);
+        let done = command.arg(format!("--initial-advertise-peer-urls=http://{name}:1")).output().expect("it starts");
+        (done.status.success(), String::from_utf8_lossy(&done.stderr).into_owned())
+    };
+    // The time can be restored once the archive has passed it.
+    let begin = Instant::now();
+    while let (false, errors) = restore("a", "UTC0") {
+        assert!(begin.elapsed() < PATIENCE, "{errors}");
+        ctl(&["put", "k", "v"]);
+    }
+    for (name, zone, is_overruled) in [("b", "UTC0", false), ("c", "IST-5:30", true)] {
+        let (done, errors) = restore(name, zone);
+        assert!(done && errors.contains("is not the state at that time") == is_overruled, "{zone}: {errors}");
+    }
+}
+
+#[test]
+fn keys_and_labels_neither_control_the_terminal_nor_forge_lines() {
+    const NASTY: &str = "\x1b[2K\r\u{9b}\u{7f}\u{202e}\nforged";
+    let scratch = tempfile::tempdir().expect("a directory");
+    let repo = scratch.path().join("backups").display().to_string();
+    let mut server = Start { flags: &["--backup-repo", &repo], ..Start::on(&scratch.path().join("data")) }.spawn();
+    server.wait_until_ready();
+    let endpoint = server.client[0].address.to_string();
+    let harmless = |words: &[&str]| {
+        let (code, out, errors) = dolmen(words);
+        let all = format!("{out}{errors}");
+        assert_eq!(code, Some(0), "{words:?}: {all}");
+        assert!(!all.contains(['\x1b', '\r', '\u{9b}', '\u{7f}', '\u{202e}']), "{words:?}: {all:?}");
+        assert!(!all.contains("\nforged"), "{words:?}: {all:?}");
+        out
+    };
+    let ctl = |words: &[&str]| harmless(&[&["ctl", "--endpoints", &endpoint], words].concat());
+    let shows = |words: &[&str]| assert!(ctl(words).contains(r"\nforged"), "{words:?}");
+    let key = format!("{NASTY}/a");
+    ctl(&["put", &key, NASTY]);
+    shows(&["top"]);
+    shows(&["top", "-w", "table"]);
+    let top: serde_json::Value = serde_json::from_str(&ctl(&["top", "-w", "json"])).expect("JSON");
+    assert_eq!(top[0]["name"], format!("{NASTY}/"));
+    shows(&["backup", "now", "--label", NASTY, "--command-timeout", "60s"]);
+    shows(&["backup", "list"]);
+    for format in ["simple", "table", "json"] {
+        assert!(harmless(&["utl", "backup", "ls", "--repo", &repo, "-w", format]).contains(r"\nforged"));
+    }
+    ctl(&["del", &key]);
+    shows(&["history", "--values", &key]);
+    shows(&["restore", "points"]);
+    let undo = ["undo", &key, "--at", "rev:2"];
+    shows(&undo);
+    let plan: serde_json::Value = serde_json::from_str(&ctl(&[&undo[..], &["-w", "json"]].concat())).expect("JSON");
+    ctl(&[&undo[..], &["--apply", "--plan-hash", plan["plan_hash"].as_str().expect("a hash")]].concat());
+    shows(&["undo", "list"]);
+    shows(&["history", "purge", &key]);
+    let log = server.log();
+    assert!(log.contains(r"\nforged") && !log.contains(['\x1b', '\u{9b}', '\u{7f}', '\u{202e}']), "{log:?}");
+    let (_, raw, _) = dolmen(&["ctl", "--endpoints", &endpoint, "get", &key]);
+    assert_eq!(raw, format!("{key}\n{NASTY}\n"), "etcd's commands print the bytes");
+}
+
+#[test]
+fn a_suggested_command_reaches_the_same_cluster_when_pasted() {
+    let server = Server::start();
+    let endpoint = server.client[0].address.to_string();
+    let ctl = |words: &[&str]| dolmen(&[&["ctl", "--endpoints", &endpoint], words].concat()).1;
+    ctl(&["put", "a", "one"]);
+    ctl(&["del", "a"]);
+    let plan = json(&["ctl", "--endpoints", &endpoint, "-w", "json", "undo", "a", "--at", "rev:2"]);
+    let done =
+        ctl(&["undo", "a", "--at", "rev:2", "--apply", "--plan-hash", plan["plan_hash"].as_str().expect("a hash")]);
+    let revert = done.split('`').nth(1).unwrap_or_else(|| panic!("no command: {done}"));
+    assert!(revert.contains(&endpoint), "{revert}");
+    let pasted = Command::new("bash").args(["-c", revert]).output().expect("bash starts");
+    assert!(String::from_utf8_lossy(&pasted.stdout).contains("\n- a\n"), "{pasted:?}");
+}
+
+#[test]
+fn a_user_who_may_not_undo_is_told_the_grant_that_is_enough() {
+    let server = Server::start();
+    let endpoint = server.client[0].address.to_string();
+    let ctl = |line: &str| dolmen(&[vec!["ctl", "--endpoints", &endpoint], line.split(' ').collect()].concat());
+    let setup = "put a one;del a;role add r;role grant-permission r readwrite a;user add ann:secret;user grant-role ann r;\
+                 user add root:secret;user grant-role root root;auth enable";
+    setup.split(';').for_each(|line| assert_eq!(ctl(line).0, Some(0), "{line}"));
+    let undo = "--user ann:secret undo a --at rev:2";
+    let plan: serde_json::Value = serde_json::from_str(&ctl(&format!("{undo} -w json")).1).expect("JSON");
+    let apply = format!("{undo} --apply --plan-hash {}", plan["plan_hash"].as_str().expect("a hash"));
+    let (_, _, errors) = ctl(&apply);
+    let grant = errors.split('`').nth(1).unwrap_or_else(|| panic!("no command: {errors}"));
+    assert!(grant.contains(&endpoint) && !errors.contains("secret"), "{errors}");
+    let grant = grant.replace("ROLE", "r") + " --password=secret";
+    assert!(Command::new("bash").args(["-c", &grant]).output().expect("bash starts").status.success(), "{grant}");
+    assert_eq!(ctl(&apply).0, Some(0));
 }

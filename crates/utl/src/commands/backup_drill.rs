@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use dolmen_backup::{Drill, Point, Repository};
 use dolmen_cli::json::Object;
-use dolmen_cli::{Args, Call, Command, Failure, Flag, complain, humanize, print};
+use dolmen_cli::{Args, Call, Command, Failure, Flag, humanize, note, print};
 use dolmen_datadir::RestoreOptions;
 use dolmen_env::{Disk, RealClock, RealDisk};
 use serde_json::Value;
@@ -70,7 +70,7 @@ fn run(call: &Call) -> Result<(), Failure> {
     let drill = Drill { revision: point.revision, time_ms: RealClock::unix_millis(), took_ms: took.as_millis() as u64 };
     // Without write access the drill is still valid; it is just not recorded.
     if let Err(error) = repository.remember(&drill) {
-        complain(format!("warning: the repository does not remember this drill: {error}\n"));
+        note(format!("warning: the repository does not remember this drill: {error}"));
     }
     print(match format {
         Format::Json => {
@@ -133,7 +133,7 @@ fn remove_leftovers(folder: &Path) {
 impl Drop for Scratch {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.path) {
-            complain(format!("warning: {} is left over: {error}\n", self.path.display()));
+            note(format!("warning: {} is left over: {error}", self.path.display()));
         }
     }
 }

@@ -3,7 +3,7 @@
 use dolmen_backup::{Ability, Copied, Error, Finding, Keep, Repository};
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::progress::Bar;
-use dolmen_cli::{Args, Call, Command, Failure, Flag, complain, humanize, print, table};
+use dolmen_cli::{Args, Call, Command, Failure, Flag, escape, humanize, note, print, table};
 use dolmen_env::RealClock;
 
 use super::backup::{IDENTITY, REPO, objects, open, outcome, place, refused, unsupported, wrongs};
@@ -42,10 +42,8 @@ fn copy(call: &Call) -> Result<(), Failure> {
     let heirs = from.heirs().map_err(|error| refused(&error))?;
     match dolmen_backup::restrict_access(&to) {
         Ok(0) => {}
-        Ok(files) => complain(format!("warning: other users could read {files} files in {to}; they no longer can\n")),
-        Err(error) => {
-            complain(format!("warning: other users can read the backups: {error}; run chmod o-rwx on {to}\n"))
-        }
+        Ok(files) => note(format!("warning: other users could read {files} files in {to}; they no longer can")),
+        Err(error) => note(format!("warning: other users can read the backups: {error}; run chmod o-rwx on {to}")),
     }
     let bar = Bar::bytes("copying", None);
     let copied = copy_all(&from, &heirs, &to, keep.as_ref(), &bar);
@@ -53,9 +51,7 @@ fn copy(call: &Call) -> Result<(), Failure> {
     let (copied, heir_there) = copied.map_err(|error| refused(&error))?;
     let newer = heirs.last().map_or("", Repository::url);
     if !newer.is_empty() {
-        complain(format!(
-            "a newer cluster has taken over, with backups in {newer}: they are copied, too, to {heir_there}\n"
-        ));
+        note(format!("a newer cluster has taken over, with backups in {newer}: they are copied, too, to {heir_there}"));
     }
     match format {
         Format::Json => {
@@ -64,7 +60,7 @@ fn copy(call: &Call) -> Result<(), Failure> {
             print(object.text("newerRepository", newer).text("newerCopy", &heir_there).end() + "\n");
         }
         Format::Simple => {
-            let lines: String = copied.bases.iter().map(|base| format!("copied  {}\n", base.id)).collect();
+            let lines = escape::lines(copied.bases.iter().map(|base| format!("copied  {}", base.id)));
             let (segments, written) = (copied.segments, humanize::bytes(copied.bytes));
             print(format!("{lines}{written} written, with {segments} segments of the archive\n"));
         }
