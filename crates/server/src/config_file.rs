@@ -191,8 +191,15 @@ pub fn parse(text: &str) -> Result<Values, String> {
 
 fn syntax(text: &str, SyntaxError { line, problem }: &SyntaxError) -> String {
     let place = if *line == 1 { String::new() } else { format!("line {line}: ") };
-    let indentation = text.lines().nth(line - 1).unwrap_or_default().trim_start_matches(' ');
-    let hint = if indentation.starts_with('\t') { " (indent with spaces, not tabs)" } else { "" };
+    let content = |line: usize| text.lines().nth(line - 1).unwrap_or_default().trim_start_matches(' ');
+    // The parser may only notice on the next line that this is not a blank.
+    let no_break_space = (line.saturating_sub(1).max(1)..=*line).find(|line| content(*line).contains('\u{a0}'));
+    let hint = match no_break_space {
+        _ if content(*line).starts_with('\t') => " (indent with spaces, not tabs)".to_owned(),
+        _ if content(*line).starts_with("```") => " (remove the ``` lines of Markdown)".to_owned(),
+        Some(line) => format!(" (line {line} has a no-break space; replace it by a space)"),
+        None => String::new(),
+    };
     format!("error converting YAML to JSON: yaml: {place}{problem}{hint}")
 }
 
@@ -605,6 +612,7 @@ mod tests {
             "x-all: &all {client-transport-security: {client-cert-auth: on}}\n<<: *all",
             "a: &a {client-cert-auth: yes}\nb: &b {client-cert-auth: no}\nclient-transport-security: {<<: [*a, *b]}",
             "peer-transport-security: &tls {client-cert-auth: true}\nclient-transport-security: *tls",
+            "\u{feff}name: a\n\u{feff}client-transport-security: {client-cert-auth: true}",
             "pre-vote: &t yes\nclient-transport-security: {client-cert-auth: *t}",
             "Client-Transport-Security: {CLIENT-CERT-AUTH: true}\nclient-transport-security: {cert-file: c}",
             "client-transport-security: {Client-Cert-Auth: true, client-cert-auth: ~}",
@@ -650,7 +658,18 @@ mod tests {
             let (found, note) = note(&text);
             assert!(found == severity && note.starts_with(begin) && note.ends_with(end), "{text}: {found:?} {note}");
         }
-        assert!(parse("backup:\n\trepo: /b").expect_err("a tab").ends_with("(indent with spaces, not tabs)"));
+    }
+
+    #[test]
+    fn faults_of_pasted_text_are_named() {
+        for (text, hint) in [
+            ("backup:\n\trepo: /b", "not tabs"),
+            ("```yaml\nname: a\n```", "Markdown"),
+            ("name:\u{a0}a\ndata-dir: d", "line 1 has a no-break space"),
+        ] {
+            let refused = parse(text).expect_err(text);
+            assert!(refused.contains(hint), "{refused}");
+        }
     }
 
     #[test]

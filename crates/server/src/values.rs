@@ -333,6 +333,9 @@ impl Values {
             }
         }
         tracing::info!(settings = self.settings(), "settings in force");
+        if self.list("backup-repo").is_empty() && self.given.keys().any(|name| name.starts_with("backup-")) {
+            tracing::warn!("no backups are made: there are backup settings, but backup-repo is not set");
+        }
         for flag in all().filter(|flag| self.is_given(flag.name)) {
             if let Some(warning) = deprecation(flag.name) {
                 tracing::warn!("{warning}");

@@ -92,7 +92,9 @@ pub fn decode(bytes: &[u8]) -> Result<String, String> {
 /// # Errors
 /// It is not valid YAML, or exceeds a limit.
 pub fn parse(text: &str) -> Result<Document, SyntaxError> {
-    let parser = Parser::new(text.trim_start_matches('\u{feff}'));
+    // Files that were concatenated have a byte order mark at the start of each part.
+    let text = text.trim_start_matches('\u{feff}').replace("\n\u{feff}", "\n");
+    let parser = Parser::new(&text);
     let mut loader =
         Loader { parser, anchors: BTreeMap::new(), anchor_count: 0, bytes: 0, aliased_bytes: 0, deepest: 0 };
     let root = loop {
@@ -205,7 +207,7 @@ impl Loader<'_> {
             let is_merge = match &event {
                 Event::End => return Ok(Value::Map(map.into())),
                 Event::Scalar { text, tag, plain, .. } => {
-                    text == "<<" && tag.as_deref().map_or(*plain, |tag| tag == "tag:yaml.org,2002:merge")
+                    text == "<<" && tag.as_deref().map_or(*plain, |tag| matches!(tag, "!" | "tag:yaml.org,2002:merge"))
                 }
                 _ => false,
             };
@@ -327,6 +329,7 @@ mod tests {
             ("{<<: *a, p: ~}", "{p: ~, q: 1}"),
             ("{<<: {m: *a}, m: {s: 4}}", "{m: {s: 4}}"),
             ("{!!merge '<<': *a}", "{p: 1, q: 1}"),
+            ("{! <<: *a}", "{p: 1, q: 1}"),
             ("{'<<': *a}", "{\"<<\": {p: 1, q: 1}}"),
         ] {
             let Value::Map(map) = root(&format!("{anchors}{written}")) else { panic!("{written}") };
