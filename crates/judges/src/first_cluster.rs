@@ -1,4 +1,4 @@
-//! Runs the commands of `docs/first-cluster.md` unchanged in a single shell, except for the ports.
+//! Runs the commands of `docs/guide/first-cluster.md` unchanged in a single shell, except for the ports.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,7 +8,7 @@ use crate::member;
 use crate::operations;
 use crate::run::{self, Result, Scratch};
 
-const DOCUMENT: &str = "docs/first-cluster.md";
+pub const DOCUMENT: &str = "docs/guide/first-cluster.md";
 /// The client and peer ports of four members.
 const PORTS: [&str; 8] = ["2379", "2380", "2479", "2480", "2579", "2580", "2679", "2680"];
 /// Time limit; the run takes half a minute.
