@@ -114,12 +114,13 @@ fn configuration_keys() {
     check("config", |section| {
         let section = section.to_owned();
         move |name: &str| {
-            // An unknown key is ignored, and a known one with a value of the wrong type is refused.
+            // A known key with a value of the wrong type is refused before the timeout is. An unknown key is ignored.
             let mut file = json!({ "election-timeout": INVALID_ELECTION_TIMEOUT, "data-dir": "/dev/null/data" });
             let keys = section.split_terminator('.').chain([name]);
             *keys.fold(&mut file, |object, key| &mut object[key]) = json!([[]]);
             std::fs::write(sample.path("config.json"), file.to_string()).expect("a file");
-            run(sample, "serve --config-file=config.json").contains("cannot unmarshal")
+            let said = run(sample, "serve --config-file=config.json");
+            said.contains("failed to verify flags") && !said.contains("--election-timeout[1ms]")
         }
     });
 }
