@@ -184,10 +184,14 @@ fn request_in(entry: &Bytes, number: u64) -> Option<&[u8]> {
 async fn every_encoding_of_a_request_becomes_the_same_entry() {
     let mut generator = Generator(Rng::new(1));
     let member = TestMember::start();
-    let client = Client::connect(member.address).await;
+    let stream = tokio::net::TcpStream::connect(member.address).await.unwrap();
+    // Otherwise each call waits 40 ms for a delayed acknowledgement.
+    stream.set_nodelay(true).unwrap();
+    let client = Client::over(stream).await;
     for (method, number, schema) in REQUESTS {
         let rounds = if number <= 6 { 200 } else { 16 };
         let sent: Vec<Pair> = (0..rounds).map(|_| generator.message(schema, 0)).collect();
+        let before = member.log().len();
         for Pair { odd, .. } in &sent {
             let answer = client.raw(&format!("/etcdserverpb.{method}"), &[], vec![framed(&odd.concat())]).await;
             let status = answer.headers().get("grpc-status").cloned();
@@ -196,7 +200,7 @@ async fn every_encoding_of_a_request_becomes_the_same_entry() {
         }
         // Some are refused or only read; the others are in the log in this order.
         let log = member.log();
-        let logged: Vec<&[u8]> = log.iter().filter_map(|entry| request_in(entry, number)).collect();
+        let logged: Vec<&[u8]> = log[before..].iter().filter_map(|entry| request_in(entry, number)).collect();
         assert!(logged.len() > rounds / 4, "{method}: only {} of {rounds} reached the log", logged.len());
         let mut sent = sent.iter();
         for request in logged {
