@@ -5,6 +5,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use dolmen_cli::shell::Suggestion;
 use dolmen_datadir::{ImportOptions, Imported, Level, Report};
 use dolmen_env::Disk;
 use dolmen_machine::{Member, Origin};
@@ -473,10 +474,10 @@ fn refused(config: &Config, own: Option<&Newcomer>, refusal: &Refusal) -> String
     let dir = config.data_dir.display();
     let own_urls = config.initial_cluster.get(&config.name).map(|urls| urls.join(",")).unwrap_or_default();
     let add_again = |id: &MemberId| {
+        let add = Suggestion::elsewhere("etcdctl member add").arg(&config.name).flag("peer-urls", &own_urls);
         format!(
-            "remove the member (etcdctl member remove {id}), add it again (etcdctl member add {} --peer-urls={own_urls}), and \
-             start it with --initial-cluster-state=existing",
-            config.name
+            "remove the member (etcdctl member remove {id}), add it again ({add}), and start it with \
+             --initial-cluster-state=existing"
         )
     };
     match refusal {
