@@ -16,6 +16,7 @@ mod fuzz;
 mod lint;
 mod nightly;
 mod plan;
+mod reference;
 mod sim;
 mod test;
 mod tidy;
@@ -29,8 +30,10 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   test [STAGE...]           format, tidy and the Rust tests; needs only Rust and a C compiler
   ci [STAGE...]             what CI runs after `test`: linters, the simulator, process scenarios, etcd's suites; needs Go
   nightly [STAGE...]        what takes too long for CI; each of these three prints its stages with --list
-  tidy                      crate arrows, leftovers, line width
+  tidy                      crate arrows, leftovers, line width, links in documents
   codegen [--check]         generate crates/proto/src/gen from the .proto files, or compare
+  reference [--check] [--server PATH]
+                            generate the pages of flags, commands and metrics in docs/reference, or compare
   interop [--quick] [--suite client|files|import|differential|gateway|kill9|common|mixed|e2e|tools|scripts|
                              operations|metrics|encodings|certificates|buckets|kubernetes]
           [--run FUNCTION] [--server PATH] [--bolt PATH] [--control]
@@ -53,7 +56,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                             damaged bytes to everything that reads bytes, a minute each
   bench [tools|history|backup] [--only NAME,NAME] [--members 1|3] [--client load|benchmark] [--rounds N] [--scale X] [--keys N]
         [--server PATH] [--load PATH] [--commit NAME] [--page]
-                            side by side with etcd 3.6, or with etcd's tools, and writes docs/bench.md;
+                            side by side with etcd 3.6, or with etcd's tools, and writes the benchmark page;
                             or Dolmen with its history beside Dolmen without; or backups beside etcd's snapshots
 ";
 
@@ -75,6 +78,7 @@ fn main() -> ExitCode {
         "nightly" => return plan::run(command, nightly::STAGES, rest),
         "tidy" => tidy::run(rest),
         "codegen" => codegen::run(rest),
+        "reference" => reference::run(rest),
         "sim" => sim::run(rest),
         "crash" => crash::run(rest),
         "backup" => {
