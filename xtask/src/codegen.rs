@@ -1,4 +1,4 @@
-//! `cargo xtask codegen`: generates the protobuf messages and stubs in `crates/proto/src/gen`, and the JSON gateway's
+//! `cargo xtask codegen`: generates the protobuf messages in `crates/proto/src/gen`, and the JSON gateway's
 //! tables in `crates/gateway/src/gen`.
 //!
 //! The generator is a separate package (`tools/codegen`) outside the workspace, so that an ordinary build compiles no

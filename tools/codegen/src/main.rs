@@ -26,11 +26,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         std::fs::remove_dir_all(&out)?;
     }
     std::fs::create_dir_all(&out)?;
-    tonic_prost_build::configure()
-        .out_dir(&out)
-        .bytes(".")
-        .server_mod_attribute(".", "#[cfg(feature = \"server\")]")
-        .client_mod_attribute(".", "#[cfg(feature = \"client\")]")
-        .compile_fds(descriptors)?;
+    prost_build::Config::new().out_dir(&out).bytes(["."]).compile_fds(descriptors)?;
     Ok(())
 }
