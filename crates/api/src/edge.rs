@@ -228,7 +228,6 @@ pub fn serve(runtimes: Runtimes, listeners: Vec<Listener>, options: Options) -> 
         let thread = std::thread::Builder::new().name(format!("edge-{index}"));
         let door = to_door.clone();
         threads.push(thread.spawn(move || {
-            options.memory.use_cache();
             runtime.block_on(async move {
                 tokio::spawn(give_back(options.memory));
                 run(local, receiver, Some(door)).await;

@@ -9,7 +9,6 @@ use crate::Mono;
 #[derive(Clone, Copy, Debug)]
 pub struct Memory {
     give_back: fn(),
-    use_cache: fn(),
 }
 
 impl Memory {
@@ -19,18 +18,7 @@ impl Memory {
 
     /// `give_back` must be cheap when there is nothing to return, and must never block.
     pub const fn new(give_back: fn()) -> Self {
-        Self { give_back, use_cache: || {} }
-    }
-
-    /// Sets what [`Memory::use_cache`] calls.
-    pub const fn with_cache(self, use_cache: fn()) -> Self {
-        Self { use_cache, ..self }
-    }
-
-    /// Lets the calling thread keep up to 1 MiB of freed blocks for reuse, until it gives memory back. For threads that
-    /// handle every request and live as long as the process.
-    pub fn use_cache(self) {
-        (self.use_cache)();
+        Self { give_back }
     }
 
     /// Does nothing: for tests and the simulator.

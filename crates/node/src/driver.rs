@@ -186,7 +186,6 @@ pub fn spawn(
     };
     let thread = spawn_named("node").spawn(move || {
         IS_URGENT.set(true);
-        memory.use_cache();
         let result = driver.run();
         // These threads end when the loop has dropped its ends of their queues; the last one ends after the WAL thread.
         for thread in [wal_thread, store_thread, hash_thread, history_thread, log_thread, close_thread] {

@@ -36,7 +36,6 @@ mod server_help;
 mod services;
 mod systemd;
 mod tcp_gateway;
-mod thread_cache;
 mod to_leader;
 mod tool;
 mod unsynced;

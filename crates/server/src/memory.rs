@@ -11,25 +11,17 @@ use dolmen_env::Memory;
 use libmimalloc_sys as mi;
 
 use crate::profiler::heap;
-use crate::thread_cache::{ThreadCache, rounded};
-
-thread_local! {
-    static CACHE: ThreadCache = const { ThreadCache::new() };
-}
 
 /// The process's allocator.
 pub struct Allocator;
 
-// SAFETY: mimalloc does the work and gets the arguments that callers vouch for. Every size is rounded as the cache
-// requires. The profiler does not access the blocks.
+// SAFETY: mimalloc does the work and gets the arguments that callers vouch for. The profiler does not access the
+// blocks.
 #[allow(unsafe_code)]
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        let (size, align) = (rounded(layout.size()), layout.align());
-        if let Some(block) = CACHE.with(|cache| cache.take(layout)) {
-            return noted(block, size);
-        }
+        let (size, align) = (layout.size(), layout.align());
         // SAFETY: C's allocator accepts any size, and alignments that are powers of two, as guaranteed by `Layout`.
         let block =
             unsafe { if is_natural(layout) { mi::mi_malloc(size) } else { mi::mi_malloc_aligned(size, align) } };
@@ -38,7 +30,7 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        let (size, align) = (rounded(layout.size()), layout.align());
+        let (size, align) = (layout.size(), layout.align());
         // SAFETY: as above.
         let block =
             unsafe { if is_natural(layout) { mi::mi_zalloc(size) } else { mi::mi_zalloc_aligned(size, align) } };
@@ -46,16 +38,12 @@ unsafe impl GlobalAlloc for Allocator {
     }
 
     #[inline]
-    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+    unsafe fn dealloc(&self, block: *mut u8, _: Layout) {
         if heap::is_on() {
             heap::freed(block);
         }
         // SAFETY: the caller got the block from this allocator and frees it once.
-        unsafe {
-            if !CACHE.with(|cache| cache.keep(block, layout)) {
-                free(block);
-            }
-        }
+        unsafe { mi::mi_free(block.cast()) }
     }
 
     #[inline]
@@ -79,21 +67,13 @@ unsafe impl GlobalAlloc for Allocator {
         // SAFETY: the caller got the block from this allocator, and only uses the new one afterwards.
         let moved = unsafe {
             if is_natural(new) {
-                mi::mi_realloc(block.cast(), rounded(size))
+                mi::mi_realloc(block.cast(), size)
             } else {
-                mi::mi_realloc_aligned(block.cast(), rounded(size), layout.align())
+                mi::mi_realloc_aligned(block.cast(), size, layout.align())
             }
         };
         noted(moved.cast(), size)
     }
-}
-
-/// # Safety
-/// The block is mimalloc's, and is freed once.
-#[allow(unsafe_code)]
-unsafe fn free(block: *mut u8) {
-    // SAFETY: as above.
-    unsafe { mi::mi_free(block.cast()) }
 }
 
 /// Whether every block of this size is sufficiently aligned. When alignment is requested explicitly, mimalloc usually
@@ -121,7 +101,7 @@ const fn is_worth_moving(from: usize, to: usize) -> bool {
 }
 
 /// Returns freed memory of the calling thread; passed to the threads of all crates.
-pub const MEMORY: Memory = Memory::new(collect).with_cache(|| CACHE.with(|cache| cache.enable(free)));
+pub const MEMORY: Memory = Memory::new(collect);
 
 /// Keeps the kernel from using huge pages for this process, on its own initiative or the allocator's.
 ///
@@ -149,7 +129,6 @@ pub fn keep_out_of_core_files() {
 /// Hands free pages of the calling thread, and those that no thread has, to the system.
 #[allow(unsafe_code)]
 fn collect() {
-    CACHE.with(ThreadCache::flush);
     // SAFETY: it takes no pointer, may be called from any thread at any time, and does not touch memory that is in use.
     unsafe { mi::mi_collect(true) }
 }
@@ -161,7 +140,6 @@ mod tests {
     #[test]
     #[allow(unsafe_code)]
     fn blocks_of_every_size_are_aligned_as_asked() {
-        MEMORY.use_cache();
         for align in [1, 8, 16, 64, 4096] {
             for size in (1..200).chain([1_000, 1_033, 3_001, 70_003]) {
                 let layout = Layout::from_size_align(size, align).expect("sound");
