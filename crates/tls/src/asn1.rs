@@ -47,6 +47,15 @@ impl<'a> Value<'a> {
         self.of(SEQUENCE).and_then(|_| self.children())
     }
 
+    /// The value of a boolean, which DER spells in one way only.
+    pub(crate) fn boolean(self) -> Option<bool> {
+        match self.of(BOOLEAN)? {
+            [0] => Some(false),
+            [0xff] => Some(true),
+            _ => None,
+        }
+    }
+
     /// The bytes of a bit string that has no unused bits.
     pub(crate) fn bits(self) -> Option<&'a [u8]> {
         self.of(BIT_STRING)?.strip_prefix(&[0])

@@ -130,7 +130,7 @@ impl Certificate {
         for extension in asn1::sequence(der)? {
             let (id, is_critical, value) = match extension.sequence()?[..] {
                 [id, value] => (id, false, value),
-                [id, critical, value] => (id, critical.of(BOOLEAN)? != [0], value),
+                [id, critical, value] => (id, critical.boolean()?, value),
                 _ => return None,
             };
             let id = id.of(OID).filter(|id| seen.insert(*id))?;
@@ -154,13 +154,14 @@ impl Certificate {
             }
             17 => return self.read_alternative_names(der),
             19 => {
-                for field in asn1::sequence(der)? {
-                    match field.tag {
-                        BOOLEAN => self.is_authority = field.content != [0],
-                        INTEGER => details.path_length = Some(field.count()?),
-                        _ => return None,
-                    }
-                }
+                let fields = asn1::sequence(der)?;
+                let (flag, rest) = fields.split_at(usize::from(fields.first().is_some_and(|it| it.tag == BOOLEAN)));
+                self.is_authority = flag.first().map_or(Some(false), |flag| flag.boolean())?;
+                details.path_length = match rest {
+                    [] => None,
+                    [length] if length.tag == INTEGER => Some(length.count()?),
+                    _ => return None,
+                };
             }
             30 => return Some(details.name_constraints.insert(NameConstraints::parse(der)?).is_understood),
             // Where revocation lists are published: etcd does not fetch them.
@@ -259,6 +260,27 @@ pub(crate) fn unix_seconds(time: Time) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_leading_true_makes_an_authority() {
+        let is_authority = |constraints: &[u8]| {
+            let mut params = rcgen::CertificateParams::default();
+            params.custom_extensions =
+                vec![rcgen::CustomExtension::from_oid_content(&[2, 5, 29, 19], constraints.to_vec())];
+            let certificate = params.self_signed(&rcgen::KeyPair::generate().expect("key")).expect("certificate");
+            Certificate::parse(certificate.der()).map(|parsed| parsed.is_authority)
+        };
+        assert_eq!(is_authority(&[0x30, 0]), Some(false));
+        assert_eq!(is_authority(&[0x30, 6, 1, 1, 0xff, 2, 1, 0]), Some(true));
+        for other in [
+            &[0x30, 6, 1, 1, 0, 1, 1, 0xff][..],
+            &[0x30, 6, 2, 1, 0, 1, 1, 0xff],
+            &[0x30, 3, 1, 1, 1],
+            &[0x30, 2, 1, 0],
+        ] {
+            assert_eq!(is_authority(other), None, "{other:x?}");
+        }
+    }
 
     #[test]
     fn names_are_found_and_cut_bytes_are_refused() {
