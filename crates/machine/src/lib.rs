@@ -254,7 +254,7 @@ impl Machine {
             .get(Table::Meta, CHAIN.as_bytes())
             .and_then(|bytes| Chain::from_bytes(bytes))
             .unwrap_or(Chain { from: self.applied, value: 0 });
-        self.timeline = Timeline::load(tables);
+        self.timeline = Timeline::load(tables, &mut self.ops);
         self.times.load(tables);
         self.clock = LogClock::new(&self.times);
         self.purges.load(tables);

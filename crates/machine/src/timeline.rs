@@ -12,12 +12,14 @@ use std::num::NonZeroU64;
 use std::str::FromStr;
 
 use bytes::Bytes;
-use dolmen_proto::etcdserverpb::{AlarmRequest, InternalRaftRequest, InternalTimelineRequest};
+use dolmen_proto::etcdserverpb::{AlarmRequest, InternalRaftRequest, InternalTimelineRequest, RequestHeader};
+use dolmen_proto::raftpb::{Entry, EntryType};
 use dolmen_revlog::{Table, TableOp, Tables};
 use dolmen_types::Term;
 use serde::{Deserialize, Serialize};
 
-use crate::Machine;
+use crate::chain::CHAIN;
+use crate::{Machine, decode_request};
 
 /// The key in table `Meta` that contains the [`Timeline`] as JSON; never exported.
 pub(crate) const TIMELINE: &str = "dolmenTimeline";
@@ -135,6 +137,8 @@ impl Timeline {
     /// must not be applied after that of its successor.
     pub fn request(&self, term: Term) -> InternalRaftRequest {
         InternalRaftRequest {
+            // etcd panics on a request without a header.
+            header: Some(RequestHeader::default()),
             // Members that do not know the field read the alarms instead.
             alarm: Some(AlarmRequest::default()),
             timeline: Some(InternalTimelineRequest { timeline: self.to_json(), term: term.get() }),
@@ -142,13 +146,35 @@ impl Timeline {
         }
     }
 
-    pub(crate) fn load(tables: &Tables) -> Option<Self> {
-        serde_json::from_slice(tables.get(Table::Meta, TIMELINE.as_bytes())?).ok()
+    /// The timeline that an entry sets.
+    pub fn set_by(entry: &Entry) -> Option<Self> {
+        let request = decode_request(&entry.data).ok().filter(|_| entry.r#type() == EntryType::EntryNormal)?;
+        Self::of_request(request.timeline.as_ref()?, entry.position().term)
+    }
+
+    /// A request that cannot be read has no effect, as on a member of etcd.
+    fn of_request(request: &InternalTimelineRequest, term: Term) -> Option<Self> {
+        serde_json::from_slice(&request.timeline).ok().filter(|_| request.term == term.get())
+    }
+
+    /// Reads the stored timeline. A release that does not know the row copies it into snapshots; tables that come from one
+    /// lack the running hash, and their row is deleted.
+    pub(crate) fn load(tables: &Tables, ops: &mut Vec<TableOp>) -> Option<Self> {
+        let json = tables.get(Table::Meta, TIMELINE.as_bytes())?;
+        if tables.get(Table::Meta, CHAIN.as_bytes()).is_none() {
+            ops.push(row(None));
+            return None;
+        }
+        serde_json::from_slice(json).ok()
     }
 
     fn to_json(&self) -> Bytes {
         serde_json::to_vec(self).expect("a timeline is plain strings and numbers").into()
     }
+}
+
+fn row(value: Option<Bytes>) -> TableOp {
+    TableOp { table: Table::Meta, key: Bytes::from_static(TIMELINE.as_bytes()), value }
 }
 
 impl Machine {
@@ -157,17 +183,16 @@ impl Machine {
         self.timeline.as_ref()
     }
 
-    /// Applies a request from an entry of `term`. One that cannot be read has no effect, as on a member of etcd.
+    /// Applies a request from an entry of `term`.
     pub(crate) fn set_timeline(&mut self, request: &InternalTimelineRequest, term: Term) {
-        let Ok(mut timeline) = serde_json::from_slice::<Timeline>(&request.timeline) else { return };
-        if request.term != term.get() || self.timeline.as_ref().is_some_and(|own| own.id == timeline.id) {
+        let Some(mut timeline) = Timeline::of_request(request, term) else { return };
+        if self.timeline.as_ref().is_some_and(|own| own.id == timeline.id) {
             return;
         }
         if timeline.revision == 0 {
             timeline.revision = self.store.revision();
         }
-        let key = Bytes::from_static(TIMELINE.as_bytes());
-        self.ops.push(TableOp { table: Table::Meta, key, value: Some(timeline.to_json()) });
+        self.ops.push(row(Some(timeline.to_json())));
         self.timeline = Some(timeline);
     }
 }
@@ -179,7 +204,6 @@ mod tests {
 
     use dolmen_bolt::Source as _;
     use dolmen_env::{Mono, SimDisk};
-    use dolmen_proto::raftpb::Entry;
     use prost::Message as _;
 
     use super::*;
@@ -212,7 +236,7 @@ mod tests {
     fn the_timeline_is_stored_and_stays_out_of_snapshots() {
         let mut machine = machine();
         apply(&mut machine, 2, &timeline(1).request(Term::new(2)));
-        assert_eq!(Timeline::load(machine.store().log_ref().tables()).as_ref(), machine.timeline());
+        assert_eq!(Timeline::load(machine.store().log_ref().tables(), &mut Vec::new()).as_ref(), machine.timeline());
         let mut keys = Vec::new();
         let source = machine.snapshot_source().expect("readable");
         source
@@ -222,6 +246,23 @@ mod tests {
             })
             .expect("readable");
         assert!(!keys.is_empty() && keys.iter().all(|key| !key.starts_with("dolmen")), "{keys:?}");
+    }
+
+    #[test]
+    fn a_row_that_came_with_a_snapshot_is_deleted() {
+        let (mut tables, mut ops) = (Tables::default(), Vec::new());
+        tables.apply(row(Some(timeline(1).to_json())));
+        assert_eq!(Timeline::load(&tables, &mut ops), None);
+        ops.into_iter().for_each(|op| tables.apply(op));
+        assert!(tables.get(Table::Meta, TIMELINE.as_bytes()).is_none());
+    }
+
+    #[test]
+    fn the_request_has_what_etcd_needs_to_apply_it() {
+        let request = timeline(1).request(Term::new(2));
+        assert!(request.header.is_some() && request.alarm == Some(AlarmRequest::default()));
+        let entry = |term| Entry { term, data: request.encode_to_vec().into(), ..Entry::default() };
+        assert_eq!((Timeline::set_by(&entry(2)), Timeline::set_by(&entry(3))), (Some(timeline(1)), None));
     }
 
     /// The stored sample of this format.

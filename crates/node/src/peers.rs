@@ -86,7 +86,7 @@ pub trait RaftSink: Send + Sync {
     /// Reports an error while reading the source of a snapshot: this member's store is damaged.
     fn store_damaged(&self, what: String);
     /// Reports a peer's claim, backed by the quorum of its cluster, that this member has been removed. The member stops,
-    /// unless it has a leader: then two clusters share an id, and it belongs to the other one, and the comparison of timelines stops it.
+    /// unless it has a leader: then two clusters share an id, and it belongs to the other one.
     fn removed_from_cluster(&self);
     /// This member's timeline. Nothing from a member of another one may reach it.
     fn timeline_id(&self) -> Option<TimelineId> {

@@ -266,9 +266,12 @@ fn open_log(
     let marker = Marker::new(&**disk, layout);
     if options.bootstrap == Bootstrap::Alone || marker.is_set()? {
         let state = base.conf_state.clone().unwrap_or_default();
-        let log = alone::Log { wal: &mut wal, entries: &mut entries, hard_state: &mut hard_state };
+        // The store may be behind the log.
+        let mut unapplied = entries.iter().rev().take_while(|entry| entry.position().index > applied.index);
+        let parent = unapplied.find_map(Timeline::set_by).or_else(|| machine.timeline().cloned());
         let id = timeline_id(config.seed, config.incarnation);
-        let timeline = Timeline::new(id, Origin::Rescue, config.incarnation, machine.timeline());
+        let timeline = Timeline::new(id, Origin::Rescue, config.incarnation, parent.as_ref());
+        let log = alone::Log { wal: &mut wal, entries: &mut entries, hard_state: &mut hard_state };
         alone::go_on(&marker, &state, applied.index, &timeline, log)?;
     }
     let mut storage = MemoryStorage::new();

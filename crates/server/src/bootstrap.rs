@@ -12,7 +12,7 @@ use dolmen_machine::{Member, Origin};
 use dolmen_net::ClientTls;
 use dolmen_node::first_start::{self, Answer, Configured, Newcomer, Past, Refusal, Roster, Verdict};
 use dolmen_node::{Bootstrap, Layout, PeerAddress, cluster_id, member_id};
-use dolmen_transport::{Lobby, PeerClient, PeerUrl, RequestError};
+use dolmen_transport::{Lobby, NOT_STARTED, PeerClient, PeerUrl, RequestError};
 use dolmen_types::{MemberId, error_chain, hex_id};
 
 use crate::config::{Config, check_own_urls, own_urls, same_place};
@@ -631,7 +631,8 @@ async fn ask_at(
     confirm: bool,
 ) -> Result<Answer, String> {
     let failed = |error: RequestError| match error {
-        RequestError::Unexpected { status: 503, .. } => STARTING.to_owned(),
+        // A proxy answers 503 for a member that is gone, too.
+        RequestError::Unexpected { status: 503, body, .. } if body == NOT_STARTED => STARTING.to_owned(),
         error => error_chain(&error),
     };
     if let Some(json) = client.get_member(url, own, ASK_TIMEOUT).await.map_err(failed)? {

@@ -1,6 +1,6 @@
 //! Authentication of members on the peer port, for the paths that return keys and values.
 //!
-//! Reaching the port proves nothing, and neither does a certificate, because one authority often signs those of clients as well.
+//! Reaching the port proves nothing, and neither does a certificate, because one authority often signs clients too.
 //! A member is whoever listens at a member's peer URL, so the server calls back:
 //!
 //! ```text

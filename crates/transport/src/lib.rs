@@ -72,7 +72,7 @@ pub use config::{Config, PeerListener};
 pub use dolmen_node::{PeerAddress, PeerReceiver, PeerSender, RaftSink};
 pub use http1::{PeerResponse, RequestError};
 pub use leases::{LeasePipes, Pending, PipeAnswer};
-pub use lobby::{Lobby, MEMBER_PATH};
+pub use lobby::{Lobby, MEMBER_PATH, NOT_STARTED};
 pub use metrics::{Histogram, NetworkStats, PeerStats, SnapshotCounts};
 pub use timeline::TIMELINE_PATH;
 pub use transport::Transport;

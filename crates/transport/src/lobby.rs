@@ -28,6 +28,9 @@ use crate::shared::Shared;
 /// The path at which a member describes itself, in JSON. An etcd member responds with 404.
 pub const MEMBER_PATH: &str = "/dolmen/v1/member";
 
+/// The body of the 503 response of a member that is still starting.
+pub const NOT_STARTED: &str = "this member has not started yet\n";
+
 /// The header in which a member that asks there says who it is itself, in the same JSON.
 pub(crate) const ASKER: &str = "x-dolmen-asker";
 
@@ -156,7 +159,7 @@ where
             }
             let bytes = match answer.filter(|_| is_asked) {
                 Some(json) => response("200 OK", "application/json", &json),
-                None => response("503 Service Unavailable", "text/plain", b"this member has not started yet\n"),
+                None => response("503 Service Unavailable", "text/plain", NOT_STARTED.as_bytes()),
             };
             // If the client has closed the connection, the response is not needed.
             let _ = io.write_all(&bytes).await;

@@ -86,10 +86,8 @@ impl Report {
         let Some(rescue) = self.timeline.as_ref().filter(|timeline| timeline.origin == Origin::Rescue) else {
             return false;
         };
-        // Where a side has no record of its past, the shared cluster id has to do.
-        let descends = own
-            .timeline_id()
-            .is_none_or(|id| id != rescue.id && (rescue.ancestors.is_empty() || rescue.ancestors.contains(&id)));
+        // A side without a timeline has only the shared cluster id to go by.
+        let descends = own.timeline_id().is_none_or(|id| rescue.ancestors.contains(&id));
         descends && members.iter().any(|id| self.removed.contains(&id.get()))
     }
 }
@@ -344,6 +342,7 @@ mod tests {
         assert!(!supersedes(&rescue, 2, Some(&rescue)), "an ordinary removal after the rescue");
         assert!(!supersedes(&rescue, 2, Some(&other)), "a restore that took the old ids");
         assert!(!supersedes(&rescue, 7, None), "a new member that has not learnt the timeline yet");
+        assert!(!supersedes(&timeline(5, Origin::Rescue, None), 2, Some(&other)), "a restore after a rescue of etcd");
         assert!(!supersedes(&other, 2, Some(&x)));
     }
 }
