@@ -17,7 +17,6 @@ const UNOPTIMIZED: &[&str] = &[
     "dolmen-bench",
     "dolmen-cli",
     "dolmen-client",
-    "dolmen-ctl",
     "dolmen-judges",
     "dolmen-load",
     "dolmen-utl",

@@ -5,8 +5,8 @@
 //! of the run's own key. Because a plan is determined by two revisions, the arguments of the command suffice to
 //! reconstruct it ([`crate::plan`]), on any machine.
 //!
-//! A user without read and write permission below [`PREFIX`] cannot undo anything. The keys are never removed: they document who
-//! did what, and when.
+//! A user without read and write permission below [`PREFIX`] cannot undo anything. The keys are never removed: they
+//! document who did what, and when.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
