@@ -80,7 +80,7 @@ impl Runtimes {
     }
 
     /// The number of runtimes if `asked` for that many. 0 leaves one core to the node and the log, which every write
-    /// waits for (`docs/adr/0010-a-core-for-the-node.md`).
+    /// waits for (`docs/internals/adr/0010-a-core-for-the-node.md`).
     pub fn count(asked: u64) -> usize {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         (if asked == 0 { cores - 1 } else { asked as usize }).clamp(1, MAX_RUNTIMES)

@@ -23,8 +23,8 @@
 //!
 //! Names of encrypted objects end in `.age`.
 //!
-//! A name never refers to different bytes, so concurrent writers cannot harm each other. See `docs/format.md` for the
-//! details.
+//! A name never refers to different bytes, so concurrent writers cannot harm each other. See
+//! `docs/internals/formats/backup.md` for the details.
 //!
 //! * [`Repository::write`] reads a store, writes what is new, reads everything back, and returns a [`Draft`] to publish.
 //! * [`Repository::verify`] finds and names everything in a base that was modified, truncated, lost or swapped, and

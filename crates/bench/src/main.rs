@@ -4,9 +4,9 @@
 //!
 //! A *part* is one workload, measured with one client and a number of members ([`parts`]). A *round* of it measures
 //! both servers one after the other, each on a fresh cluster with the same flags on the same disk; the order
-//! alternates. Results are kept in `target/bench/results.json` ([`results`]), and `docs/bench.md` is written from that
-//! file ([`page`]), so a long measurement can be made in pieces: rounds of the same commit add up, another commit
-//! starts over.
+//! alternates. Results are kept in `target/bench/results.json` ([`results`]), and `docs/reference/benchmarks.md` is written
+//! from that file ([`page`]), so a long measurement can be made in pieces: rounds of the same commit add up, another
+//! commit starts over.
 //!
 //! The clients share the cores with the servers and limit the throughput of both, so the figure to compare is the
 //! servers' CPU per operation, summed over all members. Only ratios within one run are meaningful.
@@ -200,7 +200,7 @@ fn commit() -> Result<String> {
 }
 
 fn write_page(results: &Results) -> Result {
-    let path = run::root().join("docs/bench.md");
+    let path = run::root().join("docs/reference/benchmarks.md");
     run::write(&path, &page::render(results))?;
     println!("written to {}", path.display());
     Ok(())

@@ -1,4 +1,4 @@
-//! Renders `docs/bench.md` from the results.
+//! Renders `docs/reference/benchmarks.md` from the results.
 
 use super::NAMES;
 use super::backup;

@@ -199,7 +199,7 @@ impl DiskFile for RealFile {
         // SAFETY: a mapping is sound as long as the file below it is neither changed nor truncated. Only final bytes
         // are mapped: no code writes to a segment after it is sealed, or to the written and synced part of a growing
         // one, and an unlink does not affect the mapped inode. Another process could only violate this by writing into
-        // the data directory, which has mode 0700 and is locked; see docs/adr/0001-mmap-sealed-segments.md.
+        // the data directory, which has mode 0700 and is locked; see docs/internals/adr/0001-mmap-sealed-segments.md.
         #[allow(unsafe_code)]
         let map = patiently(|| unsafe { memmap2::MmapOptions::new().len(len).map(&self.file) })?;
         Ok(Mapping::of_file(Bytes::from_owner(map)))

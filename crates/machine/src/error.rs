@@ -33,8 +33,8 @@ pub enum ApplyError {
     NotEnoughStarted,
     #[error(transparent)]
     Auth(#[from] dolmen_auth::AuthError),
-    /// This release does not support the entry. All members with this release return the same error; docs/compat.md lists
-    /// the unsupported kinds.
+    /// This release does not support the entry. All members with this release return the same error;
+    /// docs/reference/compatibility.md lists the unsupported kinds.
     #[error("not yet supported")]
     NotSupported,
 }

@@ -45,7 +45,7 @@ pub struct ConfChangeContext {
     #[serde(rename = "isPromote", default)]
     pub is_promote: bool,
     /// A field of our own: the maximum number of learners including this one, according to the proposer's `--max-learners`.
-    /// In etcd, each member uses its own flag; see `docs/adr/0003-fields-of-our-own.md`.
+    /// In etcd, each member uses its own flag; see `docs/internals/adr/0003-fields-of-our-own.md`.
     #[serde(rename = "maxLearners", default, skip_serializing_if = "Option::is_none")]
     pub max_learners: Option<u32>,
 }

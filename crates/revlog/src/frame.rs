@@ -1,5 +1,5 @@
 //! Frames: a batch, a part of one, or a checkpoint, as stored in the active file. The byte layout is in
-//! `docs/format-revlog.md`.
+//! `docs/internals/formats/store.md`.
 
 use std::path::Path;
 

@@ -22,7 +22,7 @@
 //! `MANIFEST` names the sealed segments and the one growing file; replacing it by a rename is the commit point of everything
 //! except appending. Sealed segments never change, and neither does the durable part of the growing file, so both are
 //! mapped. The footers of sealed segments contain keys and positions, so that opening the store reads no values.
-//! `docs/format-revlog.md` has the byte layout and explains why this is safe.
+//! `docs/internals/formats/store.md` has the byte layout and explains why this is safe.
 //!
 //! # Reading
 //!

@@ -128,7 +128,7 @@ fn server(arguments: Vec<String>) -> ExitCode {
     memory::refuse_huge_pages();
     tracing::info!(args = ?values::without_secrets(words), "Running: ");
     values.log();
-    // Segments are read through mappings; see docs/adr/0001-mmap-sealed-segments.md.
+    // Segments are read through mappings; see docs/internals/adr/0001-mmap-sealed-segments.md.
     dolmen_env::fault::end_with_words(failure::EXIT_DATA);
     match Config::new(&values) {
         Ok(config) => serve::run(config),

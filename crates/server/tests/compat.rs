@@ -1,8 +1,8 @@
-//! docs/compat.md names every command of the tools and every flag.
+//! docs/reference/commands.md names every command of the tools and every flag.
 
 use dolmen_cli::Command;
 
-const COMPAT: &str = include_str!("../../../docs/compat.md");
+const COMPAT: &str = include_str!("../../../docs/reference/commands.md");
 
 /// Of `etcdctl` and `etcdutl`, which one's section.
 fn section(tool: &str) -> &'static str {
@@ -48,5 +48,5 @@ fn every_command_and_flag_of_the_tools_is_listed() {
         let lost = root.persistent.iter().filter(|flag| !text.contains(&format!("`--{}`", flag.name)));
         missing.extend(lost.map(|flag| format!("{tool} --{}", flag.name)));
     }
-    assert!(missing.is_empty(), "docs/compat.md lacks: {missing:#?}");
+    assert!(missing.is_empty(), "docs/reference/commands.md lacks: {missing:#?}");
 }

@@ -25,8 +25,8 @@
 //! a point was once intact: that is [`WalError::Corrupt`], and the member does not start. Only a tail above it may be
 //! cut.
 //!
-//! The byte tables and the reasoning are in `docs/format-wal.md`. [`LogReader`] reads committed entries while the log
-//! is being written. Not supported: encryption, compression.
+//! The byte tables and the reasoning are in `docs/internals/formats/wal.md`. [`LogReader`] reads committed entries
+//! while the log is being written. Not supported: encryption, compression.
 
 #![forbid(unsafe_code)]
 

@@ -23,7 +23,7 @@ const (
 	refused
 	// onlyClients may use it, because it names no host.
 	onlyClients
-	// onlyEtcd and onlyDolmen accept it: the differences that docs/compat.md lists.
+	// onlyEtcd and onlyDolmen accept it: the differences that docs/reference/compatibility.md lists.
 	onlyEtcd
 	onlyDolmen
 )

@@ -168,7 +168,7 @@ fn lead(world: &World, cluster: &Cluster, member: usize) -> Result {
 
 const HEADER: usize = 104;
 
-/// Changes the value in the files of a store, and the checksums of its frame (docs/format-revlog.md).
+/// Changes the value in the files of a store, and the checksums of its frame (docs/internals/formats/store.md).
 fn alter(store: &Path) -> Result {
     for entry in std::fs::read_dir(store).map_err(|error| error.to_string())?.flatten() {
         let path = entry.path();

@@ -11,7 +11,7 @@
 //! accepts it in that term only, and it is never forwarded a second time; so once an entry of a later term has been applied
 //! here, everything that remained from the earlier term has been applied too. It requires a leader that follows this rule:
 //! with a member that does not run Dolmen, or after a snapshot that may have contained the outcome, a proposal without an
-//! outcome ends with its timeout, and its caller does not know the result (`docs/adr/0006-leader-hints.md`).
+//! outcome ends with its timeout, and its caller does not know the result (`docs/internals/adr/0006-leader-hints.md`).
 
 use std::collections::VecDeque;
 
