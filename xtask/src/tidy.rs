@@ -246,7 +246,7 @@ fn dependencies(manifest: &str) -> Vec<(String, String)> {
 
 fn documents(root: &Path) -> Result<Vec<String>> {
     let mut faults = Vec::new();
-    let compat = run::read(&root.join("docs/compat.md"))?;
+    let compat = run::read(&root.join("docs/reference/compatibility.md"))?;
     let methods = run::read(&root.join("crates/api/src/methods.rs"))?;
     let methods: Vec<&str> = methods.lines().filter_map(method).collect();
     if methods.is_empty() {
