@@ -1,7 +1,7 @@
-//! Runs the commands of `docs/operations.md` one block after the other, and checks the claims of the text after each
-//! block.
+//! Runs the commands of the pages in `docs/guide` one block after the other, and checks the claims of the text after
+//! each block. [`first_cluster`] runs its own page.
 //!
-//! The document is the script. The code in `sh` fences is split into commands; [`STEPS`] defines for each block what to
+//! The guide is the script. The code in `sh` fences is split into commands; [`STEPS`] defines for each block what to
 //! prepare before it, and what must hold after it. A block without a step fails the run, so that every new block gets a
 //! check. [`STAND_INS`] replaces what depends on the machine. Apart from that, there are only these differences:
 //!
@@ -25,7 +25,7 @@ use crate::import::{self, Release, State, etcdctl};
 use crate::member;
 use crate::run::{self, Result, Scratch};
 
-const DOCUMENT: &str = "docs/operations.md";
+const GUIDE: &str = "docs/guide";
 
 /// Texts of the document and their replacements; `CLIENT` and `PEER` are free ports, and paths are relative to an empty
 /// folder.
@@ -59,6 +59,8 @@ enum Etcd {
 
 /// The definition of a block.
 struct Step {
+    /// The file in [`GUIDE`].
+    page: &'static str,
     section: &'static str,
     /// The beginnings of its commands.
     commands: &'static [&'static str],
@@ -67,36 +69,42 @@ struct Step {
     after: Act,
 }
 
+/// In the order in which they run: each continues with what the earlier ones left.
 const STEPS: &[Step] = &[
     Step {
-        section: "Somebody deleted it",
+        page: "undo.md",
+        section: "Bring keys back",
         commands: &["dolmen ctl restore points", "dolmen ctl undo --namespace", "dolmen ctl undo --namespace"],
         etcd: Etcd::Newest,
         before: delete_a_namespace,
         after: the_namespace_is_back,
     },
     Step {
-        section: "Somebody deleted it",
+        page: "undo.md",
+        section: "Try it on a copy",
         commands: &["dolmen utl branch"],
         etcd: Etcd::Newest,
         before: serve_a_secret,
         after: the_copy_has_what_was_there,
     },
     Step {
-        section: "Somebody deleted it",
+        page: "undo.md",
+        section: "Forget a deleted Secret",
         commands: &["dolmen ctl history purge"],
         etcd: Etcd::Newest,
         before: |_, _| Ok(()),
         after: the_secret_is_forgotten,
     },
     Step {
-        section: "Back up",
+        page: "backup.md",
+        section: "Save a snapshot",
         commands: &["dolmen ctl --endpoints https://", "dolmen utl snapshot status"],
         etcd: Etcd::Newest,
         before: serve_with_certificates,
         after: backup_is_verified,
     },
     Step {
+        page: "backup.md",
         section: "Automatic backups",
         commands: &[
             "dolmen --name",
@@ -110,20 +118,23 @@ const STEPS: &[Step] = &[
         after: the_repository_is_good,
     },
     Step {
-        section: "Automatic backups",
+        page: "restore.md",
+        section: "Restore from a repository",
         commands: &["dolmen utl backup"; 5],
         etcd: Etcd::Newest,
         before: |_, _| Ok(()),
         after: etcd_takes_what_was_exported,
     },
     Step {
-        section: "Automatic backups",
+        page: "backup.md",
+        section: "Copy to a second site",
         commands: &["dolmen utl backup"],
         etcd: Etcd::Newest,
         before: |_, _| Ok(()),
         after: the_second_place_is_good,
     },
     Step {
+        page: "restore.md",
         section: "Restore a snapshot",
         commands: &["dolmen utl snapshot status", "dolmen utl snapshot restore", "dolmen --name"],
         etcd: Etcd::Newest,
@@ -131,6 +142,7 @@ const STEPS: &[Step] = &[
         after: restored_is_the_same,
     },
     Step {
+        page: "restore.md",
         section: "Restore a snapshot",
         commands: &["dolmen utl snapshot restore"],
         etcd: Etcd::Newest,
@@ -138,48 +150,55 @@ const STEPS: &[Step] = &[
         after: revisions_are_raised,
     },
     Step {
-        section: "Import: from etcd to Dolmen",
+        page: "migrate-from-etcd.md",
+        section: "Replace one member",
         commands: &["systemctl stop etcd", "dolmen --name"],
         etcd: Etcd::Source,
         before: serve_with_etcd,
         after: imported_is_the_same,
     },
     Step {
-        section: "Import: from etcd to Dolmen",
+        page: "migrate-from-etcd.md",
+        section: "Check the cluster",
         commands: &["etcdctl --endpoints", "etcdctl --endpoints"],
         etcd: Etcd::Newest,
         before: |_, _| Ok(()),
         after: cluster_is_healthy,
     },
     Step {
-        section: "Export: from Dolmen to etcd",
+        page: "return-to-etcd.md",
+        section: "Export for etcd 3.7",
         commands: &["dolmen utl export", "etcd --name"],
         etcd: Etcd::Newest,
         before: |world, _| world.stop(None),
         after: exported_is_the_same,
     },
     Step {
-        section: "Export: from Dolmen to etcd",
+        page: "return-to-etcd.md",
+        section: "Export for etcd 3.6",
         commands: &["dolmen utl export", "etcd --name"],
         etcd: Etcd::Last,
         before: |world, _| world.stop(None),
         after: exported_is_the_same,
     },
     Step {
-        section: "The way back",
+        page: "return-to-etcd.md",
+        section: "Use etcd's old files",
         commands: &["systemctl stop dolmen", "mv ", "mv ", "systemctl start etcd"],
         etcd: Etcd::Source,
         before: serve_what_was_imported,
         after: what_was_before_is_back,
     },
     Step {
-        section: "The way back",
+        page: "return-to-etcd.md",
+        section: "Export for etcd 3.7",
         commands: &["systemctl stop dolmen", "dolmen utl export", "mv ", "mv ", "systemctl start etcd"],
         etcd: Etcd::Newest,
         before: serve_again,
         after: what_is_now_is_back,
     },
     Step {
+        page: "members.md",
         section: "Replace a member",
         commands: &[
             "etcdctl --endpoints http://127.0.0.1:2379 member list",
@@ -193,13 +212,15 @@ const STEPS: &[Step] = &[
         after: member_is_replaced,
     },
     Step {
-        section: "A cluster that has lost its quorum",
+        page: "lost-quorum.md",
+        section: "Continue with one member",
         commands: &["systemctl stop dolmen", "dolmen utl rescue", "dolmen utl rescue", "dolmen --name"],
         etcd: Etcd::Newest,
         before: |world, _| world.lose_joined(),
         after: one_goes_on,
     },
     Step {
+        page: "tls-and-auth.md",
         section: "Renew certificates",
         commands: &["mv new.key", "mv new.crt", "dolmen ctl --endpoints https://"],
         etcd: Etcd::Newest,
@@ -228,8 +249,7 @@ impl Block {
 /// # Errors
 /// A command failed, a claim of the text is wrong, or a block is unknown.
 pub fn run(server: &Path, quick: bool) -> Result {
-    let blocks = blocks(&run::read(&run::root().join(DOCUMENT))?);
-    recognise(&blocks)?;
+    let blocks = in_step_order(&pages()?)?;
     go::build(&[Judge::Etcdctl, Judge::Etcdutl, Judge::Etcd37, Judge::Etcd36])?;
     let releases = import::releases()?;
     let mut failures: Vec<String> = first_cluster::run(server).err().into_iter().collect();
@@ -256,7 +276,7 @@ fn pass(server: &Path, release: &Release, blocks: &[Block]) -> Result<usize> {
     let scratch = Scratch::new("operations")?;
     let mut world = World::new(server, release, &scratch.dir)?;
     for (block, step) in blocks.iter().zip(STEPS) {
-        let told = |why| format!("{:?}, {}: {why}", block.section, block.commands.join("; "));
+        let told = |why| format!("{}, {:?}, {}: {why}", step.page, block.section, block.commands.join("; "));
         world.call_etcd(step.etcd)?;
         world.said.clear();
         (step.before)(&mut world, block).map_err(|why| format!("before {}", told(why)))?;
@@ -293,20 +313,34 @@ pub fn blocks(text: &str) -> Vec<Block> {
     found
 }
 
-/// Checks that every block has a step.
-fn recognise(blocks: &[Block]) -> Result {
-    for (block, step) in blocks.iter().zip(STEPS) {
-        let known = block.section == step.section
-            && block.commands.len() == step.commands.len()
-            && block.commands.iter().zip(step.commands).all(|(line, begins)| line.starts_with(begins));
-        if !known {
-            return Err(format!("{DOCUMENT}: a block that no step knows: {block:?}"));
-        }
+/// The file name and text of each page of the guide, except the one that [`first_cluster`] runs.
+fn pages() -> Result<BTreeMap<String, String>> {
+    let entries = std::fs::read_dir(run::root().join(GUIDE)).map_err(|error| format!("{GUIDE}: {error}"))?;
+    let paths = entries.flatten().map(|entry| entry.path()).filter(|path| !path.ends_with(first_cluster::DOCUMENT));
+    paths
+        .map(|path| Ok((path.file_name().unwrap_or_default().to_string_lossy().into_owned(), run::read(&path)?)))
+        .collect()
+}
+
+/// The block of each step. Fails unless every step has a block, and every block a step.
+fn in_step_order(pages: &BTreeMap<String, String>) -> Result<Vec<Block>> {
+    let mut left: Vec<(&str, Block)> = Vec::new();
+    for (page, text) in pages {
+        left.extend(blocks(text).into_iter().map(|block| (page.as_str(), block)));
     }
-    if blocks.len() == STEPS.len() {
-        return Ok(());
+    let mut ordered = Vec::new();
+    for step in STEPS {
+        let found = left.iter().position(|(page, block)| {
+            (*page, block.section.as_str(), block.commands.len()) == (step.page, step.section, step.commands.len())
+                && block.commands.iter().zip(step.commands).all(|(line, begins)| line.starts_with(begins))
+        });
+        let missing = || format!("{GUIDE}/{}, {:?}: no block has {:?}", step.page, step.section, step.commands);
+        ordered.push(left.remove(found.ok_or_else(missing)?).1);
     }
-    Err(format!("{DOCUMENT} has {} blocks, and there are {} steps", blocks.len(), STEPS.len()))
+    match left.first() {
+        Some((page, block)) => Err(format!("{GUIDE}/{page}: no step checks {block:?}")),
+        None => Ok(ordered),
+    }
 }
 
 /// The environment in which the document's commands run.
@@ -909,13 +943,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_block_of_the_document_has_its_step() {
-        let text = run::read(&run::root().join(DOCUMENT)).expect("is there");
-        assert_eq!(recognise(&blocks(&text)), Ok(()));
-        let more = format!("{text}\n```sh\nrm -r /\n```\n");
-        assert!(recognise(&blocks(&more)).is_err_and(|why| why.contains("there are")));
-        let other = text.replacen("dolmen utl export", "dolmen utl exhort", 1);
-        assert!(recognise(&blocks(&other)).is_err_and(|why| why.contains("exhort")));
+    fn every_block_of_the_guide_has_its_step() {
+        let mut pages = pages().expect("the guide is there");
+        assert_eq!(in_step_order(&pages).map(|blocks| blocks.len()), Ok(STEPS.len()));
+        pages.insert("new.md".into(), "```sh\ntrue\n```\n".into());
+        assert!(in_step_order(&pages).is_err_and(|why| why.contains("new.md: no step checks")));
+        pages.remove("new.md");
+        pages.remove("members.md");
+        assert!(in_step_order(&pages).is_err_and(|why| why.contains("members.md") && why.contains("no block has")));
     }
 
     #[test]
