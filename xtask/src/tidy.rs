@@ -4,8 +4,8 @@
 //! * The core stays synchronous: no runtime, no clock, and no file system except through `env`.
 //! * No unsafe code in the core outside `env`; no leftovers; no overlong lines; no paths of a particular machine.
 //! * Every metric is written and every flag is read. Alerts and dashboards name only existing metrics.
-//! * Documents are current: every call and flag is in docs/compat.md, every crate in ARCHITECTURE.md, and each file
-//!   they name exists.
+//! * Documents are current: every call and flag is in docs/reference, every crate in ARCHITECTURE.md, and each file and
+//!   heading that they name exists.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -246,35 +246,55 @@ fn dependencies(manifest: &str) -> Vec<(String, String)> {
 
 fn documents(root: &Path) -> Result<Vec<String>> {
     let mut faults = Vec::new();
-    let compat = run::read(&root.join("docs/reference/compatibility.md"))?;
+    let api = run::read(&root.join("docs/reference/api.md"))?;
     let methods = run::read(&root.join("crates/api/src/methods.rs"))?;
     let methods: Vec<&str> = methods.lines().filter_map(method).collect();
     if methods.is_empty() {
         faults.push("crates/api/src/methods.rs: its table has another form than xtask/src/tidy.rs reads".into());
     }
     for name in methods {
-        if !compat.contains(&format!("`{name}`")) {
-            faults.push(format!("docs/compat.md: call {name} is missing"));
+        if !api.contains(&format!("`{name}`")) {
+            faults.push(format!("docs/reference/api.md: call {name} is missing"));
         }
     }
     let flags = run::read(&root.join("crates/server/src/flags.rs"))?;
+    let listed = run::read(&root.join("docs/reference/flags.md"))?;
     for name in flag_names(flag_table(&flags), &["flag", "no_effect"]) {
-        if !compat.contains(&format!("`--{name}`")) {
-            faults.push(format!("docs/compat.md: flag --{name} is missing"));
+        if !listed.contains(&format!("`--{name}`")) {
+            faults.push(format!("docs/reference/flags.md: --{name} is missing; run `cargo xtask reference`"));
         }
     }
     let architecture = run::read(&root.join("ARCHITECTURE.md"))?;
     for one in CRATES.iter().filter(|one| !architecture.contains(&format!("`crates/{}`", one.name))) {
         faults.push(format!("ARCHITECTURE.md: crates/{} is missing", one.name));
     }
-    for (document, text) in [("ARCHITECTURE.md", &architecture), ("docs/compat.md", &compat)] {
-        for named in text.split('`').filter(|named| named.starts_with("crates/") || named.starts_with("xtask/")) {
-            if !root.join(named).exists() {
-                faults.push(format!("{document}: {named} does not exist"));
-            }
-        }
+    for path in files(root).iter().filter(|path| path.extension().is_some_and(|end| end == "md")) {
+        let relative = path.strip_prefix(root).unwrap_or(path);
+        let missing = dead_references(root, path, &run::read(path)?);
+        faults.extend(missing.iter().map(|target| format!("{}: {target} does not exist", relative.display())));
     }
     Ok(faults)
+}
+
+/// The relative links of the document at `path`, and the repository paths in its backticks, that lead nowhere.
+fn dead_references(root: &Path, path: &Path, text: &str) -> Vec<String> {
+    let is_path = |named: &&str| ["crates/", "xtask/", "docs/"].iter().any(|folder| named.starts_with(folder));
+    let named = text.split('`').filter(is_path).filter(|named| !root.join(named).exists());
+    let links = text.split("](").skip(1).filter_map(|rest| Some(rest.split_once(')')?.0));
+    let dead = links.filter(|link| !link.contains("://")).filter(|link| {
+        let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+        let target = if file.is_empty() { path.to_owned() } else { path.with_file_name(file) };
+        let has_anchor =
+            || run::read(&target).is_ok_and(|text| text.lines().filter_map(anchor_of).any(|one| one == anchor));
+        !(target.exists() && (anchor.is_empty() || has_anchor()))
+    });
+    named.chain(dead).map(str::to_owned).collect()
+}
+
+/// The anchor that GitHub gives a line, if it is a heading.
+fn anchor_of(line: &str) -> Option<String> {
+    let title = line.strip_prefix('#')?.trim_start_matches('#').strip_prefix(' ')?;
+    Some(title.to_lowercase().replace(|c: char| !c.is_alphanumeric() && !" -_".contains(c), "").replace(' ', "-"))
 }
 
 /// The name of the call in a row such as `Range "Range" = hot kv::range, Keys, ["/v3/kv/range"];`
@@ -523,6 +543,14 @@ mod tests {
         ] {
             assert_eq!(is_written("puts", text), written, "{text}");
         }
+    }
+
+    #[test]
+    fn dead_links_and_paths_are_found() {
+        let text = "[a](LICENSE) [b](none.md) [c](README.md#limits) [d](#none) [e](https://example.org/) `xtask/src` `docs/none`";
+        let root = run::root();
+        assert_eq!(dead_references(&root, &root.join("README.md"), text), ["docs/none", "none.md", "#none"]);
+        assert_eq!(anchor_of("## Use etcd's `old` files, 3.7").as_deref(), Some("use-etcds-old-files-37"));
     }
 
     #[test]
