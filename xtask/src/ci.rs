@@ -6,6 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use crate::builds::{self, program};
 use crate::lint;
 use crate::plan::{self, BUILD, Need, Stage};
+use crate::reference;
 use crate::run::{self, Result};
 
 /// Number of seeds that every run simulates, always the same ones.
@@ -52,6 +53,12 @@ pub const STAGES: &[Stage] = &[
         what: "compile the optimized server and its test programs",
         needs: &[],
         run: builds::programs,
+    },
+    Stage {
+        name: "reference",
+        what: "the generated pages of flags, commands and metrics are current",
+        needs: &[Need::Build],
+        run: || reference::check(&program("dolmen")),
     },
     Stage {
         name: "sim",
