@@ -27,7 +27,20 @@ pub enum MemberError {
 pub(crate) struct Closed {
     pub layout: Layout,
     pub machine: Machine,
+    _owner: KeepOwner,
     _lock: DiskLock,
+}
+
+/// When dropped, gives the files that root has created in a member's directories to the member's user.
+pub(crate) struct KeepOwner(pub Layout);
+
+impl Drop for KeepOwner {
+    fn drop(&mut self) {
+        for dir in [self.0.member.clone(), self.0.store()] {
+            // The work itself is done. If this fails, the member's next start names the file that it cannot open.
+            let _best_effort = dolmen_env::return_to_owner(&dir);
+        }
+    }
 }
 
 impl Closed {
@@ -50,7 +63,8 @@ impl Closed {
             }
             lock => lock.doing("lock", &lock_path)?,
         };
+        let owner = KeepOwner(layout.clone());
         let machine = Machine::open(disk.clone(), &store, config)?;
-        Ok(Self { layout, machine, _lock: lock })
+        Ok(Self { layout, machine, _owner: owner, _lock: lock })
     }
 }

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use dolmen_env::{Disk, RealDisk};
-use dolmen_machine::Member;
+use dolmen_machine::{Member, Timeline};
 use dolmen_node::{Layout, StartError, alone};
 use dolmen_types::{ClusterId, Index, LogPosition, MemberId};
 
-use crate::closed::Closed;
+use crate::closed::{Closed, KeepOwner};
 use crate::export::{ExportError, apply, read_log};
 
 /// What one member has left.
@@ -23,6 +23,9 @@ pub struct Survivor {
     /// The last entry of its log.
     pub last: LogPosition,
     pub revision: i64,
+    pub keys: u64,
+    /// Logs of different timelines cannot be compared.
+    pub timeline: Option<Timeline>,
     /// All members, as this one knows them.
     pub members: Vec<Member>,
     /// It was told before to go on alone, and has not started since.
@@ -73,6 +76,8 @@ pub fn survivor_on(disk: &Arc<dyn Disk>, data_dir: &Path, wal_dir: Option<&Path>
         cluster_id: log.metadata.cluster_id,
         last: kept.last().map_or(applied, |(position, _)| *position),
         revision: member.machine.store().revision(),
+        keys: member.machine.store().keys(),
+        timeline: member.machine.timeline().cloned(),
         members: member.machine.membership().members.values().cloned().collect(),
         is_chosen: alone::is_to_go_on(&**disk, &member.layout)?,
         log: kept,
@@ -112,7 +117,8 @@ impl Survivor {
 /// # Errors
 /// The member runs; the disk.
 pub fn go_on_alone(data_dir: &Path) -> Result<(), RescueError> {
-    Ok(alone::go_on_from_next_start(&RealDisk, &Layout::new(data_dir, None))?)
+    let member = KeepOwner(Layout::new(data_dir, None));
+    Ok(alone::go_on_from_next_start(&RealDisk, &member.0)?)
 }
 
 #[cfg(test)]
@@ -132,6 +138,8 @@ mod tests {
             cluster_id: 1,
             last: log.last().expect("a log").0,
             revision: 1,
+            keys: 0,
+            timeline: None,
             members: Vec::new(),
             is_chosen: false,
             log,

@@ -10,6 +10,9 @@
 //! who know better. So a marker beside the log says that they are being written. As long as it is there, every start writes
 //! them anew, whether it was asked to or not. To set that marker on a member that is stopped is all it takes to have it go on
 //! alone from its next start ([`go_on_from_next_start`]).
+//!
+//! A flag that is left in place would repeat all this after the cluster has grown again, whenever this member starts before
+//! the others, and lose the writes that it has missed. So the flag removes members only if the start before did not have it.
 
 use std::path::PathBuf;
 
@@ -23,6 +26,8 @@ use prost::Message;
 use crate::start::{Layout, StartError, lock};
 
 const MARKER: &str = "force-new-cluster";
+/// Exists if the last start had the flag.
+const FLAG_USED: &str = "force-new-cluster.used";
 
 /// Has the next start of a stopped member make it the only one. Durable on return.
 ///
@@ -48,15 +53,31 @@ pub(crate) struct Log<'a> {
     pub(crate) hard_state: &'a mut HardState,
 }
 
-/// The file that marks an unfinished conversion to a single-member cluster.
+/// An empty file in the member's directory.
 pub(crate) struct Marker<'a> {
     disk: &'a dyn Disk,
     dir: PathBuf,
+    name: &'static str,
 }
 
 impl<'a> Marker<'a> {
+    /// Marks an unfinished conversion to a single-member cluster.
     pub(crate) fn new(disk: &'a dyn Disk, layout: &Layout) -> Self {
-        Self { disk, dir: layout.member.clone() }
+        Self { disk, dir: layout.member.clone(), name: MARKER }
+    }
+
+    /// Marks that the last start had `--force-new-cluster`.
+    pub(crate) fn flag_used(&self) -> Self {
+        Self { disk: self.disk, dir: self.dir.clone(), name: FLAG_USED }
+    }
+
+    /// Sets or removes the marker, durably, unless it is as wanted.
+    pub(crate) fn update(&self, wanted: bool) -> Result<(), StartError> {
+        match (self.is_set()?, wanted) {
+            (false, true) => self.set(),
+            (true, false) => self.remove(),
+            _ => Ok(()),
+        }
     }
 
     /// Whether the marker exists.
@@ -64,17 +85,17 @@ impl<'a> Marker<'a> {
     /// # Errors
     /// The directory cannot be read.
     pub(crate) fn is_set(&self) -> Result<bool, StartError> {
-        self.disk.exists(&self.dir.join(MARKER)).map_err(|source| self.failed(source))
+        self.disk.exists(&self.dir.join(self.name)).map_err(|source| self.failed(source))
     }
 
     /// Sets the marker, durably.
     fn set(&self) -> Result<(), StartError> {
-        let made = self.disk.open(&self.dir.join(MARKER), OpenMode::Truncate).map(drop);
+        let made = self.disk.open(&self.dir.join(self.name), OpenMode::Truncate).map(drop);
         made.and_then(|()| self.disk.sync_dir(&self.dir)).map_err(|source| self.failed(source))
     }
 
     fn remove(&self) -> Result<(), StartError> {
-        let gone = self.disk.remove_file(&self.dir.join(MARKER));
+        let gone = self.disk.remove_file(&self.dir.join(self.name));
         gone.and_then(|()| self.disk.sync_dir(&self.dir)).map_err(|source| self.failed(source))
     }
 
@@ -87,7 +108,7 @@ impl<'a> Marker<'a> {
 /// members to remove. Does nothing if it is already the only member and its whole log is committed.
 ///
 /// # Errors
-/// The member is no longer part of the cluster, or the disk fails.
+/// The member is no longer part of the cluster, the flag was left in place, or the disk fails.
 pub(crate) fn go_on(
     marker: &Marker<'_>,
     state: &ConfState,
@@ -105,11 +126,13 @@ pub(crate) fn go_on(
     let others = state.voters.iter().chain(&state.learners).copied().filter(|id| *id != own.get());
     // There must always be a voter.
     let changes: Vec<ConfChange> = learner.then(|| promotion(own)).into_iter().chain(others.map(removal)).collect();
+    if !changes.is_empty() && !marker.is_set()? && marker.flag_used().is_set()? {
+        let dir = marker.dir.parent().unwrap_or(&marker.dir).to_owned();
+        return Err(StartError::FlagLeftInPlace { dir });
+    }
     // The removals may be in the log without being committed, if an earlier attempt was interrupted.
     if !changes.is_empty() || last > commit {
-        if !marker.is_set()? {
-            marker.set()?;
-        }
+        marker.update(true)?;
         // Begin a new term, in which this member has voted for itself.
         let term = entries.last().map_or(0, |entry| entry.term).max(hard_state.term) + 1;
         entries.retain(|entry| entry.position().index <= last);
@@ -125,10 +148,7 @@ pub(crate) fn go_on(
         wal.append(Some(hard_state), &entries[from..])?;
         wal.sync()?;
     }
-    if marker.is_set()? {
-        marker.remove()?;
-    }
-    Ok(())
+    marker.update(false)
 }
 
 /// How far the log reaches that a member goes on with alone, and raft's configuration there. `state`: that of `applied`.

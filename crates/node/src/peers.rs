@@ -92,4 +92,8 @@ pub trait RaftSink: Send + Sync {
     fn timeline_id(&self) -> Option<TimelineId> {
         None
     }
+    /// Whether this member's timeline is a rescue of that one.
+    fn descends_from(&self, _timeline: TimelineId) -> bool {
+        false
+    }
 }

@@ -583,4 +583,8 @@ impl RaftSink for Handle {
     fn timeline_id(&self) -> Option<TimelineId> {
         self.shared.timeline_id()
     }
+
+    fn descends_from(&self, timeline: TimelineId) -> bool {
+        self.shared.timeline.read().as_ref().is_some_and(|own| own.ancestors.contains(&timeline))
+    }
 }

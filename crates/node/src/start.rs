@@ -56,7 +56,7 @@ pub enum Bootstrap {
     New { members: Vec<Member> },
     /// Join a running cluster that has already added this member; it supplies the log and configuration.
     Join,
-    /// Continue as the only member, because the others are lost.
+    /// Continue as the only member, because the others are lost: `--force-new-cluster`.
     Alone,
 }
 
@@ -111,6 +111,11 @@ pub enum StartError {
          was not, or restore a snapshot"
     )]
     Removed { dir: PathBuf },
+    #[error(
+        "--force-new-cluster was already set at the last start, and members were added since: start without the flag. If those \
+         members are lost too, run `etcdutl rescue` on {dir} first"
+    )]
+    FlagLeftInPlace { dir: PathBuf },
     #[error("raft refuses the configuration: {0}")]
     Raft(String),
 }
@@ -274,6 +279,7 @@ fn open_log(
         let log = alone::Log { wal: &mut wal, entries: &mut entries, hard_state: &mut hard_state };
         alone::go_on(&marker, &state, applied.index, &timeline, log)?;
     }
+    marker.flag_used().update(options.bootstrap == Bootstrap::Alone)?;
     let mut storage = MemoryStorage::new();
     if base.index > 0 || base.conf_state.as_ref().is_some_and(|state| *state != ConfState::default()) {
         let metadata = SnapshotMetadata { conf_state: base.conf_state.clone(), index: base.index, term: base.term };

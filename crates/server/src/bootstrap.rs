@@ -8,7 +8,7 @@ use bytes::Bytes;
 use dolmen_cli::shell::Suggestion;
 use dolmen_datadir::{ImportOptions, Imported, Level, Report};
 use dolmen_env::Disk;
-use dolmen_machine::{Member, Origin};
+use dolmen_machine::Member;
 use dolmen_net::ClientTls;
 use dolmen_node::first_start::{self, Answer, Configured, Newcomer, Past, Refusal, Roster, Verdict};
 use dolmen_node::{Bootstrap, Layout, PeerAddress, cluster_id, member_id};
@@ -63,8 +63,8 @@ pub struct Identity {
     /// The other members as configured; the log's membership replaces them.
     pub peers: Vec<PeerAddress>,
     pub initialized: bool,
-    /// How the cluster began, if this member is a founder that has never been in an elected term.
-    pub founded: Option<Origin>,
+    /// The revision at which the cluster begins, if this member is a founder that has never been in an elected term.
+    pub founded: Option<i64>,
 }
 
 /// Determines the identity of this member. Before a first start, asks all other members and waits until enough of them
@@ -114,7 +114,8 @@ pub async fn identify(
         return Ok(Identity {
             member_id: own.member_id,
             cluster_id: own.cluster_id,
-            bootstrap: Bootstrap::Alone,
+            // The marker suffices; `Alone` also records that the flag is set.
+            bootstrap: if config.force_new_cluster { Bootstrap::Alone } else { Bootstrap::Join },
             peers: Vec::new(),
             initialized: true,
             founded: None,
@@ -126,7 +127,7 @@ pub async fn identify(
         may_found(config, &members, &newcomer, lobby, &client).await?;
         // If the flags have another token than the restore had, the ids differ from those derived from the flags.
         known = members;
-        founded = Some(if revision > FIRST_REVISION { Origin::Restore } else { Origin::Founding });
+        founded = Some(revision);
     }
     Ok(Identity {
         member_id: own.member_id,
@@ -229,7 +230,7 @@ async fn found(config: &Config, lobby: &Lobby, client: &PeerClient) -> Result<Id
         peers: peers_of(&members, own),
         bootstrap: Bootstrap::New { members },
         initialized: false,
-        founded: Some(Origin::Founding),
+        founded: Some(FIRST_REVISION),
     })
 }
 
@@ -237,7 +238,7 @@ async fn found(config: &Config, lobby: &Lobby, client: &PeerClient) -> Result<Id
 static START: LazyLock<String> = LazyLock::new(|| hex_id(RandomState::new().hash_one(std::process::id())));
 
 /// Of a store in which nothing has been written.
-const FIRST_REVISION: i64 = 1;
+pub const FIRST_REVISION: i64 = 1;
 /// Reported as revision by a member that is about to restore a backup; see [`words_of_nobody`].
 pub const RESTORING: i64 = 0;
 /// Reported as revision by a member that waits for a running cluster.
@@ -253,9 +254,44 @@ async fn may_found(
     let words = founders_words(own);
     lobby.answer(words.clone());
     let others = members.iter().filter(|member| member.id != own.id);
-    let asked = others.map(|member| Asked::new(&member.name, &member.peer_urls)).collect();
+    let asked: Vec<Asked> = others.map(|member| Asked::new(&member.name, &member.peer_urls)).collect();
     let founding = Founding { own, words: words.into(), lobby };
-    ask(config, client, asked, Some(&founding), |answers| first_start::may_found(own, answers)).await
+    ask(config, client, asked.clone(), Some(&founding), |answers| first_start::may_found(own, answers)).await?;
+    if own.revision > FIRST_REVISION {
+        check_same_snapshot(config, client, own, &asked).await?;
+    }
+    Ok(())
+}
+
+/// Refuses a restored member whose cluster already runs, and began at another revision. It would apply the same entries to
+/// different data.
+async fn check_same_snapshot(
+    config: &Config,
+    client: &PeerClient,
+    own: &Newcomer,
+    asked: &[Asked],
+) -> Result<(), Failure> {
+    let urls = asked.iter().flat_map(|asked| &asked.urls).filter_map(|url| PeerUrl::parse(url).ok());
+    let answers: tokio::task::JoinSet<_> = urls
+        .map(|url| {
+            let client = client.clone();
+            async move { client.get_member(&url, None, ASK_TIMEOUT).await }
+        })
+        .collect();
+    let answers = answers.join_all().await.into_iter().filter_map(|answer| answer.ok().flatten());
+    let other = answers
+        .filter_map(|json| serde_json::from_slice::<serde_json::Value>(&json).ok())
+        .filter(|said| cluster_of(said) == Some(own.cluster_id))
+        .filter_map(|said| said["founding_revision"].as_i64())
+        .find(|revision| *revision != own.revision);
+    let Some(theirs) = other else { return Ok(()) };
+    Err(format!(
+        "{} was restored at revision {}, but the running members began at revision {theirs}: restore the same snapshot on all \
+         members. To keep this member's snapshot, stop the others and restore it there",
+        config.data_dir.display(),
+        own.revision
+    )
+    .into())
 }
 
 /// Asks the running cluster for the identity of this member, which got its id when it was added.
@@ -330,8 +366,8 @@ async fn may_go_on_alone(
     };
     let running: Vec<String> = running.iter().map(|it| format!("{} at {}", it.name, it.peer_urls.join(","))).collect();
     Err(format!(
-        "{what} for a cluster that has lost its quorum, but enough members are running ({}). To keep their data, {next}. To keep \
-         only this member's data, stop them first",
+        "{what} for a cluster that has lost its quorum, but enough members are running ({}). If this member has the data to keep, \
+         stop them first. Only if they have it, {next}",
         running.join("; ")
     )
     .into())
@@ -669,14 +705,16 @@ fn founders_words(own: &Newcomer) -> String {
     .to_string()
 }
 
-/// What a member says of itself there once it runs. `data`: whether it holds any.
-pub fn own_words(cluster_id: u64, id: MemberId, data: bool, revision: i64) -> String {
+/// What a member says of itself there once it runs. `data`: whether it holds any. `founded`: the revision at which
+/// its cluster was founded, if it knows.
+pub fn own_words(cluster_id: u64, id: MemberId, data: bool, revision: i64, founded: Option<i64>) -> String {
     serde_json::json!({
         "cluster": hex_id(cluster_id),
         "member": id.to_string(),
         "data": data,
         "asking": false,
         "revision": revision,
+        "founding_revision": founded,
     })
     .to_string()
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dolmen_api::{PeerHttp, PeerRequest};
+use dolmen_machine::Origin;
 use dolmen_node::Handle;
 use dolmen_transport::{ApiFuture, ApiRequest, ApiResponse, MEMBER_PATH, PeerApi, PeerClient, TIMELINE_PATH};
 use http::header::{CONTENT_TYPE, HeaderValue};
@@ -63,10 +64,14 @@ impl PeerPort {
     }
 
     fn who(&self) -> String {
-        let (status, members) = (self.node.status(), self.node.members());
+        // The revision is read first, so that it is no newer than the members.
+        let (revision, status, members) = (self.node.revision(), self.node.status(), self.node.members());
         let data = members.members.values().any(|member| !member.client_urls.is_empty());
-        let revision = self.node.revision();
-        bootstrap::own_words(status.cluster_id, status.member_id, data, revision)
+        let timeline =
+            self.node.timeline().filter(|timeline| matches!(timeline.origin, Origin::Founding | Origin::Restore));
+        // Nothing is written before a member has been published.
+        let founded = if data { timeline.map(|timeline| timeline.revision) } else { Some(revision) };
+        bootstrap::own_words(status.cluster_id, status.member_id, data, revision, founded)
     }
 }
 

@@ -134,15 +134,16 @@ async fn route(shared: &Arc<Shared>, request: Request<Incoming>) -> Response<Out
     }
 }
 
-/// Whether a request must be refused because it comes from another timeline. A member of another cluster, or one that was
-/// removed, is told that instead.
+/// Whether a request must be refused because it comes from another timeline. A member of another cluster is told that instead,
+/// and one that this member's rescue has removed is told so. No other is: it would be advised to delete its data.
 fn is_foreign<T>(shared: &Shared, request: &Request<T>) -> bool {
-    let headers = request.headers();
-    let is_other_cluster = || headers.get(CLUSTER_ID).is_some_and(|id| id != shared.cluster_hex.as_str());
-    shared.is_foreign(timeline::announced(headers))
-        && request.uri().path() != TIMELINE_PATH
-        && !is_other_cluster()
-        && !sender(request).is_some_and(|id| shared.is_removed(id))
+    let timeline = timeline::announced(request.headers());
+    let is_other_cluster = || request.headers().get(CLUSTER_ID).is_some_and(|id| id != shared.cluster_hex.as_str());
+    let was_removed = || {
+        timeline.is_some_and(|id| shared.sink.descends_from(id))
+            && sender(request).is_some_and(|id| shared.is_removed(id))
+    };
+    shared.is_foreign(timeline) && request.uri().path() != TIMELINE_PATH && !is_other_cluster() && !was_removed()
 }
 
 fn sender<T>(request: &Request<T>) -> Option<MemberId> {

@@ -327,6 +327,9 @@ impl KeyRange {
     }
 }
 
+/// How an error of `Status` begins that reports a member of another history. Tools look for it.
+pub const TIMELINE_CONFLICT: &str = "timeline conflict";
+
 /// Formats a cluster's id, or one that may be 0, as etcd prints it: hexadecimal, no leading zeroes.
 pub fn hex_id(id: u64) -> String {
     format!("{id:x}")

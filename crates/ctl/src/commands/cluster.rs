@@ -4,7 +4,7 @@ use dolmen_cli::json::{self, Object};
 use dolmen_cli::shell::Suggestion;
 use dolmen_cli::{Call, Command, Failure, escape};
 use dolmen_proto::etcdserverpb as pb;
-use dolmen_types::hex_id;
+use dolmen_types::{TIMELINE_CONFLICT, hex_id};
 use dolmen_utl::RESCUE;
 use tokio::task::JoinSet;
 
@@ -64,6 +64,13 @@ fn run(call: &Call) -> Result<(), Failure> {
         }
         let mut asked = answers.join_all().await;
         asked.sort_by(|(one, _), (other, _)| (&one.name, one.id).cmp(&(&other.name, other.id)));
+        let mut errors = asked.iter().filter_map(|(_, status)| status.as_ref()).flat_map(|status| &status.errors);
+        if let Some(conflict) = errors.find(|error| error.starts_with(TIMELINE_CONFLICT)) {
+            return Err(Failure::new(4, conflict.clone()).hint(
+                "decide which timeline to keep, and stop the members of the other. If those that remain have no quorum, run \
+                 `etcdutl rescue` on one of their data directories",
+            ));
+        }
         let text = match link.printer.format() {
             Format::Simple => columns(&HEADINGS, &asked.iter().map(row).collect::<Vec<_>>()) + &advice(&asked),
             Format::Json => json::list(asked.iter().map(object)) + "\n",

@@ -46,7 +46,6 @@ use std::time::Duration;
 
 use dolmen_api::{Damage, Mailbox};
 use dolmen_env::RealClock;
-use dolmen_machine::Origin;
 use dolmen_mvcc::HashKv;
 use dolmen_node::{Handle, ProposeKind, Reply, Request, RequestError, Response};
 use dolmen_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -68,7 +67,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 pub fn start(
     config: &Config,
     services: Services,
-    founded: Option<Origin>,
+    founded: Option<i64>,
     damage: Arc<Damage>,
     secrets: Secrets,
     backups: Option<Arc<backup::Backups>>,

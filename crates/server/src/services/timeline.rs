@@ -23,12 +23,13 @@ use dolmen_env::RealClock;
 use dolmen_machine::{Origin, Timeline, TimelineId};
 use dolmen_node::{Agreement, Handle};
 use dolmen_transport::TIMELINE_PATH;
-use dolmen_types::{ClusterId, Index, MemberId, Term};
+use dolmen_types::{ClusterId, Index, MemberId, TIMELINE_CONFLICT, Term};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use super::others::Word;
 use super::{ANSWER_TIMEOUT, Services};
+use crate::bootstrap::FIRST_REVISION;
 
 /// Pause between two rounds of reports.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -111,15 +112,16 @@ impl std::fmt::Display for Report {
     }
 }
 
-/// Runs until the member stops. `founded`: how the cluster began, if this is the first start of one of its founders.
-pub async fn run(services: Services, founded: Option<Origin>) {
+/// Runs until the member stops. `founded`: the revision at which the cluster begins, at the first start of a founder.
+pub async fn run(services: Services, founded: Option<i64>) {
     let id = TimelineId::from_random(RandomState::new().hash_one(std::process::id()));
     tokio::join!(found(&services, id, founded), compare(&services, id));
 }
 
 /// Commits the first timeline without waiting for absent founders, if this member becomes the leader.
-async fn found(services: &Services, id: TimelineId, origin: Option<Origin>) {
-    let Some(origin) = origin else { return };
+async fn found(services: &Services, id: TimelineId, revision: Option<i64>) {
+    let Some(revision) = revision else { return };
+    let origin = if revision > FIRST_REVISION { Origin::Restore } else { Origin::Founding };
     let node = &services.node;
     // A snapshot may hide an entry with a timeline.
     let may_found = || node.timeline().is_none() && node.metrics().snapshots_applied.get() == 0;
@@ -128,7 +130,8 @@ async fn found(services: &Services, id: TimelineId, origin: Option<Origin>) {
         if let Some(term) = confirmed_term(services).await
             && may_found()
         {
-            commit(services, &Timeline::new(id, origin, RealClock::unix_millis(), None), term).await;
+            let timeline = Timeline { revision, ..Timeline::new(id, origin, RealClock::unix_millis(), None) };
+            commit(services, &timeline, term).await;
         }
         // Under a leader that runs etcd, this lasts.
         sleep((begin.elapsed() / 200).clamp(FOUNDING_POLL, INTERVAL)).await;
@@ -177,11 +180,12 @@ async fn compare(services: &Services, id: TimelineId) {
             format!("this member has {own}; member {member} ({}) has {}", name.escape_debug(), reports[&member])
         };
         if let Some(member) = rescued {
-            return fence(node, format!("superseded by a rescue: {}", describe(member))).await;
+            return fence(node, format!("{TIMELINE_CONFLICT}: superseded by a rescue: {}", describe(member))).await;
         }
         let foreign: Vec<MemberId> =
             reports.iter().filter(|(_, report)| report.conflicts_with(&own)).map(|(id, _)| *id).collect();
-        let conflicts: Vec<String> = foreign.iter().map(|id| format!("timeline conflict: {}", describe(*id))).collect();
+        let conflicts: Vec<String> =
+            foreign.iter().map(|id| format!("{TIMELINE_CONFLICT}: {}", describe(*id))).collect();
         log.update(foreign, &conflicts);
         node.set_timeline_conflicts(conflicts);
 

@@ -138,6 +138,7 @@ fn a_member_never_joins_a_cluster_that_was_founded_again_without_it() {
     let health = http_get(third.metrics[0], "/health", "");
     assert!(health.contains("RAFT NO LEADER") && health.contains("timeline conflict"), "{health}");
     assert!(http_get(third.metrics[0], "/metrics", "").contains("\ndolmen_timeline_conflicts 2\n"));
+    assert!(cluster.ctl(0, &["cluster", "rescue"]).is_err_and(|error| error.contains(&old) && error.contains(&new)));
     cluster.put(1, "k", "newer");
     assert!(cluster.get(2, "k").is_err());
     for server in [&first, &second, &third] {
@@ -146,9 +147,17 @@ fn a_member_never_joins_a_cluster_that_was_founded_again_without_it() {
 
     // The remedy in the log brings the real data back.
     stop([first, second, third]);
-    assert!(tool(&["utl", "rescue", &cluster.data(2).display().to_string(), "--apply"]).status.success());
+    let [new_data, old_data] = [0, 2].map(|n| cluster.data(n).display().to_string());
+    let both = tool(&["utl", "rescue", &new_data, &old_data, "--apply"]);
+    let error = String::from_utf8_lossy(&both.stderr);
+    assert!(both.status.code() == Some(4) && error.contains(&old) && error.contains(&new), "{error}");
+    assert!(tool(&["utl", "rescue", &old_data, "--apply"]).status.success());
     let [_rescued] = cluster.start([2]);
     assert_eq!(cluster.get(2, "k").as_deref(), Ok("real"));
+    // The rescue has removed this id, but of another history: its member is not told to delete its data.
+    let other = cluster.spawn(0, &[]);
+    other.wait_until_it_says("timeline conflict");
+    assert!(!other.log().contains("removed"), "{}", other.log());
 }
 
 #[test]
@@ -166,6 +175,23 @@ fn a_flag_left_in_place_is_refused_while_the_others_have_not_elected_yet() {
     drop(second);
     let _servers = cluster.start([0, 1]);
     assert_eq!(wait_for("a read", || cluster.get(0, "k").ok()), "acknowledged");
+}
+
+#[test]
+fn a_flag_left_in_place_after_a_rescue_does_not_remove_the_new_members() {
+    let cluster = Cluster::new();
+    stop(cluster.start([0, 1]));
+    let mut rescued = cluster.spawn(0, &["--force-new-cluster"]);
+    rescued.wait_until_ready();
+    let url = format!("http://{}", cluster.ports[1][2].address);
+    wait_for("a new member", || cluster.ctl(0, &["member", "add", "m1", "--peer-urls", &url]).ok());
+    rescued.stop();
+    let (code, log) = cluster.spawn(0, &["--force-new-cluster"]).ends();
+    assert!(code == 1 && log.contains("already set at the last start"), "{code}: {log}");
+    // A second rescue is possible, but has to be asked for.
+    assert!(tool(&["utl", "rescue", &cluster.data(0).display().to_string(), "--apply"]).status.success());
+    let [_rescued] = cluster.start([0]);
+    cluster.put(0, "k", "v");
 }
 
 #[test]
@@ -220,14 +246,43 @@ fn a_member_restored_from_a_newer_snapshot_than_the_others_stops_serving() {
     cluster.put(0, "k", "new");
     cluster.save(0, "new.db");
     stop(servers);
-    [(0, "old.db"), (1, "old.db"), (2, "new.db")].into_iter().for_each(|(n, snapshot)| cluster.restore(n, snapshot));
+    // Member 2 gets past its first start with member 1, and is suspended before any election.
+    let slow = ["--election-timeout=50000", "--heartbeat-interval=5000"];
+    (1..3).for_each(|n| cluster.restore(n, "new.db"));
+    let [second, ahead] = [1, 2].map(|n| cluster.spawn(n, &slow));
+    ahead.wait_until_it_says("started stream reader");
+    ahead.signal(libc::SIGSTOP);
+    drop(second);
+    (0..2).for_each(|n| cluster.restore(n, "old.db"));
     let servers = cluster.start([0, 1]);
     let (new, origin) = timeline(&servers[0]);
     assert!(new != old && origin == "restore", "{new} {origin}");
-    let _ahead = cluster.start([2]);
+    ahead.signal(libc::SIGCONT);
+    ahead.wait_until_it_says("ready to serve client requests");
     // Without any write: up to their revision, the three have the same keys.
     cluster.wait_until_fenced(2);
     assert_eq!(wait_for("a read", || cluster.get(0, "k").ok()), "old");
+}
+
+#[test]
+fn a_member_restored_late_from_another_snapshot_does_not_start() {
+    let cluster = Cluster::new();
+    let servers = cluster.start([0, 1]);
+    for snapshot in ["old.db", "new.db"] {
+        cluster.put(0, "k", snapshot);
+        cluster.save(0, snapshot);
+    }
+    stop(servers);
+    (0..2).for_each(|n| cluster.restore(n, "old.db"));
+    let _servers = cluster.start([0, 1]);
+    // Now they are at the revision of the newer snapshot, with other data.
+    cluster.put(0, "k", "later");
+    cluster.restore(2, "new.db");
+    let (code, log) = cluster.spawn(2, &[]).ends();
+    assert!(code == 1 && log.contains("restored at revision 3, but the running members began at revision 2"), "{log}");
+    cluster.restore(2, "old.db");
+    let _third = cluster.start([2]);
+    assert_eq!(cluster.get(2, "k").as_deref(), Ok("later"));
 }
 
 #[test]

@@ -69,6 +69,7 @@ fn run(call: &Call) -> Result<(), Failure> {
         let (one, other) = (best.data_dir.display(), other.data_dir.display());
         return Err(Failure::new(4, format!("{one} and {other} are of members of different clusters")));
     }
+    check_one_timeline(&survivors)?;
     let apply = call.boolean("apply");
     if apply {
         // Two that go on alone would be two clusters of one id.
@@ -87,6 +88,24 @@ fn run(call: &Call) -> Result<(), Failure> {
         }
     });
     Ok(())
+}
+
+/// Refuses to choose between different histories: the longer log may be that of a cluster that was founded by mistake.
+fn check_one_timeline(survivors: &[Survivor]) -> Result<(), Failure> {
+    let mut ids = survivors.iter().filter_map(|one| Some(one.timeline.as_ref()?.id));
+    let first = ids.next();
+    if ids.all(|id| Some(id) == first) {
+        return Ok(());
+    }
+    let describe = |one: &Survivor| {
+        let timeline = one.timeline.as_ref().map_or("no timeline".to_owned(), |timeline| {
+            format!("timeline {} ({}, {})", timeline.id, timeline.origin.name(), moment::shown(timeline.time as i64))
+        });
+        format!("{} has {timeline} at revision {} with {} keys", one.data_dir.display(), one.revision, one.keys)
+    };
+    let choices: Vec<String> = survivors.iter().map(describe).collect();
+    let failure = Failure::new(4, format!("these directories hold different histories: {}", choices.join("; ")));
+    Err(failure.hint("nothing was changed. Run the command again with only the directories of the timeline to keep"))
 }
 
 /// A folder may be either.
