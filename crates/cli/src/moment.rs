@@ -90,6 +90,7 @@ impl Moment {
         let moment = Self::parse(text, now)
             .map_err(|error| Failure::bad_args(format!("invalid time {typed} for --{flag}: {error}")))?;
         if let Self::Time(millis) = moment {
+            check_quoted(flag, text, now)?;
             note(format!("--{flag} {typed} is {}", describe(millis, now)));
         }
         Ok(moment)
@@ -108,6 +109,18 @@ impl Moment {
         }
         Ok(Self::Time(time(text, now)?.as_millisecond().max(1)))
     }
+}
+
+/// Refuses a time that the shell has split, so that its zone or its time of day would be taken for a key.
+fn check_quoted(flag: &str, text: &str, now: &ZonedDateTime) -> Result<(), Failure> {
+    // The argument after `--diff` is a second moment.
+    let Some(call) = crate::running::call().filter(|_| flag != "diff") else { return Ok(()) };
+    let words = &call.args()[..call.args_before_dash().unwrap_or(call.args().len())];
+    // `z` ends many ranges.
+    let mut joined = words.iter().filter(|word| word.len() > 1).map(|word| format!("{text} {word}"));
+    let Some(whole) = joined.find(|whole| time(whole, now).is_ok()) else { return Ok(()) };
+    let failure = Failure::bad_args(format!("put the whole time in quotes: --{flag} {}", golang::quote(&whole)));
+    Err(failure.hint("if its last word is a key, put the keys last, after --"))
 }
 
 fn time(text: &str, now: &ZonedDateTime) -> Result<Timestamp, MomentError> {

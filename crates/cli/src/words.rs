@@ -64,6 +64,15 @@ pub fn holds_bytes(word: &str) -> bool {
     word.as_bytes().contains(&0xf4) && word.chars().any(stands_for_a_byte)
 }
 
+/// Checks that words which may be paths are UTF-8. Used as it is, an encoded word would name another file.
+///
+/// # Errors
+/// A message about the first word that is not.
+pub fn require_utf8(words: &[String]) -> Result<(), String> {
+    let Some(word) = words.iter().find(|word| holds_bytes(word)) else { return Ok(()) };
+    Err(format!("\"{}\" is not valid UTF-8: rename the file, or use a symbolic link to it", bytes(word).escape_ascii()))
+}
+
 fn stands_for_a_byte(c: char) -> bool {
     (FIRST..=LAST).contains(&u32::from(c))
 }

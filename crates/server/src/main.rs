@@ -97,9 +97,9 @@ fn main() -> ExitCode {
     code
 }
 
-/// The environment variables that are valid text; no flag accepts anything else.
+/// The environment variables, with values encoded like arguments.
 fn environment() -> impl Iterator<Item = (String, String)> {
-    std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+    std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, dolmen_cli::words::from_os(value))))
 }
 
 fn server(arguments: Vec<String>) -> ExitCode {
@@ -113,6 +113,10 @@ fn server(arguments: Vec<String>) -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let environment: Vec<(String, String)> = environment().collect();
+    let variables = environment.iter().filter(|(name, _)| name.starts_with("ETCD_")).map(|(_, value)| value.clone());
+    if let Err(error) = dolmen_cli::words::require_utf8(&words.iter().cloned().chain(variables).collect::<Vec<_>>()) {
+        return refuse(&FlagError::Invalid(error));
+    }
     let complete = match values.config_file(&environment) {
         Some(path) => config_file::read(&path).map(|read| values = read).map_err(FlagError::Invalid),
         None => values.add_environment(&environment),

@@ -58,6 +58,13 @@ static TOOL: Tool = Tool { prefix_matching: true, help: Help::Usage, repeat_erro
 
 /// Runs one command line. `args`: the arguments after the program name.
 pub fn main(args: Vec<String>) -> ExitCode {
+    // Only `bbolt` takes keys.
+    if !args.iter().any(|word| word == "bbolt")
+        && let Err(error) = dolmen_cli::words::require_utf8(&args)
+    {
+        dolmen_cli::complain(format!("Error: {error}\n"));
+        return ExitCode::FAILURE;
+    }
     TOOL.main(args)
 }
 

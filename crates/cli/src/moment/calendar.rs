@@ -32,13 +32,13 @@ pub(super) fn parse(text: &str, now: &ZonedDateTime) -> Result<Timestamp, Moment
             Some(offset) => TimeZone::fixed(offset),
             None => {
                 let unknown = |_| MomentError::UnknownZone(text.split(['[', ']']).nth(1).unwrap_or(text).to_owned());
-                pieces.to_time_zone().map_err(unknown)?.unwrap_or_else(|| now.time_zone().clone())
+                pieces.to_time_zone().map_err(unknown)?.map_or_else(|| local_zone(now), Ok)?
             }
         };
         return on_date(pieces.date(), pieces.time(), &zone);
     }
     let parts = Parts::of(text)?;
-    let zones = if parts.zones.is_empty() { vec![now.time_zone().clone()] } else { parts.zones.clone() };
+    let zones = if parts.zones.is_empty() { vec![local_zone(now)?] } else { parts.zones.clone() };
     let mut times = zones.iter().map(|zone| parts.in_zone(zone, now)).collect::<Result<Vec<_>, _>>()?;
     times.dedup();
     match times[..] {
@@ -169,6 +169,14 @@ fn date(text: &str, today: Date) -> Result<Date, MomentError> {
             let choices = dates.iter().map(Date::to_string).collect();
             Err(MomentError::Ambiguous { why: Ambiguity::DayAndMonth, choices })
         }
+    }
+}
+
+/// The zone of a time that names none. A machine without a zone runs on UTC, but a `TZ` that cannot be found is an error.
+fn local_zone(now: &ZonedDateTime) -> Result<TimeZone, MomentError> {
+    match std::env::var("TZ") {
+        Ok(name) if !name.is_empty() && now.time_zone().is_unknown() => Err(MomentError::UnknownZone(name)),
+        _ => Ok(now.time_zone().clone()),
     }
 }
 

@@ -179,6 +179,10 @@ fn wish(call: &Call) -> Result<Wish, Failure> {
 /// Neither flag; both with a snapshot, which has only one state; an invalid point in time; no such repository.
 pub(super) fn source(call: &Call) -> Result<Source, Failure> {
     match (call.text("at"), call.text("from")) {
+        // Most likely a shell variable that is not set.
+        ("", from) if call.changed("at") && !from.is_empty() => {
+            Err(Failure::bad_args("--at is empty: give a time or rev:N, or leave the flag out for the newest state"))
+        }
         ("", "") => {
             let name = call.command().name();
             let failure = Failure::bad_args(format!("{name} command needs --at: the moment before the mistake"));

@@ -21,6 +21,7 @@ mod replaced;
 mod rescue;
 mod server;
 mod signals;
+mod slips;
 mod timelines;
 mod tools;
 mod undo;

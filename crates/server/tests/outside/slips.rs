@@ -1,0 +1,80 @@
+//! Operators' slips that must not end with another result than was meant.
+
+use std::ffi::OsStr;
+use std::io::Write as _;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::process::Command;
+
+use crate::backups::tool;
+use crate::server::{Server, Start, give_to_nobody, is_root};
+
+fn dolmen() -> Command {
+    Command::new(env!("CARGO_BIN_EXE_dolmen"))
+}
+
+fn error_of(command: &mut Command) -> String {
+    let output = command.output().expect("the binary starts");
+    assert!(!output.status.success(), "{command:?} succeeded");
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+#[test]
+fn a_path_that_is_not_utf8_is_refused_rather_than_changed() {
+    let scratch = tempfile::tempdir().expect("a directory");
+    let dir = scratch.path().join(OsStr::from_bytes(b"donn\xe9es"));
+    // Without the check, this flag ends the start with another error.
+    let server = ["serve", "--heartbeat-interval=0"];
+    for error in [
+        error_of(dolmen().args(server).arg("--data-dir").arg(&dir)),
+        error_of(dolmen().args(server).env("ETCD_DATA_DIR", &dir)),
+        error_of(dolmen().args(["utl", "snapshot", "restore", "absent.db", "--data-dir"]).arg(&dir)),
+    ] {
+        assert!(error.contains("not valid UTF-8"), "{error}");
+    }
+}
+
+#[test]
+fn a_time_that_the_shell_or_the_environment_has_changed_is_refused() {
+    let server = Server::start();
+    let ctl = |words: &[&str]| {
+        let mut command = dolmen();
+        command.args(["ctl", "--endpoints", &server.client[0].address.to_string()]).args(words);
+        command
+    };
+    for rest in ["UTC", "+0100"] {
+        let error = error_of(&mut ctl(&["get", "a", "--at", "2026-01-02T03:04:05", rest]));
+        assert!(error.contains("in quotes"), "{error}");
+    }
+    let error = error_of(ctl(&["get", "a", "--at", "2026-01-02 03:04"]).env("TZ", "Europe/Berln"));
+    assert!(error.contains("Europe/Berln"), "{error}");
+    let error = error_of(&mut ctl(&["rewind", "--from", "saved.db", "--at", ""]));
+    assert!(error.contains("--at is empty"), "{error}");
+    assert!(ctl(&["put", "a", "1"]).status().expect("starts").success());
+    for words in [&["get", "--at", "now", "a", "z"][..], &["get", "--at", "2100-01-01T00:00", "--", "UTC"]] {
+        let output = ctl(words).output().expect("starts");
+        assert!(output.status.success(), "{words:?}: {}", String::from_utf8_lossy(&output.stderr));
+    }
+}
+
+#[test]
+fn what_root_does_to_a_data_directory_stays_its_owners() {
+    if !is_root() {
+        writeln!(std::io::stderr(), "SKIPPED TEST: needs root").expect("written");
+        return;
+    }
+    let scratch = tempfile::tempdir().expect("a directory");
+    let data = scratch.path().join("data");
+    let mut server = Start::on(&data).spawn();
+    server.wait_until_ready();
+    server.stop();
+    give_to_nobody(&data);
+    let dir = data.display().to_string();
+    for words in [&["utl", "defrag", "--data-dir", &dir][..], &["utl", "rescue", &dir, "--apply"]] {
+        assert!(tool(words).status.success(), "{words:?}");
+        let files = ["member", "member/store"].map(|name| std::fs::read_dir(data.join(name)).expect("a directory"));
+        for file in files.into_iter().flatten().flatten() {
+            assert_ne!(file.metadata().expect("exists").uid(), 0, "{words:?}: {:?}", file.path());
+        }
+    }
+}
