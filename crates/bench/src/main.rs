@@ -201,7 +201,11 @@ fn commit() -> Result<String> {
 
 fn write_page(results: &Results) -> Result {
     let path = run::root().join("docs/reference/benchmarks.md");
-    run::write(&path, &page::render(results))?;
+    let page = page::render(results);
+    run::write(&path, &page.text)?;
+    for missed in &page.missed {
+        println!("missed bar: {missed}");
+    }
     println!("written to {}", path.display());
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Renders `docs/reference/benchmarks.md` from the results.
+//! Renders `docs/reference/benchmarks.md` from the results, and lists the bars that they miss separately.
 
 use super::NAMES;
 use super::backup;
@@ -7,14 +7,6 @@ use super::parts::{Bar, Client, Limit, WORK};
 use super::results::{Part, Results};
 use super::tools;
 use crate::run;
-
-/// The result of comparing a figure with its bar.
-struct Verdict {
-    /// For the table.
-    short: String,
-    /// For the list of missed bars; `None` if the bar is met.
-    missed: Option<String>,
-}
 
 const MEMORY_BARS: &[Bar] = &[
     Bar { figure: "anonymous_mib", limit: Limit::Worst(100.0) },
@@ -58,9 +50,10 @@ fn words(figure: &str) -> (&'static str, &'static str) {
     }
 }
 
-fn judge(what: &str, part: &Part, bar: &Bar) -> Option<Verdict> {
+/// Describes how `part` misses `bar`; `None` if it meets the bar, or lacks the figure.
+fn miss(what: &str, part: &Part, bar: &Bar) -> Option<String> {
     let (name, unit) = words(bar.figure);
-    let (met, short, sentence) = match bar.limit {
+    let (met, sentence) = match bar.limit {
         Limit::Share(limit) => {
             let (ours, theirs) = (part.median(0, bar.figure)?, part.median(1, bar.figure)?);
             let ratio = ours / theirs;
@@ -70,17 +63,16 @@ fn judge(what: &str, part: &Part, bar: &Bar) -> Option<Verdict> {
                 number(ours),
                 number(theirs)
             );
-            (ratio <= limit, format!("{} {asked}", bar.figure), sentence)
+            (ratio <= limit, sentence)
         }
         Limit::Worst(limit) => {
             let worst = part.worst(0, bar.figure)?;
             let theirs = part.worst(1, bar.figure).map(number).unwrap_or_default();
             let sentence = format!("{name} {} {unit}, etcd {theirs} {unit}; asked is at most {limit}", number(worst));
-            (worst <= limit, format!("{} at most {limit}", bar.figure), sentence)
+            (worst <= limit, sentence)
         }
     };
-    let missed = (!met).then(|| format!("{what}: {sentence}."));
-    Some(Verdict { short: format!("{short}: {}", if met { "met" } else { "**missed**" }), missed })
+    (!met).then(|| format!("{what}: {sentence}."))
 }
 
 /// Formats a number with as many digits as matter.
@@ -100,21 +92,21 @@ fn number(value: f64) -> String {
         a if a >= 100.0 => format!("{value:.0}"),
         a if a >= 10.0 => format!("{value:.1}"),
         a if a >= 0.1 => format!("{value:.2}"),
-        _ => format!("{value:.4}"),
+        a if a > 0.0 => format!("{value:.4}"),
+        _ => format!("{value:.0}"),
     }
 }
 
-/// The page being written: its tables, the missed bars, and the parts without results.
-#[derive(Default)]
-struct Page {
-    tables: String,
-    missed: Vec<String>,
-    absent: Vec<String>,
+/// The rendered results.
+pub struct Page {
+    pub text: String,
+    /// A sentence for each missed bar.
+    pub missed: Vec<String>,
 }
 
 /// Renders the whole page.
-pub fn render(results: &Results) -> String {
-    let mut page = Page::default();
+pub fn render(results: &Results) -> Page {
+    let mut page = Page { text: heading(results), missed: Vec::new() };
     for members in [1, 3] {
         for client in [Client::Lean, Client::Tool] {
             page.workloads(results, members, client);
@@ -124,18 +116,7 @@ pub fn render(results: &Results) -> String {
     page.keys(results);
     page.backup(results);
     page.tools(results);
-    let mut text = heading(results);
-    text.push_str("\n## Bars that are missed\n\n");
-    if page.missed.is_empty() {
-        text.push_str("None of those measured.\n");
-    }
-    for line in &page.missed {
-        text.push_str(&format!("* {line}\n"));
-    }
-    if !page.absent.is_empty() {
-        text.push_str(&format!("\nNot measured yet: {}.\n", page.absent.join("; ")));
-    }
-    text + &page.tables
+    page
 }
 
 fn heading(results: &Results) -> String {
@@ -152,20 +133,23 @@ fn heading(results: &Results) -> String {
     let go = run::text(std::process::Command::new("go").arg("version")).unwrap_or_default();
     let go = go.split(' ').nth(2).unwrap_or("go").to_owned();
     let (fewest, most, commits) = results.extent();
-    let rounds = if fewest == most { fewest.to_string() } else { format!("{fewest} to {most}") };
+    let rounds = if fewest == most { fewest.to_string() } else { format!("up to {most}") };
     format!(
-        "# Dolmen beside etcd\n\n\
-         Written by `cargo xtask bench`; do not edit. Dolmen {} (commit {}) and Go etcd 3.6.16, built with {go}, both for \
-         release, with the same flags on the same disk and fresh clusters, in {rounds} alternating rounds of each part; \
-         medians, where nothing else is said.\n\n\
-         Machine: {cores} cores ({model}), {memory} GiB, Linux {}. The clients run on the same cores and hold the \
-         throughput of both servers down, so compare the CPU of the servers for one operation, all members summed; the \
-         client's own stands apart. Absolute figures move with the machine; ratios of one run count. `dolmen-load` is our \
-         load generator (`crates/load`), `benchmark` is etcd's; its renewals open a stream each, ours keep one, as \
-         clients do.\n\n\
-         Again: `cargo xtask bench` for everything (an hour), `cargo xtask bench tools`; in pieces with `--only NAME,NAME`, \
-         `--members 1|3`, `--client load|benchmark`, `--rounds N`. The rounds of one commit add up in \
-         `target/bench/results.json`.\n",
+        "# Benchmarks\n\n\
+         Written by `cargo xtask bench`; do not edit.\n\n\
+         ## Method\n\n\
+         * **Servers:** Dolmen {} (commit {}) and Go etcd 3.6.16 ({go}), both release builds, with the same flags, on the \
+         same disk, in fresh clusters.\n\
+         * **Machine:** {cores} cores ({model}), {memory} GiB, Linux {}.\n\
+         * **Rounds:** {rounds} for each part, alternating between the servers. Figures are medians unless noted.\n\
+         * **Clients:** `dolmen-load` (`crates/load`), or etcd's `benchmark` where a heading says so. For lease renewals, \
+         `dolmen-load` keeps one stream open; `benchmark` opens one for each.\n\n\
+         The clients share the cores with the servers, which limits the throughput of both. So compare `server us/op`: the \
+         CPU time of all members for one operation. Absolute figures depend on the machine; ratios (Dolmen divided by \
+         etcd) less so.\n\n\
+         To measure again, run `cargo xtask bench` (an hour), `cargo xtask bench tools` and `cargo xtask bench backup`. \
+         Select parts with `--only NAME,NAME`, `--members 1|3`, `--client load|benchmark` and `--rounds N`. The rounds of \
+         one commit add up in `target/bench/results.json`.\n",
         env!("CARGO_PKG_VERSION"),
         commits.join(", "),
         kernel.trim(),
@@ -173,12 +157,9 @@ fn heading(results: &Results) -> String {
 }
 
 impl Page {
-    /// Compares a part with its bars and returns the text for the table.
-    fn judge<'b>(&mut self, what: &str, part: &Part, bars: impl IntoIterator<Item = &'b Bar>) -> String {
-        let verdicts: Vec<Verdict> = bars.into_iter().filter_map(|bar| judge(what, part, bar)).collect();
-        let short: Vec<String> = verdicts.iter().map(|verdict| verdict.short.clone()).collect();
-        self.missed.extend(verdicts.into_iter().filter_map(|verdict| verdict.missed));
-        short.join("; ")
+    /// Notes the bars that a part misses.
+    fn judge<'b>(&mut self, what: &str, part: &Part, bars: impl IntoIterator<Item = &'b Bar>) {
+        self.missed.extend(bars.into_iter().filter_map(|bar| miss(what, part, bar)));
     }
 
     fn workloads(&mut self, results: &Results, members: usize, client: Client) {
@@ -191,95 +172,88 @@ impl Page {
         let mut rows = String::new();
         for work in WORK.iter().filter(|work| client == Client::Lean || work.tool.is_some()) {
             let Some(part) = results.get(&format!("{}/{members}/{}", work.name, client.name())) else {
-                self.absent.push(format!("{} ({title})", work.name));
                 continue;
             };
-            let verdict = self.judge(&format!("{}, {title}", work.what), part, work.bars(members));
+            self.judge(&format!("{}, {title}", work.what), part, work.bars(members));
             for side in [0, 1] {
                 let first = if side == 0 { work.what } else { "" };
                 rows.push_str(&format!("| {first} | {} |", NAMES[side]));
                 for column in COLUMNS {
                     rows.push_str(&format!(" {} |", part.median(side, column).map(number).unwrap_or_default()));
                 }
-                rows.push_str(" |\n");
+                rows.push('\n');
             }
             rows.push_str("| | ratio |");
             for column in COLUMNS {
                 rows.push_str(&format!(" {} |", ratio(part, column)));
             }
-            rows.push_str(&format!(" {verdict} |\n"));
+            rows.push('\n');
         }
         if !rows.is_empty() {
-            self.tables.push_str(&format!(
+            self.text.push_str(&format!(
                 "\n## {title}\n\n\
-                 | work | | ops/s | p50 ms | p99 ms | slowest ms | server us/op | client us/op | bars |\n\
-                 |---|---|---|---|---|---|---|---|---|\n{rows}"
+                 | work | | ops/s | p50 ms | p99 ms | slowest ms | server us/op | client us/op |\n\
+                 |---|---|---|---|---|---|---|---|\n{rows}"
             ));
         }
     }
 
     fn big(&mut self, results: &Results) {
-        match results.get("memory/1/load") {
-            None => self.absent.push("memory and restart at a million keys".into()),
-            Some(part) => {
-                let verdict = self.judge("a million keys of 1 KiB", part, MEMORY_BARS);
-                self.tables.push_str(&format!(
-                    "\n## A million keys of {} bytes, one member\n\n\
-                     Put by 1,000 clients. Anonymous memory is what the server holds for itself, mapped files left out. \
-                     Both restarts find the files in the page cache.\n\n",
-                    big::VALUE_BYTES
-                ));
-                let rows = [
-                    ("loading, puts/s", "load_per_second"),
-                    ("loading, server us/op", "load_server_us"),
-                    ("loading, p99 ms", "load_p99_ms"),
-                    ("anonymous memory, MiB", "anonymous_mib"),
-                    ("on disk, MiB", "disk_mib"),
-                    ("restart after kill -9, s", "restart_killed_s"),
-                    ("restart after a stop, s", "restart_stopped_s"),
-                    ("anonymous memory after it, MiB", "restarted_anonymous_mib"),
-                ];
-                self.figures(part, &rows, &verdict);
-            }
+        if let Some(part) = results.get("memory/1/load") {
+            self.judge("a million keys of 1 KiB", part, MEMORY_BARS);
+            self.text.push_str(&format!(
+                "\n## A million keys of {} bytes, one member\n\n\
+                 Put by 1,000 clients. Anonymous memory is what the server holds for itself, mapped files left out. \
+                 Both restarts find the files in the page cache.\n\n",
+                big::VALUE_BYTES
+            ));
+            let rows = [
+                ("loading, puts/s", "load_per_second"),
+                ("loading, server us/op", "load_server_us"),
+                ("loading, p99 ms", "load_p99_ms"),
+                ("anonymous memory, MiB", "anonymous_mib"),
+                ("on disk, MiB", "disk_mib"),
+                ("restart after kill -9, s", "restart_killed_s"),
+                ("restart after a stop, s", "restart_stopped_s"),
+                ("anonymous memory after it, MiB", "restarted_anonymous_mib"),
+            ];
+            self.figures(part, &rows);
         }
-        match results.get("store/1/load") {
-            None => self.absent.push("a store of 2 GB".into()),
-            Some(part) => {
-                let verdict = self.judge("a store of 2 GB", part, STORE_BARS);
-                self.tables.push_str(
-                    "\n## A store of 2 GB compacted, saved and defragmented\n\n\
-                     A million keys of 1 KiB written twice, so that half is superseded; 200 small puts a second go on \
-                     meanwhile, and three seconds longer. The snapshot goes to memory, as a backup goes to another machine; \
-                     `snapshot here` is written to the server's own disk, which is then busy with it, and is outside the \
-                     bar. The slowest put is that of all rounds, elsewhere medians.\n\n",
-                );
-                let mut rows = Vec::new();
-                for step in std::iter::once("idle").chain(STEPS) {
-                    let mut row =
-                        |what: &str, figure: &str| rows.push((format!("{step}: {what}"), format!("{step}_{figure}")));
-                    if step != "idle" {
-                        row("takes, s", "s");
-                    }
-                    row("put p99, ms", "p99_ms");
-                    row("slowest put, ms", "max_ms");
-                    if step != "idle" {
-                        row("puts that failed", "failed");
-                    }
+        if let Some(part) = results.get("store/1/load") {
+            self.judge("a store of 2 GB", part, STORE_BARS);
+            self.text.push_str(
+                "\n## A store of 2 GB compacted, saved and defragmented\n\n\
+                 A million keys of 1 KiB written twice, so that half is superseded; 200 small puts a second go on \
+                 meanwhile, and three seconds longer. The snapshot goes to memory, as a backup goes to another machine; \
+                 `snapshot here` is written to the server's own disk, which is then busy with it. The slowest put \
+                 is that of all rounds. Dolmen uses more disk afterwards because it [keeps compacted values for \
+                 undo](../guide/space.md#history-keeps-disk-space).\n\n",
+            );
+            let mut rows = Vec::new();
+            for step in std::iter::once("idle").chain(STEPS) {
+                let mut row =
+                    |what: &str, figure: &str| rows.push((format!("{step}: {what}"), format!("{step}_{figure}")));
+                if step != "idle" {
+                    row("takes, s", "s");
                 }
-                rows.push(("on disk before, MiB".into(), "disk_before_mib".into()));
-                rows.push(("on disk after, MiB".into(), "disk_after_mib".into()));
-                let rows: Vec<(&str, &str)> =
-                    rows.iter().map(|(what, figure)| (what.as_str(), figure.as_str())).collect();
-                self.figures(part, &rows, &verdict);
+                row("put p99, ms", "p99_ms");
+                row("slowest put, ms", "max_ms");
+                if step != "idle" {
+                    row("puts that failed", "failed");
+                }
             }
+            rows.push(("on disk before, MiB".into(), "disk_before_mib".into()));
+            rows.push(("on disk after, MiB".into(), "disk_after_mib".into()));
+            let rows: Vec<(&str, &str)> = rows.iter().map(|(what, figure)| (what.as_str(), figure.as_str())).collect();
+            self.figures(part, &rows);
         }
     }
 
     fn keys(&mut self, results: &Results) {
         let what = "ten million keys of 100 B";
-        let Some(part) = results.get("keys/1/load") else { return self.absent.push(what.into()) };
-        let verdict = self.judge(what, part, KEYS_BARS);
-        self.tables.push_str(
+        let Some(part) = results.get("keys/1/load") else { return };
+        self.judge(what, part, KEYS_BARS);
+        self.text.push_str(
             "\n## Ten million keys of 100 bytes, one member\n\n\
              Loaded in transactions. The memory is all anonymous memory of the server, most of which is its index.\n\n",
         );
@@ -289,13 +263,13 @@ impl Page {
             ("restart after a stop, s", "restart_stopped_s"),
             ("memory for a key after it, B", "restarted_key_bytes"),
         ];
-        self.figures(part, &rows, &verdict);
+        self.figures(part, &rows);
     }
 
     fn backup(&mut self, results: &Results) {
-        let Some(part) = results.get(backup::KEY) else { return self.absent.push("a backup of 2 GB".into()) };
-        let verdict = self.judge("a backup of 2 GB", part, BACKUP_BARS);
-        self.tables.push_str(
+        let Some(part) = results.get(backup::KEY) else { return };
+        self.judge("a backup of 2 GB", part, BACKUP_BARS);
+        self.text.push_str(
             "\n## A backup of 2 GB, and the way back\n\n\
              Two million keys of 1 KiB; 200 small puts a second go on during the backup. Dolmen: `backup now` and `backup \
              restore latest`, with the archive on; what is written is read back and proved. etcd: `snapshot save` and \
@@ -310,12 +284,12 @@ impl Page {
             ("anonymous memory of the server for it, MiB", "grown_mib"),
             ("restore, s", "restore_s"),
         ];
-        self.figures(part, &rows, &verdict);
+        self.figures(part, &rows);
     }
 
-    /// Writes a table with one row per figure, and the verdict below.
-    fn figures(&mut self, part: &Part, rows: &[(&str, &str)], verdict: &str) {
-        self.tables.push_str(&format!("| | {} | {} | ratio |\n|---|---|---|---|\n", NAMES[0], NAMES[1]));
+    /// Writes a table with one row per figure.
+    fn figures(&mut self, part: &Part, rows: &[(&str, &str)]) {
+        self.text.push_str(&format!("| | {} | {} | ratio |\n|---|---|---|---|\n", NAMES[0], NAMES[1]));
         for (what, figure) in rows {
             let of = |side: usize| {
                 // One stall counts, however good the other rounds are.
@@ -323,33 +297,31 @@ impl Page {
                 let value = if worst { part.worst(side, figure) } else { part.median(side, figure) };
                 value.map(number).unwrap_or_default()
             };
-            self.tables.push_str(&format!("| {what} | {} | {} | {} |\n", of(0), of(1), ratio(part, figure)));
+            self.text.push_str(&format!("| {what} | {} | {} | {} |\n", of(0), of(1), ratio(part, figure)));
         }
-        self.tables.push_str(&format!("\n{verdict}.\n"));
     }
 
     fn tools(&mut self, results: &Results) {
         let mut rows = String::new();
         for tool in tools::PARTS {
             let Some(part) = results.get(&tools::key(tool)) else {
-                self.absent.push(tool.what.to_owned());
                 continue;
             };
-            let verdict = self.judge(tool.what, part, tool.bars);
+            self.judge(tool.what, part, tool.bars);
             rows.push_str(&format!("| {} |", tool.what));
             for figure in ["wall_s", "cpu_s", "peak_mib"] {
                 let of = |side: usize| part.median(side, figure).map(number).unwrap_or_default();
                 rows.push_str(&format!(" {} | {} | {} |", of(0), of(1), ratio(part, figure)));
             }
-            rows.push_str(&format!(" {verdict} |\n"));
+            rows.push('\n');
         }
         if !rows.is_empty() {
-            self.tables.push_str(&format!(
+            self.text.push_str(&format!(
                 "\n## Tools, beside Go's 3.7.3\n\n\
                  Wall time and CPU for a call, process start and all, and the most memory a call had, mapped files among \
                  it. The snapshot is Go etcd's.\n\n\
-                 | | wall s | Go's | ratio | CPU s | Go's | ratio | peak MiB | Go's | ratio | bars |\n\
-                 |---|---|---|---|---|---|---|---|---|---|---|\n{rows}"
+                 | | wall s | Go's | ratio | CPU s | Go's | ratio | peak MiB | Go's | ratio |\n\
+                 |---|---|---|---|---|---|---|---|---|---|\n{rows}"
             ));
         }
     }
@@ -377,30 +349,37 @@ mod tests {
     }
 
     #[test]
-    fn a_bar_is_met_or_missed() {
+    fn a_missed_bar_is_reported_beside_the_page() {
         let page = render(&results("put-100/1/load", &[("server_us", 20.0, 109.0), ("p99_ms", 30.0, 20.0)]));
-        assert!(page.contains("server_us at most 0.2: met; p99_ms no worse: **missed**"), "{page}");
         let missed =
-            "* put, 100 clients, 256 B, 1 member, dolmen-load: 99 of 100 within 30.0 ms, etcd 20.0 ms: 1.50 of it";
-        assert!(page.contains(missed), "{page}");
-        assert!(page.contains("Not measured yet: put-1 (1 member, dolmen-load)"), "{page}");
+            "put, 100 clients, 256 B, 1 member, dolmen-load: 99 of 100 within 30.0 ms, etcd 20.0 ms: 1.50 of it";
+        assert_eq!(page.missed, [format!("{missed}; asked is no worse.")]);
+        assert!(page.text.ends_with("| | ratio |  |  | 1.50 |  | 0.18 |  |\n"), "{}", page.text);
     }
 
     #[test]
     fn one_stall_in_one_round_is_a_stall() {
         let mut results = results("store/1/load", &[("slowest_ms", 20.0, 900.0)]);
-        assert!(render(&results).contains("slowest_ms at most 50: met"));
+        assert!(render(&results).missed.is_empty());
         for slowest in [60.0, 10.0] {
             let round = [slowest, 900.0].map(|value| Figures::from([("slowest_ms".to_owned(), value)]));
             results.add("store/1/load", "abc", round);
         }
-        assert!(render(&results).contains("slowest_ms at most 50: **missed**"));
+        assert_eq!(render(&results).missed.len(), 1);
     }
 
     #[test]
     fn a_put_beside_nothing_else_has_a_bar() {
-        let page = render(&results("store/1/load", &[("idle_max_ms", 25.0, 12.0)]));
-        assert!(page.contains("a store of 2 GB: slowest put beside nothing else 25.0 ms, etcd 12.0 ms"), "{page}");
+        let missed = render(&results("store/1/load", &[("idle_max_ms", 25.0, 12.0)])).missed.concat();
+        assert!(missed.contains("a store of 2 GB: slowest put beside nothing else 25.0 ms, etcd 12.0 ms"), "{missed}");
+    }
+
+    #[test]
+    fn the_page_is_of_one_commit() {
+        let mut results = results("store/1/load", &[("slowest_ms", 20.0, 900.0)]);
+        results.add("keys/1/load", "def", [Figures::new(), Figures::new()]);
+        let text = render(&results).text;
+        assert!(text.contains("(commit def)") && !text.contains("A store of 2 GB"), "{text}");
     }
 
     #[test]

@@ -76,12 +76,11 @@ impl Results {
         self.0.get(key).filter(|part| part.commit == commit).map_or(0, |part| part.rounds.len())
     }
 
-    /// Adds a round, and drops those of other commits.
+    /// Adds a round, and drops the results of other commits in all parts.
     pub fn add(&mut self, key: &str, commit: &str, round: Round) {
+        self.0.retain(|_, part| part.commit == commit);
         let part = self.0.entry(key.to_owned()).or_default();
-        if part.commit != commit {
-            *part = Part { commit: commit.to_owned(), rounds: Vec::new() };
-        }
+        commit.clone_into(&mut part.commit);
         part.rounds.push(round);
     }
 
