@@ -1,0 +1,65 @@
+//! When a member that was asked to stop may exit. Disruption budgets do not govern rollouts or scaling, so it looks after the
+//! quorum itself.
+
+use std::collections::BTreeMap;
+
+use crate::{Member, Ordinal, Report, View, quorum};
+
+/// What the member waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exit {
+    Now,
+    /// The StatefulSet has shrunk: it votes until it is removed.
+    AfterRemoval,
+    /// The others have no quorum without it.
+    AfterQuorum,
+}
+
+/// Decides for the member of `view`, which has been reporting for a while that it is stopping. `replicas`: `None` if Kubernetes
+/// does not answer; 0 if the StatefulSet is gone.
+pub fn decide(view: &View, replicas: Option<Ordinal>, reports: &BTreeMap<Ordinal, Report>) -> Exit {
+    let voters = || view.roster.voters();
+    let live = || voters().filter(|member| view.is_live(member, reports));
+    let needed = quorum(voters().count());
+    if replicas == Some(0) || voters().all(|member| member.id != view.id) || live().count() < needed {
+        return Exit::Now;
+    }
+    if replicas.is_some_and(|replicas| view.ordinal >= replicas) {
+        return Exit::AfterRemoval;
+    }
+    // Of members that stop together, the highest goes first.
+    let stays = |member: &&Member| {
+        let status = View::status_of(member, reports);
+        member.id != view.id
+            && status.is_none_or(|it| it.is_ready && (!it.is_stopping || member.ordinal < Some(view.ordinal)))
+    };
+    // One or two voters never have a quorum to spare.
+    let can_improve = voters().count().max(replicas.unwrap_or(0) as usize) > 2;
+    if can_improve && live().filter(stays).count() < needed { Exit::AfterQuorum } else { Exit::Now }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Status;
+    use crate::testing::{observed, running, status, view};
+
+    #[test]
+    fn members_that_stop_together_leave_one_by_one() {
+        let stopping = [1, 2, 3].map(|member| Report::Running(Status { is_stopping: true, ..status(member) }));
+        let reports = observed(3, stopping).reports;
+        let exits = |replicas| [0, 1, 2].map(|ordinal| decide(&view(ordinal, &[1, 2, 3]), replicas, &reports));
+        assert_eq!(exits(Some(3)), [Exit::AfterQuorum, Exit::AfterQuorum, Exit::Now]);
+        assert_eq!(exits(None), exits(Some(3)));
+        assert_eq!(exits(Some(0)), [Exit::Now; 3]);
+        assert_eq!(exits(Some(1))[1..], [Exit::AfterRemoval; 2]);
+    }
+
+    #[test]
+    fn a_member_waits_only_for_a_quorum_that_exists_and_can_do_without_it() {
+        let two = observed(3, [running(1), running(2)]).reports;
+        assert_eq!(decide(&view(1, &[1, 2, 3]), Some(3), &two), Exit::AfterQuorum);
+        assert_eq!(decide(&view(1, &[1, 2]), Some(2), &two), Exit::Now);
+        assert_eq!(decide(&view(0, &[1, 2, 3]), Some(3), &observed(3, [running(1)]).reports), Exit::Now);
+    }
+}

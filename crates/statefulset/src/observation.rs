@@ -1,0 +1,164 @@
+//! The inputs of the decisions. Pods of different releases exchange a [`Report`] as JSON: add fields, never rename one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dolmen_types::{ClusterId, MemberId};
+use serde::{Deserialize, Serialize};
+
+use crate::{Nonce, Ordinal, Record};
+
+/// What a pod answers about itself.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "state", rename_all = "snake_case")]
+pub enum Report {
+    /// Its volume holds no member.
+    Empty {
+        nonce: Nonce,
+    },
+    Running(Status),
+    /// It answers, but with neither: it is opening its data, refuses to start, or is etcd.
+    #[serde(other)]
+    Other,
+}
+
+/// The state of a running member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Status {
+    pub cluster: ClusterId,
+    pub id: MemberId,
+    /// The index of the last entry that it has applied.
+    pub applied: u64,
+    /// Whether it has joined, follows a leader or is one, and has not begun its exit.
+    pub is_ready: bool,
+    /// Whether it was asked to stop.
+    pub is_stopping: bool,
+    /// Present if it leads.
+    pub roster: Option<Roster>,
+}
+
+/// The members according to a log.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Roster {
+    pub members: Vec<Member>,
+    /// Ids that can never be used again.
+    pub removed: BTreeSet<MemberId>,
+}
+
+/// An entry of a [`Roster`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Member {
+    pub id: MemberId,
+    /// `None` if its peer URL is that of no pod. Such a member counts for the quorum, but is never changed.
+    pub ordinal: Option<Ordinal>,
+    pub is_learner: bool,
+}
+
+impl Roster {
+    pub(crate) fn voters(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(|member| !member.is_learner)
+    }
+
+    pub(crate) fn at(&self, ordinal: Ordinal) -> Option<&Member> {
+        self.members.iter().find(|member| member.ordinal == Some(ordinal))
+    }
+
+    /// The number of ordinals up to the highest one with a member.
+    pub fn pods(&self) -> Ordinal {
+        self.members.iter().filter_map(|member| member.ordinal).max().map_or(0, |highest| highest + 1)
+    }
+}
+
+/// What Kubernetes and the pods say. The record must be read before the pods are asked.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Observation {
+    /// The replica count of the StatefulSet.
+    pub replicas: Ordinal,
+    pub record: Option<Record>,
+    /// The member that the operator has asked to continue alone.
+    pub rescue: Option<MemberId>,
+    /// The answers at the pods' peer URLs, the observer's own included. Silent pods have no entry.
+    pub reports: BTreeMap<Ordinal, Report>,
+}
+
+impl Observation {
+    /// The number of ordinals that are wanted, or may hold data.
+    pub fn pods(&self) -> Ordinal {
+        self.replicas.max(self.record.as_ref().map_or(0, |record| record.pods))
+    }
+
+    /// The cluster of the record, if that is another one than `own`.
+    pub fn other_cluster(&self, own: ClusterId) -> Option<ClusterId> {
+        self.record.as_ref().map(|record| record.cluster).filter(|cluster| *cluster != own)
+    }
+
+    pub(crate) fn silent(&self) -> Vec<Ordinal> {
+        (0..self.pods()).filter(|ordinal| !self.reports.contains_key(ordinal)).collect()
+    }
+
+    pub(crate) fn running(&self) -> impl Iterator<Item = (Ordinal, &Status)> {
+        self.reports.iter().filter_map(|(ordinal, report)| match report {
+            Report::Running(status) => Some((*ordinal, status)),
+            Report::Empty { .. } | Report::Other => None,
+        })
+    }
+
+    pub(crate) fn is_founder(&self, nonce: Nonce) -> bool {
+        self.record.as_ref().is_some_and(|record| record.founders.contains(&nonce))
+    }
+
+    /// The nonce of a pod that needs a new member. A founder that has not started yet does not.
+    pub(crate) fn candidate(&self, ordinal: Ordinal) -> Option<Nonce> {
+        match self.reports.get(&ordinal) {
+            Some(Report::Empty { nonce }) if !self.is_founder(*nonce) => Some(*nonce),
+            _ => None,
+        }
+    }
+
+    /// Whether the pod of a member answers with a new volume.
+    pub(crate) fn is_wiped(&self, member: &Member) -> bool {
+        member.ordinal.and_then(|ordinal| self.candidate(ordinal)).is_some_and(|nonce| nonce != member.id)
+    }
+}
+
+/// What a running member knows by itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct View {
+    pub ordinal: Ordinal,
+    pub cluster: ClusterId,
+    pub id: MemberId,
+    /// As in [`Status`].
+    pub applied: u64,
+    pub roster: Roster,
+    /// The other members to which it has a raft connection.
+    pub connected: BTreeSet<MemberId>,
+}
+
+impl View {
+    /// The status of a member, if it answers at its own URL.
+    pub(crate) fn status_of<'o>(member: &Member, reports: &'o BTreeMap<Ordinal, Report>) -> Option<&'o Status> {
+        match reports.get(&member.ordinal?)? {
+            Report::Running(status) if status.id == member.id => Some(status),
+            _ => None,
+        }
+    }
+
+    /// Whether a member can be counted on for a quorum now. A connection alone may be one that has not timed out yet.
+    pub(crate) fn is_live(&self, member: &Member, reports: &BTreeMap<Ordinal, Report>) -> bool {
+        let answers =
+            |ordinal| reports.get(&ordinal) == Some(&Report::Other) || Self::status_of(member, reports).is_some();
+        member.id == self.id || self.connected.contains(&member.id) && member.ordinal.is_none_or(answers)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::id;
+
+    #[test]
+    fn a_state_of_a_later_release_is_not_taken_for_an_empty_volume() {
+        let read = |json| serde_json::from_str::<Report>(json).expect("a report");
+        assert_eq!(read(r#"{"state":"empty","nonce":7}"#), Report::Empty { nonce: id(7) });
+        assert_eq!(read(r#"{"state":"later","nonce":7}"#), Report::Other);
+    }
+}
