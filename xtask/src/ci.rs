@@ -4,6 +4,7 @@ use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::builds::{self, program};
+use crate::chart;
 use crate::lint;
 use crate::plan::{self, BUILD, Need, Stage};
 use crate::reference;
@@ -29,6 +30,12 @@ pub const STAGES: &[Stage] = &[
         what: "check the Prometheus alert rules",
         needs: &[Need::Program("promtool", "Debian's package prometheus has it")],
         run: alerts,
+    },
+    Stage {
+        name: "chart",
+        what: "lint and render the Helm chart; its plain YAML is current",
+        needs: &[Need::Other(chart::check_helm)],
+        run: chart::check,
     },
     Stage {
         name: "clippy",

@@ -8,6 +8,7 @@
 #![allow(clippy::disallowed_methods)]
 
 mod builds;
+mod chart;
 mod ci;
 mod codegen;
 mod crash;
@@ -35,6 +36,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   codegen [--check]         generate code from the .proto files and Kubernetes' types, or compare
   reference [--check] [--server PATH]
                             generate the pages of flags, commands and metrics in docs/reference, or compare
+  chart [--check]           test the Helm chart, and write deploy/kubernetes/dolmen.yaml from it, or compare; needs helm
   interop [--quick] [--suite client|files|import|differential|gateway|kill9|common|mixed|e2e|tools|scripts|
                              operations|metrics|encodings|certificates|buckets|kubernetes]
           [--run FUNCTION] [--server PATH] [--bolt PATH] [--control]
@@ -48,6 +50,8 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                             scenarios by real processes: members that lose what they held, peers that mean harm
   controllers [--only SCENARIO] [--server PATH]
                             undo under Kubernetes' controllers; needs kube-apiserver, kube-controller-manager and kubectl
+  kube --image REPOSITORY:TAG [--shell-image IMAGE] [--seaweed-image IMAGE] [--only SCENARIO,...]
+                            the chart and the images of `dist` on the cluster that KUBECONFIG names; needs helm, kubectl, openssl
   recovery [--only SCENARIO] [--from COMMIT|BINARY] [--server PATH]
                             disasters with backups on SeaweedFS (needs weed); with --from, repositories of an earlier build
   upgrade --from COMMIT|BINARY [--server PATH]
@@ -84,12 +88,13 @@ fn main() -> ExitCode {
         "tidy" => tidy::run(rest),
         "codegen" => codegen::run(rest),
         "reference" => reference::run(rest),
+        "chart" => chart::run(rest),
         "sim" => sim::run(rest),
         "crash" => crash::run(rest),
         "backup" => run::delegate("dolmen-e2e", &[&["hostile", "--only", "archive"].map(str::to_owned), rest].concat()),
         "dist" => dist::run(rest),
         "fuzz" => fuzz::run(rest),
-        "interop" | "controllers" | "hostile" | "recovery" | "tools-diff" | "upgrade" => {
+        "interop" | "controllers" | "hostile" | "kube" | "recovery" | "tools-diff" | "upgrade" => {
             run::delegate("dolmen-e2e", &arguments)
         }
         "bench" => run::delegate("dolmen-bench", rest),

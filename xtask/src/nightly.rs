@@ -5,7 +5,7 @@ use std::process::Command;
 use crate::go::GoBinary;
 use crate::plan::{self, Need, Stage};
 use crate::run::{self, Result};
-use crate::{codegen, dist, e2e, fuzz, sim};
+use crate::{chart, codegen, dist, e2e, fuzz, sim};
 
 /// The commit of the last release.
 const RELEASE: &str = "61d79d9";
@@ -78,7 +78,28 @@ pub const STAGES: &[Stage] = &[
         needs: &[],
         run: || e2e(&["controllers"]),
     },
+    Stage {
+        name: "kube",
+        what: "the Helm chart on the cluster that KUBECONFIG names",
+        needs: &[Need::Other(|| kube_image().map(drop)), Need::Other(chart::check_helm)],
+        run: kube,
+    },
 ];
+
+/// The image under test. Its variable is also the consent to use the cluster.
+fn kube_image() -> Result<String> {
+    let set = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+    set("KUBECONFIG").and(set("DOLMEN_KUBE_IMAGE")).ok_or_else(|| {
+        "no cluster: set KUBECONFIG, and DOLMEN_KUBE_IMAGE to the image of `dist` as that cluster has it".into()
+    })
+}
+
+fn kube() -> Result {
+    let (image, seaweed) = (kube_image()?, std::env::var("DOLMEN_KUBE_SEAWEED_IMAGE").ok());
+    let mut arguments = vec!["kube", "--image", &image];
+    arguments.extend(seaweed.iter().flat_map(|image| ["--seaweed-image", image]));
+    e2e(&arguments)
+}
 
 fn suite(name: &str) -> Result {
     e2e(&["interop", "--suite", name])

@@ -6,6 +6,7 @@
 //! | `interop` | [`interop`] has its suites, most of them a module: [`buckets`], [`etcd_suites`], [`formats`], [`import`], [`metrics`], [`operations`], [`scripts`] |
 //! | `controllers` | [`controllers`] |
 //! | `hostile` | [`hostile`], one module below it a scenario |
+//! | `kube` | [`kube`] |
 //! | `recovery` | [`recovery`] |
 //! | `tools-diff` | [`tools_diff`], one module below it a part of its table |
 //! | `upgrade` | [`upgrade`] |
@@ -22,6 +23,7 @@ mod formats;
 mod hostile;
 mod import;
 mod interop;
+mod kube;
 mod metrics;
 mod operations;
 mod recovery;
@@ -40,10 +42,13 @@ fn main() -> ExitCode {
         "interop" => interop::run(rest),
         "controllers" => controllers::run(rest),
         "hostile" => hostile::run(rest),
+        "kube" => kube::run(rest),
         "recovery" => recovery::run(rest),
         "tools-diff" => tools_diff::run(rest),
         "upgrade" => upgrade::run(rest),
-        other => Err(format!("no command {other:?}: interop, controllers, hostile, recovery, tools-diff, upgrade")),
+        other => {
+            Err(format!("no command {other:?}: interop, controllers, hostile, kube, recovery, tools-diff, upgrade"))
+        }
     };
     run::conclude(command, outcome)
 }

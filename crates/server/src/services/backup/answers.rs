@@ -65,6 +65,7 @@ impl RepositoryWorker {
             archive,
             verified: state.verified_ms as i64,
             damage: state.damage(),
+            ..BackupRepository::default()
         }
     }
 

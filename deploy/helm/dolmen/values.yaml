@@ -1,0 +1,148 @@
+# The number of members, at most 15. Unset, it is 3. After `kubectl scale`, give the new number with the next upgrade.
+replicas:
+
+image:
+  # No image is published. `cargo xtask dist` builds this one; push it to your registry.
+  repository: localhost/dolmen/etcd
+  # Empty: the chart's appVersion.
+  tag: ""
+  # sha256:..., which takes precedence over the tag.
+  digest: ""
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# These three are part of the members' addresses, and cannot change after the installation.
+nameOverride: ""
+fullnameOverride: ""
+clusterDomain: cluster.local
+
+# The claim of each pod. Kubernetes refuses to change any of this after the installation.
+persistence:
+  size: 8Gi
+  # Empty: the default class. "-": no class.
+  storageClass: ""
+  accessModes: [ReadWriteOnce]
+  labels: {}
+  annotations: {}
+  selector: {}
+
+tls:
+  # For each port, give either a Secret with tls.crt, tls.key and ca.crt, or an issuer of cert-manager, such as
+  # {name: my-ca, kind: ClusterIssuer}. A certificate must allow serverAuth and clientAuth.
+  client:
+    # Its names: NAME.NAMESPACE.svc, *.NAME-headless.NAMESPACE.svc.cluster.local, and 127.0.0.1 for etcdctl in the pods.
+    secretName: ""
+    issuerRef: {}
+    # Admit only clients with a certificate from ca.crt. Needs secretName or issuerRef.
+    requireCertificates: false
+  # By default, the members create a CA and issue their own certificates. Choose at the installation.
+  peer:
+    # Its name: *.NAME-headless.NAMESPACE.svc.cluster.local.
+    secretName: ""
+    issuerRef: {}
+    # Plain HTTP: anyone who reaches port 2380 can act as a member. Not with secretName or issuerRef.
+    insecure: false
+
+auth:
+  # A Secret that turns authentication on. Each key is a user and its value the password; `root` is required. A key
+  # USER.prefix limits USER to that prefix. It is read only while authentication is off.
+  usersSecret: ""
+  # Sign tokens with the private key in this Secret, so that they outlive a member's restart.
+  jwt:
+    secretName: ""
+    key: tls.key
+    signMethod: RS256
+    ttl: 10m
+
+backup:
+  # A bucket, such as s3://bucket/path?region=eu-central-1. Give each release its own path.
+  url: ""
+  # An existing claim that all pods can mount (ReadWriteMany).
+  claimName: ""
+  # The rest needs url or claimName.
+  # Public age keys that encrypt the backups.
+  encryptTo: []
+  # Empty: the server's defaults. Give an interval or a schedule, not both.
+  interval: ""
+  schedule: ""
+  drillSchedule: ""
+  keep: ""
+  rpo: ""
+  # A Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID. Also used by a restore.
+  credentialsSecret: ""
+
+restore:
+  # When all volumes are empty, restore the latest backup if there is one. The pods wait while they cannot read the repository.
+  enabled: false
+  # Empty: backup.url, or else backup.claimName.
+  url: ""
+  # A Secret with the secret age key under `identity`. Required with backup.encryptTo.
+  identitySecret: ""
+
+# Needs the Prometheus Operator.
+monitoring:
+  serviceMonitor: false
+  # Alerts for this release. Needs serviceMonitor.
+  rules: false
+  # A ConfigMap for Grafana's sidecar. One release is enough: the dashboard shows all.
+  dashboard: false
+  interval: 30s
+  # For kube-prometheus-stack: {release: ITS_RELEASE_NAME}.
+  labels: {}
+
+# Admits only the members to the peer port, and these sources to the other two. An empty list admits everyone.
+networkPolicy:
+  enabled: false
+  clients:
+    - podSelector: {}
+  metrics: []
+
+service:
+  type: ClusterIP
+  port: 2379
+  annotations: {}
+
+serviceAccount:
+  # For workload identity.
+  annotations: {}
+
+# Lets a drain evict one member at a time.
+podDisruptionBudget:
+  enabled: true
+
+# preferred: members share a node only if they must. required: never. Ignored if `affinity` has podAntiAffinity.
+antiAffinity: preferred
+affinity: {}
+nodeSelector: {}
+tolerations: []
+topologySpreadConstraints: []
+priorityClassName: ""
+
+resources:
+  requests:
+    cpu: 100m
+    memory: 128Mi
+
+# Any user works. On OpenShift, set the three ids to null.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities:
+    drop: [ALL]
+
+podLabels: {}
+podAnnotations: {}
+
+# More server flags, such as --auto-compaction-retention=1h.
+extraArgs: []
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []

@@ -1,0 +1,149 @@
+//! Certificates and users.
+
+use std::process::Command;
+
+use serde_json::json;
+
+use super::namespace::Namespace;
+use super::release::{NAME, Release};
+use super::writer::Login;
+use super::{Images, allow_time, decode, expect, expect_refusal, poll};
+use crate::run::{self, Result};
+
+/// The CA that the members create: it keeps strangers out, and can be replaced while they run.
+pub fn peer_ca(release: &mut Release) -> Result {
+    let namespace = &release.namespace;
+    let read_ca = || decode(&namespace.get(&format!("secret {NAME}-peer-ca"))?["data"]["ca.crt"]);
+    let (old, containers) = (read_ca()?, release.containers()?);
+    stranger_is_refused(release, &old)?;
+    service_account_is_limited(namespace)?;
+    // Failure 13.
+    release.without_failed_calls(|| {
+        namespace.kubectl(&format!(r#"patch secret {NAME}-peer-ca -p {{"data":null}}"#))?;
+        let new = poll(read_ca)?;
+        expect("the CA is the old one", new == old, false)?;
+        poll(|| stranger_is_refused(release, &new))?;
+        expect("the servers after the rotation", release.containers()?, containers)
+    })?;
+    // Its connections are new, so they need the new certificates on both sides.
+    release.kill(&[1])?;
+    release.settle(3).map(drop)
+}
+
+/// Checks that each peer port has a certificate from `ca`, and refuses the writer's pod, which has none.
+fn stranger_is_refused(release: &Release, ca: &str) -> Result {
+    let script = r#"echo "$1" >/scratch/ca.crt && env -i /usr/local/bin/etcdctl --cacert /scratch/ca.crt \
+        --command-timeout 2s --endpoints "$2" member list"#;
+    for ordinal in 0..3 {
+        let url = format!("https://{NAME}-{ordinal}.{NAME}-headless.{}.svc.cluster.local:2380", release.namespace.name);
+        let mut command = release.namespace.command("kubectl", "exec writer -- bash -c");
+        let outcome = run::text(command.args([script, "-", ca, &url]));
+        expect_refusal(&format!("a stranger at {url}"), outcome, "certificate required")?;
+    }
+    Ok(())
+}
+
+fn service_account_is_limited(namespace: &Namespace) -> Result {
+    let account = format!("--as=system:serviceaccount:{}:{NAME}", namespace.name);
+    namespace.kubectl(&format!("{account} get configmap {NAME}-cluster"))?;
+    let forbidden = ["get secrets", "get configmap kube-root-ca.crt", "scale statefulset db-dolmen --replicas=3"];
+    forbidden
+        .iter()
+        .try_for_each(|words| expect_refusal(words, namespace.kubectl(&format!("{account} {words}")), "forbidden"))
+}
+
+/// Certificates and users from Secrets, in a cluster whose pods get their names in DNS late.
+pub fn secrets(images: &Images) -> Result {
+    let values = [
+        "tls.peer.secretName=peer,tls.client.secretName=client,tls.client.requireCertificates=true",
+        "auth.usersSecret=users,extraArgs={--bcrypt-cost=4},networkPolicy.enabled=true",
+        // Failure 15: a user that the image does not know.
+        "podSecurityContext.runAsUser=4711,podSecurityContext.runAsGroup=4712,podSecurityContext.fsGroup=4713",
+    ];
+    Release::prepare(images, &values)?.test(|release| {
+        let namespace = &release.namespace;
+        openssl(namespace, "-keyout ca.key -out ca.crt -subj /CN=ca -days 30")?;
+        issue_for_members(namespace, 10)?;
+        issue(namespace, "app", "DNS:app", 10)?;
+        namespace.secret("users", &json!({"root": "root-password", "app": "app-password", "app.prefix": "writer/"}))?;
+
+        // Failure 11.
+        release.helm("install", "--set replicas=0")?;
+        namespace.kubectl(&format!("delete service {NAME}-headless"))?;
+        release.scale(3)?;
+        release.await_refusal(0, "do not answer")?;
+        allow_time();
+        release.expect_waiting(&[0, 1, 2])?;
+        let containers = release.containers()?;
+        release.helm("upgrade", "--set replicas=3")?;
+        // Failure 12: the peer certificate has no address, and no name but a wildcard.
+        release.await_pods(3)?;
+
+        let endpoint = format!("https://{NAME}.{}.svc:2379", namespace.name);
+        release.writer.start(namespace, &endpoint, Some(Login("app", "app:app-password")))?;
+        users_are_enforced(release)?;
+
+        // Failure 13.
+        release.without_failed_calls(|| renew(release))?;
+        expect("the servers since their start", release.containers()?, containers)?;
+        release.kill(&[1])?;
+        release.await_pods(3)
+    })
+}
+
+fn users_are_enforced(release: &Release) -> Result {
+    release.writer.await_write(&release.namespace)?;
+    release.etcdctl(0, "--user root:root-password put other 1")?;
+    let as_app = |words: &str| release.namespace.kubectl(&format!("exec writer -- env {words}"));
+    expect_refusal("a key outside the prefix", as_app("etcdctl get other"), "permission denied")?;
+    expect_refusal("a wrong password", as_app("ETCDCTL_USER=root:wrong etcdctl get other"), "authentication failed")?;
+    expect_refusal("the members' certificate alone", release.etcdctl(0, "get other"), "permission denied")?;
+    let anonymous = as_app("-u ETCDCTL_CERT -u ETCDCTL_KEY -u ETCDCTL_USER etcdctl get writer/1");
+    expect_refusal("a client without a certificate", anonymous, "certificate required")?;
+    let stranger =
+        "ETCDCTL_ENDPOINTS=https://db-dolmen-0.db-dolmen-headless:2380 ETCDCTL_INSECURE_SKIP_TLS_VERIFY=true";
+    let outcome = as_app(&format!("-u ETCDCTL_USER {stranger} etcdctl member list"));
+    expect("a client's certificate opens the peer port", outcome.is_ok(), false)
+}
+
+/// Replaces the members' certificates by ones that last longer, and waits until all pods report those.
+fn renew(release: &Release) -> Result {
+    issue_for_members(&release.namespace, 20)?;
+    // The kubelet refreshes a pod's Secrets every minute, and when the pod changes.
+    release.namespace.kubectl("annotate pods -l app.kubernetes.io/component=etcd renewed=yes")?;
+    let in_15_days = (jiff::Timestamp::now().as_second() + 15 * 86_400) as f64;
+    (0..3).try_for_each(|ordinal| {
+        poll(|| {
+            let metrics = release.fetch(ordinal, "metrics")?;
+            let files =
+                metrics.lines().filter(|line| line.starts_with("dolmen_tls_expiry") && line.contains("tls.crt"));
+            let is_renewed = |line: &str| line.rsplit(' ').next().and_then(|end| end.parse().ok()) > Some(in_15_days);
+            expect("whether each certificate is renewed", files.map(is_renewed).collect(), vec![true, true])
+        })
+    })
+}
+
+fn issue_for_members(namespace: &Namespace, days: u32) -> Result {
+    let pods = format!("DNS:*.{NAME}-headless.{}.svc.cluster.local", namespace.name);
+    issue(namespace, "peer", &pods, days)?;
+    issue(namespace, "client", &format!("{pods},DNS:{NAME}.{}.svc,IP:127.0.0.1", namespace.name), days)
+}
+
+/// Puts a new certificate for `names` into the Secret `name`.
+fn issue(namespace: &Namespace, name: &str, names: &str, days: u32) -> Result {
+    openssl(
+        namespace,
+        &format!(
+            "-CA ca.crt -CAkey ca.key -keyout tls.key -out tls.crt -subj /CN={name} -days {days} -addext subjectAltName={names} \
+             -addext basicConstraints=CA:FALSE -addext extendedKeyUsage=serverAuth,clientAuth"
+        ),
+    )?;
+    let read = |file: &str| run::read(&namespace.scratch.dir.join(file));
+    namespace
+        .secret(name, &json!({"ca.crt": read("ca.crt")?, "tls.crt": read("tls.crt")?, "tls.key": read("tls.key")?}))
+}
+
+fn openssl(namespace: &Namespace, words: &str) -> Result {
+    let words = format!("req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes {words}");
+    run::text(Command::new("openssl").args(words.split_whitespace()).current_dir(&namespace.scratch.dir)).map(drop)
+}
