@@ -20,7 +20,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use dolmen_bolt::BoltReader;
 use dolmen_env::{Disk, DiskLock, OpenMode};
 use dolmen_mvcc::{OpenError, RestoreError, Store};
 use dolmen_node::Layout;
@@ -30,10 +29,11 @@ use dolmen_types::{Index, NEVER_COMPACTED, Term, hex_id};
 use dolmen_wal::{Wal, WalError, WalOptions};
 use serde_json::{Value, json};
 
-use crate::files::{DiskError, Doing, FileReader, in_the_making, parent_of, remove_dir, rename, sync_parent};
+use crate::files::{DiskError, Doing, in_the_making, parent_of, remove_dir, rename, sync_parent};
 use crate::found::{self, Found};
 use crate::migrate::Version;
 use crate::report::{Level, Report};
+use crate::stray;
 
 /// Options of [`import`].
 #[derive(Clone, Debug)]
@@ -198,7 +198,8 @@ pub fn import(
     let db = way.member.join("snap/db");
     if !way.has_etcds(&**disk)? {
         if exists(&db)? {
-            put_unused_aside(&**disk, &db, report)?;
+            let _lock = lock(&**disk, &db)?;
+            stray::put_aside_if_unused(disk, &options.layout, &db, report)?;
         }
         return Ok(None);
     }
@@ -239,27 +240,6 @@ fn lock(disk: &dyn Disk, db: &Path) -> Result<DiskLock, ImportError> {
         Err(e) if e.kind() == io::ErrorKind::WouldBlock => Err(ImportError::Locked { path: db.to_owned() }),
         lock => Ok(lock.doing("lock", db)?),
     }
-}
-
-/// An etcd that is started on a Dolmen member and ends before it serves leaves a database without any commits, which is
-/// moved aside. Any other database stays, and the start rejects it.
-fn put_unused_aside(disk: &dyn Disk, db: &Path, report: &mut dyn Report) -> Result<(), ImportError> {
-    let _lock = lock(disk, db)?;
-    let file = disk.open(db, OpenMode::Read).doing("open", db)?;
-    let applied = BoltReader::open(FileReader(file)).and_then(|reader| match reader.bucket(b"meta")? {
-        Some(meta) => meta.get(b"consistent_index"),
-        None => Ok(None),
-    });
-    // An unreadable one may contain anything.
-    if applied.map_or(true, |index| index.is_some_and(|index| index.iter().any(|byte| *byte != 0))) {
-        return Ok(());
-    }
-    let unused = db.with_file_name("db.unused");
-    rename(disk, db, &unused)?;
-    let fields = [("path", json!(unused.display().to_string()))];
-    let text = "an etcd was started on this member's data and never served; its empty database was put aside";
-    report.log(Level::Warn, text, &fields);
-    Ok(())
 }
 
 /// Creates store and log beside etcd's files.

@@ -35,6 +35,7 @@ mod report;
 mod rescue;
 mod restore;
 mod snap;
+mod stray;
 
 pub use bootstrap::BootstrapError;
 pub use branch::{BranchError, BranchOptions, Branched, Moment, branch, branch_on, new_token};
