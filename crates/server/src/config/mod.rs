@@ -3,6 +3,7 @@
 mod auth_token;
 pub mod backup;
 pub mod compaction;
+mod data_dir;
 pub mod discovery;
 mod gates;
 mod machine;
@@ -229,10 +230,8 @@ impl Config {
         }
         // Unknown names are reported even if no port uses TLS.
         client_tls.check_cipher_suites().map_err(|error| error.to_string())?;
-        let data_dir = match values.text("data-dir") {
-            "" => PathBuf::from(format!("{name}.etcd")),
-            given => PathBuf::from(given),
-        };
+        let default_dir = std::env::var_os(data_dir::DEFAULT_VARIABLE).map(PathBuf::from);
+        let data_dir = data_dir::choose(values.text("data-dir"), default_dir, &name)?;
         let backup = backup::Settings::parse(
             values.list("backup-repo"),
             &backup::Flags {

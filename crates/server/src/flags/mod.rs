@@ -84,7 +84,12 @@ pub const FLAGS: &[Group] = &[
         title: "Member",
         flags: &[
             flag("name", FlagKind::Text, "default", "This member's name, as --initial-cluster has it."),
-            flag("data-dir", FlagKind::Text, "", "Where its data is; NAME.etcd if not given."),
+            flag(
+                "data-dir",
+                FlagKind::Text,
+                "",
+                "Where its data is; if not given, $DOLMEN_DEFAULT_DATA_DIR or else NAME.etcd.",
+            ),
             flag("wal-dir", FlagKind::Text, "", "Where its log is, if not below --data-dir."),
             flag("keep-imported", FlagKind::Bool, "true", "Keep the files of an etcd that is taken over beside ours."),
             flag("listen-client-urls", FlagKind::Urls, "http://localhost:2379", "Where clients are served."),
