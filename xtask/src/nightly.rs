@@ -25,7 +25,7 @@ pub const STAGES: &[Stage] = &[
     },
     Stage {
         name: "dist",
-        what: "the static build, run in a bare chroot, and its archives",
+        what: "the static build, run in a bare chroot, its packages and its images",
         needs: &[Need::Other(dist::check_tools)],
         run: || dist::run(&[]),
     },

@@ -1,0 +1,81 @@
+//! Builds the static binary.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use super::MACHINE;
+use crate::run::{self, Result};
+
+fn triple() -> String {
+    format!("{}-unknown-linux-musl", MACHINE.0)
+}
+
+/// Checks that a static binary can be built; the error says what to install.
+pub fn check_tools() -> Result {
+    let sysroot = run::text(Command::new("rustc").args(["--print", "sysroot"]).current_dir(run::root()))?;
+    let (triple, compiler) = (triple(), Command::new("musl-gcc").arg("--version").output().is_ok());
+    if compiler && Path::new(sysroot.trim()).join("lib/rustlib").join(&triple).exists() {
+        return Ok(());
+    }
+    Err(format!("a static build needs `rustup target add {triple}`, and musl-gcc from Debian's musl-tools"))
+}
+
+/// Builds the binary; `quick`: without optimisation.
+pub fn build(quick: bool) -> Result<PathBuf> {
+    check_tools()?;
+    let triple = triple();
+    // A separate folder, since the settings below would invalidate all other builds.
+    let target = run::target().join("musl");
+    let mut cargo = run::cargo(["build", "-q", "--locked", "-p", "dolmen", "--target", &triple, "--target-dir"]);
+    // The symbols stay: profiles and backtraces take their function names from them.
+    cargo.arg(&target).env("CARGO_PROFILE_RELEASE_STRIP", "debuginfo").env("CARGO_PROFILE_RELEASE_DEBUG", "false");
+    if !quick {
+        cargo.arg("--release");
+    }
+    run::run(&mut cargo)?;
+    Ok(target.join(triple).join(if quick { "debug" } else { "release" }).join("dolmen"))
+}
+
+/// Refuses a binary that needs a loader, which is named in a program header of type 3 (`PT_INTERP`).
+pub fn check_static(binary: &Path) -> Result {
+    let bytes = std::fs::read(binary).map_err(|error| format!("{}: {error}", binary.display()))?;
+    let wants_loader = program_headers(&bytes).ok_or("not an ELF file of 64 bits")?.contains(&3);
+    if wants_loader {
+        return Err(format!("{} is not static", binary.display()));
+    }
+    println!("{}: {} KiB, static", binary.display(), bytes.len() / 1024);
+    Ok(())
+}
+
+/// The types of an ELF file's program headers.
+fn program_headers(elf: &[u8]) -> Option<Vec<u32>> {
+    let number = |at: usize, len: usize| {
+        let bytes = elf.get(at..at + len)?;
+        Some(bytes.iter().rev().fold(0_u64, |sum, byte| sum << 8 | u64::from(*byte)))
+    };
+    if !elf.starts_with(b"\x7fELF\x02\x01") {
+        return None;
+    }
+    let (first, size, count) = (number(32, 8)? as usize, number(54, 2)? as usize, number(56, 2)? as usize);
+    (0..count).map(|at| Some(number(first + at * size, 4)? as u32)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn headers_of_programs_are_read() {
+        let mut elf = b"\x7fELF\x02\x01".to_vec();
+        elf.resize(64, 0);
+        elf[32] = 64;
+        elf[54] = 56;
+        elf[56] = 2;
+        elf.resize(64 + 2 * 56, 0);
+        elf[64] = 1;
+        elf[64 + 56] = 3;
+        assert_eq!(program_headers(&elf), Some(vec![1, 3]));
+        assert_eq!(program_headers(b"#!/bin/sh"), None);
+        assert_eq!(program_headers(&elf[..70]), None);
+    }
+}

@@ -1,0 +1,157 @@
+//! What the two container images contain. Both have the layer `base`; the second adds `shell`.
+//!
+//! Everything but Dolmen comes from the Debian packages of the build machine. `deploy/Containerfile` runs the same code.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use super::debian::{self, Layer};
+use super::tree::Content;
+use super::{MACHINE, VERSION, checks, oci};
+use crate::run::{self, Result, Scratch};
+
+/// kubeadm appends `/etcd` to a repository, so the images have that name.
+pub const REPOSITORY: &str = "localhost/dolmen";
+/// No `ETCD_` variable belongs here: each would make the flag of the same name an error.
+pub const ENVIRONMENT: [&str; 2] = ["PATH=/usr/local/bin:/usr/bin:/bin", "DOLMEN_DEFAULT_DATA_DIR=/var/lib/etcd"];
+pub const SERVER: &str = "/usr/local/bin/etcd";
+pub const VOLUME: &str = "/var/lib/etcd";
+pub const PORTS: [u16; 2] = [2379, 2380];
+
+/// The packages of the time zones and of Mozilla's CA certificates.
+const DATA: [&str; 2] = ["tzdata", "ca-certificates"];
+/// The packages whose programs are in the layer `shell`. `kubectl cp` needs tar.
+const TOOLS: [&str; 10] = ["bash", "coreutils", "findutils", "grep", "gzip", "hostname", "jq", "mawk", "sed", "tar"];
+
+const USERS: &str = "root:x:0:0:root:/:/sbin/nologin\nnonroot:x:65532:65532:nonroot:/:/sbin/nologin\n\
+                     nobody:x:65534:65534:nobody:/:/sbin/nologin\n";
+const GROUPS: &str = "root:x:0:\nnonroot:x:65532:\nnobody:x:65534:\n";
+
+/// Checks that the packages are installed; the error says what to do.
+pub fn check_tools() -> Result {
+    let packages = DATA.into_iter().chain(TOOLS);
+    let missing: Vec<&str> = packages.filter(|package| debian::files(package, &["/bin", "/usr"]).is_err()).collect();
+    if missing.is_empty() {
+        return Ok(());
+    }
+    Err(format!(
+        "the images need Debian's packages {}; on another system, give --packages, and build deploy/Containerfile",
+        missing.join(" ")
+    ))
+}
+
+/// Writes and tests both images, and returns the names of their files in `out`.
+pub fn write(binary: &Path, repository: &str, out: &Path) -> Result<Vec<String>> {
+    let scratch = Scratch::new("dist-images")?;
+    let folders = layers(binary, &scratch.dir)?;
+    let mut archive = oci::Archive::new(scratch.dir.join("archive"));
+    let tag = tag(&run::text(Command::new(binary).args(["serve", "--version"]).env_clear())?)?;
+    checks::images(&scratch, &folders)?;
+    let mut files = Vec::new();
+    for (folder, variant) in folders.iter().zip(["", "-shell"]) {
+        let (name, tag) = (format!("{repository}/etcd"), format!("{tag}{variant}"));
+        let file = format!("dolmen-{VERSION}-{}-image{variant}.tar", MACHINE.0);
+        archive.add_layer(folder)?;
+        archive.write(&name, &tag, &settings(), &out.join(&file))?;
+        println!("{file}: {name}:{tag}");
+        files.push(file);
+    }
+    Ok(files)
+}
+
+/// The tag, from the output of `etcd --version`. kubeadm and operators read it as an etcd version, so it is a semantic
+/// version like etcd's `3.6.5-0`. With `_` for a `+`, kubeadm would take it for 3.5, and write flags that etcd 3.7 rejects.
+fn tag(versions: &str) -> Result<String> {
+    let version = |label: &str| versions.lines().find_map(|line| line.strip_prefix(label));
+    match (version("etcd Version: "), version("Dolmen Version: ")) {
+        (Some(etcd), Some(dolmen)) if dolmen == VERSION => Ok(format!("{etcd}-dolmen.{VERSION}")),
+        _ => Err(format!("the binary is not Dolmen {VERSION}: its --version says {versions:?}")),
+    }
+}
+
+/// How an engine runs the images: the object `config` of their configuration.
+fn settings() -> String {
+    let ports = PORTS.map(|port| format!(r#""{port}/tcp":{{}}"#)).join(",");
+    format!(r#"{{"Env":{ENVIRONMENT:?},"Cmd":["{SERVER}"],"Volumes":{{"{VOLUME}":{{}}}},"ExposedPorts":{{{ports}}}}}"#)
+}
+
+/// Creates the folders `base` and `shell` in `out`.
+pub fn layers(binary: &Path, out: &Path) -> Result<[PathBuf; 2]> {
+    Ok([base(binary, out.join("base"))?, shell(out.join("shell"))?])
+}
+
+fn base(binary: &Path, root: PathBuf) -> Result<PathBuf> {
+    let mut layer = Layer::new(root)?;
+    layer.program(binary, Path::new("/usr/local/bin/dolmen"))?;
+    for name in ["etcd", "etcdctl", "etcdutl", "etcd-defrag"] {
+        layer.put(format!("/usr/local/bin/{name}"), Content::Link(Path::new("dolmen")))?;
+    }
+    layer.put("/usr/share/doc/dolmen/copyright", Content::Copy(&run::root().join("LICENSE")))?;
+    layer.put("/etc/passwd", Content::Text(USERS))?;
+    layer.put("/etc/group", Content::Text(GROUPS))?;
+    layer.put("/etc/os-release", Content::Copy(Path::new("/usr/lib/os-release")))?;
+    // A new volume gets the mode of this folder, and any user must be able to use it. The member closes its own folder inside.
+    layer.put(VOLUME, Content::Folder(0o1777))?;
+    layer.put("/tmp", Content::Folder(0o1777))?;
+
+    let [zones, authorities] = DATA;
+    // The first is a link to the build machine's zone; the others repeat all zones.
+    let left_out = ["localtime", "posix", "right"].map(|name| Path::new("/usr/share/zoneinfo").join(name));
+    for path in debian::files(zones, &["/usr/share/zoneinfo"])? {
+        if !left_out.iter().any(|folder| path.starts_with(folder)) {
+            layer.copy(&path)?;
+        }
+    }
+    // Not the bundle in /etc, which also has the CAs that were added on the build machine.
+    let mut bundle = String::new();
+    for path in debian::files(authorities, &["/usr/share/ca-certificates"])? {
+        bundle.extend([run::read(&path)?.trim_end(), "\n"]);
+    }
+    layer.put("/etc/ssl/certs/ca-certificates.crt", Content::Text(&bundle))?;
+    layer.credit(zones);
+    layer.credit(authorities);
+    layer.finish()
+}
+
+fn shell(root: PathBuf) -> Result<PathBuf> {
+    let mut layer = Layer::new(root)?;
+    for package in TOOLS {
+        layer.programs_of(package)?;
+    }
+    layer.put("/bin/sh", Content::Link(Path::new("bash")))?;
+    layer.put("/bin/awk", Content::Link(Path::new("mawk")))?;
+    layer.finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_tag_is_an_etcd_version() {
+        let versions = format!("etcd Version: 3.7.3\nGit SHA: none\nDolmen Version: {VERSION}\n");
+        assert_eq!(tag(&versions), Ok(format!("3.7.3-dolmen.{VERSION}")));
+        assert!(tag("etcd Version: 3.6.5\nGit SHA: a061450\n").is_err());
+    }
+
+    #[test]
+    fn manifests_and_guides_name_the_current_tag() {
+        for path in ["deploy", "docs"].iter().flat_map(|folder| crate::tidy::files(&run::root().join(folder))) {
+            let text = std::fs::read_to_string(&path).unwrap_or_default();
+            let mut versions = text.split("-dolmen.").skip(1).filter(|rest| rest.starts_with(char::is_numeric));
+            assert!(versions.all(|rest| rest.starts_with(VERSION)), "{} has another tag", path.display());
+        }
+    }
+
+    #[test]
+    fn the_containerfile_has_the_same_packages_and_settings() {
+        let text = run::read(&run::root().join("deploy/Containerfile")).expect("the file");
+        let all = |word: &str| -> Vec<&str> { text.lines().filter_map(|line| line.strip_prefix(word)).collect() };
+        assert_eq!(all("ENV "), [ENVIRONMENT.join(" ")]);
+        assert_eq!(all("VOLUME "), [VOLUME]);
+        assert_eq!(all("EXPOSE "), [PORTS.map(|port| port.to_string()).join(" ")]);
+        assert_eq!(all("CMD "), [format!("[{SERVER:?}]")]);
+        let packages = [&DATA[..], &TOOLS].concat().join(" ");
+        assert!(text.contains(&packages), "it does not install {packages}");
+    }
+}

@@ -1,0 +1,127 @@
+//! `cargo xtask dist`: the release files. A static binary on musl as a tarball, a Debian package and two container images,
+//! with checksums.
+//!
+//! The binary is tested in a chroot that contains nothing else, and the images' files in another. That needs root, or a
+//! kernel that allows unprivileged user namespaces.
+//!
+//! The same binary, commit and Debian packages always give the same archives, byte for byte: names are sorted, owners are
+//! 0, and times are those of the commit.
+
+mod binary;
+mod checks;
+mod debian;
+mod images;
+mod oci;
+mod packages;
+mod tree;
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use crate::run::{self, Arguments, Result, stage};
+
+/// Rust's and Debian's names of the target architecture, which is that of the build machine.
+const MACHINE: (&str, &str) = if cfg!(target_arch = "aarch64") { ("aarch64", "arm64") } else { ("x86_64", "amd64") };
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// What is made of the binary.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Wanted {
+    Everything,
+    /// Nothing: the binary is not optimised, and only tested.
+    Quick,
+    Packages,
+    Images,
+    /// The images' files as folders, for `deploy/Containerfile`.
+    Layers,
+}
+
+struct Options {
+    wanted: Wanted,
+    binary: Option<PathBuf>,
+    out: PathBuf,
+    repository: String,
+}
+
+impl Options {
+    fn parse(arguments: &[String]) -> Result<Self> {
+        let (out, repository) = (run::target().join("dist"), images::REPOSITORY.to_owned());
+        let mut options = Self { wanted: Wanted::Everything, binary: None, out, repository };
+        let mut arguments = Arguments::new(arguments);
+        while let Some(name) = arguments.next_name() {
+            match name {
+                "--quick" => options.want(Wanted::Quick)?,
+                "--packages" => options.want(Wanted::Packages)?,
+                "--images" => options.want(Wanted::Images)?,
+                "--layers" => options.want(Wanted::Layers)?,
+                "--binary" => options.binary = Some(absolute(arguments.value(name)?)?),
+                "--out" => options.out = absolute(arguments.value(name)?)?,
+                "--repository" => options.repository = oci::repository(arguments.value(name)?)?,
+                other => return Err(format!("unknown argument {other}")),
+            }
+        }
+        Ok(options)
+    }
+
+    fn want(&mut self, wanted: Wanted) -> Result {
+        match std::mem::replace(&mut self.wanted, wanted) {
+            Wanted::Everything => Ok(()),
+            _ => Err("give only one of --quick, --packages, --images and --layers".into()),
+        }
+    }
+}
+
+fn absolute(path: &str) -> Result<PathBuf> {
+    std::path::absolute(path).map_err(|error| format!("{path:?}: {error}"))
+}
+
+/// Checks that everything can be built; the error says what to install.
+pub fn check_tools() -> Result {
+    binary::check_tools().and_then(|()| images::check_tools())
+}
+
+/// Runs `cargo xtask dist`.
+pub fn run(arguments: &[String]) -> Result {
+    let Options { wanted, binary, out, repository } = Options::parse(arguments)?;
+    if !matches!(wanted, Wanted::Quick | Wanted::Packages) {
+        // Before the build, which takes long.
+        images::check_tools()?;
+    }
+    let binary = match binary {
+        Some(given) => given,
+        None => staged("build", || binary::build(wanted == Wanted::Quick))?,
+    };
+    if wanted == Wanted::Layers {
+        return stage("layers", || images::layers(&binary, &out).map(|_| ()));
+    }
+    // An image can carry the libraries of a binary that is not static.
+    if wanted != Wanted::Images {
+        stage("bare chroot", || binary::check_static(&binary).and_then(|()| checks::bare(&binary)))?;
+    }
+    stage("profiles", || checks::profiles(&binary))?;
+    if wanted == Wanted::Quick {
+        return Ok(());
+    }
+    run::make_dir(&out)?;
+    let mut files = Vec::new();
+    if wanted != Wanted::Images {
+        files.extend(staged("packages", || packages::write(&binary, &out))?);
+    }
+    if wanted != Wanted::Packages {
+        files.extend(staged("images", || images::write(&binary, &repository, &out))?);
+    }
+    checksums(&out, &files)
+}
+
+/// Runs a stage that has a result.
+fn staged<T: Default>(name: &str, work: impl FnOnce() -> Result<T>) -> Result<T> {
+    let mut result = T::default();
+    stage(name, || work().map(|made| result = made))?;
+    Ok(result)
+}
+
+fn checksums(out: &Path, files: &[String]) -> Result {
+    let sums = run::text(Command::new("sha256sum").args(files).current_dir(out))?;
+    print!("\n{sums}");
+    run::write(&out.join("SHA256SUMS"), &sums)
+}
