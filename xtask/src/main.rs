@@ -16,6 +16,7 @@ mod dist;
 mod fuzz;
 mod imports;
 mod lint;
+mod monitoring;
 mod nightly;
 mod plan;
 mod reference;
@@ -35,7 +36,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   tidy                      crate arrows, leftovers, line width, links in documents
   codegen [--check]         generate code from the .proto files and Kubernetes' types, or compare
   reference [--check] [--server PATH]
-                            generate the pages of flags, commands and metrics in docs/reference, or compare
+                            generate the pages of flags, commands and metrics, and deploy/monitoring; or compare
   chart [--check]           test the Helm chart, and write deploy/kubernetes/dolmen.yaml from it, or compare; needs helm
   interop [--quick] [--suite client|files|import|differential|gateway|kill9|common|mixed|e2e|tools|scripts|
                              operations|metrics|encodings|certificates|buckets|kubernetes]
@@ -58,9 +59,10 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                             a rolling upgrade under load from an earlier build, or from etcd; needs Go
   backup [--quick] [--server PATH]
                             ten minutes of backups under writes and leader changes, and what can be restored of them
-  dist [--quick] [--out DIR]
-                            a static binary on musl, its manual pages and completions, as a tarball and a Debian package, run
-                            in a bare chroot (--quick: not optimised, and only that); needs the musl target of Rust
+  dist [--quick|--packages|--images|--layers] [--binary FILE] [--repository NAME] [--out DIR]
+                            a static binary on musl, tested in a chroot, as a tarball, a Debian package and two container images
+                            (--quick: only test it, not optimised; --packages, --images: only those; --layers: the images' files
+                            as folders; --binary: package this one, which for images need not be static)
   fuzz [--seconds N] [--target NAME] [--libfuzzer]
                             damaged bytes to everything that reads bytes, a minute each (--libfuzzer: guided by coverage; needs C++)
   bench [tools|history|backup] [--only NAME,NAME] [--members 1|3] [--client load|benchmark] [--rounds N] [--scale X] [--keys N]

@@ -1,5 +1,5 @@
-//! `cargo xtask reference`: writes the reference pages of flags, commands and metrics from what a built binary prints.
-//! With `--check`, it fails if a page differs instead.
+//! `cargo xtask reference`: writes the reference pages of flags, commands and metrics from what a built binary prints,
+//! and the files of [`monitoring`]. With `--check`, it fails if a page differs instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::member::{self, Cluster};
 use crate::run::{self, Arguments, Result, Scratch};
-use crate::{tidy, wait};
+use crate::{monitoring, tidy, wait};
 
 const GENERATED: &str =
     "<!-- Written by `cargo xtask reference` from the binary's own texts. Edit those, not this page. -->";
@@ -47,13 +47,16 @@ pub fn check(server: &Path) -> Result {
 }
 
 /// The path and text of each page.
-fn pages(server: &Path) -> Result<[(&'static str, String); 3]> {
+fn pages(server: &Path) -> Result<[(&'static str, String); 5]> {
     // The binary's file name selects what it does.
     let scratch = Scratch::new("reference")?;
     let (dolmen, etcd) = (scratch.dir.join("dolmen"), scratch.dir.join("etcd"));
     run::place(server, &dolmen)?;
     run::place(server, &etcd)?;
+    let [rule, dashboard] = monitoring::files()?;
     Ok([
+        rule,
+        dashboard,
         ("docs/reference/flags.md", flags_page(&output(&dolmen, &["serve", "--help"])?)),
         ("docs/reference/commands.md", commands_page(&dolmen)?),
         ("docs/reference/metrics.md", metrics_page(&scrape(&etcd, &scratch.dir)?)),
