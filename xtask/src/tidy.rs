@@ -63,7 +63,7 @@ const CRATES: &[Crate] = &[
     core("statefulset", &["types", "env"]),
     edge("tls", &["types"]),
     edge("net", &["tls"]),
-    edge("transport", &["types", "env", "proto", "bolt", "machine", "node", "tls", "net"]),
+    edge("transport", &["types", "env", "proto", "bolt", "machine", "node", "statefulset", "tls", "net"]),
     edge("http2", &[]),
     edge("grpc", &["proto", "tls", "net", "http2"]),
     edge("gateway", &[]),

@@ -66,9 +66,9 @@ pub(crate) fn parent_of(path: &Path) -> &Path {
     }
 }
 
-/// Names that may exist in an empty data directory: the server's own certificates, and what a file system has at its
-/// root.
-const NO_DATA: [&str; 2] = ["fixtures", "lost+found"];
+/// Names that may exist in an empty data directory: the server's own certificates, the files of a pod, and what a
+/// file system has at its root.
+const NO_DATA: [&str; 3] = ["fixtures", "statefulset", "lost+found"];
 
 /// Whether `path` exists and is not empty, ignoring [`NO_DATA`] and what a killed process has left unfinished. Also
 /// true when it cannot be read.

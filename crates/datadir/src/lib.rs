@@ -48,4 +48,4 @@ pub use import::{ImportError, ImportOptions, Imported, import, remove_imported};
 pub use migrate::{MigrateError, MigrateOptions, Version, migrate, migrate_on};
 pub use report::{Level, Report, Silent};
 pub use rescue::{RescueError, Survivor, force_new_cluster, survivor, survivor_on};
-pub use restore::{RestoreError, RestoreOptions, ids_of, restore, restore_on};
+pub use restore::{RestoreError, RestoreOptions, ids_of, remove_unfinished_restore, restore, restore_on};

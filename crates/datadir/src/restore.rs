@@ -117,6 +117,15 @@ pub fn ids_of(options: &RestoreOptions) -> Result<(ClusterId, MemberId), Bootstr
     Ok((bootstrap.cluster_id, bootstrap.own))
 }
 
+/// Removes what a killed [`restore`] has left in an existing data directory, which would otherwise prevent a start.
+///
+/// # Errors
+/// The disk fails.
+pub fn remove_unfinished_restore(disk: &dyn Disk, layout: &dolmen_node::Layout) -> io::Result<()> {
+    let part = crate::files::in_the_making(&layout.member);
+    if disk.exists(&part)? { disk.remove_dir_all(&part) } else { Ok(()) }
+}
+
 /// Restores on the real disk.
 ///
 /// # Errors

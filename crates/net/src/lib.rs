@@ -18,6 +18,7 @@
 // This crate is at the edge: it uses the real clock and file system.
 #![allow(clippy::disallowed_methods)]
 
+mod authority;
 mod expiry;
 mod files;
 mod handshake;
@@ -28,6 +29,7 @@ mod self_cert;
 mod socket;
 mod tls;
 
+pub use authority::Authority;
 pub use dolmen_tls::{LOOK_INTERVAL, NOT_TLS};
 pub use expiry::{Expiry, ExpiryWarnings};
 pub use handshake::{HANDSHAKE_TIMEOUT, ServerTls};

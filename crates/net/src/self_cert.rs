@@ -103,7 +103,7 @@ fn generate(pair: &(PathBuf, PathBuf), hosts: &[String], validity_years: u32) ->
 
 /// The key is written before the certificate and each file atomically, so if the certificate exists, the pair is
 /// complete.
-fn write(path: &Path, bytes: &[u8], mode: u32) -> Result<(), TlsError> {
+pub(crate) fn write(path: &Path, bytes: &[u8], mode: u32) -> Result<(), TlsError> {
     let failed = |source| TlsError::Write { path: path.into(), source };
     let unfinished = path.with_extension("tmp");
     let mut file =

@@ -19,6 +19,7 @@ mod process;
 mod profiler;
 mod services;
 mod startup;
+mod statefulset;
 mod version;
 
 use std::path::Path;

@@ -15,8 +15,8 @@ pub enum Exit {
     AfterQuorum,
 }
 
-/// Decides for the member of `view`, which has been reporting for a while that it is stopping. `replicas`: `None` if Kubernetes
-/// does not answer; 0 if the StatefulSet is gone.
+/// Decides for the member of `view`, which has been reporting for a while that it is stopping. `replicas`: `None` if
+/// Kubernetes does not answer; 0 if the StatefulSet is gone.
 pub fn decide(view: &View, replicas: Option<Ordinal>, reports: &BTreeMap<Ordinal, Report>) -> Exit {
     let voters = || view.roster.voters();
     let live = || voters().filter(|member| view.is_live(member, reports));

@@ -7,8 +7,8 @@ use crate::{Member, Nonce, Observation, Ordinal, Record, Report, Roster};
 /// The next step of such a pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Start {
-    /// Write a record with these founders, if it is still as it was observed. `lost`: the cluster of the present record. It has
-    /// lost all its volumes, and only a cluster restored from a backup may replace it.
+    /// Write a record with these founders, if it is still as it was observed. `lost`: the cluster of the present record.
+    /// It has lost all its volumes, and only a cluster restored from a backup may replace it.
     Propose {
         founders: Vec<Nonce>,
         lost: Option<ClusterId>,

@@ -198,7 +198,8 @@ impl PeerClient {
         if response.status == StatusCode::OK { Ok(response) } else { Err(unexpected(url, &response)) }
     }
 
-    async fn send(
+    /// Sends any request, and returns the response whatever its status.
+    pub async fn send(
         &self,
         url: &PeerUrl,
         method: Method,

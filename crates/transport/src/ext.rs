@@ -80,6 +80,9 @@ pub struct MemberReport {
     pub members: Option<Vec<Member>>,
     /// Whether a quorum has confirmed `members` since that process was seen waiting.
     pub confirmed: bool,
+    /// Its state as a pod, with `--statefulset`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pod: Option<dolmen_statefulset::Report>,
 }
 
 impl MemberReport {

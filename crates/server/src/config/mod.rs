@@ -8,6 +8,8 @@ pub mod discovery;
 mod gates;
 mod machine;
 pub mod restore;
+pub mod statefulset;
+pub mod users;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -24,6 +26,7 @@ use self::discovery::Discovery;
 use self::gates::Gates;
 pub use self::machine::machine_config;
 use self::restore::RestoreFrom;
+use self::statefulset::StatefulSet;
 use crate::flags::values::Values;
 use crate::logging::LogConfig;
 use crate::logging::files::Rotation;
@@ -47,6 +50,10 @@ pub struct Config {
     pub initial_cluster_token: String,
     /// Where to look up the initial cluster, if no flag lists it.
     pub discovery: Option<Discovery>,
+    /// `None`: the flags and the operator manage the members.
+    pub statefulset: Option<StatefulSet>,
+    /// Created, with authentication enabled, before clients are served.
+    pub initial_users: Vec<users::User>,
     pub existing: bool,
     pub force_new_cluster: bool,
     /// Whether other processes may listen on the same ports.
@@ -197,7 +204,11 @@ impl Config {
             }
         }
         let name = values.text("name").to_owned();
-        let advertise_peer = urls(values, "initial-advertise-peer-urls")?;
+        let statefulset = StatefulSet::parse(values)?;
+        let advertise_peer = match &statefulset {
+            Some(set) => vec![set.url(set.ordinal).clone()],
+            None => urls(values, "initial-advertise-peer-urls")?,
+        };
         if values.is_given("listen-client-urls") && !values.is_given("advertise-client-urls") {
             return Err("--advertise-client-urls is required when --listen-client-urls is set explicitly".into());
         }
@@ -232,6 +243,9 @@ impl Config {
         client_tls.check_cipher_suites().map_err(|error| error.to_string())?;
         let default_dir = std::env::var_os(data_dir::DEFAULT_VARIABLE).map(PathBuf::from);
         let data_dir = data_dir::choose(values.text("data-dir"), default_dir, &name)?;
+        if let Some(set) = &statefulset {
+            set.secure(&mut peer_tls, &listen_peer, &data_dir)?;
+        }
         let backup = backup::Settings::parse(
             values.list("backup-repo"),
             &backup::Flags {
@@ -269,6 +283,8 @@ impl Config {
             existing: values.text("initial-cluster-state") == "existing",
             force_new_cluster: values.boolean("force-new-cluster"),
             discovery,
+            statefulset,
+            initial_users: users::read(values.text("initial-users"))?,
             client_tls,
             peer_tls,
             auto_tls: values.boolean("auto-tls"),

@@ -280,6 +280,48 @@ pub const FLAGS: &[Group] = &[
         ],
     },
     Group {
+        title: "StatefulSet",
+        flags: &[
+            flag(
+                "statefulset",
+                FlagKind::Text,
+                "",
+                "NAMESPACE/NAME of the StatefulSet whose pods manage the members themselves.",
+            ),
+            flag(
+                "statefulset-peer-url",
+                FlagKind::Text,
+                "",
+                "Peer URL of each pod, with {ordinal} in place of its number.",
+            ),
+            flag("statefulset-record", FlagKind::Text, "", "ConfigMap for the cluster record; empty: NAME-cluster."),
+            flag(
+                "statefulset-peer-ca",
+                FlagKind::Text,
+                "",
+                "Secret in which the pods create and share a CA for their peer certificates.",
+            ),
+            flag(
+                "statefulset-insecure-peers",
+                FlagKind::Bool,
+                "false",
+                "Allow a peer port that requires no client certificate.",
+            ),
+            flag(
+                "statefulset-stop-timeout",
+                FlagKind::OwnDuration,
+                "100s",
+                "Longest delay after SIGTERM while the cluster needs this member.",
+            ),
+            flag(
+                "statefulset-api-url",
+                FlagKind::Text,
+                "",
+                "URL of the Kubernetes API, used without a token; empty: that of the pod's cluster.",
+            ),
+        ],
+    },
+    Group {
         title: "TLS for clients",
         flags: &[
             flag("cert-file", FlagKind::Text, "", "Certificate of this server."),
@@ -345,6 +387,12 @@ pub const FLAGS: &[Group] = &[
         flags: &[
             flag("auth-token", FlagKind::Text, "simple", "simple, or jwt with its options."),
             flag("auth-token-ttl", FlagKind::Uint, "300", "Seconds that a simple token lasts."),
+            flag(
+                "initial-users",
+                FlagKind::Text,
+                "",
+                "Folder with a password file for each user, root among them. If authentication is off, create them and enable it.",
+            ),
             flag("bcrypt-cost", FlagKind::Uint, "10", "What hashing a password costs, 4 to 31."),
         ],
     },

@@ -5,11 +5,13 @@ mod network_metrics;
 mod peer_port;
 mod wiring;
 
+use std::pin::pin;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dolmen_api::{Edge, Mailbox, Runtimes};
+use dolmen_datadir::Imported;
 use dolmen_env::{Disk, RealClock, RealDisk};
 use dolmen_machine::Member;
 use dolmen_node::{DiskFailure, Handle, Layout, PeerSender, StopReason};
@@ -29,10 +31,12 @@ use crate::process::shutdown::{self, Outcome, Signals};
 use crate::process::systemd;
 use crate::services::backup::Backups;
 use crate::services::traces::Traces;
-use crate::services::{self, Services, corruption};
+use crate::services::{self, Services, corruption, initial_users};
 use crate::startup::bootstrap::{self, Identity};
 use crate::startup::unsynced::Unsynced;
 use crate::startup::{data_dir, restore};
+use crate::statefulset::exit::{self, Restart};
+use crate::statefulset::{self, Pod};
 use crate::{profiler, version};
 
 /// Number of election timeouts to wait for another member to take over leadership at a stop: raft gives up after one.
@@ -70,26 +74,34 @@ async fn serve(config: Config) -> Result<ExitCode, Failure> {
     let layout = Layout::new(&config.data_dir, config.wal_dir.as_deref());
 
     data_dir::prepare(&*disk, &config.data_dir)?;
+    statefulset::peer_ca::prepare(&config)?;
     let ports = Ports::open(&config).map_err(Failure::of_ports)?;
     let Ports { peer, client: clients, secrets, rooms } = ports;
     // Probes must see a live member while it waits for the others, or an orchestrator may kill it.
     let (metrics, clients) = clients.into_iter().partition(ClientPort::is_for_metrics);
     let probes = ports::serve_early(metrics)?;
     let lobby = Lobby::listen(peer, MEMORY).map_err(|error| format!("cannot start the peer port: {error}"))?;
-    let restored = tokio::select! {
-        restored = restore::restore(&config, &disk, &layout, &lobby, secrets.peer_client.clone()) => restored?,
+    let pod = Pod::new(&config, &disk, secrets.peer_client.clone())?;
+    let identified = async {
+        match &pod {
+            Some(pod) => statefulset::start::identify(pod, &config, &lobby, &secrets).await,
+            None => identify(&config, &disk, &layout, &lobby, &secrets).await,
+        }
+    };
+    // This may take until other members have started.
+    let identified = tokio::select! {
+        identified = identified => identified,
         kind = signals.next() => return Ok(shutdown::not_started(kind)),
     };
-    let imported = bootstrap::import(&disk, &layout)?;
-    // Only imported data that was restored from a repository can be fetched again.
-    let restored = imported.filter(|_| restored);
-    // This may take until other members have started.
-    let identity = tokio::select! {
-        identity = bootstrap::identify(&config, &disk, &layout, &lobby, secrets.peer_client.clone()) => identity?,
-        kind = signals.next() => return Ok(shutdown::not_started(kind)),
+    let (identity, restored) = match identified {
+        Ok(identified) => identified,
+        Err(failure) => return not_started(failure, pod.as_deref(), &mut signals).await,
     };
     log_start(&config, &identity);
-    let parts = start(&config, &disk, &layout, identity, lobby, secrets, rooms).await?;
+    let parts = match start(&config, &disk, &layout, identity, lobby, (secrets, rooms), pod.clone()).await {
+        Ok(parts) => parts,
+        Err(failure) => return not_started(failure, pod.as_deref(), &mut signals).await,
+    };
     probes.hand_over(&parts.edge).await;
     let serves = |parts: &Parts| {
         parts.serve_clients(clients);
@@ -97,8 +109,45 @@ async fn serve(config: Config) -> Result<ExitCode, Failure> {
             bootstrap::forget_imported(&disk, &layout, restored.as_ref().filter(|_| config.keep_imported));
         }
     };
-    let (outcome, stopped_by) = parts.run(&mut signals, HAND_OVER * config.election, serves).await;
-    Ok(shutdown::report(&config.name, outcome, stopped_by))
+    let Ended { outcome, signal, restart } = parts.run(&config, &mut signals, serves).await;
+    let is_removed = matches!(outcome, Some(Ok(StopReason::Removed)));
+    if let Some((pod, restart)) = pod.zip(is_removed.then_some(Restart::Removed).or(restart)) {
+        exit::prepare(&pod, restart)?;
+        return if signal.is_some() { Ok(ExitCode::SUCCESS) } else { Err(exit::restart()) };
+    }
+    Ok(shutdown::report(&config.name, outcome, signal))
+}
+
+/// Determines the identity from the flags and the data directory. Also returns the data that was restored from a repository.
+async fn identify(
+    config: &Config,
+    disk: &Arc<dyn Disk>,
+    layout: &Layout,
+    lobby: &Lobby,
+    secrets: &Secrets,
+) -> Result<(Identity, Option<Imported>), Failure> {
+    let is_restored = restore::restore(config, disk, layout, lobby, secrets.peer_client.clone()).await?;
+    // Only imported data that was restored from a repository can be fetched again.
+    let restored = bootstrap::import(disk, layout)?.filter(|_| is_restored);
+    Ok((bootstrap::identify(config, disk, layout, lobby, secrets.peer_client.clone()).await?, restored))
+}
+
+/// Ends a failed start. A pod stays alive and unready instead, and then tries again.
+async fn not_started(failure: Failure, pod: Option<&Pod>, signals: &mut Signals) -> Result<ExitCode, Failure> {
+    let Some(pod) = pod else { return Err(failure) };
+    tokio::select! {
+        () = exit::pause_after(pod, &failure) => Err(exit::restart()),
+        kind = signals.next() => Ok(shutdown::not_started(kind)),
+    }
+}
+
+/// How a running member has ended.
+struct Ended {
+    outcome: Outcome,
+    /// The signal that asked for it.
+    signal: Option<SignalKind>,
+    /// Why its pod asked for it.
+    restart: Option<Restart>,
 }
 
 /// A running member.
@@ -108,6 +157,8 @@ struct Parts {
     transport: Arc<Transport>,
     traces: Option<Traces>,
     backups: Option<Arc<Backups>>,
+    services: Services,
+    pod: Option<Arc<Pod>>,
     /// Receives the reason why the node has ended.
     ended: oneshot::Receiver<Result<StopReason, DiskFailure>>,
 }
@@ -119,12 +170,13 @@ async fn start(
     layout: &Layout,
     identity: Identity,
     lobby: Lobby,
-    secrets: Secrets,
-    rooms: Rooms,
+    (secrets, rooms): (Secrets, Rooms),
+    pod: Option<Arc<Pod>>,
 ) -> Result<Parts, Failure> {
     let options = wiring::start_options(config, layout.clone(), identity.bootstrap.clone());
     let node_config = wiring::node_config(config, &identity);
     let started = dolmen_node::start(disk.clone(), &options, node_config, RealClock::mono())?;
+    pod.as_deref().map_or(Ok(()), Pod::forget_nonce)?;
     let peer_client = secrets.peer_client.clone();
     let [client, callbacks] = [(); 2].map(|()| {
         PeerClient::new(peer_client.clone(), DIAL_TIMEOUT, config.local_address())
@@ -168,6 +220,7 @@ async fn start(
         client: callbacks,
         backups: backups.clone(),
         restore_token,
+        pod: pod.clone(),
     };
     transport
         .start(lobby, Arc::new(node.clone()), Arc::new(peer_port))
@@ -178,44 +231,64 @@ async fn start(
         tokio::spawn(tokio::time::timeout(config.election, advance_election(node.clone())));
     }
     let services = Services::new(node.clone(), client, auth, mailbox);
-    services::start(config, services, identity.founded, edge.damage(), secrets, backups.clone());
+    services::start(config, services.clone(), identity.founded, edge.damage(), secrets, backups.clone());
     let (tell, ended) = oneshot::channel();
     let waiting = std::thread::Builder::new().name("wait".into()).spawn(move || tell.send(running.wait()));
     waiting.map_err(|error| error.to_string())?;
-    Ok(Parts { node, edge, transport, traces, backups, ended })
+    Ok(Parts { node, edge, transport, traces, backups, services, pod, ended })
 }
 
 impl Parts {
-    /// Runs until the node ends or a signal arrives. `serves` is called once the cluster knows this member.
-    async fn run(
-        mut self,
-        signals: &mut Signals,
-        hand_over: Duration,
-        serves: impl FnOnce(&Self),
-    ) -> (Outcome, Option<SignalKind>) {
-        let mut serves = Some(serves);
-        loop {
+    /// Runs until the node ends, a signal arrives, or the pod has to start again. `serves` is called once clients may come.
+    async fn run(mut self, config: &Config, signals: &mut Signals, serves: impl FnOnce(&Self)) -> Ended {
+        let (services, pod) = (self.services.clone(), self.pod.clone());
+        let mut is_open = pin!(async {
+            published(&services.node).await;
+            initial_users::enable(&services, &config.initial_users, config.bcrypt_cost).await;
+        });
+        let mut control = pin!(async {
+            match pod.clone() {
+                Some(pod) => statefulset::control::run(pod, services.clone()).await,
+                None => std::future::pending().await,
+            }
+        });
+        let mut may_exit = pin!(async {
+            if let Some(pod) = &pod {
+                exit::delay(pod, &services.node).await;
+            }
+        });
+        let (mut serves, mut signal) = (Some(serves), None);
+        let restart = loop {
             tokio::select! {
                 outcome = &mut self.ended => {
                     self.edge.join();
                     self.transport.stop();
-                    return (outcome.ok(), None);
+                    return Ended { outcome: outcome.ok(), signal, restart: None };
                 }
-                kind = signals.next() => return (self.stop(kind, hand_over).await, Some(kind)),
-                () = published(&self.node), if serves.is_some() => {
+                kind = signals.next() => {
+                    let is_interrupt = kind == SignalKind::interrupt();
+                    let name = if is_interrupt { "interrupt" } else { "terminated" };
+                    tracing::info!(signal = name, "received signal; shutting down");
+                    signal = Some(kind);
+                    if is_interrupt {
+                        break None;
+                    }
+                }
+                () = &mut may_exit, if signal.is_some() => break None,
+                restart = &mut control => break Some(restart),
+                () = &mut is_open, if serves.is_some() => {
                     if let Some(serves) = serves.take() {
                         serves(&self);
                     }
                 }
             }
-        }
+        };
+        Ended { outcome: self.stop(HAND_OVER * config.election).await, signal, restart }
     }
 
     /// Stops without interrupting clients: transfers leadership, asks clients to leave, answers their open requests,
     /// archives the last revisions, and only then stops the node.
-    async fn stop(self, kind: SignalKind, hand_over: Duration) -> Outcome {
-        let name = if kind == SignalKind::interrupt() { "interrupt" } else { "terminated" };
-        tracing::info!(signal = name, "received signal; shutting down");
+    async fn stop(self, hand_over: Duration) -> Outcome {
         systemd::notify("STOPPING=1");
         let has_heir = self.has_heir();
         if has_heir

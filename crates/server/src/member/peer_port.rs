@@ -15,6 +15,7 @@ use http::{HeaderMap, StatusCode};
 use crate::peers::auth::PeerAuth;
 use crate::services::backup::Backups;
 use crate::services::{agreement, history_backfill, repair, space, timeline};
+use crate::statefulset::Pod;
 
 /// The handler of the peer port. Cheap to clone.
 #[derive(Clone)]
@@ -27,6 +28,7 @@ pub struct PeerPort {
     pub backups: Option<Arc<Backups>>,
     /// See [`MemberReport::restore_token`].
     pub restore_token: Option<Arc<str>>,
+    pub pod: Option<Arc<Pod>>,
 }
 
 impl PeerPort {
@@ -82,6 +84,7 @@ impl PeerPort {
             revision: Some(revision),
             founding_revision: founded,
             restore_token: self.restore_token.as_deref().map(str::to_owned),
+            pod: self.pod.as_ref().map(|pod| pod.report(&self.node)),
             ..MemberReport::default()
         }
     }

@@ -13,6 +13,7 @@
 //! | [`cluster_version`] | the leader | sets the cluster version to the lowest of all members, or lower for a downgrade |
 //! | [`compaction`] | the leader | compacts by time or by number of revisions |
 //! | [`corruption`] | the leader | compares hashes as etcd does, where the flags ask for it |
+//! | [`initial_users`] | every member | enables authentication before clients are served, where the flags ask for it |
 //! | [`marks`] | every member | logs where raft's log was cut |
 //! | [`newcomers`] | every member | tells members that wait for their first start what this one knows of them |
 //! | [`history_backfill`] | every member | copies the history of another member where this one has none |
@@ -31,6 +32,7 @@ pub mod cluster_version;
 pub mod compaction;
 pub mod corruption;
 pub mod history_backfill;
+pub mod initial_users;
 mod marks;
 mod newcomers;
 pub mod repair;
@@ -45,10 +47,12 @@ use std::time::Duration;
 
 use dolmen_api::{Damage, Mailbox};
 use dolmen_env::RealClock;
+use dolmen_machine::ConfChangeContext;
 use dolmen_mvcc::HashKv;
 use dolmen_node::{Handle, ProposeKind, Reply, Request, RequestError, Response};
 use dolmen_proto::etcdserverpb::alarm_request::AlarmAction;
 use dolmen_proto::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest, RequestHeader};
+use dolmen_proto::raftpb::{ConfChange, ConfChangeType};
 use dolmen_transport::PeerClient;
 use dolmen_types::MemberId;
 use prost::Message;
@@ -145,6 +149,19 @@ impl Services {
     /// There is no leader, or leadership changes in the meantime.
     pub async fn read_index(&self) -> Result<(), RequestError> {
         self.mailbox.read_index(&self.node).await
+    }
+
+    /// Replicates a change of the member in `context`.
+    ///
+    /// # Errors
+    /// As for [`Services::propose`].
+    pub async fn change_members(&self, kind: ConfChangeType, context: &ConfChangeContext) -> Result<(), RequestError> {
+        let (id, node_id) = (self.node.next_id(), context.member.id.get());
+        let change = ConfChange { id, r#type: kind as i32, node_id, context: context.to_json() };
+        match self.mailbox.call(&self.node, Request::ChangeMembers { change }).await {
+            Reply::Applied(result) => result.map(drop),
+            _ => Err(RequestError::Stopped),
+        }
     }
 
     /// Raises or clears an alarm of a member; `None`: of the whole cluster.

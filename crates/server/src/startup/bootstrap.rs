@@ -209,7 +209,8 @@ fn others(config: &Config) -> Vec<Asked> {
     others.map(|(name, urls)| Asked::new(name, urls)).collect()
 }
 
-fn founders(config: &Config) -> Vec<Member> {
+/// The members of `--initial-cluster`.
+pub fn founders(config: &Config) -> Vec<Member> {
     let member = |(name, urls): (&String, &Vec<String>)| Member {
         name: name.clone(),
         ..Member::new(member_id(urls, &config.initial_cluster_token), urls.clone())
@@ -217,7 +218,8 @@ fn founders(config: &Config) -> Vec<Member> {
     config.initial_cluster.iter().map(member).collect()
 }
 
-fn peers_of(members: &[Member], own: MemberId) -> Vec<PeerAddress> {
+/// The addresses of all `members` but `own`.
+pub fn peers_of(members: &[Member], own: MemberId) -> Vec<PeerAddress> {
     let others = members.iter().filter(|member| member.id != own);
     others.map(|member| PeerAddress { id: member.id, urls: member.peer_urls.clone() }).collect()
 }

@@ -5,10 +5,11 @@ use std::path::Path;
 
 use dolmen_env::Disk;
 
+use crate::config::statefulset;
 use crate::process::failure::Failure;
 
-/// What a member keeps in it: its data, and certificates it has generated.
-const OWN: [&str; 2] = ["member", "fixtures"];
+/// What a member keeps in it: its data, certificates it has generated, and its files as a pod.
+const OWN: [&str; 3] = ["member", "fixtures", statefulset::FOLDER];
 
 /// Creates the directory if it is missing. Warns if others may access an existing one, or if it contains unrelated
 /// files.
@@ -43,7 +44,8 @@ fn open_to_others(dir: &Path, mode: u32) -> Option<String> {
 }
 
 fn foreign(mut names: Vec<String>) -> Vec<String> {
-    names.retain(|name| !OWN.contains(&name.as_str()));
+    // An import keeps the files of etcd as `member.etcd`.
+    names.retain(|name| !OWN.contains(&name.as_str()) && !name.starts_with("member.etcd"));
     names.sort();
     names
 }
@@ -68,7 +70,7 @@ mod tests {
 
     #[test]
     fn files_of_others_are_told_from_our_own() {
-        let names = ["member", "lost+found", "fixtures", "a"].map(str::to_owned).to_vec();
+        let names = ["member", "member.etcd", "lost+found", "fixtures", "a"].map(str::to_owned).to_vec();
         assert_eq!(foreign(names), ["a", "lost+found"]);
     }
 }

@@ -19,7 +19,7 @@ use dolmen_node::Layout;
 use dolmen_node::first_start::Roster;
 use dolmen_transport::Lobby;
 use dolmen_transport::ext::{self, MemberReport};
-use dolmen_types::{error_chain, hex_id};
+use dolmen_types::{ClusterId, error_chain, hex_id};
 use jiff::ZonedDateTime;
 
 use crate::config::Config;
@@ -73,16 +73,43 @@ pub async fn restore(
         None => None,
     };
     let options = options(config);
-    let backup_urls = config.backup.iter().flat_map(|backup| backup.urls.clone()).collect::<Vec<_>>();
+    let backup_urls = backup_urls(config);
     let restored = on_prompt_thread(move || match running {
         Some((token, roster)) => from.join(&site, token.and_then(|token| token.parse().ok()), &roster, &options),
-        None => {
-            from.timeline.iter().for_each(|id| site.select(id));
-            from.check_not_continued(&site, &backup_urls)?;
-            from.found(&site, &wanted, &options).map(|()| true)
-        }
+        None => from.prepare(&mut site, &backup_urls, &options)?.install().map(|()| true),
     });
     restored.await.map_err(failed)
+}
+
+/// Downloads what `--restore-from` names, or the state of `token`, for the founding that `config` describes. `None`: the
+/// flag is not set, or it asks for the newest state of a place that has never had a backup.
+///
+/// # Errors
+/// The repository cannot be read, or does not contain the state.
+pub async fn prepare(config: &Config, token: Option<Token>) -> Result<Option<Prepared>, String> {
+    let Some(from) = config.restore_from.clone() else { return Ok(None) };
+    let (options, backup_urls) = (options(config), backup_urls(config));
+    let prepared = on_prompt_thread(move || {
+        let site = Site::open(&from.url, None);
+        let is_unused = match &site {
+            Ok(site) => site.timelines().is_empty(),
+            Err(error) => matches!(error, Error::NoRepository { .. }),
+        };
+        if is_unused && token.is_none() && from.request().is_empty() {
+            tracing::info!(repository = without_keys(&from.url), "there is no backup to restore");
+            return Ok(None);
+        }
+        let mut site = site.map_err(|error| error_chain(&error))?;
+        match token {
+            Some(token) => from.prepare_token(&site, token, &options).map(Some),
+            None => from.prepare(&mut site, &backup_urls, &options).map(Some),
+        }
+    });
+    prepared.await
+}
+
+fn backup_urls(config: &Config) -> Vec<String> {
+    config.backup.iter().flat_map(|backup| backup.urls.clone()).collect()
 }
 
 /// Whether a path is a file, or a directory with a file anywhere below it.
@@ -142,18 +169,23 @@ impl RestoreFrom {
         Ok(())
     }
 
-    /// Restores the requested state, for a new cluster.
-    fn found(&self, site: &Site, wanted: &Wanted, options: &RestoreOptions) -> Result<(), String> {
+    /// The request as it is recorded in the restored cluster's backups; empty for the newest state.
+    fn request(&self) -> String {
+        let is_fixed = self.wanted != Ok(Wanted::Latest) || self.timeline.is_some();
+        let request = format!("{} {}", self.words, self.timeline.as_deref().unwrap_or_default());
+        if is_fixed { request.trim_end().to_owned() } else { String::new() }
+    }
+
+    /// Downloads the requested state, for a new cluster.
+    fn prepare(&self, site: &mut Site, backup_urls: &[String], options: &RestoreOptions) -> Result<Prepared, String> {
+        self.timeline.iter().for_each(|id| site.select(id));
+        self.check_not_continued(site, backup_urls)?;
+        let wanted = self.wanted.as_ref()?;
         let recovery = Recovery::plan(site, wanted, self.is_practice, 0).map_err(|error| explain(site, &error))?;
-        let is_fixed = *wanted != Wanted::Latest || self.timeline.is_some();
-        let request = if is_fixed {
-            format!("{} {}", self.words, self.timeline.as_deref().unwrap_or_default())
-        } else {
-            String::new()
-        };
-        if is_fixed
+        let request = self.request();
+        if !request.is_empty()
             && !recovery.token.is_practice
-            && let Some(earlier) = recovery.restored_before(site, request.trim_end())
+            && let Some(earlier) = recovery.restored_before(site, &request)
         {
             return Err(format!(
                 "this was restored before, and that cluster has made backups: timeline {}. Restoring it again would drop what \
@@ -162,7 +194,13 @@ impl RestoreFrom {
                 site.describe(earlier)
             ));
         }
-        install(&recovery, &write(site, &recovery, options, request.trim_end())?)
+        Prepared::write(site, &recovery, options, &request)
+    }
+
+    /// Downloads the state that another founder has chosen.
+    fn prepare_token(&self, site: &Site, token: Token, options: &RestoreOptions) -> Result<Prepared, String> {
+        let recovery = Recovery::plan(site, &Wanted::Token(token), false, 0).map_err(|error| explain(site, &error))?;
+        Prepared::write(site, &recovery, options, &self.request())
     }
 
     /// Restores this member as a late founder of a running cluster. Returns false if it is none.
@@ -173,16 +211,12 @@ impl RestoreFrom {
         running: &Roster,
         options: &RestoreOptions,
     ) -> Result<bool, String> {
-        if let Some(token) = token {
-            let recovery = Recovery::plan(site, &Wanted::Token(token), false, 0);
-            // A member that was added later is no founder, and needs no backup that may long have been pruned.
-            if let Ok(recovery) = recovery {
-                let options = write(site, &recovery, options, "")?;
-                let (cluster_id, member_id) = dolmen_datadir::ids_of(&options).map_err(|error| error_chain(&error))?;
-                if cluster_id == running.cluster_id && running.members.iter().any(|member| member.id == member_id) {
-                    return install(&recovery, &options).map(|()| true);
-                }
-                remove_snapshot(&options)?;
+        // A member that was added later has no name until it starts, and needs no backup that may long have been pruned.
+        let is_founder = running.members.iter().any(|member| member.name == options.name);
+        if let Some(token) = token.filter(|_| is_founder) {
+            let prepared = self.prepare_token(site, token, options)?;
+            if prepared.cluster_id == running.cluster_id {
+                return prepared.install().map(|()| true);
             }
         }
         tracing::warn!(
@@ -194,33 +228,49 @@ impl RestoreFrom {
     }
 }
 
-/// Writes the database, and returns the options for [`install`].
-fn write(
-    site: &Site,
-    recovery: &Recovery<'_>,
-    options: &RestoreOptions,
-    request: &str,
-) -> Result<RestoreOptions, String> {
-    let (state, token) = (&recovery.state, recovery.token.to_string());
-    let (repository, revision, base) = (state.repository.url(), state.point.revision, &state.point.base.id);
-    tracing::info!(repository, timeline = state.timeline.id, revision, base, token, "restoring a backup");
-    let warn = |warning: &str| tracing::warn!(repository, warning, "about the backup that is restored");
-    state.warnings.iter().for_each(|warning| warn(warning));
-    recovery.write(options, request, &|_| (), &warn).map_err(|error| explain(site, &error))
+/// A state that was downloaded into a file, which is removed with this value.
+pub struct Prepared {
+    pub token: Token,
+    pub cluster_id: ClusterId,
+    repository: String,
+    options: RestoreOptions,
 }
 
-fn install(recovery: &Recovery<'_>, options: &RestoreOptions) -> Result<(), String> {
-    let restored = dolmen_datadir::restore(options, &mut Logged).map_err(|error| error_chain(&error));
-    let removed = remove_snapshot(options);
-    restored.and(removed)?;
-    let (repository, Token { revision, first_revision, .. }) = (recovery.state.repository.url(), &recovery.token);
-    tracing::info!(repository, revision, next_revision = first_revision, "restored a backup");
-    Ok(())
+impl Prepared {
+    fn write(site: &Site, recovery: &Recovery<'_>, options: &RestoreOptions, request: &str) -> Result<Self, String> {
+        let (state, token) = (&recovery.state, recovery.token.clone());
+        let (repository, revision, base) = (state.repository.url(), state.point.revision, &state.point.base.id);
+        tracing::info!(repository, timeline = state.timeline.id, revision, base, %token, "restoring a backup");
+        let warn = |warning: &str| tracing::warn!(repository, warning, "about the backup that is restored");
+        state.warnings.iter().for_each(|warning| warn(warning));
+        let options = recovery.write(options, request, &|_| (), &warn).map_err(|error| explain(site, &error))?;
+        let mut prepared = Self { token, cluster_id: 0, repository: repository.to_owned(), options };
+        (prepared.cluster_id, _) = dolmen_datadir::ids_of(&prepared.options).map_err(|error| error_chain(&error))?;
+        Ok(prepared)
+    }
+
+    fn install(self) -> Result<(), String> {
+        dolmen_datadir::restore(&self.options, &mut Logged).map_err(|error| error_chain(&error))?;
+        let Token { revision, first_revision, .. } = &self.token;
+        tracing::info!(repository = self.repository, revision, next_revision = first_revision, "restored a backup");
+        Ok(())
+    }
+
+    /// Fills the data directory.
+    ///
+    /// # Errors
+    /// It is not empty, or cannot be written.
+    pub async fn install_in_background(self) -> Result<(), String> {
+        on_prompt_thread(move || self.install()).await
+    }
 }
 
-fn remove_snapshot(options: &RestoreOptions) -> Result<(), String> {
-    let removed = dolmen_backup::remove_snapshot(&options.snapshot);
-    removed.map_err(|error| format!("{} is left over: {error}", options.snapshot.display()))
+impl Drop for Prepared {
+    fn drop(&mut self) {
+        if let Err(error) = dolmen_backup::remove_snapshot(&self.options.snapshot) {
+            tracing::warn!(path = %self.options.snapshot.display(), %error, "cannot remove a downloaded backup");
+        }
+    }
 }
 
 /// An error, with the next step.

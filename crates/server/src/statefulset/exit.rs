@@ -1,0 +1,105 @@
+//! The end of a pod's member: the delay after SIGTERM, and the cases in which the process starts again.
+
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use dolmen_node::Handle;
+use dolmen_statefulset::exit::{self, Exit};
+
+use super::Pod;
+use super::messages::{self, CANNOT_START, Notices};
+use crate::process::failure::Failure;
+
+/// How long a stopping member serves on in any case: Services drop its address, and members that stop with it see its report.
+const DRAIN: Duration = Duration::from_secs(3);
+const INTERVAL: Duration = Duration::from_millis(500);
+/// How long a pod that cannot start stays up before it tries again.
+const RETRY: Duration = Duration::from_secs(30);
+
+/// Why a member has to start again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Restart {
+    /// As an empty pod.
+    Removed,
+    /// As the only member.
+    Rescue,
+    /// To wait until the record names its cluster.
+    Refuse,
+}
+
+/// Returns when the member may exit after SIGTERM.
+pub async fn delay(pod: &Pod, node: &Handle) {
+    pod.is_stopping.store(true, Relaxed);
+    if tokio::time::timeout(pod.set.stop_timeout, wait(pod, node)).await.is_err() {
+        tracing::warn!(timeout = ?pod.set.stop_timeout, "stopping although the cluster still needs this member");
+    }
+    pod.is_exiting.store(true, Relaxed);
+}
+
+async fn wait(pod: &Pod, node: &Handle) {
+    let replicas = async || match pod.api.replicas().await {
+        Ok(replicas) => Some(replicas),
+        Err(error) => error.is_gone().then_some(0),
+    };
+    let drained = tokio::time::sleep(DRAIN);
+    if replicas().await == Some(0) {
+        return;
+    }
+    drained.await;
+    let mut told = Exit::Now;
+    loop {
+        let replicas = replicas().await;
+        let reports = pod.ask(pod.roster(node).pods()).await.reports;
+        let exit = exit::decide(&pod.view(node), replicas, &reports);
+        let until = match exit {
+            Exit::Now => return,
+            Exit::AfterRemoval => "the leader has removed it",
+            Exit::AfterQuorum => "the others have a quorum without it",
+        };
+        if std::mem::replace(&mut told, exit) != exit {
+            tracing::info!(until, "this member delays its exit");
+        }
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+/// Prepares the volume of a stopped member for its next start.
+///
+/// # Errors
+/// The disk fails.
+pub fn prepare(pod: &Pod, restart: Restart) -> Result<(), Failure> {
+    match restart {
+        Restart::Removed => {
+            let path = pod.volume.set_aside()?;
+            tracing::info!(path = %path.display(), "this member was removed; its data was set aside");
+        }
+        Restart::Rescue => {
+            tracing::warn!("this member continues alone, as the operator has asked");
+            dolmen_node::alone::go_on_from_next_start(&*pod.volume.disk, &pod.volume.layout)?;
+        }
+        Restart::Refuse => {}
+    }
+    Ok(())
+}
+
+/// Reports a failed start, and returns when it is time to try again. A pod that exited would only hide the reason behind a
+/// crash loop.
+pub async fn pause_after(pod: &Pod, failure: &Failure) {
+    let (reason, remedy) = messages::failed(&pod.set, failure);
+    Notices::new(CANNOT_START).tell_now(reason, remedy);
+    tokio::time::sleep(RETRY).await;
+}
+
+/// Replaces this process by a new one with the same arguments, without the kubelet's back-off. Returns only on failure.
+pub fn restart() -> Failure {
+    crate::logging::flush();
+    let mut arguments = std::env::args_os();
+    let name = arguments.next().unwrap_or_default();
+    let error = match std::env::current_exe() {
+        Ok(program) => Command::new(program).arg0(name).args(arguments).exec(),
+        Err(error) => error,
+    };
+    Failure { what: "cannot start again", text: error.to_string(), code: 1 }
+}

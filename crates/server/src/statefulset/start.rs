@@ -1,0 +1,271 @@
+//! The start of a pod. One with data starts from it. One with an empty volume observes until it may found or join.
+
+use std::time::Duration;
+
+use dolmen_datadir::Imported;
+use dolmen_machine::Member;
+use dolmen_node::first_start::{self, Past};
+use dolmen_node::{Bootstrap, PeerAddress, StartError, cluster_id, member_id};
+use dolmen_statefulset::start::{self, Start};
+use dolmen_statefulset::{MAX_PODS, Nonce, Record, Report};
+use dolmen_transport::Lobby;
+use dolmen_transport::ext::{self, FIRST_REVISION, JOINING, MemberReport};
+use dolmen_types::{ClusterId, error_chain, hex_id};
+
+use super::messages::{self, CANNOT_START, Notice, Notices};
+use super::{Pod, Round};
+use crate::config::{Config, machine_config};
+use crate::ports::Secrets;
+use crate::process::failure::Failure;
+use crate::startup::bootstrap::{self, Identity};
+use crate::startup::restore::{self, Prepared};
+
+/// Pause between two rounds: at first, and after the pod has begun to say why it waits.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(1));
+/// Pause before a repository is read again, which may download all of it.
+const RESTORE_PAUSE: Duration = Duration::from_secs(10);
+
+/// Determines the identity of the pod's member, and returns it with the data that was restored for it. Waits for as long as
+/// going on could lose data or make a second cluster.
+///
+/// # Errors
+/// The volume cannot be read or written.
+pub async fn identify(
+    pod: &Pod,
+    config: &Config,
+    lobby: &Lobby,
+    secrets: &Secrets,
+) -> Result<(Identity, Option<Imported>), Failure> {
+    let (disk, layout) = (&pod.volume.disk, &pod.volume.layout);
+    if pod.volume.nonce().is_some() {
+        // Only this pod can have begun it.
+        pod.volume.change(|disk| dolmen_datadir::remove_unfinished_restore(disk, layout))?;
+    }
+    bootstrap::import(disk, layout)?;
+    if dolmen_node::is_initialized(&**disk, layout)? {
+        let record = confirm(pod, dolmen_node::identity(&**disk, layout)?.cluster_id).await;
+        if dolmen_node::alone::is_to_go_on(&**disk, layout)? {
+            return Ok((bootstrap::identify(config, disk, layout, lobby, secrets.peer_client.clone()).await?, None));
+        }
+        return Ok((resume(pod, config, record.as_ref())?, None));
+    }
+    // A store without its log is damage, and no empty volume.
+    if disk.exists(&layout.store()).unwrap_or(true) {
+        let machine = dolmen_machine::Machine::open(disk.clone(), &layout.store(), machine_config(config));
+        let applied = machine.map_err(StartError::from)?.applied();
+        if applied.get() > 0 {
+            return Err(StartError::MissingLog { applied, dir: layout.wal.clone() }.into());
+        }
+    }
+    let started = Empty { pod, config, prepared: None }.run(lobby).await;
+    announce(lobby, Report::Other);
+    match started? {
+        Some(identity) => Ok((identity, None)),
+        None => {
+            let restored = bootstrap::import(disk, layout)?;
+            Ok((resume(pod, config, None)?, restored))
+        }
+    }
+}
+
+/// Waits while the record names another cluster. Returns the record, if the API answers.
+async fn confirm(pod: &Pod, own: ClusterId) -> Option<Record> {
+    let mut notices = Notices::new(CANNOT_START);
+    let mut record = pod.api.record().await.ok()?.record;
+    while let Some(other) = record.as_ref().map(|record| record.cluster).filter(|cluster| *cluster != own) {
+        let (reason, remedy) = messages::other_cluster(&pod.set, own, other);
+        notices.tell(reason, remedy);
+        tokio::time::sleep(PAUSE.1).await;
+        // What was seen once stands until the API says otherwise.
+        record = pod.api.record().await.map_or(record, |map| map.record);
+    }
+    record
+}
+
+/// The identity of a member that has a log.
+fn resume(pod: &Pod, config: &Config, record: Option<&Record>) -> Result<Identity, Failure> {
+    let (disk, layout) = (&pod.volume.disk, &pod.volume.layout);
+    let own = dolmen_node::identity(&**disk, layout)?;
+    let (known, founded) = match first_start::past(disk, layout, &machine_config(config))? {
+        Past::Founding { members, revision, .. } => (members, Some(revision)),
+        Past::None | Past::Member => (Vec::new(), None),
+    };
+    // For a founder that was interrupted before its first entries were durable.
+    let founders = record.map(|record| bootstrap::founders(&founding(pod, config, &record.founders)));
+    let founders = founders.filter(|members| members.iter().any(|member| member.id == own.member_id));
+    Ok(Identity {
+        member_id: own.member_id,
+        cluster_id: own.cluster_id,
+        bootstrap: founders.map_or(Bootstrap::Join, |members| Bootstrap::New { members }),
+        peers: bootstrap::peers_of(&known, own.member_id),
+        initialized: true,
+        founded,
+    })
+}
+
+/// The configuration of a founding by these nonces, which make up the token, and so all ids.
+fn founding(pod: &Pod, config: &Config, founders: &[Nonce]) -> Config {
+    let pods = (0..).zip(founders).map(|(ordinal, _)| (pod.set.pod(ordinal), vec![pod.set.url(ordinal).to_string()]));
+    let nonces: Vec<String> = founders.iter().map(Nonce::to_string).collect();
+    Config { initial_cluster: pods.collect(), initial_cluster_token: nonces.join(" "), ..config.clone() }
+}
+
+fn cluster_of(founders: &[Member]) -> ClusterId {
+    cluster_id(&founders.iter().map(|member| member.id).collect::<Vec<_>>())
+}
+
+fn announce(lobby: &Lobby, report: Report) {
+    lobby.answer(ext::encode(&MemberReport { pod: Some(report), ..MemberReport::without_cluster(JOINING) }));
+}
+
+/// A pod with an empty volume.
+struct Empty<'a> {
+    pod: &'a Pod,
+    config: &'a Config,
+    /// The backup that was downloaded last, and the record of a founding from it.
+    prepared: Option<(Record, Prepared)>,
+}
+
+/// The result of a round.
+enum Next {
+    /// `None`: a backup was restored, and the volume now has a member.
+    Start(Option<Identity>),
+    Again,
+    RenewNonce,
+    Wait(Notice),
+    /// The repository cannot be used.
+    Retry(Notice),
+}
+
+impl Empty<'_> {
+    async fn run(mut self, lobby: &Lobby) -> Result<Option<Identity>, Failure> {
+        let pod = self.pod;
+        let mut nonce = pod.volume.nonce().map_or_else(|| pod.volume.renew_nonce(), Ok)?;
+        let mut notices = Notices::new(CANNOT_START);
+        // An interrupted first start leaves an empty store, which a restore would take for data.
+        if pod.volume.disk.exists(&pod.volume.layout.store()).unwrap_or(false) {
+            pod.volume.change(|disk| disk.remove_dir_all(&pod.volume.layout.member))?;
+        }
+        loop {
+            announce(lobby, Report::Empty { nonce });
+            let next = match pod.observe(0).await {
+                Ok(round) => self.step(nonce, round).await,
+                Err(error) => Next::Wait(messages::api(&pod.set, &error)),
+            };
+            match next {
+                Next::Start(identity) => return Ok(identity),
+                Next::Again => {}
+                Next::RenewNonce => nonce = pod.volume.renew_nonce()?,
+                Next::Wait((reason, remedy)) => {
+                    notices.tell(reason, remedy);
+                    tokio::time::sleep(if notices.has_told() { PAUSE.1 } else { PAUSE.0 }).await;
+                }
+                Next::Retry((reason, remedy)) => {
+                    notices.tell_now(reason, remedy);
+                    tokio::time::sleep(RESTORE_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    async fn step(&mut self, nonce: Nonce, mut round: Round) -> Next {
+        let pod = self.pod;
+        let mut decision = start::decide(pod.set.ordinal, nonce, &round.seen);
+        if matches!(decision, Start::Propose { .. }) {
+            // Pods that are being scaled away have data, too.
+            round.seen.reports = pod.ask(MAX_PODS).await.reports;
+            decision = start::decide(pod.set.ordinal, nonce, &round.seen);
+        }
+        match decision {
+            Start::Propose { founders, lost } => self.propose(founders, lost, &round).await,
+            Start::Found { record, is_late } => match self.found(&record).await {
+                Ok(identity) => Next::Start(identity),
+                Err(error) if is_late => {
+                    tracing::warn!(error, "cannot start as a founder; this pod joins the others instead");
+                    Next::RenewNonce
+                }
+                Err(error) => Next::Retry(messages::repository(&error)),
+            },
+            Start::Join { cluster, members } => {
+                tracing::info!(cluster_id = hex_id(cluster), "joining the cluster as a learner");
+                let peer = |member: &dolmen_statefulset::Member| {
+                    let ordinal = member.ordinal.filter(|ordinal| *ordinal < MAX_PODS && member.id != nonce)?;
+                    Some(PeerAddress { id: member.id, urls: vec![pod.set.url(ordinal).to_string()] })
+                };
+                Next::Start(Some(Identity {
+                    member_id: nonce,
+                    cluster_id: cluster,
+                    bootstrap: Bootstrap::Join,
+                    peers: members.iter().filter_map(peer).collect(),
+                    initialized: false,
+                    founded: None,
+                }))
+            }
+            Start::RenewNonce => Next::RenewNonce,
+            Start::Wait(wait) => Next::Wait(messages::wait(&pod.set, &wait, &round)),
+        }
+    }
+
+    /// Writes the record of a new cluster, from a backup if there is one.
+    async fn propose(&mut self, founders: Vec<Nonce>, lost: Option<ClusterId>, round: &Round) -> Next {
+        let (pod, pods) = (self.pod, round.seen.replicas);
+        let config = founding(pod, self.config, &founders);
+        let record = match self.prepared.as_ref().filter(|(record, _)| record.founders == founders) {
+            Some((record, _)) => record.clone(),
+            None => {
+                // It has the file that the next one is written to.
+                self.prepared = None;
+                match (restore::prepare(&config, None).await, lost) {
+                    (Err(error), _) => return Next::Retry(messages::repository(&error)),
+                    (Ok(None), Some(lost)) => return Next::Retry(messages::all_lost(&pod.set, self.config, lost)),
+                    (Ok(None), None) => {
+                        let cluster = cluster_of(&bootstrap::founders(&config));
+                        Record { cluster, founders, restore_token: None, pods }
+                    }
+                    (Ok(Some(prepared)), _) => {
+                        let restore_token = Some(prepared.token.to_string());
+                        self.prepared =
+                            Some((Record { cluster: prepared.cluster_id, founders, restore_token, pods }, prepared));
+                        // The answers of the pods are as old as the download is long.
+                        return Next::Again;
+                    }
+                }
+            }
+        };
+        match pod.api.write_record(&round.map, Some(&record)).await {
+            Ok(()) => Next::Again,
+            Err(error) => Next::Wait(messages::api(&pod.set, &error)),
+        }
+    }
+
+    /// Starts as a founder of `record`.
+    async fn found(&mut self, record: &Record) -> Result<Option<Identity>, String> {
+        let config = founding(self.pod, self.config, &record.founders);
+        let differs = "the other founders have another --statefulset-peer-url, or read another backup";
+        tracing::info!(cluster_id = hex_id(record.cluster), members = record.founders.len(), "founding a cluster");
+        let Some(token) = &record.restore_token else {
+            let members = bootstrap::founders(&config);
+            if cluster_of(&members) != record.cluster {
+                return Err(differs.to_owned());
+            }
+            let own = member_id(&[self.pod.set.url(self.pod.set.ordinal).to_string()], &config.initial_cluster_token);
+            return Ok(Some(Identity {
+                member_id: own,
+                cluster_id: record.cluster,
+                peers: bootstrap::peers_of(&members, own),
+                bootstrap: Bootstrap::New { members },
+                initialized: false,
+                founded: Some(FIRST_REVISION),
+            }));
+        };
+        let prepared = match self.prepared.take().filter(|(_, prepared)| prepared.cluster_id == record.cluster) {
+            Some((_, prepared)) => Some(prepared),
+            None => restore::prepare(&config, Some(token.parse().map_err(|error| error_chain(&error))?)).await?,
+        };
+        let prepared = prepared.ok_or("the other founders restore a backup, but this pod has no --restore-from")?;
+        if prepared.cluster_id != record.cluster {
+            return Err(differs.to_owned());
+        }
+        prepared.install_in_background().await.map(|()| None)
+    }
+}

@@ -1,0 +1,181 @@
+//! `--statefulset`: pods found, grow, shrink and heal their cluster, and refuse where that could lose data.
+
+use dolmen_harness::process::READY;
+use serde_json::{Value, json};
+
+use crate::pods::{CA, Pods, RECORD};
+
+/// Three voters with the key `first`.
+fn three(mut pods: Pods) -> Pods {
+    pods.start(0..3);
+    pods.voters(3);
+    pods.put(0, "first");
+    pods
+}
+
+#[test]
+fn the_members_follow_the_replica_count() {
+    let mut pods = Pods::new(1);
+    pods.start([0]);
+    let founder = pods.voters(1);
+    pods.put(0, "first");
+    pods.scale(3);
+    pods.start([1, 2]);
+    let grown = pods.voters(3);
+    assert_eq!(pods.keys(2), ["first"]);
+
+    // The leader is among those that go.
+    assert!(pods.ctl(0, &["move-leader", &format!("{:x}", grown[2])]).status.success());
+    pods.scale(1);
+    [1, 2].into_iter().for_each(|ordinal| pods.process(ordinal).terminate());
+    [1, 2].into_iter().for_each(|ordinal| pods.wait_for_exit(ordinal));
+    assert_eq!(pods.voters(1), founder);
+    pods.put(0, "second");
+
+    pods.scale(0);
+    pods.process(0).terminate();
+    pods.wait_for_exit(0);
+    pods.scale(2);
+    pods.start([0, 1]);
+    let again = pods.voters(2);
+    assert!(again[0] == founder[0] && again[1] != grown[1], "the old volume of pod 1 joins as a new member");
+    assert!(pods.volume(1).join("statefulset/removed/member/wal").is_dir());
+    assert_eq!(pods.keys(1), ["first", "second"]);
+}
+
+#[test]
+fn a_lost_volume_is_replaced_under_a_new_ca_and_a_lost_record_is_written_again() {
+    let mut pods = three(Pods::new(3));
+    let (before, ca) = (pods.voters(3), pods.data(CA));
+    assert!(!pods.volume(0).join("statefulset/nonce").exists());
+    [RECORD, CA].into_iter().for_each(|path| pods.edit(path, |object| object["data"] = Value::Null));
+    pods.wipe([0]);
+    pods.start([0]);
+    let after = pods.voters(3);
+    assert!(after[0] != before[0] && after[1..] == before[1..]);
+    assert!(pods.data(RECORD)["record"].is_string() && pods.data(CA)["ca.crt"] != ca["ca.crt"]);
+    assert_eq!(pods.keys(0), ["first"]);
+
+    // A restart needs no API.
+    for ordinal in 0..3 {
+        pods.process(ordinal).kill();
+    }
+    pods.objects.lock().clear();
+    pods.start(0..3);
+    assert_eq!(pods.voters(3), after);
+}
+
+#[test]
+fn the_survivor_of_a_lost_quorum_waits_for_the_operator() {
+    let mut pods = three(Pods::new(3));
+    assert_eq!(pods.keys(1), ["first"]);
+    pods.wipe([0, 2]);
+    pods.start([0, 2]);
+    pods.refuses(0, "the pods with data have no leader of this cluster: db-1");
+    pods.refuses(1, "db-1 has the newest data");
+    pods.follow_remedy(1);
+    pods.voters(3);
+    assert_eq!(pods.keys(0), ["first"]);
+    assert_eq!(pods.data(RECORD)["rescue"], Value::Null);
+}
+
+#[test]
+fn no_cluster_is_founded_beside_a_silent_pod_or_over_a_lost_one() {
+    let mut pods = Pods::new(2);
+    pods.start([0]);
+    pods.refuses(0, "do not answer: db-1");
+    pods.start([1]);
+    pods.voters(2);
+    pods.put(0, "first");
+
+    pods.process(1).kill();
+    pods.wipe([0]);
+    pods.scale(1);
+    pods.start([0]);
+    pods.refuses(0, "scale statefulset db --replicas=2");
+
+    let kept = pods.scratch.path().join("kept");
+    std::fs::rename(pods.volume(1), &kept).expect("a volume");
+    pods.scale(2);
+    pods.start([1]);
+    pods.refuses(0, "are lost, and --restore-from is not set");
+    pods.follow_remedy(0);
+    pods.voters(2);
+    assert!(pods.keys(0).is_empty());
+
+    pods.wipe([1]);
+    std::fs::rename(&kept, pods.volume(1)).expect("a volume");
+    pods.start([1]);
+    pods.refuses(1, "but the cluster record names");
+    assert!(pods.volume(1).join("member/wal").is_dir());
+}
+
+#[test]
+fn all_volumes_are_restored_from_the_repository_once_it_can_be_read() {
+    let mut pods = Pods::new(3);
+    let repository = pods.scratch.path().join("backups");
+    pods.flags = ["backup-repo", "restore-from"].map(|flag| format!("--{flag}={}", repository.display())).into();
+    let mut pods = three(pods);
+    for (round, key) in ["second", "third"].into_iter().enumerate() {
+        pods.put(0, key);
+        pods.until("a backup", || pods.ctl(0, &["backup", "now"]).status.success());
+        pods.wipe(0..3);
+        let away = repository.with_extension("away");
+        if round == 0 {
+            std::fs::rename(&repository, &away).expect("a repository");
+            pods.start(0..3);
+            pods.refuses(0, "--restore-from has no backup");
+            std::fs::rename(&away, &repository).expect("a repository");
+        } else {
+            pods.start(0..3);
+        }
+        pods.voters(3);
+    }
+    assert_eq!(pods.keys(2), ["first", "second", "third"]);
+}
+
+#[test]
+fn a_member_stays_while_its_exit_would_cost_the_quorum() {
+    let mut pods = three(Pods::new(3));
+    pods.process(0).kill();
+    pods.process(2).terminate();
+    pods.until_it_says(2, "the others have a quorum without it");
+    pods.put(1, "second");
+    pods.start([0]);
+    pods.wait_for_exit(2);
+    assert_eq!(pods.keys(0), ["first", "second"]);
+}
+
+#[test]
+fn a_damaged_volume_is_left_as_it_is() {
+    let mut pods = Pods::new(1);
+    pods.start([0]);
+    pods.put(0, "first");
+    pods.scale(0);
+    pods.process(0).terminate();
+    pods.wait_for_exit(0);
+    std::fs::remove_dir_all(pods.volume(0).join("member/wal")).expect("a log");
+    pods.edit(RECORD, |map| map["data"] = json!({}));
+    pods.scale(1);
+    pods.start([0]);
+    pods.refuses(0, "no log begins");
+    assert!(pods.volume(0).join("member/store").is_dir() && pods.data(RECORD) == json!({}));
+}
+
+#[test]
+fn clients_are_served_only_with_the_initial_users() {
+    let mut pods = Pods::new(3);
+    let users = pods.scratch.path().join("users");
+    std::fs::create_dir(&users).expect("a folder");
+    for (file, text) in [("root", "r\n"), ("app", "a"), ("app.prefix", "/app/"), ("all", "b")] {
+        std::fs::write(users.join(file), text).expect("writes");
+    }
+    pods.flags = vec![format!("--initial-users={}", users.display()), "--bcrypt-cost=4".into()];
+    pods.start(0..3);
+    (0..3).for_each(|ordinal| pods.until_it_says(ordinal, READY));
+    let may = |words: &[&str]| pods.ctl(1, words).status.success();
+    assert!(!may(&["put", "/app/a", "v"]));
+    pods.until("a put", || may(&["--user=app:a", "put", "/app/a", "v"]));
+    assert!(!may(&["--user=app:a", "put", "/app0", "v"]) && may(&["--user=all:b", "put", "/app0", "v"]));
+    assert!(!may(&["--user=all:b", "user", "list"]) && may(&["--user=root:r", "user", "list"]));
+}
