@@ -80,7 +80,7 @@ const CRATES: &[Crate] = &[
     edge("backup", &["types", "env", "bolt", "mvcc", "lease", "machine", "tls", "cli", "datadir"]),
     edge("utl", &["types", "env", "proto", "bolt", "wal", "mvcc", "backup", "cli", "datadir"]),
     edge("admin", &["types", "proto", "bolt", "client"]),
-    edge("ctl", &["admin", "types", "proto", "cli", "client", "utl"]),
+    edge("ctl", &["admin", "backup", "types", "proto", "cli", "client", "utl"]),
     edge(
         "server",
         &[

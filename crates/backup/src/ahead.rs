@@ -12,6 +12,9 @@ pub(crate) fn ahead<T: Copy + Sync, R: Send, E>(
     work: impl Fn(T) -> R + Sync,
     mut visit: impl FnMut(T, R) -> Result<(), E>,
 ) -> Result<(), E> {
+    if let [only] = *items {
+        return visit(only, work(only));
+    }
     let (threads, work) = (THREADS.min(items.len()), &work);
     std::thread::scope(|scope| {
         // The threads take turns, each with its own channel, which keeps the results in order.

@@ -39,6 +39,8 @@ pub struct Archive {
     pending: Option<Pending>,
     /// The tables as last written by this writer.
     tables: Option<Tables>,
+    /// See [`Archive::before_stop`].
+    is_stopping: bool,
     /// Size limit of a segment, in bytes of rows.
     full: usize,
     /// The last segments written by this writer.
@@ -90,7 +92,17 @@ impl Archive {
             }
         }
         let mark = catalog.segments().last().map_or_else(Position::default, Segment::position);
-        Ok(Self { generation, at, index, pending: None, tables: None, full: FULL, own: VecDeque::new(), mark })
+        Ok(Self {
+            generation,
+            at,
+            index,
+            pending: None,
+            tables: None,
+            is_stopping: false,
+            full: FULL,
+            own: VecDeque::new(),
+            mark,
+        })
     }
 
     /// Whether everything that this writer has archived recently can still be restored.
@@ -116,6 +128,12 @@ impl Archive {
     #[must_use]
     pub fn with_segments_of(self, bytes: usize) -> Self {
         Self { full: bytes, ..self }
+    }
+
+    /// Makes the next write record the raft index, even if no key or table has changed. After its restart, the member only
+    /// knows the changes of tables since that index, and the archive must show that there were none in between.
+    pub fn before_stop(&mut self) {
+        self.is_stopping = true;
     }
 
     /// The last revision that is completely in the repository.
@@ -167,7 +185,7 @@ impl Archive {
             return Err(gone(part.next.main));
         }
         let changed = self.changed(source)?;
-        if end > self.at || changed.any {
+        if end > self.at || changed.any || self.is_stopping && moment.index > self.index {
             self.put(repository, part, end, &moment, &changed, &mut written)?;
             (self.tables, self.index) = (Some(source.tables().clone()), moment.index);
         }

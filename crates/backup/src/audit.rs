@@ -8,13 +8,16 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 
 use bytes::Bytes;
 
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, place_of};
 use crate::chunk::{self, Name};
-use crate::manifest;
+use crate::manifest::{self, ChunkRef};
 use crate::objects::{Listed, batches};
 use crate::repository::{Finding, Repository};
 use crate::segment::{Links, Segment};
 use crate::{Base, Error, Progress, encrypt};
+
+/// Some generations of a repository; `None` means all.
+pub(crate) type Generations<'g> = Option<&'g BTreeSet<u64>>;
 
 /// The result of an audit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,16 +30,24 @@ pub struct Audit {
 }
 
 impl Repository {
-    /// Total size of the objects that [`Repository::audit`] reads, in bytes.
-    ///
-    /// # Errors
-    /// Errors of the object store.
-    pub fn size(&self) -> Result<u64, Error> {
-        let mut bytes = 0;
-        for folder in FOLDERS {
-            bytes += self.objects.list(folder)?.iter().map(|object| object.bytes).sum::<u64>();
+    /// The chunks and segments of some generations, or all that there are.
+    pub(crate) fn stored(&self, only: Generations<'_>) -> Result<Vec<Listed>, Error> {
+        let (mut chunks, mut segments) = (self.objects.list("chunk")?, self.objects.list("log")?);
+        if let Some(only) = only {
+            let mut needed = HashSet::new();
+            for base in self.bases()?.0.iter().filter(|base| only.contains(&base.generation)) {
+                match self.needed_by(base) {
+                    Ok(chunks) => needed.extend(chunks.iter().map(ChunkRef::object)),
+                    // The audit reads the list again, and reports it.
+                    Err(error) if error.is_damage() => {}
+                    Err(error) => return Err(error),
+                }
+            }
+            chunks.retain(|chunk| needed.contains(&chunk.name));
+            segments.retain(|one| Segment::parse(&one.name, one.bytes).is_some_and(|it| only.contains(&it.generation)));
         }
-        Ok(bytes)
+        chunks.append(&mut segments);
+        Ok(chunks)
     }
 
     /// Reads every object, and reports those that are damaged or missing. `progress` gets the number of bytes as stored.
@@ -59,10 +70,7 @@ impl Repository {
         known: &[Finding],
         progress: &Progress<'_>,
     ) -> Result<Audit, Error> {
-        let mut listed = Vec::new();
-        for folder in FOLDERS {
-            listed.extend(self.objects.list(folder)?);
-        }
+        let mut listed = self.stored(None)?;
         let known: HashSet<&str> = known.iter().map(|finding| finding.object.as_str()).collect();
         let total: u64 = listed.iter().map(|object| object.bytes).sum();
         let parts = total.div_ceil(most_bytes).max(1);
@@ -73,8 +81,19 @@ impl Repository {
             at += object.bytes;
             is_in || known.contains(object.name.as_str())
         });
+        self.audit_of(&listed, None, progress)
+    }
+
+    /// Reads the listed objects, and looks for what is missing in some generations, or in all.
+    pub(crate) fn audit_of(
+        &self,
+        listed: &[Listed],
+        only: Generations<'_>,
+        progress: &Progress<'_>,
+    ) -> Result<Audit, Error> {
+        let is_meant = |generation: u64| only.is_none_or(|only| only.contains(&generation));
         let (mut audit, mut afters) = (Audit::default(), HashMap::new());
-        for some in batches(&listed, |object| object.bytes) {
+        for some in batches(listed, |object| object.bytes) {
             let names: Vec<String> = some.iter().map(|object| object.name.clone()).collect();
             for (object, stored) in some.iter().zip(self.objects.get_all(&names, chunk::MAX_LEN)) {
                 progress(object.bytes);
@@ -92,14 +111,17 @@ impl Repository {
         let damaged: HashSet<Name> =
             audit.findings.iter().filter_map(|finding| manifest::chunk_of(&finding.object)).collect();
         // The order matters: segments that are pruned in the meantime are not considered missing.
-        let segments = self.segments()?;
-        let (bases, findings) = self.bases()?;
-        audit.findings.extend(findings);
+        let mut segments = self.segments()?;
+        let (mut bases, findings) = self.bases()?;
+        segments.retain(|segment| is_meant(segment.generation));
+        bases.retain(|base| is_meant(base.generation));
+        audit.findings.extend(findings.into_iter().filter(|one| place_of(one).is_none_or(|(of, _)| is_meant(of))));
         let catalog = Catalog::new(bases.clone(), segments);
         let what = || "cannot be restored: no base leads to it, as something is missing before it".into();
         audit.findings.extend(catalog.cut_off().map(|segment| Finding { object: segment.object(), what: what() }));
         audit.findings.extend(lost(&catalog));
-        audit.findings.extend(self.claims()?.into_iter().filter_map(|claim| claim.record.err()));
+        let claims = self.claims()?.into_iter().filter(|claim| is_meant(claim.generation));
+        audit.findings.extend(claims.filter_map(|claim| claim.record.err()));
         audit.findings.extend(broken_links(&catalog, &afters));
         for base in bases {
             let needed = match self.needed_by(&base) {
@@ -171,10 +193,7 @@ fn lost(catalog: &Catalog) -> Option<Finding> {
     Some(Finding { object: "log".into(), what })
 }
 
-/// Where objects are that hold something.
-const FOLDERS: [&str; 2] = ["chunk", "log"];
-
-/// Like [`ChunkRef::check`](manifest::ChunkRef::check), if only the name is known.
+/// Like [`ChunkRef::check`], if only the name is known.
 fn check_chunk(object: &str, name: Name, stored: &[u8]) -> Result<(), Error> {
     if object.ends_with(encrypt::SUFFIX) {
         return encrypt::check(object, stored).map(drop);

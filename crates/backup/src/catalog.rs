@@ -149,17 +149,16 @@ impl Catalog {
         Some(Finding { object: first.object(), what })
     }
 
-    /// The same state, reached from an earlier base, if `error` is about damage of the current one.
-    pub fn detour(&self, point: &Point, error: &Error) -> Option<Point> {
-        let (Error::Missing { object } | Error::Damaged { object, .. }) = error else { return None };
-        if object.starts_with("log/") {
-            // Earlier bases need this segment as well.
-            return None;
-        }
-        let at = self.bases.iter().position(|base| base.id == point.base.id)?;
-        let mut before = self.bases[..at].iter().rev().filter(|base| base.generation == point.base.generation);
-        let other = before.find_map(|base| self.through(base, point.revision, point.index))?;
-        Some(Point { uncertain: point.uncertain, ..other })
+    /// Other ways to a state that `error` has kept from being read, best first: from earlier bases, and for the commit of a
+    /// revision, from a base of that very revision, which may have later users and leases.
+    pub(crate) fn detours(&self, point: &Point, error: &Error) -> Vec<Point> {
+        let own = self.bases.iter().filter(|base| base.generation == point.base.generation).collect::<Vec<_>>();
+        let Some(at) = own.iter().position(|base| base.id == point.base.id) else { return Vec::new() };
+        // Earlier bases need the same part of the archive.
+        let earlier = own[..at].iter().rev().filter(|_| !matches!(error, Error::Incomplete { .. }));
+        let later = own[at + 1..].iter().filter(|base| point.index == 0 && base.revision == point.revision);
+        let others = earlier.chain(later).filter_map(|base| self.through(base, point.revision, point.index));
+        others.map(|other| Point { uncertain: point.uncertain, ..other }).collect()
     }
 
     /// The time of the newest state, in milliseconds since 1970.
@@ -228,7 +227,10 @@ impl Catalog {
         let ends: Vec<_> = self.bases.iter().map(|base| (base, self.chain(base).end)).collect();
         self.segments.iter().filter(move |segment| {
             let mut before = ends.iter().filter(|(base, _)| segment.leads_on_from(base)).peekable();
-            before.peek().is_some() && before.all(|(_, end)| segment.end > *end)
+            // A new writer begins with the tables, even if a base has that very state.
+            let repeats_base =
+                segment.from == segment.end && self.bases.iter().any(|base| base.position() == segment.position());
+            !repeats_base && before.peek().is_some() && before.all(|(_, end)| segment.end > *end)
         })
     }
 
@@ -309,7 +311,9 @@ impl Catalog {
     /// The base that leads to a time; the last revision that is known to have been made before it, with its time; and the
     /// segments after that.
     pub(crate) fn around(&self, time_ms: u64) -> Result<(&Base, Mark, Vec<&Segment>), Error> {
-        for base in self.bases.iter().rev().filter(|base| base.time_ms <= time_ms) {
+        // A segment that fills a gap may have been written after the newest state, but does not extend the timeline.
+        let is_covered = time_ms <= self.last_ms();
+        for base in self.bases.iter().rev().filter(|base| is_covered && base.time_ms <= time_ms) {
             let mut segments = self.chain(base).segments;
             if let Some(at) = segments.iter().position(|segment| segment.time_ms >= time_ms) {
                 let later = segments.split_off(at);
@@ -323,9 +327,10 @@ impl Catalog {
     /// `is_after` returns whether a pair of revision and time is after the requested state.
     fn no_point(&self, wanted: String, is_after: impl Fn((i64, u64)) -> bool) -> Error {
         let bases = self.bases.iter().map(|base| (base.revision, base.time_ms));
+        let last_ms = self.last_ms();
         let ends = self.bases.iter().filter_map(|base| {
             let chain = self.chain(base);
-            Some((chain.end.main - 1, chain.segments.last()?.time_ms))
+            Some((chain.end.main - 1, chain.segments.last()?.time_ms.min(last_ms)))
         });
         let (after, before): (Vec<_>, Vec<_>) = bases.chain(ends).partition(|point| is_after(*point));
         let told = |(revision, time): (i64, u64)| format!("revision {revision} of {}", rfc3339(time));
@@ -348,7 +353,7 @@ impl Catalog {
 }
 
 /// The generation and revision of the base that a finding is about.
-fn place_of(finding: &Finding) -> Option<(u64, i64)> {
+pub(crate) fn place_of(finding: &Finding) -> Option<(u64, i64)> {
     manifest::place_of(manifest::id_of(&finding.object)?)
 }
 
@@ -466,17 +471,31 @@ mod tests {
         let catalog = Catalog::new(bases.to_vec(), segments);
         let latest = catalog.latest().expect("there is a base");
         let damaged = |object: &str| Error::damaged(object, "is not what was written");
-        let other = catalog.detour(&latest, &damaged("chunk/00/ff")).expect("by way of the first");
+        let [other] = &catalog.detours(&latest, &damaged("chunk/00/ff"))[..] else { panic!("by way of the first") };
         assert_eq!((other.base.revision, other.revision, other.segments.len()), (10, 40, 3));
-        assert_eq!(catalog.detour(&other, &damaged("chunk/00/ff")), None);
-        let last = damaged(&latest.segments[1].object());
-        assert_eq!((catalog.detour(&latest, &last), latest.before(&last)), (None, Some(30)));
+        assert_eq!(catalog.detours(other, &damaged("chunk/00/ff")), []);
+        assert_eq!(latest.before(&damaged(&latest.segments[1].object())), Some(30));
+        assert_eq!(catalog.detours(&latest, &Error::Incomplete { what: String::new(), last_good: Some(30) }), []);
         assert_eq!(latest.before(&damaged("chunk/00/ff")), None);
         assert_eq!(catalog.gap(), None);
         let torn =
             Catalog::new(bases.to_vec(), vec![segment(26, 30, 2, 40), segment(32, 33, 2, 45), segment(34, 40, 2, 50)]);
         let gap = torn.gap().expect("revision 31 is missing");
         assert!(gap.what.starts_with("and 1 segments behind it"), "{gap}");
+    }
+
+    #[test]
+    fn tables_that_repeat_a_base_after_a_gap_are_no_loss() {
+        let with = |segment| Catalog::new(vec![base(10, 2, 20), base(25, 2, 35)], vec![segment]).gap();
+        assert_eq!(with(segment(26, 25, 2, 35)), None);
+        assert!(with(segment(21, 25, 2, 35)).is_some() && with(segment(26, 25, 2, 34)).is_some());
+    }
+
+    #[test]
+    fn a_gap_that_is_filled_late_does_not_cover_later_times() {
+        let late = Segment { time_ms: 50_000, ..segment(11, 25, 2, 35) };
+        let catalog = Catalog::new(vec![base(10, 2, 20), base(25, 2, 35)], vec![late]);
+        assert!(catalog.around(35_000).is_ok() && catalog.around(35_001).is_err());
     }
 
     #[test]

@@ -117,7 +117,7 @@ impl Repository {
             let name = record::object(claim.generation, claim.id);
             match &claim.record {
                 _ if other.is_some_and(|other| other.id == claim.id && other.record.is_ok()) => {}
-                Ok(record) => to.write_note(&name, record)?,
+                Ok(record) => to.objects.write_note(&name, record)?,
                 // The name alone keeps the timeline's id.
                 Err(_) => to.objects.put(&name, Bytes::new())?,
             }

@@ -1,5 +1,5 @@
-//! The object store of a repository in a directory. [`LocalFileSystem`] reads, lists and deletes. Writing is done here,
-//! because that library leaves the modes of new files to the umask.
+//! The object store of a repository in a directory. [`LocalFileSystem`] reads and deletes. Writing is done here, because
+//! that library leaves the modes of new files to the umask; and listing, because it resolves the whole path of each file anew.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -7,7 +7,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
-use futures_util::stream::BoxStream;
+use futures_util::stream::{self, BoxStream, StreamExt};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as Name;
 use object_store::{
@@ -19,8 +19,12 @@ use rustix::io::Errno;
 
 use crate::access::{Access, is_unsupported, sync_directory};
 
+/// How many folders deep a listing goes: more than a site has. This ends a loop of symbolic links.
+const MAX_DEPTH: usize = 3;
+
 #[derive(Debug)]
 pub(crate) struct Directory {
+    root: PathBuf,
     files: LocalFileSystem,
     access: Access,
 }
@@ -29,7 +33,53 @@ impl Directory {
     /// Opens an existing directory.
     pub(crate) fn open(root: &Path) -> io::Result<Self> {
         let files = LocalFileSystem::new_with_prefix(root).map_err(io::Error::other)?;
-        Ok(Self { files: files.with_fsync(true), access: Access::of(root)? })
+        Ok(Self { root: root.to_owned(), files: files.with_fsync(true), access: Access::of(root)? })
+    }
+
+    /// The files and folders directly in a folder, which need not exist. Follows symbolic links.
+    fn entries(&self, folder: &Name) -> Result<ListResult> {
+        let path = self.root.join(folder.as_ref());
+        let failed = |error: io::Error| Error::Generic {
+            store: "LocalFileSystem",
+            source: format!("cannot list {}: {error}", path.display()).into(),
+        };
+        let (mut common_prefixes, mut objects) = (Vec::new(), Vec::new());
+        for entry in if_there(fs::read_dir(&path)).map_err(failed)?.into_iter().flatten() {
+            let entry = entry.map_err(failed)?;
+            let name = entry.file_name().into_string().ok().filter(|name| !is_temporary(name));
+            // What is no name of an object is not ours.
+            let Some(location) = name.and_then(|name| Name::parse(format!("{folder}/{name}")).ok()) else { continue };
+            let metadata = match if_there(entry.metadata()).map_err(failed)? {
+                Some(link) if link.is_symlink() => fs::metadata(entry.path()).ok(),
+                metadata => metadata,
+            };
+            match metadata {
+                Some(metadata) if metadata.is_dir() => common_prefixes.push(location),
+                Some(metadata) if metadata.is_file() => {
+                    let last_modified = metadata.modified().map_err(failed)?.into();
+                    objects.push(ObjectMeta {
+                        location,
+                        last_modified,
+                        size: metadata.len(),
+                        e_tag: None,
+                        version: None,
+                    });
+                }
+                Some(_) | None => {}
+            }
+        }
+        Ok(ListResult { common_prefixes, objects, extensions: http::Extensions::new() })
+    }
+
+    /// The files below a folder, down to [`MAX_DEPTH`].
+    fn walk(&self, folder: Name) -> Result<Vec<ObjectMeta>> {
+        let (mut folders, mut found) = (vec![folder], Vec::new());
+        while let Some(folder) = folders.pop() {
+            let ListResult { common_prefixes, objects, .. } = self.entries(&folder)?;
+            folders.extend(common_prefixes.into_iter().filter(|below| below.parts().count() <= MAX_DEPTH));
+            found.extend(objects);
+        }
+        Ok(found)
     }
 
     fn unsupported(&self, operation: &str) -> Error {
@@ -64,7 +114,11 @@ impl ObjectStore for Directory {
                 source: format!("cannot write {}: {error}", path.display()).into(),
             }),
         };
-        tokio::task::spawn_blocking(write).await?
+        // As the library does for its operations.
+        match tokio::runtime::Handle::try_current() {
+            Ok(runtime) => runtime.spawn_blocking(write).await?,
+            Err(_) => write(),
+        }
     }
 
     async fn put_multipart_opts(&self, _: &Name, _: PutMultipartOptions) -> Result<Box<dyn MultipartUpload>> {
@@ -80,15 +134,26 @@ impl ObjectStore for Directory {
     }
 
     fn list(&self, prefix: Option<&Name>) -> BoxStream<'static, Result<ObjectMeta>> {
-        self.files.list(prefix)
+        match self.walk(prefix.cloned().unwrap_or_default()) {
+            Ok(found) => stream::iter(found).map(Ok).boxed(),
+            Err(error) => stream::iter([Err(error)]).boxed(),
+        }
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Name>) -> Result<ListResult> {
-        self.files.list_with_delimiter(prefix).await
+        self.entries(&prefix.cloned().unwrap_or_default())
     }
 
     async fn copy_opts(&self, _: &Name, _: &Name, _: CopyOptions) -> Result<()> {
         Err(self.unsupported("copy"))
+    }
+}
+
+/// `None` for what does not exist, or no longer does.
+fn if_there<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),
+        result => result.map(Some),
     }
 }
 
@@ -150,7 +215,13 @@ fn write(access: Access, path: &Path, payload: &PutPayload, publish: Publish) ->
     published
 }
 
-/// Creates `<path>#<number>`, a name that [`LocalFileSystem`] leaves out of listings.
+/// Whether a name is one that [`create_temporary`] gives.
+fn is_temporary(name: &str) -> bool {
+    name.split_once('#')
+        .is_some_and(|(_, number)| !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit()))
+}
+
+/// Creates `<path>#<number>`, a name that listings leave out.
 fn create_temporary(access: Access, path: &Path) -> io::Result<(File, PathBuf)> {
     for number in 1..=u32::MAX {
         let mut temporary = path.as_os_str().to_owned();
@@ -166,6 +237,29 @@ fn create_temporary(access: Access, path: &Path) -> io::Result<(File, PathBuf)> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_listing_follows_links_and_leaves_out_what_is_no_object() {
+        let root = tempfile::tempdir().expect("a directory");
+        let at = |name: &str| root.path().join(name);
+        fs::create_dir_all(at("elsewhere/00")).expect("made");
+        for name in ["elsewhere/00/ff", "elsewhere/00/fe#1", "elsewhere/bad\nname", "file"] {
+            fs::write(at(name), "123").expect("written");
+        }
+        for (target, link) in [("elsewhere", "chunk"), ("nothing", "chunk/broken"), ("loop", "loop")] {
+            std::os::unix::fs::symlink(at(target), at(link)).expect("linked");
+        }
+        let directory = Directory::open(root.path()).expect("it exists");
+        let list = |folder: &str| {
+            let found = directory.walk(folder.into()).expect("readable");
+            found.into_iter().map(|object| (object.location.to_string(), object.size)).collect::<Vec<_>>()
+        };
+        assert_eq!(list("chunk"), [("chunk/00/ff".to_owned(), 3)]);
+        assert_eq!([list("log"), list("file")], [[], []]);
+        assert_eq!(directory.entries(&Name::default()).expect("readable").common_prefixes.len(), 2);
+        std::os::unix::fs::symlink(at("chunk"), at("chunk/again")).expect("linked");
+        assert!(list("chunk").len() <= MAX_DEPTH);
+    }
 
     #[test]
     fn files_are_created_without_hard_links() {

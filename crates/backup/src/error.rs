@@ -1,6 +1,7 @@
 //! Errors of backup repositories.
 
 use std::io;
+use std::path::PathBuf;
 
 use crate::without_keys;
 
@@ -74,6 +75,8 @@ pub enum Error {
     Source(#[source] io::Error),
     #[error("cannot write the snapshot")]
     Export(#[source] io::Error),
+    #[error("cannot write by way of {}", folder.display())]
+    Temporary { folder: PathBuf, source: io::Error },
     #[error("no thread for the repository's requests")]
     Thread(#[source] io::Error),
 }

@@ -117,6 +117,6 @@ impl Repository {
             let of_parent = rescued.and_then(|of| claim_of(claims, of)?.record.as_ref().ok());
             record.practice = of_parent.is_some_and(|parent| parent.practice);
         }
-        self.write_note(&record::object(generation, timeline.id), &record)
+        self.objects.write_note(&record::object(generation, timeline.id), &record)
     }
 }

@@ -49,9 +49,11 @@ mod audit;
 mod catalog;
 mod chunk;
 mod cloud;
+pub mod command_line;
 mod copy;
 mod directory;
 mod drills;
+mod driver;
 mod encrypt;
 mod error;
 mod export;
@@ -93,7 +95,7 @@ pub use encrypt::Identities;
 pub use error::Error;
 pub use export::Exported;
 pub use live::Live;
-pub use location::folder;
+pub use location::{folder, place, take_option};
 pub use manifest::Base;
 pub use policy::Policy;
 pub use probe::Ability;
@@ -105,8 +107,8 @@ pub use resolve::{LATEST, Resolved, Wanted};
 pub use retention::{Retention, RetentionError};
 pub use schedule::Schedule;
 pub use segment::Segment;
-pub use site::{Site, take_option};
-pub use snapshot_file::{remove_snapshot, snapshot_for};
+pub use site::Site;
+pub use snapshot_file::{TemporarySnapshot, remove_snapshot, snapshot_for};
 pub use test_member::TestMember;
 pub use timelines::{Standing, Timeline};
 pub use token::{InvalidToken, Token};
@@ -129,13 +131,12 @@ pub type Progress<'p> = dyn Fn(u64) + 'p;
 
 /// Formats a time in milliseconds since 1970 as `2006-01-02T15:04:05Z`.
 pub fn rfc3339(time_ms: u64) -> String {
-    timestamp(time_ms / 1000 * 1000).to_string()
+    dolmen_tls::date::rfc3339(time_ms / 1000)
 }
 
 /// Converts milliseconds since 1970. Times come from the names of objects, so they may be beyond the year 9999.
 pub(crate) fn timestamp(time_ms: u64) -> jiff::Timestamp {
-    let exact = i64::try_from(time_ms).ok().and_then(|time_ms| jiff::Timestamp::from_millisecond(time_ms).ok());
-    exact.unwrap_or(jiff::Timestamp::MAX)
+    dolmen_tls::date::since_epoch(std::time::Duration::from_millis(time_ms))
 }
 
 #[cfg(test)]

@@ -63,16 +63,45 @@ pub(crate) fn bucket(url: &str) -> Option<(&str, &str)> {
     Bucket::parse(place(url)).map(|bucket| (bucket.name, bucket.path))
 }
 
-/// The part before the `?`.
-fn place(url: &str) -> &str {
-    url.split_once('?').map_or(url, |(place, _)| place)
+/// The parts before and after the `?`.
+fn split(url: &str) -> (&str, &str) {
+    url.split_once('?').unwrap_or((url, ""))
+}
+
+fn join(place: &str, query: &str) -> String {
+    if query.is_empty() { place.to_owned() } else { format!("{place}?{query}") }
+}
+
+/// A URL without its options.
+pub fn place(url: &str) -> &str {
+    split(url).0
 }
 
 /// The options after the `?`, as pairs of name and value.
 fn options(url: &str) -> impl Iterator<Item = (&str, &str)> {
-    let (_, query) = url.split_once('?').unwrap_or((url, ""));
-    let parts = query.split('&').filter(|part| !part.is_empty());
+    let parts = split(url).1.split('&').filter(|part| !part.is_empty());
     parts.map(|part| part.split_once('=').unwrap_or((part, "")))
+}
+
+/// Removes an option from a URL; returns the rest, and the option's last value.
+pub fn take_option(url: &str, name: &str) -> (String, Option<String>) {
+    let (place, query) = split(url);
+    let value = |part: &str| Some(part.strip_prefix(name)?.strip_prefix('=')?.to_owned());
+    let rest: Vec<&str> = query.split('&').filter(|part| !part.is_empty() && value(part).is_none()).collect();
+    (join(place, &rest.join("&")), query.rsplit('&').find_map(value))
+}
+
+/// The URL of a folder below that of `url`.
+pub(crate) fn below(url: &str, name: &str) -> String {
+    let (place, query) = split(url);
+    join(&format!("{}/{name}", place.trim_end_matches('/')), query)
+}
+
+/// The URL of the folder above that of `url`, and the name that `url` has in it.
+pub(crate) fn above(url: &str) -> Option<(String, &str)> {
+    let (place, query) = split(url);
+    let (above, name) = place.trim_end_matches('/').rsplit_once('/')?;
+    Some((join(above, query), name))
 }
 
 fn open_folder(url: &str, path: &Path, create: bool) -> Result<Arc<dyn ObjectStore>, Error> {
@@ -90,6 +119,14 @@ fn open_folder(url: &str, path: &Path, create: bool) -> Result<Arc<dyn ObjectSto
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_option_is_taken_out_of_a_url() {
+        assert_eq!(take_option("/b", "to"), ("/b".into(), None));
+        assert_eq!(take_option("/b?to=1", "to"), ("/b".into(), Some("1".into())));
+        let url = "s3://b?to=1&encrypt-to=x&token=y&to=2";
+        assert_eq!(take_option(url, "to"), ("s3://b?encrypt-to=x&token=y".into(), Some("2".into())));
+    }
 
     #[test]
     fn bad_urls_are_told_what_is_wrong() {

@@ -4,7 +4,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::manifest::{self, FORMAT};
-use crate::{Error, Finding, Repository, chunk};
+use crate::objects::Objects;
+use crate::{Error, Finding, chunk};
 
 const LIMIT: u64 = 1 << 20;
 
@@ -17,13 +18,13 @@ struct Note<T> {
     content: T,
 }
 
-impl Repository {
+impl Objects {
     /// Reads a note, or finds it damaged.
     ///
     /// # Errors
     /// `Format`, and errors of the object store.
     pub(crate) fn read_note<T: DeserializeOwned>(&self, name: &str) -> Result<Result<T, Finding>, Error> {
-        match self.objects.get(name, LIMIT).and_then(|stored| parse(name, &stored)) {
+        match self.get(name, LIMIT).and_then(|stored| parse(name, &stored)) {
             Ok(content) => Ok(Ok(content)),
             Err(error) => Finding::of(error).map(Err),
         }
@@ -40,8 +41,8 @@ impl Repository {
             chunk::put_row(&mut rows, b"note", &json)?;
             chunk::seal(&rows)
         };
-        self.objects.put(name, seal().map_err(Error::Source)?)?;
-        parse::<T>(name, &self.objects.get(name, LIMIT)?).map(drop)
+        self.put(name, seal().map_err(Error::Source)?)?;
+        parse::<T>(name, &self.get(name, LIMIT)?).map(drop)
     }
 }
 

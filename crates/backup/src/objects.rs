@@ -8,16 +8,11 @@ use futures_util::stream::{self, StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutPayload};
-use tokio::runtime::Runtime;
 
+use crate::driver::{AT_ONCE, Driver};
 use crate::repository::random_name;
 use crate::store_errors::{is_missing_bucket, is_name_taken, refuses_change, refuses_conditions};
 use crate::{Error, location};
-
-/// Number of concurrent requests.
-const AT_ONCE: usize = 8;
-/// Number of threads that access files. Each one keeps some memory allocated for chunks.
-const FILE_THREADS: usize = 2;
 
 /// Limits for objects that are read together: their number, and their total size in bytes.
 const TOGETHER: usize = 8;
@@ -52,7 +47,7 @@ pub(crate) struct Listed {
 #[derive(Clone)]
 pub(crate) struct Objects {
     store: Arc<dyn ObjectStore>,
-    runtime: Arc<Runtime>,
+    driver: Arc<Driver>,
     /// The name of the bucket, for errors; empty for a directory.
     bucket: String,
     /// Whether the bucket is known to exist.
@@ -60,12 +55,21 @@ pub(crate) struct Objects {
 }
 
 impl Objects {
+    /// The objects at a URL. `create`: see [`location::store`].
+    pub(crate) fn open(url: &str, create: bool) -> Result<Self, Error> {
+        let driver = if location::folder(url).is_some() { Driver::for_files() } else { Driver::for_network() };
+        Ok(Self::with(location::store(url, create)?, url, driver.map_err(Error::Thread)?))
+    }
+
+    /// The objects in any store.
     pub(crate) fn new(store: Arc<dyn ObjectStore>, url: &str) -> Result<Self, Error> {
-        let mut runtime = tokio::runtime::Builder::new_current_thread();
-        let runtime = runtime.enable_all().max_blocking_threads(FILE_THREADS).build().map_err(Error::Thread)?;
+        Ok(Self::with(store, url, Driver::for_network().map_err(Error::Thread)?))
+    }
+
+    fn with(store: Arc<dyn ObjectStore>, url: &str, driver: Driver) -> Self {
         let (bucket, _) = location::bucket(url).unwrap_or_default();
         let found = Arc::new(AtomicBool::new(bucket.is_empty()));
-        Ok(Self { store, runtime: Arc::new(runtime), bucket: bucket.to_owned(), found })
+        Self { store, driver: Arc::new(driver), bucket: bucket.to_owned(), found }
     }
 
     /// The objects in a folder below this one.
@@ -78,13 +82,13 @@ impl Objects {
     /// # Errors
     /// `Missing`, `Damaged` if it is longer, and `Store`.
     pub(crate) fn get(&self, name: &str, limit: u64) -> Result<Bytes, Error> {
-        self.runtime.block_on(self.fetch(name, limit))
+        self.driver.run(self.fetch(name, limit))
     }
 
     /// Like [`Objects::get`], for several objects at a time. The results are in the order of the names.
     pub(crate) fn get_all(&self, names: &[String], limit: u64) -> Vec<Result<Bytes, Error>> {
         let gets = stream::iter(names.iter().map(|name| self.fetch(name, limit)));
-        self.runtime.block_on(gets.buffered(AT_ONCE).collect())
+        self.driver.run_batch(names.len(), gets.buffered(AT_ONCE).collect())
     }
 
     async fn fetch(&self, name: &str, limit: u64) -> Result<Bytes, Error> {
@@ -117,7 +121,8 @@ impl Objects {
     /// # Errors
     /// The first error.
     pub(crate) fn put_all(&self, objects: Vec<(String, Bytes)>) -> Result<(), Error> {
-        self.runtime.block_on(self.require_bucket())?;
+        self.driver.run(self.require_bucket())?;
+        let count = objects.len();
         let puts = objects.into_iter().map(|(name, bytes)| async move {
             let Err(error) = self.store.put(&Path::from(name.as_str()), PutPayload::from(bytes.clone())).await else {
                 return Ok(());
@@ -129,7 +134,7 @@ impl Objects {
             }
             Err(self.failed(&name, &error))
         });
-        self.runtime.block_on(stream::iter(puts).buffer_unordered(AT_ONCE).try_collect())
+        self.driver.run_batch(count, stream::iter(puts).buffer_unordered(AT_ONCE).try_collect())
     }
 
     pub(crate) fn put(&self, name: &str, bytes: Bytes) -> Result<(), Error> {
@@ -142,11 +147,10 @@ impl Objects {
     /// # Errors
     /// `Store`.
     pub(crate) fn create(&self, name: &str, bytes: Bytes) -> Result<(), Error> {
-        self.runtime.block_on(self.require_bucket())?;
+        self.driver.run(self.require_bucket())?;
         match self.put_if_absent(name, bytes.clone()) {
             Ok(_) => Ok(()),
-            Err(error) if refuses_conditions(&error) => match self.runtime.block_on(self.store.head(&Path::from(name)))
-            {
+            Err(error) if refuses_conditions(&error) => match self.driver.run(self.store.head(&Path::from(name))) {
                 Ok(_) => Ok(()),
                 Err(object_store::Error::NotFound { .. }) => self.put(name, bytes),
                 Err(error) => Err(self.failed(name, &error)),
@@ -161,7 +165,7 @@ impl Objects {
     /// # Errors
     /// `Store`.
     pub(crate) fn keeps_conditions(&self) -> Result<bool, Error> {
-        self.runtime.block_on(self.require_bucket())?;
+        self.driver.run(self.require_bucket())?;
         let name = random_name("busy/probe");
         // Both writes are conditional: Linux reports an existing name before it asks whether the file system has links.
         let outcome = self.put_if_absent(&name, Bytes::new()).and_then(|_| self.put_if_absent(&name, Bytes::new()));
@@ -177,11 +181,11 @@ impl Objects {
     fn put_if_absent(&self, name: &str, bytes: Bytes) -> object_store::Result<bool> {
         let path = Path::from(name);
         let put = self.store.put_opts(&path, PutPayload::from(bytes), PutMode::Create.into());
-        match self.runtime.block_on(put) {
+        match self.driver.run(put) {
             Ok(_) => Ok(true),
             Err(error) if is_name_taken(&error) => Ok(false),
             // A store may check the permission to replace an object before it checks the condition.
-            Err(error) if refuses_change(&error) && self.runtime.block_on(self.store.head(&path)).is_ok() => Ok(false),
+            Err(error) if refuses_change(&error) && self.driver.run(self.store.head(&path)).is_ok() => Ok(false),
             Err(error) => Err(error),
         }
     }
@@ -193,7 +197,7 @@ impl Objects {
     pub(crate) fn list(&self, folder: &str) -> Result<Vec<Listed>, Error> {
         let listed = self.store.list(Some(&Path::from(folder)));
         let listed = listed.map_ok(|meta| Listed { name: meta.location.into(), bytes: meta.size }).try_collect();
-        let mut listed: Vec<Listed> = match self.runtime.block_on(listed) {
+        let mut listed: Vec<Listed> = match self.driver.run(listed) {
             // A folder that does not exist is empty.
             Err(error @ object_store::Error::NotFound { .. }) if !is_missing_bucket(&error) => Vec::new(),
             other => other.map_err(|error| self.failed(folder, &error))?,
@@ -208,7 +212,7 @@ impl Objects {
     /// # Errors
     /// `Store`.
     pub(crate) fn folders(&self) -> Result<Vec<String>, Error> {
-        let listed = self.runtime.block_on(self.store.list_with_delimiter(None));
+        let listed = self.driver.run(self.store.list_with_delimiter(None));
         let listed = listed.map_err(|error| self.failed("the repository", &error))?;
         Ok(listed.common_prefixes.into_iter().map(String::from).collect())
     }
@@ -219,6 +223,7 @@ impl Objects {
     /// # Errors
     /// The first that stays for another reason, after all were tried.
     pub(crate) fn delete_all(&self, names: Vec<String>) -> Result<Vec<String>, Error> {
+        let count = names.len();
         let deletes = names.into_iter().map(|name| async move {
             match self.store.delete(&Path::from(name.as_str())).await {
                 Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(None),
@@ -227,7 +232,7 @@ impl Objects {
             }
         });
         let outcomes: Vec<Result<Option<String>, Error>> =
-            self.runtime.block_on(stream::iter(deletes).buffer_unordered(AT_ONCE).collect());
+            self.driver.run_batch(count, stream::iter(deletes).buffer_unordered(AT_ONCE).collect());
         outcomes.into_iter().filter_map(Result::transpose).collect()
     }
 

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use object_store::ObjectStore;
 
+use crate::Error;
 use crate::objects::Objects;
 use crate::repository::{Repository, random_name};
-use crate::{Error, location};
 
 /// The result of one test.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ impl Repository {
     /// # Errors
     /// `Url` and `Thread`. Missing capabilities are not errors.
     pub fn probe(url: &str) -> Result<Vec<Ability>, Error> {
-        Ok(Probe::run(Objects::new(location::store(url, true)?, url)?))
+        Ok(Probe::run(Objects::open(url, true)?))
     }
 
     /// Like [`Repository::probe`], with an object store provided by the caller.

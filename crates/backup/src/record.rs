@@ -72,7 +72,7 @@ impl Repository {
         let mut claims = Vec::new();
         for listed in self.objects.list(FOLDER)? {
             let Some((generation, id)) = parse(&listed.name) else { continue };
-            claims.push(Claim { generation, id, record: self.read_note(&listed.name)? });
+            claims.push(Claim { generation, id, record: self.objects.read_note(&listed.name)? });
         }
         claims.sort_by_key(|claim| claim.generation);
         Ok(claims)

@@ -33,8 +33,7 @@ impl<'s> Recovery<'s> {
     pub fn plan(site: &'s Site, wanted: &Wanted, is_practice: bool, bump: u64) -> Result<Self, Error> {
         let state = site.resolve(wanted)?;
         let highest = |timeline: &Timeline| timeline.last_revision.max(timeline.first_revision);
-        let enclosing = site.enclosing();
-        let newest_revision = enclosing.as_ref().unwrap_or(site).timelines().iter().map(highest).max().unwrap_or(0);
+        let newest_revision = site.enclosing().unwrap_or(site).timelines().iter().map(highest).max().unwrap_or(0);
         let token = match wanted {
             Wanted::Token(token) => token.clone(),
             _ => Token {

@@ -16,6 +16,7 @@ use sha2::{Digest, Sha256};
 
 use crate::chunk::Name;
 use crate::encrypt::{Identities, Keys, SUFFIX};
+use crate::location::below;
 use crate::manifest::{self, Base, FORMAT};
 use crate::objects::{Listed, Objects};
 use crate::{Error, location};
@@ -135,7 +136,7 @@ impl Repository {
     /// # Errors
     /// `Url`, `NoRepository`, `Format`, and errors of the object store.
     pub fn open(url: &str) -> Result<Self, Error> {
-        Self::open_on(location::store(url, false)?, url)
+        Self::open_in(Objects::open(url, false)?, url)
     }
 
     /// Like [`Repository::open`], with an object store provided by the caller; `url` is used in error messages.
@@ -152,7 +153,7 @@ impl Repository {
         let mut repository = Self { objects, keys, url: url.into(), cluster_id, created_ms: 0, head_damage };
         match repository.head() {
             Ok(head) => (repository.cluster_id, repository.created_ms) = (head.cluster_id, head.created_ms),
-            Err(Error::Missing { .. }) if repository.objects.list("base")?.is_empty() => {
+            Err(Error::Missing { .. }) if !repository.has_traces()? => {
                 return Err(Error::NoRepository { url: url.into() });
             }
             Err(error) => {
@@ -161,6 +162,11 @@ impl Repository {
             }
         }
         Ok(repository)
+    }
+
+    /// Whether there is a base or the record of a timeline, which outlasts its backups.
+    fn has_traces(&self) -> Result<bool, Error> {
+        Ok(!self.objects.list("base")?.is_empty() || !self.claims()?.is_empty())
     }
 
     /// Reads `repo.json` again.
@@ -207,7 +213,7 @@ impl Repository {
     /// # Errors
     /// As for [`Repository::open`], and `OtherCluster`.
     pub fn open_or_create(url: &str, cluster_id: &str) -> Result<Self, Error> {
-        Self::open_or_create_on(location::store(url, true)?, url, cluster_id)
+        Self::open_or_create_in(Objects::open(url, true)?, url, cluster_id, RealClock::unix_millis())
     }
 
     /// Like [`Repository::open_or_create`], with an object store provided by the caller.
@@ -220,8 +226,7 @@ impl Repository {
 
     /// Opens or creates the repository at `url` to which this one is copied.
     pub(crate) fn open_copy(&self, url: &str) -> Result<Self, Error> {
-        let objects = Objects::new(location::store(url, true)?, url)?;
-        Self::open_or_create_in(objects, url, &self.cluster_id, self.created_ms)
+        Self::open_or_create_in(Objects::open(url, true)?, url, &self.cluster_id, self.created_ms)
     }
 
     fn open_or_create_in(objects: Objects, url: &str, cluster_id: &str, created_ms: u64) -> Result<Self, Error> {
@@ -523,13 +528,6 @@ fn started(process: u32) -> Option<u64> {
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
     // The process name before it may contain any characters.
     stat.rsplit(')').next()?.split_whitespace().nth(19)?.parse().ok()
-}
-
-/// The URL of a folder below that of `url`.
-pub(crate) fn below(url: &str, name: &str) -> String {
-    let (place, query) =
-        url.split_once('?').map_or((url, String::new()), |(place, query)| (place, format!("?{query}")));
-    format!("{}/{name}{query}", place.trim_end_matches('/'))
 }
 
 /// A unique name.

@@ -123,69 +123,54 @@ impl Site {
     /// # Errors
     /// `Ambiguous`, `NoTimeline`, `NoBase`, and `NoPoint` if there are no backups.
     pub fn timeline_for(&self, wanted: &Wanted) -> Result<&Timeline, Error> {
-        let all = self.timelines();
         let selected = self.selected.as_deref().map(|id| self.timeline(id)).transpose()?;
-        let current: Vec<&Timeline> =
+        match wanted {
+            Wanted::Token(token) => self.timeline(&token.timeline),
+            Wanted::Base(word) => self.timeline_of_base(word),
+            Wanted::Latest | Wanted::Revision(_) | Wanted::Time(_) => self.timeline_by_descent(selected, wanted),
+        }
+    }
+
+    fn timeline_of_base(&self, word: &str) -> Result<&Timeline, Error> {
+        let id = self.base_id(word)?;
+        let has_it = |one: &&Timeline| !matches!(one.catalog.base(id), Err(Error::NoBase { .. }));
+        self.timelines().iter().find(has_it).ok_or_else(|| Error::NoBase { id: id.to_owned() })
+    }
+
+    /// Searches from the selected timeline, or else from each one that `latest` may mean. All must lead to the same one.
+    fn timeline_by_descent<'s>(
+        &'s self,
+        selected: Option<&'s Timeline>,
+        wanted: &Wanted,
+    ) -> Result<&'s Timeline, Error> {
+        let all = self.timelines();
+        let heads: Vec<&Timeline> =
             selected.map_or_else(|| all.iter().filter(|one| one.standing.is_current()).collect(), |one| vec![one]);
-        let lineage = || current.iter().flat_map(|one| one.lineage(all));
-        let with_backups = || all.iter().filter(|one| one.standing != Standing::Removed);
-        let covers = |one: &&Timeline| match wanted {
-            Wanted::Revision(revision) => (one.first_revision..=one.last_revision).contains(revision),
-            // A cluster that may still run, or whose last backup cannot be read, was in some state at any time after its
-            // beginning.
-            Wanted::Time(time_ms) => {
-                let is_open = current.iter().any(|it| it.id == one.id) || one.catalog.damaged_newest().is_some();
-                one.began_ms <= *time_ms && (*time_ms <= one.last_ms || is_open)
+        let meant: Vec<&str> = heads.iter().flat_map(|head| search(head, all, wanted)).map(|one| &*one.id).collect();
+        // Timelines that no search leads to are offered, but never taken without being selected.
+        let is_offered = |one: &Timeline| match one.standing {
+            _ if selected.is_some() => false,
+            Standing::Removed => false,
+            Standing::Replaced => has(one, all, wanted),
+            _ => meant.is_empty() && (heads.is_empty() || spans(one, wanted)),
+        };
+        let choices: Vec<&Timeline> = all.iter().filter(|one| meant.contains(&&*one.id) || is_offered(one)).collect();
+        match choices[..] {
+            [only] if !meant.is_empty() => Ok(only),
+            // None has the state. The nearest one can name those that it has.
+            [] => {
+                let lineage = || heads.iter().flat_map(|head| head.lineage(all));
+                let oldest = || lineage().filter(|one| one.standing != Standing::Removed).last();
+                lineage().find(|one| has_begun(one, wanted)).or_else(oldest).ok_or_else(|| Error::NoPoint {
+                    wanted: wanted.to_string(),
+                    known: "the repository has no base".into(),
+                })
             }
-            _ => false,
-        };
-        // Up to the fork, a rescued cluster has the revisions of its parent.
-        let is_shared = |one: &Timeline| {
-            matches!(wanted, Wanted::Revision(revision) if Some(*revision) <= one.fork())
-                && all.iter().any(|other| one.is_child_of(other) && covers(&other))
-        };
-        let has = |one: &&Timeline| covers(one) && !is_shared(one);
-        let begins_before = |one: &&Timeline| match wanted {
-            Wanted::Time(time_ms) => one.began_ms <= *time_ms,
-            Wanted::Revision(revision) => one.first_revision <= *revision,
-            _ => true,
-        };
-        let mut found: Vec<&Timeline> = match wanted {
-            Wanted::Latest => current.clone(),
-            Wanted::Token(token) => vec![self.timeline(&token.timeline)?],
-            Wanted::Base(word) => {
-                let id = self.base_id(word)?;
-                let found = with_backups().find(|one| !matches!(one.catalog.base(id), Err(Error::NoBase { .. })));
-                vec![found.ok_or_else(|| Error::NoBase { id: id.to_owned() })?]
+            _ => {
+                let choices = choices.into_iter().map(|one| self.describe(one)).collect();
+                Err(Error::Ambiguous { wanted: wanted.to_string(), choices, url: without_keys(self.url()) })
             }
-            Wanted::Revision(_) | Wanted::Time(_) => {
-                // Each current timeline leads to its nearest ancestor with the state, even if that was set aside.
-                let is_time = matches!(wanted, Wanted::Time(_));
-                let stops = |one: &&Timeline| has(one) || is_time && begins_before(one);
-                let nearest = current.iter().filter_map(|one| one.lineage(all).find(stops)).filter(has);
-                let nearest: Vec<&str> = nearest.map(|one| one.id.as_str()).collect();
-                // Without its record, any other timeline may be an ancestor.
-                let is_unknown = lineage().any(Timeline::has_lost_record);
-                let has_rivals = selected.is_none() && !nearest.is_empty();
-                let is_rival = |one: &Timeline| has_rivals && (is_unknown || one.standing == Standing::Replaced);
-                all.iter().filter(|one| nearest.contains(&one.id.as_str()) || is_rival(one) && has(one)).collect()
-            }
-        };
-        if let [only] = found[..] {
-            return Ok(only);
         }
-        if found.is_empty() && selected.is_none() {
-            found = with_backups().filter(|one| current.is_empty() || covers(one)).collect();
-        }
-        if !found.is_empty() {
-            let choices = found.into_iter().map(|one| self.describe(one)).collect();
-            return Err(Error::Ambiguous { wanted: wanted.to_string(), choices, url: without_keys(self.url()) });
-        }
-        // None has the state. The nearest one can name those that it has.
-        lineage()
-            .find(begins_before)
-            .or_else(|| lineage().filter(|one| one.standing != Standing::Removed).last())
-            .ok_or_else(|| Error::NoPoint { wanted: wanted.to_string(), known: "the repository has no base".into() })
     }
 
     /// One line about a timeline, by which an operator can recognise it.
@@ -239,4 +224,53 @@ impl Site {
             )),
         }
     }
+}
+
+/// The timelines in which someone who follows `head` back through its ancestors may find a state. That is one at most, unless
+/// the search gets to a timeline whose origin is unknown.
+fn search<'t>(head: &'t Timeline, all: &'t [Timeline], wanted: &Wanted) -> Vec<&'t Timeline> {
+    let nearest = match wanted {
+        Wanted::Revision(_) => head.lineage(all).find(|one| has(one, all, wanted)),
+        _ => head.lineage(all).find(|one| has_begun(one, wanted)),
+    };
+    match (nearest, head.lineage(all).last()) {
+        // The head may still run, so it was in some state at any time after its beginning.
+        (Some(one), _) if one.id == head.id || spans(one, wanted) => vec![one],
+        // It may have begun long before its oldest backup, and may descend from any other timeline.
+        (None, Some(root)) if root.has_lost_record() || root.parent.is_some() => {
+            all.iter().filter(|one| one.id == root.id || spans(one, wanted)).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// Whether a timeline is known to have begun by a revision or time.
+fn has_begun(timeline: &Timeline, wanted: &Wanted) -> bool {
+    match wanted {
+        Wanted::Revision(revision) => timeline.first_revision <= *revision,
+        Wanted::Time(time_ms) => timeline.began_ms <= *time_ms,
+        _ => true,
+    }
+}
+
+/// Whether a revision or time lies between the beginning of a timeline and its last backup.
+fn spans(timeline: &Timeline, wanted: &Wanted) -> bool {
+    has_begun(timeline, wanted)
+        && match wanted {
+            Wanted::Revision(revision) => *revision <= timeline.last_revision,
+            // The name of a manifest tells its revision, but not its time.
+            Wanted::Time(time_ms) => *time_ms <= timeline.last_ms || timeline.catalog.damaged_newest().is_some(),
+            _ => false,
+        }
+}
+
+/// As [`spans`], except for the revision that a rescued timeline shares with its ancestors. That is theirs, because they know
+/// the users and leases of its commit, unless the rescued one alone can restore it.
+fn has(timeline: &Timeline, all: &[Timeline], wanted: &Wanted) -> bool {
+    let Wanted::Revision(revision) = *wanted else { return spans(timeline, wanted) };
+    let descents = timeline.lineage(all).zip(timeline.lineage(all).skip(1));
+    let shared = descents.take_while(|(child, parent)| Some(revision) <= child.fork() && spans(parent, wanted));
+    let sharing: Vec<&Timeline> = shared.map(|(_, parent)| parent).collect();
+    let restores = |one: &Timeline| one.catalog.at_revision(revision).is_ok();
+    spans(timeline, wanted) && (sharing.is_empty() || restores(timeline) && !sharing.into_iter().any(restores))
 }

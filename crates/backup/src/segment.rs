@@ -120,6 +120,8 @@ impl TryFrom<String> for Base64 {
 /// Follows [`Head::after`] along a chain, to find lost segments that had no records and so leave no gap in the revisions.
 pub(crate) struct Links {
     index: u64,
+    /// The last revision that has been reached.
+    revision: i64,
     /// For each loss, the finding and the last revision before it.
     pub(crate) broken: Vec<(Finding, i64)>,
     /// How many of them were followed by a segment with all tables.
@@ -128,7 +130,7 @@ pub(crate) struct Links {
 
 impl Links {
     pub(crate) fn after(base: &Base) -> Self {
-        Self { index: base.index, broken: Vec::new(), healed: 0 }
+        Self { index: base.index, revision: base.revision, broken: Vec::new(), healed: 0 }
     }
 
     /// The raft index that has been reached.
@@ -141,12 +143,12 @@ impl Links {
         match after {
             Some(after) if after > self.index => {
                 let what = "follows a segment that is missing, with changes of users, roles or leases".to_owned();
-                self.broken.push((Finding { object: segment.object(), what }, segment.from.main - 1));
+                self.broken.push((Finding { object: segment.object(), what }, self.revision));
             }
             None if is_whole => self.healed = self.broken.len(),
             Some(_) | None => {}
         }
-        self.index = self.index.max(segment.index);
+        (self.index, self.revision) = (self.index.max(segment.index), self.revision.max(segment.last()));
     }
 
     /// The first loss from which the tables at the end still suffer.

@@ -3,21 +3,24 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::OnceLock;
 
 use dolmen_machine::Origin;
 use serde::{Deserialize, Serialize};
 
+use crate::location::{above, below, take_option};
 use crate::objects::Objects;
 use crate::record::{Claim, claim_of, is_unclaimed};
-use crate::repository::below;
 use crate::timelines::{self, Choice, Standing, Timeline};
-use crate::{Audit, Catalog, Error, Finding, Identities, Progress, Pruning, Repository, location, rfc3339};
+use crate::{Audit, Catalog, Error, Finding, Identities, Progress, Pruning, Repository, rfc3339};
 
 const CHOICES: &str = "choice";
 
 /// The repositories at a URL, and their timelines when it was opened. Calls block, as those of [`Repository`] do.
 pub struct Site {
     url: String,
+    /// The objects at the URL itself, where the choices are even if no repository is.
+    root: Objects,
     /// The first one is at the URL itself, unless that holds only folders.
     repositories: Vec<Repository>,
     /// Oldest first.
@@ -26,6 +29,8 @@ pub struct Site {
     choices: Vec<(String, Result<StoredChoice, Finding>)>,
     /// The timeline that the URL names.
     pub(crate) selected: Option<String>,
+    /// See [`Site::enclosing`].
+    enclosing: OnceLock<Option<Box<Self>>>,
 }
 
 /// The content of `choice/<number>-<id of the chosen timeline>`.
@@ -38,15 +43,6 @@ struct StoredChoice {
 /// The name of a timeline that holds with or without a record.
 pub(crate) fn alias(cluster_id: &str, generation: u64) -> String {
     format!("{cluster_id}.{generation}")
-}
-
-/// Removes an option from a URL; returns the rest, and the option's last value.
-pub fn take_option(url: &str, name: &str) -> (String, Option<String>) {
-    let (place, query) = url.split_once('?').unwrap_or((url, ""));
-    let value = |part: &str| Some(part.strip_prefix(name)?.strip_prefix('=')?.to_owned());
-    let rest: Vec<&str> = query.split('&').filter(|part| !part.is_empty() && value(part).is_none()).collect();
-    let url = if rest.is_empty() { place.to_owned() } else { format!("{place}?{}", rest.join("&")) };
-    (url, query.rsplit('&').find_map(value))
 }
 
 impl Site {
@@ -69,7 +65,7 @@ impl Site {
 
     fn open_with(url: &str, identity: Option<&Path>, with_folders: bool) -> Result<Self, Error> {
         let (url, selected) = take_option(url, "timeline");
-        let objects = Objects::new(location::store(&url, false)?, &url)?;
+        let objects = Objects::open(&url, false)?;
         let mut places = vec![(objects.clone(), url.clone())];
         // The names of other folders are not hexadecimal numbers.
         let folders = if with_folders { objects.folders()? } else { Vec::new() };
@@ -90,7 +86,15 @@ impl Site {
                 repository.unlock(Identities::read(file).map_err(|why| Error::Identity { why })?);
             }
         }
-        let mut site = Self { url, repositories, timelines: Vec::new(), choices: Vec::new(), selected };
+        let mut site = Self {
+            url,
+            root: objects,
+            repositories,
+            timelines: Vec::new(),
+            choices: Vec::new(),
+            selected,
+            enclosing: OnceLock::new(),
+        };
         site.read()?;
         Ok(site)
     }
@@ -114,11 +118,11 @@ impl Site {
             timeline.is_practice = outlived.contains(&format!("outlived/{}", timeline.cluster_id));
         }
         timelines.sort_by_key(|timeline| timeline.began_ms);
-        let root = &self.repositories[0];
-        let names: Vec<String> = root.objects.list(CHOICES)?.into_iter().map(|choice| choice.name).collect();
+        let names: Vec<String> = self.root.list(CHOICES)?.into_iter().map(|choice| choice.name).collect();
         let last = names.iter().filter_map(|name| number_of(name)).max();
         let last = names.into_iter().filter(|name| last.is_some() && number_of(name) == last);
-        self.choices = last.map(|name| Ok((name.clone(), root.read_note(&name)?))).collect::<Result<_, Error>>()?;
+        self.choices =
+            last.map(|name| Ok((name.clone(), self.root.read_note(&name)?))).collect::<Result<_, Error>>()?;
         let choice = match &self.choices[..] {
             [] => Choice::None,
             [(_, Ok(StoredChoice { chosen, others }))] => Choice::Made { chosen, others },
@@ -131,10 +135,12 @@ impl Site {
 
     /// The site of which this one is a subdirectory, if there is one and it can be read. It knows what became of the
     /// timelines here.
-    pub(crate) fn enclosing(&self) -> Option<Self> {
-        let (place, query) = self.url.split_once('?').map_or((&*self.url, None), |(place, query)| (place, Some(query)));
-        let (above, name) = place.trim_end_matches('/').rsplit_once('/')?;
-        let url = query.map_or_else(|| above.to_owned(), |query| format!("{above}?{query}"));
+    pub(crate) fn enclosing(&self) -> Option<&Self> {
+        self.enclosing.get_or_init(|| self.open_enclosing().map(Box::new)).as_deref()
+    }
+
+    fn open_enclosing(&self) -> Option<Self> {
+        let (url, name) = above(&self.url)?;
         // Clusters that were each given a path named after their id have nothing to do with each other.
         (name == self.repositories[0].cluster_id() && Repository::open(&url).is_ok())
             .then(|| Self::open(&url, None).ok())?
@@ -183,6 +189,11 @@ impl Site {
         self.selected = Some(id.to_owned());
     }
 
+    /// Makes requests refer to the timelines that `latest` may mean, whatever the URL says.
+    pub fn deselect(&mut self) {
+        self.selected = None;
+    }
+
     /// The timeline with an id.
     ///
     /// # Errors
@@ -226,14 +237,38 @@ impl Site {
         Finding { object: format!("{}/{}", repository.cluster_id(), finding.object), ..finding }
     }
 
-    /// As [`Repository::audit`], for all repositories.
+    /// The repositories that an audit reads, each with the generations of the selected timeline and its ancestors.
+    fn audited(&self) -> Result<Vec<(&Repository, Option<BTreeSet<u64>>)>, Error> {
+        let selected = self.selected.as_deref().map(|id| self.timeline(id)).transpose()?;
+        let generations = |at: usize| {
+            let lineage = selected?.lineage(&self.timelines);
+            Some(lineage.filter(|one| one.repository == at).map(|one| one.generation).collect::<BTreeSet<u64>>())
+        };
+        let all = self.repositories.iter().enumerate().map(|(at, repository)| (repository, generations(at)));
+        Ok(all.filter(|(_, only)| only.as_ref().is_none_or(|only| !only.is_empty())).collect())
+    }
+
+    /// Total size of the objects that [`Site::audit`] reads, in bytes.
     ///
     /// # Errors
-    /// Errors of the object store.
+    /// As for [`Site::audit`].
+    pub fn size(&self) -> Result<u64, Error> {
+        let mut bytes = 0;
+        for (repository, only) in self.audited()? {
+            bytes += repository.stored(only.as_ref())?.iter().map(|object| object.bytes).sum::<u64>();
+        }
+        Ok(bytes)
+    }
+
+    /// As [`Repository::audit`], for all repositories, or for the selected timeline and its ancestors.
+    ///
+    /// # Errors
+    /// `NoTimeline`, and errors of the object store.
     pub fn audit(&self, progress: &Progress<'_>) -> Result<Audit, Error> {
         let mut all = Audit::default();
-        for repository in &self.repositories {
-            let Audit { good, objects, findings } = repository.audit(progress)?;
+        for (repository, only) in self.audited()? {
+            let listed = repository.stored(only.as_ref())?;
+            let Audit { good, objects, findings } = repository.audit_of(&listed, only.as_ref(), progress)?;
             all.good.extend(good);
             all.objects += objects;
             all.findings.extend(findings.into_iter().map(|finding| self.relative(repository, finding)));
@@ -248,14 +283,15 @@ impl Site {
     /// # Errors
     /// `NoTimeline`, `NoPoint` if it has no backups, and errors of the object store.
     pub fn choose(&mut self, id: &str) -> Result<(), Error> {
-        if let Some(mut enclosing) = self.enclosing() {
+        if let Some(mut enclosing) = self.open_enclosing() {
             enclosing.choose(id)?;
+            self.enclosing = Some(Box::new(enclosing)).into();
         }
         let chosen = self.timeline(id)?;
         chosen.catalog.latest()?;
         let others = self.timelines.iter().filter(|other| other.id != chosen.id).map(|other| other.id.clone());
         let choice = StoredChoice { chosen: chosen.id.clone(), others: others.collect() };
-        self.repositories[0].write_note(&choice_object(self.last_choice() + 1, &chosen.id), &choice)?;
+        self.root.write_note(&choice_object(self.last_choice() + 1, &chosen.id), &choice)?;
         self.read()
     }
 
@@ -268,7 +304,7 @@ impl Site {
         let is_there = |name: &String| to.choices.iter().any(|(other, choice)| other == name && choice.is_ok());
         for (name, choice) in self.choices.iter().filter(|(name, _)| !is_there(name)) {
             match choice {
-                Ok(choice) if self.last_choice() >= to.last_choice() => to.repositories[0].write_note(name, choice)?,
+                Ok(choice) if self.last_choice() >= to.last_choice() => to.root.write_note(name, choice)?,
                 Ok(_) | Err(_) => {}
             }
         }
@@ -344,18 +380,5 @@ fn describe(repository: &Repository, at: usize, generation: u64, catalog: Catalo
         damaged_record: claim.and_then(|claim| claim.record.clone().err()),
         catalog,
         repository: at,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_option_is_taken_out_of_a_url() {
-        assert_eq!(take_option("/b", "to"), ("/b".into(), None));
-        assert_eq!(take_option("/b?to=1", "to"), ("/b".into(), Some("1".into())));
-        let url = "s3://b?to=1&encrypt-to=x&token=y&to=2";
-        assert_eq!(take_option(url, "to"), ("s3://b?encrypt-to=x&token=y".into(), Some("2".into())));
     }
 }

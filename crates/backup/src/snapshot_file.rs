@@ -1,12 +1,13 @@
 //! Writes a state of a repository to a database file.
 
 use std::collections::HashSet;
-use std::fs::{File, OpenOptions};
+use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, BufWriter, Seek, SeekFrom, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{SyncSender, sync_channel};
+use std::thread::{Scope, ScopedJoinHandle};
 
+use crate::repository::random_name;
 use crate::tables::Uncertain;
 use crate::{Error, Exported, Point, Progress, Repository, Resolved};
 
@@ -32,9 +33,46 @@ pub fn remove_snapshot(path: &Path) -> io::Result<()> {
     }
 }
 
+/// A place for a snapshot file that is needed briefly, in a private folder that is removed on drop.
+pub struct TemporarySnapshot {
+    folder: PathBuf,
+}
+
+impl TemporarySnapshot {
+    /// Creates the folder, but no file.
+    ///
+    /// # Errors
+    /// `Temporary`.
+    pub fn new() -> Result<Self, Error> {
+        let folder = std::env::temp_dir().join(random_name("dolmen-export"));
+        match DirBuilder::new().mode(0o700).create(&folder) {
+            Ok(()) => Ok(Self { folder }),
+            Err(source) => Err(Error::Temporary { folder, source }),
+        }
+    }
+
+    pub fn path(&self) -> PathBuf {
+        self.folder.join("snapshot.db")
+    }
+
+    /// As a drop, but reports if the keys stay on the disk.
+    ///
+    /// # Errors
+    /// `Temporary`.
+    pub fn remove(self) -> Result<(), Error> {
+        std::fs::remove_dir_all(&self.folder).map_err(|source| Error::Temporary { folder: self.folder.clone(), source })
+    }
+}
+
+impl Drop for TemporarySnapshot {
+    fn drop(&mut self) {
+        let _may_be_gone = std::fs::remove_dir_all(&self.folder);
+    }
+}
+
 impl Resolved<'_> {
     /// Writes the database to a file that only its owner can access; durable on return, and removed on failure. If the base
-    /// is damaged, an earlier one is used. `meta`: rows to add to that table. `warn` gets what the user should know.
+    /// is damaged, another one is used. `meta`: rows to add to that table. `warn` gets what the user should know.
     ///
     /// # Errors
     /// `Incomplete` if the archive is damaged; other errors of the repository, and `Export`.
@@ -46,6 +84,18 @@ impl Resolved<'_> {
         warn: &dyn Fn(&str),
     ) -> Result<Exported, Error> {
         self.by_any_base(warn, |point| self.write_point(point, path, meta, progress, warn))
+    }
+
+    /// As [`Resolved::write`], with the SHA-256 at the end that etcd requires of a snapshot file.
+    ///
+    /// # Errors
+    /// As [`Resolved::write`].
+    pub fn write_snapshot(&self, path: &Path, progress: &Progress<'_>, warn: &dyn Fn(&str)) -> Result<(), Error> {
+        self.write(path, &[], progress, warn)?;
+        append_trailer(path).map_err(|error| {
+            let _best_effort = std::fs::remove_file(path);
+            Error::Export(error)
+        })
     }
 
     /// As [`Resolved::write`], but only from its own base, which a drill must prove.
@@ -76,16 +126,26 @@ impl Resolved<'_> {
     }
 
     fn by_any_base<T>(&self, warn: &dyn Fn(&str), read: impl Fn(&Point) -> Result<T, Error>) -> Result<T, Error> {
-        let mut point = self.point.clone();
-        loop {
-            let error = match read(&point) {
-                Err(error) => error,
-                read => return read,
-            };
-            let Some(other) = self.timeline.catalog.detour(&point, &error) else { return Err(error) };
-            warn(&format!("{error}; the same state is made of the earlier base {} and the archive", other.base.id));
-            point = other;
+        let error = match read(&self.point) {
+            Err(error) if error.is_damage() => error,
+            read => return read,
+        };
+        for other in self.timeline.catalog.detours(&self.point, &error) {
+            match read(&other) {
+                // What is wrong with a detour says nothing about the last good state.
+                Err(error) if error.is_damage() => {}
+                read => {
+                    let id = &other.base.id;
+                    warn(&if other.base.position() > self.point.base.position() {
+                        format!("{error}; the revision is taken from the later base {id}")
+                    } else {
+                        format!("{error}; the same state is made of the earlier base {id} and the archive")
+                    });
+                    return read;
+                }
+            }
         }
+        Err(error)
     }
 
     fn write_point(
@@ -101,6 +161,13 @@ impl Resolved<'_> {
         warn_of(written.uncertain, point, warn);
         Ok(written)
     }
+}
+
+fn append_trailer(path: &Path) -> io::Result<()> {
+    let mut file = OpenOptions::new().read(true).append(true).open(path)?;
+    let trailer = dolmen_bolt::trailer_of(&file, file.metadata()?.len())?;
+    file.write_all(&trailer)?;
+    file.sync_all()
 }
 
 /// Adds the last revision before a damaged segment to the error about it.
@@ -128,32 +195,37 @@ fn warn_of(uncertain: Uncertain, point: &Point, warn: &dyn Fn(&str)) {
 /// have to write everything.
 const SYNCED: usize = 32 << 20;
 
-/// A file that signals when there is enough to sync.
-struct Steady<'f> {
+/// A file that another thread syncs while it is written.
+struct Steady<'s, 'f> {
     file: &'f File,
     unsynced: usize,
-    enough: SyncSender<()>,
+    scope: &'s Scope<'s, 'f>,
+    syncing: Option<ScopedJoinHandle<'s, io::Result<()>>>,
 }
 
-impl Seek for Steady<'_> {
+impl Seek for Steady<'_, '_> {
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
         self.file.seek(to)
     }
 }
 
-impl Write for Steady<'_> {
+impl Write for Steady<'_, '_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        // If the other thread is busy, the next one syncs this part.
+        if self.unsynced >= SYNCED && self.syncing.as_ref().is_none_or(ScopedJoinHandle::is_finished) {
+            self.flush()?;
+            let file = self.file;
+            (self.syncing, self.unsynced) = (Some(self.scope.spawn(move || file.sync_data())), 0);
+        }
         let written = self.file.write(bytes)?;
         self.unsynced += written;
-        // If the other thread is busy, it will sync this part later.
-        if self.unsynced >= SYNCED && self.enough.try_send(()).is_ok() {
-            self.unsynced = 0;
-        }
         Ok(written)
     }
 
+    /// Waits for the sync in progress, whose error a later one would not report again.
     fn flush(&mut self) -> io::Result<()> {
-        self.file.flush()
+        let synced = self.syncing.take().map_or(Ok(Ok(())), ScopedJoinHandle::join);
+        synced.unwrap_or_else(|_| Err(io::Error::other("a thread panicked")))
     }
 }
 
@@ -169,15 +241,9 @@ fn write_file(
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     let written = file.map_err(Error::Export).and_then(|file| {
         std::thread::scope(|scope| {
-            let (enough, synced) = sync_channel(1);
-            let syncer = scope.spawn(|| synced.into_iter().try_for_each(|()| file.sync_data()));
-            let steady = Steady { file: &file, unsynced: 0, enough };
-            let exported = repository.export_with(point, meta, BufWriter::with_capacity(1 << 20, steady), progress);
-            // Dropping the writer ends the other thread.
-            let flushed =
-                exported.and_then(|(mut file, exported)| file.flush().map(|()| exported).map_err(Error::Export));
-            let synced = syncer.join().unwrap_or_else(|_| Err(io::Error::other("a thread panicked")));
-            flushed.and_then(|exported| synced.and_then(|()| file.sync_all()).map(|()| exported).map_err(Error::Export))
+            let steady = BufWriter::with_capacity(1 << 20, Steady { file: &file, unsynced: 0, scope, syncing: None });
+            let (mut steady, exported) = repository.export_with(point, meta, steady, progress)?;
+            steady.flush().and_then(|()| file.sync_all()).map(|()| exported).map_err(Error::Export)
         })
     });
     if written.is_err() {

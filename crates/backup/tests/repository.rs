@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use dolmen_backup::{Error, Finding, Live, Point, Repository, Retention};
+use dolmen_backup::{Error, Finding, Live, Point, Repository, Retention, Site};
 use dolmen_bolt::BoltReader;
 use dolmen_env::Rng;
 
@@ -180,7 +180,8 @@ fn who_reads_a_part_each_time_finds_all_in_the_end() {
         cluster.put(&format!("key{n}"), 1000);
     }
     back_up(&repository, &mut cluster, 1).expect("a healthy folder");
-    let (all, size) = (repository.audit(&|_| ()).expect("readable").objects, repository.size().expect("readable"));
+    let size = Site::open(repository.url(), None).and_then(|site| site.size()).expect("readable");
+    let all = repository.audit(&|_| ()).expect("readable").objects;
     let mut chunks = files(folder.path()).into_iter().filter(|(name, _)| name.starts_with("chunk/"));
     let (name, path) = chunks.next_back().expect("chunks");
     let mut bytes = std::fs::read(&path).expect("readable");

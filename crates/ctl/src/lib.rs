@@ -15,6 +15,7 @@
 // Command-line tools need files, the clock and the environment.
 #![allow(clippy::disallowed_methods)]
 
+mod archived;
 pub mod commands;
 pub mod connect;
 pub mod etcd_defrag;

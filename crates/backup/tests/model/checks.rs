@@ -30,7 +30,7 @@ pub fn ensure(guarantee: u8, holds: bool, what: impl FnOnce() -> String) -> Chec
     if holds { Ok(()) } else { Err(Violation::new(guarantee, what())) }
 }
 
-const LATEST: Request = Request { target: Target::Latest, line: None };
+pub const LATEST: Request = Request { target: Target::Latest, line: None };
 
 fn latest_of(line: usize) -> Request {
     Request { target: Target::Latest, line: Some(line) }
@@ -72,7 +72,7 @@ impl World {
     }
 
     /// Restores a request. `guarantee`: the one that is broken if the state is missing or wrong.
-    fn check_request(
+    pub fn check_request(
         &self,
         guarantee: u8,
         request: &Request,
@@ -127,7 +127,6 @@ impl World {
 
     /// Guarantee 5, after a member's turn.
     pub fn check_archived(&self, line: usize) -> Checked {
-        // This way, the next check uses the same open site.
         let is_latest = self.history.heads() == [line].into();
         self.check_request(5, &if is_latest { LATEST } else { latest_of(line) }, false).map(drop)
     }

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use dolmen_backup::{Site, Timeline};
 use dolmen_env::Rng;
 
 use crate::actions::pick;
+use crate::checks::LATEST;
 use crate::world::World;
 
 #[derive(Debug)]
@@ -19,6 +21,9 @@ pub struct Harm {
 
 pub struct Damage {
     pub object: String,
+    site: String,
+    /// The other objects that the site had then.
+    others: Vec<String>,
     path: PathBuf,
     before: Vec<u8>,
     after: Option<Vec<u8>>,
@@ -44,7 +49,7 @@ pub fn objects(root: &Path) -> BTreeMap<String, u64> {
 pub fn random(world: &World, rng: &mut Rng) -> Option<Harm> {
     let kind = *rng.pick(&["repo.json", "base/", "base/", "log/", "log/", "log/", "chunk/", "timeline/", "choice/"]);
     let object = pick(rng, objects(Path::new(&world.url)).into_keys().filter(|name| name.contains(kind)))?;
-    let site = world.site(&world.url).ok()?;
+    let site = world.site_for(&world.url, &LATEST).ok()?;
     let is_followed = site.timelines().iter().any(|timeline| {
         let mut segments = timeline.catalog.segments().iter().rev().skip(1);
         let mut bases = timeline.catalog.bases().iter().filter(|base| !base.previous.is_empty());
@@ -70,7 +75,8 @@ impl Damage {
             bytes
         });
         after.as_ref().map_or_else(|| std::fs::remove_file(&path), |bytes| std::fs::write(&path, bytes)).expect("done");
-        Self { object: harm.object.clone(), path, before, after }
+        let others = objects(Path::new(site)).into_keys().collect();
+        Self { object: harm.object.clone(), site: site.to_owned(), others, path, before, after }
     }
 
     /// Whether it is neither a chunk nor a segment.
@@ -86,7 +92,17 @@ impl Damage {
     /// Puts the object back, unless it was pruned or written again.
     pub fn repair(self) {
         if std::fs::read(&self.path).ok() == self.after {
-            std::fs::write(&self.path, self.before).expect("written");
+            std::fs::write(&self.path, &self.before).expect("written");
+            if self.after.is_none() && self.has_escaped_a_pruning() {
+                std::fs::remove_file(&self.path).expect("it was just written");
+            }
         }
+    }
+
+    /// Whether it is a segment whose part of the archive was pruned while it was away.
+    fn has_escaped_a_pruning(&self) -> bool {
+        let is_cut_off = |one: &Timeline| one.catalog.gap().is_some_and(|gap| self.object.ends_with(&gap.object));
+        self.others.iter().any(|other| !Path::new(&self.site).join(other).exists())
+            && Site::open(&self.site, None).is_ok_and(|site| site.timelines().iter().any(is_cut_off))
     }
 }

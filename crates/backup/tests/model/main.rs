@@ -20,6 +20,7 @@ mod checks;
 mod cluster;
 mod damage;
 mod history;
+mod regressions;
 mod restore;
 mod state;
 mod worker;
@@ -36,8 +37,6 @@ use world::World;
 const SEEDS: &str = "DOLMEN_MODEL_SEEDS";
 const DEFAULT_SEEDS: u64 = 200;
 const ACTIONS: usize = 30;
-/// A run ends after this many failed seeds.
-const MAX_FAILURES: usize = 10;
 
 /// Runs one seed, and adds its actions to `log`.
 fn run(seed: u64, bug: Option<Bug>, log: &mut Vec<String>) -> Result<(), Violation> {
@@ -71,7 +70,7 @@ fn the_guarantees_hold_whatever_operators_do() {
         true
     };
     assert!(!seeds().is_empty(), "{SEEDS} selects no seed");
-    let failed: Vec<u64> = seeds().filter(failure).take(MAX_FAILURES).collect();
+    let failed: Vec<u64> = seeds().filter(failure).collect();
     assert!(failed.is_empty(), "failed seeds: {failed:?}");
 }
 

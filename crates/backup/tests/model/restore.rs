@@ -2,11 +2,12 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::fmt;
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use dolmen_backup::{Error, Recovery, Site, Token, Wanted};
+use dolmen_backup::{Error, Point, Recovery, Site, Token, Wanted};
 use dolmen_datadir::{RestoreOptions, Silent};
 use dolmen_env::{Disk, OpenMode, RealDisk, SimDisk};
 use dolmen_wal::WalOptions;
@@ -30,17 +31,52 @@ pub struct Restored {
     pub doubts_leases: bool,
     pub token: Token,
     pub cluster_id: String,
+    written: Written,
+}
+
+/// A database file, and the options that make a data directory of it.
+#[derive(Clone)]
+struct Written {
+    bytes: Rc<[u8]>,
     options: RestoreOptions,
 }
 
-/// Sites that have not changed since they were opened, by URL and by whether a timeline is selected. Opening them for each
-/// request would take most of the test's time.
+impl fmt::Debug for Written {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} bytes", self.bytes.len())
+    }
+}
+
+/// What was read from sites that have not changed since. Reading it again for each request would take most of the test's time.
 #[derive(Default)]
-pub struct Sites(RefCell<BTreeMap<(String, bool), Rc<Site>>>);
+pub struct Sites {
+    /// By URL.
+    open: RefCell<BTreeMap<String, Rc<Site>>>,
+    restored: RefCell<Vec<(Source, Restored)>>,
+}
+
+/// All that a member's database is made from: the URL of a repository, a state in it, and a token.
+type Source = (String, Point, Token);
+
+/// The revision and state that a machine has found in each database file. Equal files need not be loaded again.
+#[derive(Default)]
+pub struct Loaded(RefCell<BTreeMap<Rc<[u8]>, (i64, State)>>);
+
+impl Loaded {
+    fn content(&self, file: &Written) -> (i64, State) {
+        let load = || {
+            let machine =
+                cluster::load(Some(&Database { disk: Arc::new(RealDisk), path: file.options.snapshot.clone() }));
+            (machine.store().revision(), cluster::state_of(&machine))
+        };
+        self.0.borrow_mut().entry(file.bytes.clone()).or_insert_with(load).clone()
+    }
+}
 
 impl Sites {
     pub fn close(&self) {
-        self.0.take();
+        self.open.take();
+        self.restored.take();
     }
 }
 
@@ -62,9 +98,9 @@ impl World {
 
     /// The site, with the timeline of a request selected.
     pub fn site_for(&self, url: &str, request: &Request) -> Result<Rc<Site>, Error> {
-        let key = (url.to_owned(), request.line.is_some());
-        let known = self.sites.0.borrow_mut().remove(&key).and_then(Rc::into_inner);
+        let known = self.sites.open.borrow_mut().remove(url).and_then(Rc::into_inner);
         let mut site = known.map_or_else(|| self.site(url), Ok)?;
+        site.deselect();
         if let Some(line) = request.line {
             site.select(self.place(line));
         } else if self.bug == Some(Bug::LastWriterWins)
@@ -73,14 +109,23 @@ impl World {
         {
             site.select(&last.id.clone());
         }
-        Ok(self.sites.0.borrow_mut().entry(key).or_insert(Rc::new(site)).clone())
+        Ok(self.sites.open.borrow_mut().entry(url.to_owned()).or_insert(Rc::new(site)).clone())
     }
 
+    /// Plans a restore, and carries it out unless the very same was done since the site last changed.
     pub fn restore(&self, url: &str, request: &Request, is_practice: bool) -> Result<Restored, Error> {
-        self.restore_member(&*self.site_for(url, request)?, &request.target.wanted(), is_practice, "m1")
+        let site = self.site_for(url, request)?;
+        let recovery = self.plan(&site, &request.target.wanted(), is_practice)?;
+        let source = (recovery.state.repository.url().to_owned(), recovery.state.point.clone(), recovery.token.clone());
+        if let Some((_, restored)) = self.sites.restored.borrow().iter().find(|(known, _)| *known == source) {
+            return Ok(restored.clone());
+        }
+        let restored = self.write(&recovery, "m1")?;
+        self.sites.restored.borrow_mut().push((source, restored.clone()));
+        Ok(restored)
     }
 
-    /// Writes the database for a member, and reads what is in it.
+    /// Restores a member, in any case.
     pub fn restore_member(
         &self,
         site: &Site,
@@ -88,35 +133,43 @@ impl World {
         is_practice: bool,
         name: &str,
     ) -> Result<Restored, Error> {
+        self.write(&self.plan(site, wanted, is_practice)?, name)
+    }
+
+    fn plan<'s>(&self, site: &'s Site, wanted: &Wanted, is_practice: bool) -> Result<Recovery<'s>, Error> {
         let bump = if self.bug == Some(Bug::BumpIgnoresOtherTimelines) { HEADROOM as u64 } else { 0 };
-        let recovery = Recovery::plan(site, wanted, is_practice, bump)?;
+        Recovery::plan(site, wanted, is_practice, bump)
+    }
+
+    /// Writes the database for a member, and reads what is in it.
+    fn write(&self, recovery: &Recovery<'_>, name: &str) -> Result<Restored, Error> {
         let warnings = RefCell::new(String::new());
         let options = options_of(name, &self.folder.path().join(name));
         let options = recovery.write(&options, "", &|_| (), &|warning| warnings.borrow_mut().push_str(warning))?;
-        let machine = cluster::load(Some(&Database { disk: Arc::new(RealDisk), path: options.snapshot.clone() }));
+        let written = Written { bytes: std::fs::read(&options.snapshot).expect("it was written").into(), options };
+        let (revision, state) = self.loaded.content(&written);
         let (timeline, warnings) = (recovery.state.timeline, warnings.into_inner());
         let is_it = |line: &usize| self.history.lines[*line].place.as_ref().is_some_and(|it| timeline.is_named(it));
         Ok(Restored {
             line: (0..self.history.lines.len()).find(is_it).expect("a cluster has written this timeline"),
-            revision: machine.store().revision(),
-            state: cluster::state_of(&machine),
+            revision,
+            state,
             doubts_users: warnings.contains("users"),
             doubts_leases: warnings.contains("leases"),
             token: recovery.token.to_string().parse().expect("a token can be read as it is printed"),
-            cluster_id: dolmen_types::hex_id(dolmen_datadir::ids_of(&options).expect("valid options").0),
-            options,
+            cluster_id: dolmen_types::hex_id(dolmen_datadir::ids_of(&written.options).expect("valid options").0),
+            written,
         })
     }
 }
 
 impl Restored {
-    /// Makes a data directory of the database that was written last, and returns the database in it.
+    /// Makes a data directory of the database, and returns the database in it.
     pub fn data_dir(&self) -> Database {
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
-        let options = RestoreOptions { snapshot: "/snapshot".into(), ..self.options.clone() };
-        let bytes = std::fs::read(&self.options.snapshot).expect("it was written");
+        let options = RestoreOptions { snapshot: "/snapshot".into(), ..self.written.options.clone() };
         disk.open(&options.snapshot, OpenMode::CreateNew)
-            .and_then(|file| file.write_all_at(&bytes, 0))
+            .and_then(|file| file.write_all_at(&self.written.bytes, 0))
             .expect("copied");
         let wal = WalOptions { segment_bytes: 1 << 16 };
         dolmen_datadir::restore_on(&disk, &options, wal, &mut Silent).expect("the data directory is made");

@@ -59,7 +59,7 @@ impl Worker {
             keys: Some(machine.store().keys()),
             has_purged: false,
         };
-        let mut done = match self.archive(turn, &repository, &known, &live) {
+        let mut done = match self.archive(turn, &job, &repository, &known, &live) {
             Ok(has_written) => Done { has_archived: true, has_written, ..Done::default() },
             Err(Error::NeedsBase { .. }) => Done::default(),
             Err(error) => return Err(error),
@@ -88,6 +88,7 @@ impl Worker {
     fn archive(
         &mut self,
         turn: &Turn<'_>,
+        job: &Job,
         repository: &Repository,
         known: &Catalog,
         live: &Live<'_>,
@@ -96,6 +97,9 @@ impl Worker {
             Some(archive) => archive,
             None => Archive::open(repository, known, live)?,
         };
+        if matches!(job, Job::Flush) {
+            archive.before_stop();
+        }
         let times = turn.cluster.machine.times();
         let written = archive.write(repository, live, &|revision| times.time_of(revision), turn.now_ms)?;
         self.archive = Some(archive);

@@ -14,7 +14,7 @@ use crate::checks::{Checked, Violation, ensure};
 use crate::cluster::{self, Cluster};
 use crate::damage::Damage;
 use crate::history::{History, KnownBase, Line, Moment, Parent, Request};
-use crate::restore::{Restored, Sites};
+use crate::restore::{Loaded, Restored, Sites};
 use crate::state::State;
 use crate::worker::{Job, Turn, Worker};
 
@@ -53,13 +53,16 @@ pub struct World {
     pub folder: TempDir,
     pub url: String,
     pub copy_url: String,
-    policy: Policy,
+    pub policy: Policy,
+    /// Whether new clusters wait for an action to make their first base.
+    pub is_scripted: bool,
     pub history: History,
     /// In the order of the history's timelines.
     pub members: Vec<Members>,
     pub plans: Vec<Plan>,
     pub damage: Option<Damage>,
     pub sites: Sites,
+    pub loaded: Loaded,
 }
 
 impl World {
@@ -70,7 +73,7 @@ impl World {
         let mut rng = Rng::new(seed);
         let retention = rng.pick(&RULES).parse().expect("valid rules");
         let policy = Policy { bases: Schedule::Every(Duration::from_millis(HOUR_MS)), drills: None, retention };
-        let (history, members, plans, sites) = Default::default();
+        let (history, members, plans, sites, loaded) = Default::default();
         let focus = FOCUSES[seed as usize % FOCUSES.len()];
         Self {
             rng,
@@ -81,11 +84,13 @@ impl World {
             url,
             copy_url,
             policy,
+            is_scripted: false,
             history,
             members,
             plans,
             damage: None,
             sites,
+            loaded,
         }
     }
 
@@ -188,7 +193,7 @@ impl World {
         self.history.lines.push(Line { id, began_ms: self.now_ms, first_revision: line.now().revision, ..line });
         self.members.push(Members { cluster, is_running: true, worker: Worker::default(), base_index: 0 });
         self.tick();
-        if self.rng.chance(800) { self.work(self.members.len() - 1, Job::Poll) } else { Ok(()) }
+        if !self.is_scripted && self.rng.chance(800) { self.work(self.members.len() - 1, Job::Poll) } else { Ok(()) }
     }
 
     fn start_restored(&mut self, plan: usize, restored: &Restored) -> Checked {

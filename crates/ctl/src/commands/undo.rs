@@ -12,12 +12,12 @@ use dolmen_admin::undo::journal::{Run, StoredRequest};
 use dolmen_admin::undo::plan::{Keys, Plan};
 use dolmen_admin::undo::request::{Point, Restore, Source, Target, UndoRequest};
 use dolmen_admin::undo::snapshot;
+use dolmen_backup::command_line::is_repository;
 use dolmen_cli::json::Object;
 use dolmen_cli::moment::Moment;
 use dolmen_cli::shell::Suggestion;
 use dolmen_cli::{Call, Command, Failure, Flag, ValueKind, complain, escape, note, parse, shell, words};
 use dolmen_client::{Client, Code};
-use dolmen_utl::Archived;
 use jiff::ZonedDateTime;
 
 use super::rewind;
@@ -25,7 +25,7 @@ use crate::connect::{self, Limit, Link, Options};
 use crate::output::{Format, write_stdout};
 use crate::process::{self, Stop};
 use crate::tool::KV;
-use crate::{past, undo};
+use crate::{archived, past, undo};
 
 /// The command `undo`.
 pub static COMMAND: Command = Command {
@@ -118,9 +118,7 @@ fn read_saved(request: &UndoRequest) -> Result<Option<(i64, Keys)>, Failure> {
                 Point::Revision(revision) => Moment::Revision(revision),
                 Point::Time(time) => Moment::Time(time),
             });
-            let flags = parse(&COMMAND, &[format!("--identity={identity}")]).map_err(Failure::error)?;
-            let archived = Archived::find(&flags, url, at)?;
-            Ok(Some((archived.revision(), archived.read(read)?.1)))
+            archived::read(url, identity, at, |path| Ok(read(path)?.1)).map(Some)
         }
     }
 }
@@ -199,7 +197,7 @@ fn source(call: &Call, target: &Target) -> Result<Source, Failure> {
         }
         ("", "") => Ok(Source::LastDeletion),
         (at, "") => Ok(Source::History(point(at)?)),
-        (at, from) if Archived::is_repository(from) => {
+        (at, from) if is_repository(from) => {
             let at = (!at.is_empty()).then(|| point(at)).transpose()?;
             Ok(Source::Repository { url: from.to_owned(), identity: call.text("identity").to_owned(), at })
         }

@@ -4,11 +4,8 @@
 //! repository, 11 the repository is in use, 12 it is encrypted and the right key was not given, 13 the request could mean
 //! several timelines.
 
-use std::path::Path;
-
-use dolmen_backup::{
-    Base, Error, Finding, Pruning, Repository, Resolved, Retention, Run, Site, Standing, Timeline, Wanted,
-};
+use dolmen_backup::command_line::{self, DAMAGED, refused};
+use dolmen_backup::{Base, Error, Finding, Pruning, Resolved, Retention, Run, Site, Standing, Timeline, Wanted};
 use dolmen_cli::json::Object;
 use dolmen_cli::progress::Bar;
 use dolmen_cli::shell::Suggestion;
@@ -65,7 +62,12 @@ static LS: Command = Command {
 static VERIFY: Command = Command {
     usage: "verify [base]",
     short: "Verify a base backup; by default the newest, and the archive after it (exit code 3 if damaged)",
-    flags: &[REPO, IDENTITY, TIMELINE, Flag::boolean("all", "Verify the whole repository")],
+    flags: &[
+        REPO,
+        IDENTITY,
+        TIMELINE,
+        Flag::boolean("all", "Verify the whole repository, or all that --timeline selects"),
+    ],
     args: Args::AtMost(1),
     run: Some(verify),
     ..Command::NEW
@@ -91,43 +93,6 @@ pub static PRUNE: Command = Command {
     ..Command::NEW
 };
 
-/// The exit code for a backup that is damaged.
-pub(super) const DAMAGED: u8 = 3;
-/// The exit code for a missing or wrong key.
-pub(super) const NO_KEY: u8 = 12;
-
-/// Converts an error, with the exit code that scripts rely on.
-pub(super) fn refused(error: &Error) -> Failure {
-    let code = match error {
-        Error::Ambiguous { wanted, choices, url } => return ambiguous(wanted, choices, url),
-        Error::Incomplete { last_good: Some(revision), .. } => {
-            let accept =
-                format!("the last good state is revision {revision}; to accept it, ask for it: --to-rev {revision}");
-            return Failure::new(DAMAGED, error).hint(format!("{accept} (branch and undo: --at rev:{revision})"));
-        }
-        Error::Identity { why } => return Failure::new(NO_KEY, format!("--identity: {why}")),
-        Error::Missing { .. } | Error::Damaged { .. } | Error::Incomplete { .. } => DAMAGED,
-        Error::SeveralBases { .. } => 2,
-        Error::Needed { .. } | Error::OtherTimeline { .. } => 4,
-        Error::NoRepository { .. } | Error::NoBucket { .. } => 10,
-        Error::Busy { .. } => 11,
-        Error::NoKey { .. } | Error::WrongKey { .. } => NO_KEY,
-        _ => 1,
-    };
-    Failure::new(code, with_causes(error))
-}
-
-fn ambiguous(wanted: &str, choices: &[String], url: &str) -> Failure {
-    let failure =
-        Failure::new(13, format!("the repository does not say which timeline is meant by {wanted}; nothing was done"));
-    let choose = Suggestion::here("etcdutl backup timeline choose").arg("ID").flag("repo", url);
-    choices
-        .iter()
-        .fold(failure, |failure, choice| failure.hint(format!("timeline {choice}")))
-        .hint("to choose for this command, add --timeline ID (undo and rescue: add ?timeline=ID to the repository)")
-        .hint(format!("to choose for good, run `{choose}`"))
-}
-
 /// Opens everything at the URL that the flags specify.
 pub(super) fn open_site(call: &Call) -> Result<Site, Failure> {
     open_at(call, call.text("repo"))
@@ -142,18 +107,9 @@ pub(super) fn open_selected(call: &Call) -> Result<Site, Failure> {
     Ok(site)
 }
 
-/// Refuses paths that would be read as other ones. etcdctl shares these commands, and passes on any bytes as keys.
-pub(super) fn require_utf8(paths: &[&str]) -> Result<(), Failure> {
-    let paths: Vec<String> = paths.iter().map(|path| (*path).to_owned()).collect();
-    dolmen_cli::words::require_utf8(&paths).map_err(Failure::error)
-}
-
 /// Opens a directory or URL, as it was typed, with the keys that the flags specify.
 pub(super) fn open_at(call: &Call, word: &str) -> Result<Site, Failure> {
-    let identity = call.text("identity");
-    require_utf8(&[word, identity])?;
-    let identity = Some(Path::new(identity)).filter(|_| !identity.is_empty());
-    Site::open(&place(word), identity).map_err(|error| refused(&error))
+    command_line::open(word, call.text("identity"))
 }
 
 /// Finds the wanted state, and prints the warnings about it.
@@ -165,10 +121,7 @@ pub(super) fn resolve<'s>(site: &'s Site, wanted: &Wanted) -> Result<Resolved<'s
 
 /// Prints the warnings about a state, and names its timeline if there are several.
 pub(super) fn tell_of(site: &Site, state: &Resolved<'_>) {
-    if site.timelines().len() > 1 {
-        note(format!("using timeline {}, in {}", site.describe(state.timeline), state.repository.url()));
-    }
-    state.warnings.iter().for_each(|warning| warn(warning));
+    command_line::notes(site, state).into_iter().for_each(note);
 }
 
 pub(super) fn warn(text: &str) {
@@ -179,17 +132,6 @@ pub(super) fn warn(text: &str) {
 pub(super) fn newer(site: &Site) -> &str {
     let latest = site.timelines().iter().find(|timeline| timeline.standing == Standing::Latest);
     latest.map(|timeline| site.repository_of(timeline).url()).filter(|url| *url != site.url()).unwrap_or_default()
-}
-
-/// Resolves a repository URL for this process: a relative directory refers to the working directory, which does not
-/// apply to a server.
-pub(super) fn place(word: &str) -> String {
-    let begin = word.split('/').next().unwrap_or_default();
-    if begin.is_empty() || begin.contains(':') {
-        return word.to_owned();
-    }
-    let here = std::env::current_dir().unwrap_or_default();
-    format!("{}/{}", here.display(), word.trim_start_matches("./"))
 }
 
 fn object(base: &Base) -> Object {
@@ -342,8 +284,7 @@ fn verify(call: &Call) -> Result<(), Failure> {
 
 /// Verifies all base backups; returns the good ones, and what is damaged.
 fn verify_all(site: &Site) -> Result<(Vec<Base>, Vec<Finding>), Failure> {
-    let size: Result<u64, Error> = site.repositories().iter().map(Repository::size).sum();
-    let bar = Bar::bytes("verifying", Some(size.map_err(|error| refused(&error))?));
+    let bar = Bar::bytes("verifying", Some(site.size().map_err(|error| refused(&error))?));
     let audit = site.audit(&|bytes| bar.add(bytes));
     bar.finish();
     let audit = audit.map_err(|error| refused(&error))?;
@@ -448,31 +389,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scripts_tell_failures_apart() {
-        let code = |error: Error| refused(&error).code();
-        assert_eq!(code(Error::Missing { object: "chunk/x".into() }), 3);
-        assert_eq!(code(Error::NoRepository { url: "/x".into() }), 10);
-        assert_eq!(code(Error::Busy { by: "a pruning", until: "then".into() }), 11);
-        assert_eq!(code(Error::WrongKey { object: "chunk/x".into() }), 12);
-        assert_eq!(code(Error::Url { url: "x".into(), why: "y".into() }), 1);
-    }
-
-    #[test]
     fn a_path_that_is_not_utf8_is_refused() {
         let words = ["--repo".to_owned(), dolmen_cli::words::from_bytes(b"/backups\xff".to_vec())];
         let failure =
             open_site(&dolmen_cli::parse(&PRUNE, &words).expect("known flags")).map(drop).expect_err("refused");
         assert!(failure.text().is_some_and(|text| text.contains("not valid UTF-8")), "{failure:?}");
-    }
-
-    #[test]
-    fn a_folder_may_be_named_as_seen_from_here() {
-        for whole in ["", "/backups", "s3://bucket/path", "file:///backups", "s3:/typo"] {
-            assert_eq!(place(whole), whole);
-        }
-        let here = std::env::current_dir().expect("a directory").display().to_string();
-        assert_eq!(place("backups?identity=key"), format!("{here}/backups?identity=key"));
-        assert_eq!(place("./a/b"), format!("{here}/a/b"));
-        assert_eq!(place(".."), format!("{here}/.."));
     }
 }

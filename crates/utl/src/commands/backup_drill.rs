@@ -5,12 +5,13 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use dolmen_backup::command_line::{DAMAGED, NO_KEY};
 use dolmen_backup::{Drill, DrillError, DrillErrorKind, DrillReport, Point, Resolved, TestMember};
 use dolmen_cli::{Args, Call, Command, Failure, Flag, humanize, note, print};
 use dolmen_datadir::RestoreOptions;
 use dolmen_env::{Disk, RealClock, RealDisk};
 
-use super::backup::{DAMAGED, IDENTITY, NO_KEY, REPO, TIMELINE, open_selected, resolve, unsupported, warn};
+use super::backup::{IDENTITY, REPO, TIMELINE, open_selected, resolve, unsupported, warn};
 use super::datadir::Told;
 use super::recover::{TO_REV, TO_TIME, reading, wanted};
 use super::{failed, restore};

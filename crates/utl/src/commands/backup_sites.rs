@@ -1,14 +1,13 @@
 //! `backup copy` and `backup check-repo`: further locations for backups.
 
+use dolmen_backup::command_line::{absolute, refused, require_utf8};
 use dolmen_backup::{Ability, Repository, Retention, Site};
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::progress::Bar;
 use dolmen_cli::{Args, Call, Command, Failure, Flag, escape, humanize, note, print, table};
 use dolmen_env::RealClock;
 
-use super::backup::{
-    IDENTITY, REPO, newer, objects, open_site, outcome, place, refused, require_utf8, unsupported, wrongs,
-};
+use super::backup::{IDENTITY, REPO, newer, objects, open_site, outcome, unsupported, wrongs};
 use crate::printer::Format;
 
 /// `backup copy`
@@ -41,7 +40,7 @@ fn copy(call: &Call) -> Result<(), Failure> {
     let rules = Some(call.text("keep")).filter(|rules| !rules.is_empty());
     let keep: Option<Retention> = rules.map(str::parse).transpose().map_err(|error| Failure::new(2, error))?;
     require_utf8(&[call.text("to")])?;
-    let (from, to) = (open_site(call)?, place(call.text("to")));
+    let (from, to) = (open_site(call)?, absolute(call.text("to")));
     match dolmen_backup::restrict_access(&to) {
         Ok(0) => {}
         Ok(files) => note(format!("warning: other users could read {files} files in {to}; they no longer can")),
@@ -84,7 +83,7 @@ fn check(call: &Call) -> Result<(), Failure> {
         _ => return Err(Failure::new(2, "name one folder or URL")),
     };
     require_utf8(&[url])?;
-    let abilities = Repository::probe(&place(url)).map_err(|error| refused(&error))?;
+    let abilities = Repository::probe(&absolute(url)).map_err(|error| refused(&error))?;
     match format {
         Format::Json => {
             let object = |ability: &Ability| {

@@ -1,11 +1,12 @@
 //! `backup timeline` and `backup release`: decide which backups count, and which may go.
 
+use dolmen_backup::command_line::refused;
 use dolmen_backup::{Site, Standing, Timeline, rfc3339};
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::shell::Suggestion;
 use dolmen_cli::{Args, Call, Command, Failure, Flag, escape, note, print, table};
 
-use super::backup::{IDENTITY, REPO, open_site, outcome, print_pruning, refused, unsupported};
+use super::backup::{IDENTITY, REPO, open_site, outcome, print_pruning, unsupported};
 use crate::printer::Format;
 
 /// `backup timeline`

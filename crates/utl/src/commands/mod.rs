@@ -23,7 +23,7 @@ use dolmen_cli::{Command, Failure};
 pub use backup::PRUNE;
 pub use backup_sites::{CHECK_REPO, COPY};
 pub use backup_timelines::{RELEASE, TIMELINE};
-pub use recover::{Archived, EXPORT};
+pub use recover::EXPORT;
 pub use rescue::RESCUE;
 
 /// In the order in which Go's tool adds them, then ours.

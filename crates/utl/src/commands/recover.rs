@@ -1,11 +1,12 @@
 //! `backup export` and `backup restore`: write any state in a repository to a snapshot file or a data directory.
 
-use std::fs::{DirBuilder, File, OpenOptions};
-use std::io::{self, IsTerminal, Write};
+use std::fs::{DirBuilder, File};
+use std::io::{self, IsTerminal};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use dolmen_backup::{Error, LATEST, Point, Progress, Recovery, Resolved, Site, Wanted};
+use dolmen_backup::command_line::{not_written, refused, require_utf8, unreadable};
+use dolmen_backup::{Error, LATEST, Point, Progress, Recovery, Resolved, TemporarySnapshot, Wanted};
 use dolmen_cli::json::Object;
 use dolmen_cli::moment::{self, Moment};
 use dolmen_cli::progress::Bar;
@@ -13,9 +14,7 @@ use dolmen_cli::{Args, Call, Command, Failure, Flag, complain, escape, humanize,
 use dolmen_datadir::RestoreOptions;
 use jiff::ZonedDateTime;
 
-use super::backup::{
-    IDENTITY, REPO, TIMELINE, open_at, open_selected, refused, require_utf8, resolve, tell_of, unsupported, warn,
-};
+use super::backup::{IDENTITY, REPO, TIMELINE, open_selected, resolve, tell_of, unsupported, warn};
 use super::{failed, restore};
 use crate::printer::Format;
 
@@ -96,84 +95,22 @@ fn export(call: &Call) -> Result<(), Failure> {
     let point = &state.point;
     if file == STDOUT {
         // By way of a file, as a database is not written from its begin to its end.
-        return with_snapshot(&state, |path| {
-            let copied = File::open(path).and_then(|mut file| io::copy(&mut file, &mut stdio::stdout()));
-            copied.map(drop).map_err(|error| failed(format!("cannot hand on {}: {error}", path.display())))
-        });
+        let snapshot = TemporarySnapshot::new().map_err(|error| refused(&error))?;
+        let path = snapshot.path();
+        reading(point, &path, |progress| state.write_snapshot(&path, progress, &warn))?;
+        let copied = File::open(&path).and_then(|mut file| io::copy(&mut file, &mut stdio::stdout()));
+        copied.map_err(|error| failed(format!("cannot hand on {}: {error}", path.display())))?;
+        return snapshot.remove().map_err(|error| refused(&error));
     }
     if Path::new(file).exists() {
         return Err(Failure::new(4, format!("{file} exists, and is left alone")));
     }
     let part = PathBuf::from(format!("{file}.part"));
-    write_file(&state, &part)?;
+    reading(point, &part, |progress| state.write_snapshot(&part, progress, &warn))?;
     std::fs::rename(&part, file).map_err(|error| failed(format!("cannot name the snapshot {file}: {error}")))?;
     let hash = if point.segments.is_empty() { format!(", HashKV {}", point.base.hash_kv) } else { String::new() };
     print(escape::lines([format!("Snapshot saved at {file}: revision {}{hash}", point.revision)]));
     Ok(())
-}
-
-/// A state in a repository, for who reads keys out of it.
-pub struct Archived {
-    site: Site,
-    wanted: Wanted,
-    revision: i64,
-}
-
-impl Archived {
-    /// `word`, as somebody typed it, is a repository and no snapshot file.
-    pub fn is_repository(word: &str) -> bool {
-        word.contains("://") || word.split('?').next().is_some_and(|path| Path::new(path).is_dir())
-    }
-
-    /// The state at a moment, by default the newest, in the repository at `url`. The flags of `call` name the keys to it.
-    ///
-    /// # Errors
-    /// There is no such repository, or no such state in it.
-    pub fn find(call: &Call, url: &str, at: Option<Moment>) -> Result<Self, Failure> {
-        let (site, wanted) = (open_at(call, url)?, Wanted::from(at));
-        let revision = resolve(&site, &wanted)?.point.revision;
-        Ok(Self { site, wanted, revision })
-    }
-
-    pub fn revision(&self) -> i64 {
-        self.revision
-    }
-
-    /// Has `read` look at the state as a snapshot file.
-    ///
-    /// # Errors
-    /// Something in the repository is damaged, or takes a key; those of `read`.
-    pub fn read<T>(&self, read: impl FnOnce(&Path) -> Result<T, Failure>) -> Result<T, Failure> {
-        with_snapshot(&self.site.resolve(&self.wanted).map_err(|error| refused(&error))?, read)
-    }
-}
-
-/// Makes a snapshot file that is there only as long as `read` looks at it.
-fn with_snapshot<T>(state: &Resolved<'_>, read: impl FnOnce(&Path) -> Result<T, Failure>) -> Result<T, Failure> {
-    let folder = std::env::temp_dir().join(format!("dolmen-export-{}", std::process::id()));
-    let cannot = |error: io::Error| failed(format!("cannot write by way of {}: {error}", folder.display()));
-    DirBuilder::new().mode(0o700).create(&folder).map_err(cannot)?;
-    let file = folder.join("snapshot.db");
-    let result = write_file(state, &file).and_then(|()| read(&file));
-    let removed = std::fs::remove_dir_all(&folder).map_err(cannot);
-    result.and_then(|result| removed.map(|()| result))
-}
-
-/// Writes a snapshot file; removes it on failure.
-fn write_file(state: &Resolved<'_>, path: &Path) -> Result<(), Failure> {
-    write_database(state, path)?;
-    append_trailer(path).map_err(|error| {
-        let _best_effort = std::fs::remove_file(path);
-        failed(format!("cannot write {}: {error}", path.display()))
-    })
-}
-
-/// Turns a database into a snapshot file: etcd requires its SHA-256 at the end.
-fn append_trailer(path: &Path) -> io::Result<()> {
-    let mut file = OpenOptions::new().read(true).append(true).open(path)?;
-    let trailer = dolmen_bolt::trailer_of(&file, file.metadata()?.len())?;
-    file.write_all(&trailer)?;
-    file.sync_all()
 }
 
 /// Writes a state as a database.
@@ -190,19 +127,7 @@ pub(super) fn reading<T>(
     let bar = Bar::bytes("reading", Some(point.bytes()));
     let written = write(&|bytes| bar.add(bytes));
     bar.finish();
-    written.map_err(|error| match error {
-        Error::Export(error) => failed(format!("cannot write {}: {error}", path.display())),
-        error => unreadable(&error),
-    })
-}
-
-fn unreadable(error: &Error) -> Failure {
-    match error {
-        Error::Missing { .. } | Error::Damaged { .. } => {
-            refused(error).hint("`backup verify --all` lists the bases that are good; give the id of one instead")
-        }
-        error => refused(error),
-    }
+    written.map_err(|error| not_written(path, &error))
 }
 
 /// Creates the parents of a data directory, and returns the path for the database from which it is restored.

@@ -4,13 +4,14 @@
 use std::path::Path;
 
 use dolmen_backup::Wanted;
+use dolmen_backup::command_line::refused;
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::shell::Suggestion;
 use dolmen_cli::{Args, Call, Command, Failure, Flag, escape, moment, print, table};
 use dolmen_datadir::{Survivor, force_new_cluster, survivor};
 use dolmen_types::hex_id;
 
-use super::backup::{IDENTITY, open_at, refused, unsupported, warn};
+use super::backup::{IDENTITY, open_at, unsupported, warn};
 use super::datadir::with_causes;
 use super::failed;
 use crate::printer::Format;
@@ -114,7 +115,7 @@ fn check_one_timeline(survivors: &[Survivor]) -> Result<(), Failure> {
 /// A folder may be either.
 fn is_repository(word: &str) -> bool {
     word.contains("://") || {
-        let folder = Path::new(word.split('?').next().unwrap_or(word));
+        let folder = Path::new(dolmen_backup::place(word));
         folder.join("repo.json").is_file() || folder.join("base").is_dir()
     }
 }

@@ -1,0 +1,58 @@
+//! Runs the requests of an object store to their end, on behalf of a thread that blocks.
+
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Wake, Waker};
+use std::thread::{self, Thread};
+
+use tokio::runtime::{Builder, Runtime};
+
+/// Number of concurrent requests.
+pub(crate) const AT_ONCE: usize = 8;
+/// Number of threads that access files. Each one keeps some memory allocated for chunks.
+const FILE_THREADS: usize = 2;
+
+pub(crate) struct Driver {
+    runtime: Runtime,
+    /// Outside a runtime, a directory accesses its files on the calling thread. That takes far less than starting another
+    /// thread and waiting for it, which only pays for a full batch.
+    is_for_files: bool,
+}
+
+impl Driver {
+    pub(crate) fn for_network() -> io::Result<Self> {
+        let runtime = Builder::new_current_thread().enable_all().max_blocking_threads(FILE_THREADS).build()?;
+        Ok(Self { runtime, is_for_files: false })
+    }
+
+    pub(crate) fn for_files() -> io::Result<Self> {
+        let runtime = Builder::new_current_thread().max_blocking_threads(FILE_THREADS).build()?;
+        Ok(Self { runtime, is_for_files: true })
+    }
+
+    pub(crate) fn run<F: Future>(&self, request: F) -> F::Output {
+        self.run_batch(1, request)
+    }
+
+    /// Runs a future that makes `count` concurrent requests.
+    pub(crate) fn run_batch<F: Future>(&self, count: usize, requests: F) -> F::Output {
+        if self.is_for_files && count < AT_ONCE { without_runtime(requests) } else { self.runtime.block_on(requests) }
+    }
+}
+
+fn without_runtime<F: Future>(future: F) -> F::Output {
+    struct Unpark(Thread);
+    impl Wake for Unpark {
+        fn wake(self: Arc<Self>) {
+            self.0.unpark();
+        }
+    }
+    let (mut future, waker) = (pin!(future), Waker::from(Arc::new(Unpark(thread::current()))));
+    loop {
+        match future.as_mut().poll(&mut Context::from_waker(&waker)) {
+            Poll::Ready(output) => return output,
+            Poll::Pending => thread::park(),
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! Faults that seeds have found, each as the few actions that show it. Unlike a seed, these outlast changes of the generator.
+
+use std::path::Path;
+
+use dolmen_backup::{Error, Repository};
+
+use crate::actions::Action;
+use crate::checks::{Checked, LATEST, Violation};
+use crate::damage::{self, Harm};
+use crate::history::{Request, Target};
+use crate::state::Change;
+use crate::world::{TICK_MS, World};
+
+fn passes<T>(checked: Result<T, Violation>) -> T {
+    checked.unwrap_or_else(|Violation { guarantee, what }| panic!("guarantee {guarantee}: {what}"))
+}
+
+fn put(line: usize, count: usize, then_poll: bool) -> Action {
+    let put = |nth| Change::Put { key: format!("k{nth}"), text: line.to_string(), lease: 0 };
+    Action::Write { line, changes: (0..count).map(put).collect(), then_poll }
+}
+
+fn back_up(line: usize) -> Action {
+    Action::BackUp { line, is_labelled: false }
+}
+
+fn request(target: Target, line: Option<usize>) -> Request {
+    Request { target, line }
+}
+
+impl World {
+    /// A world in which a cluster was founded, and only scripted actions make backups.
+    fn scripted() -> Self {
+        let mut world = Self::new(0, None);
+        world.is_scripted = true;
+        world.policy.retention = "within=48h".parse().expect("valid rules");
+        world.play([Action::Found { is_unrelated: false }]);
+        world
+    }
+
+    fn play(&mut self, actions: impl IntoIterator<Item = Action>) {
+        passes::<()>(actions.into_iter().try_for_each(|action| -> Checked {
+            self.perform(&action)?;
+            self.check_after(&action)
+        }));
+    }
+
+    /// Damages the first object whose name contains a text.
+    fn damage(&mut self, part: &str) {
+        let object = damage::objects(Path::new(&self.url)).into_keys().find(|name| name.contains(part));
+        self.play([Action::Damage(Harm { object: object.expect("it was written"), is_deleted: false, lasts: true })]);
+    }
+}
+
+#[test]
+fn a_damaged_record_does_not_settle_a_time_before_the_first_base_of_its_timeline() {
+    let mut world = World::scripted();
+    world.play([back_up(0), Action::Found { is_unrelated: true }, put(0, 2, true)]);
+    let both_ran = request(Target::Time(world.now_ms - TICK_MS), None);
+    world.play([put(0, 1, true), put(1, 1, true)]);
+    world.damage(&format!("timeline/0-{}", world.history.lines[1].id));
+    let outcome = world.restore(&world.url, &both_ran, false);
+    assert!(matches!(outcome, Err(Error::Ambiguous { .. })), "{outcome:?}");
+    assert!(passes(world.check_request(1, &Request { line: Some(0), ..both_ran }, false)).is_some());
+}
+
+#[test]
+fn the_fork_of_a_rescue_is_restored_even_if_the_backups_of_the_parent_begin_later() {
+    let mut world = World::scripted();
+    world.play([put(0, 4, true), Action::Rescue { line: 0, lacks: 2 }, back_up(1), put(1, 2, true)]);
+    let restored = passes(world.check_request(1, &request(Target::Revision(3), Some(1)), false));
+    assert_eq!(restored.map(|restored| restored.line), Some(1));
+}
+
+#[test]
+fn a_clean_stop_after_a_compaction_leaves_no_doubt_about_leases() {
+    let mut world = World::scripted();
+    let stop = Action::Stop { line: 0, is_clean: true, restarts: true };
+    world.play([back_up(0), put(0, 1, true), Action::Compact(0), stop, put(0, 2, true)]);
+    let restored = passes(world.check_request(1, &request(Target::Revision(3), None), false));
+    assert!(restored.is_some_and(|restored| !restored.doubts_leases));
+}
+
+#[test]
+fn the_last_good_revision_is_taken_from_its_base_if_the_archive_before_that_is_damaged() {
+    let mut world = World::scripted();
+    let add_user = Action::Write { line: 0, changes: vec![Change::AddUser("u".into())], then_poll: false };
+    world.play([back_up(0), put(0, 2, false), add_user, back_up(0), put(0, 1, true)]);
+    world.damage("log/000000000002-");
+    let restored = passes(world.check_request(1, &request(Target::Revision(3), None), false));
+    assert!(restored.is_some_and(|restored| restored.doubts_users));
+}
+
+#[test]
+fn a_detour_that_fails_does_not_name_the_last_good_revision() {
+    let mut world = World::scripted();
+    world.play([put(0, 2, false), Action::BackUp { line: 0, is_labelled: true }, Action::ChangeLeader(0), back_up(0)]);
+    world.play([put(0, 2, true), Action::Prune("daily=9,max-bytes=1")]);
+    // One of them has the records of both bases.
+    for object in damage::objects(Path::new(&world.url)).into_keys().filter(|name| name.starts_with("chunk/")) {
+        world.play([Action::Damage(Harm { object, is_deleted: false, lasts: false })]);
+    }
+}
+
+#[test]
+fn a_choice_outlasts_the_repository_of_the_first_cluster() {
+    for lost in [&["repo.json"][..], &["repo.json", "timeline"]] {
+        let mut world = World::scripted();
+        let unrelated = || Action::Found { is_unrelated: true };
+        world.play([back_up(0), unrelated(), put(1, 1, true), unrelated(), put(2, 1, true)]);
+        world.play([Action::Choose(1), Action::Remove(0)]);
+        let root = Path::new(&world.url).to_owned();
+        for name in lost {
+            std::fs::rename(root.join(name), root.join(format!("lost-{name}"))).expect("it is there");
+        }
+        world.sites.close();
+        assert_eq!(passes(world.check_request(2, &LATEST, false)).map(|restored| restored.line), Some(1));
+        // The records still say whose place it is.
+        assert_eq!(Repository::open(&world.url).is_ok(), lost.len() == 1);
+    }
+}

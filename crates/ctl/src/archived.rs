@@ -1,0 +1,32 @@
+//! Reads a state of a backup repository.
+
+use std::path::Path;
+
+use dolmen_backup::TemporarySnapshot;
+use dolmen_backup::command_line::{not_written, notes, open, refused};
+use dolmen_cli::moment::Moment;
+use dolmen_cli::progress::Bar;
+use dolmen_cli::{Failure, note};
+
+/// Has `read` look at the state at a moment, by default the newest, as a snapshot file. Returns the state's revision, too.
+///
+/// # Errors
+/// There is no such repository or state; something in it is damaged, or takes a key; those of `read`.
+pub(crate) fn read<T>(
+    url: &str,
+    identity: &str,
+    at: Option<Moment>,
+    read: impl FnOnce(&Path) -> Result<T, Failure>,
+) -> Result<(i64, T), Failure> {
+    let site = open(url, identity)?;
+    let state = site.resolve(&at.into()).map_err(|error| refused(&error))?;
+    notes(&site, &state).into_iter().for_each(note);
+    let snapshot = TemporarySnapshot::new().map_err(|error| refused(&error))?;
+    let (path, bar) = (snapshot.path(), Bar::bytes("reading", Some(state.point.bytes())));
+    let written = state.write_snapshot(&path, &|bytes| bar.add(bytes), &|text| note(format!("warning: {text}")));
+    bar.finish();
+    written.map_err(|error| not_written(&path, &error))?;
+    let found = read(&path)?;
+    snapshot.remove().map_err(|error| refused(&error))?;
+    Ok((state.point.revision, found))
+}
