@@ -32,6 +32,10 @@ package!(walpb, "walpb.rs");
 
 pub mod dolmen {
     package!(v1, "dolmen.v1.rs");
+
+    /// The status message of a member without a backup repository. As with etcd's errors, the whole message identifies the
+    /// error, and is the same in every release.
+    pub const NO_REPOSITORY: &str = "etcdserver: this member has no backup repository: start it with --backup-repo";
 }
 
 pub mod grpc {

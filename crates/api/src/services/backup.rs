@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use dolmen_grpc::within;
+use dolmen_proto::dolmen::NO_REPOSITORY;
 use dolmen_proto::dolmen::v1::{
     BackupDrillResponse, BackupListResponse, BackupNowResponse, BackupStatusRequest, BackupStatusResponse,
     BackupVerifyResponse,
@@ -14,10 +15,7 @@ use crate::state::backups::{BackupError, Backups};
 use crate::state::server::BoxFuture;
 use crate::status::{self, Code, Status};
 
-const NONE: Status = Status::new(
-    Code::FailedPrecondition,
-    "etcdserver: this member has no backup repository: start it with --backup-repo",
-);
+const NONE: Status = Status::new(Code::FailedPrecondition, NO_REPOSITORY);
 
 fn backups(call: &Call) -> Result<&dyn Backups, Status> {
     call.local.server.backups.as_deref().ok_or(NONE)

@@ -5,6 +5,7 @@ use dolmen_cli::json::{self, Object};
 use dolmen_cli::shell::Suggestion;
 use dolmen_cli::{Args, Call, Command, Failure, Flag, escape, humanize, note};
 use dolmen_client::{Code, Error};
+use dolmen_proto::dolmen::NO_REPOSITORY;
 use dolmen_proto::dolmen::v1::{
     BackupArchive, BackupBase, BackupDrill, BackupDrillRequest, BackupListRequest, BackupNowRequest, BackupRepository,
     BackupRun, BackupStatusRequest, BackupVerifyRequest,
@@ -74,10 +75,6 @@ static DRILL: Command = Command {
     run: Some(drill),
     ..Command::NEW
 };
-
-/// The status message of a member without a repository. As with etcd's errors, the whole message identifies the error,
-/// and is the same in every release.
-const NO_REPOSITORY: &str = "etcdserver: this member has no backup repository: start it with --backup-repo";
 
 /// The error for a failed call. A member without a repository has exit code 10, so that scripts can recognise it.
 fn refused(error: &Error) -> Failure {
@@ -158,12 +155,17 @@ fn repository_line(endpoint: &str, repository: &BackupRepository) -> String {
     let BackupRepository { url, newest, failures, error, running, same_disk, archive, drill, drill_error, .. } =
         repository;
     let encrypted = newest.as_ref().is_some_and(|base| base.encrypted);
+    let none =
+        if repository.unknown { "not known yet: the member has not read the repository" } else { "no backup yet" };
     let newest = newest
         .as_ref()
-        .map_or("no backup yet".to_owned(), |base| format!("revision {} of {}", base.revision, past::shown(base.time)));
+        .map_or(none.to_owned(), |base| format!("revision {} of {}", base.revision, past::shown(base.time)));
     let mut line = format!("{endpoint}  {url}  {newest}");
     if let Some(BackupArchive { revision, lag, .. }) = archive {
         line.push_str(&format!(", archived up to revision {revision}, {lag}s ago"));
+    }
+    if repository.practice {
+        line.push_str(", for practice: latest never means these backups");
     }
     if *running {
         line.push_str(", making one now");
@@ -214,6 +216,8 @@ fn repository_object(endpoint: &str, interval: i64, repository: &BackupRepositor
         .int("verified_unix_millis", repository.verified)
         .text("damage", &repository.damage)
         .raw("archive", &repository.archive.as_ref().map_or("null".to_owned(), archive_object))
+        .boolean("unknown", repository.unknown)
+        .boolean("practice", repository.practice)
 }
 
 fn drill_object(drill: &BackupDrill) -> Object {
@@ -287,6 +291,7 @@ fn verify(call: &Call) -> Result<(), Failure> {
         let good = if damaged.is_empty() { "good" } else { "damaged" };
         let id = escape::line(&base.id);
         let text = || match base.encrypted {
+            _ if base.revision == 0 => format!("{id} is {good}\n"),
             true => format!("{id} is {good}: revision {}; members cannot decrypt it\n", base.revision),
             false => format!("{id} is {good}: revision {}, HashKV {}\n", base.revision, base.hash_kv),
         };
@@ -333,6 +338,8 @@ mod tests {
         let wanted =
             "e  /b  revision 45 of , ON THE DISK OF THE DATA: keep one elsewhere, too, FAILED (2 times so far): full\n";
         assert_eq!(repository_line("e", &repository), wanted);
+        let unknown = BackupRepository { unknown: true, ..Default::default() };
+        assert_eq!(repository_line("e", &unknown), "e    not known yet: the member has not read the repository\n");
         let drill = Some(BackupDrill { took: 4200, ..Default::default() });
         let drilled = BackupRepository { drill, drill_error: "no room".into(), ..Default::default() };
         assert_eq!(repository_line("e", &drilled), "e    no backup yet, drilled  in 4.2s, DRILL FAILED: no room\n");

@@ -507,6 +507,8 @@ static DOLMEN_V1_BACKUP_REPOSITORY: Message = Message {
         },
         Field { number: 11, name: "verified", json_name: "verified", kind: Kind::Int64, list: false, one_of: None },
         Field { number: 12, name: "damage", json_name: "damage", kind: Kind::String, list: false, one_of: None },
+        Field { number: 13, name: "unknown", json_name: "unknown", kind: Kind::Bool, list: false, one_of: None },
+        Field { number: 14, name: "practice", json_name: "practice", kind: Kind::Bool, list: false, one_of: None },
     ],
 };
 

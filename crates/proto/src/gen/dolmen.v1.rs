@@ -350,6 +350,12 @@ pub struct BackupRepository {
     /// What it found to be damaged or missing, and how; empty: nothing.
     #[prost(string, tag = "12")]
     pub damage: ::prost::alloc::string::String,
+    /// The member has not read the repository yet, so a missing `newest` does not mean that there is no base.
+    #[prost(bool, tag = "13")]
+    pub unknown: bool,
+    /// The cluster was restored for practice, so `latest` never means its backups.
+    #[prost(bool, tag = "14")]
+    pub practice: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupArchive {

@@ -19,7 +19,7 @@ use dolmen_proto::dolmen::v1::BackupArchive;
 use dolmen_types::error_chain;
 use parking_lot::Mutex;
 
-use super::backup::{Backups, Pinned, RepositoryWorker, on_prompt_thread};
+use super::backup::{Backups, Pinned, RepositoryWorker, WorkerError, on_prompt_thread};
 
 /// Number of turns after which a member that does not lead checks whether another one archives.
 const LOOK: u64 = 6;
@@ -75,14 +75,14 @@ pub async fn flush(backups: &Backups) {
         on_prompt_thread(move || {
             // While the keys are being changed, a member with the old ones must not write after one with the new.
             if known.as_ref().is_some_and(|known| worker.repository().is_ok_and(|it| !it.has_same_recipients(known))) {
-                return Err("another member archives with other encryption keys".to_owned());
+                return Err(WorkerError::OtherRecipients);
             }
-            let flushed = match worker.archive(&pinned, known.as_ref()) {
+            let flushed = match worker.archive(&pinned, known.as_ref(), true) {
                 // For example after a purge.
                 Err(Error::NeedsBase { .. }) => worker.write_if_ahead(&pinned),
                 archived => archived,
             };
-            flushed.map_err(|error| error_chain(&error))
+            Ok(flushed?)
         })
         .await
     };
@@ -98,7 +98,7 @@ pub async fn flush(backups: &Backups) {
     for (worker, flushed) in workers.map(|worker| (worker, start(worker))).collect::<Vec<_>>() {
         let error = match flushed.await {
             Ok(Ok(Ok(()))) => continue,
-            Ok(Ok(Err(error))) => error,
+            Ok(Ok(Err(error))) => error_chain(&error),
             Ok(Err(_)) | Err(_) => "timed out".to_owned(),
         };
         tracing::warn!(repository = worker.url(), error, "the last revisions may not be archived");
@@ -124,9 +124,7 @@ async fn run_worker(worker: Arc<RepositoryWorker>, rpo: Duration) {
         } else if is_folder && turn.is_multiple_of(LOOK) {
             let (asked, before) = (worker.clone(), seen.replace(worker.node.revision()));
             // If the repository is out of reach, the last result remains valid.
-            own = on_prompt_thread(move || asked.is_left_to_us(before).map_err(|error| error_chain(&error)))
-                .await
-                .unwrap_or(own);
+            own = on_prompt_thread(move || asked.is_left_to_us(before)).await.unwrap_or(own);
         }
         if !own && !leads {
             worker.archiving.rest();
@@ -139,7 +137,7 @@ async fn run_worker(worker: Arc<RepositoryWorker>, rpo: Duration) {
 }
 
 /// Writes new revisions, or makes a base if the archive cannot continue otherwise.
-async fn look(worker: &Arc<RepositoryWorker>) -> Result<(), String> {
+async fn look(worker: &Arc<RepositoryWorker>) -> Result<(), WorkerError> {
     let begun = Instant::now();
     // Asked before the repository is read: a first base that is finished after that is not missing.
     let is_early = worker.awaits_first_base();
@@ -148,9 +146,10 @@ async fn look(worker: &Arc<RepositoryWorker>) -> Result<(), String> {
         let known = on_prompt_thread(move || asked.known_to_begin()).await?;
         Ok((known, worker.pinned().await?))
     };
-    let (known, pinned) = pinned.await.inspect_err(|error: &String| worker.lags(error))?;
+    let (known, pinned) = pinned.await.inspect_err(|error: &WorkerError| worker.lags(error))?;
     let writing = worker.clone();
-    let outcome = on_prompt_thread(move || Ok(writing.archive(&pinned, known.as_ref()))).await?;
+    let outcome =
+        on_prompt_thread(move || Ok::<_, WorkerError>(writing.archive(&pinned, known.as_ref(), false))).await?;
     if worker.settle(outcome, begun, is_early) { worker.clone().make_if_idle().await } else { Ok(()) }
 }
 
@@ -173,23 +172,24 @@ impl RepositoryWorker {
             state.asked = Some(begun);
         }
         drop(state);
-        self.lags(&error_chain(&error));
+        self.lags(&error.into());
         ask
     }
 
     /// Reports why an attempt failed.
-    fn lags(&self, error: &str) {
+    fn lags(&self, error: &WorkerError) {
+        let error = error_chain(error);
         tracing::error!(repository = self.url(), error, "the archive lags; clients are served as before");
         let mut state = self.archiving.state.lock();
         state.failures += 1;
-        error.clone_into(&mut state.error);
+        state.error = error;
     }
 
     /// Whether no other member archives here. `before`: the revision at the last check.
-    fn is_left_to_us(&self, before: Option<i64>) -> Result<bool, Error> {
+    fn is_left_to_us(&self, before: Option<i64>) -> Result<bool, WorkerError> {
         let repository = self.repository()?;
         if let Some(archive) = &*self.archiving.archive.lock() {
-            return archive.is_alone(&repository);
+            return Ok(archive.is_alone(&repository)?);
         }
         let Some(before) = before else { return Ok(false) };
         let catalog = repository.catalog()?.0;
@@ -197,7 +197,7 @@ impl RepositoryWorker {
     }
 
     /// The content of the repository, if this member does not know yet where it ends.
-    fn known_to_begin(&self) -> Result<Option<Catalog>, String> {
+    fn known_to_begin(&self) -> Result<Option<Catalog>, WorkerError> {
         let found = self.archiving.archive.lock().is_some();
         if found { Ok(None) } else { self.known().map(Some) }
     }
@@ -207,10 +207,10 @@ impl RepositoryWorker {
     /// before the store was pinned.
     pub(super) fn lead_up_to(&self, pinned: &Pinned, known: &Catalog) {
         // An error will be reported by the archive itself, or by the base written to the same repository.
-        let _tried = self.archive(pinned, Some(known));
+        let _tried = self.archive(pinned, Some(known), false);
     }
 
-    fn archive(&self, pinned: &Pinned, known: Option<&Catalog>) -> Result<(), Error> {
+    fn archive(&self, pinned: &Pinned, known: Option<&Catalog>, is_stopping: bool) -> Result<(), Error> {
         let mut held = self.archiving.archive.lock();
         let (repository, live) = (self.repository()?, self.live(pinned));
         let mut archive = match held.take() {
@@ -225,6 +225,9 @@ impl RepositoryWorker {
                 archive
             }
         };
+        if is_stopping {
+            archive.before_stop();
+        }
         let written =
             archive.write(&repository, &live, &|revision| self.node.times().time_of(revision), pinned.time_ms);
         let mut state = self.archiving.state.lock();

@@ -144,6 +144,10 @@ fn an_empty_member_replaces_and_prunes_nothing() {
     assert!(code == 13 && said.contains(&lab.id(0)) && said.contains(&lab.id(1)) && said.contains("1 keys"), "{said}");
     assert_eq!(lab.backup("restore --to-rev 2 --plan").0, 13);
     assert_eq!(value(&lab.restored(&format!("--timeline {}", lab.id(0)))), "precious");
+    let verified = |flags: &str| lab.backup(&format!("verify --all{flags}")).1.matches("is good").count();
+    let [first, second] = [0, 1].map(|nth| verified(&format!(" --timeline {}", lab.id(nth))));
+    assert!(first > 0 && second > 0 && first + second <= verified(""), "{first} and {second}");
+    assert_eq!(lab.backup("verify --all --timeline 0123").0, 1);
     assert_eq!(lab.backup(&format!("timeline remove {} --apply", lab.id(0))).0, 4);
     assert_eq!(lab.backup(&format!("timeline choose {}", lab.id(1))).0, 0);
     wait_for_status(&empty, 0, "");
@@ -205,6 +209,18 @@ fn a_restored_cluster_backs_up_whatever_happens_to_the_folders_of_others() {
 }
 
 #[test]
+fn a_member_that_has_just_started_does_not_deny_its_backups() {
+    let (lab, ports) = (Lab::new(), Port::free());
+    let mut server = lab.start("data", ports, &[]);
+    save(&server, "1");
+    server.kill();
+    let server = lab.start("data", ports, &[]);
+    let (code, said) = try_ctl(&server, "backup status");
+    assert!(code == 3 && said.contains("not known yet") || code == 0 && said.contains("revision 2 of"), "{said}");
+    wait_for_status(&server, 0, "revision 2 of");
+}
+
+#[test]
 fn a_restore_for_practice_never_becomes_the_latest() {
     let lab = Lab::new();
     let living = lab.start("living", Port::free(), &[]);
@@ -212,7 +228,8 @@ fn a_restore_for_practice_never_becomes_the_latest() {
     let practice = lab.start("practice", Port::free(), &["--restore-from", &lab.from("practice=true")]);
     save(&practice, "test");
     assert_eq!(lab.states(), ["latest", "practice"]);
-    wait_for_status(&practice, 0, "");
+    wait_for_status(&practice, 0, "for practice");
+    assert!(!ctl(&living, "backup status").contains("for practice"));
     assert_eq!(value(&lab.restored("latest")), "real");
 }
 
@@ -346,6 +363,7 @@ fn a_labelled_base_stays_until_it_is_released() {
     save(&server, "1");
     save(&server, "2");
     assert!(ctl(&server, "backup list").contains("before-upgrade"));
+    assert!(ctl(&server, "backup verify before-upgrade").contains("is good: revision 1,"));
     assert!(lab.backup("restore before-upgrade --plan").1.starts_with("restores revision 1 "));
     assert_eq!([lab.backup("release other").0, lab.backup("release before-upgrade").0], [1, 0]);
     save(&server, "3");

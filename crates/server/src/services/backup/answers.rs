@@ -4,16 +4,15 @@ use std::sync::Arc;
 
 use dolmen_api::prometheus::{Page, Type};
 use dolmen_api::{BackupError, BoxFuture, ExtraMetrics};
-use dolmen_backup::{Audit, Base, Catalog, Drill, Error, Finding, Repository, Run};
+use dolmen_backup::{Audit, Base, Catalog, Drill, Finding, Run};
 use dolmen_proto::dolmen::v1::{
     BackupArchive, BackupBase, BackupDrill, BackupDrillRequest, BackupDrillResponse, BackupListRequest,
     BackupListResponse, BackupNowRequest, BackupNowResponse, BackupRepository, BackupRun, BackupStatusResponse,
     BackupVerifyRequest, BackupVerifyResponse,
 };
-use dolmen_types::error_chain;
 
-use super::Backups;
 use super::worker::{RepositoryWorker, State, on_thread};
+use super::{Backups, WorkerError};
 
 fn told(base: &Base) -> BackupBase {
     BackupBase {
@@ -47,7 +46,7 @@ impl RepositoryWorker {
     /// What this member itself knows.
     pub(super) fn status(&self) -> BackupRepository {
         // Before locking `state`: the two locks must not be held together.
-        let (archive, fenced) = (self.archiving.told(), self.is_not_fenced().err());
+        let (archive, fenced) = (self.archiving.told(), self.is_not_fenced().err().map(|why| why.to_string()));
         let state = self.state.lock();
         let newest = state.newest.as_ref().map_or(0, |base| base.revision);
         let archive = archive.map(|archive| BackupArchive { revision: archive.revision.max(newest), ..archive });
@@ -65,16 +64,9 @@ impl RepositoryWorker {
             archive,
             verified: state.verified_ms as i64,
             damage: state.damage(),
-            ..BackupRepository::default()
+            unknown: !state.is_surveyed && state.newest.is_none(),
+            practice: state.is_practice,
         }
-    }
-
-    /// The repository and the catalog of this cluster's timeline.
-    fn own_catalog(&self) -> Result<(Repository, Catalog), Error> {
-        let repository = Repository::open(&self.own_url()?)?;
-        let (catalog, generation) = (repository.catalog()?.0, self.state.lock().generation);
-        let generation = generation.or_else(|| catalog.generations().pop_last()).unwrap_or(0);
-        Ok((repository, catalog.of_generation(generation)))
     }
 }
 
@@ -90,7 +82,11 @@ impl dolmen_api::Backups for Backups {
         Box::pin(async move {
             let worker = worker?;
             on_thread(move || {
-                let (_, catalog) = worker.own_catalog().map_err(|error| error_chain(&error))?;
+                let (site, none) = (worker.own_site()?, Catalog::default());
+                let catalog = match worker.own_timeline(&site) {
+                    Err(WorkerError::NoBackup) => &none,
+                    own => &own?.catalog,
+                };
                 let damaged: Vec<Finding> = catalog.findings().iter().cloned().chain(catalog.gap()).collect();
                 let mut bases: Vec<&Base> = catalog.bases().iter().collect();
                 bases.sort_by_key(|base| base.time_ms);
@@ -99,14 +95,14 @@ impl dolmen_api::Backups for Backups {
                 Ok(BackupListResponse { header: None, bases, damaged: texts(&damaged), runs })
             })
             .await
-            .map_err(BackupError::Failed)
+            .map_err(BackupError::from)
         })
     }
 
     fn now(&self, request: BackupNowRequest) -> BoxFuture<Result<BackupNowResponse, BackupError>> {
         let worker = self.worker(&request.repository);
         Box::pin(async move {
-            let (base, new_bytes) = worker?.make(request.label).await.map_err(BackupError::Failed)?;
+            let (base, new_bytes) = worker?.make(request.label).await?;
             Ok(BackupNowResponse { header: None, base: Some(told(&base)), new_bytes: new_bytes as i64 })
         })
     }
@@ -119,20 +115,19 @@ impl dolmen_api::Backups for Backups {
             let turn = worker.turn.clone().lock_owned().await;
             on_thread(move || {
                 let _turn = turn;
-                let verified = verify(&worker, &request);
-                let (answer, findings) = verified.map_err(|error| error_chain(&error))?;
+                let (answer, findings) = verify(&worker, &request)?;
                 worker.note_verified(findings, request.all);
                 Ok(answer)
             })
             .await
-            .map_err(BackupError::Failed)
+            .map_err(BackupError::from)
         })
     }
 
     fn drill(&self, request: BackupDrillRequest) -> BoxFuture<Result<BackupDrillResponse, BackupError>> {
         let worker = self.worker(&request.repository);
         Box::pin(async move {
-            let drill = worker?.drill(request.base, request.revision).await.map_err(BackupError::Failed)?;
+            let drill = worker?.drill(request.base, request.revision).await?;
             Ok(BackupDrillResponse { header: None, drill: Some(told_drill(&drill)) })
         })
     }
@@ -141,20 +136,28 @@ impl dolmen_api::Backups for Backups {
 fn verify(
     worker: &RepositoryWorker,
     request: &BackupVerifyRequest,
-) -> Result<(BackupVerifyResponse, Vec<Finding>), Error> {
-    let (repository, catalog) = worker.own_catalog()?;
+) -> Result<(BackupVerifyResponse, Vec<Finding>), WorkerError> {
+    let site = worker.own_site()?;
     if request.all {
-        let Audit { good, objects, findings } = repository.audit(&|_| ())?;
+        let Audit { good, objects, findings } = site.repositories()[0].audit(&|_| ())?;
         let (base, damaged) = (good.last().map(told), texts(&findings));
         return Ok((BackupVerifyResponse { header: None, base, damaged, objects: objects as i64 }, findings));
     }
+    let own = worker.own_timeline(&site)?;
+    let (repository, catalog, id) = (site.repository_of(own), &own.catalog, site.base_id(&request.base)?);
     let mut findings = catalog.findings().to_vec();
-    let id = &request.base;
-    let base = if id.is_empty() { catalog.newest() } else { catalog.bases().iter().find(|base| base.id == *id) };
-    let base = base.ok_or_else(|| Error::NoBase { id: id.clone() })?;
+    let base = match catalog.base(id) {
+        _ if id.is_empty() => catalog.newest().ok_or(WorkerError::NoBackup)?,
+        // Its manifest is among the findings.
+        Err(error) if error.is_damage() => {
+            let base = Some(BackupBase { id: id.to_owned(), ..BackupBase::default() });
+            return Ok((BackupVerifyResponse { header: None, base, damaged: texts(&findings), objects: 0 }, findings));
+        }
+        base => base?,
+    };
     findings.extend(repository.verify(base, &|_| ())?);
     if id.is_empty() {
-        let archive = repository.verify_archive(&catalog, base, &|_| ())?;
+        let archive = repository.verify_archive(catalog, base, &|_| ())?;
         findings.extend(archive.into_iter().filter(|finding| !catalog.findings().contains(finding)));
     }
     Ok((BackupVerifyResponse { header: None, base: Some(told(base)), damaged: texts(&findings), objects: 0 }, findings))

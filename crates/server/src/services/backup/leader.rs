@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dolmen_backup::place;
 use dolmen_proto::dolmen::v1::{BackupArchive, BackupRepository};
 use dolmen_transport::ext::{ArchiveReport, BACKUPS_PATH, BackupReport};
 
 use super::Backups;
-use super::seen::place;
 use crate::peers::requests;
 use crate::services::Services;
 

@@ -12,6 +12,7 @@
 //! reported in the log, the metrics (`dolmen_backup_...`) and `etcdctl backup status`, and retried a little later.
 
 mod answers;
+mod error;
 mod leader;
 mod seen;
 mod worker;
@@ -27,6 +28,7 @@ use dolmen_transport::ext::BackupReport;
 use parking_lot::Mutex;
 
 pub use self::answers::families;
+pub(super) use self::error::WorkerError;
 use self::seen::Seen;
 pub use self::worker::on_prompt_thread;
 pub(super) use self::worker::{Pinned, RepositoryWorker};

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use dolmen_backup::place;
 use dolmen_env::{Disk, RealDisk};
 use parking_lot::Mutex;
 
@@ -60,11 +61,6 @@ impl Seen {
             tracing::warn!(path = %self.path.display(), %error, "cannot note which backups there are");
         }
     }
-}
-
-/// A URL without its parameters.
-pub(super) fn place(url: &str) -> &str {
-    url.split_once('?').map_or(url, |(place, _)| place)
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use dolmen_env::RealClock;
 use dolmen_node::RaftSink as _;
 use dolmen_types::error_chain;
 
-use super::{Pinned, RepositoryWorker, is_on_disk_of, lower_priority, on_prompt_thread, on_thread};
+use super::{Pinned, RepositoryWorker, WorkerError, is_on_disk_of, lower_priority, on_prompt_thread, on_thread};
 use crate::version;
 
 /// How long a base waits for a pruning to end, and the pause between two attempts.
@@ -20,7 +20,7 @@ type Made = (Base, u64);
 
 impl RepositoryWorker {
     /// Makes a base now. Once started, it continues even if the caller leaves.
-    pub(in crate::services) async fn make(self: Arc<Self>, label: String) -> Result<Made, String> {
+    pub(in crate::services) async fn make(self: Arc<Self>, label: String) -> Result<Made, WorkerError> {
         let (turn, asked) = (self.turn.clone().lock_owned().await, self.clone());
         // The order matters: this way, the store is only behind its repository if the cluster went back to an earlier
         // state.
@@ -36,7 +36,7 @@ impl RepositoryWorker {
                     self.lead_up_to(&pinned, &known);
                 }
                 lower_priority();
-                let (base, new_bytes) = self.write(&pinned, &known, label).map_err(|error| error_chain(&error))?;
+                let (base, new_bytes) = self.write(&pinned, &known, label)?;
                 let before = known.of_generation(base.generation).newest().map(|before| before.time_ms);
                 if self.policy.may_prune(before, base.time_ms)
                     && let Ok(repository) = self.repository()
@@ -74,7 +74,7 @@ impl RepositoryWorker {
     }
 
     /// Like [`RepositoryWorker::make`], unless a base is already being made.
-    pub(in crate::services) async fn make_if_idle(self: Arc<Self>) -> Result<(), String> {
+    pub(in crate::services) async fn make_if_idle(self: Arc<Self>) -> Result<(), WorkerError> {
         let idle = !self.state.lock().running;
         if idle { self.make(String::new()).await.map(drop) } else { Ok(()) }
     }

@@ -5,11 +5,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
-use dolmen_backup::{Drill, DrillError, DrillErrorKind, DrillReport, Site};
+use dolmen_backup::{Drill, DrillError, DrillErrorKind, DrillReport};
 use dolmen_env::RealClock;
-use dolmen_types::error_chain;
 
-use super::{RepositoryWorker, on_thread};
+use super::{RepositoryWorker, WorkerError, on_thread};
 
 impl RepositoryWorker {
     pub(super) fn is_drill_due(&self) -> bool {
@@ -21,15 +20,13 @@ impl RepositoryWorker {
 
     /// Restores a state and starts a member from it: the newest state, a base, or a revision. Once started, it
     /// continues even if the caller leaves.
-    pub(in crate::services) async fn drill(self: Arc<Self>, base: String, revision: i64) -> Result<Drill, String> {
+    pub(in crate::services) async fn drill(self: Arc<Self>, base: String, revision: i64) -> Result<Drill, WorkerError> {
         let turn = self.turn.clone().lock_owned().await;
         on_thread(move || {
             let _turn = turn;
             self.state.lock().drilled_ms = RealClock::unix_millis();
-            let url = self.own_url().map_err(|error| error_chain(&error))?;
-            let site = Site::open(&url, None).map_err(|error| error_chain(&error))?;
-            let timeline = self.own_timeline(&site).ok_or("this cluster has no backup in the repository yet")?;
-            let drilled = run_process(&url, &timeline.id, &base, revision, &self.data_dir);
+            let site = self.own_site()?;
+            let drilled = run_process(site.url(), &self.own_timeline(&site)?.id, &base, revision, &self.data_dir);
             let mut state = self.state.lock();
             match drilled {
                 Ok(drill) => {
@@ -39,18 +36,15 @@ impl RepositoryWorker {
                     state.drill = Some(drill);
                     Ok(drill)
                 }
-                Err(DrillError { kind: DrillErrorKind::NoKey, .. }) => {
-                    Err("not drilled: no key. Members cannot decrypt backups; \
-                    run `etcdutl backup drill --identity` where the key is"
-                        .into())
-                }
-                Err(DrillError { kind, message: error }) => {
+                Err(DrillError { kind: DrillErrorKind::NoKey, .. }) => Err(WorkerError::NoKey),
+                Err(failure) => {
                     // A request for a state that does not exist does not mean that a backup is bad.
-                    if kind == DrillErrorKind::Damaged || base.is_empty() && revision == 0 {
+                    if failure.kind == DrillErrorKind::Damaged || base.is_empty() && revision == 0 {
+                        let error = &failure.message;
                         tracing::error!(repository = self.url, error, "a backup could not be restored and proved");
                         error.clone_into(&mut state.drill_error);
                     }
-                    Err(error)
+                    Err(WorkerError::Drill(failure))
                 }
             }
         })

@@ -21,6 +21,7 @@ use dolmen_types::{KeyRange, error_chain, hex_id};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use super::error::{Fenced, ThreadError, WorkerError};
 use super::seen::Seen;
 use crate::config::Config;
 use crate::config::backup::Settings;
@@ -65,6 +66,10 @@ pub(super) struct State {
     timeline: Option<Timeline>,
     /// When the member was first found without any.
     without_timeline: Option<Instant>,
+    /// Whether the repository has been read well enough to say which backups are this cluster's.
+    pub(super) is_surveyed: bool,
+    /// Whether this cluster's timeline is one for practice.
+    pub(super) is_practice: bool,
     /// Why `latest` does not mean this cluster; empty if it does.
     pub(super) conflict: String,
     next_survey: Option<Instant>,
@@ -163,7 +168,7 @@ impl RepositoryWorker {
     }
 
     /// Makes a base and runs a drill if they are due.
-    async fn poll(self: Arc<Self>) -> Result<(), String> {
+    async fn poll(self: Arc<Self>) -> Result<(), WorkerError> {
         let worker = self.clone();
         on_thread(move || {
             worker.miss_newest();
@@ -258,10 +263,10 @@ impl RepositoryWorker {
     /// Pins the store with everything committed before this call.
     ///
     /// # Errors
-    /// A text for people. A member that a majority disagrees with makes no backups.
-    pub(in crate::services) async fn pinned(&self) -> Result<Pinned, String> {
+    /// `Fenced`, `Behind`, `NoStore`.
+    pub(in crate::services) async fn pinned(&self) -> Result<Pinned, WorkerError> {
         self.is_not_fenced()?;
-        self.mailbox.read_index(&self.node).await.map_err(|error| format!("this member may be behind: {error}"))?;
+        self.mailbox.read_index(&self.node).await.map_err(WorkerError::Behind)?;
         while self.timeline().is_none()
             && self.state.lock().without_timeline.get_or_insert_with(Instant::now).elapsed() < TIMELINE_TIMEOUT
         {
@@ -271,13 +276,13 @@ impl RepositoryWorker {
     }
 
     /// As [`RepositoryWorker::pinned`], without a quorum: the store may be behind the repository.
-    pub(in crate::services) async fn pinned_as_applied(&self) -> Result<Pinned, String> {
+    pub(in crate::services) async fn pinned_as_applied(&self) -> Result<Pinned, WorkerError> {
         self.is_not_fenced()?;
         match self.mailbox.call(&self.node, Request::Snapshot).await {
             Reply::Snapshot(source) => {
                 Ok(Pinned { source, timeline: self.timeline(), keys: self.keys(), time_ms: RealClock::unix_millis() })
             }
-            _ => Err("this member stops, or cannot read its store".into()),
+            _ => Err(WorkerError::NoStore),
         }
     }
 
@@ -306,23 +311,22 @@ impl RepositoryWorker {
         }
     }
 
-    pub(super) fn is_not_fenced(&self) -> Result<(), String> {
-        let why = match self.node.agreement() {
-            Agreement::Agrees | Agreement::Split => return Ok(()),
-            Agreement::Outvoted => "this member's data differs from the majority's",
-            Agreement::Superseded => "a rescued member continues the cluster without this one",
-        };
-        Err(format!("{why}, so it makes no backups: remove it, and add it again"))
+    pub(super) fn is_not_fenced(&self) -> Result<(), Fenced> {
+        match self.node.agreement() {
+            Agreement::Agrees | Agreement::Split => Ok(()),
+            Agreement::Outvoted => Err(Fenced::Outvoted),
+            Agreement::Superseded => Err(Fenced::Superseded),
+        }
     }
 
-    pub(in crate::services) fn known(&self) -> Result<Catalog, String> {
-        let read = self.repository().and_then(|repository| repository.catalog());
-        read.map(|(catalog, _)| catalog).map_err(|error| error_chain(&error))
+    pub(in crate::services) fn known(&self) -> Result<Catalog, WorkerError> {
+        Ok(self.repository()?.catalog()?.0)
     }
 
-    pub(super) fn failed(&self, error: &str) {
+    pub(super) fn failed(&self, error: &WorkerError) {
+        let error = error_chain(error);
         tracing::error!(repository = self.url, error, "no backup could be made; clients are served as before");
-        self.state.lock().note_failure(error);
+        self.state.lock().note_failure(&error);
     }
 }
 
@@ -339,9 +343,9 @@ fn lower_priority() {
 }
 
 /// Runs work on a new thread with low priority. Dropping the future does not stop it.
-pub async fn on_thread<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, String> + Send + 'static,
-) -> Result<T, String> {
+pub(super) async fn on_thread<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, WorkerError> + Send + 'static,
+) -> Result<T, WorkerError> {
     on_prompt_thread(move || {
         lower_priority();
         work()
@@ -350,16 +354,16 @@ pub async fn on_thread<T: Send + 'static>(
 }
 
 /// As [`on_thread`], with normal priority: the archive must keep its RPO on a busy machine, too.
-pub async fn on_prompt_thread<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, String> + Send + 'static,
-) -> Result<T, String> {
+pub async fn on_prompt_thread<T: Send + 'static, E: From<ThreadError> + Send + 'static>(
+    work: impl FnOnce() -> Result<T, E> + Send + 'static,
+) -> Result<T, E> {
     let (tell, told) = oneshot::channel();
     let thread = std::thread::Builder::new().name("backup".into()).spawn(move || {
         // The caller may be gone.
         let _unheard = tell.send(work());
     });
-    thread.map_err(|error| format!("no thread for backups: {error}"))?;
-    told.await.map_err(|_| "the work on the repository was broken off".to_owned())?
+    thread.map_err(ThreadError::NotStarted)?;
+    told.await.map_err(|_| ThreadError::BrokenOff)?
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use dolmen_backup::{Error, Finding, Repository, Site, Timeline};
 use dolmen_env::RealClock;
 use dolmen_types::{error_chain, hex_id};
 
-use super::{RepositoryWorker, is_on_disk_of, on_thread};
+use super::{RepositoryWorker, WorkerError, is_on_disk_of, on_thread};
 
 /// A survey lists all backups. The pause before the next one is this many times what it took, up to a limit.
 const PAUSE_FACTOR: u32 = 100;
@@ -15,10 +15,10 @@ const MAX_PAUSE: Duration = Duration::from_secs(300);
 
 impl RepositoryWorker {
     /// Reads what is in the repository now.
-    pub(super) async fn survey(self: Arc<Self>) -> Result<(), String> {
+    pub(super) async fn survey(self: Arc<Self>) -> Result<(), WorkerError> {
         on_thread(move || {
             self.restrict_access();
-            self.find_newest().inspect_err(|error| self.state.lock().survey_error.clone_from(error))
+            Ok(self.find_newest().inspect_err(|error| self.state.lock().survey_error = error_chain(error))?)
         })
         .await
     }
@@ -31,11 +31,10 @@ impl RepositoryWorker {
             let known = on_thread(move || asked.known()).await?;
             let (pinned, asked) = (self.pinned().await?, self.clone());
             on_thread(move || {
-                let found =
-                    asked.repository().and_then(|there| there.continued_generation(&known, &asked.live(&pinned)));
-                let generation = found.map_err(|error| error_chain(&error))?;
+                let generation = asked.repository()?.continued_generation(&known, &asked.live(&pinned))?;
                 asked.state.lock().generation = generation;
                 asked.find_newest()?;
+                asked.state.lock().is_surveyed = true;
                 Ok(generation.is_none())
             })
             .await
@@ -55,40 +54,48 @@ impl RepositoryWorker {
         }
     }
 
+    /// This cluster's own repository, without those of others.
+    pub(in crate::services) fn own_site(&self) -> Result<Site, Error> {
+        Site::open_alone(&self.own_url()?)
+    }
+
     /// The timeline that this member's cluster writes.
-    pub(in crate::services) fn own_timeline<'s>(&self, site: &'s Site) -> Option<&'s Timeline> {
+    ///
+    /// # Errors
+    /// `NoBackup`, or `NotSurveyed` if it may have some.
+    pub(in crate::services) fn own_timeline<'s>(&self, site: &'s Site) -> Result<&'s Timeline, WorkerError> {
         let cluster_id = hex_id(self.node.status().cluster_id);
         let (id, generation) = (self.node.timeline().map(|own| own.id.to_string()), self.state.lock().generation);
         let is_own = |one: &&Timeline| match generation {
             Some(generation) => one.generation == generation,
             None => id.as_ref().is_some_and(|id| one.id.starts_with(id)),
         };
-        site.timelines()
-            .iter()
-            .filter(|one| one.cluster_id == cluster_id)
-            .filter(is_own)
-            .max_by_key(|one| one.generation)
+        let of_cluster = || site.timelines().iter().filter(|one| one.cluster_id == cluster_id);
+        // Backups without a record are recognised by their content, once the store has been compared with them.
+        let is_certain = self.state.lock().is_surveyed || of_cluster().next().is_none();
+        let missing = if is_certain { WorkerError::NoBackup } else { WorkerError::NotSurveyed };
+        of_cluster().filter(is_own).max_by_key(|one| one.generation).ok_or(missing)
     }
 
     /// Finds the existing backups. If there are none any more, this is reported once.
-    pub(super) fn find_newest(&self) -> Result<(), String> {
-        let (begin, told) = (Instant::now(), |error: Error| error_chain(&error));
+    pub(super) fn find_newest(&self) -> Result<(), Error> {
+        let begin = Instant::now();
         let (opened, unreadable) = match Site::open(&self.url, None) {
             // Another cluster's folder must not stop this one's backups.
-            Err(error) if !matches!(error, Error::NoRepository { .. }) => {
-                (self.own_url().and_then(|url| Site::open_alone(&url)), Some(told(error)))
-            }
+            Err(error) if !matches!(error, Error::NoRepository { .. }) => (self.own_site(), Some(error_chain(&error))),
             opened => (opened, None),
         };
         let site = match opened {
             Err(Error::NoRepository { .. }) => {
+                self.state.lock().is_surveyed = true;
                 self.report_loss();
                 return Ok(());
             }
-            opened => opened.map_err(told)?,
+            opened => opened?,
         };
         let own = self.own_timeline(&site);
-        let drill = own.map(|own| site.repository_of(own).last_drill()).transpose().map_err(told)?.flatten();
+        let (is_surveyed, own) = (!matches!(own, Err(WorkerError::NotSurveyed)), own.ok());
+        let drill = own.map(|own| site.repository_of(own).last_drill()).transpose()?.flatten();
         let conflict = own.and_then(|own| site.conflict(own));
         let unreadable = unreadable.map(|error| format!("cannot read the backups of other clusters here: {error}"));
         let conflict = conflict.or(unreadable).unwrap_or_default();
@@ -116,6 +123,8 @@ impl RepositoryWorker {
             site.repository_of(own).url().clone_into(&mut state.own_url);
         }
         (state.newest, state.same_disk, state.drill) = (newest.cloned(), same_disk, drill);
+        state.is_surveyed |= is_surveyed;
+        state.is_practice = own.is_some_and(|own| own.is_practice);
         state.survey_error.clear();
         (state.conflict, state.manifest_damage) = (conflict, findings);
         state.next_survey = Some(Instant::now() + MAX_PAUSE.min(PAUSE_FACTOR * begin.elapsed()));

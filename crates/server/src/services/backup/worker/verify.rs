@@ -6,7 +6,7 @@ use dolmen_backup::{Base, Finding, Repository};
 use dolmen_env::RealClock;
 use dolmen_types::error_chain;
 
-use super::{FIRST_SAMPLE_MS, RepositoryWorker, on_thread};
+use super::{FIRST_SAMPLE_MS, RepositoryWorker, WorkerError, on_thread};
 
 /// Interval at which a part of the old backups is read again, and how many bytes are read then. Larger repositories
 /// take several days.
@@ -28,7 +28,7 @@ impl RepositoryWorker {
     }
 
     /// Verifies a part of the repository, a different one each day, and everything that was damaged before.
-    pub(super) async fn sample(self: Arc<Self>) -> Result<(), String> {
+    pub(super) async fn sample(self: Arc<Self>) -> Result<(), WorkerError> {
         let turn = self.turn.clone().lock_owned().await;
         on_thread(move || {
             let _turn = turn;
@@ -37,7 +37,8 @@ impl RepositoryWorker {
             let repository = self.own_url().and_then(|url| Repository::open(&url));
             let read = repository.and_then(|there| there.audit_part(day, SAMPLE_BYTES, &known, &|_| ()));
             self.state.lock().sample_ms = now + if read.is_ok() { SAMPLE_MS } else { FIRST_SAMPLE_MS };
-            let read = read.map_err(|error| error_chain(&error)).inspect_err(|error| {
+            let read = read.inspect_err(|error| {
+                let error = error_chain(error);
                 tracing::warn!(repository = self.url, error, "cannot read old backups again; trying later");
             })?;
             self.note_verified(read.findings, true);
