@@ -117,6 +117,14 @@ const STEPS: &[Step] = &[
         commands: &["dolmen utl backup"],
         etcd: Etcd::Newest,
         before: |_, _| Ok(()),
+        after: |world, _| world.exists("mnt/elsewhere/repo.json"),
+    },
+    Step {
+        page: "backup.md",
+        section: "Copy to a second site",
+        commands: &["dolmen utl backup --repo /mnt/elsewhere prune", "dolmen utl backup --repo /mnt/elsewhere verify"],
+        etcd: Etcd::Newest,
+        before: |_, _| Ok(()),
         after: the_second_place_is_good,
     },
     Step {
@@ -433,7 +441,11 @@ fn etcd_takes_what_was_exported(world: &mut World, _: &Block) -> Result {
 }
 
 fn the_second_place_is_good(world: &mut World, _: &Block) -> Result {
-    world.tell("dolmen utl backup --repo /mnt/elsewhere verify --all").map(|_| ())
+    // All backups are younger than the rules' two days.
+    let said = &world.said;
+    let (kept, good) =
+        (said.lines().filter(|line| line.starts_with("keep ")).count(), said.matches(" is good").count());
+    if kept > 0 && kept == good && !said.contains("removed ") { Ok(()) } else { Err(said.clone()) }
 }
 
 /// Certificates for a server and its clients, from etcd's tests.
