@@ -151,7 +151,9 @@ fn an_empty_member_replaces_and_prunes_nothing() {
     assert_eq!(lab.backup(&format!("timeline remove {} --apply", lab.id(0))).0, 4);
     assert_eq!(lab.backup(&format!("timeline choose {}", lab.id(1))).0, 0);
     wait_for_status(&empty, 0, "");
-    assert_eq!(lab.backup(&format!("timeline remove {} --apply", lab.id(0))).0, 0);
+    // The repository is in use while the member makes a scheduled base.
+    let remove = format!("timeline remove {} --apply", lab.id(0));
+    assert_eq!(wait_for("the repository to be free", || Some(lab.backup(&remove).0).filter(|code| *code != 11)), 0);
     assert_eq!(lab.states(), ["no backups", "latest"]);
     assert_eq!(value(&lab.restored("latest")), "other");
 }
