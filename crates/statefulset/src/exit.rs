@@ -19,23 +19,29 @@ pub enum Exit {
 /// Kubernetes does not answer; 0 if the StatefulSet is gone.
 pub fn decide(view: &View, replicas: Option<Ordinal>, reports: &BTreeMap<Ordinal, Report>) -> Exit {
     let voters = || view.roster.voters();
-    let live = || voters().filter(|member| view.is_live(member, reports));
     let needed = quorum(voters().count());
-    if replicas == Some(0) || voters().all(|member| member.id != view.id) || live().count() < needed {
-        return Exit::Now;
-    }
-    if replicas.is_some_and(|replicas| view.ordinal >= replicas) {
+    let is_surplus = |member: &Member| replicas.is_some_and(|replicas| member.ordinal >= Some(replicas));
+    let Some(own) = view.own().filter(|_| replicas != Some(0)) else { return Exit::Now };
+    // Its pod does not return, so it waits even without a quorum, or as a learner whose promotion may be on its way.
+    if is_surplus(own) {
         return Exit::AfterRemoval;
     }
-    // Of members that stop together, the highest goes first.
+    // No quorum to keep. A member that has just started is connected before its name resolves.
+    let is_connected = |member: &&Member| member.id == view.id || view.connected.contains(&member.id);
+    if own.is_learner || voters().filter(is_connected).count() < needed {
+        return Exit::Now;
+    }
+    // Of members that stop together, the highest goes first. A surplus one may be removed at any moment.
     let stays = |member: &&Member| {
         let status = View::status_of(member, reports);
         member.id != view.id
+            && !is_surplus(member)
+            && view.is_live(member, reports)
             && status.is_none_or(|it| it.is_ready && (!it.is_stopping || member.ordinal < Some(view.ordinal)))
     };
-    // One or two voters never have a quorum to spare.
-    let can_improve = voters().count().max(replicas.unwrap_or(0) as usize) > 2;
-    if can_improve && live().filter(stays).count() < needed { Exit::AfterQuorum } else { Exit::Now }
+    // One or two voters never have a quorum to spare. But a shrink needs its quorum until it is complete.
+    let can_improve = voters().count().max(replicas.unwrap_or(0) as usize) > 2 || voters().any(is_surplus);
+    if can_improve && voters().filter(stays).count() < needed { Exit::AfterQuorum } else { Exit::Now }
 }
 
 #[cfg(test)]
@@ -56,10 +62,22 @@ mod tests {
     }
 
     #[test]
+    fn a_shrink_is_completed_before_anybody_leaves() {
+        let stopping = [1, 2].map(|member| Report::Running(Status { is_stopping: true, ..status(member) }));
+        assert_eq!(decide(&view(0, &[1, 2]), Some(1), &observed(1, stopping).reports), Exit::AfterQuorum);
+        let three = observed(2, [running(1), running(2), running(3)]).reports;
+        assert_eq!(decide(&view(0, &[1, 2, 3]), Some(2), &three), Exit::AfterQuorum, "pod 2 has no signal yet");
+        assert_eq!(decide(&view(1, &[1, 2]), Some(1), &BTreeMap::new()), Exit::AfterRemoval, "pod 0 restarts");
+    }
+
+    #[test]
     fn a_member_waits_only_for_a_quorum_that_exists_and_can_do_without_it() {
         let two = observed(3, [running(1), running(2)]).reports;
         assert_eq!(decide(&view(1, &[1, 2, 3]), Some(3), &two), Exit::AfterQuorum);
         assert_eq!(decide(&view(1, &[1, 2]), Some(2), &two), Exit::Now);
-        assert_eq!(decide(&view(0, &[1, 2, 3]), Some(3), &observed(3, [running(1)]).reports), Exit::Now);
+        let (mut view, one) = (view(0, &[1, 2, 3]), observed(3, [running(1)]).reports);
+        assert_eq!(decide(&view, Some(3), &one), Exit::AfterQuorum, "the others are connected, but DNS lags");
+        view.connected.clear();
+        assert_eq!(decide(&view, Some(3), &one), Exit::Now);
     }
 }

@@ -76,8 +76,10 @@ impl State<'_> {
         self.view.roster.members.iter()
     }
 
+    /// One that has begun its exit is not.
     fn is_live(&self, member: &Member) -> bool {
-        self.view.is_live(member, &self.seen.reports)
+        let reports = &self.seen.reports;
+        self.view.is_live(member, reports) && View::status_of(member, reports).is_none_or(|status| status.is_ready)
     }
 
     fn stays(&self, member: &Member) -> bool {
@@ -111,7 +113,7 @@ impl State<'_> {
 
     fn add(&self) -> Option<Step> {
         let roster = &self.view.roster;
-        let is_new = |id: &MemberId| !roster.removed.contains(id) && self.members().all(|member| member.id != *id);
+        let is_new = |id: &MemberId| !roster.removed.contains(id) && roster.get(*id).is_none();
         (0..self.seen.replicas)
             .filter(|ordinal| roster.at(*ordinal).is_none())
             .find_map(|ordinal| Some(Step::AddLearner { ordinal, id: self.seen.candidate(ordinal).filter(is_new)? }))
@@ -151,8 +153,8 @@ impl State<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Report;
-    use crate::testing::{empty, id, observed, record, running, view};
+    use crate::testing::{empty, id, observed, record, running, status, view};
+    use crate::{Report, Status};
 
     fn step(view: &View, seen: &Observation) -> Option<Step> {
         Controller::default().step(Mono(0), view, seen)
@@ -194,6 +196,8 @@ mod tests {
         let mut seen = observed(2, all());
         seen.reports.remove(&1);
         assert_eq!(step(&view(0, &[1, 2, 3]), &seen), None, "pods 0 and 1 would have no quorum");
+        seen.reports.insert(1, Report::Running(Status { is_ready: false, ..status(2) }));
+        assert_eq!(step(&view(0, &[1, 2, 3]), &seen), None, "pod 1 has begun its exit");
         let mut joining = view(1, &[1, 2, 3]);
         joining.roster.members[0].is_learner = true;
         assert_eq!(step(&joining, &observed(2, all())), None, "pod 0 has not caught up");

@@ -1,17 +1,17 @@
-//! What a member does while it has no leader.
+//! What a member does while it has no leader. Raft never tells a learner so: it must find out by a read index.
 
 use std::cmp::Reverse;
 
 use dolmen_types::{ClusterId, MemberId};
 
-use crate::{Member, Observation, Ordinal, Report, View, quorum};
+use crate::{Member, Observation, Ordinal, Report, Roster, View, quorum};
 
 /// The finding of such a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Finding {
     /// Stop serving: the record names this other cluster.
     Refuse(ClusterId),
-    /// A leader of its cluster has removed it. Set the data aside, and start as an empty pod.
+    /// A leader has removed it, or its join can never be completed. Set the data aside, and start as an empty pod.
     Removed,
     /// So many volumes are lost that no leader can be elected again. This member has the newest data.
     QuorumLost { survivor: MemberId, ordinal: Ordinal },
@@ -29,27 +29,38 @@ pub fn decide(view: &View, seen: &Observation) -> Finding {
         return Finding::Refuse(other);
     }
     let peers = || seen.running().filter(|(_, status)| status.cluster == view.cluster);
-    if peers().filter_map(|(_, status)| status.roster.as_ref()).any(|roster| roster.removed.contains(&view.id)) {
+    // A rescue forgets the members whose addition had not reached the survivor.
+    let is_out = |roster: &Roster| roster.removed.contains(&view.id) || roster.get(view.id).or(view.own()).is_none();
+    if peers().filter_map(|(_, status)| status.roster.as_ref()).any(is_out) {
         return Finding::Removed;
     }
-    let silent = seen.silent();
+    // The record may be lost.
+    let silent = seen.silent(view.roster.pods());
     if !silent.is_empty() {
         return Finding::Silent(silent);
     }
-    // A pod that is opening its data may have the newest.
+    // A pod that is opening its data may have the newest. Followers prove nothing: a learner never gives up its leader.
     let is_unsettled =
-        peers().any(|(_, status)| status.is_ready) || seen.reports.values().any(|it| *it == Report::Other);
+        peers().any(|(_, status)| status.roster.is_some()) || seen.reports.values().any(|it| *it == Report::Other);
     let is_lost = |member: &&Member| {
         let is_other =
             |(ordinal, status): (Ordinal, &crate::Status)| member.ordinal == Some(ordinal) && status.id != member.id;
         member.id != view.id && (seen.is_wiped(member) || seen.running().any(is_other))
     };
     let voters = view.roster.voters().count();
-    if is_unsettled || voters == 0 || voters - view.roster.voters().filter(is_lost).count() >= quorum(voters) {
+    // A member with an empty log knows no voters, and leaves the judgement to those that do.
+    let may_elect = match voters {
+        0 => peers().any(|(_, status)| status.applied > 0),
+        _ => voters - view.roster.voters().filter(is_lost).count() >= quorum(voters),
+    };
+    if is_unsettled || may_elect {
         return Finding::Electing;
     }
     match peers().max_by_key(|(ordinal, status)| (status.applied, Reverse(*ordinal))) {
-        Some((_, status)) if status.id == view.id && seen.rescue == Some(view.id) => Finding::Rescue,
+        Some((_, status)) if status.id == view.id && seen.rescue == Some(view.id) => {
+            // With only the beginning of the data it cannot continue, and makes way for the next survivor or a restore.
+            if view.own().is_some() { Finding::Rescue } else { Finding::Removed }
+        }
         Some((ordinal, status)) => Finding::QuorumLost { survivor: status.id, ordinal },
         None => Finding::Electing,
     }
@@ -58,8 +69,8 @@ pub fn decide(view: &View, seen: &Observation) -> Finding {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{empty, id, leading, observed, roster, status, view};
-    use crate::{Roster, Status};
+    use crate::Status;
+    use crate::testing::{empty, id, leading, observed, roster, running, status, view};
 
     fn electing(member: u64, applied: u64) -> Report {
         Report::Running(Status { is_ready: false, applied, ..status(member) })
@@ -83,6 +94,32 @@ mod tests {
     fn only_the_survivor_with_the_newest_data_is_rescued() {
         let seen = asked(1, [electing(1, 5), electing(2, 6), empty(7), empty(8), empty(9)]);
         assert_eq!(decide(&view(0, &[1, 2, 3, 4, 5]), &seen), Finding::QuorumLost { survivor: id(2), ordinal: 1 });
+    }
+
+    #[test]
+    fn a_learner_that_believes_in_its_leader_prevents_no_rescue() {
+        let mut view = view(0, &[1, 2, 3]);
+        view.roster.members[2].is_learner = true;
+        assert_eq!(decide(&view, &asked(1, [electing(1, 100), empty(8), running(3)])), Finding::Rescue);
+    }
+
+    #[test]
+    fn pods_that_were_scaled_away_are_missed_without_the_record() {
+        let seen = Observation { record: None, ..observed(1, [electing(1, 5)]) };
+        assert_eq!(decide(&view(0, &[1, 2, 3]), &seen), Finding::Silent(vec![1, 2]));
+    }
+
+    #[test]
+    fn a_join_that_cannot_be_completed_is_given_up() {
+        let joining = View { roster: Roster::default(), applied: 0, ..view(1, &[1, 2]) };
+        let led_by = |roster| observed(2, [leading(1, roster), electing(2, 0)]);
+        assert_eq!(decide(&joining, &led_by(roster(&[1, 2]))), Finding::Electing);
+        assert_eq!(decide(&joining, &led_by(roster(&[1]))), Finding::Removed, "after a rescue");
+        assert_eq!(decide(&view(1, &[1, 2]), &led_by(roster(&[1]))), Finding::Electing, "a former leader");
+        assert_eq!(decide(&joining, &asked(2, [electing(1, 5), electing(2, 0)])), Finding::Electing);
+        let alone = || [empty(7), electing(2, 0)];
+        assert_eq!(decide(&joining, &observed(2, alone())), Finding::QuorumLost { survivor: id(2), ordinal: 1 });
+        assert_eq!(decide(&joining, &asked(2, alone())), Finding::Removed);
     }
 
     #[test]

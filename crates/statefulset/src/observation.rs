@@ -62,6 +62,10 @@ impl Roster {
         self.members.iter().find(|member| member.ordinal == Some(ordinal))
     }
 
+    pub(crate) fn get(&self, id: MemberId) -> Option<&Member> {
+        self.members.iter().find(|member| member.id == id)
+    }
+
     /// The number of ordinals up to the highest one with a member.
     pub fn pods(&self) -> Ordinal {
         self.members.iter().filter_map(|member| member.ordinal).max().map_or(0, |highest| highest + 1)
@@ -91,8 +95,9 @@ impl Observation {
         self.record.as_ref().map(|record| record.cluster).filter(|cluster| *cluster != own)
     }
 
-    pub(crate) fn silent(&self) -> Vec<Ordinal> {
-        (0..self.pods()).filter(|ordinal| !self.reports.contains_key(ordinal)).collect()
+    /// The ordinals without an answer, among those of [`Self::pods`] and the first `pods`.
+    pub(crate) fn silent(&self, pods: Ordinal) -> Vec<Ordinal> {
+        (0..pods.max(self.pods())).filter(|ordinal| !self.reports.contains_key(ordinal)).collect()
     }
 
     pub(crate) fn running(&self) -> impl Iterator<Item = (Ordinal, &Status)> {
@@ -134,6 +139,11 @@ pub struct View {
 }
 
 impl View {
+    /// Its own entry. A member that joins has none until it has caught up with its addition, and is no voter before that.
+    pub(crate) fn own(&self) -> Option<&Member> {
+        self.roster.get(self.id)
+    }
+
     /// The status of a member, if it answers at its own URL.
     pub(crate) fn status_of<'o>(member: &Member, reports: &'o BTreeMap<Ordinal, Report>) -> Option<&'o Status> {
         match reports.get(&member.ordinal?)? {

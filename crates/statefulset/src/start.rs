@@ -85,7 +85,7 @@ fn found(seen: &Observation) -> Start {
     if !with_data.is_empty() {
         return Start::Wait(Wait::NoLeader(with_data));
     }
-    let silent = seen.silent();
+    let silent = seen.silent(0);
     if !silent.is_empty() {
         return Start::Wait(Wait::Silent(silent));
     }

@@ -8,7 +8,7 @@ use dolmen_machine::{ConfChangeContext, Member};
 use dolmen_proto::raftpb::ConfChangeType;
 use dolmen_statefulset::leader::{Controller, Step};
 use dolmen_statefulset::leaderless::{self, Finding};
-use dolmen_statefulset::{MAX_PODS, View};
+use dolmen_statefulset::{MAX_PODS, Report, View};
 use dolmen_types::{MemberId, Term, error_chain, hex_id};
 
 use super::exit::Restart;
@@ -27,9 +27,9 @@ pub async fn run(pod: Arc<Pod>, services: Services) -> Restart {
     loop {
         let status = control.services.node.status();
         let (next, notices) = match status.leader {
-            None => (control.without_leader().await, &mut of_leaderless),
             Some(_) if status.is_leader() => (control.lead(status.term).await, &mut of_leader),
-            Some(_) => (Next::Pause, &mut of_leaderless),
+            Some(_) if control.still_follows().await => (Next::Pause, &mut of_leaderless),
+            _ => (control.without_leader().await, &mut of_leaderless),
         };
         match next {
             Next::Restart(restart) => return restart,
@@ -61,6 +61,14 @@ impl Control {
     async fn observe(&self) -> Result<Round, Notice> {
         let pods = self.pod.roster(&self.services.node).pods();
         self.pod.observe(pods).await.map_err(|error| messages::api(&self.pod.set, &error))
+    }
+
+    /// Raft makes only a voter give up a leader that is gone.
+    async fn still_follows(&self) -> bool {
+        let node = &self.services.node;
+        let own = node.status().member_id;
+        let is_voter = node.members().voters().any(|member| member.id == own);
+        is_voter || self.services.read_index().await.is_ok()
     }
 
     async fn lead(&mut self, term: Term) -> Next {
@@ -129,7 +137,11 @@ impl Control {
             Err(notice) => return Next::Wait(notice),
         };
         let (set, view) = (&self.pod.set, self.pod.view(&self.services.node));
+        let leads = |report: &Report| matches!(report, Report::Running(it) if it.roster.is_some());
+        let has_leader = self.services.node.status().leader.is_some() && round.seen.reports.values().any(leads);
         match leaderless::decide(&view, &round.seen) {
+            // A learner that is still catching up.
+            Finding::Silent(_) | Finding::Electing if has_leader => Next::Pause,
             Finding::Refuse(other) => Next::Restart(refuse(other)),
             Finding::Removed => Next::Restart(Restart::Removed),
             // Dropped first, so that one request never causes two rescues.

@@ -128,11 +128,10 @@ pub fn wait(set: &StatefulSet, wait: &Wait, round: &Round) -> Notice {
 pub fn silent(set: &StatefulSet, pods: &[Ordinal], round: &Round) -> Notice {
     let cause = pods.iter().find_map(|ordinal| round.errors.get(ordinal)).map_or("no answer", String::as_str);
     let reason = format!("pods that may have data do not answer: {} ({cause})", names(set, pods));
-    if round.seen.pods() > round.seen.replicas {
-        return (
-            reason,
-            format!("scale back up, and down again once all are ready: {}", scale(set, round.seen.pods())),
-        );
+    // Without the record, only the member's own log knows of pods that were scaled away.
+    let needed = pods.iter().map(|ordinal| ordinal + 1).fold(round.seen.pods(), Ordinal::max);
+    if needed > round.seen.replicas {
+        return (reason, format!("scale back up, and down again once all are ready: {}", scale(set, needed)));
     }
     let remedy = "see why they do not run or cannot be reached. If the volume of one is lost for good, delete its \
                   PersistentVolumeClaim and the pod. The StatefulSet needs podManagementPolicy: Parallel, and its Service \
