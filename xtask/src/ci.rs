@@ -138,8 +138,14 @@ fn simulate() -> Result {
     let first = seed_of_the_day();
     println!("seeds of the day: {first} to {}", first + FRESH_SEEDS - 1);
     let (first, fresh) = (first.to_string(), FRESH_SEEDS.to_string());
-    let runs: [&[&str]; 3] =
-        [&["--seeds", FIXED_SEEDS], &["--from", &first, "--seeds", &fresh], &["--twice", "--seeds", "20"]];
+    let runs: [&[&str]; 6] = [
+        &["--seeds", FIXED_SEEDS],
+        &["--from", &first, "--seeds", &fresh],
+        &["--twice", "--seeds", "20"],
+        &["statefulset", "--seeds", FIXED_SEEDS],
+        &["statefulset", "--from", &first, "--seeds", &fresh],
+        &["statefulset", "--twice", "--seeds", "20"],
+    ];
     plan::all(runs.map(|arguments| run::run(Command::new(program("dolmen-sim")).args(arguments))))
 }
 

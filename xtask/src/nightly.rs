@@ -42,6 +42,18 @@ pub const STAGES: &[Stage] = &[
         needs: &[],
         run: || sim::run(&["--mutants".into()]),
     },
+    Stage {
+        name: "statefulset-sim",
+        what: "the simulator of a StatefulSet with 100,000 seeds",
+        needs: &[],
+        run: || sim::run(&["statefulset".into(), "--seeds=100000".into()]),
+    },
+    Stage {
+        name: "statefulset-mutants",
+        what: "it finds every planted bug",
+        needs: &[],
+        run: || sim::run(&["statefulset".into(), "--mutants".into()]),
+    },
     Stage { name: "backup-model", what: "the model test of backups with 20,000 seeds", needs: &[], run: backup_model },
     Stage {
         name: "upgrade",

@@ -21,6 +21,8 @@
 //!
 //! Simulated: time, with a clock rate per member; the network; disks; processes. Real: node, raft, WAL, store, key space,
 //! leases and watch hub. Not covered: gRPC, the peer protocol, threads.
+//!
+//! [`statefulset`] is a second, coarser simulation: of members that manage their own membership on Kubernetes.
 
 #![forbid(unsafe_code)]
 
@@ -37,6 +39,7 @@ mod operator;
 mod plan;
 mod queue;
 mod roster;
+pub mod statefulset;
 mod threads;
 mod trace;
 mod turn;
@@ -44,27 +47,53 @@ mod watchers;
 mod world;
 
 use std::any::Any;
+use std::fmt;
+use std::ops::AddAssign;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 pub use mutants::Mutant;
 use world::World;
 
+/// The planted bugs of one simulation.
+pub trait PlantedBug: Copy + Send + Sync + 'static {
+    /// The task of `cargo xtask` that runs this simulation.
+    const COMMAND: &str;
+    /// All of them, in the order in which they are tested.
+    const ALL: &[Self];
+
+    /// The name on the command line.
+    fn name(self) -> &'static str;
+}
+
 /// Options for running a seed.
-#[derive(Clone, Debug, Default)]
-pub struct Options {
+#[derive(Clone, Debug)]
+pub struct Options<M = Mutant> {
     /// A planted bug to enable.
-    pub mutant: Option<Mutant>,
+    pub mutant: Option<M>,
     /// Print every event.
     pub verbose: bool,
     /// Shorten the phase with faults, for tests.
     pub short: bool,
 }
 
+impl<M> Default for Options<M> {
+    fn default() -> Self {
+        Self { mutant: None, verbose: false, short: false }
+    }
+}
+
+impl<M: PlantedBug> Options<M> {
+    /// The command that repeats the run of a seed.
+    pub fn rerun(&self, seed: u64) -> String {
+        let mutant = self.mutant.map_or(String::new(), |mutant| format!(" --mutant {}", mutant.name()));
+        let short = if self.short { " --short" } else { "" };
+        format!("seed={seed}: cargo xtask {} --seed {seed}{mutant}{short}", M::COMMAND)
+    }
+}
+
 /// Counters of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// Virtual time that has passed.
-    pub virtual_nanos: u64,
     /// Number of committed entries.
     pub commits: u64,
     pub applied: u64,
@@ -98,10 +127,14 @@ pub struct Stats {
     pub unseen_rot: u64,
 }
 
-impl Stats {
-    /// Adds the counters of another run.
-    pub fn add(&mut self, other: &Self) {
-        self.virtual_nanos += other.virtual_nanos;
+impl fmt::Display for Stats {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{self:?}")
+    }
+}
+
+impl AddAssign<&Self> for Stats {
+    fn add_assign(&mut self, other: &Self) {
         self.commits += other.commits;
         self.applied += other.applied;
         self.acknowledged += other.acknowledged;
@@ -137,7 +170,7 @@ pub struct Failure {
 
 /// The result of one seed.
 #[derive(Clone, Debug)]
-pub struct Report {
+pub struct Report<S = Stats> {
     pub seed: u64,
     /// `None` when all guarantees held.
     pub failure: Option<Failure>,
@@ -145,19 +178,14 @@ pub struct Report {
     pub trace: u64,
     /// Number of events.
     pub events: u64,
-    pub stats: Stats,
+    /// Virtual time that has passed.
+    pub virtual_nanos: u64,
+    pub stats: S,
 }
 
-impl Report {
-    /// The command that repeats this run.
-    pub fn rerun(&self, options: &Options) -> String {
-        let mutant = options.mutant.map_or(String::new(), |mutant| format!(" --mutant {}", mutant.name()));
-        let short = if options.short { " --short" } else { "" };
-        format!("seed={}: cargo xtask sim --seed {}{mutant}{short}", self.seed, self.seed)
-    }
-
+impl<S> Report<S> {
     /// A full description of the failure.
-    pub fn text(&self, options: &Options) -> String {
+    pub fn text(&self, options: &Options<impl PlantedBug>) -> String {
         let Some(failure) = &self.failure else { return format!("seed={} passed", self.seed) };
         format!(
             "last events:\n{}\nseed={} broke at {:.6} s: {}\n{}",
@@ -165,7 +193,7 @@ impl Report {
             self.seed,
             failure.at as f64 / 1e9,
             failure.what,
-            self.rerun(options)
+            options.rerun(self.seed)
         )
     }
 }
@@ -175,7 +203,14 @@ pub fn run(seed: u64, options: &Options) -> Report {
     let mut world = World::new(seed, options);
     let result = catch_unwind(AssertUnwindSafe(|| world.run())).unwrap_or_else(|panic| Err(panicked(&*panic)));
     let failure = result.err().map(|what| Failure { what, at: world.queue.now, last: world.trace.last() });
-    Report { seed, failure, trace: world.trace.hash(), events: world.trace.events, stats: world.stats }
+    Report {
+        seed,
+        failure,
+        trace: world.trace.hash(),
+        events: world.trace.events,
+        virtual_nanos: world.queue.now,
+        stats: world.stats,
+    }
 }
 
 fn panicked(panic: &(dyn Any + Send)) -> String {

@@ -2,16 +2,19 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::ops::AddAssign;
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
-use dolmen_sim::{Mutant, Options, Report, Stats, run};
+use dolmen_sim::{Options, PlantedBug, Report, statefulset};
 
 const HELP: &str = "\
 dolmen-sim: whole clusters in one thread from one seed
 
+  statefulset    as the first argument: simulate the pods of a StatefulSet, which manage their own membership
   --seed N       run one seed, print its last events if it breaks
   --seeds N      run so many seeds (default 100; with --mutants, at most 10000)
   --from N       beginning at this one (default 0)
@@ -34,11 +37,19 @@ const MUTANT_SEEDS: u64 = 10_000;
 /// reliably it is found.
 const COUNTED_SEEDS: u64 = 100;
 
-struct Arguments {
+/// The counters of a simulation.
+trait Counters: Default + Display + Send + for<'a> AddAssign<&'a Self> {}
+
+impl<S: Default + Display + Send + for<'a> AddAssign<&'a S>> Counters for S {}
+
+/// Runs one seed of a simulation.
+type Run<M, S> = fn(u64, &Options<M>) -> Report<S>;
+
+struct Arguments<M> {
     from: u64,
     seeds: u64,
     jobs: usize,
-    options: Options,
+    options: Options<M>,
     mutants: bool,
     twice: bool,
     keep_going: bool,
@@ -48,7 +59,7 @@ thread_local! {
     static SEED: Cell<u64> = const { Cell::new(0) };
 }
 
-fn parse() -> Result<Arguments, String> {
+fn parse<M: PlantedBug>(mut rest: impl Iterator<Item = String>) -> Result<Arguments<M>, String> {
     let jobs = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let mut arguments = Arguments {
         from: 0,
@@ -60,7 +71,6 @@ fn parse() -> Result<Arguments, String> {
         keep_going: false,
     };
     let mut seeds_given = false;
-    let mut rest = std::env::args().skip(1);
     while let Some(flag) = rest.next() {
         let (flag, given) = match flag.split_once('=') {
             Some((flag, value)) => (flag.to_owned(), Some(value.to_owned())),
@@ -75,8 +85,9 @@ fn parse() -> Result<Arguments, String> {
             "--jobs" => arguments.jobs = number(value()?)?.max(1) as usize,
             "--mutant" => {
                 let name = value()?;
-                let known = || Mutant::ALL.map(Mutant::name).join(", ");
-                let mutant = Mutant::parse(&name).ok_or_else(|| format!("no mutant {name}; there are {}", known()))?;
+                let known = || M::ALL.iter().map(|mutant| mutant.name()).collect::<Vec<_>>().join(", ");
+                let mutant = M::ALL.iter().copied().find(|mutant| mutant.name() == name);
+                let mutant = mutant.ok_or_else(|| format!("no mutant {name}; there are {}", known()))?;
                 arguments.options.mutant = Some(mutant);
             }
             "--mutants" => arguments.mutants = true,
@@ -94,12 +105,18 @@ fn parse() -> Result<Arguments, String> {
     Ok(arguments)
 }
 
-/// Runs seeds on several threads until `each`, which gets every report, returns false.
-fn run_all(arguments: &Arguments, options: &Options, each: &(dyn Fn(&Report) -> bool + Sync)) -> (u64, Stats) {
+/// Runs seeds on several threads until `each`, which gets every report, returns false. Returns their number, their
+/// virtual time and their counters.
+fn run_all<M: PlantedBug, S: Counters>(
+    run: Run<M, S>,
+    arguments: &Arguments<M>,
+    options: &Options<M>,
+    each: &(dyn Fn(&Report<S>) -> bool + Sync),
+) -> (u64, u64, S) {
     let next = AtomicU64::new(arguments.from);
     let end = arguments.from.saturating_add(arguments.seeds);
     let stop = AtomicBool::new(false);
-    let total = Mutex::new((0u64, Stats::default()));
+    let total = Mutex::new((0, 0, S::default()));
     std::thread::scope(|scope| {
         for _ in 0..arguments.jobs.min(arguments.seeds.max(1) as usize) {
             scope.spawn(|| {
@@ -115,14 +132,15 @@ fn run_all(arguments: &Arguments, options: &Options, each: &(dyn Fn(&Report) -> 
                         if (again.trace, again.events) != (report.trace, report.events) {
                             report.failure = Some(dolmen_sim::Failure {
                                 what: "two runs of this seed differ".into(),
-                                at: report.stats.virtual_nanos,
+                                at: report.virtual_nanos,
                                 last: Vec::new(),
                             });
                         }
                     }
                     let mut total = total.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
                     total.0 += 1;
-                    total.1.add(&report.stats);
+                    total.1 += report.virtual_nanos;
+                    total.2 += &report.stats;
                     drop(total);
                     if !each(&report) {
                         stop.store(true, Ordering::Relaxed);
@@ -135,13 +153,13 @@ fn run_all(arguments: &Arguments, options: &Options, each: &(dyn Fn(&Report) -> 
 }
 
 /// Runs all planted bugs; `true` if each one was found.
-fn run_mutants(arguments: &Arguments) -> bool {
-    println!("{:<20} {:>8} {:>8} {:>12}", "mutant", "seeds", "caught", "first");
+fn run_mutants<M: PlantedBug, S: Counters>(run: Run<M, S>, arguments: &Arguments<M>) -> bool {
+    println!("{:<22} {:>8} {:>8} {:>12}", "mutant", "seeds", "caught", "first");
     let mut all = true;
-    for mutant in Mutant::ALL {
+    for mutant in M::ALL.iter().copied() {
         let options = Options { mutant: Some(mutant), ..arguments.options.clone() };
         let caught: Mutex<BTreeMap<u64, String>> = Mutex::default();
-        let (seeds, _) = run_all(arguments, &options, &|report| {
+        let (seeds, ..) = run_all(run, arguments, &options, &|report| {
             let mut caught = caught.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
             if let Some(failure) = &report.failure {
                 caught.insert(report.seed, failure.what.clone());
@@ -150,16 +168,24 @@ fn run_mutants(arguments: &Arguments) -> bool {
         });
         let caught = caught.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner);
         let (first, what) = caught.first_key_value().map_or((String::from("-"), ""), |(s, w)| (s.to_string(), w));
-        let what: String = what.chars().take(100).collect();
-        println!("{:<20} {seeds:>8} {:>8} {first:>12}  {what}", mutant.name(), caught.len());
+        let what: String = what.chars().take_while(|it| *it != '\n').take(100).collect();
+        println!("{:<22} {seeds:>8} {:>8} {first:>12}  {what}", mutant.name(), caught.len());
         all &= !caught.is_empty();
     }
     all
 }
 
-#[allow(clippy::disallowed_methods, reason = "a run is timed by the wall clock")]
 fn main() -> ExitCode {
-    let arguments = match parse() {
+    let mut rest = std::env::args().skip(1).peekable();
+    match rest.next_if_eq("statefulset") {
+        Some(_) => simulate(statefulset::run, rest),
+        None => simulate(dolmen_sim::run, rest),
+    }
+}
+
+#[allow(clippy::disallowed_methods, reason = "a run is timed by the wall clock")]
+fn simulate<M: PlantedBug, S: Counters>(run: Run<M, S>, rest: impl Iterator<Item = String>) -> ExitCode {
+    let arguments = match parse::<M>(rest) {
         Ok(arguments) => arguments,
         Err(text) => {
             eprintln!("{text}");
@@ -170,16 +196,15 @@ fn main() -> ExitCode {
     let options = arguments.options.clone();
     std::panic::set_hook(Box::new(move |info| {
         if !quiet || cfg!(panic = "abort") {
-            let report = Report { seed: SEED.get(), failure: None, trace: 0, events: 0, stats: Stats::default() };
-            eprintln!("{info}\n{}", report.rerun(&options));
+            eprintln!("{info}\n{}", options.rerun(SEED.get()));
         }
     }));
     if arguments.mutants {
-        return if run_mutants(&arguments) { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+        return if run_mutants(run, &arguments) { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     }
     let begin = Instant::now();
     let failures = AtomicU64::new(0);
-    let (seeds, stats) = run_all(&arguments, &arguments.options, &|report| {
+    let (seeds, virtual_nanos, stats) = run_all(run, &arguments, &arguments.options, &|report| {
         if report.failure.is_none() {
             return true;
         }
@@ -192,8 +217,8 @@ fn main() -> ExitCode {
         "{seeds} seeds in {seconds:.1} s ({:.0} a minute), {} broke; {:.0} virtual seconds",
         seeds as f64 * 60.0 / seconds.max(1e-9),
         failures.load(Ordering::Relaxed),
-        stats.virtual_nanos as f64 / 1e9
+        virtual_nanos as f64 / 1e9
     );
-    println!("{stats:?}");
+    println!("{stats}");
     if failures.into_inner() == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

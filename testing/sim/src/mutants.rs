@@ -16,6 +16,7 @@ use dolmen_revlog::{Hint, Table, TableOp};
 use dolmen_types::{Index, MemberId};
 use parking_lot::Mutex;
 
+use crate::PlantedBug;
 use crate::roster::Roster;
 
 /// A planted bug.
@@ -55,9 +56,9 @@ pub enum Mutant {
     ConfigurationAhead,
 }
 
-impl Mutant {
-    /// All planted bugs, in the order in which they are tested.
-    pub const ALL: [Self; 16] = [
+impl PlantedBug for Mutant {
+    const COMMAND: &str = "sim";
+    const ALL: &[Self] = &[
         Self::AckBeforeSync,
         Self::SyncLies,
         Self::StaleRead,
@@ -76,8 +77,7 @@ impl Mutant {
         Self::ConfigurationAhead,
     ];
 
-    /// The name on the command line.
-    pub const fn name(self) -> &'static str {
+    fn name(self) -> &'static str {
         match self {
             Self::AckBeforeSync => "ack-before-sync",
             Self::SyncLies => "sync-lies",
@@ -96,11 +96,6 @@ impl Mutant {
             Self::OldConfiguration => "old-configuration",
             Self::ConfigurationAhead => "configuration-ahead",
         }
-    }
-
-    /// Finds a planted bug by its name on the command line.
-    pub fn parse(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|mutant| mutant.name() == name)
     }
 }
 

@@ -271,7 +271,6 @@ impl World {
             }
             self.dispatch(event)?;
         }
-        self.stats.virtual_nanos = self.queue.now;
         self.stats.commits = self.model.last_index().get();
         Ok(())
     }

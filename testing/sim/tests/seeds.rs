@@ -1,12 +1,21 @@
 //! Fixed seeds that must pass, and runs that must repeat.
 
-use dolmen_sim::{Options, run};
+use dolmen_sim::{Options, run, statefulset};
 
 #[test]
 fn fifty_seeds_keep_every_promise() {
     let options = Options { short: true, ..Options::default() };
     for seed in 0..50 {
         let report = run(seed, &options);
+        assert!(report.failure.is_none(), "{}", report.text(&options));
+    }
+}
+
+#[test]
+fn a_statefulset_keeps_every_promise() {
+    let options = Options::default();
+    for seed in 0..50 {
+        let report = statefulset::run(seed, &options);
         assert!(report.failure.is_none(), "{}", report.text(&options));
     }
 }
