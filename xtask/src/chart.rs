@@ -7,6 +7,7 @@ use crate::run::{self, Result};
 
 const CHART: &str = "deploy/helm/dolmen";
 const MANIFEST: &str = "deploy/kubernetes/dolmen.yaml";
+const FLAGS: &str = "crates/server/src/flags/mod.rs";
 const HEADER: &str = "\
 # Three members of Dolmen, in any namespace: set `image`, then run `kubectl apply --server-side -f dolmen.yaml`.
 # Written by `cargo xtask chart` from deploy/helm/dolmen. Edit that, not this file.
@@ -154,6 +155,14 @@ fn template(arguments: &str) -> Result<String> {
 
 fn renders(arguments: &str, expected: &[&str]) -> Result {
     let rendering = template(arguments)?;
+    let table = run::read(&run::root().join(FLAGS))?;
+    let mut flags = rendering.lines().filter_map(|line| {
+        let flag = line.trim().strip_prefix("- ")?.trim_matches('"').strip_prefix("--")?;
+        flag.split('=').next()
+    });
+    if let Some(flag) = flags.find(|flag| !table.contains(&format!("\"{flag}\""))) {
+        return Err(format!("with `{arguments}`, the chart gives --{flag}, which is not in {FLAGS}"));
+    }
     plan::all(expected.iter().map(|text| match text.strip_prefix('!') {
         Some(text) if rendering.contains(text) => Err(format!("with `{arguments}`, the rendering has {text:?}")),
         None if !rendering.contains(text) => Err(format!("with `{arguments}`, the rendering lacks {text:?}")),

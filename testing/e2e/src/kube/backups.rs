@@ -7,7 +7,7 @@ use serde_json::json;
 use super::namespace::Namespace;
 use super::release::Release;
 use super::{Images, allow_time, expect, poll};
-use crate::run::{self, Result};
+use crate::run::Result;
 
 const RESTORE: &str = "restore.enabled=true,backup.rpo=1s";
 const BUCKET: &str = "backup.url=s3://backups/etcd?endpoint=http://seaweed:8333&region=us-east-1";
@@ -25,7 +25,7 @@ pub fn volume(images: &Images) -> Result {
 }
 
 pub fn bucket(images: &Images, seaweed: &str) -> Result {
-    Release::prepare(images, &[RESTORE, BUCKET, "backup.credentialsSecret=keys"])?.test(|release| {
+    Release::prepare(images, &[RESTORE, BUCKET, "backup.credentialsSecret=keys,networkPolicy.enabled=true"])?.test(|release| {
         start_seaweed(&release.namespace, seaweed)?;
         let set_key = |release: &Release, key: &str| {
             let keys = json!({"AWS_ACCESS_KEY_ID": "dummy", "AWS_SECRET_ACCESS_KEY": key, "AWS_EC2_METADATA_DISABLED": "true"});
@@ -78,6 +78,7 @@ fn start_seaweed(namespace: &Namespace, image: &str) -> Result {
     namespace.write("commands", "s3.bucket.create -name backups\n")?;
     let commands = std::fs::File::open(namespace.scratch.dir.join("commands")).map_err(|error| error.to_string())?;
     let mut shell = namespace.command("kubectl", "exec -i seaweed -- weed shell -master=127.0.0.1:9333");
-    let status = run::spawn(shell.stdin(commands))?.wait().map_err(|error| error.to_string())?;
-    expect("the bucket was created", status.success(), true)
+    let output = shell.stdin(commands).output().map_err(|error| error.to_string())?;
+    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    expect(&format!("the bucket was created; weed says {said:?}"), said.contains("created bucket"), true)
 }

@@ -71,6 +71,7 @@ impl Namespace {
         }
         container["name"] = json!(name);
         container["imagePullPolicy"] = json!("IfNotPresent");
+        container["resources"] = json!({"requests": {"cpu": "100m"}});
         container["volumeMounts"] = json!(mounts);
         container["securityContext"] = json!({"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}});
         self.apply(&json!({

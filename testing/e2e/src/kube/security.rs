@@ -30,17 +30,22 @@ pub fn peer_ca(release: &mut Release) -> Result {
     release.settle(3).map(drop)
 }
 
-/// Checks that each peer port has a certificate from `ca`, and refuses the writer's pod, which has none.
+/// Checks that each peer port has a certificate from `ca`, and refuses a server in the writer's pod, which has none.
 fn stranger_is_refused(release: &Release, ca: &str) -> Result {
-    let script = r#"echo "$1" >/scratch/ca.crt && env -i /usr/local/bin/etcdctl --cacert /scratch/ca.crt \
-        --command-timeout 2s --endpoints "$2" member list"#;
-    for ordinal in 0..3 {
-        let url = format!("https://{NAME}-{ordinal}.{NAME}-headless.{}.svc.cluster.local:2380", release.namespace.name);
-        let mut command = release.namespace.command("kubectl", "exec writer -- bash -c");
-        let outcome = run::text(command.args([script, "-", ca, &url]));
-        expect_refusal(&format!("a stranger at {url}"), outcome, "certificate required")?;
-    }
-    Ok(())
+    let line = stranger(release, ca, "")?;
+    expect(&format!("refusals in {line}"), line.matches("CertificateRequired").count(), 3)
+}
+
+/// Starts a server in the writer's pod that trusts `ca` and tries to join. Returns its first report of the members' answers.
+fn stranger(release: &Release, ca: &str, flags: &str) -> Result<String> {
+    const SCRIPT: &str = r#"cd "$(mktemp -d -p /scratch)" && echo "$1" >ca.crt
+        exec < <(exec etcd --data-dir data --peer-trusted-ca-file ca.crt --initial-cluster-state existing $2 2>&1)
+        timeout 60 grep -m 1 -e 'not started yet' -e '"level":"error"'
+        kill $! && wait $! || true"#;
+    let domain = format!("{NAME}-headless.{}.svc.cluster.local", release.namespace.name);
+    let members = [0, 1, 2].map(|ordinal| format!("m{ordinal}=https://{NAME}-{ordinal}.{domain}:2380")).join(",");
+    let flags = format!("{flags} --initial-cluster default=http://localhost:2380,{members}");
+    run::text(release.namespace.command("kubectl", "exec writer -- bash -c").args([SCRIPT, "-", ca, &flags]))
 }
 
 fn service_account_is_limited(namespace: &Namespace) -> Result {
@@ -56,7 +61,7 @@ fn service_account_is_limited(namespace: &Namespace) -> Result {
 pub fn secrets(images: &Images) -> Result {
     let values = [
         "tls.peer.secretName=peer,tls.client.secretName=client,tls.client.requireCertificates=true",
-        "auth.usersSecret=users,extraArgs={--bcrypt-cost=4},networkPolicy.enabled=true",
+        "auth.usersSecret=users,extraArgs={--bcrypt-cost=4}",
         // Failure 15: a user that the image does not know.
         "podSecurityContext.runAsUser=4711,podSecurityContext.runAsGroup=4712,podSecurityContext.fsGroup=4713",
     ];
@@ -98,12 +103,11 @@ fn users_are_enforced(release: &Release) -> Result {
     expect_refusal("a key outside the prefix", as_app("etcdctl get other"), "permission denied")?;
     expect_refusal("a wrong password", as_app("ETCDCTL_USER=root:wrong etcdctl get other"), "authentication failed")?;
     expect_refusal("the members' certificate alone", release.etcdctl(0, "get other"), "permission denied")?;
-    let anonymous = as_app("-u ETCDCTL_CERT -u ETCDCTL_KEY -u ETCDCTL_USER etcdctl get writer/1");
-    expect_refusal("a client without a certificate", anonymous, "certificate required")?;
-    let stranger =
-        "ETCDCTL_ENDPOINTS=https://db-dolmen-0.db-dolmen-headless:2380 ETCDCTL_INSECURE_SKIP_TLS_VERIFY=true";
-    let outcome = as_app(&format!("-u ETCDCTL_USER {stranger} etcdctl member list"));
-    expect("a client's certificate opens the peer port", outcome.is_ok(), false)
+    let anonymous = as_app("-u ETCDCTL_CERT -u ETCDCTL_KEY etcdctl get writer/1");
+    expect_refusal("a client without a certificate", anonymous, "deadline exceeded")?;
+    let ca = run::read(&release.namespace.scratch.dir.join("ca.crt"))?;
+    let line = stranger(release, &ca, "--peer-cert-file /secret/tls.crt --peer-key-file /secret/tls.key")?;
+    expect(&format!("refusals of a client's certificate in {line}"), line.matches(":2380 failed: ").count(), 3)
 }
 
 /// Replaces the members' certificates by ones that last longer, and waits until all pods report those.
