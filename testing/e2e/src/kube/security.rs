@@ -15,7 +15,7 @@ pub fn peer_ca(release: &mut Release) -> Result {
     let namespace = &release.namespace;
     let read_ca = || decode(&namespace.get(&format!("secret {NAME}-peer-ca"))?["data"]["ca.crt"]);
     let (old, containers) = (read_ca()?, release.containers()?);
-    stranger_is_refused(release, &old)?;
+    poll(|| stranger_is_refused(release, &old))?;
     service_account_is_limited(namespace)?;
     // Failure 13.
     release.without_failed_calls(|| {
@@ -107,6 +107,7 @@ fn users_are_enforced(release: &Release) -> Result {
     expect_refusal("a client without a certificate", anonymous, "deadline exceeded")?;
     let ca = run::read(&release.namespace.scratch.dir.join("ca.crt"))?;
     let line = stranger(release, &ca, "--peer-cert-file /secret/tls.crt --peer-key-file /secret/tls.key")?;
+    println!("{line}");
     expect(&format!("refusals of a client's certificate in {line}"), line.matches(":2380 failed: ").count(), 3)
 }
 
