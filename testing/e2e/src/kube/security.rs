@@ -107,8 +107,9 @@ fn users_are_enforced(release: &Release) -> Result {
     expect_refusal("a client without a certificate", anonymous, "deadline exceeded")?;
     let ca = run::read(&release.namespace.scratch.dir.join("ca.crt"))?;
     let line = stranger(release, &ca, "--peer-cert-file /secret/tls.crt --peer-key-file /secret/tls.key")?;
-    println!("{line}");
-    expect(&format!("refusals of a client's certificate in {line}"), line.matches(":2380 failed: ").count(), 3)
+    expect(&format!("refusals of a client's certificate in {line}"), line.matches(":2380 failed: ").count(), 3)?;
+    let log = release.namespace.kubectl(&format!("logs {NAME}-0"))?;
+    expect("the member logs the refusal", log.contains("client certificate authentication failed"), true)
 }
 
 /// Replaces the members' certificates by ones that last longer, and waits until all pods report those.
@@ -123,7 +124,8 @@ fn renew(release: &Release) -> Result {
             let files =
                 metrics.lines().filter(|line| line.starts_with("dolmen_tls_expiry") && line.contains("tls.crt"));
             let is_renewed = |line: &str| line.rsplit(' ').next().and_then(|end| end.parse().ok()) > Some(in_15_days);
-            expect("whether each certificate is renewed", files.map(is_renewed).collect(), vec![true, true])
+            // Those of the two ports, and the one that is shown to peers.
+            expect("whether each certificate is renewed", files.map(is_renewed).collect(), vec![true; 3])
         })
     })
 }
