@@ -38,10 +38,10 @@ pub fn profiles(binary: &Path) -> Result {
     server.args(["serve", "--enable-pprof", "--data-dir"]).arg(scratch.dir.join("data")).env_clear();
     serving(&scratch, server, |address| {
         let threads = member::get(address, "/debug/pprof/goroutine?debug=1").unwrap_or_default();
-        if threads.contains("dolmen_node::") {
+        if threads.lines().any(|line| line.starts_with('#') && line.contains("dolmen_")) {
             return Ok(());
         }
-        Err(format!("profiles name no function of the node; the binary must keep its symbols:\n{threads}"))
+        Err(format!("profiles name no function of Dolmen; the binary needs its symbols and unwind tables:\n{threads}"))
     })
 }
 
