@@ -147,6 +147,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn both_packages_have_the_unit_and_its_user() {
+        let scratch = Scratch::new("dist-packages").expect("a folder");
+        let names = write(Path::new("/bin/echo"), &scratch.dir).expect("the packages");
+        let tool = |words: &[&str]| run::text(Command::new(words[0]).args(&words[1..]).current_dir(&scratch.dir));
+        tool(&["ar", "x", &names[1]]).expect("an archive");
+        for (archive, files) in [
+            (names[0].as_str(), ["/systemd/dolmen.service", "/systemd/dolmen.sysusers"]),
+            ("data.tar.gz", ["/usr/lib/systemd/system/dolmen.service", "/usr/lib/sysusers.d/dolmen.conf"]),
+            ("control.tar.gz", ["/control", "/postinst"]),
+        ] {
+            let listed = tool(&["tar", "-tzf", archive]).expect("a tarball");
+            assert!(files.iter().all(|file| listed.lines().any(|line| line.ends_with(file))), "{listed}");
+        }
+    }
+
+    #[test]
     fn a_help_is_shown_as_it_is() {
         let page = page("dolmen", "w", "Usage:\n  a --b\n.c\n");
         assert!(page.contains("\n.nf\nUsage:\n  a \\-\\-b\n\\&.c\n.fi\n"), "{page}");
