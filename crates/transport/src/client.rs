@@ -189,6 +189,11 @@ impl PeerClient {
         if response.status == StatusCode::OK { Ok(response.body) } else { Err(unexpected(url, &response)) }
     }
 
+    /// Makes the next request to `url` look up its name again.
+    pub fn disconnect(&self, url: &PeerUrl) {
+        self.http.disconnect(url);
+    }
+
     pub(crate) fn dialer(&self) -> &Dialer {
         self.http.dialer()
     }

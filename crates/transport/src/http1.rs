@@ -230,6 +230,11 @@ impl HttpClient {
         Ok(PeerResponse { status: head.status, headers: head.headers, body })
     }
 
+    /// Closes the idle connections to `url`.
+    pub(crate) fn disconnect(&self, url: &PeerUrl) {
+        self.idle.lock().remove(url.as_str());
+    }
+
     fn take_idle(&self, url: &PeerUrl) -> Option<SendRequest<Outgoing>> {
         let mut idle = self.idle.lock();
         let list = idle.get_mut(url.as_str())?;

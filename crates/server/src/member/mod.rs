@@ -113,7 +113,14 @@ async fn serve(config: Config) -> Result<ExitCode, Failure> {
     let is_removed = matches!(outcome, Some(Ok(StopReason::Removed)));
     if let Some((pod, restart)) = pod.zip(is_removed.then_some(Restart::Removed).or(restart)) {
         exit::prepare(&pod, restart)?;
-        return if signal.is_some() { Ok(ExitCode::SUCCESS) } else { Err(exit::restart()) };
+        if signal.is_some() {
+            return Ok(ExitCode::SUCCESS);
+        }
+        return tokio::select! {
+            biased;
+            _ = signals.next() => Ok(ExitCode::SUCCESS),
+            () = exit::until_wanted(&pod) => Err(exit::restart()),
+        };
     }
     Ok(shutdown::report(&config.name, outcome, signal))
 }

@@ -77,15 +77,18 @@ impl PeerPort {
             self.node.timeline().filter(|timeline| matches!(timeline.origin, Origin::Founding | Origin::Restore));
         // Nothing is written before a member has been published.
         let founded = if data { timeline.map(|timeline| timeline.revision) } else { Some(revision) };
-        MemberReport {
+        let report = MemberReport {
             cluster: hex_id(status.cluster_id),
             member: Some(status.member_id.to_string()),
             data,
             revision: Some(revision),
             founding_revision: founded,
             restore_token: self.restore_token.as_deref().map(str::to_owned),
-            pod: self.pod.as_ref().map(|pod| pod.report(&self.node)),
             ..MemberReport::default()
+        };
+        match &self.pod {
+            Some(pod) => pod.answer(pod.report(&self.node), report),
+            None => report,
         }
     }
 }

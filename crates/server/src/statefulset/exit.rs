@@ -3,7 +3,7 @@
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dolmen_node::Handle;
 use dolmen_statefulset::exit::{self, Exit};
@@ -15,6 +15,8 @@ use crate::process::failure::Failure;
 /// How long a stopping member serves on in any case: Services drop its address, and members that stop with it see its report.
 const DRAIN: Duration = Duration::from_secs(3);
 const INTERVAL: Duration = Duration::from_millis(500);
+/// How long the API must deny access before the StatefulSet counts as deleted.
+const DENIAL: Duration = Duration::from_secs(15);
 /// How long a pod that cannot start stays up before it tries again.
 const RETRY: Duration = Duration::from_secs(30);
 
@@ -39,9 +41,14 @@ pub async fn delay(pod: &Pod, node: &Handle) {
 }
 
 async fn wait(pod: &Pod, node: &Handle) {
-    let replicas = async || match pod.api.replicas().await {
-        Ok(replicas) => Some(replicas),
-        Err(error) => error.is_gone().then_some(0),
+    let mut allowed_at = Instant::now();
+    let mut replicas = async || match pod.api.replicas().await {
+        // An uninstallation deletes the right to read the StatefulSet along with it.
+        Err(error) if error.is_denied() => (allowed_at.elapsed() >= DENIAL).then_some(0),
+        answer => {
+            allowed_at = Instant::now();
+            answer.map_or_else(|error| error.is_not_found().then_some(0), Some)
+        }
     };
     let drained = tokio::time::sleep(DRAIN);
     if replicas().await == Some(0) {
@@ -82,6 +89,14 @@ pub fn prepare(pod: &Pod, restart: Restart) -> Result<(), Failure> {
         Restart::Refuse => {}
     }
     Ok(())
+}
+
+/// Returns when a restart makes sense. A pod that was scaled away is about to get SIGTERM, which a starting process could miss.
+pub async fn until_wanted(pod: &Pod) {
+    let until = Instant::now() + RETRY;
+    while Instant::now() < until && pod.api.replicas().await.is_ok_and(|replicas| pod.set.ordinal >= replicas) {
+        tokio::time::sleep(INTERVAL).await;
+    }
 }
 
 /// Reports a failed start, and returns when it is time to try again. A pod that exited would only hide the reason behind a

@@ -45,12 +45,13 @@ impl ApiError {
         matches!(self, Self::Status { status: StatusCode::CONFLICT, .. })
     }
 
-    /// Whether the object, or the right to it, does not exist. An uninstallation deletes both, in any order.
-    pub fn is_gone(&self) -> bool {
-        matches!(
-            self,
-            Self::Status { status: StatusCode::NOT_FOUND | StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED, .. }
-        )
+    pub fn is_not_found(&self) -> bool {
+        matches!(self, Self::Status { status: StatusCode::NOT_FOUND, .. })
+    }
+
+    /// Whether the service account, or its right to the object, does not exist. An API server that is starting says so, too.
+    pub fn is_denied(&self) -> bool {
+        matches!(self, Self::Status { status: StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED, .. })
     }
 }
 

@@ -10,7 +10,7 @@ use super::Round;
 use super::kubernetes::{ApiError, RECORD, RESCUE};
 use crate::config::Config;
 use crate::config::statefulset::StatefulSet;
-use crate::process::failure::Failure;
+use crate::process::failure::{EXIT_DATA, Failure};
 
 /// The message of a pod that has no running member.
 pub const CANNOT_START: &str = "this pod cannot start yet";
@@ -81,7 +81,7 @@ pub fn api(set: &StatefulSet, error: &ApiError) -> Notice {
             format!("use the release that wrote it, or clear it: {}", patch(set, RECORD, "null"))
         }
         error if error.is_conflict() => NONE.to_owned(),
-        error if error.is_gone() => format!(
+        error if error.is_not_found() || error.is_denied() => format!(
             "create the ConfigMap {}, without data, if it is missing. The service account needs get and update on it, and get on \
              statefulsets/scale of {}",
             set.record, set.name
@@ -114,6 +114,12 @@ pub fn wait(set: &StatefulSet, wait: &Wait, round: &Round) -> Notice {
             let leader = round.seen.reports.iter().find(leads).map_or(0, |(ordinal, _)| *ordinal);
             ("the leader has not added this pod yet".into(), format!("if this lasts, see {}", logs(set, leader)))
         }
+        Wait::NoLeader(_) if round.has_etcd => (
+            "the volume is empty, and etcd, which adds no member by itself, still runs in other pods".into(),
+            "give leadership to a pod that runs Dolmen, with `etcdctl move-leader`. If there is none, delete an etcd pod, so that it \
+             returns as Dolmen, provided that the others keep a quorum; otherwise go back to etcd and replace this member there"
+                .into(),
+        ),
         Wait::NoLeader(pods) => (
             format!("the volume is empty, and the pods with data have no leader of this cluster: {}", names(set, pods)),
             format!("their log says what to do: {}", logs(set, pods.first().copied().unwrap_or(0))),
@@ -201,11 +207,7 @@ pub fn repository(error: &str) -> Notice {
 }
 
 pub fn other_cluster(set: &StatefulSet, own: ClusterId, other: ClusterId) -> Notice {
-    let reason = format!(
-        "the volume holds cluster {}, but the cluster record names {}; it was not changed",
-        hex_id(own),
-        hex_id(other)
-    );
+    let reason = format!("the volume holds cluster {}, but the cluster record names {}", hex_id(own), hex_id(other));
     let remedy = format!(
         "to give up this volume, delete its PersistentVolumeClaim and this pod. If it is the right one, stop all pods of the other \
          cluster, and run: {}",
@@ -215,9 +217,13 @@ pub fn other_cluster(set: &StatefulSet, own: ClusterId, other: ClusterId) -> Not
 }
 
 pub fn failed(set: &StatefulSet, failure: &Failure) -> Notice {
-    let remedy = format!(
-        "if the other pods have a quorum, delete the PersistentVolumeClaim of {} and the pod: it then joins with a new volume",
-        set.pod(set.ordinal)
-    );
+    let remedy = match failure.code {
+        EXIT_DATA => format!(
+            "to give up this volume, delete the PersistentVolumeClaim of {} and the pod. It then joins again; if the others have no \
+             quorum, their log says how to go on",
+            set.pod(set.ordinal)
+        ),
+        _ => "remove the cause, and keep the volume; the pod tries again by itself".to_owned(),
+    };
     (format!("{}: {}", failure.what, failure.text), remedy)
 }

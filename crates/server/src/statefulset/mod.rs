@@ -57,6 +57,7 @@ struct Answers {
     reports: BTreeMap<Ordinal, Report>,
     /// Why the others did not answer.
     errors: BTreeMap<Ordinal, String>,
+    has_etcd: bool,
 }
 
 /// One round of observation.
@@ -65,6 +66,7 @@ struct Round {
     /// The ConfigMap from which the record was read.
     map: RecordMap,
     errors: BTreeMap<Ordinal, String>,
+    has_etcd: bool,
 }
 
 impl Pod {
@@ -90,7 +92,12 @@ impl Pod {
         self.volume.forget_nonce()
     }
 
-    /// What the running member answers to other pods.
+    /// Adds the state of this pod to an answer.
+    pub fn answer(&self, report: Report, rest: MemberReport) -> MemberReport {
+        MemberReport { pod: Some(report), urls: vec![self.set.url(self.set.ordinal).to_string()], ..rest }
+    }
+
+    /// The state of the running member.
     pub fn report(&self, node: &Handle) -> Report {
         let status = node.status();
         Report::Running(Status {
@@ -129,8 +136,8 @@ impl Pod {
     async fn observe(&self, pods: Ordinal) -> Result<Round, ApiError> {
         let (replicas, map) = tokio::try_join!(self.api.replicas(), self.api.record())?;
         let seen = Observation { replicas, record: map.record.clone(), rescue: map.rescue, reports: BTreeMap::new() };
-        let Answers { reports, errors } = self.ask(pods.max(seen.pods())).await;
-        Ok(Round { seen: Observation { reports, ..seen }, map, errors })
+        let Answers { reports, errors, has_etcd } = self.ask(pods.max(seen.pods())).await;
+        Ok(Round { seen: Observation { reports, ..seen }, map, errors, has_etcd })
     }
 
     /// Asks the first `pods` at once.
@@ -142,7 +149,10 @@ impl Pod {
         let mut answers = Answers::default();
         for (ordinal, answer) in (0..pods).map(ask).collect::<JoinSet<_>>().join_all().await {
             match answer {
-                Ok(report) => drop(answers.reports.insert(ordinal, report)),
+                Ok(report) => {
+                    answers.has_etcd |= report.is_none();
+                    answers.reports.insert(ordinal, report.unwrap_or(Report::Other));
+                }
                 Err(error) => drop(answers.errors.insert(ordinal, error)),
             }
         }
@@ -150,12 +160,20 @@ impl Pod {
     }
 }
 
-async fn ask_one(client: &PeerClient, url: &str) -> Result<Report, String> {
-    let url = PeerUrl::parse(url).map_err(|error| error.to_string())?;
-    match client.get_member(&url, None, ASK_TIMEOUT).await {
-        Ok(json) => Ok(json.and_then(|json| ext::decode::<MemberReport>(&json)?.pod).unwrap_or(Report::Other)),
+/// The report of the pod at `url`; `None` from etcd.
+async fn ask_one(client: &PeerClient, text: &str) -> Result<Option<Report>, String> {
+    let url = PeerUrl::parse(text).map_err(|error| error.to_string())?;
+    let report = match client.get_member(&url, None, ASK_TIMEOUT).await {
+        Ok(Some(json)) => ext::decode::<MemberReport>(&json).unwrap_or_default(),
+        Ok(None) => return Ok(None),
         // A proxy answers 503 for a pod that is gone, too.
-        Err(RequestError::Unexpected { status: 503, body, .. }) if body == NOT_STARTED => Ok(Report::Other),
-        Err(error) => Err(error_chain(&error)),
+        Err(RequestError::Unexpected { status: 503, body, .. }) if body == NOT_STARTED => MemberReport::default(),
+        Err(error) => return Err(error_chain(&error)),
+    };
+    // A stale DNS record may lead to an address that another pod has by now.
+    if report.pod.is_some() && report.urls != [text] {
+        client.disconnect(&url);
+        return Err(format!("{text} leads to the pod with the URL {}", report.urls.join(",")));
     }
+    Ok(Some(report.pod.unwrap_or(Report::Other)))
 }

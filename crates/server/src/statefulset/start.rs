@@ -58,7 +58,7 @@ pub async fn identify(
         }
     }
     let started = Empty { pod, config, prepared: None }.run(lobby).await;
-    announce(lobby, Report::Other);
+    announce(pod, lobby, Report::Other);
     match started? {
         Some(identity) => Ok((identity, None)),
         None => {
@@ -114,8 +114,8 @@ fn cluster_of(founders: &[Member]) -> ClusterId {
     cluster_id(&founders.iter().map(|member| member.id).collect::<Vec<_>>())
 }
 
-fn announce(lobby: &Lobby, report: Report) {
-    lobby.answer(ext::encode(&MemberReport { pod: Some(report), ..MemberReport::without_cluster(JOINING) }));
+fn announce(pod: &Pod, lobby: &Lobby, report: Report) {
+    lobby.answer(ext::encode(&pod.answer(report, MemberReport::without_cluster(JOINING))));
 }
 
 /// A pod with an empty volume.
@@ -147,7 +147,7 @@ impl Empty<'_> {
             pod.volume.change(|disk| disk.remove_dir_all(&pod.volume.layout.member))?;
         }
         loop {
-            announce(lobby, Report::Empty { nonce });
+            announce(pod, lobby, Report::Empty { nonce });
             let next = match pod.observe(0).await {
                 Ok(round) => self.step(nonce, round).await,
                 Err(error) => Next::Wait(messages::api(&pod.set, &error)),

@@ -23,7 +23,7 @@ pub const SCALE: &str = "/apis/apps/v1/namespaces/test/statefulsets/db/scale";
 pub const RECORD: &str = "/api/v1/namespaces/test/configmaps/db-cluster";
 pub const CA: &str = "/api/v1/namespaces/test/secrets/db-ca";
 
-/// Objects by path. Without any, the API answers 503.
+/// Objects by path. For others, the API answers 403.
 type Objects = Arc<Mutex<BTreeMap<String, Value>>>;
 
 pub struct Pods {
@@ -84,7 +84,7 @@ impl Pods {
         self.scratch.path().join(format!("data-{ordinal}"))
     }
 
-    fn address(&self, ordinal: impl std::fmt::Display, port: usize) -> String {
+    pub fn address(&self, ordinal: impl std::fmt::Display, port: usize) -> String {
         format!("127.0.7.1{ordinal}:{}", self.ports[port])
     }
 
@@ -202,7 +202,7 @@ fn answer(mut stream: &TcpStream, objects: &Objects) -> Option<()> {
     reader.read_exact(&mut body).ok()?;
     let (method, target) = head.first()?.split_once(' ')?;
     let (status, json) = match objects.lock().get_mut(target.split(' ').next()?) {
-        None => (503, json!({"message": "unavailable"})),
+        None => (403, json!({"message": "forbidden"})),
         Some(object) if method == "GET" => (200, object.clone()),
         Some(object) => {
             let new: Value = serde_json::from_slice(&body).ok()?;

@@ -1,9 +1,11 @@
 //! `--statefulset`: pods found, grow, shrink and heal their cluster, and refuse where that could lose data.
 
+use std::time::Duration;
+
 use dolmen_harness::process::READY;
 use serde_json::{Value, json};
 
-use crate::pods::{CA, Pods, RECORD};
+use crate::pods::{CA, Pods, RECORD, SCALE};
 
 /// Three voters with the key `first`.
 fn three(mut pods: Pods) -> Pods {
@@ -140,10 +142,29 @@ fn a_member_stays_while_its_exit_would_cost_the_quorum() {
     pods.process(0).kill();
     pods.process(2).terminate();
     pods.until_it_says(2, "the others have a quorum without it");
+    // As from an API server that is starting.
+    let scale = pods.objects.lock().remove(SCALE).expect("an object");
+    std::thread::sleep(Duration::from_secs(2));
+    pods.objects.lock().insert(SCALE.into(), scale);
     pods.put(1, "second");
     pods.start([0]);
     pods.wait_for_exit(2);
     assert_eq!(pods.keys(0), ["first", "second"]);
+}
+
+#[test]
+fn an_answer_at_the_address_of_another_pod_does_not_count() {
+    let mut pods = Pods::new(2);
+    // The certificate of an address would not match.
+    let [own, other] = [0, 1].map(|ordinal| format!("http://{}", pods.address(ordinal, 1)));
+    pods.flags = vec![
+        format!("--statefulset-peer-url=http://{}", pods.address("{ordinal}", 1)),
+        format!("--listen-peer-urls={own},{other}"),
+        "--statefulset-peer-ca=".into(),
+        "--statefulset-insecure-peers".into(),
+    ];
+    pods.start([0]);
+    pods.refuses(0, &format!("{other} leads to the pod with the URL {own}"));
 }
 
 #[test]
