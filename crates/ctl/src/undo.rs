@@ -1,22 +1,27 @@
 //! Prints the progress, results and errors of [`dolmen_admin::undo`].
 
+pub mod alternatives;
 pub mod plan;
+mod report;
+pub mod wait;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dolmen_admin::undo::journal::{Applied, Run};
+use dolmen_admin::undo::journal::Run;
 use dolmen_admin::undo::plan::Plan;
+use dolmen_admin::undo::request::UndoRequest;
 use dolmen_admin::undo::{UndoError, verify};
-use dolmen_cli::json::{self, Object};
 use dolmen_cli::progress::Bar;
 use dolmen_cli::shell::Suggestion;
-use dolmen_cli::{Failure, escape, note};
+use dolmen_cli::{Failure, note};
 use dolmen_client::{Code, Error};
 
+use self::report::Report;
+pub use self::report::not_reverted;
 use crate::connect::Link;
-use crate::output::{Format, write_stdout};
+use crate::output::Format;
 use crate::process::Stop;
 use crate::{hints, past};
 
@@ -26,16 +31,12 @@ pub fn failure(error: UndoError) -> Failure {
         UndoError::History(error) => past::refused(error),
         UndoError::Journal(error) => refused(error),
         UndoError::Read(error) | UndoError::Write(error) => hints::failure(error),
-        UndoError::NoDeletion => Failure::error(&error)
-            .hint("check the name; for all keys that begin with it add --prefix, and for an API server with its own prefix --etcd-prefix")
-            .hint(format!(
-                "`{}` shows how far back the history goes; for an older deletion, give a backup with --from",
-                Suggestion::here("etcdctl history status")
-            )),
         UndoError::SeveralPrefixes(_) => Failure::bad_args(&error).hint("choose one with --etcd-prefix"),
         UndoError::NoSuchRun(_) => Failure::error(&error).hint(list_hint()),
         UndoError::ConcurrentStart => Failure::error(&error).hint("nothing was changed: repeat the command"),
         UndoError::NoEndpoint
+        | UndoError::NoDeletion(_)
+        | UndoError::NoSuchName(_)
         | UndoError::Task(_)
         | UndoError::UnknownVersion { .. }
         | UndoError::NothingWritten(_)
@@ -67,15 +68,16 @@ fn refused(error: &Error) -> Failure {
     ))
 }
 
-/// Carries out the steps, skipping keys that have changed since the plan was made. If it wrote Kubernetes objects, it
-/// waits for `watch` and checks that they still exist. Prints the result. `written`: what the run has written before.
+/// Carries out the steps, skipping keys that have changed since the plan was made. If it changed Kubernetes objects, it
+/// waits for `watch` and checks that they stay so. Prints the result. `written`: what the run has written before.
 ///
 /// # Errors
-/// Exit code 3 if keys were skipped or deleted again and the plan did not predict that; 5 after a signal, or if another
-/// process carries out the same run; other errors that interrupted it.
+/// Exit code 3 if keys are not as the plan says, or a revert keeps some; 5 after a signal, or if another process
+/// carries out the same run; other errors that interrupted it.
 pub async fn apply(
     mut run: Run,
     link: &Link,
+    request: &UndoRequest,
     plan: &Plan,
     mut written: BTreeMap<Bytes, i64>,
     watch: Duration,
@@ -91,64 +93,21 @@ pub async fn apply(
     bar.finish();
     let mut applied = applied.map_err(|failure| failure.hint(format!("`{resume}` continues the run")))?;
     written.append(&mut applied.written);
-    let mut deleted = Vec::new();
-    if !plan.objects.is_empty() {
+    let mut reversed = verify::Reversed::default();
+    if verify::is_needed(plan) {
         if link.printer.format() == Format::Simple && !watch.is_zero() {
-            note(format!("waiting {watch:?} to check that Kubernetes keeps the objects"));
+            note(format!("waiting {watch:?} to check that Kubernetes keeps the changes"));
         }
         let check = async {
             tokio::time::sleep(watch).await;
-            verify::deleted_again(&link.client, plan, &written).await.map_err(failure)
+            verify::reversed(&link.client, plan, &written).await.map_err(failure)
         };
         let checked = tokio::select! {
             checked = check => checked,
             () = stop.wait() => Err(Failure::interrupted("interrupted")),
         };
         let unchecked = format!("run {id} wrote {} keys, but did not check that Kubernetes keeps them", run.done);
-        deleted = checked.map_err(|failure| failure.hint(unchecked))?;
+        reversed = checked.map_err(|failure| failure.hint(unchecked))?;
     }
-    report(link, &run, plan, &applied, &deleted)
-}
-
-fn report(link: &Link, run: &Run, plan: &Plan, applied: &Applied, deleted: &[Bytes]) -> Result<(), Failure> {
-    let (id, Applied { replaced, changed, refused, .. }) = (run.id, applied);
-    if link.printer.format() == Format::Json {
-        let object = Object::new()
-            .int("id", id)
-            .uint("done", run.done)
-            .list("changed_meanwhile", changed.iter().map(|key| json::bytes(key)))
-            .list("refused", refused.iter().map(|(key, _)| json::bytes(key)))
-            .list("replaced", replaced.iter().map(|key| json::bytes(key)))
-            .list("deleted_again", deleted.iter().map(|key| json::bytes(key)));
-        write_stdout((object.end() + "\n").as_bytes())?;
-    } else {
-        let revert = Suggestion::here(&format!("etcdctl undo --revert {id}"));
-        let restored = plan::count(run.done.saturating_sub(deleted.len() as u64) as usize, "key");
-        write_stdout(format!("Restored {restored}. `{revert}` reverts this run.\n").as_bytes())?;
-    }
-    for key in replaced {
-        note(format!("restored in place of a new one that its controller had just created: {}", escape::name(key)));
-    }
-    if !replaced.is_empty() {
-        note("hint: restart pods that may have started with the new ones");
-    }
-    for key in changed {
-        note(format!("not restored, because another client wrote it first: {}", escape::name(key)));
-    }
-    for (key, error) in refused {
-        note(format!("not restored: {} ({error})", escape::name(key)));
-    }
-    if !refused.is_empty() {
-        note(format!("hint: raise --max-request-bytes on the members, then run `{}`", continue_command(id)));
-    }
-    for key in deleted {
-        note(format!("deleted again: {}", escape::name(key)));
-    }
-    let predicted = plan.expected_deletions();
-    let is_surprise = deleted.iter().any(|key| !predicted.contains(key));
-    if is_surprise {
-        note(format!("hint: if Kubernetes was still deleting, repeat the undo with --at rev:{}", plan.at.revision));
-        note("hint: otherwise restore a missing owner first, or give an --at before the deletion began");
-    }
-    if changed.is_empty() && refused.is_empty() && !is_surprise { Ok(()) } else { Err(Failure::silent(3)) }
+    Report { request, plan, run, written, applied, reversed }.print(link.printer.format())
 }

@@ -29,15 +29,35 @@ struct Scenario {
     encrypted: &'static [&'static str],
     /// The arguments of `kubectl delete`, which are also the flag of `undo` and its value.
     deleted: &'static str,
+    /// How far the deletion has got when `undo` starts.
+    progress: Progress,
     /// The codes of the plan's warnings whose objects may be missing.
     exceptions: &'static [&'static str],
 }
 
+#[derive(PartialEq)]
+enum Progress {
+    Finished,
+    Begun,
+    /// It has just begun, and will not finish because a pod has a finalizer.
+    Stuck,
+}
+
+const PLAIN: Scenario = Scenario {
+    name: "plain",
+    encrypted: &[],
+    deleted: "namespace shop",
+    progress: Progress::Finished,
+    exceptions: &[],
+};
+
 const SCENARIOS: &[Scenario] = &[
-    Scenario { name: "plain", encrypted: &[], deleted: "namespace shop", exceptions: &[] },
-    Scenario { name: "secrets", encrypted: &["secrets"], deleted: "namespace shop", exceptions: &[] },
-    Scenario { name: "encrypted", encrypted: &["*.*"], deleted: "namespace shop", exceptions: &["job_pods_hidden"] },
-    Scenario { name: "crd", encrypted: &[], deleted: "crd databases.example.org", exceptions: &[] },
+    PLAIN,
+    Scenario { name: "secrets", encrypted: &["secrets"], ..PLAIN },
+    Scenario { name: "encrypted", encrypted: &["*.*"], exceptions: &["job_pods_hidden"], ..PLAIN },
+    Scenario { name: "crd", deleted: "crd databases.example.org", ..PLAIN },
+    Scenario { name: "immediate", progress: Progress::Begun, ..PLAIN },
+    Scenario { name: "stuck", progress: Progress::Stuck, ..PLAIN },
 ];
 
 /// Runs `cargo xtask controllers` with the given arguments.
@@ -78,13 +98,19 @@ impl Scenario {
     fn run(&self, server: &Path, dir: &Path) -> Result {
         let mut plane = ControlPlane::start(server, dir, self.encrypted)?;
         install(&mut plane)?;
+        if self.progress == Progress::Stuck {
+            plane.kubectl(r#"-n shop patch pod debug -p {"metadata":{"finalizers":["example.org/stuck"]}}"#)?;
+        }
         let installed = plane.etcdctl("get none")?["header"]["revision"].as_i64().ok_or("no revision")?;
         let before = at_rest(&plane)?;
-        plane.kubectl(&format!("delete {} --timeout=180s", self.deleted))?;
-        // The garbage collector is done when the last dependents are gone.
-        plane.kubectl(
-            "wait -n shop --for=delete --timeout=180s pvc/data-db-0 pvc/data-db-1 secret/adopted service/db",
-        )?;
+        let finishes = self.progress == Progress::Finished;
+        plane.kubectl(&format!("delete {} --timeout=180s --wait={finishes}", self.deleted))?;
+        if finishes {
+            // The garbage collector is done when the last dependents are gone.
+            plane.kubectl(
+                "wait -n shop --for=delete --timeout=180s pvc/data-db-0 pvc/data-db-1 secret/adopted service/db",
+            )?;
+        }
 
         let plan = plane.etcdctl(&format!("undo --{}", self.deleted))?;
         if plan["revision"].as_i64() < Some(installed) {

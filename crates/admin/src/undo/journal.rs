@@ -19,6 +19,7 @@ use dolmen_client::{Client, Code, Delete, Error, Is, Put, compare, pb, text};
 use dolmen_proto::mvccpb::KeyValue;
 use jiff::Timestamp;
 
+use super::layout::NAMESPACES;
 use super::object::Object;
 use super::plan::{Plan, Planned, Step};
 use super::request::{Restore, Target, UndoRequest};
@@ -241,6 +242,18 @@ impl Run {
         Ok(written)
     }
 
+    /// Takes the steps that the run has already made out of its plan, and returns [`Run::written`].
+    ///
+    /// # Errors
+    /// As for [`Run::written`].
+    pub async fn skip_done(&mut self, client: &Client, plan: &mut Plan) -> Result<BTreeMap<Bytes, i64>, UndoError> {
+        let mut written = self.written(client).await?;
+        written.retain(|key, revision| *revision != 0 || !plan.recreated.contains(key));
+        plan.steps.retain(|(key, ..)| !written.contains_key(key));
+        self.done = written.len() as u64;
+        Ok(written)
+    }
+
     /// Applies a plan's steps, except to keys that have changed since the plan was made. `progress` is called with the
     /// number of steps just handled.
     ///
@@ -252,11 +265,12 @@ impl Run {
         plan: &Plan,
         mut progress: impl FnMut(u64),
     ) -> Result<Applied, UndoError> {
-        let mut left = Applied::default();
+        let (mut left, began) = (Applied::default(), self.revision);
+        let steps = self.delete_recreated(client, plan).await?;
         // Reversed, so that the next batch is the last element.
-        let mut waiting: Vec<&[Planned]> = batches(plan).collect();
+        let mut waiting: Vec<&[Planned]> = batches(plan, &steps).collect();
         waiting.reverse();
-        let (mut pauses, mut first_write) = (plan.pauses.clone(), None);
+        let (mut pauses, mut first_write) = (plan.pauses.clone(), (!plan.recreated.is_empty()).then_some(began));
         while let Some(batch) = waiting.pop() {
             if let Some(pause) = pauses.remove(&batch[0].0) {
                 tokio::time::sleep(pause).await;
@@ -266,13 +280,19 @@ impl Run {
             if let (Outcome::TooMuch(_), [_]) = (&outcome, batch) {
                 outcome = self.write(client, batch, Entry::Mark).await?;
             }
+            if let (Outcome::Changed, [step]) = (&outcome, batch) {
+                outcome = self.overwrite(client, plan, step).await?;
+            }
             if let (Outcome::Changed, [step], Some(since)) = (&outcome, batch, first_write) {
                 outcome = self.replace(client, plan, step, since).await?;
                 left.replaced.extend(matches!(outcome, Outcome::Done).then(|| step.0.clone()));
             }
             first_write = first_write.or(matches!(outcome, Outcome::Done).then_some(self.revision));
             match (outcome, batch) {
-                (Outcome::Done, _) => left.written.extend(batch.iter().map(|step| (step.0.clone(), self.revision))),
+                (Outcome::Done, _) => {
+                    let revision = |step: &Step| if *step == Step::Delete { 0 } else { self.revision };
+                    left.written.extend(batch.iter().map(|(key, _, step)| (key.clone(), revision(step))));
+                }
                 // Smaller parts may be accepted, or everything except the changed key.
                 (_, [_, _, ..]) => {
                     let (first, second) = batch.split_at(batch.len() / 2);
@@ -297,9 +317,46 @@ impl Run {
         Ok(left)
     }
 
-    /// Writes a step in place of an object that a controller created for a restored owner after revision `since`. An
-    /// older one may hold data by now. The object is deleted in a revision of its own, because watchers do not expect
-    /// a uid to change.
+    /// Deletes the objects that the plan recreates, and returns its steps as they are after that.
+    async fn delete_recreated(&mut self, client: &Client, plan: &Plan) -> Result<Vec<Planned>, UndoError> {
+        let mut steps = plan.steps.clone();
+        let mut recreated: Vec<_> = steps.iter_mut().filter(|(key, ..)| plan.recreated.contains(key)).collect();
+        // No controller can create an object in a namespace that is gone.
+        recreated.sort_by_key(|(key, ..)| plan.layout.name(key).is_none_or(|name| name.resource != NAMESPACES));
+        for (key, revision, _) in recreated {
+            let is_planned = compare::create_revision(key.clone(), Is::Less, plan.seen + 1);
+            let txn = client.txn().when([unchanged(self.key(), self.revision), is_planned]);
+            let txn = txn.then([Delete::new(key.clone())]).then([Put::new(self.key(), self.value())]);
+            let response = txn.await.map_err(UndoError::Write)?;
+            if response.succeeded {
+                self.revision = revision_of(&response);
+            }
+            *revision = 0;
+        }
+        Ok(steps)
+    }
+
+    /// Writes a step of a cancelled deletion whose object has been updated or removed since the plan was made:
+    /// controllers are still reacting to the deletion.
+    async fn overwrite(&mut self, client: &Client, plan: &Plan, step: &Planned) -> Result<Outcome, UndoError> {
+        let (key, 1.., put @ Step::Put(_)) = step else { return Ok(Outcome::Changed) };
+        for _ in (0..REPLACEMENTS).filter(|_| plan.is_in_cancelled_deletion(key)) {
+            let found = client.get(key.clone()).keys_only(true).await.map_err(UndoError::Read)?;
+            let current = found.kvs.into_iter().next().unwrap_or_default();
+            if current.create_revision > plan.seen {
+                break;
+            }
+            match self.write(client, &[(key.clone(), current.mod_revision, put.clone())], Entry::Full).await? {
+                Outcome::Changed => {}
+                outcome => return Ok(outcome),
+            }
+        }
+        Ok(Outcome::Changed)
+    }
+
+    /// Writes a step in place of an object that a controller created for a restored owner or namespace after revision
+    /// `since`. An older one may hold data by now. The object is deleted in a revision of its own, because watchers do
+    /// not expect a uid to change.
     async fn replace(
         &mut self,
         client: &Client,
@@ -313,7 +370,8 @@ impl Run {
         for _ in 0..REPLACEMENTS {
             if let Some(kv) = client.get(key.clone()).await.map_err(UndoError::Read)?.kvs.first() {
                 let is_substitute = Object::read(&plan.layout, kv).is_some_and(|found| found.has_role_of(&wanted));
-                if !is_substitute || kv.create_revision <= since {
+                let is_default = plan.layout.name(key).is_some_and(|name| name.is_default());
+                if !is_substitute && !is_default || kv.create_revision <= since {
                     break;
                 }
                 let guards = [unchanged(self.key(), self.revision), unchanged(key.clone(), kv.mod_revision)];
@@ -365,7 +423,7 @@ async fn is_absent(client: &Client, key: &Bytes) -> Result<bool, UndoError> {
 /// What became of the steps.
 #[derive(Default)]
 pub struct Applied {
-    /// The keys that were written or deleted, with the revisions.
+    /// The keys that were written, with the revisions; 0: deleted.
     pub written: BTreeMap<Bytes, i64>,
     /// Keys that were written in place of what a controller had created during the run.
     pub replaced: Vec<Bytes>,
@@ -409,8 +467,7 @@ fn unchanged(key: Bytes, revision: i64) -> pb::Compare {
 
 /// Splits the steps into batches of one transaction each, with at most one object per resource. An API server assumes
 /// that: a watch that is restarted after a revision would miss its second object.
-fn batches(plan: &Plan) -> impl Iterator<Item = &[Planned]> {
-    let mut rest = &plan.steps[..];
+fn batches<'a>(plan: &'a Plan, mut rest: &'a [Planned]) -> impl Iterator<Item = &'a [Planned]> {
     std::iter::from_fn(move || {
         let (mut len, mut bytes, mut resources) = (0, 0, BTreeSet::new());
         for (key, _, step) in rest.iter().take(BATCH.0) {
@@ -437,17 +494,17 @@ mod tests {
     fn batches_hold_all_steps_once_and_fit() {
         let step = |at: usize| (Bytes::from(format!("{at:04}")), 0, Step::Put(vec![0; at * 700].into()));
         let plan = Plan { steps: (0..1000).map(step).collect(), ..Plan::default() };
-        let batches: Vec<_> = batches(&plan).collect();
+        let batches: Vec<_> = batches(&plan, &plan.steps).collect();
         assert_eq!(batches.concat(), plan.steps);
         assert!(batches.iter().all(|batch| batch.len() <= BATCH.0));
         assert!(batches.last().is_some_and(|batch| batch.len() == 1), "one that is large goes alone");
-        assert_eq!(super::batches(&Plan::default()).count(), 0);
+        assert_eq!(super::batches(&plan, &[]).count(), 0);
         let of_kubernetes = ["pods/a/1", "roles/a/1", "pods/a/2", "pods/a/3", "roles/a/2"];
         let step = |name: &str| (Bytes::from(format!("/registry/{name}")), 0, Step::Delete);
         let mut plan = Plan { steps: of_kubernetes.map(step).into(), ..Plan::default() };
-        assert_eq!(super::batches(&plan).map(<[_]>::len).collect::<Vec<_>>(), [2, 1, 2]);
+        assert_eq!(super::batches(&plan, &plan.steps).map(<[_]>::len).collect::<Vec<_>>(), [2, 1, 2]);
         plan.pauses.insert("/registry/roles/a/2".into(), Duration::ZERO);
-        assert_eq!(super::batches(&plan).map(<[_]>::len).collect::<Vec<_>>(), [2, 1, 1, 1]);
+        assert_eq!(super::batches(&plan, &plan.steps).map(<[_]>::len).collect::<Vec<_>>(), [2, 1, 1, 1]);
     }
 
     #[test]

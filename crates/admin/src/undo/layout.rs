@@ -16,7 +16,8 @@ pub(super) const BINDINGS: &str = "clusterrolebindings";
 pub(super) const CLAIMS: &str = "persistentvolumeclaims";
 pub(super) const CRDS: &str = "apiextensions.k8s.io/customresourcedefinitions";
 pub(super) const ENDPOINTS: &str = "services/endpoints";
-pub(super) const NAMESPACES: &str = "namespaces";
+/// The resource of Namespace objects.
+pub const NAMESPACES: &str = "namespaces";
 pub(super) const NODES: &str = "minions";
 pub(super) const SERVICES: &str = "services/specs";
 pub(super) const VOLUMES: &str = "persistentvolumes";
@@ -126,6 +127,11 @@ impl<'a> Name<'a> {
         (!is_built_in).then(|| self.global(CRDS, format!("{plural}.{group}").as_bytes()))
     }
 
+    /// The keys of its Namespace and its CustomResourceDefinition, if it has them.
+    pub fn containers(&self) -> impl Iterator<Item = Bytes> + use<> {
+        self.namespace_key().into_iter().chain(self.crd_key())
+    }
+
     /// Whether deleting the object deletes a whole class of others.
     pub fn is_container(&self) -> bool {
         matches!(self.resource, NAMESPACES | CRDS)
@@ -134,6 +140,17 @@ impl<'a> Name<'a> {
     /// Whether it is the ServiceAccount that every namespace has until it is deleted.
     pub fn is_default_account(&self) -> bool {
         self.resource == "serviceaccounts" && self.name == b"default"
+    }
+
+    /// Whether controllers create it in every active namespace.
+    pub fn is_default(&self) -> bool {
+        self.is_default_account() || self.resource == "configmaps" && self.name == b"kube-root-ca.crt"
+    }
+
+    /// Whether its controller counts the pods that it has asked for. If a namespace refuses them because it is being
+    /// deleted, the controller waits for them all the same, until it sees the object deleted.
+    pub fn expects_pods(&self) -> bool {
+        matches!(self.resource, "replicasets" | "controllers" | "daemonsets" | "jobs")
     }
 
     /// Whether the objects of this resource have the `kind` of an owner reference. Plurals are guessed.

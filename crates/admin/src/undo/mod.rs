@@ -1,13 +1,16 @@
 //! Restores earlier values of keys.
 //!
-//! A [`request`] names a [`scope`] and a moment, or leaves it to [`deletions`] to find one. [`plan`] finds the changes,
-//! [`journal`] applies them, and [`verify`] checks that Kubernetes has kept them.
+//! A [`request`] names a [`scope`] and a moment, or leaves it to [`deletions`] to find one. [`ongoing`] tells when
+//! Kubernetes has stopped deleting, [`plan`] finds the changes, [`journal`] applies them, and [`verify`] checks that
+//! Kubernetes has kept them.
 
+pub mod alternatives;
 pub mod deletions;
 pub mod history;
 pub mod journal;
 pub mod layout;
 pub mod object;
+pub mod ongoing;
 mod order;
 pub mod plan;
 pub mod points;
@@ -41,7 +44,9 @@ pub enum UndoError {
     #[error("the keys of the snapshot or repository were not provided")]
     SavedKeysMissing,
     #[error("the history has no deletion of these keys")]
-    NoDeletion,
+    NoDeletion(alternatives::Alternatives),
+    #[error("nothing of that name exists now, or existed at that moment")]
+    NoSuchName(alternatives::Alternatives),
     #[error("there are Kubernetes objects under several prefixes: {}", .0.join(", "))]
     SeveralPrefixes(Vec<&'static str>),
     #[error("no endpoint")]

@@ -47,6 +47,8 @@ pub struct Object {
     pub uid: String,
     /// Its deletion has begun: if it were restored, it would be deleted again.
     pub terminating: bool,
+    /// Its status has conditions. A Namespace gets them from the first attempt to delete its objects.
+    pub has_conditions: bool,
     pub owners: Vec<Owner>,
     /// The owner whose controller creates a new one when this one is missing.
     pub recreated_by: Option<Owner>,
@@ -102,6 +104,7 @@ impl Object {
         let mut object = Object {
             uid: text(&metadata["uid"]),
             terminating: !metadata["deletionTimestamp"].is_null(),
+            has_conditions: items(&json["status"]["conditions"]).next().is_some(),
             owners: items(&metadata["ownerReferences"]).map(owner).collect(),
             references: references(resource, json),
             ..Object::default()

@@ -6,6 +6,9 @@
 //! be deleted goes first. In a namespace that exists, dependents follow their owner at once, and replace what a
 //! controller was faster to create ([`super::journal`]).
 //!
+//! A Namespace or CRD that is still being deleted is written first, which cancels that. A pause follows, in which its
+//! controller can finish the pass over its objects that it may have begun.
+//!
 //! The garbage collector also remembers the uids of deleted owners. If it sees a dependent before it has seen its owner,
 //! it checks that owner's own owners against this memory, and deletes it. So the dependents of an object that has a
 //! restored owner itself are written after a pause.
@@ -24,7 +27,9 @@ use super::review::Owners;
 
 /// The time for the API servers and the garbage collector to see what was written.
 const SETTLE: Duration = Duration::from_secs(2);
-/// The same for objects of a restored CRD: the garbage collector looks for new resources every 30 seconds.
+/// The time for a controller to finish a pass over the objects of a namespace or CRD that it is deleting.
+const LAST_PASS: Duration = Duration::from_secs(5);
+/// As [`SETTLE`], for objects of a restored CRD: the garbage collector looks for new resources every 30 seconds.
 const DISCOVER: Duration = Duration::from_secs(40);
 /// Deeper chains of owners get no further pauses.
 const MAX_STAGE: usize = 5;
@@ -80,6 +85,11 @@ impl Node<'_> {
         self.name.map_or("", |name| name.resource)
     }
 
+    /// Whether its key does not exist when the steps begin.
+    fn is_absent(&self) -> bool {
+        self.candidate.revision == 0 || self.name.is_some_and(|name| self.candidate.is_recreated(&name))
+    }
+
     /// Whether it has a restored owner, or may have one.
     fn may_be_owned(&self) -> bool {
         !self.owners.is_empty() || self.is_encrypted()
@@ -92,12 +102,11 @@ impl Node<'_> {
         match name.resource {
             NAMESPACES if self.candidate.delete => Phase::DeleteNamespace,
             _ if self.candidate.delete => Phase::Delete,
-            NAMESPACES if self.candidate.revision == 0 && self.dependents.is_empty() => Phase::DeletedNamespace,
+            NAMESPACES if self.is_absent() && self.dependents.is_empty() => Phase::DeletedNamespace,
             NAMESPACES => Phase::Namespace,
             CRDS => Phase::Crd,
             VOLUMES => Phase::Volume,
-            "configmaps" if name.name == b"kube-root-ca.crt" => Phase::Defaults,
-            _ if name.is_default_account() => Phase::Defaults,
+            _ if name.is_default() => Phase::Defaults,
             _ if is_related => Phase::Related,
             resource => match USED.iter().position(|used| *used == resource) {
                 Some(rank) => Phase::Used(rank),
@@ -119,7 +128,7 @@ pub(super) fn steps(layout: &Layout, candidates: &Candidates) -> (Vec<Planned>, 
         let Candidate { kv, delete, revision, .. } = node.candidate;
         (kv.key.clone(), *revision, if *delete { Step::Delete } else { Step::Put(kv.value.clone()) })
     };
-    (ordered.iter().map(step).collect(), pauses(&ordered, candidates))
+    (ordered.iter().map(step).collect(), pauses(&ordered))
 }
 
 fn graph<'a>(layout: &Layout, candidates: &'a Candidates) -> Vec<Node<'a>> {
@@ -217,8 +226,12 @@ fn owners_first(nodes: &mut [Node], order: &[usize]) -> Vec<usize> {
     result
 }
 
-fn pauses(ordered: &[&Node], candidates: &Candidates) -> BTreeMap<Bytes, Duration> {
-    let is_recreated = |key: Option<Bytes>| key.and_then(|key| candidates.get(&key)).is_some_and(|it| it.revision == 0);
+fn pauses(ordered: &[&Node]) -> BTreeMap<Bytes, Duration> {
+    let containers = || ordered.iter().filter(|node| node.name.is_some_and(|name| name.is_container()));
+    let absent: BTreeSet<&Bytes> = containers().filter(|it| it.is_absent()).map(|it| &it.candidate.kv.key).collect();
+    let is_recreated = |key: Option<Bytes>| key.is_some_and(|key| absent.contains(&key));
+    let cancelling: BTreeSet<Phase> =
+        containers().filter(|it| it.candidate.marked && !it.candidate.delete).map(|it| it.phase).collect();
     // The stages that wait for the garbage collector to discover a resource.
     let undiscovered = ordered.iter().filter(|node| {
         node.may_be_owned() && !node.dependents.is_empty() && is_recreated(node.name.and_then(|name| name.crd_key()))
@@ -236,6 +249,8 @@ fn pauses(ordered: &[&Node], candidates: &Candidates) -> BTreeMap<Bytes, Duratio
     let pause = |previous: &Node, node: &Node| {
         if node.stage > previous.stage {
             Some(if undiscovered.contains(&previous.stage) { DISCOVER } else { SETTLE })
+        } else if cancelling.contains(&previous.phase) && node.phase != previous.phase {
+            Some(LAST_PASS)
         } else if previous.phase == Phase::Crd && node.phase != Phase::Crd {
             Some(SETTLE)
         } else if follows_hidden_owner(previous, node) {

@@ -21,7 +21,7 @@ use sha2::{Digest, Sha256};
 use self::states::{Current, states};
 use super::deletions::Deletion;
 use super::history::Past;
-use super::layout::{ENDPOINTS, Layout, Name, SERVICES};
+use super::layout::{ENDPOINTS, Layout, NAMESPACES, Name, SERVICES};
 use super::object::Object;
 use super::review::{self, Cluster, Warning};
 use super::scope::Scope;
@@ -50,8 +50,20 @@ pub(super) struct Candidate {
     pub revision: i64,
     /// `kv` as an object of Kubernetes.
     pub object: Option<Object>,
-    /// The current object, if the step deletes it or writes one with another uid over it.
+    /// The current object, if the step deletes it or writes a new one in its place.
     pub displaced: Option<Object>,
+    /// The current object is marked for deletion.
+    pub marked: bool,
+}
+
+impl Candidate {
+    /// Whether the current object is deleted before the old one is written. Controllers take a write for an update: they
+    /// would neither collect the dependents of the current object, nor forget what they know about it.
+    pub fn is_recreated(&self, name: &Name) -> bool {
+        // Others may hide that they own a claim, whose disk would be erased.
+        let owns_no_claim = name.expects_pods() || matches!(name.resource, "deployments" | NAMESPACES);
+        !self.delete && self.displaced.as_ref().is_some_and(|current| !current.encrypted || owns_no_claim)
+    }
 }
 
 /// Candidates by key.
@@ -71,6 +83,16 @@ pub struct Plan {
     pub pauses: BTreeMap<Bytes, Duration>,
     /// The Kubernetes objects that the steps write.
     pub objects: BTreeSet<Bytes>,
+    /// Those of them whose current objects are deleted before the first step.
+    pub recreated: BTreeSet<Bytes>,
+    /// The objects that the steps delete, except those that controllers are expected to create again.
+    pub unwanted: BTreeSet<Bytes>,
+    /// The objects that an unfinished deletion of their namespace or CRD has not reached.
+    pub survivors: BTreeSet<Bytes>,
+    /// For a revert: the keys that the run wrote and that no step reverts, for whatever reason.
+    pub not_reverted: BTreeSet<Bytes>,
+    /// Neither state has a key in scope.
+    pub is_of_nothing: bool,
     /// Keys that were changed since, and are kept.
     pub changed: Vec<Bytes>,
     /// Number of keys created since.
@@ -145,13 +167,15 @@ impl Plan {
         }
     }
 
-    /// A hash over all changes and the revisions that they replace.
+    /// A hash over all changes and the revisions that they replace. In a cancelled deletion, controllers may keep
+    /// updating objects, and the run replaces any revision.
     pub fn hash(&self) -> String {
         let mut hash = Sha256::new();
         for (key, revision, step) in &self.steps {
             hash.update((key.len() as u64).to_le_bytes());
             hash.update(key);
-            hash.update(revision.to_le_bytes());
+            let is_any = *step != Step::Delete && self.is_in_cancelled_deletion(key);
+            hash.update(if is_any { 0 } else { *revision }.to_le_bytes());
             match step {
                 Step::Put(value) => hash.update(Sha256::digest(value)),
                 Step::Delete => hash.update(b"deleted"),
@@ -172,9 +196,25 @@ impl Plan {
         self.keys_with(|warning| matches!(warning, Warning::OwnerGone { .. }))
     }
 
-    /// The objects that the plan says Kubernetes will delete again.
-    pub fn expected_deletions(&self) -> BTreeSet<&Bytes> {
-        self.keys_with(|warning| matches!(warning, Warning::OwnerGone { .. } | Warning::NodeGone | Warning::Expires))
+    /// The warnings which say that Kubernetes will delete objects again, with their keys.
+    pub fn expected_deletions(&self) -> impl Iterator<Item = (&Warning, &BTreeSet<Bytes>)> {
+        self.warnings.iter().filter(|(warning, _)| match warning {
+            Warning::Missing(key) => self.layout.name(key).is_some_and(|name| name.is_container()),
+            _ => matches!(warning, Warning::OwnerGone { .. } | Warning::NodeGone | Warning::Expires),
+        })
+    }
+
+    /// Whether the plan cancels the deletion of a namespace or CRD.
+    pub fn cancels_deletion(&self) -> bool {
+        self.warnings.contains_key(&Warning::StillDeleting)
+    }
+
+    /// Whether the key is that of such a namespace or CRD, or of an object in it.
+    pub(super) fn is_in_cancelled_deletion(&self, key: &Bytes) -> bool {
+        let (Some(deleting), Some(name)) = (self.warnings.get(&Warning::StillDeleting), self.layout.name(key)) else {
+            return false;
+        };
+        deleting.contains(key) || name.containers().any(|container| deleting.contains(&container))
     }
 
     fn keys_with(&self, wanted: fn(&Warning) -> bool) -> BTreeSet<&Bytes> {
@@ -201,6 +241,8 @@ pub(super) struct Comparison<'a> {
     /// The namespaces that have lost their default ServiceAccount. That is how an encrypted one shows that it is being
     /// deleted.
     emptied: BTreeSet<Vec<u8>>,
+    /// The keys of the namespaces and CRDs that existed then and are being deleted now.
+    deleting: BTreeSet<Bytes>,
     /// The keys of the Services that have or may have a selector.
     selecting: BTreeSet<Bytes>,
 }
@@ -208,14 +250,15 @@ pub(super) struct Comparison<'a> {
 impl<'a> Comparison<'a> {
     pub fn new(scope: &'a Scope, at: Moment, seen: i64) -> Self {
         let plan = Plan { at, seen, layout: scope.layout.clone(), ..Plan::default() };
-        let (candidates, purged, emptied, selecting) = Default::default();
-        Self { scope, plan, candidates, purged, emptied, selecting }
+        let (candidates, purged, emptied, deleting, selecting) = Default::default();
+        Self { scope, plan, candidates, purged, emptied, deleting, selecting }
     }
 
     pub fn compare(&mut self, mut then: Keys, mut now: Keys) {
         if self.scope.crd.is_some() {
             self.keep_owned(&mut then, &mut now);
         }
+        self.plan.is_of_nothing = then.is_empty() && now.is_empty();
         let gone = then.keys().filter(|key| !now.contains_key(*key)).filter_map(|key| self.scope.layout.name(key));
         self.emptied =
             gone.filter(|name| name.is_default_account()).filter_map(|name| name.namespace.map(Vec::from)).collect();
@@ -223,6 +266,12 @@ impl<'a> Comparison<'a> {
         let services = now.values().filter(|kv| layout.name(&kv.key).is_some_and(|name| name.resource == SERVICES));
         let selects = |kv: &&KeyValue| Object::read(layout, kv).is_some_and(|it| it.has_selector || it.encrypted);
         self.selecting = services.filter(selects).map(|kv| kv.key.clone()).collect();
+        let in_both = || now.values().filter(|kv| then.contains_key(&kv.key));
+        let containers = in_both().filter(|kv| layout.name(&kv.key).is_some_and(|name| name.is_container()));
+        self.deleting = containers.filter(|kv| self.is_marked(kv)).map(|kv| kv.key.clone()).collect();
+        let is_at_risk = |name: Name| !name.may_be_routine() && self.is_being_emptied(&name);
+        let survivors = in_both().filter(|kv| layout.name(&kv.key).is_some_and(is_at_risk) && !self.is_marked(kv));
+        self.plan.survivors = survivors.map(|kv| kv.key.clone()).collect();
         for (key, then) in then {
             let current = now.remove(&key);
             self.judge(key, Some(then), current);
@@ -230,6 +279,17 @@ impl<'a> Comparison<'a> {
         for (key, current) in now {
             self.judge(key, None, Some(current));
         }
+    }
+
+    /// Whether a current object is waiting for its deletion.
+    fn is_marked(&self, kv: &KeyValue) -> bool {
+        let namespace = self.scope.layout.name(&kv.key).and_then(|name| name.namespace);
+        let in_emptied = namespace.is_some_and(|name| self.emptied.contains(name));
+        Object::read(&self.scope.layout, kv).is_some_and(|now| now.terminating || now.encrypted && in_emptied)
+    }
+
+    fn is_being_emptied(&self, name: &Name) -> bool {
+        !self.deleting.is_empty() && name.containers().any(|key| self.deleting.contains(&key))
     }
 
     /// Narrows both states to the keys that the scope names, and the deleted objects that those owned.
@@ -265,7 +325,7 @@ impl<'a> Comparison<'a> {
     }
 
     fn judge(&mut self, key: Bytes, then: Option<KeyValue>, now: Option<KeyValue>) {
-        let (scope, plan) = (self.scope, &mut self.plan);
+        let scope = self.scope;
         let revision = now.as_ref().map_or(0, |kv| kv.mod_revision);
         let name = scope.layout.name(&key);
         let object = then.as_ref().or(now.as_ref()).and_then(|kv| Object::read(&scope.layout, kv));
@@ -274,19 +334,24 @@ impl<'a> Comparison<'a> {
         if then.as_ref().map(|kv| &kv.value) == now.as_ref().map(|kv| &kv.value) && !was_terminating {
             return;
         }
-        if scope.untouched.as_ref().is_some_and(|untouched| untouched.get(&key) != Some(&revision)) {
-            return plan.changed.push(key);
+        let marked = now.as_ref().is_some_and(|now| self.is_marked(now));
+        // It has lost its pods to the deletion of its namespace, and could not replace them.
+        let is_stalled = name.is_some_and(|name| {
+            (name.expects_pods() || name.resource == "statefulsets") && self.is_being_emptied(&name)
+        });
+        let plan = &mut self.plan;
+        if let Some(untouched) = &scope.untouched {
+            plan.not_reverted.insert(key.clone());
+            if untouched.get(&key) != Some(&revision) {
+                return plan.changed.push(key);
+            }
         }
         if then.is_none() && self.purged.iter().any(|keys| keys.contains(&key)) {
             plan.forgotten += 1;
             return;
         }
         // An object that is waiting for its deletion counts as deleted.
-        let in_emptied = name.and_then(|name| name.namespace).is_some_and(|name| self.emptied.contains(name));
-        let is_terminating = |now: &KeyValue| {
-            Object::read(&scope.layout, now).is_some_and(|now| now.terminating || now.encrypted && in_emptied)
-        };
-        let is_kept = !scope.exact && now.as_ref().is_some_and(|now| then.is_none() || !is_terminating(now));
+        let is_kept = !scope.exact && now.is_some() && (then.is_none() || !marked && !is_stalled);
         let is_same = |current: &Object| match (&then, &now, &object) {
             (Some(_), _, Some(old)) if !old.encrypted && !current.encrypted => old.uid == current.uid,
             (Some(then), Some(now), _) => then.create_revision == now.create_revision,
@@ -303,8 +368,10 @@ impl<'a> Comparison<'a> {
         }
         if is_kept && then.is_some() {
             let current = now.as_ref().and_then(|now| Object::read(&scope.layout, now));
-            if current.is_some_and(|current| !is_same(&current)) {
+            if current.as_ref().is_some_and(|current| !is_same(current)) {
                 plan.warn(Warning::Replaced, &key);
+            } else if current.is_some_and(|current| current.encrypted) && name.is_some_and(|name| name.is_container()) {
+                plan.warn(Warning::MaybeDeleting, &key);
             }
             plan.changed.push(key);
         } else if is_kept {
@@ -318,11 +385,14 @@ impl<'a> Comparison<'a> {
             plan.terminating.insert(key, now);
         } else {
             let delete = then.is_none();
-            if !delete && name.is_some_and(|name| name.is_container()) && now.as_ref().is_some_and(is_terminating) {
+            if self.deleting.contains(&key) {
                 plan.warn(Warning::StillDeleting, &key);
             }
-            let displaced = now.as_ref().and_then(|now| Object::read(&scope.layout, now)).filter(|it| !is_same(it));
-            self.candidates.extend(then.or(now).map(|kv| (key, Candidate { kv, delete, revision, object, displaced })));
+            let needs_reset = is_stalled && name.is_some_and(|name| name.expects_pods());
+            let current = now.as_ref().and_then(|now| Object::read(&scope.layout, now));
+            let displaced = current.filter(|current| needs_reset || !is_same(current));
+            let candidate = |kv| Candidate { kv, delete, revision, object, displaced, marked };
+            self.candidates.extend(then.or(now).map(|kv| (key, candidate(kv))));
         }
     }
 
@@ -355,8 +425,19 @@ impl<'a> Comparison<'a> {
     pub fn finish(self, cluster: &Cluster) -> Plan {
         let Comparison { scope, mut plan, mut candidates, .. } = self;
         review::review(scope, cluster, &mut candidates, &mut plan);
-        let written = candidates.iter().filter(|(_, candidate)| !candidate.delete && candidate.object.is_some());
-        plan.objects = written.map(|(key, _)| key.clone()).collect();
+        for (key, candidate) in &candidates {
+            plan.survivors.remove(key);
+            plan.not_reverted.remove(key);
+            let Some(name) = scope.layout.name(key).filter(|_| candidate.object.is_some()) else { continue };
+            if candidate.is_recreated(&name) {
+                plan.recreated.insert(key.clone());
+            }
+            if !candidate.delete {
+                plan.objects.insert(key.clone());
+            } else if name.expects_pods() || !name.may_be_routine() {
+                plan.unwanted.insert(key.clone());
+            }
+        }
         (plan.steps, plan.pauses) = order::steps(&scope.layout, &candidates);
         plan
     }

@@ -5,6 +5,7 @@ use dolmen_client::history::Moment;
 use dolmen_client::{Client, prefix_end};
 use serde::{Deserialize, Serialize};
 
+use super::alternatives::Alternatives;
 use super::deletions::{self, Deletion};
 use super::journal::{Run, StoredRequest};
 use super::layout::{DEFAULT_PREFIX, Layout};
@@ -101,12 +102,11 @@ impl UndoRequest {
         }
     }
 
-    /// Fills in what the user left open: the prefix of Kubernetes' keys, and the moment before the last deletion. In the
-    /// second case it returns all deletions in scope, oldest first.
+    /// Fills in the prefix of Kubernetes' keys, if the user left it open.
     ///
     /// # Errors
-    /// The prefix is ambiguous; nothing was deleted; the history cannot be read.
-    pub async fn resolve(&mut self, client: &Client) -> Result<Vec<Deletion>, UndoError> {
+    /// The prefix is ambiguous; a connection error.
+    pub async fn detect_prefix(&mut self, client: &Client) -> Result<(), UndoError> {
         if let Self::Restore(Restore { target: Target::Namespace(_) | Target::Crd(_), etcd_prefix, .. }) = self
             && etcd_prefix.is_empty()
         {
@@ -115,10 +115,22 @@ impl UndoRequest {
                 detected.clone_into(etcd_prefix);
             }
         }
+        Ok(())
+    }
+
+    /// Fills in the moment before the last deletion, if the user left it open. In that case it returns all deletions in
+    /// scope, oldest first.
+    ///
+    /// # Errors
+    /// Nothing was deleted; the history cannot be read.
+    pub async fn resolve(&mut self, client: &Client) -> Result<Vec<Deletion>, UndoError> {
         let scope = self.scope();
         let Self::Restore(Restore { source: source @ Source::LastDeletion, .. }) = self else { return Ok(Vec::new()) };
         let found = deletions::find(client, &scope).await?;
-        *source = Source::History(Point::Revision(found.last().ok_or(UndoError::NoDeletion)?.before));
+        let Some(last) = found.last() else {
+            return Err(UndoError::NoDeletion(Alternatives::find(client, &scope).await?));
+        };
+        *source = Source::History(Point::Revision(last.before));
         Ok(found)
     }
 
@@ -140,8 +152,17 @@ impl UndoRequest {
     /// repository. The caller reads them, because clients can write the paths in a journal.
     ///
     /// # Errors
-    /// The history or the run to revert cannot be read; `saved` is needed and missing.
+    /// The history or the run to revert cannot be read; `saved` is needed and missing; neither state has the namespace
+    /// or CRD.
     pub async fn plan(&self, client: &Client, saved: Option<(i64, Keys)>, seen: i64) -> Result<Plan, UndoError> {
+        let (plan, scope) = (self.compare(client, saved, seen).await?, self.scope());
+        if plan.is_of_nothing && (scope.namespace.is_some() || scope.crd.is_some()) {
+            return Err(UndoError::NoSuchName(Alternatives::find(client, &scope).await?));
+        }
+        Ok(plan)
+    }
+
+    async fn compare(&self, client: &Client, saved: Option<(i64, Keys)>, seen: i64) -> Result<Plan, UndoError> {
         let mut scope = self.scope();
         let at = match *self {
             Self::Restore(Restore { source: Source::History(at), .. }) => match at {

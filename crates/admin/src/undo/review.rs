@@ -23,8 +23,12 @@ use crate::kubernetes::Encryption;
 pub enum Warning {
     /// The deletion of this namespace or CRD had already begun at the chosen moment.
     InsideDeletion,
-    /// The deletion of this namespace or CRD is still under way.
+    /// The deletion of this namespace or CRD has not finished, and the run cancels it.
     StillDeleting,
+    /// This encrypted namespace or CRD was written since, perhaps to mark it for deletion, and is kept.
+    MaybeDeleting,
+    /// Pods that are left to their controllers, and are marked for deletion.
+    StaysMarked,
     /// Other objects with the same names were created since, and are kept.
     Replaced,
     /// An owner no longer exists. `key`: where it was, if the history shows that. `replaced`: another object is there now.
@@ -216,6 +220,9 @@ fn managed(outcome: &Outcome, candidates: &Candidates, plan: &mut Plan) -> BTree
         if !loses_namespace(&name) && outcome.is_managed(&name, candidate, object) {
             managed.insert(key.clone());
             plan.leave_to_controller(name.resource);
+            if candidate.marked && !candidate.delete && name.resource == "pods" {
+                plan.warn(Warning::StaysMarked, key);
+            }
             if object.encrypted && !candidate.delete && outcome.controller_by_name(&name) == Some("jobs") {
                 plan.warn(Warning::JobPodsHidden, key);
             }
@@ -275,7 +282,7 @@ fn warn_of_dependencies(outcome: &Outcome, cluster: &Cluster, candidates: &Candi
                 key,
             );
         }
-        let mut needed: Vec<Bytes> = name.namespace_key().into_iter().chain(name.crd_key()).collect();
+        let mut needed: Vec<Bytes> = name.containers().collect();
         for (resource, target) in &object.references {
             let target = name.global(resource, target.as_bytes());
             if *resource == NODES {

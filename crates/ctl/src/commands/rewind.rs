@@ -3,7 +3,7 @@
 use dolmen_admin::undo::request::{Target, UndoRequest};
 use dolmen_cli::{Call, Command, Failure, Flag};
 
-use super::undo::{ETCD_PREFIX, FROM, IDENTITY, WATCH, propose, restore};
+use super::undo::{ETCD_PREFIX, FROM, IDENTITY, WAIT, WATCH, propose, restore};
 use crate::tool::KV;
 
 /// The command `rewind`.
@@ -24,6 +24,7 @@ pub static COMMAND: Command = Command {
         FROM,
         IDENTITY,
         ETCD_PREFIX,
+        WAIT,
         WATCH,
         Flag::boolean("with-leased", "Include keys that have or had a lease; they are restored without it"),
         Flag::boolean("with-volatile", "Include Kubernetes events, and objects that controllers recreate"),

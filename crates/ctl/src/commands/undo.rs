@@ -25,6 +25,7 @@ use crate::connect::{self, Limit, Link, Options};
 use crate::output::{Format, write_stdout};
 use crate::process::{self, Stop};
 use crate::tool::KV;
+use crate::undo::alternatives;
 use crate::{archived, past, undo};
 
 /// The command `undo`.
@@ -51,6 +52,7 @@ pub static COMMAND: Command = Command {
         Flag::text("namespace", "", "Restore a Kubernetes namespace, except objects that controllers recreate"),
         Flag::text("crd", "", "Restore the CustomResourceDefinition with this `name`, its objects, and what they own"),
         ETCD_PREFIX,
+        WAIT,
         WATCH,
         Flag::boolean("exact", "Also revert changed keys and delete keys created since"),
         Flag::boolean("with-leased", "Also restore keys that had a lease, without the lease"),
@@ -90,7 +92,14 @@ pub(super) const IDENTITY: Flag = Flag::text("identity", "", "File with the age 
 /// For `undo`, `rewind` and `restore points`.
 pub(super) const ETCD_PREFIX: Flag =
     Flag::text("etcd-prefix", "", "The API server's --etcd-prefix, if it is neither /registry nor /kubernetes.io");
-/// Read by [`watch`].
+/// For `undo` and `rewind`.
+pub(super) const WAIT: Flag = Flag::new(
+    "wait",
+    ValueKind::OwnDuration,
+    "5m",
+    "Longest time to wait for Kubernetes to stop deleting these objects, before making the plan; 0s: do not check",
+);
+/// For `undo` and `rewind`.
 pub(super) const WATCH: Flag = Flag::new(
     "watch",
     ValueKind::OwnDuration,
@@ -98,8 +107,8 @@ pub(super) const WATCH: Flag = Flag::new(
     "Time to wait after writing Kubernetes objects, before checking that they were not deleted again",
 );
 
-fn watch(call: &Call) -> Duration {
-    Duration::from_nanos(u64::try_from(call.duration("watch")).unwrap_or(0))
+fn duration(call: &Call, flag: &str) -> Duration {
+    Duration::from_nanos(u64::try_from(call.duration(flag)).unwrap_or(0))
 }
 
 /// Reads the revision and keys of the request's snapshot or repository. Must be called outside a runtime, because a
@@ -212,35 +221,52 @@ fn source(call: &Call, target: &Target) -> Result<Source, Failure> {
 /// Shows the plan, and carries it out if its hash is given or the user agrees.
 ///
 /// # Errors
-/// The plan cannot be made or has changed; errors while carrying it out.
+/// Kubernetes keeps deleting; the plan cannot be made or has changed; errors while carrying it out.
 pub(super) fn propose(call: &Call, mut request: UndoRequest) -> Result<(), Failure> {
+    let wait = duration(call, "wait");
     let (options, deletions) = connect::block_on(async {
         let link = Options::read(call).await?.link(Limit::IfGiven).await?;
         check_format(&link)?;
         let (client, _) = past::history_source(&link).await?;
-        let deletions = request.resolve(&client).await.map_err(undo::failure)?;
+        request.detect_prefix(&client).await.map_err(undo::failure)?;
+        undo::wait::until_at_rest(&client, request.scope(), wait).await?;
+        let deletions = request.resolve(&client).await.map_err(|error| alternatives::failure(&request, error))?;
         Ok((link.options, deletions))
     })?;
     let saved = read_saved(&request)?;
     connect::block_on(async {
         let link = options.link(Limit::IfGiven).await?;
         let (client, _) = past::history_source(&link).await?;
-        let mut plan = request.plan(&client, saved, 0).await.map_err(undo::failure)?;
-        if let Some(deletion) = deletions.last() {
-            plan.warn_of_rewritten(deletion);
-        }
+        let make_plan = async |saved| {
+            let plan = request.plan(&client, saved, 0).await;
+            let mut plan = plan.map_err(|error| alternatives::failure(&request, error))?;
+            if let Some(deletion) = deletions.last() {
+                plan.warn_of_rewritten(deletion);
+            }
+            Ok::<_, Failure>(plan)
+        };
+        let mut plan = make_plan(saved).await?;
         if call.boolean("apply") {
             check_hash(call, &plan)?;
         }
-        let is_approved = call.boolean("apply") && !plan.steps.is_empty();
-        if !is_approved && !show(&link, &request, &plan, &deletions)? {
-            return Ok(());
+        let mut is_approved = call.boolean("apply") && !plan.steps.is_empty();
+        while !is_approved {
+            if !show(&link, &request, &plan, &deletions)? {
+                return if plan.steps.is_empty() { undo::not_reverted(&request, &plan) } else { Ok(()) };
+            }
+            // A deletion that was at rest may have gone on while the user read the plan, which is from the history.
+            is_approved = !plan.cancels_deletion() || wait.is_zero() || make_plan(None).await?.hash() == plan.hash();
+            if !is_approved {
+                note("the deletion has gone on meanwhile, so the plan is made again");
+                undo::wait::until_at_rest(&client, request.scope(), wait).await?;
+                plan = make_plan(None).await?;
+            }
         }
         let words = command_line(&request.clone().pinned(plan.at.revision));
         let user = announce(&client, &words).await?;
         let stop = Stop::new()?;
-        let run = Run::begin(&link.client, user, request, &plan, plan.hash()).await.map_err(undo::failure)?;
-        undo::apply(run, &link, &plan, BTreeMap::new(), watch(call), stop).await
+        let run = Run::begin(&link.client, user, request.clone(), &plan, plan.hash()).await.map_err(undo::failure)?;
+        undo::apply(run, &link, &request, &plan, BTreeMap::new(), duration(call, "watch"), stop).await
     })
 }
 
@@ -281,6 +307,7 @@ fn show(link: &Link, request: &UndoRequest, plan: &Plan, deletions: &[Deletion])
     let is_one_key =
         matches!(request, UndoRequest::Restore(Restore { target: Target::Key(key), .. }) if !key.is_empty());
     let end = match plan.steps.len() {
+        0 if !plan.not_reverted.is_empty() => "Nothing can be reverted.\n".to_owned(),
         0 if is_one_key => "Nothing to do. For all keys that begin with this one, add --prefix.\n".to_owned(),
         0 => "Nothing to do.\n".to_owned(),
         _ if !deletions.is_empty() && process::is_interactive() => {
@@ -395,10 +422,8 @@ fn resume(call: &Call, id: i64) -> Result<(), Failure> {
         if !user.is_empty() {
             run.continued_by.push(user);
         }
-        let written = run.written(&client).await.map_err(undo::failure)?;
-        plan.steps.retain(|(key, ..)| !written.contains_key(key));
-        run.done = written.len() as u64;
-        undo::apply(run, &link, &plan, written, watch(call), Stop::new()?).await
+        let written = run.skip_done(&client, &mut plan).await.map_err(undo::failure)?;
+        undo::apply(run, &link, &request, &plan, written, duration(call, "watch"), Stop::new()?).await
     })
 }
 

@@ -48,6 +48,8 @@ pub fn json(request: &UndoRequest, plan: &Plan) -> Object {
         .uint("unreadable", plan.unreadable.values().sum::<usize>() as u64)
         .uint("without_owner", plan.orphans().len() as u64)
         .list("changed_keys", plan.changed.iter().map(|key| json::bytes(key)))
+        .list("recreated", plan.recreated.iter().map(|key| json::bytes(key)))
+        .list("not_reverted", plan.not_reverted.iter().map(|key| json::bytes(key)))
         .list("warnings", warnings)
         .text("plan_hash", &plan.hash())
 }
@@ -115,7 +117,8 @@ fn summary(request: &UndoRequest, plan: &Plan) -> Vec<(usize, String)> {
     let (restored, reverted, deleted) = plan.counts();
     let fixed = [
         (restored, "deleted since: restore"),
-        (reverted, "changed since: revert"),
+        (reverted.saturating_sub(plan.recreated.len()), "changed since: revert"),
+        (plan.recreated.len(), "replaced, or left without pods: delete with what they own, then restore"),
         (deleted, "created since: delete"),
         (plan.changed.len(), changed),
         (plan.created, "created since: keep (undo --exact deletes them)"),
@@ -143,7 +146,7 @@ fn list<'a>(lines: &mut Vec<String>, keys: impl ExactSizeIterator<Item = (&'a st
 }
 
 /// The command that restores one more key from the same state. `exact`: the key exists.
-fn undo_command(request: &UndoRequest, plan: &Plan, key: &str, exact: bool) -> Suggestion {
+pub(super) fn undo_command(request: &UndoRequest, plan: &Plan, key: &str, exact: bool) -> Suggestion {
     let command = Suggestion::here(if exact { "etcdctl undo --exact" } else { "etcdctl undo" }).arg(key);
     let at = format!("rev:{}", plan.at.revision);
     let UndoRequest::Restore(Restore { source, etcd_prefix, .. }) = request else { return command.flag("at", &at) };
@@ -158,7 +161,7 @@ fn undo_command(request: &UndoRequest, plan: &Plan, key: &str, exact: bool) -> S
 }
 
 /// A warning's code for programs, and what it means and what to do.
-fn explain(request: &UndoRequest, plan: &Plan, warning: &Warning) -> (&'static str, String) {
+pub(super) fn explain(request: &UndoRequest, plan: &Plan, warning: &Warning) -> (&'static str, String) {
     let command = |key: &Bytes, exact| undo_command(request, plan, &words::from_bytes(key.to_vec()), exact);
     let undo = |key: &Bytes| command(key, false);
     let undo_any = undo_command(request, plan, "KEY", false);
@@ -181,18 +184,27 @@ fn explain(request: &UndoRequest, plan: &Plan, warning: &Warning) -> (&'static s
         Warning::Missing(key) => {
             ("missing", format!("these objects need {}, which is deleted or being deleted. Restore it first: `{}`.", name(key), undo(key)))
         }
-        Warning::StillDeleting => {
-            let text = format!(
-                "Kubernetes is still deleting this. It may delete objects again, fail running Jobs, and leave ReplicaSets \
-                 without pods until you run `kubectl rollout restart`. Check them afterwards, and repeat the undo with \
-                 --at rev:{} if objects are missing.",
-                plan.at.revision
-            );
-            ("still_deleting", text)
-        }
+        Warning::StillDeleting => (
+            "still_deleting",
+            "this is still being deleted, and the undo cancels that. Any ReplicaSets, DaemonSets and Jobs that lost pods \
+             to it are deleted and written again, so that their controllers start anew."
+                .to_owned(),
+        ),
+        Warning::MaybeDeleting => (
+            "maybe_deleting",
+            "this is encrypted and was written since, perhaps to mark it for deletion. If kubectl shows it as Terminating, \
+             Kubernetes will delete its objects again: let the deletion finish, and repeat the undo."
+                .to_owned(),
+        ),
+        Warning::StaysMarked => (
+            "stays_marked",
+            "these pods are still terminating. A StatefulSet replaces one only when it is gone: if it is stuck, remove its \
+             finalizers, or use `kubectl delete pod --force` if its node is down."
+                .to_owned(),
+        ),
         Warning::Replaced => (
             "replaced",
-            "these objects are not restored, because new ones have their names. --exact writes the old ones over them.".to_owned(),
+            "these objects are not restored, because new ones have their names. --exact puts the old ones in their place.".to_owned(),
         ),
         Warning::NodeGone => (
             "node_gone",

@@ -146,7 +146,11 @@ async fn a_deleted_prefix_comes_back_after_a_compaction_and_a_restart() {
     let id = runs.split(' ').next().unwrap_or_default();
     assert!(runs.contains(&format!("{KEYS} of {KEYS} keys")) && runs.lines().count() == 1, "{runs}");
     robbed.tell(&["put", &key(3), "since"]);
-    robbed.carry_out(&["undo", "--revert", id]);
+    let (revert, hash) = robbed.planned(&["undo", "--revert", id]);
+    let (code, out, errors) = robbed.run(&[&revert[..], &[&hash]].concat());
+    let kept = format!("not reverted, because it has changed since the run: {}\n", key(3));
+    assert!(code == Some(3) && out.starts_with(&format!("Deleted {} keys. Incomplete", KEYS - 1)), "{out}{errors}");
+    assert!(errors.starts_with(&kept) && errors.contains("undo --exact KEY --at=rev:"), "{errors}");
     assert_eq!(robbed.tell(&["get", "--prefix", PREFIX]), format!("{}\nsince\n", key(3)));
     robbed.server.is_well();
 }
@@ -300,7 +304,7 @@ fn without_a_moment_the_last_deletion_is_undone_under_any_prefix() {
         let server = Server::start();
         let endpoint = server.client[0].address.to_string();
         let ctl = |line: &str| dolmen(&[vec!["ctl", "--endpoints", &endpoint], line.split(' ').collect()].concat());
-        let undo = format!("undo --namespace shop{flag}");
+        let undo = format!("undo --namespace shop --wait 0s{flag}");
         let (code, _, errors) = ctl(&undo);
         assert!(code == Some(1) && errors.contains("no deletion"), "{errors}");
         for (value, key) in [("other", "other/a"), ("one", "shop/a"), ("", "shop/a"), ("two", "shop/a"), ("", "shop/a")]
@@ -334,26 +338,105 @@ fn a_run_of_an_older_release_on_kubernetes_objects_continues() {
     assert_eq!(ctl(&["get", key]).1, format!("{key}\n{pod}\n"));
 }
 
-#[tokio::test]
-async fn an_object_that_is_deleted_again_is_reported() {
-    let server = Server::start();
+/// Runs `dolmen ctl` with arguments that are separated by blanks.
+fn ctl_at(server: &Server, line: &str) -> (Option<i32>, String, String) {
     let endpoint = server.client[0].address.to_string();
-    let client = Client::connect(Config::new([endpoint.clone()])).await.expect("a client");
-    let key = "/registry/secrets/shop/a";
-    client.put(key, r#"{"metadata":{"uid":"1"}}"#).await.expect("a write");
-    client.delete(key).await.expect("a deletion");
-    let undo = ["ctl", "--endpoints", &endpoint, "undo", key];
+    dolmen(&[vec!["ctl", "--endpoints", &endpoint], line.split(' ').collect()].concat())
+}
+
+/// Plans an undo, and starts to apply it.
+fn start_undo(server: &Server, line: &str) -> Child {
+    let endpoint = server.client[0].address.to_string();
+    let undo = [vec!["ctl", "--endpoints", &endpoint, "undo", "--wait=0s"], line.split(' ').collect()].concat();
     let plan = json(&[&undo[..], &["-w", "json"]].concat());
     let mut command = Command::new(env!("CARGO_BIN_EXE_dolmen"));
     command.args(undo).args(["--apply", "--plan-hash", plan["plan_hash"].as_str().expect("a hash")]);
-    let undo = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the tool starts");
-    // The garbage collector's part.
-    let mut watcher = client.watch([Watch::new(key).start_revision(4)]);
+    command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the tool starts")
+}
+
+async fn wait_for_change(client: &Client, key: &str, from: i64) {
+    let mut watcher = client.watch([Watch::new(key.to_owned()).start_revision(from)]);
     while watcher.answer().await.expect("a watch").events.is_empty() {}
-    client.delete(key).await.expect("a deletion");
-    let output = undo.wait_with_output().expect("our child");
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.code() == Some(3) && errors.contains(&format!("deleted again: {key}\n")), "{errors}");
+}
+
+#[tokio::test]
+async fn what_kubernetes_reverses_is_reported_even_if_the_plan_predicted_it() {
+    let server = Server::start();
+    let client = Client::connect(Config::new([server.client[0].address.to_string()])).await.expect("a client");
+    let [plain, orphan, new] = ["a", "b", "c"].map(|name| format!("/registry/secrets/shop/{name}"));
+    let object = r#"{"metadata":{"uid":"1"}}"#;
+    let owned = r#"{"metadata":{"uid":"2","ownerReferences":[{"kind":"Widget","name":"w","uid":"3"}]}}"#;
+    client.put(plain.clone(), object).await.expect("a write");
+    client.put(orphan.clone(), owned).await.expect("a write");
+    client.delete("/registry/").prefix().await.expect("a deletion");
+    client.put(new.clone(), object).await.expect("a write");
+    let undos = [&plain, &orphan, &new].map(|key| format!("{key} --exact --at rev:3"));
+    let mut running = Vec::new();
+    for (key, line) in [&plain, &orphan, &new].into_iter().zip(undos) {
+        running.push(start_undo(&server, &line));
+        wait_for_change(&client, key, 6).await;
+    }
+    // The controllers' part.
+    client.delete("/registry/").prefix().await.expect("a deletion");
+    client.put(new.clone(), object).await.expect("a write");
+    let expected = [
+        format!("deleted again: {plain}\nhint: repeat the undo with --at rev:3"),
+        format!("deleted again: {orphan}\nhint: the owner Widget w is deleted"),
+        format!("deleted, but created again: {new}\nhint: "),
+    ];
+    for (undo, expected) in running.into_iter().zip(expected) {
+        let output = undo.wait_with_output().expect("our child");
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(3) && errors.contains(&expected), "{errors}");
+        assert!(output.stdout.starts_with(b"No key is restored. Incomplete"), "{output:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_deletion_under_way_is_waited_for_and_a_run_that_cancels_it_can_be_continued() {
+    let server = Server::start();
+    let client = Client::connect(Config::new([server.client[0].address.to_string()])).await.expect("a client");
+    let (namespace, job, set) = ("/registry/namespaces/shop", "/registry/jobs/shop/a", "/registry/statefulsets/shop/a");
+    let (intact, failed) = (r#"{"metadata":{"uid":"1"}}"#, r#"{"metadata":{"uid":"1"},"status":{"failed":1}}"#);
+    let marked = r#"{"metadata":{"uid":"1","deletionTimestamp":"2026-01-01T00:00:00Z"}}"#;
+    let before = [namespace, job, set].map(|key| (key, intact));
+    for (key, value) in [before, [(namespace, marked), (job, failed), (set, failed)]].concat() {
+        client.put(key, value).await.expect("a write");
+    }
+    for apply in ["", " --apply --plan-hash 0"] {
+        let (code, out, errors) = ctl_at(&server, &format!("undo --namespace shop --wait 1ms{apply}"));
+        assert!(code == Some(1) && out.is_empty() && errors.contains("still deleting after 1ms"), "{out}{errors}");
+    }
+
+    let mut undo = start_undo(&server, "--namespace shop");
+    wait_for_change(&client, namespace, 8).await;
+    undo.kill().expect("our child");
+    undo.wait().expect("our child");
+    client.put(set, failed).await.expect("a write");
+    let (code, out, errors) = ctl_at(&server, "undo --continue 7 --watch 0s");
+    assert!(code == Some(0) && out.starts_with("Restored 3 keys. `"), "{out}{errors}");
+    for (key, is_new) in [(namespace, false), (job, true), (set, false)] {
+        let kv = client.get(key).await.expect("a read").kvs.remove(0);
+        assert_eq!((&kv.value[..], kv.create_revision > 7), (intact.as_bytes(), is_new), "{key}");
+    }
+}
+
+#[test]
+fn without_a_deletion_the_other_names_and_the_last_edit_are_suggested() {
+    let server = Server::start();
+    let edited = "/registry/configmaps/blog/a";
+    for line in ["put ~ 1", "put ~ 2", "put /registry/secrets/shop/a 1", "del /registry/secrets/shop/a"] {
+        ctl_at(&server, &line.replace('~', edited));
+    }
+    for (scope, expected) in [
+        ("--namespace shpo", "these namespaces have deletions: shop\n"),
+        ("--namespace shpo --at rev:4", "these namespaces have deletions: shop\n"),
+        ("--namespace blog", &format!(" history {edited} ")),
+        (edited, &format!(" undo --exact --at rev:N {edited} ")),
+    ] {
+        let (code, _, errors) = ctl_at(&server, &format!("undo {scope}"));
+        assert!(code == Some(1) && errors.contains(expected), "{scope}: {errors}");
+    }
 }
 
 #[tokio::test]

@@ -109,7 +109,7 @@ impl Containers {
                 container.filled = now;
             }
         } else if is_new && !name.may_be_routine() || is_deleted && name.is_default_account() {
-            for parent in name.namespace_key().into_iter().chain(name.crd_key()) {
+            for parent in name.containers() {
                 let container = self.existing.entry(parent).or_default();
                 if name.is_default_account() {
                     container.emptied = is_deleted.then_some(now);

@@ -67,6 +67,10 @@ fn steps(plan: &Plan) -> String {
     plan.steps.iter().map(step).collect::<Vec<_>>().join(" ")
 }
 
+fn listed(keys: &BTreeSet<Bytes>) -> String {
+    keys.iter().map(|key| short(key)).collect::<Vec<_>>().join(" ")
+}
+
 fn warned(plan: &Plan, warning: &Warning) -> Vec<String> {
     plan.warnings.get(warning).into_iter().flatten().map(|key| short(key)).collect()
 }
@@ -85,7 +89,8 @@ fn deleted_keys_come_back_and_all_else_only_when_asked() {
 
     // The revert of a run takes only the keys that are as the run left them.
     let untouched = [("changed", 1), ("created", 2), ("gone", 0)].map(|(key, revision)| (key.into(), revision));
-    assert_eq!(steps(&plan(&Scope { untouched: Some(untouched.into()), ..exact() }, &then, &now)), "changed gone");
+    let revert = plan(&Scope { untouched: Some(untouched.into()), ..exact() }, &then, &now);
+    assert_eq!((&*steps(&revert), &*listed(&revert.not_reverted)), ("changed gone", "created"));
 }
 
 #[test]
@@ -107,7 +112,7 @@ fn a_terminating_object_counts_as_deleted() {
         ("~namespaces/a", object("n")),
     ]);
     let marked = keys(&[("~namespaces/a", marked)]);
-    assert_eq!(steps(&plan(&everything(), &alive, &marked)), "~namespaces/a ~serviceaccounts/a/default ~secrets/a/s");
+    assert_eq!(steps(&plan(&everything(), &alive, &marked)), "~namespaces/a | ~serviceaccounts/a/default ~secrets/a/s");
     for now in [Keys::new(), marked.clone()] {
         let late = plan(&everything(), &marked, &now);
         assert_eq!((late.steps.len(), late.terminating.len()), (0, 1));
@@ -115,7 +120,7 @@ fn a_terminating_object_counts_as_deleted() {
     }
     let then = keys(&[("~namespaces/a", encrypted("active")), ("~serviceaccounts/a/default", encrypted("d"))]);
     let now = keys(&[("~namespaces/a", encrypted("terminating"))]);
-    assert_eq!(steps(&plan(&everything(), &then, &now)), "~namespaces/a ~serviceaccounts/a/default");
+    assert_eq!(steps(&plan(&everything(), &then, &now)), "~namespaces/a | ~serviceaccounts/a/default");
 }
 
 #[test]
@@ -410,4 +415,63 @@ fn a_namespace_that_is_still_being_deleted_or_was_created_again_is_named() {
     assert_eq!(warnings(marked("a")), [Warning::StillDeleting]);
     assert_eq!(warnings(object("b")), [Warning::Replaced]);
     assert_eq!(warnings(with(object("a"), "status", json!({}))), []);
+}
+
+#[test]
+fn an_encrypted_namespace_that_was_written_may_be_marked() {
+    let state = |text| keys(&[("~namespaces/a", encrypted(text))]);
+    assert_eq!(warned(&plan(&everything(), &state("1"), &state("2")), &Warning::MaybeDeleting), ["~namespaces/a"]);
+}
+
+#[test]
+fn workloads_that_lost_their_pods_to_a_stuck_deletion_are_written_again() {
+    let state = |namespace: Value, pod: Value, status: u64| {
+        let workload = |uid| with(object(uid), "status", json!({"replicas": status}));
+        keys(&[
+            ("~namespaces/a", namespace),
+            ("~configmaps/a/same", object("c")),
+            ("~deployments/a/web", workload("d")),
+            ("~replicasets/a/web-7d4b9c", workload("web-7d4b9c")),
+            ("~jobs/a/job", workload("j")),
+            ("~statefulsets/a/db", workload("s")),
+            ("~pods/a/web-7d4b9c-x2k4z", pod),
+        ])
+    };
+    let then = state(object("n"), owned("p", "ReplicaSet", "web-7d4b9c"), 1);
+    let found = plan(&everything(), &then, &state(marked("n"), marked("p"), 0));
+    assert_eq!(steps(&found), "~namespaces/a | ~jobs/a/job ~replicasets/a/web-7d4b9c ~statefulsets/a/db");
+    // Deleting a StatefulSet could delete its claims.
+    assert_eq!(listed(&found.recreated), "~jobs/a/job ~replicasets/a/web-7d4b9c");
+    let mut updated = state(marked("n"), marked("p"), 0);
+    updated.values_mut().for_each(|kv| kv.mod_revision += 10);
+    assert_eq!(plan(&everything(), &then, &updated).hash(), found.hash());
+    assert_eq!(listed(&found.survivors), "~configmaps/a/same ~deployments/a/web");
+    assert_eq!(warned(&found, &Warning::StaysMarked), ["~pods/a/web-7d4b9c-x2k4z"]);
+    assert_eq!(steps(&plan(&everything(), &then, &state(object("n"), marked("p"), 0))), "");
+}
+
+#[test]
+fn a_replacement_is_deleted_before_the_old_object_is_written() {
+    let state = |uid: &str| {
+        let set = format!("~replicasets/a/web-{uid}");
+        keys(&[("~namespaces/a", object(uid)), ("~deployments/a/web", object(uid)), (&set, object(uid))])
+    };
+    let found = plan(&exact(), &state("bbbbb"), &state("ccccc"));
+    assert_eq!(steps(&found), "-~replicasets/a/web-ccccc ~deployments/a/web ~replicasets/a/web-bbbbb ~namespaces/a");
+    assert_eq!(listed(&found.recreated), "~deployments/a/web ~namespaces/a");
+    assert_eq!(listed(&found.unwanted), "~replicasets/a/web-ccccc");
+
+    let hidden = |text| [("~deployments/a/web", encrypted(text)), ("~statefulsets/a/db", encrypted(text))];
+    let later = keys(&[&[("other", json!(1))], &hidden("new")[..]].concat());
+    assert_eq!(listed(&plan(&exact(), &keys(&hidden("old")), &later).recreated), "~deployments/a/web");
+}
+
+#[test]
+fn a_revert_names_what_it_keeps_for_any_reason() {
+    let now =
+        keys(&[("~namespaces/a", object("n")), ("~secrets/a/touched", object("1")), ("~secrets/a/s", object("2"))]);
+    let written = [("namespaces/a", 1), ("secrets/a/touched", 1), ("secrets/a/s", 3), ("secrets/a/gone", 4)];
+    let untouched = Some(written.map(|(key, revision)| (format!("/registry/{key}").into(), revision)).into());
+    let found = plan(&Scope { untouched, ..exact() }, &Keys::new(), &now);
+    assert_eq!((&*steps(&found), &*listed(&found.not_reverted)), ("-~secrets/a/s", "~namespaces/a ~secrets/a/touched"));
 }

@@ -69,7 +69,7 @@ impl Cluster {
         let mut wanted = BTreeSet::new();
         let mut want = |path: &[u8]| wanted.extend(path.rsplit(|byte| *byte == b'/').next().map(Vec::from));
         for (_, name, _, object) in super::objects(layout, candidates) {
-            name.namespace_key().into_iter().chain(name.crd_key()).for_each(|key| want(&key));
+            name.containers().for_each(|key| want(&key));
             object.owners.iter().for_each(|owner| want(owner.name.as_bytes()));
             want(object.claim_name.as_bytes());
             object.references.iter().for_each(|(_, target)| want(target.as_bytes()));

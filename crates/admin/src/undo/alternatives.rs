@@ -1,0 +1,72 @@
+//! Finds what a user may have meant by a scope in which there is nothing to undo.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use dolmen_client::history::ChangesRequest;
+
+use super::UndoError;
+use super::history::Past;
+use super::layout::CRDS;
+use super::scope::Scope;
+
+/// What the history has instead.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Alternatives {
+    /// The key in scope that was updated last, other than routinely.
+    pub edited: Option<Bytes>,
+    /// For a namespace or CRD: the names of the others that have deletions.
+    pub names: BTreeSet<Bytes>,
+}
+
+impl Alternatives {
+    pub(super) async fn find(past: &impl Past, scope: &Scope) -> Result<Self, UndoError> {
+        let mut found = Self::default();
+        for (key, range_end) in scope.ranges.iter().cloned() {
+            let request = ChangesRequest { key, range_end, keys_only: true, ..ChangesRequest::default() };
+            past.each_change(request, |change| {
+                let kv = change.kv.unwrap_or_default();
+                let name = scope.layout.name(&kv.key);
+                if !scope.with_volatile && name.is_some_and(|name| name.may_be_routine()) {
+                    return;
+                }
+                if scope.names(&kv.key) {
+                    if !change.deleted && kv.create_revision != kv.mod_revision {
+                        found.edited = Some(Bytes::copy_from_slice(&kv.key));
+                    }
+                } else if let Some(name) = name.filter(|_| change.deleted) {
+                    let definition = if name.resource == CRDS { Some(kv.key.clone()) } else { name.crd_key() };
+                    let crd = definition.as_ref().and_then(|key| scope.layout.name(key)).map(|name| name.name);
+                    let other = scope.namespace.as_ref().and(name.namespace).or(scope.crd.as_ref().and(crd));
+                    found.names.extend(other.map(Bytes::copy_from_slice));
+                }
+            })
+            .await?;
+        }
+        Ok(found)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::undo::history::recorded::{Recorded, at_once};
+
+    #[test]
+    fn edits_in_scope_and_deletions_elsewhere_are_found() {
+        let mut past = Recorded::default();
+        for key in ["~configmaps/a/edited", "~configmaps/a/edited", "~configmaps/a/new", "~leases/a/l", "~leases/a/l"] {
+            past.write(0, key, Some(String::new()), 0);
+        }
+        for key in ["~namespaces/b", "~x.org/widgets/c/w", "~pods/d/web-x2k4z", &format!("~{CRDS}/gadgets.x.org")] {
+            past.write(0, key, None, 0);
+        }
+        let all = Scope { ranges: vec![("\0".into(), "\0".into())], ..Scope::default() };
+        let find = |scope| at_once(Alternatives::find(&past, &scope));
+        let edited = Some("/registry/configmaps/a/edited".into());
+        let names = ["b", "c"].map(Bytes::from).into();
+        assert_eq!(find(Scope { namespace: Some("a".into()), ..all.clone() }), Alternatives { edited, names });
+        let names = ["gadgets.x.org", "widgets.x.org"].map(Bytes::from).into();
+        assert_eq!(find(Scope { crd: Some("widget.x.org".into()), ..all }), Alternatives { edited: None, names });
+    }
+}

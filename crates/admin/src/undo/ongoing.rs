@@ -1,0 +1,243 @@
+//! Tells whether Kubernetes is still deleting in a scope. A plan that is made meanwhile is outdated before it is written.
+//!
+//! A deletion is over, or has come to rest, when it has made no step for a while. Each removal of an object is a step.
+//! In a namespace or CRD that is marked for deletion, so is the first write of each key, which may mark it. Later writes
+//! are not, so that a controller which keeps reporting on a stuck finalizer does not hold up the undo.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use dolmen_client::history::{ChangesRequest, Moment};
+use dolmen_client::{Client, Code, prefix_end};
+use dolmen_proto::mvccpb::KeyValue;
+
+use super::UndoError;
+use super::history::{self, Past};
+use super::layout::{CRDS, NAMESPACES};
+use super::object::Object;
+use super::scope::Scope;
+
+// The times without a step after which a deletion is at rest, in milliseconds.
+/// The garbage collector works without pauses.
+const COLLECTOR: i64 = 3_000;
+/// The namespace controller retries every eight seconds while it waits for finalizers.
+const MARKED: i64 = 10_000;
+/// Until that controller has reported, it may be busy with others. An encrypted namespace shows that it is marked only
+/// when its pods have stopped, by default within 30 seconds.
+const UNCONFIRMED: i64 = 40_000;
+
+type Range = (Bytes, Bytes);
+
+/// The deletions in a scope, as far as they have been read. Times are milliseconds since 1970.
+pub struct Ongoing {
+    scope: Scope,
+    /// The last revision that was read.
+    seen: i64,
+    /// The namespaces and CRDs that are or may be marked, each with the time that it needs and that of its last step.
+    containers: BTreeMap<Bytes, (i64, i64)>,
+    /// The keys in those that have been written.
+    written: BTreeSet<Bytes>,
+    /// The last other object that was removed, and when.
+    removed: Option<(Bytes, i64)>,
+}
+
+impl Ongoing {
+    /// Has read nothing yet.
+    pub fn new(scope: Scope) -> Self {
+        Self { scope, seen: 0, containers: BTreeMap::new(), written: BTreeSet::new(), removed: None }
+    }
+
+    /// Reads what has happened since the last call, and returns the key of what is still being deleted at time `now`.
+    ///
+    /// # Errors
+    /// A connection error.
+    pub async fn check(&mut self, client: &Client, now: i64) -> Result<Option<Bytes>, UndoError> {
+        match self.check_in(client, now).await {
+            // Making the plan reports these, if they matter to it.
+            Err(UndoError::History(error)) if matches!(error.code(), Code::OutOfRange | Code::PermissionDenied) => {
+                Ok(None)
+            }
+            outcome => outcome,
+        }
+    }
+
+    async fn check_in(&mut self, past: &impl Past, now: i64) -> Result<Option<Bytes>, UndoError> {
+        let ranges = within(&self.scope, self.scope.layout.ranges());
+        let Some((first, _)) = ranges.first() else { return Ok(None) };
+        let (since, to) = (self.seen, past.each_key((first.clone(), Bytes::new()), Moment::default(), drop).await?);
+        let to = Moment { time: 0, ..to };
+        // Only what happened before the first call is dated by the members' clocks.
+        let from = Moment { revision: since, time: if since == 0 { (now - UNCONFIRMED).max(1) } else { 0 } };
+        let mut changes = Vec::new();
+        for (key, range_end) in ranges {
+            let request = ChangesRequest { key, range_end, from: Some(from), to: Some(to), keys_only: true };
+            past.each_change(request, |change| {
+                let (kv, time) = (change.kv.unwrap_or_default(), if since == 0 { change.time.min(now) } else { now });
+                if kv.mod_revision > since && time >= from.time && self.scope.holds(&kv.key) {
+                    changes.push((kv, change.deleted, time));
+                }
+            })
+            .await?;
+        }
+        if since == 0 {
+            for range in within(&self.scope, container_ranges(&self.scope)) {
+                past.each_key(range, to, |kv| {
+                    if self.scope.names(&kv.key) && Object::is_terminating(&self.scope.layout, &kv) {
+                        let rest = self.rest(&kv).unwrap_or(MARKED);
+                        self.containers.insert(kv.key, (rest, now));
+                    }
+                })
+                .await?;
+            }
+        }
+        for (kv, deleted, time) in changes {
+            self.add_container(past, &kv, to.revision, time).await?;
+            self.add_step(kv.key, deleted, time);
+        }
+        self.seen = to.revision;
+        let containers = self.containers.iter().map(|(key, (rest, step))| (key, rest + step));
+        let removed = self.removed.iter().map(|(key, time)| (key, time + COLLECTOR));
+        Ok(containers.chain(removed).find(|(_, until)| *until > now).map(|(key, _)| key.clone()))
+    }
+
+    /// If the change is of a namespace or CRD, looks at its value at `revision`.
+    async fn add_container(
+        &mut self,
+        past: &impl Past,
+        change: &KeyValue,
+        revision: i64,
+        time: i64,
+    ) -> Result<(), UndoError> {
+        let (key, layout) = (&change.key, &self.scope.layout);
+        if !self.scope.names(key) || !layout.name(key).is_some_and(|name| name.is_container()) {
+            return Ok(());
+        }
+        match past.key_at(key, revision).await?.and_then(|kv| self.rest(&kv)) {
+            Some(rest) => self.containers.entry(key.clone()).or_insert((rest, time)).0 = rest,
+            None => drop(self.containers.remove(key)),
+        }
+        Ok(())
+    }
+
+    /// The time without a step that a namespace or CRD needs; `None` if it is not being deleted.
+    fn rest(&self, container: &KeyValue) -> Option<i64> {
+        match Object::read(&self.scope.layout, container)? {
+            Object { terminating: true, has_conditions: true, .. } => Some(MARKED),
+            Object { terminating: true, .. } => Some(UNCONFIRMED),
+            Object { encrypted, .. } => (encrypted && container.version > 1).then_some(UNCONFIRMED),
+        }
+    }
+
+    fn add_step(&mut self, key: Bytes, deleted: bool, time: i64) {
+        let Some(name) = self.scope.layout.name(&key).filter(|name| !matches!(name.resource, "events" | "leases"))
+        else {
+            return;
+        };
+        for container in name.containers().chain([key.clone()]) {
+            if let Some((_, step)) = self.containers.get_mut(&container)
+                && (self.written.insert(key.clone()) || deleted)
+            {
+                *step = time.max(*step);
+            }
+        }
+        if deleted && !name.may_be_routine() {
+            self.removed = Some((key, time));
+        }
+    }
+}
+
+/// The ranges that hold the namespaces and CRDs which a scope may name.
+fn container_ranges(scope: &Scope) -> Vec<Range> {
+    let folders: &[(&str, &[u8])] = match (&scope.namespace, &scope.crd) {
+        (Some(name), _) => &[(NAMESPACES, name)],
+        (_, Some(name)) => &[(CRDS, name)],
+        _ => &[(NAMESPACES, b""), (CRDS, b"")],
+    };
+    let mut ranges = Vec::new();
+    for (root, _) in scope.layout.ranges() {
+        for (resource, name) in folders {
+            let prefix = [&root[..], resource.as_bytes(), b"/", name].concat();
+            ranges.push((prefix.clone().into(), prefix_end(&prefix).into()));
+        }
+    }
+    ranges
+}
+
+/// The parts of `ranges`, which have an end, that the scope reads.
+fn within(scope: &Scope, ranges: Vec<Range>) -> Vec<Range> {
+    let mut parts = Vec::new();
+    for (start, end) in ranges {
+        for (own_start, own_end) in &scope.ranges {
+            let own_end = match &own_end[..] {
+                [] => history::after(own_start),
+                [0] => end.clone(),
+                _ => own_end.clone(),
+            };
+            parts.push((own_start.max(&start).clone(), own_end.min(end.clone())));
+        }
+    }
+    parts.retain(|(start, end)| start < end);
+    parts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::undo::history::recorded::{Recorded, at_once};
+
+    const ACTIVE: Option<&str> = Some(r#"{"metadata":{"uid":"1"}}"#);
+    const TERMINATING: Option<&str> = Some(r#"{"metadata":{"deletionTimestamp":"2026"},"status":{"conditions":[{}]}}"#);
+    const QUEUED: Option<&str> = Some(r#"{"metadata":{"deletionTimestamp":"2026"}}"#);
+    const HIDDEN: Option<&str> = Some("k8s:enc:aescbc:v1:key1:");
+
+    /// The second at which an undo of namespace `a` that starts at second 100 stops waiting.
+    fn waits_until(changes: &[(i64, &str, Option<&str>)]) -> i64 {
+        let scope = Scope { ranges: vec![("\0".into(), "\0".into())], namespace: Some("a".into()), ..Scope::default() };
+        let (mut ongoing, mut past) = (Ongoing::new(scope), Recorded::default());
+        let at_rest = |now: &i64| {
+            for (second, key, value) in changes.iter().filter(|(second, ..)| second == now) {
+                past.write(*second, key, value.map(str::to_owned), 0);
+            }
+            *now >= 100 && at_once(ongoing.check_in(&past, now * 1000)).is_none()
+        };
+        (1..1000).find(at_rest).expect("an end")
+    }
+
+    #[test]
+    fn a_deletion_is_followed_to_its_end() {
+        let changes = [
+            (1, "~namespaces/a", ACTIVE),
+            (99, "~namespaces/a", QUEUED),
+            (125, "~pods/a/web-x2k4z", TERMINATING),
+            (126, "~namespaces/a", TERMINATING),
+            (133, "~pods/a/web-x2k4z", None),
+            (141, "~namespaces/a", None),
+        ];
+        assert_eq!(waits_until(&changes), 144);
+    }
+
+    #[test]
+    fn a_stuck_deletion_is_at_rest_whatever_else_is_written() {
+        let mut changes = vec![(1, "~namespaces/a", TERMINATING), (100, "~x.org/widgets/a/w", TERMINATING)];
+        for second in 101..200 {
+            changes.extend(["~namespaces/a", "~x.org/widgets/a/w"].map(|key| (second, key, TERMINATING)));
+            changes.extend(["~events/a/e", "~secrets/b/s"].map(|key| (second, key, None)));
+        }
+        assert_eq!(waits_until(&changes), 111);
+    }
+
+    #[test]
+    fn the_garbage_collector_is_waited_for_but_not_routine_work() {
+        let removals = |key| [99, 101, 103].map(|second| (second, key, None));
+        assert_eq!(waits_until(&removals("~secrets/a/owned")), 106);
+        assert_eq!(waits_until(&removals("~pods/a/web-x2k4z")), 100);
+        assert_eq!(waits_until(&[(1, "~namespaces/a", ACTIVE), (90, "~secrets/a/s", None)]), 100);
+    }
+
+    #[test]
+    fn a_recent_write_of_an_encrypted_namespace_may_have_marked_it() {
+        assert_eq!(waits_until(&[(1, "~namespaces/a", HIDDEN), (99, "~namespaces/a", HIDDEN)]), 139);
+        assert_eq!(waits_until(&[(1, "~namespaces/a", HIDDEN), (50, "~namespaces/a", HIDDEN)]), 100);
+        assert_eq!(waits_until(&[(99, "~namespaces/a", HIDDEN)]), 100);
+    }
+}
