@@ -120,7 +120,7 @@ impl Repository {
     /// As for [`Repository::open`], except `NoRepository`.
     pub fn url_for(url: &str, cluster_id: &str) -> Result<String, Error> {
         match Self::open(url) {
-            Ok(found) if found.cluster_id != cluster_id => Ok(below(url, cluster_id)),
+            Ok(found) if found.cluster_id != cluster_id || found.has_folder(cluster_id)? => Ok(below(url, cluster_id)),
             Ok(_) => Ok(url.to_owned()),
             // The first cluster's backups may have been deleted since this one began.
             Err(Error::NoRepository { .. }) => match Self::open(&below(url, cluster_id)) {
@@ -128,6 +128,15 @@ impl Repository {
                 own => own.map(|own| own.url),
             },
             Err(error) => Err(error),
+        }
+    }
+
+    /// Whether a cluster has a repository below this one. That may be this one's cluster, if it began its backups while
+    /// damage hid whose repository this is.
+    fn has_folder(&self, cluster_id: &str) -> Result<bool, Error> {
+        match self.objects.get(&format!("{cluster_id}/{REPO}"), MANIFEST_LIMIT) {
+            Err(Error::Missing { .. }) => Ok(false),
+            found => found.map(|_| true),
         }
     }
 

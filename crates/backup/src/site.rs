@@ -123,9 +123,12 @@ impl Site {
         let last = names.into_iter().filter(|name| last.is_some() && number_of(name) == last);
         self.choices =
             last.map(|name| Ok((name.clone(), self.root.read_note(&name)?))).collect::<Result<_, Error>>()?;
+        // The id of a timeline is gone with its record.
+        let is_lost =
+            |id: &str| timelines.iter().all(|one| !one.is_named(id)) && timelines.iter().any(Timeline::has_lost_record);
         let choice = match &self.choices[..] {
             [] => Choice::None,
-            [(_, Ok(StoredChoice { chosen, others }))] => Choice::Made { chosen, others },
+            [(_, Ok(StoredChoice { chosen, others }))] if !is_lost(chosen) => Choice::Made { chosen, others },
             _ => Choice::Unreadable,
         };
         timelines::relate(&mut timelines, &choice);

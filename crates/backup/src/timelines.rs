@@ -82,7 +82,7 @@ pub(crate) enum Choice<'c> {
         chosen: &'c str,
         others: &'c [String],
     },
-    /// It is damaged, or two were made at once.
+    /// It is damaged, two were made at once, or the record of the chosen timeline is missing.
     Unreadable,
 }
 

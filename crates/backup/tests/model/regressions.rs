@@ -119,3 +119,22 @@ fn a_choice_outlasts_the_repository_of_the_first_cluster() {
         assert_eq!(Repository::open(&world.url).is_ok(), lost.len() == 1);
     }
 }
+
+#[test]
+fn a_cluster_stays_in_the_folder_that_it_took_while_the_first_repository_was_damaged() {
+    let mut world = World::scripted();
+    world.play([Action::Stop { line: 0, is_clean: true, restarts: false }]);
+    world.damage("repo.json");
+    world.play([Action::Found { is_unrelated: false }, put(1, 1, true), Action::Repair, put(1, 1, true)]);
+}
+
+#[test]
+fn the_rescue_of_a_chosen_cluster_is_not_passed_over_when_the_chosen_record_is_missing() {
+    let mut world = World::scripted();
+    let practice = Action::Restore { request: LATEST, is_practice: true, starts: true, replaces: false };
+    world.play([back_up(0), practice, back_up(1), Action::Choose(1)]);
+    world.play([Action::Rescue { line: 1, lacks: 0 }, put(2, 1, true)]);
+    let record = format!("timeline/0-{}", world.history.lines[1].id);
+    let object = damage::objects(Path::new(&world.url)).into_keys().find(|name| name.ends_with(&record));
+    world.play([Action::Damage(Harm { object: object.expect("it was written"), is_deleted: true, lasts: false })]);
+}
