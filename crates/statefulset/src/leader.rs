@@ -113,6 +113,10 @@ impl State<'_> {
 
     fn add(&self) -> Option<Step> {
         let roster = &self.view.roster;
+        // etcd rejects a second learner when it applies the change, and would then count other voters than we do.
+        if self.seen.has_unmanaged() && self.members().any(|member| member.is_learner) {
+            return None;
+        }
         let is_new = |id: &MemberId| !roster.removed.contains(id) && roster.get(*id).is_none();
         (0..self.seen.replicas)
             .filter(|ordinal| roster.at(*ordinal).is_none())
@@ -176,6 +180,15 @@ mod tests {
     }
 
     #[test]
+    fn beside_etcd_there_is_one_learner_at_a_time() {
+        let mut view = view(0, &[1, 2, 3]);
+        view.roster.members[2].is_learner = true;
+        let with = |second| observed(4, [running(1), second, running(3), empty(9)]);
+        assert_eq!(step(&view, &with(running(2))), Some(Step::AddLearner { ordinal: 3, id: id(9) }));
+        assert_eq!(step(&view, &with(Report::Unmanaged)), None);
+    }
+
+    #[test]
     fn a_learner_votes_after_keeping_up_without_a_break() {
         let mut view = view(0, &[1, 2, 3]);
         view.roster.members[2].is_learner = true;
@@ -198,6 +211,10 @@ mod tests {
         assert_eq!(step(&view(0, &[1, 2, 3]), &seen), None, "pods 0 and 1 would have no quorum");
         seen.reports.insert(1, Report::Running(Status { is_ready: false, ..status(2) }));
         assert_eq!(step(&view(0, &[1, 2, 3]), &seen), None, "pod 1 has begun its exit");
+        seen.reports.insert(1, Report::Other);
+        assert_eq!(step(&view(0, &[1, 2, 3]), &seen), None, "pod 1 is starting, and its old connection lingers");
+        seen.reports.insert(1, Report::Unmanaged);
+        assert_eq!(step(&view(0, &[1, 2, 3]), &seen), Some(Step::Remove(id(3))));
         let mut joining = view(1, &[1, 2, 3]);
         joining.roster.members[0].is_learner = true;
         assert_eq!(step(&joining, &observed(2, all())), None, "pod 0 has not caught up");

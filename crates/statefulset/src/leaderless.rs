@@ -31,7 +31,12 @@ pub fn decide(view: &View, seen: &Observation) -> Finding {
     let peers = || seen.running().filter(|(_, status)| status.cluster == view.cluster);
     // A rescue forgets the members whose addition had not reached the survivor.
     let is_out = |roster: &Roster| roster.removed.contains(&view.id) || roster.get(view.id).or(view.own()).is_none();
-    if peers().filter_map(|(_, status)| status.roster.as_ref()).any(is_out) {
+    // One that it has forgotten, or added again, is refused by the new timeline. A learner has no vote to lose.
+    let is_stranded = |leader: &crate::Status| {
+        view.own().is_some_and(|own| own.is_learner)
+            && view.timeline.zip(leader.timeline).is_some_and(|(own, theirs)| own != theirs)
+    };
+    if peers().any(|(_, status)| status.roster.as_ref().is_some_and(|roster| is_out(roster) || is_stranded(status))) {
         return Finding::Removed;
     }
     // The record may be lost.
@@ -40,8 +45,8 @@ pub fn decide(view: &View, seen: &Observation) -> Finding {
         return Finding::Silent(silent);
     }
     // A pod that is opening its data may have the newest. Followers prove nothing: a learner never gives up its leader.
-    let is_unsettled =
-        peers().any(|(_, status)| status.roster.is_some()) || seen.reports.values().any(|it| *it == Report::Other);
+    let is_unsettled = peers().any(|(_, status)| status.roster.is_some())
+        || seen.reports.values().any(|it| matches!(it, Report::Unmanaged | Report::Other));
     let is_lost = |member: &&Member| {
         let is_other =
             |(ordinal, status): (Ordinal, &crate::Status)| member.ordinal == Some(ordinal) && status.id != member.id;
@@ -120,6 +125,15 @@ mod tests {
         let alone = || [empty(7), electing(2, 0)];
         assert_eq!(decide(&joining, &observed(2, alone())), Finding::QuorumLost { survivor: id(2), ordinal: 1 });
         assert_eq!(decide(&joining, &asked(2, alone())), Finding::Removed);
+    }
+
+    #[test]
+    fn a_learner_of_an_abandoned_timeline_starts_again() {
+        let (mut view, seen) = (view(1, &[1, 2]), observed(2, [leading(1, roster(&[1, 2]))]));
+        view.timeline = Some(7);
+        assert_ne!(decide(&view, &seen), Finding::Removed, "a voter's history is the operator's to give up");
+        view.roster.members[1].is_learner = true;
+        assert_eq!(decide(&view, &seen), Finding::Removed);
     }
 
     #[test]

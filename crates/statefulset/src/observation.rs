@@ -16,7 +16,9 @@ pub enum Report {
         nonce: Nonce,
     },
     Running(Status),
-    /// It answers, but with neither: it is opening its data, refuses to start, or is etcd.
+    /// It runs a member that does not take part in this protocol, such as etcd.
+    Unmanaged,
+    /// It answers, but is opening its data, or refuses to start.
     #[serde(other)]
     Other,
 }
@@ -26,6 +28,8 @@ pub enum Report {
 pub struct Status {
     pub cluster: ClusterId,
     pub id: MemberId,
+    /// The id of its history, once it has joined. A rescue begins a new one.
+    pub timeline: Option<u64>,
     /// The index of the last entry that it has applied.
     pub applied: u64,
     /// Whether it has joined, follows a leader or is one, and has not begun its exit.
@@ -103,8 +107,13 @@ impl Observation {
     pub(crate) fn running(&self) -> impl Iterator<Item = (Ordinal, &Status)> {
         self.reports.iter().filter_map(|(ordinal, report)| match report {
             Report::Running(status) => Some((*ordinal, status)),
-            Report::Empty { .. } | Report::Other => None,
+            Report::Empty { .. } | Report::Unmanaged | Report::Other => None,
         })
+    }
+
+    /// Whether a pod answers with [`Report::Unmanaged`].
+    pub fn has_unmanaged(&self) -> bool {
+        self.reports.values().any(|report| *report == Report::Unmanaged)
     }
 
     pub(crate) fn is_founder(&self, nonce: Nonce) -> bool {
@@ -132,6 +141,8 @@ pub struct View {
     pub cluster: ClusterId,
     pub id: MemberId,
     /// As in [`Status`].
+    pub timeline: Option<u64>,
+    /// As in [`Status`].
     pub applied: u64,
     pub roster: Roster,
     /// The other members to which it has a raft connection.
@@ -155,7 +166,7 @@ impl View {
     /// Whether a member can be counted on for a quorum now. A connection alone may be one that has not timed out yet.
     pub(crate) fn is_live(&self, member: &Member, reports: &BTreeMap<Ordinal, Report>) -> bool {
         let answers =
-            |ordinal| reports.get(&ordinal) == Some(&Report::Other) || Self::status_of(member, reports).is_some();
+            |ordinal| reports.get(&ordinal) == Some(&Report::Unmanaged) || Self::status_of(member, reports).is_some();
         member.id == self.id || self.connected.contains(&member.id) && member.ordinal.is_none_or(answers)
     }
 }

@@ -24,11 +24,19 @@ pub fn roster(voters: &[u64]) -> Roster {
 /// The view of a member that is connected to all.
 pub fn view(ordinal: Ordinal, voters: &[u64]) -> View {
     let (own, connected) = (id(voters[ordinal as usize]), voters.iter().copied().map(id).collect());
-    View { ordinal, cluster: CLUSTER, id: own, applied: APPLIED, roster: roster(voters), connected }
+    View { ordinal, cluster: CLUSTER, id: own, timeline: Some(1), applied: APPLIED, roster: roster(voters), connected }
 }
 
 pub fn status(member: u64) -> Status {
-    Status { cluster: CLUSTER, id: id(member), applied: APPLIED, is_ready: true, is_stopping: false, roster: None }
+    Status {
+        cluster: CLUSTER,
+        id: id(member),
+        timeline: Some(1),
+        applied: APPLIED,
+        is_ready: true,
+        is_stopping: false,
+        roster: None,
+    }
 }
 
 pub fn running(member: u64) -> Report {

@@ -114,7 +114,7 @@ pub fn wait(set: &StatefulSet, wait: &Wait, round: &Round) -> Notice {
             let leader = round.seen.reports.iter().find(leads).map_or(0, |(ordinal, _)| *ordinal);
             ("the leader has not added this pod yet".into(), format!("if this lasts, see {}", logs(set, leader)))
         }
-        Wait::NoLeader(_) if round.has_etcd => (
+        Wait::NoLeader(_) if round.seen.has_unmanaged() => (
             "the volume is empty, and etcd, which adds no member by itself, still runs in other pods".into(),
             "give leadership to a pod that runs Dolmen, with `etcdctl move-leader`. If there is none, delete an etcd pod, so that it \
              returns as Dolmen, provided that the others keep a quorum; otherwise go back to etcd and replace this member there"

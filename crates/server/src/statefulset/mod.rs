@@ -57,7 +57,6 @@ struct Answers {
     reports: BTreeMap<Ordinal, Report>,
     /// Why the others did not answer.
     errors: BTreeMap<Ordinal, String>,
-    has_etcd: bool,
 }
 
 /// One round of observation.
@@ -66,7 +65,6 @@ struct Round {
     /// The ConfigMap from which the record was read.
     map: RecordMap,
     errors: BTreeMap<Ordinal, String>,
-    has_etcd: bool,
 }
 
 impl Pod {
@@ -103,6 +101,7 @@ impl Pod {
         Report::Running(Status {
             cluster: status.cluster_id,
             id: status.member_id,
+            timeline: node.timeline().map(|timeline| timeline.id.get()),
             applied: status.applied.get(),
             is_ready: node.is_published() && node.follows() && !self.is_exiting.load(Relaxed),
             is_stopping: self.is_stopping.load(Relaxed),
@@ -126,6 +125,7 @@ impl Pod {
             ordinal: self.set.ordinal,
             cluster: status.cluster_id,
             id: status.member_id,
+            timeline: node.timeline().map(|timeline| timeline.id.get()),
             applied: status.applied.get(),
             roster: self.roster(node),
             connected: node.connected().into_keys().collect(),
@@ -136,8 +136,8 @@ impl Pod {
     async fn observe(&self, pods: Ordinal) -> Result<Round, ApiError> {
         let (replicas, map) = tokio::try_join!(self.api.replicas(), self.api.record())?;
         let seen = Observation { replicas, record: map.record.clone(), rescue: map.rescue, reports: BTreeMap::new() };
-        let Answers { reports, errors, has_etcd } = self.ask(pods.max(seen.pods())).await;
-        Ok(Round { seen: Observation { reports, ..seen }, map, errors, has_etcd })
+        let Answers { reports, errors } = self.ask(pods.max(seen.pods())).await;
+        Ok(Round { seen: Observation { reports, ..seen }, map, errors })
     }
 
     /// Asks the first `pods` at once.
@@ -149,10 +149,7 @@ impl Pod {
         let mut answers = Answers::default();
         for (ordinal, answer) in (0..pods).map(ask).collect::<JoinSet<_>>().join_all().await {
             match answer {
-                Ok(report) => {
-                    answers.has_etcd |= report.is_none();
-                    answers.reports.insert(ordinal, report.unwrap_or(Report::Other));
-                }
+                Ok(report) => drop(answers.reports.insert(ordinal, report)),
                 Err(error) => drop(answers.errors.insert(ordinal, error)),
             }
         }
@@ -160,14 +157,12 @@ impl Pod {
     }
 }
 
-/// The report of the pod at `url`; `None` from etcd.
-async fn ask_one(client: &PeerClient, text: &str) -> Result<Option<Report>, String> {
+async fn ask_one(client: &PeerClient, text: &str) -> Result<Report, String> {
     let url = PeerUrl::parse(text).map_err(|error| error.to_string())?;
     let report = match client.get_member(&url, None, ASK_TIMEOUT).await {
-        Ok(Some(json)) => ext::decode::<MemberReport>(&json).unwrap_or_default(),
-        Ok(None) => return Ok(None),
+        Ok(json) => json.and_then(|json| ext::decode::<MemberReport>(&json)).unwrap_or_default(),
         // A proxy answers 503 for a pod that is gone, too.
-        Err(RequestError::Unexpected { status: 503, body, .. }) if body == NOT_STARTED => MemberReport::default(),
+        Err(RequestError::Unexpected { status: 503, body, .. }) if body == NOT_STARTED => return Ok(Report::Other),
         Err(error) => return Err(error_chain(&error)),
     };
     // A stale DNS record may lead to an address that another pod has by now.
@@ -175,5 +170,5 @@ async fn ask_one(client: &PeerClient, text: &str) -> Result<Option<Report>, Stri
         client.disconnect(&url);
         return Err(format!("{text} leads to the pod with the URL {}", report.urls.join(",")));
     }
-    Ok(Some(report.pod.unwrap_or(Report::Other)))
+    Ok(report.pod.unwrap_or(Report::Unmanaged))
 }

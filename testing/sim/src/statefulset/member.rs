@@ -185,11 +185,12 @@ impl Member {
         !self.is_exiting && self.raft.leader_id() != 0 && entry_in(&self.roster, self.id).is_some()
     }
 
-    pub fn status(&self, is_stopping: bool) -> Status {
+    pub fn status(&self, timeline: Option<u64>, is_stopping: bool) -> Status {
         let roster = self.raft.is_leader().then(|| self.roster.clone());
         Status {
             cluster: self.cluster,
             id: self.id,
+            timeline,
             applied: self.applied,
             is_ready: self.is_ready(),
             is_stopping,
@@ -321,6 +322,7 @@ impl World {
             ordinal: ordinal_of(slot),
             cluster: own.cluster,
             id: own.id,
+            timeline: self.pods[slot].timeline(),
             applied: own.applied,
             roster: own.roster.clone(),
             connected: own.roster.members.iter().map(|member| member.id).filter(is_connected).collect(),
@@ -332,7 +334,8 @@ impl World {
         let Some(own) = self.pods[slot].member().filter(|own| own.raft.leader_id() != 0) else { return false };
         let answers = |leader: Slot| {
             let leads = |it: &Member| it.raft.is_leader() && entry_in(&it.roster, own.id).is_some();
-            self.is_linked(slot, leader) && self.pods[leader].member().is_some_and(leads)
+            let is_accepted = self.pods[slot].timeline().is_none_or(|own| Some(own) == self.pods[leader].timeline());
+            is_accepted && self.is_linked(slot, leader) && self.pods[leader].member().is_some_and(leads)
         };
         own.is_voter() || self.slot_of(own.raft.leader_id()).is_some_and(answers)
     }
@@ -348,12 +351,16 @@ impl World {
             return;
         }
         let log = self.pods[from].volume.log.as_ref().expect("a member has a log");
-        let envelope = Envelope { from, to, cluster: log.cluster, sender: log.id, history: log.history, message };
+        let (history, timeline) = (log.history, self.pods[from].timeline());
+        let envelope = Envelope { from, to, cluster: log.cluster, sender: log.id, history, timeline, message };
         let delay = self.latency();
         self.queue.after(delay, Event::Message(Box::new(envelope)));
     }
 
-    pub(super) fn deliver(&mut self, Envelope { from, to, cluster, sender, history, message }: Envelope) {
+    pub(super) fn deliver(&mut self, Envelope { from, to, cluster, sender, history, timeline, message }: Envelope) {
+        if timeline.zip(self.pods[to].timeline()).is_some_and(|(theirs, own)| theirs != own) {
+            return;
+        }
         let Pod { stage: Stage::Running(member), volume, .. } = &mut self.pods[to] else { return };
         if member.cluster != cluster || member.id.get() != message.to || member.roster.removed.contains(&sender) {
             return;

@@ -92,11 +92,17 @@ impl Pod {
         !self.is_stopping && self.member().is_some_and(|member| member.is_ready() && member.is_voter())
     }
 
+    /// The timeline that its member announces, once that has joined.
+    pub fn timeline(&self) -> Option<u64> {
+        let has_joined = self.member().is_some_and(|own| own.roster.members.iter().any(|member| member.id == own.id));
+        self.volume.log.as_ref()?.history.filter(|_| has_joined).map(|history| history as u64)
+    }
+
     /// Its answer to another pod.
     pub fn report(&self) -> Report {
         match &self.stage {
             Stage::Empty(nonce) => Report::Empty { nonce: *nonce },
-            Stage::Running(member) => Report::Running(member.status(self.is_stopping)),
+            Stage::Running(member) => Report::Running(member.status(self.timeline(), self.is_stopping)),
             Stage::Down | Stage::Opening => Report::Other,
         }
     }

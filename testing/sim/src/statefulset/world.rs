@@ -51,6 +51,8 @@ pub(super) struct Envelope {
     pub cluster: ClusterId,
     pub sender: MemberId,
     pub history: Option<usize>,
+    /// Members of different timelines refuse each other.
+    pub timeline: Option<u64>,
     pub message: Message,
 }
 
