@@ -91,7 +91,7 @@ pub fn prepare(pod: &Pod, restart: Restart) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns when a restart makes sense. A pod that was scaled away is about to get SIGTERM, which a starting process could miss.
+/// Returns when a restart makes sense. A pod that was scaled away will get SIGTERM, which a starting process could miss.
 pub async fn until_wanted(pod: &Pod) {
     let until = Instant::now() + RETRY;
     while Instant::now() < until && pod.api.replicas().await.is_ok_and(|replicas| pod.set.ordinal >= replicas) {

@@ -312,12 +312,13 @@ impl World {
         }
     }
 
-    /// Whether hidden volumes have returned after a rescue, so that two histories of one cluster have a leader. The record
-    /// does not tell them apart: somebody has to choose.
+    /// Whether hidden volumes have returned after a rescue, and lead their history while a member of the rescued one runs.
+    /// The record does not tell the two apart: somebody has to choose.
     pub(super) fn is_split_by_rescue(&self) -> bool {
         let leads = |slot: &Slot| self.pods[*slot].member().is_some_and(|member| member.raft.is_leader());
         let led = || (0..self.pods.len()).filter(leads).map(|slot| &self.ledger.histories[self.history_of(slot)]);
-        led().any(|old| old.may_go_on() && led().any(|new| new.cluster == old.cluster && new.replaced.is_none()))
+        let running = || self.pods.iter().filter_map(|pod| Some(&self.ledger.histories[pod.timeline()? as usize]));
+        led().any(|old| old.may_go_on() && running().any(|new| new.cluster == old.cluster && new.replaced.is_none()))
     }
 
     /// Whether the wanted pods, and no others, run as the voters of the record's cluster.
