@@ -107,6 +107,7 @@ const REFUSED: &[(&str, &str)] = &[
     ("--set tls.client.requireCertificates=true", "requireCertificates"),
     ("--set tls.client.secretName=a,tls.client.issuerRef.name=b", "issuerRef"),
     ("--set tls.peer.issuerRef.kind=Issuer", "name"),
+    ("--set tls.client.issuerRef.name=a,tls.peer.issuerRef.name=a,tls.peer.issuerRef.kind=Issuer", "different issuers"),
     ("--set tls.peer.insecure=true,tls.peer.secretName=a", "secretName"),
     ("--set backup.url=/backups", "url"),
     ("--set backup.keep=daily=3", "keep"),

@@ -101,6 +101,9 @@ service:
   type: ClusterIP
   port: 2379
   annotations: {}
+  # For the type LoadBalancer.
+  loadBalancerSourceRanges: []
+  loadBalancerClass: ""
 
 serviceAccount:
   # For workload identity.

@@ -121,7 +121,9 @@ fn debian(scratch: &Scratch, data: &Path, to: &Path) -> Result {
     );
     put(&control, "control", Content::Text(&text))?;
     put(&control, "conffiles", Content::Text("/etc/default/dolmen\n"))?;
-    put(&control, "postinst", Content::Program(&run::root().join("deploy/systemd/postinst")))?;
+    for script in ["postinst", "prerm"] {
+        put(&control, script, Content::Program(&run::root().join("deploy/systemd").join(script)))?;
+    }
     let (about, installed) = (scratch.dir.join("control.tar.gz"), scratch.dir.join("data.tar.gz"));
     pack(&control, ".", &about)?;
     pack(data, ".", &installed)?;
@@ -155,7 +157,7 @@ mod tests {
         for (archive, files) in [
             (names[0].as_str(), ["/systemd/dolmen.service", "/systemd/dolmen.sysusers"]),
             ("data.tar.gz", ["/usr/lib/systemd/system/dolmen.service", "/usr/lib/sysusers.d/dolmen.conf"]),
-            ("control.tar.gz", ["/control", "/postinst"]),
+            ("control.tar.gz", ["/prerm", "/postinst"]),
         ] {
             let listed = tool(&["tar", "-tzf", archive]).expect("a tarball");
             assert!(files.iter().all(|file| listed.lines().any(|line| line.ends_with(file))), "{listed}");

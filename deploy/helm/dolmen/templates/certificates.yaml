@@ -1,5 +1,11 @@
 {{- $name := include "dolmen.fullname" . }}
 {{- $namespace := .Release.Namespace }}
+{{- with .Values.tls }}
+{{- $client := dict "kind" "Issuer" | merge (pick .client.issuerRef "name" "kind") }}
+{{- if and .peer.issuerRef (deepEqual $client (dict "kind" "Issuer" | merge (pick .peer.issuerRef "name" "kind"))) }}
+{{- fail "tls.client and tls.peer need different issuers: whoever holds the clients' certificate could act as a member" }}
+{{- end }}
+{{- end }}
 {{- range $port, $tls := .Values.tls }}
 {{- if $tls.issuerRef }}
 ---

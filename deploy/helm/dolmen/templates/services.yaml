@@ -11,6 +11,11 @@ metadata:
   {{- end }}
 spec:
   type: {{ .Values.service.type }}
+  {{- range $field, $value := pick .Values.service "loadBalancerClass" "loadBalancerSourceRanges" }}
+  {{- if $value }}
+  {{- dict $field $value | toYaml | nindent 2 }}
+  {{- end }}
+  {{- end }}
   selector:
     {{- include "dolmen.selector" . | nindent 4 }}
   ports:
