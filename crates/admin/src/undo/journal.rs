@@ -265,12 +265,13 @@ impl Run {
         plan: &Plan,
         mut progress: impl FnMut(u64),
     ) -> Result<Applied, UndoError> {
-        let (mut left, began) = (Applied::default(), self.revision);
-        let steps = self.delete_recreated(client, plan).await?;
+        let mut left = Applied::default();
+        // Of this call only: what controllers created while the run was interrupted may hold data by now.
+        let (steps, mut first_write) = self.delete_recreated(client, plan).await?;
         // Reversed, so that the next batch is the last element.
         let mut waiting: Vec<&[Planned]> = batches(plan, &steps).collect();
         waiting.reverse();
-        let (mut pauses, mut first_write) = (plan.pauses.clone(), (!plan.recreated.is_empty()).then_some(began));
+        let mut pauses = plan.pauses.clone();
         while let Some(batch) = waiting.pop() {
             if let Some(pause) = pauses.remove(&batch[0].0) {
                 tokio::time::sleep(pause).await;
@@ -282,6 +283,7 @@ impl Run {
             }
             if let (Outcome::Changed, [step]) = (&outcome, batch) {
                 outcome = self.overwrite(client, plan, step).await?;
+                left.overwritten.extend(matches!(outcome, Outcome::Done).then(|| step.0.clone()));
             }
             if let (Outcome::Changed, [step], Some(since)) = (&outcome, batch, first_write) {
                 outcome = self.replace(client, plan, step, since).await?;
@@ -317,9 +319,14 @@ impl Run {
         Ok(left)
     }
 
-    /// Deletes the objects that the plan recreates, and returns its steps as they are after that.
-    async fn delete_recreated(&mut self, client: &Client, plan: &Plan) -> Result<Vec<Planned>, UndoError> {
-        let mut steps = plan.steps.clone();
+    /// Deletes the objects that the plan recreates, and returns its steps as they are after that, with the revision of the
+    /// first deletion.
+    async fn delete_recreated(
+        &mut self,
+        client: &Client,
+        plan: &Plan,
+    ) -> Result<(Vec<Planned>, Option<i64>), UndoError> {
+        let (mut steps, mut first) = (plan.steps.clone(), None);
         let mut recreated: Vec<_> = steps.iter_mut().filter(|(key, ..)| plan.recreated.contains(key)).collect();
         // No controller can create an object in a namespace that is gone.
         recreated.sort_by_key(|(key, ..)| plan.layout.name(key).is_none_or(|name| name.resource != NAMESPACES));
@@ -330,10 +337,11 @@ impl Run {
             let response = txn.await.map_err(UndoError::Write)?;
             if response.succeeded {
                 self.revision = revision_of(&response);
+                first.get_or_insert(self.revision);
             }
             *revision = 0;
         }
-        Ok(steps)
+        Ok((steps, first))
     }
 
     /// Writes a step of a cancelled deletion whose object has been updated or removed since the plan was made:
@@ -427,6 +435,8 @@ pub struct Applied {
     pub written: BTreeMap<Bytes, i64>,
     /// Keys that were written in place of what a controller had created during the run.
     pub replaced: Vec<Bytes>,
+    /// Keys of a cancelled deletion that were written although they had changed since the plan was made.
+    pub overwritten: Vec<Bytes>,
     /// Keys that had been changed in the meantime.
     pub changed: Vec<Bytes>,
     /// Keys that are too large even for a transaction of their own.

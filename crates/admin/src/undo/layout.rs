@@ -147,6 +147,11 @@ impl<'a> Name<'a> {
         self.is_default_account() || self.resource == "configmaps" && self.name == b"kube-root-ca.crt"
     }
 
+    /// Whether objects of this resource are known never to be the owner of a claim.
+    pub(super) fn owns_no_claim(&self) -> bool {
+        self.expects_pods() || matches!(self.resource, "deployments" | NAMESPACES)
+    }
+
     /// Whether its controller counts the pods that it has asked for. If a namespace refuses them because it is being
     /// deleted, the controller waits for them all the same, until it sees the object deleted.
     pub fn expects_pods(&self) -> bool {

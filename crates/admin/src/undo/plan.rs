@@ -21,7 +21,7 @@ use sha2::{Digest, Sha256};
 use self::states::{Current, states};
 use super::deletions::Deletion;
 use super::history::Past;
-use super::layout::{ENDPOINTS, Layout, NAMESPACES, Name, SERVICES};
+use super::layout::{ENDPOINTS, Layout, Name, SERVICES};
 use super::object::Object;
 use super::review::{self, Cluster, Warning};
 use super::scope::Scope;
@@ -61,8 +61,7 @@ impl Candidate {
     /// would neither collect the dependents of the current object, nor forget what they know about it.
     pub fn is_recreated(&self, name: &Name) -> bool {
         // Others may hide that they own a claim, whose disk would be erased.
-        let owns_no_claim = name.expects_pods() || matches!(name.resource, "deployments" | NAMESPACES);
-        !self.delete && self.displaced.as_ref().is_some_and(|current| !current.encrypted || owns_no_claim)
+        !self.delete && self.displaced.as_ref().is_some_and(|current| !current.encrypted || name.owns_no_claim())
     }
 }
 

@@ -65,6 +65,7 @@ impl Report<'_> {
             .list("changed_meanwhile", changed.iter().map(|key| json::bytes(key)))
             .list("refused", refused.iter().map(|(key, _)| json::bytes(key)))
             .list("replaced", replaced.iter().map(|key| json::bytes(key)))
+            .list("overwritten", self.applied.overwritten.iter().map(|key| json::bytes(key)))
             .list("deleted_again", self.reversed.deleted.iter().map(|key| json::bytes(key)))
             .list("created_again", self.reversed.created.iter().map(|key| json::bytes(key)))
             .list("not_reverted", self.plan.not_reverted.iter().map(|key| json::bytes(key)))
@@ -93,6 +94,10 @@ impl Report<'_> {
         if !replaced.is_empty() {
             note("hint: restart pods that may have started with the new ones");
         }
+        list(
+            "restored although it was changed after the plan was made; `history` shows how",
+            &self.applied.overwritten,
+        );
         for (key, _, step) in self.plan.steps.iter().filter(|(key, ..)| changed.contains(key)) {
             let what = if *step == Step::Delete { "deleted" } else { "restored" };
             note(format!("not {what}, because another client wrote it first: {}", escape::name(key)));

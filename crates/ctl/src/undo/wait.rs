@@ -10,13 +10,15 @@ use dolmen_client::Client;
 use jiff::Timestamp;
 
 const POLL: Duration = Duration::from_millis(500);
+/// How long to wait for deletions outside a marked namespace or CRD. In a busy scope they never end.
+const CHURN: Duration = Duration::from_secs(30);
 /// The time between two lines of progress.
 const PROGRESS: Duration = Duration::from_secs(15);
 
 /// Returns when no deletion is under way, and at once if `limit` is zero.
 ///
 /// # Errors
-/// A deletion is still under way after `limit`; a connection error.
+/// A namespace or CRD is still being deleted after `limit`; a connection error.
 pub async fn until_at_rest(client: &Client, scope: Scope, limit: Duration) -> Result<(), Failure> {
     if limit.is_zero() {
         return Ok(());
@@ -29,7 +31,12 @@ pub async fn until_at_rest(client: &Client, scope: Scope, limit: Duration) -> Re
             return Ok(());
         };
         let is_namespace = scope.layout.name(&key).is_some_and(|name| name.resource == NAMESPACES);
+        let is_container = scope.layout.name(&key).is_some_and(|name| name.is_container());
         let key = escape::name(key);
+        if !is_container && waited >= limit.min(CHURN) {
+            note(format!("warning: objects in this scope keep being deleted, such as {key}; planning all the same"));
+            return Ok(());
+        }
         if waited >= limit {
             return Err(Failure::error(format!(
                 "Kubernetes is still deleting after {limit:?} ({key}): nothing was changed"

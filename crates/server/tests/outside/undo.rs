@@ -421,6 +421,33 @@ async fn a_deletion_under_way_is_waited_for_and_a_run_that_cancels_it_can_be_con
     }
 }
 
+#[tokio::test]
+async fn a_claim_that_was_created_while_a_run_was_interrupted_is_kept() {
+    let server = Server::start();
+    let client = Client::connect(Config::new([server.client[0].address.to_string()])).await.expect("a client");
+    let (namespace, job, set) = ("/registry/namespaces/shop", "/registry/jobs/shop/a", "/registry/statefulsets/shop/a");
+    let claim = "/registry/persistentvolumeclaims/shop/a";
+    let object = |uid: &str, more: &str| format!(r#"{{"metadata":{{"uid":"{uid}"{more}}}}}"#);
+    let owned = r#","ownerReferences":[{"kind":"StatefulSet","name":"a","uid":"s","controller":true}]"#;
+    let marked = r#","deletionTimestamp":"2026-01-01T00:00:00Z""#;
+    for (key, uid, more) in
+        [(namespace, "n", ""), (job, "j", ""), (set, "s", ""), (claim, "old", owned), (namespace, "n", marked)]
+    {
+        client.put(key, object(uid, more)).await.expect("a write");
+    }
+    client.put(job, object("j", r#","labels":{"failed":"1"}"#)).await.expect("a write");
+    client.delete(claim).await.expect("a deletion");
+
+    let mut undo = start_undo(&server, "--namespace shop");
+    wait_for_change(&client, namespace, 9).await;
+    undo.kill().expect("our child");
+    undo.wait().expect("our child");
+    client.put(claim, object("new", owned)).await.expect("a write");
+    let (code, out, errors) = ctl_at(&server, "undo --continue 8 --watch 0s");
+    assert!(code == Some(3) && errors.contains(claim), "{out}{errors}");
+    assert_eq!(client.get(claim).await.expect("a read").kvs[0].value, object("new", owned));
+}
+
 #[test]
 fn without_a_deletion_the_other_names_and_the_last_edit_are_suggested() {
     let server = Server::start();

@@ -301,6 +301,11 @@ fn a_bound_claim_is_removed_only_if_its_disk_is_retained() {
     assert!(steps(&plan(&exact(), &edited, &now("Delete"))).contains(CLAIM));
     let hidden = plan(&exact(), &Keys::new(), &keys(&[(VOLUME, encrypted("")), (CLAIM, encrypted(""))]));
     assert_eq!(warned(&hidden, &Warning::DiskAtRisk), [CLAIM, VOLUME]);
+    let with_set = |uid| keys(&[(VOLUME, encrypted("")), (CLAIM, encrypted("")), ("~statefulsets/a/set", object(uid))]);
+    assert_eq!(
+        warned(&plan(&exact(), &with_set("old"), &with_set("new")), &Warning::DiskAtRisk),
+        ["~statefulsets/a/set"]
+    );
 }
 
 #[test]

@@ -40,11 +40,14 @@ fn bound_claims(layout: &Layout, cluster: &Cluster, candidates: &Candidates) -> 
     }
     let is_displaced = |key: &Bytes| candidates.get(key).is_some_and(|candidate| candidate.displaced.is_some());
     let (mut kept, mut owners, mut is_hidden) = (BTreeSet::new(), Vec::new(), false);
+    // The namespaces with a claim at risk whose owners cannot be read.
+    let mut hiding = BTreeSet::new();
     for (&key, &claim) in &current {
         let Some(name) = layout.name(key).filter(|name| name.resource == CLAIMS) else { continue };
         let volume = volume_of(&name, claim).filter(is_at_risk);
         if volume.is_some() || claim.encrypted && (cluster.forbidden || !volumes.is_empty()) {
             owners.extend(&claim.owners);
+            hiding.extend(name.namespace.filter(|_| claim.encrypted));
             if is_displaced(key) {
                 kept.extend(volume.into_iter().chain([key.clone()]));
                 is_hidden |= claim.encrypted;
@@ -53,6 +56,9 @@ fn bound_claims(layout: &Layout, cluster: &Cluster, candidates: &Candidates) -> 
     }
     // An encrypted claim may be bound to any volume.
     kept.extend(volumes.into_iter().filter(|_| is_hidden).cloned());
+    let may_own = |name: Name| !name.owns_no_claim() && name.namespace.is_some_and(|name| hiding.contains(name));
+    let readable = candidates.iter().filter(|(_, it)| it.displaced.as_ref().is_some_and(|current| !current.encrypted));
+    kept.extend(readable.map(|(key, _)| key).filter(|key| layout.name(key).is_some_and(may_own)).cloned());
     // The garbage collector deletes a claim with its owner.
     let mut by_uid: BTreeMap<_, _> = current.into_iter().map(|(key, object)| (&object.uid, (key, object))).collect();
     while let Some(owner) = owners.pop() {

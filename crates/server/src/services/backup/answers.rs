@@ -83,7 +83,7 @@ impl dolmen_api::Backups for Backups {
             let worker = worker?;
             on_thread(move || {
                 let (site, none) = (worker.own_site()?, Catalog::default());
-                let catalog = match worker.own_timeline(&site) {
+                let catalog = match worker.listed_timeline(&site) {
                     Err(WorkerError::NoBackup) => &none,
                     own => &own?.catalog,
                 };
@@ -143,7 +143,7 @@ fn verify(
         let (base, damaged) = (good.last().map(told), texts(&findings));
         return Ok((BackupVerifyResponse { header: None, base, damaged, objects: objects as i64 }, findings));
     }
-    let own = worker.own_timeline(&site)?;
+    let own = worker.listed_timeline(&site)?;
     let (repository, catalog, id) = (site.repository_of(own), &own.catalog, site.base_id(&request.base)?);
     let mut findings = catalog.findings().to_vec();
     let base = match catalog.base(id) {

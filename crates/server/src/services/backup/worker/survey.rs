@@ -77,6 +77,17 @@ impl RepositoryWorker {
         of_cluster().filter(is_own).max_by_key(|one| one.generation).ok_or(missing)
     }
 
+    /// Like [`Self::own_timeline`], but takes the cluster's newest while the store cannot be compared, which needs a quorum.
+    pub(in crate::services) fn listed_timeline<'s>(&self, site: &'s Site) -> Result<&'s Timeline, WorkerError> {
+        let cluster_id = hex_id(self.node.status().cluster_id);
+        let newest =
+            site.timelines().iter().filter(|one| one.cluster_id == cluster_id).max_by_key(|one| one.generation);
+        match self.own_timeline(site) {
+            Err(WorkerError::NotSurveyed) => newest.ok_or(WorkerError::NotSurveyed),
+            own => own,
+        }
+    }
+
     /// Finds the existing backups. If there are none any more, this is reported once.
     pub(super) fn find_newest(&self) -> Result<(), Error> {
         let begin = Instant::now();
