@@ -1,4 +1,4 @@
-# The number of members, at most 15. Unset, it is 3. After `kubectl scale`, give the new number with the next upgrade.
+# The number of members. Empty: 3 at the installation, and afterwards as many as `kubectl scale` has set.
 replicas:
 
 image:

@@ -29,16 +29,14 @@ labels:
 {{- end }}
 
 {{/*
-Every apply writes this number, and a manifest that drops it resets the StatefulSet to one pod. After `kubectl scale`, Helm 4
-reports a conflict. Helm 3 would silently scale back, so it has to be told the number.
+Every apply writes this number, and a manifest that drops it resets the StatefulSet to one pod. So that an upgrade does not undo
+`kubectl scale`, the default is the present number.
 */}}
 {{- define "dolmen.replicas" -}}
-{{- if not (kindIs "invalid" .Values.replicas) -}}
-{{- int .Values.replicas -}}
-{{- else if and .Release.IsUpgrade (hasPrefix "v3." .Capabilities.HelmVersion.Version) -}}
-{{- fail (printf "an upgrade with Helm 3 would undo `kubectl scale`: add --set replicas=N, with the number that `kubectl -n %s get statefulset %s` shows" .Release.Namespace (include "dolmen.fullname" .)) -}}
+{{- if kindIs "invalid" .Values.replicas -}}
+{{- lookup "apps/v1" "StatefulSet" .Release.Namespace (include "dolmen.fullname" .) | dig "spec" "replicas" 3 | int -}}
 {{- else -}}
-3
+{{- int .Values.replicas -}}
 {{- end -}}
 {{- end }}
 

@@ -35,16 +35,10 @@ pub fn scale(images: &Images) -> Result {
     })
 }
 
-/// Helm 3 is refused by the chart, and Helm 4 by the API server.
 fn upgrade_keeps_the_scale(release: &Release) -> Result {
-    super::expect_refusal(
-        "an upgrade without the number of replicas",
-        release.helm("upgrade", "--reset-values"),
-        "scale",
-    )?;
+    release.helm("upgrade", "--reset-values")?;
     let set = release.namespace.get(&format!("statefulset {NAME}"))?;
-    expect("replicas after the refused upgrade", &set["spec"]["replicas"], &json!(5))?;
-    release.helm("upgrade", "--set replicas=5").map(drop)
+    expect("replicas after an upgrade that names none", &set["spec"]["replicas"], &json!(5))
 }
 
 /// Failure 14: whatever applies the chart keeps the members, the record and the CA.
