@@ -284,7 +284,11 @@ impl Values {
             shown.insert(*name, if value.contains(char::is_whitespace) { format!("{value:?}") } else { value });
         }
         let makes_backups = !self.list("backup-repo").is_empty();
-        for flag in all().filter(|flag| makes_backups || !flag.name.starts_with("backup-")) {
+        let is_pod = !self.text("statefulset").is_empty();
+        let applies = |name: &str| {
+            (makes_backups || !name.starts_with("backup-")) && (is_pod || !name.starts_with("statefulset-"))
+        };
+        for flag in all().filter(|flag| applies(flag.name)) {
             let value = match flag.kind {
                 FlagKind::OwnDuration => golang::format_duration(self.duration(flag.name)),
                 FlagKind::Size => self.bytes(flag.name).to_string(),

@@ -85,8 +85,8 @@ fn sample(threads: &mut [Thread], left_out: &[&str], asleep: bool) -> Result<(),
     for frames in report.data.keys() {
         let last = asked.partition_point(|(when, _)| *when <= frames.sample_timestamp).checked_sub(1);
         let thread = last.and_then(|last| threads.get_mut(asked[last].1));
-        // The sampler's timer may have interrupted another thread in the meantime.
-        if let Some(thread) = thread.filter(|thread| thread.name == frames.thread_name) {
+        // The sampler's timer may have interrupted another thread in the meantime. Only with glibc does it know their names.
+        if let Some(thread) = thread.filter(|thread| !cfg!(target_env = "gnu") || thread.name == frames.thread_name) {
             thread.stack = stack_of(frames).collect();
         }
     }
