@@ -117,6 +117,8 @@ mod tests {
     #[test]
     fn a_join_that_cannot_be_completed_is_given_up() {
         let joining = View { roster: Roster::default(), applied: 0, ..view(1, &[1, 2]) };
+        // The usual record has three pods.
+        let decide = |view: &View, seen: &Observation| decide(view, &Observation { record: None, ..seen.clone() });
         let led_by = |roster| observed(2, [leading(1, roster), electing(2, 0)]);
         assert_eq!(decide(&joining, &led_by(roster(&[1, 2]))), Finding::Electing);
         assert_eq!(decide(&joining, &led_by(roster(&[1]))), Finding::Removed, "after a rescue");
