@@ -82,7 +82,7 @@ pub async fn restore(
 }
 
 /// Downloads what `--restore-from` names, or the state of `token`, for the founding that `config` describes. `None`: the
-/// flag is not set, or it asks for the newest state of a place that has never had a backup.
+/// flag is not set, or it asks for the newest state of one of this member's repositories, which has no backup yet.
 ///
 /// # Errors
 /// The repository cannot be read, or does not contain the state.
@@ -95,7 +95,10 @@ pub async fn prepare(config: &Config, token: Option<Token>) -> Result<Option<Pre
             Ok(site) => site.timelines().is_empty(),
             Err(error) => matches!(error, Error::NoRepository { .. }),
         };
-        if is_unused && token.is_none() && from.request().is_empty() {
+        // Any other place was named for what it holds, perhaps with a typing error.
+        let place = |url: &str| url.split('?').next().unwrap_or_default().trim_end_matches('/').to_owned();
+        let is_own = backup_urls.iter().any(|url| place(url) == place(&from.url));
+        if is_unused && is_own && token.is_none() && from.request().is_empty() {
             tracing::info!(repository = without_keys(&from.url), "there is no backup to restore");
             return Ok(None);
         }

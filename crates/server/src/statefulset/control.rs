@@ -8,7 +8,7 @@ use dolmen_machine::{ConfChangeContext, Member};
 use dolmen_proto::raftpb::ConfChangeType;
 use dolmen_statefulset::leader::{Controller, Step};
 use dolmen_statefulset::leaderless::{self, Finding};
-use dolmen_statefulset::{MAX_PODS, Report, View};
+use dolmen_statefulset::{MAX_PODS, Record, Report, View};
 use dolmen_types::{MemberId, Term, error_chain, hex_id};
 
 use super::exit::Restart;
@@ -95,12 +95,7 @@ impl Control {
         let named = |id| ConfChangeContext::new(Member::new(id, Vec::new()));
         let (done, kind, context) = match step {
             Step::Refuse(other) => return Next::Restart(refuse(other)),
-            Step::WriteRecord(record) => {
-                return match self.pod.api.write_record(&round.map, Some(&record)).await {
-                    Ok(()) => Next::Again,
-                    Err(error) => Next::Wait(messages::api(set, &error)),
-                };
-            }
+            Step::WriteRecord(record) => return self.write_record(round, Some(&record), "there is a leader").await,
             Step::MoveLeader(heir) => {
                 self.services.hand_over(&[heir]).await;
                 return Next::Pause;
@@ -131,6 +126,17 @@ impl Control {
         }
     }
 
+    /// Writes the record. `reason`: why a request for a rescue, if there is one, is not carried out.
+    async fn write_record(&self, round: &Round, record: Option<&Record>, reason: &str) -> Next {
+        if let Err(error) = self.pod.api.write_record(&round.map, record).await {
+            return Next::Wait(messages::api(&self.pod.set, &error));
+        }
+        if round.seen.rescue.is_some() {
+            tracing::warn!(reason, "dropped the request for a rescue; repeat it when the log asks for it");
+        }
+        Next::Again
+    }
+
     async fn without_leader(&self) -> Next {
         let round = match self.observe().await {
             Ok(round) => round,
@@ -146,9 +152,14 @@ impl Control {
             Finding::Removed => Next::Restart(Restart::Removed),
             // Dropped first, so that one request never causes two rescues.
             Finding::Rescue => match self.pod.api.write_record(&round.map, round.seen.record.as_ref()).await {
-                Ok(()) => Next::Restart(Restart::Rescue),
-                Err(error) => Next::Wait(messages::api(set, &error)),
+                Err(error) if error.is_conflict() => Next::Pause,
+                // The request may be gone although the answer was lost. If it is not, this member drops it as the leader.
+                Ok(()) | Err(_) => Next::Restart(Restart::Rescue),
             },
+            // Left in place, it would take effect at some later time, unasked.
+            Finding::Silent(_) if round.seen.rescue == Some(view.id) => {
+                self.write_record(&round, round.seen.record.as_ref(), "not all pods answer").await
+            }
             Finding::QuorumLost { survivor, ordinal } => Next::Wait(messages::quorum_lost(set, survivor, ordinal)),
             Finding::Silent(pods) => Next::Wait(messages::silent(set, &pods, &round)),
             Finding::Electing => Next::Wait(messages::electing(set, &round)),

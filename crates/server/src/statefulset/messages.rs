@@ -195,7 +195,8 @@ pub fn all_lost(set: &StatefulSet, config: &Config, lost: ClusterId) -> Notice {
         if config.restore_from.is_some() { "--restore-from has no backup" } else { "--restore-from is not set" };
     let reason = format!("all volumes of cluster {} are lost, and {backup}", hex_id(lost));
     let remedy = format!(
-        "bring the volumes back, or name a repository with a backup in --restore-from. To start without any data instead: {}",
+        "bring the volumes back, or name a repository with a backup in --restore-from (in the chart: restore). \
+         To start without any data instead: {}",
         patch(set, RECORD, "null")
     );
     (reason, remedy)

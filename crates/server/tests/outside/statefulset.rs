@@ -71,7 +71,10 @@ fn a_lost_volume_is_replaced_under_a_new_ca_and_a_lost_record_is_written_again()
 fn the_survivor_of_a_lost_quorum_waits_for_the_operator() {
     let mut pods = three(Pods::new(3));
     assert_eq!(pods.keys(1), ["first"]);
+    let survivor = pods.voters(3)[1];
     pods.wipe([0, 2]);
+    pods.edit(RECORD, |map| map["data"]["rescue"] = format!("{survivor:x}").into());
+    pods.until_it_says(1, "dropped the request for a rescue");
     pods.start([0, 2]);
     pods.refuses(0, "the pods with data have no leader of this cluster: db-1");
     pods.refuses(1, "db-1 has the newest data");
@@ -134,6 +137,15 @@ fn all_volumes_are_restored_from_the_repository_once_it_can_be_read() {
         pods.voters(3);
     }
     assert_eq!(pods.keys(2), ["first", "second", "third"]);
+}
+
+#[test]
+fn a_mistyped_repository_does_not_count_as_one_without_backups() {
+    let mut pods = Pods::new(1);
+    let [own, mistyped] = ["db", "bd"].map(|name| pods.scratch.path().join(name).display().to_string());
+    pods.flags = vec![format!("--backup-repo={own}"), format!("--restore-from={mistyped}")];
+    pods.start([0]);
+    pods.refuses(0, &format!("there is no backup repository at {mistyped}"));
 }
 
 #[test]
