@@ -16,6 +16,9 @@ use crate::{Audit, Catalog, Error, Finding, Identities, Progress, Pruning, Repos
 
 const CHOICES: &str = "choice";
 
+/// A repository, and which of its generations are meant; `None`: all.
+type Audited<'s> = (&'s Repository, Option<BTreeSet<u64>>);
+
 /// The repositories at a URL, and their timelines when it was opened. Calls block, as those of [`Repository`] do.
 pub struct Site {
     url: String,
@@ -241,7 +244,7 @@ impl Site {
     }
 
     /// The repositories that an audit reads, each with the generations of the selected timeline and its ancestors.
-    fn audited(&self) -> Result<Vec<(&Repository, Option<BTreeSet<u64>>)>, Error> {
+    fn audited(&self) -> Result<Vec<Audited<'_>>, Error> {
         let selected = self.selected.as_deref().map(|id| self.timeline(id)).transpose()?;
         let generations = |at: usize| {
             let lineage = selected?.lineage(&self.timelines);
