@@ -27,7 +27,7 @@ pub fn write(binary: &Path, out: &Path) -> Result<Vec<String>> {
     let texts = texts(binary)?;
     put(&tree, "dolmen", Content::Program(binary))?;
     for (folder, file, text) in &texts {
-        put(&tree, &format!("{folder}/{file}"), Content::Text(text))?;
+        put(&tree, format!("{folder}/{file}"), Content::Text(text))?;
     }
     let root = run::root();
     let manual = ["docs", "deploy"].map(|folder| crate::tidy::files(&root.join(folder)));
@@ -49,7 +49,7 @@ pub fn write(binary: &Path, out: &Path) -> Result<Vec<String>> {
             _ => "usr/share/fish/vendor_completions.d",
         };
         let file = file.strip_suffix(".bash").unwrap_or(file);
-        put(&data, &format!("{at}/{file}"), Content::Text(text))?;
+        put(&data, format!("{at}/{file}"), Content::Text(text))?;
     }
     put(&data, "usr/lib/systemd/system/dolmen.service", Content::Copy(&root.join(UNIT)))?;
     put(&data, "usr/lib/sysusers.d/dolmen.conf", Content::Copy(&root.join(USER)))?;

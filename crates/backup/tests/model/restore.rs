@@ -60,10 +60,12 @@ type Source = (String, Point, Token);
 
 /// The revision and state that a machine has found in each database file. Equal files need not be loaded again.
 #[derive(Default)]
-pub struct Loaded(RefCell<BTreeMap<Rc<[u8]>, (i64, State)>>);
+pub struct Loaded(RefCell<BTreeMap<Rc<[u8]>, Content>>);
+
+type Content = (i64, State);
 
 impl Loaded {
-    fn content(&self, file: &Written) -> (i64, State) {
+    fn content(&self, file: &Written) -> Content {
         let load = || {
             let machine =
                 cluster::load(Some(&Database { disk: Arc::new(RealDisk), path: file.options.snapshot.clone() }));
