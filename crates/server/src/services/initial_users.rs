@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dolmen_auth::{ROOT, hash_password};
+use dolmen_client::prefix_end;
 use dolmen_proto::authpb::{Permission, permission};
 use dolmen_proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest,
@@ -66,14 +67,6 @@ async fn attempt(services: &Services, users: &[User], bcrypt_cost: u32) -> Resul
 
 /// The permission for all keys with a prefix, as `etcdctl role grant-permission --prefix` grants it.
 fn read_and_write(prefix: &str) -> Permission {
-    let mut end = prefix.as_bytes().to_vec();
-    let (key, range_end) = match end.last_mut() {
-        // No byte of UTF-8 is 255.
-        Some(last) => {
-            *last += 1;
-            (Bytes::copy_from_slice(prefix.as_bytes()), end.into())
-        }
-        None => (Bytes::from_static(b"\0"), Bytes::from_static(b"\0")),
-    };
-    Permission { perm_type: permission::Type::Readwrite as i32, key, range_end }
+    let key = Bytes::copy_from_slice(if prefix.is_empty() { b"\0" } else { prefix.as_bytes() });
+    Permission { perm_type: permission::Type::Readwrite as i32, key, range_end: prefix_end(prefix.as_bytes()).into() }
 }

@@ -10,7 +10,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use dolmen_backup::{Error, Recovery, Site, Token, Wanted, without_keys};
+use dolmen_backup::{Error, Recovery, Site, Token, Wanted, place, without_keys};
 use dolmen_cli::moment;
 use dolmen_datadir::RestoreOptions;
 use dolmen_env::Disk;
@@ -96,8 +96,8 @@ pub async fn prepare(config: &Config, token: Option<Token>) -> Result<Option<Pre
             Err(error) => matches!(error, Error::NoRepository { .. }),
         };
         // Any other place was named for what it holds, perhaps with a typing error.
-        let place = |url: &str| url.split('?').next().unwrap_or_default().trim_end_matches('/').to_owned();
-        let is_own = backup_urls.iter().any(|url| place(url) == place(&from.url));
+        let source = place(&from.url).trim_end_matches('/');
+        let is_own = backup_urls.iter().any(|url| place(url).trim_end_matches('/') == source);
         if is_unused && is_own && token.is_none() && from.request().is_empty() {
             tracing::info!(repository = without_keys(&from.url), "there is no backup to restore");
             return Ok(None);
