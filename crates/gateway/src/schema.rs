@@ -40,6 +40,8 @@ pub(crate) struct Field {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Kind {
     Bool,
+    /// In responses only.
+    Double,
     Int64,
     Uint32,
     Uint64,
@@ -72,6 +74,7 @@ impl Kind {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Kind::Bool => "bool",
+            Kind::Double => "double",
             Kind::Int64 => "int64",
             Kind::Uint32 => "uint32",
             Kind::Uint64 => "uint64",

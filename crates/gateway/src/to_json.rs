@@ -107,6 +107,11 @@ enum Value<'a> {
 
 impl<'a> Value<'a> {
     fn read(wire: WireType, encoded: &mut &'a [u8]) -> Result<Self, Malformed> {
+        if wire == WireType::SixtyFourBit {
+            let (bits, rest) = encoded.split_first_chunk().ok_or(Malformed)?;
+            *encoded = rest;
+            return Ok(Self::Number(u64::from_le_bytes(*bits)));
+        }
         let number = decode_varint(encoded).map_err(|_| Malformed)?;
         match wire {
             WireType::Varint => Ok(Self::Number(number)),
@@ -116,7 +121,7 @@ impl<'a> Value<'a> {
                 *encoded = rest;
                 Ok(Self::Bytes(value))
             }
-            // etcd's messages use no others.
+            // The messages use no others.
             _ => Err(Malformed),
         }
     }
@@ -155,6 +160,12 @@ fn put_value(field: &Field, value: Value<'_>, json: &mut String, depth: usize) -
 fn put_number(kind: Kind, number: u64, json: &mut String) {
     match kind {
         Kind::Bool => put(json, format_args!("{}", number != 0)),
+        Kind::Double => match f64::from_bits(number) {
+            finite if finite.is_finite() => put(json, format_args!("{finite}")),
+            f64::INFINITY => json.push_str("\"Infinity\""),
+            f64::NEG_INFINITY => json.push_str("\"-Infinity\""),
+            _ => json.push_str("\"NaN\""),
+        },
         Kind::Uint32 => put(json, format_args!("{}", number as u32)),
         Kind::Int64 => put(json, format_args!("\"{}\"", number as i64)),
         Kind::Enum(schema) => match schema.values.iter().find(|(_, known)| *known == number as i32) {
@@ -189,6 +200,16 @@ mod tests {
     }
 
     const HEADER: &str = r#""header":{"cluster_id":"18446744073709551615","member_id":"7","revision":"3"}"#;
+
+    #[test]
+    fn a_double_is_a_number_if_json_has_it() {
+        use dolmen_proto::dolmen::v1::DescribeResponse;
+        for (cpu_throttled, text) in [(0.25, "0.25"), (f64::NAN, r#""NaN""#), (f64::INFINITY, r#""Infinity""#)] {
+            let written =
+                json("/dolmen.v1.Inspect/Describe", &DescribeResponse { cpu_throttled, ..Default::default() });
+            assert_eq!(written, format!(r#"{{"cpu_throttled":{text}}}"#));
+        }
+    }
 
     #[test]
     fn answers_read_as_etcds() {

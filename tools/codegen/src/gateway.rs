@@ -17,7 +17,7 @@ struct Found {
 /// The text of the generated module.
 ///
 /// # Errors
-/// A kind of field that the gateway's schema has no word for: floats, fixed integers, maps.
+/// A kind of field that the gateway's schema has no word for: 32-bit floats, lists of doubles, fixed integers, maps.
 pub fn tables(pool: &DescriptorPool) -> Result<String, String> {
     let mut found = Found::default();
     let mut text = String::from(
@@ -69,6 +69,7 @@ impl Found {
 fn row(field: &FieldDescriptor) -> Result<String, String> {
     let kind = match field.kind() {
         Kind::Bool => "Kind::Bool".to_owned(),
+        Kind::Double if !field.is_list() => "Kind::Double".to_owned(),
         Kind::Int64 => "Kind::Int64".to_owned(),
         Kind::Uint32 => "Kind::Uint32".to_owned(),
         Kind::Uint64 => "Kind::Uint64".to_owned(),
