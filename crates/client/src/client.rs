@@ -174,6 +174,17 @@ calls! {
     space_usage(request: history::UsageRequest) -> history::UsageResponse
         = "/dolmen.v1.Space/Usage", Repeatable, request;
 
+    /// The keys and folders directly under a prefix. Only in Dolmen, like the next three.
+    inspect_children(request: v1::ChildrenRequest) -> v1::ChildrenResponse
+        = "/dolmen.v1.Inspect/Children", Repeatable, request;
+    /// How often the children of a prefix changed, by interval of time.
+    inspect_activity(request: v1::ActivityRequest) -> v1::ActivityResponse
+        = "/dolmen.v1.Inspect/Activity", Repeatable, request;
+    /// Recent metrics and events of one member: use [`Client::at`].
+    inspect_recent(request: v1::RecentRequest) -> v1::RecentResponse = "/dolmen.v1.Inspect/Recent", Repeatable, request;
+    /// Settings and machine of one member: use [`Client::at`].
+    inspect_describe() -> v1::DescribeResponse = "/dolmen.v1.Inspect/Describe", Repeatable, v1::DescribeRequest {};
+
     /// Exports spans to an OpenTelemetry collector, which is not an etcd server but also speaks gRPC.
     export_spans(request: otlp::ExportTraceServiceRequest) -> otlp::ExportTraceServiceResponse
         = "/opentelemetry.proto.collector.trace.v1.TraceService/Export", Once, request;
@@ -274,6 +285,14 @@ impl Client {
         request: history::ChangesRequest,
     ) -> Result<Streaming<history::ChangesResponse>, Error> {
         self.core.server_stream("/dolmen.v1.History/Changes", &request).await
+    }
+
+    /// Searches the names or values of the keys under a prefix. Dropping the stream cancels it. Only in Dolmen.
+    ///
+    /// # Errors
+    /// Those that occur before the first message; later ones come from [`Streaming::next`].
+    pub async fn inspect_search(&self, request: v1::SearchRequest) -> Result<Streaming<v1::SearchResponse>, Error> {
+        self.core.server_stream("/dolmen.v1.Inspect/Search", &request).await
     }
 
     /// Returns a snapshot of one member's store, in chunks: use [`Client::at`]. The last 32 bytes are the SHA-256 of

@@ -249,6 +249,23 @@ pub static METHODS: &[Method] = &[
         gives: &DOLMEN_V1_BACKUP_DRILL_RESPONSE,
     },
     Method {
+        path: "/dolmen.v1.Inspect/Children",
+        takes: &DOLMEN_V1_CHILDREN_REQUEST,
+        gives: &DOLMEN_V1_CHILDREN_RESPONSE,
+    },
+    Method { path: "/dolmen.v1.Inspect/Search", takes: &DOLMEN_V1_SEARCH_REQUEST, gives: &DOLMEN_V1_SEARCH_RESPONSE },
+    Method {
+        path: "/dolmen.v1.Inspect/Activity",
+        takes: &DOLMEN_V1_ACTIVITY_REQUEST,
+        gives: &DOLMEN_V1_ACTIVITY_RESPONSE,
+    },
+    Method { path: "/dolmen.v1.Inspect/Recent", takes: &DOLMEN_V1_RECENT_REQUEST, gives: &DOLMEN_V1_RECENT_RESPONSE },
+    Method {
+        path: "/dolmen.v1.Inspect/Describe",
+        takes: &DOLMEN_V1_DESCRIBE_REQUEST,
+        gives: &DOLMEN_V1_DESCRIBE_RESPONSE,
+    },
+    Method {
         path: "/v3electionpb.Election/Campaign",
         takes: &V3ELECTIONPB_CAMPAIGN_REQUEST,
         gives: &V3ELECTIONPB_CAMPAIGN_RESPONSE,
@@ -301,6 +318,78 @@ static AUTHPB_USER_ADD_OPTIONS: Message = Message {
         list: false,
         one_of: None,
     }],
+};
+
+static DOLMEN_V1_ACTIVITY_INTERVAL: Message = Message {
+    fields: &[
+        Field { number: 1, name: "from", json_name: "from", kind: Kind::Int64, list: false, one_of: None },
+        Field { number: 2, name: "to", json_name: "to", kind: Kind::Int64, list: false, one_of: None },
+        Field {
+            number: 3,
+            name: "first_revision",
+            json_name: "firstRevision",
+            kind: Kind::Int64,
+            list: false,
+            one_of: None,
+        },
+        Field {
+            number: 4,
+            name: "last_revision",
+            json_name: "lastRevision",
+            kind: Kind::Int64,
+            list: false,
+            one_of: None,
+        },
+    ],
+};
+
+static DOLMEN_V1_ACTIVITY_REQUEST: Message = Message {
+    fields: &[
+        Field { number: 1, name: "prefix", json_name: "prefix", kind: Kind::Bytes, list: false, one_of: None },
+        Field { number: 2, name: "delimiter", json_name: "delimiter", kind: Kind::Bytes, list: false, one_of: None },
+        Field { number: 3, name: "from", json_name: "from", kind: Kind::Int64, list: false, one_of: None },
+        Field { number: 4, name: "to", json_name: "to", kind: Kind::Int64, list: false, one_of: None },
+        Field { number: 5, name: "intervals", json_name: "intervals", kind: Kind::Int64, list: false, one_of: None },
+    ],
+};
+
+static DOLMEN_V1_ACTIVITY_RESPONSE: Message = Message {
+    fields: &[
+        Field {
+            number: 1,
+            name: "header",
+            json_name: "header",
+            kind: Kind::Message(&ETCDSERVERPB_RESPONSE_HEADER),
+            list: false,
+            one_of: None,
+        },
+        Field {
+            number: 2,
+            name: "intervals",
+            json_name: "intervals",
+            kind: Kind::Message(&DOLMEN_V1_ACTIVITY_INTERVAL),
+            list: true,
+            one_of: None,
+        },
+        Field {
+            number: 3,
+            name: "rows",
+            json_name: "rows",
+            kind: Kind::Message(&DOLMEN_V1_ACTIVITY_ROW),
+            list: true,
+            one_of: None,
+        },
+        Field { number: 4, name: "truncated", json_name: "truncated", kind: Kind::Bool, list: false, one_of: None },
+    ],
+};
+
+static DOLMEN_V1_ACTIVITY_ROW: Message = Message {
+    fields: &[
+        Field { number: 1, name: "key", json_name: "key", kind: Kind::Bytes, list: false, one_of: None },
+        Field { number: 2, name: "folder", json_name: "folder", kind: Kind::Bool, list: false, one_of: None },
+        Field { number: 3, name: "puts", json_name: "puts", kind: Kind::Int64, list: true, one_of: None },
+        Field { number: 4, name: "deletions", json_name: "deletions", kind: Kind::Int64, list: true, one_of: None },
+    ],
 };
 
 static DOLMEN_V1_ANNOUNCE_REQUEST: Message = Message {
@@ -434,6 +523,14 @@ static DOLMEN_V1_BACKUP_LIST_RESPONSE: Message = Message {
             list: true,
             one_of: None,
         },
+        Field {
+            number: 5,
+            name: "timelines",
+            json_name: "timelines",
+            kind: Kind::Message(&DOLMEN_V1_BACKUP_TIMELINE),
+            list: true,
+            one_of: None,
+        },
     ],
 };
 
@@ -546,6 +643,34 @@ static DOLMEN_V1_BACKUP_STATUS_RESPONSE: Message = Message {
     ],
 };
 
+static DOLMEN_V1_BACKUP_TIMELINE: Message = Message {
+    fields: &[
+        Field { number: 1, name: "id", json_name: "id", kind: Kind::String, list: false, one_of: None },
+        Field { number: 2, name: "state", json_name: "state", kind: Kind::String, list: false, one_of: None },
+        Field { number: 3, name: "origin", json_name: "origin", kind: Kind::String, list: false, one_of: None },
+        Field { number: 4, name: "parent", json_name: "parent", kind: Kind::String, list: false, one_of: None },
+        Field {
+            number: 5,
+            name: "fork_revision",
+            json_name: "forkRevision",
+            kind: Kind::Int64,
+            list: false,
+            one_of: None,
+        },
+        Field { number: 6, name: "began", json_name: "began", kind: Kind::Int64, list: false, one_of: None },
+        Field { number: 7, name: "last_write", json_name: "lastWrite", kind: Kind::Int64, list: false, one_of: None },
+        Field {
+            number: 8,
+            name: "last_revision",
+            json_name: "lastRevision",
+            kind: Kind::Int64,
+            list: false,
+            one_of: None,
+        },
+        Field { number: 9, name: "own", json_name: "own", kind: Kind::Bool, list: false, one_of: None },
+    ],
+};
+
 static DOLMEN_V1_BACKUP_VERIFY_REQUEST: Message = Message {
     fields: &[
         Field { number: 1, name: "repository", json_name: "repository", kind: Kind::String, list: false, one_of: None },
@@ -574,6 +699,21 @@ static DOLMEN_V1_BACKUP_VERIFY_RESPONSE: Message = Message {
         },
         Field { number: 3, name: "damaged", json_name: "damaged", kind: Kind::String, list: true, one_of: None },
         Field { number: 4, name: "objects", json_name: "objects", kind: Kind::Int64, list: false, one_of: None },
+    ],
+};
+
+static DOLMEN_V1_CALLER: Message = Message {
+    fields: &[
+        Field { number: 1, name: "address", json_name: "address", kind: Kind::String, list: false, one_of: None },
+        Field { number: 2, name: "requests", json_name: "requests", kind: Kind::Double, list: false, one_of: None },
+        Field {
+            number: 3,
+            name: "connections",
+            json_name: "connections",
+            kind: Kind::Int64,
+            list: false,
+            one_of: None,
+        },
     ],
 };
 
@@ -638,6 +778,58 @@ static DOLMEN_V1_CHANGES_RESPONSE: Message = Message {
     ],
 };
 
+static DOLMEN_V1_CHILD: Message = Message {
+    fields: &[
+        Field { number: 1, name: "key", json_name: "key", kind: Kind::Bytes, list: false, one_of: None },
+        Field { number: 2, name: "folder", json_name: "folder", kind: Kind::Bool, list: false, one_of: None },
+        Field { number: 3, name: "keys", json_name: "keys", kind: Kind::Int64, list: false, one_of: None },
+        Field { number: 4, name: "more_keys", json_name: "moreKeys", kind: Kind::Bool, list: false, one_of: None },
+        Field {
+            number: 5,
+            name: "mod_revision",
+            json_name: "modRevision",
+            kind: Kind::Int64,
+            list: false,
+            one_of: None,
+        },
+        Field { number: 6, name: "version", json_name: "version", kind: Kind::Int64, list: false, one_of: None },
+        Field { number: 7, name: "lease", json_name: "lease", kind: Kind::Int64, list: false, one_of: None },
+        Field { number: 8, name: "value_size", json_name: "valueSize", kind: Kind::Int64, list: false, one_of: None },
+    ],
+};
+
+static DOLMEN_V1_CHILDREN_REQUEST: Message = Message {
+    fields: &[
+        Field { number: 1, name: "prefix", json_name: "prefix", kind: Kind::Bytes, list: false, one_of: None },
+        Field { number: 2, name: "delimiter", json_name: "delimiter", kind: Kind::Bytes, list: false, one_of: None },
+        Field { number: 3, name: "from", json_name: "from", kind: Kind::Bytes, list: false, one_of: None },
+        Field { number: 4, name: "limit", json_name: "limit", kind: Kind::Int64, list: false, one_of: None },
+        Field { number: 5, name: "revision", json_name: "revision", kind: Kind::Int64, list: false, one_of: None },
+    ],
+};
+
+static DOLMEN_V1_CHILDREN_RESPONSE: Message = Message {
+    fields: &[
+        Field {
+            number: 1,
+            name: "header",
+            json_name: "header",
+            kind: Kind::Message(&ETCDSERVERPB_RESPONSE_HEADER),
+            list: false,
+            one_of: None,
+        },
+        Field {
+            number: 2,
+            name: "children",
+            json_name: "children",
+            kind: Kind::Message(&DOLMEN_V1_CHILD),
+            list: true,
+            one_of: None,
+        },
+        Field { number: 3, name: "next", json_name: "next", kind: Kind::Bytes, list: false, one_of: None },
+    ],
+};
+
 static DOLMEN_V1_COVERAGE_REQUEST: Message = Message { fields: &[] };
 
 static DOLMEN_V1_COVERAGE_RESPONSE: Message = Message {
@@ -685,6 +877,83 @@ static DOLMEN_V1_COVERAGE_RESPONSE: Message = Message {
     ],
 };
 
+static DOLMEN_V1_DESCRIBE_REQUEST: Message = Message { fields: &[] };
+
+static DOLMEN_V1_DESCRIBE_RESPONSE: Message = Message {
+    fields: &[
+        Field {
+            number: 1,
+            name: "header",
+            json_name: "header",
+            kind: Kind::Message(&ETCDSERVERPB_RESPONSE_HEADER),
+            list: false,
+            one_of: None,
+        },
+        Field { number: 2, name: "version", json_name: "version", kind: Kind::String, list: false, one_of: None },
+        Field { number: 3, name: "time", json_name: "time", kind: Kind::Int64, list: false, one_of: None },
+        Field { number: 4, name: "started", json_name: "started", kind: Kind::Int64, list: false, one_of: None },
+        Field {
+            number: 5,
+            name: "settings",
+            json_name: "settings",
+            kind: Kind::Message(&DOLMEN_V1_SETTING),
+            list: true,
+            one_of: None,
+        },
+        Field {
+            number: 6,
+            name: "file_system",
+            json_name: "fileSystem",
+            kind: Kind::String,
+            list: false,
+            one_of: None,
+        },
+        Field { number: 7, name: "disk_bytes", json_name: "diskBytes", kind: Kind::Int64, list: false, one_of: None },
+        Field {
+            number: 8,
+            name: "disk_free_bytes",
+            json_name: "diskFreeBytes",
+            kind: Kind::Int64,
+            list: false,
+            one_of: None,
+        },
+        Field {
+            number: 9,
+            name: "memory_limit_bytes",
+            json_name: "memoryLimitBytes",
+            kind: Kind::Int64,
+            list: false,
+            one_of: None,
+        },
+        Field {
+            number: 10,
+            name: "cpu_throttled",
+            json_name: "cpuThrottled",
+            kind: Kind::Double,
+            list: false,
+            one_of: None,
+        },
+        Field {
+            number: 11,
+            name: "certificates",
+            json_name: "certificates",
+            kind: Kind::Message(&DOLMEN_V1_LOADED_CERTIFICATE),
+            list: true,
+            one_of: None,
+        },
+    ],
+};
+
+static DOLMEN_V1_EVENT: Message = Message {
+    fields: &[
+        Field { number: 1, name: "time", json_name: "time", kind: Kind::Int64, list: false, one_of: None },
+        Field { number: 2, name: "kind", json_name: "kind", kind: Kind::String, list: false, one_of: None },
+        Field { number: 3, name: "text", json_name: "text", kind: Kind::String, list: false, one_of: None },
+        Field { number: 4, name: "revision", json_name: "revision", kind: Kind::Int64, list: false, one_of: None },
+        Field { number: 5, name: "prefix", json_name: "prefix", kind: Kind::Bytes, list: false, one_of: None },
+    ],
+};
+
 static DOLMEN_V1_KEY_GROUP: Message = Message {
     fields: &[
         Field { number: 1, name: "name", json_name: "name", kind: Kind::String, list: false, one_of: None },
@@ -695,10 +964,27 @@ static DOLMEN_V1_KEY_GROUP: Message = Message {
     ],
 };
 
+static DOLMEN_V1_LOADED_CERTIFICATE: Message = Message {
+    fields: &[
+        Field { number: 1, name: "flag", json_name: "flag", kind: Kind::String, list: false, one_of: None },
+        Field { number: 2, name: "subject", json_name: "subject", kind: Kind::String, list: false, one_of: None },
+        Field { number: 3, name: "not_after", json_name: "notAfter", kind: Kind::Int64, list: false, one_of: None },
+    ],
+};
+
 static DOLMEN_V1_MOMENT: Message = Message {
     fields: &[
         Field { number: 1, name: "revision", json_name: "revision", kind: Kind::Int64, list: false, one_of: None },
         Field { number: 2, name: "time", json_name: "time", kind: Kind::Int64, list: false, one_of: None },
+    ],
+};
+
+static DOLMEN_V1_PEER_LINK: Message = Message {
+    fields: &[
+        Field { number: 1, name: "id", json_name: "id", kind: Kind::Uint64, list: false, one_of: None },
+        Field { number: 2, name: "sending", json_name: "sending", kind: Kind::Bool, list: false, one_of: None },
+        Field { number: 3, name: "receiving", json_name: "receiving", kind: Kind::Bool, list: false, one_of: None },
+        Field { number: 4, name: "round_trip", json_name: "roundTrip", kind: Kind::Double, list: false, one_of: None },
     ],
 };
 
@@ -773,10 +1059,156 @@ static DOLMEN_V1_RANGE_AT_RESPONSE: Message = Message {
     ],
 };
 
+static DOLMEN_V1_RECENT_REQUEST: Message = Message {
+    fields: &[Field { number: 1, name: "since", json_name: "since", kind: Kind::Int64, list: false, one_of: None }],
+};
+
+static DOLMEN_V1_RECENT_RESPONSE: Message = Message {
+    fields: &[
+        Field {
+            number: 1,
+            name: "header",
+            json_name: "header",
+            kind: Kind::Message(&ETCDSERVERPB_RESPONSE_HEADER),
+            list: false,
+            one_of: None,
+        },
+        Field {
+            number: 2,
+            name: "samples",
+            json_name: "samples",
+            kind: Kind::Message(&DOLMEN_V1_SAMPLE),
+            list: true,
+            one_of: None,
+        },
+        Field {
+            number: 3,
+            name: "events",
+            json_name: "events",
+            kind: Kind::Message(&DOLMEN_V1_EVENT),
+            list: true,
+            one_of: None,
+        },
+        Field {
+            number: 4,
+            name: "peers",
+            json_name: "peers",
+            kind: Kind::Message(&DOLMEN_V1_PEER_LINK),
+            list: true,
+            one_of: None,
+        },
+        Field {
+            number: 5,
+            name: "callers",
+            json_name: "callers",
+            kind: Kind::Message(&DOLMEN_V1_CALLER),
+            list: true,
+            one_of: None,
+        },
+        Field {
+            number: 6,
+            name: "slow_requests",
+            json_name: "slowRequests",
+            kind: Kind::Message(&DOLMEN_V1_SLOW_REQUEST),
+            list: true,
+            one_of: None,
+        },
+    ],
+};
+
+static DOLMEN_V1_SAMPLE: Message = Message {
+    fields: &[
+        Field { number: 1, name: "time", json_name: "time", kind: Kind::Int64, list: false, one_of: None },
+        Field { number: 2, name: "reads", json_name: "reads", kind: Kind::Double, list: false, one_of: None },
+        Field { number: 3, name: "writes", json_name: "writes", kind: Kind::Double, list: false, one_of: None },
+        Field { number: 4, name: "failures", json_name: "failures", kind: Kind::Double, list: false, one_of: None },
+        Field { number: 5, name: "read_p99", json_name: "readP99", kind: Kind::Double, list: false, one_of: None },
+        Field { number: 6, name: "write_p99", json_name: "writeP99", kind: Kind::Double, list: false, one_of: None },
+        Field { number: 7, name: "fsync_p99", json_name: "fsyncP99", kind: Kind::Double, list: false, one_of: None },
+        Field { number: 8, name: "live_bytes", json_name: "liveBytes", kind: Kind::Int64, list: false, one_of: None },
+        Field { number: 9, name: "keys", json_name: "keys", kind: Kind::Int64, list: false, one_of: None },
+        Field { number: 10, name: "watchers", json_name: "watchers", kind: Kind::Int64, list: false, one_of: None },
+        Field { number: 11, name: "revision", json_name: "revision", kind: Kind::Int64, list: false, one_of: None },
+        Field {
+            number: 12,
+            name: "resident_bytes",
+            json_name: "residentBytes",
+            kind: Kind::Int64,
+            list: false,
+            one_of: None,
+        },
+        Field { number: 13, name: "cpu", json_name: "cpu", kind: Kind::Double, list: false, one_of: None },
+    ],
+};
+
 static DOLMEN_V1_SCRUB: Message = Message {
     fields: &[
         Field { number: 1, name: "percent", json_name: "percent", kind: Kind::Int64, list: false, one_of: None },
         Field { number: 2, name: "finished", json_name: "finished", kind: Kind::Int64, list: false, one_of: None },
+    ],
+};
+
+static DOLMEN_V1_SEARCH_MATCH: Message = Message {
+    fields: &[
+        Field {
+            number: 1,
+            name: "key",
+            json_name: "key",
+            kind: Kind::Message(&DOLMEN_V1_CHILD),
+            list: false,
+            one_of: None,
+        },
+        Field { number: 2, name: "in_value", json_name: "inValue", kind: Kind::Bool, list: false, one_of: None },
+    ],
+};
+
+static DOLMEN_V1_SEARCH_REQUEST: Message = Message {
+    fields: &[
+        Field { number: 1, name: "prefix", json_name: "prefix", kind: Kind::Bytes, list: false, one_of: None },
+        Field { number: 2, name: "text", json_name: "text", kind: Kind::Bytes, list: false, one_of: None },
+        Field { number: 3, name: "values", json_name: "values", kind: Kind::Bool, list: false, one_of: None },
+        Field { number: 4, name: "from", json_name: "from", kind: Kind::Bytes, list: false, one_of: None },
+        Field { number: 5, name: "limit", json_name: "limit", kind: Kind::Int64, list: false, one_of: None },
+        Field { number: 6, name: "revision", json_name: "revision", kind: Kind::Int64, list: false, one_of: None },
+    ],
+};
+
+static DOLMEN_V1_SEARCH_RESPONSE: Message = Message {
+    fields: &[
+        Field {
+            number: 1,
+            name: "header",
+            json_name: "header",
+            kind: Kind::Message(&ETCDSERVERPB_RESPONSE_HEADER),
+            list: false,
+            one_of: None,
+        },
+        Field {
+            number: 2,
+            name: "matches",
+            json_name: "matches",
+            kind: Kind::Message(&DOLMEN_V1_SEARCH_MATCH),
+            list: true,
+            one_of: None,
+        },
+        Field { number: 3, name: "examined", json_name: "examined", kind: Kind::Int64, list: false, one_of: None },
+        Field { number: 4, name: "next", json_name: "next", kind: Kind::Bytes, list: false, one_of: None },
+    ],
+};
+
+static DOLMEN_V1_SETTING: Message = Message {
+    fields: &[
+        Field { number: 1, name: "name", json_name: "name", kind: Kind::String, list: false, one_of: None },
+        Field { number: 2, name: "value", json_name: "value", kind: Kind::String, list: false, one_of: None },
+    ],
+};
+
+static DOLMEN_V1_SLOW_REQUEST: Message = Message {
+    fields: &[
+        Field { number: 1, name: "time", json_name: "time", kind: Kind::Int64, list: false, one_of: None },
+        Field { number: 2, name: "method", json_name: "method", kind: Kind::String, list: false, one_of: None },
+        Field { number: 3, name: "duration", json_name: "duration", kind: Kind::Double, list: false, one_of: None },
+        Field { number: 4, name: "detail", json_name: "detail", kind: Kind::String, list: false, one_of: None },
     ],
 };
 

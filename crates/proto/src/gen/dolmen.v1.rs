@@ -403,6 +403,33 @@ pub struct BackupListResponse {
     /// What can be restored, in ascending order.
     #[prost(message, repeated, tag = "4")]
     pub runs: ::prost::alloc::vec::Vec<BackupRun>,
+    /// Of all clusters in the repository; only this cluster's if another one's cannot be read.
+    #[prost(message, repeated, tag = "5")]
+    pub timelines: ::prost::alloc::vec::Vec<BackupTimeline>,
+}
+/// A history that began with a founding, a restore or a rescue. The words are those of `backup timeline list`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupTimeline {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub state: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub origin: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub parent: ::prost::alloc::string::String,
+    #[prost(int64, tag = "5")]
+    pub fork_revision: i64,
+    /// In milliseconds since 1970.
+    #[prost(int64, tag = "6")]
+    pub began: i64,
+    #[prost(int64, tag = "7")]
+    pub last_write: i64,
+    #[prost(int64, tag = "8")]
+    pub last_revision: i64,
+    /// The cluster of the member that is asked writes it.
+    #[prost(bool, tag = "9")]
+    pub own: bool,
 }
 /// Revisions that can be restored, each of them.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -477,4 +504,315 @@ pub struct BackupDrillResponse {
     pub header: ::core::option::Option<super::super::etcdserverpb::ResponseHeader>,
     #[prost(message, optional, tag = "2")]
     pub drill: ::core::option::Option<BackupDrill>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChildrenRequest {
+    /// Empty: all keys.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: ::prost::bytes::Bytes,
+    /// A folder ends at the first occurrence of this after the prefix; empty: "/".
+    #[prost(bytes = "bytes", tag = "2")]
+    pub delimiter: ::prost::bytes::Bytes,
+    /// The `next` of the previous page.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub from: ::prost::bytes::Bytes,
+    /// 0: 200. At most 1000.
+    #[prost(int64, tag = "4")]
+    pub limit: i64,
+    /// 0: the member's current revision.
+    #[prost(int64, tag = "5")]
+    pub revision: i64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChildrenResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::super::etcdserverpb::ResponseHeader>,
+    #[prost(message, repeated, tag = "2")]
+    pub children: ::prost::alloc::vec::Vec<Child>,
+    /// Where the next page begins; empty: this is the last. A page can be short, or empty, and still have a next one.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub next: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Child {
+    /// The whole key, or the folder's prefix including its delimiter. A key that ends with the delimiter is inside its folder.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "2")]
+    pub folder: bool,
+    /// Of a folder: the keys in it. Counting stops early in large folders, and sets `more_keys`.
+    #[prost(int64, tag = "3")]
+    pub keys: i64,
+    #[prost(bool, tag = "4")]
+    pub more_keys: bool,
+    /// Of a key.
+    #[prost(int64, tag = "5")]
+    pub mod_revision: i64,
+    #[prost(int64, tag = "6")]
+    pub version: i64,
+    #[prost(int64, tag = "7")]
+    pub lease: i64,
+    #[prost(int64, tag = "8")]
+    pub value_size: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SearchRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: ::prost::bytes::Bytes,
+    /// Matched as bytes; ASCII letters match in either case.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub text: ::prost::bytes::Bytes,
+    /// Searches values too.
+    #[prost(bool, tag = "3")]
+    pub values: bool,
+    /// The `next` of an earlier search.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub from: ::prost::bytes::Bytes,
+    /// Matches to stop after. 0: 100. At most 1000.
+    #[prost(int64, tag = "5")]
+    pub limit: i64,
+    /// 0: the member's current revision.
+    #[prost(int64, tag = "6")]
+    pub revision: i64,
+}
+/// Sent now and then even without matches, to report progress.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SearchResponse {
+    /// In the first message only. Its revision is the one that is searched.
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::super::etcdserverpb::ResponseHeader>,
+    #[prost(message, repeated, tag = "2")]
+    pub matches: ::prost::alloc::vec::Vec<SearchMatch>,
+    /// Keys examined so far.
+    #[prost(int64, tag = "3")]
+    pub examined: i64,
+    /// In the last message: where to continue; empty: every key was examined.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub next: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SearchMatch {
+    #[prost(message, optional, tag = "1")]
+    pub key: ::core::option::Option<Child>,
+    /// The text is in the value, and not in the name.
+    #[prost(bool, tag = "2")]
+    pub in_value: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ActivityRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: ::prost::bytes::Bytes,
+    /// Empty: "/".
+    #[prost(bytes = "bytes", tag = "2")]
+    pub delimiter: ::prost::bytes::Bytes,
+    /// In milliseconds since 1970. 0: the earliest that can be told.
+    #[prost(int64, tag = "3")]
+    pub from: i64,
+    /// 0: now.
+    #[prost(int64, tag = "4")]
+    pub to: i64,
+    /// 0: 60. At most 240.
+    #[prost(int64, tag = "5")]
+    pub intervals: i64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ActivityResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::super::etcdserverpb::ResponseHeader>,
+    /// Of equal length, the oldest first.
+    #[prost(message, repeated, tag = "2")]
+    pub intervals: ::prost::alloc::vec::Vec<ActivityInterval>,
+    /// At most 40, in the order of keys. Where there are more children, the quiet ones are together, last and without a key.
+    #[prost(message, repeated, tag = "3")]
+    pub rows: ::prost::alloc::vec::Vec<ActivityRow>,
+    /// There were too many changes to count, so the intervals begin later than was asked.
+    #[prost(bool, tag = "4")]
+    pub truncated: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ActivityInterval {
+    /// In milliseconds since 1970.
+    #[prost(int64, tag = "1")]
+    pub from: i64,
+    #[prost(int64, tag = "2")]
+    pub to: i64,
+    /// The first and last revision made in it; both 0 if there is none.
+    #[prost(int64, tag = "3")]
+    pub first_revision: i64,
+    #[prost(int64, tag = "4")]
+    pub last_revision: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ActivityRow {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "2")]
+    pub folder: bool,
+    /// One number for each interval.
+    #[prost(int64, repeated, tag = "3")]
+    pub puts: ::prost::alloc::vec::Vec<i64>,
+    #[prost(int64, repeated, tag = "4")]
+    pub deletions: ::prost::alloc::vec::Vec<i64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecentRequest {
+    /// Only samples after this time, in milliseconds since 1970.
+    #[prost(int64, tag = "1")]
+    pub since: i64,
+}
+/// All times in milliseconds since 1970, and all durations in seconds.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecentResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::super::etcdserverpb::ResponseHeader>,
+    /// The oldest first.
+    #[prost(message, repeated, tag = "2")]
+    pub samples: ::prost::alloc::vec::Vec<Sample>,
+    #[prost(message, repeated, tag = "3")]
+    pub events: ::prost::alloc::vec::Vec<Event>,
+    #[prost(message, repeated, tag = "4")]
+    pub peers: ::prost::alloc::vec::Vec<PeerLink>,
+    /// For the role root only: the clients with the most requests lately, the busiest first.
+    #[prost(message, repeated, tag = "5")]
+    pub callers: ::prost::alloc::vec::Vec<Caller>,
+    /// For the role root only: the newest slow requests, the oldest first.
+    #[prost(message, repeated, tag = "6")]
+    pub slow_requests: ::prost::alloc::vec::Vec<SlowRequest>,
+}
+/// Rates are per second and quantiles are over the time since the previous sample. A quantile is 0 if nothing was measured.
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct Sample {
+    #[prost(int64, tag = "1")]
+    pub time: i64,
+    #[prost(double, tag = "2")]
+    pub reads: f64,
+    #[prost(double, tag = "3")]
+    pub writes: f64,
+    /// Calls that ended with an error that is not the caller's fault.
+    #[prost(double, tag = "4")]
+    pub failures: f64,
+    #[prost(double, tag = "5")]
+    pub read_p99: f64,
+    #[prost(double, tag = "6")]
+    pub write_p99: f64,
+    #[prost(double, tag = "7")]
+    pub fsync_p99: f64,
+    #[prost(int64, tag = "8")]
+    pub live_bytes: i64,
+    #[prost(int64, tag = "9")]
+    pub keys: i64,
+    #[prost(int64, tag = "10")]
+    pub watchers: i64,
+    #[prost(int64, tag = "11")]
+    pub revision: i64,
+    #[prost(int64, tag = "12")]
+    pub resident_bytes: i64,
+    /// Cores in use.
+    #[prost(double, tag = "13")]
+    pub cpu: f64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Event {
+    #[prost(int64, tag = "1")]
+    pub time: i64,
+    /// One of: start, leader, no_leader, member, alarm, deletion, backup, damage. Later releases may add others.
+    #[prost(string, tag = "2")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub text: ::prost::alloc::string::String,
+    /// Of a deletion: the revision where it began, and a prefix of all its keys.
+    #[prost(int64, tag = "4")]
+    pub revision: i64,
+    #[prost(bytes = "bytes", tag = "5")]
+    pub prefix: ::prost::bytes::Bytes,
+}
+/// The connection from the member that is asked to another.
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct PeerLink {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// Raft messages can be sent to it, and arrive from it.
+    #[prost(bool, tag = "2")]
+    pub sending: bool,
+    #[prost(bool, tag = "3")]
+    pub receiving: bool,
+    /// 0: not measured.
+    #[prost(double, tag = "4")]
+    pub round_trip: f64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Caller {
+    /// Without a port.
+    #[prost(string, tag = "1")]
+    pub address: ::prost::alloc::string::String,
+    /// Per second.
+    #[prost(double, tag = "2")]
+    pub requests: f64,
+    #[prost(int64, tag = "3")]
+    pub connections: i64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SlowRequest {
+    #[prost(int64, tag = "1")]
+    pub time: i64,
+    #[prost(string, tag = "2")]
+    pub method: ::prost::alloc::string::String,
+    #[prost(double, tag = "3")]
+    pub duration: f64,
+    /// Such as the range of keys and the size of the response; never a value.
+    #[prost(string, tag = "4")]
+    pub detail: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeRequest {}
+/// Sizes in bytes. A number that is 0, or a text that is empty, is not known or has no limit.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DescribeResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::super::etcdserverpb::ResponseHeader>,
+    /// Dolmen's version.
+    #[prost(string, tag = "2")]
+    pub version: ::prost::alloc::string::String,
+    /// The member's clock and its start, in milliseconds since 1970.
+    #[prost(int64, tag = "3")]
+    pub time: i64,
+    #[prost(int64, tag = "4")]
+    pub started: i64,
+    /// The value in effect of each flag that doctor checks, by name and without dashes in front. Never a credential.
+    #[prost(message, repeated, tag = "5")]
+    pub settings: ::prost::alloc::vec::Vec<Setting>,
+    /// Of the data directory, such as ext4, tmpfs or nfs.
+    #[prost(string, tag = "6")]
+    pub file_system: ::prost::alloc::string::String,
+    #[prost(int64, tag = "7")]
+    pub disk_bytes: i64,
+    #[prost(int64, tag = "8")]
+    pub disk_free_bytes: i64,
+    /// Of the control group, or else of the machine.
+    #[prost(int64, tag = "9")]
+    pub memory_limit_bytes: i64,
+    /// The share of the control group's recent scheduling periods in which it was throttled, from 0 to 1.
+    #[prost(double, tag = "10")]
+    pub cpu_throttled: f64,
+    /// The certificates that the member has loaded, authorities included.
+    #[prost(message, repeated, tag = "11")]
+    pub certificates: ::prost::alloc::vec::Vec<LoadedCertificate>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Setting {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub value: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LoadedCertificate {
+    /// The flag that names its file.
+    #[prost(string, tag = "1")]
+    pub flag: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub subject: ::prost::alloc::string::String,
+    /// In milliseconds since 1970.
+    #[prost(int64, tag = "3")]
+    pub not_after: i64,
 }

@@ -4,15 +4,30 @@ use std::sync::Arc;
 
 use dolmen_api::prometheus::{Page, Type};
 use dolmen_api::{BackupError, BoxFuture, ExtraMetrics};
-use dolmen_backup::{Audit, Base, Catalog, Drill, Finding, Run};
+use dolmen_backup::{Audit, Base, Catalog, Drill, Finding, Run, Site, Timeline};
 use dolmen_proto::dolmen::v1::{
     BackupArchive, BackupBase, BackupDrill, BackupDrillRequest, BackupDrillResponse, BackupListRequest,
     BackupListResponse, BackupNowRequest, BackupNowResponse, BackupRepository, BackupRun, BackupStatusResponse,
-    BackupVerifyRequest, BackupVerifyResponse,
+    BackupTimeline, BackupVerifyRequest, BackupVerifyResponse,
 };
 
 use super::worker::{RepositoryWorker, State, on_thread};
 use super::{Backups, WorkerError};
+
+fn timelines(site: &Site, own: Option<&str>) -> Vec<BackupTimeline> {
+    let message = |timeline: &Timeline| BackupTimeline {
+        id: timeline.id.clone(),
+        state: timeline.standing.name().to_owned(),
+        origin: timeline.origin.name().to_owned(),
+        parent: site.parent_id(timeline).unwrap_or_default().to_owned(),
+        fork_revision: timeline.fork().unwrap_or_default(),
+        began: timeline.began_ms as i64,
+        last_write: timeline.last_ms as i64,
+        last_revision: timeline.last_revision,
+        own: own == Some(&timeline.id),
+    };
+    site.timelines().iter().map(message).collect()
+}
 
 fn told(base: &Base) -> BackupBase {
     BackupBase {
@@ -92,7 +107,9 @@ impl dolmen_api::Backups for Backups {
                 bases.sort_by_key(|base| base.time_ms);
                 let bases = bases.into_iter().map(told).collect();
                 let runs = catalog.covered().iter().map(told_run).collect();
-                Ok(BackupListResponse { header: None, bases, damaged: texts(&damaged), runs })
+                let own = worker.listed_timeline(&site).ok().map(|own| own.id.as_str());
+                let timelines = timelines(Site::open(&worker.url, None).as_ref().unwrap_or(&site), own);
+                Ok(BackupListResponse { header: None, bases, damaged: texts(&damaged), runs, timelines })
             })
             .await
             .map_err(BackupError::from)
