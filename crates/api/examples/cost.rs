@@ -133,6 +133,7 @@ fn member() {
         extra_metrics: Vec::new(),
         debug_pages: None,
         backups: None,
+        host: None,
         memory: Memory::untold(),
     };
     let _edge = serve(runtimes, vec![listener], options).expect("threads");

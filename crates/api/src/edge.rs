@@ -31,16 +31,20 @@ use tokio::time::Instant;
 
 use crate::http::peer::PeerHttp;
 use crate::http::router::{self, Pages};
+use crate::recorder;
 use crate::request::call::Transport;
 use crate::runtime::completion::Mailbox;
 use crate::runtime::helpers::Helpers;
+use crate::runtime::pace::Pace;
 use crate::services::dispatch;
 use crate::services::maintenance::MAX_SNAPSHOTS;
 use crate::state::backups::Backups;
 use crate::state::damage::Damage;
+use crate::state::host::Host;
 use crate::state::server::{Config, DebugPages, ExtraMetrics, Forwarder, Local, Server};
 use crate::status::{self, Status};
 use crate::telemetry::health::HealthStats;
+use crate::telemetry::recent::Recent;
 use crate::telemetry::stats::Stats;
 
 /// Number of election timeouts without a leader after which streams that require one end.
@@ -87,6 +91,8 @@ pub struct Options {
     pub debug_pages: Option<DebugPages>,
     /// The backup service, if a repository is configured.
     pub backups: Option<Arc<dyn Backups>>,
+    /// `None`: nothing is known about settings, machine and peers.
+    pub host: Option<Arc<dyn Host>>,
     /// Returns freed memory of each runtime's thread to the system.
     pub memory: Memory,
 }
@@ -162,7 +168,10 @@ pub fn serve(runtimes: Runtimes, listeners: Vec<Listener>, options: Options) -> 
         extra_metrics: options.extra_metrics,
         debug_pages: options.debug_pages,
         backups: options.backups,
+        host: options.host,
         helpers: Arc::new(Helpers::start()?),
+        pace: Pace::default(),
+        recent: Recent::default(),
         budget,
         damage: damage.clone(),
         snapshots: Arc::new(Semaphore::new(MAX_SNAPSHOTS)),
@@ -210,6 +219,7 @@ pub fn serve(runtimes: Runtimes, listeners: Vec<Listener>, options: Options) -> 
             tokio::spawn(give_back(options.memory));
             tokio::spawn(watch_leader(server.clone(), lost));
             tokio::spawn(watch_watches(server.clone()));
+            recorder::start(&server);
             tokio::spawn(async move {
                 let mut next = 0;
                 while let Some(listener) = new_listeners.recv().await {
@@ -293,7 +303,8 @@ impl Service for Local {
     }
 
     fn connect(&self, Peer { address, secure, common_name }: Peer) -> Transport {
-        Transport { peer: address, secure, common_name, ..Transport::default() }
+        let calls = self.stats.callers.connect(address.map(|address| address.ip().to_canonical()));
+        Transport { peer: address, secure, common_name, calls, ..Transport::default() }
     }
 
     fn call(

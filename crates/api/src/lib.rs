@@ -8,12 +8,13 @@
 //! ```text
 //! startup_probe   health and metrics before there is a node
 //! edge            single-threaded runtimes, and the `Service` that their connections call
+//! recorder/       samples and events of the recent past
 //! http/           version, health, metrics, the JSON gateway; requests from other members
 //! services/       the gRPC services; `dispatch` and `handlers` lead to them
 //! request/        what calls have in common: admission, permissions, validation, replication, long reads
 //! state/          the configuration and shared state
 //! codec/, auth/   responses and log entries; password limits and signed tokens
-//! runtime/        the node's replies, helper threads
+//! runtime/        the node's replies, helper threads, the pace of scans
 //! telemetry/      counters, spans, Prometheus's format
 //! methods, status the tables of methods and of errors
 //! ```
@@ -38,6 +39,7 @@ mod codec;
 mod edge;
 mod http;
 mod methods;
+mod recorder;
 mod request;
 mod runtime;
 mod services;
@@ -60,6 +62,7 @@ pub use services::maintenance::db_size;
 pub use startup_probe::StartupProbeServer;
 pub use state::backups::{BackupError, Backups};
 pub use state::damage::Damage;
+pub use state::host::Host;
 pub use state::server::{BoxFuture, Config, DebugPage, DebugPages, ExtraMetrics, Forwarder, PeerAnswer};
 pub use telemetry::prometheus;
 pub use telemetry::spans::{Span, Tracer};

@@ -174,12 +174,22 @@ methods! {
         BackupVerify "Verify" = Unary, Root, ["/v3/dolmen/backup/verify"];
         BackupDrill "Drill" = Unary, Root, ["/v3/dolmen/backup/drill"];
     }
+    "dolmen.v1.Inspect" {
+        Children "Children" = Unary, Request, ["/v3/dolmen/inspect/children"];
+        Search "Search" = ServerStream, Request, ["/v3/dolmen/inspect/search"];
+        Activity "Activity" = Unary, Request, ["/v3/dolmen/inspect/activity"];
+        Recent "Recent" = Unary, User, ["/v3/dolmen/inspect/recent"];
+        Describe "Describe" = Unary, Root, ["/v3/dolmen/inspect/describe"];
+    }
     "grpc.health.v1.Health" {
         HealthCheck "Check" = Unary, Anyone, [];
         HealthList "List" = Unary, Anyone, [];
         HealthWatch "Watch" = ServerStream, Anyone, [];
     }
 }
+
+/// The service whose calls are left out of what it reports.
+pub const INSPECT: &str = "dolmen.v1.Inspect";
 
 impl Method {
     /// The description of the method.
@@ -190,7 +200,10 @@ impl Method {
     /// Whether its stream ends by itself, rather than when the client closes it.
     pub fn is_finite(self) -> bool {
         !self.info().is_stream()
-            || matches!(self, Method::Snapshot | Method::RangeStream | Method::RangeAt | Method::Changes)
+            || matches!(
+                self,
+                Method::Snapshot | Method::RangeStream | Method::RangeAt | Method::Changes | Method::Search
+            )
     }
 
     /// Whether it reports or changes the state of the member or cluster without returning anything from the key space.
@@ -203,7 +216,18 @@ impl Method {
                 | "v3lockpb.Lock"
                 | "v3electionpb.Election"
                 | "dolmen.v1.History"
-        )
+        ) && !matches!(self, Method::Children | Method::Search | Method::Activity)
+    }
+
+    /// Whether a learner serves it.
+    pub fn is_for_learners(self) -> bool {
+        matches!(self, Method::Status | Method::Range | Method::Snapshot) || self.info().service == INSPECT
+    }
+
+    /// Whether it waits for other clients, or does long work on request, so that its duration is no sign of trouble.
+    pub fn is_long_by_nature(self) -> bool {
+        matches!(self, Method::Lock | Method::Campaign | Method::Defragment | Method::Hash | Method::HashKv)
+            || self.info().service.starts_with("dolmen.")
     }
 }
 

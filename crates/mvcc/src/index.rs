@@ -724,14 +724,26 @@ impl Index {
         at: Revision,
         mut visit: impl FnMut(KeyAt<'_>, Found) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
+        self.range_with_deleted(low, high, at, |key, found| match found {
+            Some(found) => visit(key, found),
+            None => ControlFlow::Continue(()),
+        })
+    }
+
+    /// Like [`Index::range`], but also visits the keys that did not exist as of `at`, unless their whole subtree can be
+    /// skipped. So `visit` sees all the work.
+    pub(crate) fn range_with_deleted(
+        &self,
+        low: &[u8],
+        high: Option<&[u8]>,
+        at: Revision,
+        mut visit: impl FnMut(KeyAt<'_>, Option<Found>) -> ControlFlow<()>,
+    ) -> ControlFlow<()> {
         if high.is_some_and(|high| high <= low) {
             return ControlFlow::Continue(());
         }
         let skip = |totals: &Totals| totals.live == 0 && totals.stood_at(at);
-        self.root.visit(Some(low), high, &skip, &mut |key, state| match state.at(at) {
-            Some(found) => visit(key, found),
-            None => ControlFlow::Continue(()),
-        })
+        self.root.visit(Some(low), high, &skip, &mut |key, state| visit(key, state.at(at)))
     }
 
     /// Visits the newest revision at or below `at` of every key that has one, including tombstones, in key order from `low`
@@ -786,12 +798,23 @@ impl Index {
         at: Revision,
         left: usize,
     ) -> (u64, Option<Bytes>) {
+        self.count_within(low, high, at, &mut left.max(1))
+    }
+
+    /// Like [`Index::count_some`], and subtracts the visited keys from `left`, which must not be 0.
+    pub(crate) fn count_within(
+        &self,
+        low: &[u8],
+        high: Option<&[u8]>,
+        at: Revision,
+        left: &mut usize,
+    ) -> (u64, Option<Bytes>) {
         if high.is_some_and(|high| high <= low) {
             return (0, None);
         }
-        let (mut left, mut count) = (left.max(1), 0);
+        let mut count = 0;
         let low = Some(low).filter(|low| !low.is_empty());
-        let flow = self.root.count_some(&self.totals, (low, high), None, at, &mut left, &mut count);
+        let flow = self.root.count_some(&self.totals, (low, high), None, at, left, &mut count);
         (count, flow.break_value().map(Bytes::from))
     }
 

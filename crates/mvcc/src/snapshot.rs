@@ -161,7 +161,7 @@ impl Source for SnapshotSource {
             return self.for_each(bucket, &mut |key, value| visit(key.len(), value.len()));
         }
         let mut kept = self.kept()?.filter();
-        for (rev, tombstone, len) in self.capture.metas(self.capture.current) {
+        for (rev, tombstone, len) in self.capture.metas(0, self.capture.current) {
             if rev.main > self.capture.floor() || kept(rev) {
                 visit(17 + usize::from(tombstone), len)?;
             }

@@ -156,24 +156,32 @@ impl Capture {
         from: i64,
         to: i64,
     ) -> impl Iterator<Item = Result<RecordMeta, dolmen_revlog::Error>> + use<> {
-        let tail: Vec<_> = self.tail.iter().filter_map(Pending::meta).map(Ok).collect();
-        let within = move |record: &Result<RecordMeta, _>| match record {
+        self.records_around(from, to).filter(move |record| match record {
             Ok(record) => (from..=to).contains(&record.rev.main),
             Err(_) => true,
-        };
+        })
+    }
+
+    /// Like [`Capture::records`], with the other records that have to be read on the way, up to a segment of them.
+    pub(crate) fn records_around(
+        &self,
+        from: i64,
+        to: i64,
+    ) -> impl Iterator<Item = Result<RecordMeta, dolmen_revlog::Error>> + use<> {
+        let tail: Vec<_> = self.tail.iter().filter_map(Pending::meta).map(Ok).collect();
         // The view continues with records appended later, which may include those of the tail.
         let logged = self.tail.first().map_or(i64::MAX, |first| first.rev.main);
         let log = self.view.records(from, to).take_while(move |record| {
             record.as_ref().map_or(true, |record| record.rev.main < logged && record.rev.main <= to)
         });
-        log.chain(tail).filter(within)
+        log.chain(tail)
     }
 
-    /// Revision, tombstone flag and payload length of the same records.
-    pub(crate) fn metas(&self, to: i64) -> impl Iterator<Item = (Revision, bool, usize)> {
-        let tail = self.tail.iter().filter(move |record| record.rev.main <= to);
-        let tail = tail.map(|record| (record.rev, record.tombstone, record.payload.len()));
-        let metas = self.view.metas(Revision::new(0, 0), to);
+    /// Revision, tombstone flag and payload length of the records in main revisions `from..=to`.
+    pub(crate) fn metas(&self, from: i64, to: i64) -> impl Iterator<Item = (Revision, bool, usize)> + use<> {
+        let tail = self.tail.iter().filter(|record| (from..=to).contains(&record.rev.main));
+        let tail: Vec<_> = tail.map(|record| (record.rev, record.tombstone, record.payload.len())).collect();
+        let metas = self.view.metas(Revision::new(from, 0), to);
         metas.map(|entry| (entry.rev, entry.tombstone, entry.len as usize)).chain(tail)
     }
 }

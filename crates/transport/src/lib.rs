@@ -75,5 +75,6 @@ pub use http1::{PeerResponse, RequestError};
 pub use leases::{LeasePipes, Pending, PipeAnswer};
 pub use lobby::{Lobby, NOT_STARTED};
 pub use metrics::{NetworkStats, PeerStats, SnapshotCounts};
+pub use presence::Streams;
 pub use transport::Transport;
 pub use url::PeerUrl;

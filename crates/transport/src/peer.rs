@@ -204,7 +204,7 @@ async fn run_reader(peer: Arc<Peer>, kind: StreamKind) {
                     stream_reader_type,
                     "established TCP streaming connection with remote peer"
                 );
-                let stream = peer.presence.opened();
+                let stream = peer.presence.opened_for_receiving();
                 let error = peer.shared.inbound.read(socket, read(Arc::clone(&peer), kind, body, timeline)).await;
                 drop(stream);
                 tracing::warn!(

@@ -24,6 +24,8 @@ struct State {
     dolmen: Option<bool>,
     /// Number of open streams in both directions.
     open: usize,
+    /// Number of those on which the peer sends.
+    receiving: usize,
     /// When the last stream closed; `None` if there has been no stream since the end was last reported.
     closed_at: Option<Instant>,
     /// URLs that have refused a connection since then.
@@ -31,7 +33,17 @@ struct State {
 }
 
 /// Guard for an open stream.
-pub(crate) struct OpenStream<'p>(&'p Presence);
+pub(crate) struct OpenStream<'p> {
+    presence: &'p Presence,
+    is_receiving: bool,
+}
+
+/// The directions in which a stream with a peer is open. Each member dials for the streams that it receives.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Streams {
+    pub sending: bool,
+    pub receiving: bool,
+}
 
 impl Presence {
     /// Records whether the process is a Dolmen; returns true if this has changed.
@@ -39,13 +51,28 @@ impl Presence {
         self.state.lock().dolmen.replace(dolmen) != Some(dolmen)
     }
 
-    /// Counts an open stream until the guard is dropped.
+    pub(crate) fn streams(&self) -> Streams {
+        let state = self.state.lock();
+        Streams { sending: state.open > state.receiving, receiving: state.receiving > 0 }
+    }
+
+    /// Counts an open stream to the peer until the guard is dropped.
     pub(crate) fn opened(&self) -> OpenStream<'_> {
+        self.count(false)
+    }
+
+    /// Counts an open stream from the peer until the guard is dropped.
+    pub(crate) fn opened_for_receiving(&self) -> OpenStream<'_> {
+        self.count(true)
+    }
+
+    fn count(&self, is_receiving: bool) -> OpenStream<'_> {
         let mut state = self.state.lock();
         state.open += 1;
+        state.receiving += usize::from(is_receiving);
         state.closed_at = None;
         state.refused.clear();
-        OpenStream(self)
+        OpenStream { presence: self, is_receiving }
     }
 
     /// Waits until the last open stream closes.
@@ -71,12 +98,13 @@ impl Presence {
 
 impl Drop for OpenStream<'_> {
     fn drop(&mut self) {
-        let mut state = self.0.state.lock();
+        let mut state = self.presence.state.lock();
         state.open -= 1;
+        state.receiving -= usize::from(self.is_receiving);
         if state.open == 0 {
             state.closed_at = Some(Instant::now());
             drop(state);
-            self.0.closed.notify_waiters();
+            self.presence.closed.notify_waiters();
         }
     }
 }

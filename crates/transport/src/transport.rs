@@ -16,6 +16,7 @@ use crate::config::Config;
 use crate::inbound::Inbound;
 use crate::lobby::Lobby;
 use crate::metrics::NetworkStats;
+use crate::presence::Streams;
 use crate::shared::Shared;
 use crate::snapshot;
 use dolmen_node::{PeerAddress, PeerReceiver, PeerSender, RaftSink};
@@ -103,6 +104,12 @@ impl Transport {
     /// The network metrics.
     pub fn stats(&self) -> &Arc<NetworkStats> {
         &self.stats
+    }
+
+    /// The open streams with a member.
+    pub fn streams(&self, id: MemberId) -> Streams {
+        let peer = self.shared.get().and_then(|shared| shared.peer(id));
+        peer.map(|peer| peer.presence.streams()).unwrap_or_default()
     }
 
     fn report_unreachable(&self, id: MemberId) {

@@ -401,15 +401,15 @@ pub fn resident_bytes() -> u64 {
 }
 
 /// A few fields of `/proc/self/stat`.
-struct ProcessStat {
-    cpu_seconds: f64,
+pub struct ProcessStat {
+    pub cpu_seconds: f64,
     start_seconds: f64,
     virtual_bytes: u64,
-    resident_bytes: u64,
+    pub resident_bytes: u64,
 }
 
 impl ProcessStat {
-    fn read() -> Option<Self> {
+    pub fn read() -> Option<Self> {
         /// The first field after the process's name in parentheses is the third of the file.
         const OFFSET: usize = 3;
         let text = std::fs::read_to_string("/proc/self/stat").ok()?;

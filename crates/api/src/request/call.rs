@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use crate::methods::Method;
 use crate::state::server::Local;
 use crate::status::{self, Status};
+use crate::telemetry::callers::CallCounter;
 
 // See the names in `frame`.
 static CLIENT_API_VERSION: HeaderName = HeaderName::from_static("client-api-version");
@@ -53,6 +54,7 @@ pub struct Transport {
     pub common_name: Option<String>,
     /// Memory held by the connection's watch streams.
     pub watches: Arc<dolmen_watch::Connection>,
+    pub(crate) calls: CallCounter,
 }
 
 impl Call {
@@ -68,12 +70,13 @@ impl Call {
         method: Method,
         headers: &HeaderMap,
     ) -> Result<Self, Status> {
+        transport.calls.count();
         let encoding = frame::encoding(headers)?;
         // A timeout too long for the clock means no timeout.
         let deadline = frame::timeout(headers)?.and_then(|timeout| Instant::now().checked_add(timeout));
         let now = local.node().status();
         // Serializable ranges are allowed; the handler checks that once the request is decoded.
-        if now.is_learner && !matches!(method, Method::Status | Method::Range | Method::Snapshot) {
+        if now.is_learner && !method.is_for_learners() {
             return Err(status::NOT_SUPPORTED_FOR_LEARNER);
         }
         // A member whose state is known to be wrong only serves methods for inspection.

@@ -5,10 +5,12 @@
 
 use std::time::Duration;
 
-use dolmen_auth::{Auth, Identity, Tokens};
+use dolmen_auth::{Auth, AuthError, Identity, Tokens};
 use dolmen_env::RealClock;
+use dolmen_mvcc::KeySet;
 use dolmen_node::Request;
-use dolmen_types::LeaseId;
+use dolmen_proto::authpb::permission;
+use dolmen_types::{KeyRange, LeaseId};
 
 use crate::methods::Access;
 use crate::request::call::Call;
@@ -104,6 +106,24 @@ impl Call {
             .check_range(who.as_ref(), key, range_end, dolmen_auth::Access::Read)
             .map_err(status::of)?;
         Ok(who)
+    }
+
+    /// The keys that the caller may read, which may be none.
+    ///
+    /// # Errors
+    /// The errors of [`Call::identify`]; an anonymous call; an outdated identity.
+    pub async fn readable_keys(&self) -> Result<KeySet, Status> {
+        let who = self.identify().await?;
+        let auth = self.local.node().auth();
+        let user = match (auth.check_range(who.as_ref(), &[0], &[0], dolmen_auth::Access::Read), &who) {
+            (Ok(()), _) => return Ok(KeySet::all()),
+            (Err(AuthError::PermissionDenied), Some(who)) => &who.user,
+            (Err(error), _) => return Err(status::of(error)),
+        };
+        let roles = auth.roles_of(user).map_err(|_| status::PERMISSION_DENIED)?;
+        let granted = roles.iter().filter_map(|role| auth.permissions_of(role).ok()).flatten();
+        let readable = granted.filter(|permission| permission.perm_type() != permission::Type::Write);
+        Ok(readable.map(|permission| KeyRange::parse(permission.key, permission.range_end)).collect())
     }
 
     /// Checks the permission for the keys of a lease, or of all leases.

@@ -12,7 +12,7 @@ use dolmen_tls::date::timestamp;
 use prost::Message;
 
 use crate::codec::answer::Answer;
-use crate::methods::Method;
+use crate::methods::{INSPECT, Method};
 use crate::request::call::Call;
 use crate::state::server::Local;
 use crate::status::{self, Status};
@@ -58,15 +58,21 @@ fn read(local: &Local, took: Duration, prefix: &str, request: &str, response: Op
     );
 }
 
-/// Logs a slow unary call. `request`: the encoded message; `answer`: the size of the response in bytes, and
-/// [`Answer::count`].
+/// Logs and remembers a slow unary call. `request`: the encoded message; `answer`: the size of the response in bytes,
+/// and [`Answer::count`].
 pub fn call(call: &Call, took: Duration, request: Bytes, answer: Option<(usize, i64)>) {
-    if took <= call.local.config().slow_call {
+    if took <= call.local.config().slow_call || call.method.info().service == INSPECT {
         return;
     }
     let begun = SystemTime::now().checked_sub(took).and_then(|begun| begun.duration_since(SystemTime::UNIX_EPOCH).ok());
     let info = call.method.info();
     let told = LogFields::of(call.method, request, answer);
+    if !call.method.is_long_by_nature() {
+        let outcome = answer.map_or_else(|| "failed".to_owned(), |(len, _)| format!("response of {len} bytes"));
+        let caller = call.transport.peer.map(|peer| format!(", from {}", peer.ip().to_canonical())).unwrap_or_default();
+        let detail = format!("{outcome}{caller}: {}", told.content);
+        call.local.server.recent.add_slow_request(info.name, took, detail.trim_end_matches([':', ' ']));
+    }
     tracing::warn!(
         remote = call.transport.peer.map(tracing::field::display),
         "start time" = timestamp(begun.unwrap_or_default()),

@@ -2,4 +2,5 @@
 
 pub mod completion;
 pub mod helpers;
+pub mod pace;
 pub mod pipe;

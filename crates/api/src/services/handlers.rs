@@ -15,7 +15,7 @@ use crate::methods::Method;
 use crate::request::call::Call;
 use crate::request::propose::propose;
 use crate::services::{
-    backup, cluster, downgrade, election, health, history, kv, lease, lock, maintenance, usage, users, watch,
+    backup, cluster, downgrade, election, health, history, inspect, kv, lease, lock, maintenance, usage, users, watch,
 };
 use crate::status::{Code, Status};
 
@@ -132,6 +132,10 @@ handlers! {
         BackupNow => backup::now;
         BackupVerify => backup::verify;
         BackupDrill => backup::drill;
+        Children => inspect::children;
+        Activity => inspect::activity;
+        Recent => inspect::recent;
+        Describe => inspect::describe;
         HealthCheck => health::check;
         HealthList => health::list;
     }
@@ -141,6 +145,7 @@ handlers! {
         Observe => election::observe;
         RangeAt => history::range_at;
         Changes => history::changes;
+        Search => inspect::search;
         HealthWatch => health::watch;
     }
     bidi {

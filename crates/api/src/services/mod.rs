@@ -8,6 +8,7 @@ pub mod election;
 mod handlers;
 pub mod health;
 pub mod history;
+pub mod inspect;
 pub mod kv;
 pub mod lease;
 pub mod lock;

@@ -2,4 +2,5 @@
 
 pub mod backups;
 pub mod damage;
+pub mod host;
 pub mod server;

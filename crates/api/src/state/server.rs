@@ -25,9 +25,12 @@ use crate::auth::logins::Logins;
 use crate::codec::encode::{self, Command};
 use crate::runtime::completion::Mailbox;
 use crate::runtime::helpers::Helpers;
+use crate::runtime::pace::Pace;
 use crate::state::backups::Backups;
 use crate::state::damage::Damage;
+use crate::state::host::Host;
 use crate::status::{self, Code, Status};
+use crate::telemetry::recent::Recent;
 use crate::telemetry::spans::Tracer;
 use crate::telemetry::stats::Stats;
 
@@ -206,7 +209,10 @@ pub struct Server {
     pub extra_metrics: Vec<ExtraMetrics>,
     pub debug_pages: Option<DebugPages>,
     pub backups: Option<Arc<dyn Backups>>,
+    pub host: Option<Arc<dyn Host>>,
     pub helpers: Arc<Helpers>,
+    pub pace: Pace,
+    pub recent: Recent,
     pub budget: Arc<Budget>,
     pub damage: Arc<Damage>,
     /// Has a permit for each snapshot that may be sent concurrently.

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use crate::methods::{METHODS, Method};
 use crate::status::{self, Code, Status};
+use crate::telemetry::callers::Callers;
 use crate::telemetry::spans::OpenSpan;
 
 /// The request types distinguished by `etcd_server_request_duration_seconds`.
@@ -164,6 +165,7 @@ pub struct Stats {
     pub watch_control: Histogram,
     pub connections: Counter,
     pub connections_closed: Counter,
+    pub callers: Callers,
     versions: Mutex<Vec<VersionCounts>>,
 }
 
@@ -187,6 +189,7 @@ impl Default for Stats {
             watch_control: request(),
             connections: Counter::default(),
             connections_closed: Counter::default(),
+            callers: Callers::default(),
             versions: Mutex::default(),
         }
     }

@@ -9,6 +9,7 @@ mod abuse;
 mod encodings;
 mod gateway;
 mod http;
+mod inspect;
 mod kv;
 mod line;
 mod sockets;

@@ -127,6 +127,7 @@ impl TestMember {
             extra_metrics: Vec::new(),
             debug_pages: None,
             backups: None,
+            host: None,
             memory: Memory::untold(),
         };
         let edge = serve(runtimes, vec![listener], options).unwrap();

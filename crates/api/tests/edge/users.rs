@@ -17,7 +17,7 @@ const PUT: &str = "/etcdserverpb.KV/Put";
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const LOGIN: &str = "/etcdserverpb.Auth/Authenticate";
 
-fn failed(status: &status::Status) -> Failed {
+pub fn failed(status: &status::Status) -> Failed {
     Failed { code: status.code.number() as u32, message: status.message.to_string() }
 }
 
@@ -63,7 +63,7 @@ fn denied<T>() -> Result<T, Failed> {
     Err(failed(&status::PERMISSION_DENIED))
 }
 
-async fn token(client: &Client, name: &str) -> String {
+pub async fn token(client: &Client, name: &str) -> String {
     let login = login(name, &format!("{name}-pw"));
     client.unary::<AuthenticateResponse>(LOGIN, &login).await.unwrap().token
 }

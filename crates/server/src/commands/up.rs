@@ -27,6 +27,8 @@ struct Plan {
     dir: PathBuf,
     base_port: u16,
     restart: bool,
+    /// Further flags of each member.
+    flags: Vec<String>,
 }
 
 /// Starts the members, prints how to reach them, and waits for Ctrl-C.
@@ -36,6 +38,9 @@ struct Plan {
 pub fn run(call: &Call) -> Result<(), Failure> {
     let plan = Plan::new(call.int("members"), call.text("dir"), call.int("base-port"), call.boolean("restart"))
         .map_err(Failure::bad_args)?;
+    // The defaults of a member would let any web page read this cluster, which has no authentication.
+    let flags = ["cors", "host-whitelist"].map(|flag| format!("--{flag}={}", call.text(flag))).into();
+    let plan = Plan { flags, ..plan };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(up(&plan))
 }
@@ -51,7 +56,7 @@ impl Plan {
             .ok()
             .filter(|port| *port > 0 && u32::from(*port) + 2 * u32::from(members) <= 65_536)
             .ok_or_else(|| format!("--base-port {base_port} is out of range: each member needs two ports"))?;
-        Ok(Self { members, dir: PathBuf::from(dir), base_port, restart })
+        Ok(Self { members, dir: PathBuf::from(dir), base_port, restart, flags: Vec::new() })
     }
 
     /// The client port of a member; its peer port is the next one: 2379 and 2380, 2381 and 2382, ...
@@ -105,6 +110,7 @@ impl Plan {
             .arg(format!("--initial-advertise-peer-urls={}", self.peer_url(member)))
             .arg(format!("--initial-cluster={}", cluster.join(",")))
             .arg("--initial-cluster-token=dolmen-up")
+            .args(&self.flags)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(log);
@@ -152,7 +158,8 @@ fn introduce(plan: &Plan) {
     let failover = if plan.members == 3 { "\nKill one of them to see a failover: the other two go on.\n" } else { "" };
     say(&format!(
         "{count} ready. Data and logs are in {dir}.\n\n  endpoints  {endpoints}\n  try        {program} ctl \
-         --endpoints={endpoints} put greeting hello\n{failover}\nCtrl-C stops everything; the data stays."
+         --endpoints={endpoints} put greeting hello\n  console    {program} ctl console \
+         --endpoints={endpoints}\n{failover}\nCtrl-C stops everything; the data stays."
     ));
 }
 

@@ -1,6 +1,7 @@
 //! The life of a member, from its configuration to its end: sockets, files, node, transport, edge, and the signal that
 //! stops it.
 
+mod host;
 mod network_metrics;
 mod peer_port;
 mod wiring;

@@ -10,6 +10,7 @@ use dolmen_node::{Bootstrap, Handle, Layout, StartOptions};
 use dolmen_transport::{PeerClient, Transport};
 
 use crate::config::{Config, machine_config};
+use crate::member::host::Host;
 use crate::member::network_metrics;
 use crate::peers::DIAL_TIMEOUT;
 use crate::peers::to_leader::ToLeader;
@@ -96,7 +97,7 @@ pub fn api_options(
     config: &Config,
     node: Handle,
     client: PeerClient,
-    transport: &Transport,
+    transport: &Arc<Transport>,
     rooms: Rooms,
     secrets: Secrets,
     (traces, backups): (Option<&Traces>, Option<Arc<Backups>>),
@@ -127,6 +128,7 @@ pub fn api_options(
         tracer: traces.map(|traces| traces.tracer.clone()),
         ..dolmen_api::Config::default()
     };
+    let host = Some(Host::start(config, secrets.clone(), transport.clone()) as Arc<dyn dolmen_api::Host>);
     let mut extra_metrics = vec![
         network_metrics::families(node.status().member_id, transport.stats().clone(), rooms),
         agreement::families(node.clone()),
@@ -140,5 +142,5 @@ pub fn api_options(
     let backups = backups.map(|backups| backups as Arc<dyn dolmen_api::Backups>);
     let forwarder = Arc::new(ToLeader::new(client, config.client_threads));
     let debug_pages = config.enable_pprof.then(profiler::pages);
-    dolmen_api::Options { config: api, node, forwarder, extra_metrics, debug_pages, backups, memory: MEMORY }
+    dolmen_api::Options { config: api, node, forwarder, extra_metrics, debug_pages, backups, host, memory: MEMORY }
 }

@@ -1,4 +1,4 @@
-//! The size of file systems.
+//! The size and type of file systems.
 
 use std::path::Path;
 
@@ -15,5 +15,34 @@ impl Disk {
     pub fn of(dir: &Path) -> Option<Self> {
         let fs = rustix::fs::statvfs(dir).ok()?;
         Some(Self { free: fs.f_bavail * fs.f_frsize, total: fs.f_blocks * fs.f_frsize })
+    }
+}
+
+/// The type of the file system that contains `dir`, such as `ext4`; `None` if it is unknown.
+pub fn file_system(dir: &Path) -> Option<String> {
+    let mounts = std::fs::read("/proc/self/mounts").ok()?;
+    mounted_at(&String::from_utf8_lossy(&mounts), &dir.canonicalize().ok()?).map(str::to_owned)
+}
+
+/// The type of the innermost mount around `dir`, and among several on one folder, of the last.
+fn mounted_at<'m>(mounts: &'m str, dir: &Path) -> Option<&'m str> {
+    let around = mounts.lines().filter_map(|line| {
+        let mut fields = line.split(' ').skip(1);
+        let point = fields.next()?.replace("\\040", " ").replace("\\011", "\t").replace("\\134", "\\");
+        dir.starts_with(&point).then_some((point.len(), fields.next()?))
+    });
+    around.max_by_key(|(len, _)| *len).map(|(_, kind)| if kind == "nfs4" { "nfs" } else { kind })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_innermost_mount_counts() {
+        let mounts =
+            "/dev/a / ext4 rw 0 0\nb /my\\040data xfs rw 0 0\nc:/ /my\\040data nfs4 rw 0 0\nd /var/l tmpfs rw 0 0\n";
+        let kinds = ["/var/lib", "/var/l", "/my data/m1"].map(|dir| mounted_at(mounts, Path::new(dir)));
+        assert_eq!(kinds, [Some("ext4"), Some("tmpfs"), Some("nfs")]);
     }
 }

@@ -1,5 +1,6 @@
 //! The process of a member: its allocator, signals, exit codes and service manager.
 
+pub mod cgroup;
 pub mod disk;
 pub mod failure;
 pub mod memory;

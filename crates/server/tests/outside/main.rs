@@ -13,6 +13,7 @@ mod floods;
 mod folders;
 mod handshakes;
 mod idle;
+mod inspect;
 mod junk;
 mod members;
 mod messages;

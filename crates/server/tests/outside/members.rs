@@ -4,7 +4,7 @@ use crate::server::{Port, Server, Start, wait_for};
 use crate::timelines::Cluster;
 
 /// Adds a learner, and returns its ports and the `--initial-cluster` that `member add` prints.
-fn add_learner(cluster: &Cluster, name: &str) -> ([Port; 6], String) {
+pub fn add_learner(cluster: &Cluster, name: &str) -> ([Port; 6], String) {
     let ports = Port::free();
     let url = format!("http://{}", ports[2].address);
     let said =

@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{InputModes, LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
-use crate::server::{Server, wait_for};
+use crate::server::{Port, Server, wait_for};
 
 fn dolmen(words: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_dolmen"));
@@ -217,7 +217,7 @@ fn a_check_has_a_descriptor_for_each_client() {
 }
 
 #[test]
-fn a_cluster_for_trying_out_is_stopped_though_nobody_reads() {
+fn a_cluster_for_trying_out_is_closed_to_web_pages_and_is_stopped_though_nobody_reads() {
     let scratch = tempfile::tempdir().expect("a directory");
     let dir = scratch.path().display().to_string();
     let ports = crate::ports::free::<40>().map(|address| address.port());
@@ -225,9 +225,19 @@ fn a_cluster_for_trying_out_is_stopped_though_nobody_reads() {
     let mut command = dolmen(&["up", "--members", "1", "--dir", &dir, "--base-port", &port.to_string()]);
     let mut child = command.stdout(Stdio::piped()).spawn().expect("the binary starts");
     let mut lines = BufReader::new(child.stdout.take().expect("a pipe")).lines();
+    let offer = format!("ctl console --endpoints=http://127.0.0.1:{port}");
+    assert!(lines.by_ref().flatten().any(|line| line.ends_with(&offer)));
     assert!(lines.by_ref().flatten().any(|line| line.starts_with("Ctrl-C stops everything")));
     drop(lines);
+    let get = |host: &str| {
+        let member = Port { address: ([127, 0, 0, 1], port).into(), tls: false };
+        let headers = format!("Host: {host}:{port}\r\nOrigin: http://page.example\r\nConnection: close");
+        member.connect().http1(&format!("GET /version HTTP/1.1\r\n{headers}\r\n\r\n")).to_lowercase()
+    };
+    let (local, rebound) = (get("localhost"), get("page.example"));
     kill_process(Pid::from_child(&child), Signal::INT).expect("it runs");
     assert_eq!(child.wait().expect("our child").code(), Some(0));
     assert!(std::net::TcpStream::connect(("127.0.0.1", port)).is_err(), "the member runs on");
+    assert!(local.starts_with("http/1.1 200") && !local.contains("access-control"), "{local}");
+    assert!(rebound.starts_with("http/1.1 421"), "{rebound}");
 }

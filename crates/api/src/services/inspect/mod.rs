@@ -1,0 +1,88 @@
+//! `dolmen.v1.Inspect`: what a console and a diagnosis need of one member.
+//!
+//! No call asks the leader, so all work without a quorum. Those that show keys answer as if the store had only the keys
+//! that the caller may read.
+
+mod activity;
+mod keys;
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use dolmen_proto::dolmen::v1::{DescribeRequest, DescribeResponse, Event, RecentRequest};
+
+pub use self::activity::activity;
+pub use self::keys::{children, search};
+use crate::codec::answer::Answer;
+use crate::codec::decode::decode;
+use crate::request::call::Call;
+use crate::status::{Code, Status};
+use crate::telemetry::recent::{self, EventKind};
+
+/// Maximum length of a delimiter in bytes.
+const MAX_DELIMITER: usize = 16;
+
+/// Returns the samples and events that this member remembers, and the state of its connections.
+///
+/// # Errors
+/// The caller cannot be identified.
+pub async fn recent(call: &Call, message: Bytes) -> Result<Answer, Status> {
+    let RecentRequest { since } = decode(message)?;
+    let (server, node) = (&call.local.server, call.local.node());
+    let readable = call.readable_keys().await?;
+    let is_root = call.is_root().await.is_ok();
+    let mut response = server.recent.response(since);
+    if !is_root {
+        let is_visible = |event: &Event| match event.kind.as_str() {
+            kind if kind == EventKind::Deletion.name() => readable.contains_prefix(&event.prefix),
+            // They name repositories, which only root may know.
+            kind => kind != EventKind::Backup.name(),
+        };
+        response.events.retain(is_visible);
+        response.callers.clear();
+        response.slow_requests.clear();
+    }
+    if let Some(host) = &server.host {
+        let (members, own) = (node.members(), node.status().member_id);
+        response.peers = members.members.keys().filter(|id| **id != own).map(|id| host.link(*id)).collect();
+    }
+    response.header = Some(call.local.header(0));
+    Ok(Answer::new(&response))
+}
+
+/// Returns the member's settings, and facts about its machine.
+///
+/// # Errors
+/// Too many jobs are waiting for the disk.
+pub async fn describe(call: &Call, message: Bytes) -> Result<Answer, Status> {
+    let DescribeRequest {} = decode(message)?;
+    let server = &call.local.server;
+    let host = server.host.clone();
+    let describe = move || ControlFlow::Break(host.as_ref().map(|host| host.describe()).unwrap_or_default());
+    let described = server.helpers.on_disk(describe).await?;
+    let (header, time, started) = (Some(call.local.header(0)), recent::now(), server.recent.started);
+    Ok(Answer::new(&DescribeResponse { header, time, started, ..described }))
+}
+
+/// The delimiter that a request means.
+fn delimiter(given: Bytes) -> Result<Bytes, Status> {
+    check_length("delimiter", &given, MAX_DELIMITER)?;
+    Ok(if given.is_empty() { Bytes::from_static(b"/") } else { given })
+}
+
+fn check_length(field: &str, given: &[u8], max: usize) -> Result<(), Status> {
+    if given.len() <= max {
+        return Ok(());
+    }
+    let text = format!("dolmen: the {field} has {} bytes; at most {max} are allowed", given.len());
+    Err(Status::owned(Code::InvalidArgument, text))
+}
+
+/// The number that a request means: `default` for 0, and at most `max`.
+fn count(field: &str, given: i64, default: usize, max: usize) -> Result<usize, Status> {
+    match usize::try_from(given) {
+        Ok(0) => Ok(default),
+        Ok(given) => Ok(given.min(max)),
+        Err(_) => Err(Status::owned(Code::InvalidArgument, format!("dolmen: {field} must not be negative"))),
+    }
+}

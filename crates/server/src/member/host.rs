@@ -1,0 +1,131 @@
+//! What the edge reports of the member around it: settings, machine, certificates and connections.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use dolmen_cli::golang::format_duration;
+use dolmen_proto::dolmen::v1::{DescribeResponse, PeerLink, Setting};
+use dolmen_transport::Transport;
+use dolmen_types::MemberId;
+use parking_lot::Mutex;
+
+use crate::config::compaction::Schedule;
+use crate::config::{Config, machine_config};
+use crate::ports::{Secrets, shown};
+use crate::process::cgroup::{self, Periods};
+use crate::process::disk::{self, Disk};
+use crate::services::certificates;
+
+/// Throttling is reported for this many of these intervals: five minutes.
+const THROTTLING_INTERVAL: Duration = Duration::from_secs(30);
+const THROTTLING_INTERVALS: usize = 10;
+
+pub struct Host {
+    config: Config,
+    settings: Vec<Setting>,
+    secrets: Secrets,
+    transport: Arc<Transport>,
+    /// The oldest first.
+    periods: Mutex<VecDeque<Periods>>,
+}
+
+impl Host {
+    /// Also begins to follow the throttling, on the current runtime.
+    pub fn start(config: &Config, secrets: Secrets, transport: Arc<Transport>) -> Arc<Self> {
+        let (config, settings, periods) = (config.clone(), settings(config), Mutex::default());
+        let host = Arc::new(Self { config, settings, secrets, transport, periods });
+        tokio::spawn(host.clone().follow_throttling());
+        host
+    }
+
+    async fn follow_throttling(self: Arc<Self>) {
+        loop {
+            let now = Periods::now();
+            {
+                let mut periods = self.periods.lock();
+                periods.push_back(now);
+                if periods.len() > THROTTLING_INTERVALS {
+                    periods.pop_front();
+                }
+            }
+            tokio::time::sleep(THROTTLING_INTERVAL).await;
+        }
+    }
+}
+
+impl dolmen_api::Host for Host {
+    fn describe(&self) -> DescribeResponse {
+        let dir = &self.config.data_dir;
+        let (disk, before) = (Disk::of(dir), self.periods.lock().front().copied());
+        DescribeResponse {
+            version: env!("CARGO_PKG_VERSION").into(),
+            settings: self.settings.clone(),
+            file_system: disk::file_system(dir).unwrap_or_default(),
+            disk_bytes: disk.map_or(0, |disk| disk.total as i64),
+            disk_free_bytes: disk.map_or(0, |disk| disk.free as i64),
+            memory_limit_bytes: cgroup::memory_limit().unwrap_or(0) as i64,
+            cpu_throttled: before.map_or(0.0, |before| Periods::now().throttled_since(before)),
+            certificates: certificates::loaded(&self.config, &self.secrets),
+            ..DescribeResponse::default()
+        }
+    }
+
+    fn link(&self, peer: MemberId) -> PeerLink {
+        let streams = self.transport.streams(peer);
+        // The last measurement says nothing about a member that can no longer be reached.
+        let stats = self.transport.stats().get(peer).filter(|_| streams.receiving);
+        let round_trip = Duration::from_nanos(stats.map_or(0, |stats| stats.smoothed_round_trip_nanos.load(Relaxed)));
+        PeerLink {
+            id: peer.get(),
+            sending: streams.sending,
+            receiving: streams.receiving,
+            round_trip: round_trip.as_secs_f64(),
+        }
+    }
+}
+
+/// The values in effect of the flags that a diagnosis needs. None of them can contain a credential.
+fn settings(config: &Config) -> Vec<Setting> {
+    let list = |set: &BTreeSet<String>| set.iter().map(String::as_str).collect::<Vec<_>>().join(",");
+    let path = |path: &PathBuf| std::path::absolute(path).as_ref().unwrap_or(path).display().to_string();
+    let (compaction_mode, retention) = match &config.auto_compaction {
+        None => ("periodic", "0".to_owned()),
+        Some(Schedule::Periodic(periodic)) => ("periodic", format_duration(periodic.period.as_nanos() as i64)),
+        Some(Schedule::Revision { retention, .. }) => ("revision", retention.to_string()),
+    };
+    // A trusted CA implies that clients need a certificate.
+    let verifies = |tls: &dolmen_net::TlsInfo| tls.client_cert_auth || tls.trusted_ca_file.is_some();
+    let settings = [
+        ("name", config.name.clone()),
+        ("data-dir", path(&config.data_dir)),
+        ("wal-dir", config.wal_dir.as_ref().map(path).unwrap_or_default()),
+        ("listen-client-urls", shown(&config.listen_client).join(",")),
+        ("listen-client-http-urls", shown(&config.listen_client_http).join(",")),
+        ("listen-peer-urls", shown(&config.listen_peer).join(",")),
+        ("listen-metrics-urls", shown(&config.listen_metrics).join(",")),
+        ("client-cert-auth", verifies(&config.client_tls).to_string()),
+        ("peer-client-cert-auth", verifies(&config.peer_tls).to_string()),
+        ("auto-tls", config.auto_tls.to_string()),
+        ("peer-auto-tls", config.peer_auto_tls.to_string()),
+        ("enable-pprof", config.enable_pprof.to_string()),
+        ("enable-grpc-gateway", config.enable_gateway.to_string()),
+        ("force-new-cluster", config.force_new_cluster.to_string()),
+        ("unsafe-no-fsync", config.unsafe_no_sync.to_string()),
+        ("heartbeat-interval", config.heartbeat.as_millis().to_string()),
+        ("election-timeout", config.election.as_millis().to_string()),
+        ("quota-backend-bytes", dolmen_api::quota(config.quota_bytes).to_string()),
+        ("max-request-bytes", config.max_request_bytes.to_string()),
+        ("max-txn-ops", config.max_txn_ops.to_string()),
+        ("auto-compaction-mode", compaction_mode.to_owned()),
+        ("auto-compaction-retention", retention),
+        ("history-keep", config.history_keep.as_secs().to_string()),
+        ("history-max-bytes", machine_config(config).log.history_bytes.to_string()),
+        ("scrub-interval", config.scrub_interval.as_secs().to_string()),
+        ("cors", list(&config.cors)),
+        ("host-whitelist", list(&config.host_whitelist)),
+    ];
+    settings.into_iter().map(|(name, value)| Setting { name: name.into(), value }).collect()
+}
