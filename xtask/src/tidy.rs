@@ -79,7 +79,7 @@ const CRATES: &[Crate] = &[
     edge("datadir", &["types", "env", "proto", "bolt", "raft", "wal", "revlog", "mvcc", "lease", "machine", "node"]),
     edge("backup", &["types", "env", "bolt", "mvcc", "lease", "machine", "tls", "cli", "datadir"]),
     edge("utl", &["types", "env", "proto", "bolt", "wal", "mvcc", "backup", "cli", "datadir"]),
-    edge("admin", &["types", "proto", "bolt", "client"]),
+    edge("admin", &["types", "proto", "bolt", "cli", "client"]),
     edge("ctl", &["admin", "backup", "types", "proto", "cli", "client", "utl"]),
     edge(
         "server",

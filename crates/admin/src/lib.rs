@@ -6,5 +6,7 @@
 
 pub mod check;
 pub mod cluster;
+pub mod doctor;
 pub mod kubernetes;
+pub mod metrics;
 pub mod undo;

@@ -6,6 +6,7 @@
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -20,6 +21,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::oneshot;
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 use crate::endpoint::{Address, Endpoint};
 use crate::error::{ConnectionError, ConnectionReason};
@@ -71,7 +73,12 @@ pub(crate) struct Security {
 /// Start of the error text for a failed connection attempt.
 const DIALING: &str = "transport: Error while dialing";
 
-pub(crate) struct Failure(ConnectionReason, pub String);
+pub(crate) struct Failure(pub ConnectionReason, pub String);
+
+/// A connection of any kind.
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for S {}
 
 /// Connects. `security` is `Some` exactly when the endpoint uses TLS.
 pub(crate) async fn dial(
@@ -88,9 +95,9 @@ pub(crate) async fn dial(
 }
 
 async fn connect(endpoint: &Endpoint, security: Option<Security>, pings: Pings) -> Result<Connection, Failure> {
+    let dialing = |Failure(reason, text)| Failure(reason, format!("{DIALING}: {text}"));
     match &endpoint.address {
         Address::Tcp(address) => {
-            let dialing = |Failure(reason, text)| Failure(reason, format!("{DIALING}: {text}"));
             let stream = connect_tcp(address).await.map_err(dialing)?;
             let addresses =
                 stream.local_addr().and_then(|local| Ok((local.to_string(), stream.peer_addr()?.to_string())));
@@ -98,10 +105,7 @@ async fn connect(endpoint: &Endpoint, security: Option<Security>, pings: Pings) 
             secure(endpoint, stream, addresses, security, pings).await
         }
         Address::Unix(path) => {
-            let stream = UnixStream::connect(path).await.map_err(|error| {
-                let text = format!("{DIALING}: dial unix {}: connect: {}", path.display(), os_text(&error));
-                Failure(reason(&error), text)
-            })?;
+            let stream = connect_unix(path).await.map_err(dialing)?;
             let addresses = Some(("@".to_owned(), path.display().to_string()));
             secure(endpoint, stream, addresses, security, pings).await
         }
@@ -110,6 +114,11 @@ async fn connect(endpoint: &Endpoint, security: Option<Security>, pings: Pings) 
 
 /// Connects to `host:port`; without a host, to localhost.
 pub(crate) async fn connect_tcp(address: &str) -> Result<TcpStream, Failure> {
+    connect_any(&resolve(address).await?).await
+}
+
+/// The addresses of `host:port`; at least one.
+pub(crate) async fn resolve(address: &str) -> Result<Vec<SocketAddr>, Failure> {
     let plain = |reason, text: String| Failure(reason, format!("dial tcp: {text}"));
     let (host, port) = split_host_port(address)
         .map_err(|what| plain(ConnectionReason::Configuration, format!("address {address}: {what}")))?;
@@ -120,7 +129,20 @@ pub(crate) async fn connect_tcp(address: &str) -> Result<TcpStream, Failure> {
     } else {
         tokio::net::lookup_host((host, port)).await.map_or_else(|_| Vec::new(), Iterator::collect)
     };
-    let mut last = plain(ConnectionReason::UnknownHost, format!("lookup {host}: no such host"));
+    if found.is_empty() {
+        return Err(plain(ConnectionReason::UnknownHost, format!("lookup {host}: no such host")));
+    }
+    Ok(found)
+}
+
+pub(crate) async fn connect_unix(path: &Path) -> Result<UnixStream, Failure> {
+    let failed = |error| Failure(reason(&error), format!("dial unix {}: connect: {}", path.display(), os_text(&error)));
+    UnixStream::connect(path).await.map_err(failed)
+}
+
+/// Connects to the first address that accepts.
+pub(crate) async fn connect_any(found: &[SocketAddr]) -> Result<TcpStream, Failure> {
+    let mut last = Failure(ConnectionReason::UnknownHost, "dial tcp: missing address".to_owned());
     for one in found {
         match TcpStream::connect(one).await {
             Ok(stream) => {
@@ -142,7 +164,7 @@ fn reason(error: &io::Error) -> ConnectionReason {
     }
 }
 
-async fn secure<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
+async fn secure<S: Stream>(
     endpoint: &Endpoint,
     stream: S,
     addresses: Option<(String, String)>,
@@ -153,17 +175,24 @@ async fn secure<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
         let peer = Peer { addresses, tls: false };
         return speak(endpoint, stream, "http", peer, pings).await;
     };
+    let stream = shake_hands(endpoint, stream, security).await?;
+    speak(endpoint, stream, "https", Peer { addresses, tls: true }, pings).await
+}
+
+pub(crate) async fn shake_hands<S: Stream>(
+    endpoint: &Endpoint,
+    stream: S,
+    security: Security,
+) -> Result<TlsStream<S>, Failure> {
     let handshake =
         |reason, text: String| Failure(reason, format!("transport: authentication handshake failed: {text}"));
     let name = security.server_name.as_deref().unwrap_or(endpoint.host()).to_owned();
     let server_name = ServerName::try_from(name.clone())
         .map_err(|_| handshake(ConnectionReason::Configuration, format!("{name:?} is no name of a server")))?;
-    let stream = TlsConnector::from(security.config).connect(server_name, stream).await.map_err(|error| {
+    TlsConnector::from(security.config).connect(server_name, stream).await.map_err(|error| {
         let (reason, text) = tls_text(&error, &name);
         handshake(reason, text)
-    })?;
-    let peer = Peer { addresses, tls: true };
-    speak(endpoint, stream, "https", peer, pings).await
+    })
 }
 
 fn tls_text(error: &io::Error, name: &str) -> (ConnectionReason, String) {
@@ -174,7 +203,8 @@ fn tls_text(error: &io::Error, name: &str) -> (ConnectionReason, String) {
     }
 }
 
-async fn speak<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
+/// Begins HTTP/2, and waits for the server's first frame.
+pub(crate) async fn speak<S: Stream>(
     endpoint: &Endpoint,
     stream: S,
     scheme: &'static str,

@@ -1,7 +1,9 @@
 //! Connections for protocols other than gRPC.
 
+use std::path::Path;
 use std::sync::Arc;
 
+use dolmen_tls::{Certificate, Pem};
 use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -27,6 +29,17 @@ impl Tls {
     /// A file cannot be read or contains no certificate or key; worded as in Go.
     pub fn check(&self) -> Result<(), Error> {
         tls::check(self)
+    }
+
+    /// The certificates in the files of the client and of its authorities, without those that cannot be read.
+    pub fn certificates(&self) -> Vec<(&Path, Certificate)> {
+        let mut found = Vec::new();
+        for path in [&self.cert_file, &self.ca_file].into_iter().flatten() {
+            let sections = Pem::parse(&std::fs::read(path).unwrap_or_default()).sections;
+            let parsed = sections.iter().filter_map(|section| Certificate::parse(&section.der));
+            found.extend(parsed.map(|certificate| (path.as_path(), certificate)));
+        }
+        found
     }
 
     /// Connects to `host:port` for HTTP/1.1, which members serve on the same port as gRPC.

@@ -46,6 +46,7 @@ fn main() -> ExitCode {
     // Arguments need not be valid text: keys are bytes, and the server must report an invalid argument rather than
     // panic.
     let mut arguments = dolmen_cli::words::of_process();
+    dolmen_ctl::commands::doctor::review_flags_with(config::review::file);
     match called_as.as_str() {
         "etcd" => {}
         "etcdctl" => return dolmen_ctl::main(arguments),

@@ -10,6 +10,7 @@ pub mod compaction;
 pub mod completion;
 pub mod defrag;
 pub mod del;
+pub mod doctor;
 pub mod downgrade;
 pub mod drain;
 pub mod elect;

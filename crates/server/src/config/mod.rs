@@ -8,6 +8,7 @@ pub mod discovery;
 mod gates;
 mod machine;
 pub mod restore;
+pub mod review;
 pub mod statefulset;
 pub mod users;
 

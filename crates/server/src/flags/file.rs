@@ -146,6 +146,13 @@ const NO_KEY: &[&str] = &[
 /// # Errors
 /// The reason why it cannot be read or used, in etcd's words.
 pub fn read(path: &str) -> Result<Values, String> {
+    let mut values = parse(&text(path)?)?;
+    values.set_file(path.to_owned());
+    Ok(values)
+}
+
+/// The text of a YAML file.
+pub(super) fn text(path: &str) -> Result<String, String> {
     let shown = |error: std::io::Error| match error.kind() {
         std::io::ErrorKind::NotFound => format!("open {path}: no such file or directory"),
         std::io::ErrorKind::PermissionDenied => format!("open {path}: permission denied"),
@@ -157,10 +164,7 @@ pub fn read(path: &str) -> Result<Values, String> {
     if length as u64 > MAX_BYTES {
         return Err(format!("read {path}: larger than {MAX_BYTES} bytes"));
     }
-    let text = yaml::decode(&bytes).map_err(|why| format!("read {path}: {why}; save it as UTF-8"))?;
-    let mut values = parse(&text)?;
-    values.set_file(path.to_owned());
-    Ok(values)
+    yaml::decode(&bytes).map_err(|why| format!("read {path}: {why}; save it as UTF-8"))
 }
 
 /// Reads the flags in the text of a file.

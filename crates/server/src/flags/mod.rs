@@ -6,6 +6,7 @@
 pub mod file;
 pub mod help;
 mod libyaml;
+pub mod manifest;
 mod old;
 pub mod values;
 mod yaml;

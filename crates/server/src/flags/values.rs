@@ -223,6 +223,17 @@ impl Values {
         &self.notes
     }
 
+    /// What is accepted with a warning, or has no effect.
+    pub fn remarks(&self) -> Vec<String> {
+        let unknown = self.unknown_environment.iter().map(|variable| format!("{variable} is not recognized"));
+        let idle = all().filter(|flag| self.is_given(flag.name)).filter_map(|flag| match flag.support {
+            Support::NoEffect(why) => Some(format!("--{} has no effect: {why}", flag.name)),
+            _ => None,
+        });
+        let notes = self.notes.iter().map(|(_, note)| note);
+        notes.chain(&self.warnings).cloned().chain(unknown).chain(idle).collect()
+    }
+
     /// Records that the values come from this configuration file.
     pub fn set_file(&mut self, path: String) {
         self.file = Some(path);

@@ -1,0 +1,120 @@
+//! How clients use the cluster.
+
+use super::{LATELY, age, count, duration, each, fine, percent, whole};
+use crate::doctor::observations::{Cluster, Member, Missing, Seen};
+use crate::doctor::report::Verdict;
+
+const MIN_CLIENTS: f64 = 20.0;
+const LOPSIDED: f64 = 0.9;
+const MIN_SLOW_RANGES: usize = 3;
+const MIN_LEASES: usize = 1000;
+const MIN_FAILURES: f64 = 20.0;
+const HIGH_FAILURES: f64 = 0.05;
+/// The codes that etcd's alerts count as failures.
+const FAILURES: [&str; 7] =
+    ["Unknown", "FailedPrecondition", "ResourceExhausted", "Internal", "Unavailable", "DataLoss", "DeadlineExceeded"];
+
+pub fn balance(cluster: &Cluster) -> Option<Verdict> {
+    let voters = cluster.listed.iter().filter(|member| !member.is_learner).count();
+    if voters < 2 {
+        return None;
+    }
+    whole("how clients are spread", || {
+        // etcd does not count its connections.
+        let (metric, what) = if cluster.voters().any(Member::is_etcd) {
+            ("etcd_debugging_mvcc_watch_stream_total", "watch streams")
+        } else {
+            ("dolmen_client_connections", "connections")
+        };
+        let loads =
+            cluster.voters().map(|member| Ok((member.metric(metric)?, &member.name))).collect::<Seen<Vec<_>>>()?;
+        if loads.len() < voters {
+            return Err(Missing::Failed("not every member was examined".to_owned()));
+        }
+        let all: f64 = loads.iter().map(|(load, _)| load).sum();
+        let verdict = match loads.iter().find(|(load, _)| all >= MIN_CLIENTS && *load >= LOPSIDED * all) {
+            None => Verdict::pass("No member serves nearly all clients."),
+            Some((load, name)) => Verdict::warn(format!("{name} has {} of the {what}.", percent(load / all)))
+                .fix("Give the clients the endpoints of all members."),
+        };
+        Ok(Some(verdict.evidence(loads.iter().map(|(load, name)| format!("{name}: {load} {what}")))))
+    })
+}
+
+pub fn watchers(cluster: &Cluster) -> Option<Verdict> {
+    each(&cluster.members, "whether watchers keep up", "The watchers keep up.", |member| {
+        let slow = member.metric("etcd_debugging_mvcc_slow_watcher_total")? as usize;
+        let all = member.metric("etcd_debugging_mvcc_watcher_total")? as usize;
+        if slow == 0 {
+            return fine(member, count(all, "watcher"));
+        }
+        Ok(Verdict::warn(format!("{} has {} of {all}.", member.name, count(slow, "slow watcher"))).fix(
+            "If this lasts, find the client that does not read its events: it loses its watch at the next compaction.",
+        ))
+    })
+}
+
+pub fn ranges(cluster: &Cluster) -> Option<Verdict> {
+    let well = "Few reads were slow in the last 15 minutes.";
+    each(&cluster.members, "whether clients read large ranges", well, |member| {
+        // Members list slow requests only for root, which the description needs as well.
+        member.describe.as_ref()?;
+        let (recent, now) = (member.recent.as_ref()?, member.time(cluster.now));
+        let ranges = recent
+            .slow_requests
+            .iter()
+            .rev()
+            .filter(|slow| slow.method.ends_with("Range") && !slow.method.ends_with("DeleteRange"));
+        let slow: Vec<_> = ranges.filter(|slow| age(now, slow.time) < LATELY).collect();
+        if slow.len() < MIN_SLOW_RANGES {
+            return fine(member, count(slow.len(), "slow read"));
+        }
+        let callers = recent.callers.iter().take(3);
+        Ok(Verdict::warn(format!("{} answered {} slow reads in the last 15 minutes.", member.name, slow.len()))
+            .evidence(slow.iter().take(3).map(|slow| format!("{}: {}", duration(slow.duration), slow.detail)))
+            .evidence(
+                callers.map(|caller| format!("client {}: {:.1} requests a second", caller.address, caller.requests)),
+            )
+            .fix("If the ranges are large, make the clients read in pages with a limit, or watch instead of polling."))
+    })
+}
+
+pub fn leases(cluster: &Cluster) -> Option<Verdict> {
+    let (store, main) = (cluster.store.as_ref()?, cluster.main()?);
+    whole("whether leases leak", || {
+        let (leases, keys) = (*store.leases.as_ref()?, main.metric("etcd_debugging_mvcc_keys_total")? as usize);
+        // A key has at most one lease.
+        let verdict = if leases >= MIN_LEASES && leases / 2 > keys {
+            Verdict::warn("Most leases hold no key.")
+                .fix("Make the clients reuse or revoke their leases, or grant shorter ones.")
+        } else {
+            Verdict::pass("Leases do not far outnumber keys.")
+        };
+        Ok(Some(verdict.evidence([format!("{}, {}", count(leases, "lease"), count(keys, "key"))])))
+    })
+}
+
+pub fn failures(cluster: &Cluster) -> Option<Verdict> {
+    each(cluster.voters(), "how many calls fail", "Few calls for keys and leases fail.", |member| {
+        member.metric("grpc_server_handled_total")?;
+        // Streams end with an error when their client leaves.
+        let calls = member.metrics.as_ref()?.series("grpc_server_handled_total").filter(|calls| {
+            calls.label("grpc_type") == "unary"
+                && ["etcdserverpb.KV", "etcdserverpb.Lease"].contains(&calls.label("grpc_service"))
+        });
+        let calls: Vec<_> = calls.filter(|calls| calls.value > 0.0).collect();
+        let failed = || calls.iter().filter(|calls| FAILURES.contains(&calls.label("grpc_code")));
+        let all = calls.iter().fold(0.0, |sum, calls| sum + calls.value);
+        let bad = failed().fold(0.0, |sum, calls| sum + calls.value);
+        if bad < MIN_FAILURES || bad < HIGH_FAILURES * all {
+            return fine(member, format_args!("{bad} of {all}"));
+        }
+        Ok(Verdict::warn(format!(
+            "{} of the calls to {} have failed since its start.",
+            percent(bad / all),
+            member.name
+        ))
+        .evidence(failed().map(|one| format!("{} {}: {}", one.label("grpc_method"), one.label("grpc_code"), one.value)))
+        .fix("If no other finding explains this, read the logs of the clients."))
+    })
+}

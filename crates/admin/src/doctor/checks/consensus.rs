@@ -1,0 +1,182 @@
+//! Whether raft works: links, leader, lag, round trips and clocks.
+
+use super::{LATELY, age, count, duration, each, fine, whole};
+use crate::doctor::observations::{Cluster, Link, Member, Missing, Seen};
+use crate::doctor::report::Verdict;
+
+/// A member refuses requests when it is this many entries behind.
+pub const MAX_LAG: i64 = 5000;
+const MAX_ELECTIONS: usize = 4;
+const DEFAULT_HEARTBEAT_MILLIS: f64 = 100.0;
+const MAX_CLOCK_DIFFERENCE_MILLIS: i64 = 1000;
+
+/// The members that answered, if the cluster has more than one.
+fn with_peers(cluster: &Cluster) -> impl Iterator<Item = &Member> {
+    cluster.members.iter().filter(|_| cluster.listed.len().max(cluster.members.len()) > 1)
+}
+
+pub fn links(cluster: &Cluster) -> Option<Verdict> {
+    const FIX: &str = "Check the peer URLs, the firewalls and the peer certificates; the members' logs have the error.";
+    let members = cluster.members.iter().filter(|_| cluster.members.len() > 1);
+    each(members, "whether the members are connected", "The members that answer are connected.", |member| {
+        let mut verdicts = Vec::new();
+        for other in cluster.members.iter().filter(|other| other.id != member.id) {
+            let (from, to) = (&member.name, &other.name);
+            let urls =
+                cluster.listed.iter().filter(|listed| listed.id == other.id).flat_map(|listed| &listed.peer_ur_ls);
+            let verdict = match member.link(other.id)? {
+                Link::Up => continue,
+                Link::OneWay => Verdict::warn(format!("Messages between {from} and {to} flow in only one direction.")),
+                Link::Down => Verdict::fail(format!("{from} has no connection to {to}, although both run.")),
+            };
+            verdicts.push(verdict.evidence(urls.map(|url| format!("peer URL of {to}: {url}"))).fix(FIX));
+        }
+        Verdict::worst(verdicts, "").map_or_else(|| fine(member, "connected"), Ok)
+    })
+}
+
+pub fn leader(cluster: &Cluster) -> Option<Verdict> {
+    if cluster.members.iter().all(|member| member.has_leader() == Ok(false)) {
+        return Some(
+            Verdict::fail("No member that answers has a leader.")
+                .evidence(cluster.members.iter().map(|member| format!("{}: no leader", member.name)))
+                .fix("A majority of the voting members must run and reach each other."),
+        );
+    }
+    let newest =
+        cluster.members.iter().filter_map(|member| member.status.as_ref().ok()).filter(|status| status.leader != 0);
+    let newest = newest.max_by_key(|status| status.raft_term);
+    each(&cluster.members, "whether the members have a leader", "The members have one leader.", |member| {
+        if !member.has_leader()? {
+            let summary = format!("{} has no leader.", member.name);
+            return Ok(Verdict::fail(summary).fix("Check its connections to the other members."));
+        }
+        let (Ok(own), Some(newest)) = (&member.status, newest) else { return fine(member, "has a leader") };
+        let leader = cluster.name(own.leader);
+        if own.leader == newest.leader {
+            return fine(member, format_args!("{leader} in term {}", own.raft_term));
+        }
+        Ok(Verdict::warn(format!(
+            "{} follows {leader}, and others follow {}.",
+            member.name,
+            cluster.name(newest.leader)
+        ))
+        .fix("If this lasts longer than an election, check the connections between the members."))
+    })
+}
+
+pub fn reads(cluster: &Cluster) -> Option<Verdict> {
+    each(cluster.voters(), "whether linearizable reads work", "Linearizable reads work.", |member| match &member.read {
+        Ok(()) => fine(member, "answers"),
+        Err(Missing::Denied) => Err(Missing::Failed("the user may not read the key \"health\"".to_owned())),
+        Err(Missing::NeedsLogin) => Err(Missing::NeedsLogin),
+        Err(why) => Ok(Verdict::fail(format!("{} does not answer a linearizable read.", member.name))
+            .evidence([format!("{}: {why}", member.name)])
+            .fix("If no other finding explains this, read the member's log.")),
+    })
+}
+
+/// How many entries a member has applied fewer than the foremost.
+pub fn lag_of(cluster: &Cluster, member: &Member) -> Seen<i64> {
+    // An index from metrics is older than one from a status, so only one kind is compared.
+    let alike = cluster.members.iter().filter(|other| other.status.is_ok() == member.status.is_ok());
+    let own = member.applied()?;
+    Ok(alike.filter_map(|other| other.applied().ok()).max().unwrap_or(own).saturating_sub(own))
+}
+
+pub fn lag(cluster: &Cluster) -> Option<Verdict> {
+    let voters = with_peers(cluster).filter(|member| !member.is_learner());
+    each(voters, "whether a member lags", "No member that answers lags behind.", |member| {
+        match lag_of(cluster, member)? {
+            lag if lag > MAX_LAG => Ok(Verdict::warn(format!("{} is {lag} entries behind.", member.name))
+                .fix("If it does not catch up, check its disk, CPU and network.")),
+            lag => fine(member, format_args!("{lag} behind")),
+        }
+    })
+}
+
+pub fn elections(cluster: &Cluster) -> Option<Verdict> {
+    let well = "There were fewer than 4 elections in the last 15 minutes.";
+    each(with_peers(cluster), "how often the leader changes", well, |member| {
+        let is_young = member.uptime(cluster.now).is_ok_and(|uptime| uptime < LATELY);
+        // The first leader that a member sees after its start is no change.
+        let in_all =
+            member.metric("etcd_server_leader_changes_seen_total").map(|seen| (seen as usize).saturating_sub(1));
+        let lately = match (in_all, &member.recent) {
+            (Ok(in_all), _) if is_young => in_all,
+            (_, Ok(recent)) => {
+                let now = member.time(cluster.now);
+                recent.events.iter().filter(|event| event.kind == "leader" && age(now, event.time) < LATELY).count()
+            }
+            (Ok(in_all), _) if in_all < MAX_ELECTIONS => return fine(member, format_args!("{in_all} since its start")),
+            (Ok(in_all), _) => {
+                return Err(Missing::Failed(format!("{in_all} changes since its start, at unknown times")));
+            }
+            (Err(missing), _) => return Err(missing),
+        };
+        if lately < MAX_ELECTIONS {
+            return fine(member, count(lately, "election"));
+        }
+        Ok(Verdict::warn(format!("{} saw {lately} leader changes in the last 15 minutes.", member.name))
+            .fix("Look for a slow disk, a lack of CPU or a slow network; on a slow network, raise --election-timeout."))
+    })
+}
+
+pub fn round_trip(cluster: &Cluster) -> Option<Verdict> {
+    let well = "Round trips between members are well below the heartbeat interval.";
+    each(with_peers(cluster), "how long round trips between members take", well, |member| {
+        let (to, seconds) = slowest_peer(member)?;
+        let heartbeat = member.number_setting("heartbeat-interval").unwrap_or(DEFAULT_HEARTBEAT_MILLIS) / 1000.0;
+        let (to, took) = (cluster.name(to), duration(seconds));
+        if seconds < heartbeat / 2.0 {
+            return fine(member, format_args!("{took} to {to}"));
+        }
+        let assumed = if member.setting("heartbeat-interval").is_ok() { "" } else { " (the default, assumed)" };
+        Ok(Verdict::warn(format!("A round trip from {} to {to} takes {took}.", member.name))
+            .evidence([format!("heartbeat interval: {}{assumed}", duration(heartbeat))])
+            .fix("Move the members closer, or raise --heartbeat-interval and --election-timeout on all of them."))
+    })
+}
+
+/// The id of the peer with the longest round trip, and that in seconds.
+fn slowest_peer(member: &Member) -> Seen<(u64, f64)> {
+    const METRIC: &str = "etcd_network_peer_round_trip_time_seconds";
+    let trips: Vec<(u64, f64)> = match &member.recent {
+        Ok(recent) => recent.peers.iter().map(|peer| (peer.id, peer.round_trip)).collect(),
+        Err(_) => {
+            let metrics = member.metrics.as_ref()?;
+            let median = |to| {
+                Some((u64::from_str_radix(to, 16).ok()?, metrics.histogram(METRIC, &[("To", to)])?.quantile(0.5)?))
+            };
+            metrics.series(&format!("{METRIC}_count")).filter_map(|peer| median(peer.label("To"))).collect()
+        }
+    };
+    let measured = trips.into_iter().filter(|(_, seconds)| *seconds > 0.0);
+    measured.max_by(|one, other| one.1.total_cmp(&other.1)).ok_or(Missing::Failed("not measured yet".to_owned()))
+}
+
+pub fn clocks(cluster: &Cluster) -> Option<Verdict> {
+    with_peers(cluster).next()?;
+    whole("whether the clocks agree", || {
+        let clocks = || cluster.members.iter().filter_map(|member| Some((&member.name, *member.clock.as_ref().ok()?)));
+        // Only what the time of the requests cannot explain counts.
+        let ahead = clocks().map(|(name, clock)| (clock.offset.saturating_sub(clock.error), name)).max();
+        let behind = clocks().map(|(name, clock)| (clock.offset.saturating_add(clock.error), name)).min();
+        let evidence =
+            clocks().map(|(name, clock)| format!("{name}: {:+} ms from this machine, ±{}", clock.offset, clock.error));
+        if let (Some((earliest, ahead)), Some((latest, behind))) = (ahead, behind)
+            && earliest.saturating_sub(latest) >= MAX_CLOCK_DIFFERENCE_MILLIS
+        {
+            let summary = format!(
+                "The clock of {ahead} is at least {} ahead of that of {behind}.",
+                duration(age(earliest, latest))
+            );
+            return Ok(Some(Verdict::warn(summary).evidence(evidence).fix("Synchronize the clocks with NTP.")));
+        }
+        match cluster.members.iter().find_map(|member| member.clock.as_ref().err()) {
+            Some(missing) => Err(missing.clone()),
+            None if cluster.members.len() < 2 => Err(Missing::Failed("only one member was examined".to_owned())),
+            None => Ok(Some(Verdict::pass("No two clocks are measurably a second apart.").evidence(evidence))),
+        }
+    })
+}

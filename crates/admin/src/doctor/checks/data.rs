@@ -1,0 +1,117 @@
+//! Whether the data is intact and the same everywhere.
+
+use std::collections::BTreeMap;
+
+use super::{DAY, duration, each, fine, whole};
+use crate::doctor::observations::{Cluster, Member};
+use crate::doctor::report::Verdict;
+
+const REPLACE: &str = "Remove the member, and add it again with an empty data directory.";
+const RESTORE: &str = "Decide which member is right, save a snapshot from it, and restore that on all members.";
+
+fn dolmens(cluster: &Cluster) -> impl Iterator<Item = &Member> {
+    cluster.members.iter().filter(|member| !member.is_etcd())
+}
+
+pub fn alarms(cluster: &Cluster) -> Option<Verdict> {
+    whole("whether an alarm is raised", || {
+        let Some(main) = cluster.main() else { return Ok(None) };
+        let verdicts = main.alarms()?.into_iter().map(|(id, kind)| {
+            let verdict = Verdict::fail(format!("The alarm {kind} is raised for {}.", cluster.name(id)));
+            let has_room = cluster.members.iter().all(|member| super::space::fill(member).is_ok_and(|fill| fill < 0.8));
+            match kind {
+                "NOSPACE" if has_room => verdict
+                    .fix("There is room again: clear the alarm, so that writes are accepted.")
+                    .command(cluster.ctl("alarm disarm")),
+                "NOSPACE" if main.is_etcd() => verdict.fix("Free some space, and then clear it with `alarm disarm`."),
+                "NOSPACE" => {
+                    verdict.fix("Free some space; the alarm then clears by itself, unless --auto-disarm is false.")
+                }
+                _ => verdict.fix("Replace the member whose data differs, and then clear it with `alarm disarm`."),
+            }
+        });
+        Ok(Verdict::worst(verdicts.chain([Verdict::pass("")]), "No alarm is raised."))
+    })
+}
+
+pub fn hashes(cluster: &Cluster) -> Option<Verdict> {
+    let hashes = &cluster.store.as_ref()?.hashes;
+    if cluster.listed.iter().filter(|member| !member.is_learner).count().max(hashes.len()) < 2 {
+        return None;
+    }
+    // A hash covers the revisions since the last compaction, so only those with the same one can be compared.
+    let mut groups: BTreeMap<i64, BTreeMap<u32, Vec<u64>>> = BTreeMap::new();
+    let mut evidence = Vec::new();
+    for (id, answer) in hashes {
+        evidence.push(match answer {
+            Ok(answer) => {
+                groups.entry(answer.compact_revision).or_default().entry(answer.hash).or_default().push(*id);
+                format!("{}: hash {}, compacted at {}", cluster.name(*id), answer.hash, answer.compact_revision.max(0))
+            }
+            Err(missing) => format!("{}: {missing}", cluster.name(*id)),
+        });
+    }
+    let verdict = match groups.values().find(|by_hash| by_hash.len() > 1) {
+        Some(by_hash) => {
+            let voters = cluster.listed.iter().filter(|member| !member.is_learner).count().max(hashes.len());
+            let others = by_hash.values().filter(|ids| ids.len() <= voters / 2).flatten();
+            let others: Vec<String> = others.map(|id| cluster.name(*id)).collect();
+            if by_hash.values().any(|ids| ids.len() > voters / 2) {
+                Verdict::fail(format!("The data of {} differs from the majority's.", others.join(" and "))).fix(REPLACE)
+            } else {
+                Verdict::fail("The members hold different data, and no majority agrees.").fix(RESTORE)
+            }
+        }
+        None if groups.len() == 1 && hashes.iter().all(|(_, answer)| answer.is_ok()) => {
+            Verdict::pass("The members that answer hold the same data.")
+        }
+        None if hashes.is_empty() => Verdict::unknown("Cannot compare the data: only one voting member was examined."),
+        None => Verdict::unknown("Cannot compare the data of all members."),
+    };
+    Some(verdict.evidence(evidence))
+}
+
+pub fn divergence(cluster: &Cluster) -> Option<Verdict> {
+    let well = "No member has found that its data differs.";
+    each(dolmens(cluster), "whether a member has found that its data differs", well, |member| {
+        let name = &member.name;
+        Ok(match member.metric("dolmen_divergence")? as i64 {
+            0 => return fine(member, "agrees"),
+            1 => Verdict::fail(format!("{name} differs from other members, and no majority agrees.")).fix(RESTORE),
+            2 => Verdict::fail(format!("{name} differs from the majority, and has stopped serving.")).fix(REPLACE),
+            _ => Verdict::fail(format!("{name} was superseded by a rescue, and has stopped serving."))
+                .fix("Decide which side to keep: see the guide \"Resolve a timeline conflict\"."),
+        })
+    })
+}
+
+pub fn damage(cluster: &Cluster) -> Option<Verdict> {
+    each(dolmens(cluster), "whether records are damaged", "No damaged record is known.", |member| {
+        let loss = member.error("DATA LOSS");
+        if loss.is_none() && member.metric("dolmen_store_damaged_records")? == 0.0 {
+            return fine(member, "none");
+        }
+        Ok(Verdict::fail(format!("{} has damaged records.", member.name))
+            .evidence(loss)
+            .fix("Check its disk; if no other member can repair the records, restore a backup."))
+    })
+}
+
+pub fn scrub(cluster: &Cluster) -> Option<Verdict> {
+    each(dolmens(cluster), "whether the store is scanned for damage", "The store is scanned for damage.", |member| {
+        let interval = member.number_setting("scrub-interval");
+        if interval == Ok(0.0) {
+            let summary = format!("{} never scans its store for damage.", member.name);
+            return Ok(Verdict::warn(summary).fix("Remove --scrub-interval=0."));
+        }
+        let last = member.metric("dolmen_scrub_last_pass_timestamp_seconds")?;
+        let since = member.uptime(cluster.now)?.min(member.time(cluster.now) as f64 / 1000.0 - last);
+        match interval {
+            _ if last > 0.0 && since < DAY => fine(member, format_args!("{} ago", duration(since))),
+            Ok(interval) if since <= 2.0 * interval.max(60.0) => fine(member, "on schedule"),
+            Ok(_) => Ok(Verdict::warn(format!("{} has not finished a scan for {}.", member.name, duration(since)))
+                .fix("Read its log, and check its disk.")),
+            Err(missing) => Err(missing),
+        }
+    })
+}

@@ -1,0 +1,110 @@
+//! Who can reach the members, and flags that must not stay set.
+
+use super::{each, fine};
+use crate::doctor::observations::{Cluster, Member, Missing, Seen, is_local, is_tls};
+use crate::doctor::report::Verdict;
+
+/// The URLs of a port that other machines can reach. `advertised` tells if the member's flags are not known.
+fn exposed<'c>(member: &'c Member, flag: &str, advertised: &'c [String]) -> Seen<Vec<&'c str>> {
+    match member.setting(flag) {
+        Ok(urls) => Ok(urls.split(',').map(str::trim).filter(|url| !url.is_empty() && !is_local(url)).collect()),
+        Err(missing) => {
+            let urls: Vec<&str> = advertised.iter().map(String::as_str).filter(|url| !is_local(url)).collect();
+            // A member that advertises loopback may still listen on more.
+            if urls.is_empty() { Err(missing) } else { Ok(urls) }
+        }
+    }
+}
+
+fn client_urls<'c>(cluster: &'c Cluster, member: &'c Member) -> Seen<Vec<&'c str>> {
+    let listed = cluster.listed.iter().find(|listed| listed.id == member.id);
+    exposed(member, "listen-client-urls", listed.map_or(&[], |listed| &listed.client_ur_ls))
+}
+
+pub fn plain_text(cluster: &Cluster) -> Option<Verdict> {
+    let well = "Clients on other machines must use TLS.";
+    each(&cluster.members, "whether clients connect in plain text", well, |member| {
+        let Some(url) = client_urls(cluster, member)?.into_iter().find(|url| !is_tls(url)) else {
+            return fine(member, "TLS or loopback");
+        };
+        Ok(Verdict::warn(format!("{} serves clients in plain text at {url}.", member.name))
+            .fix("Use https:// in --listen-client-urls, with --cert-file and --key-file."))
+    })
+}
+
+pub fn authentication(cluster: &Cluster) -> Option<Verdict> {
+    let well = "Clients on other machines must authenticate.";
+    each(cluster.voters(), "whether clients must authenticate", well, |member| {
+        // A certificate can stand for a user, so a read with one does not show whether users are enabled.
+        let is_certified = member.probe.asks_for_certificate;
+        match &member.anonymous_read {
+            Err(Missing::NeedsLogin | Missing::Denied) => return fine(member, "requires a login"),
+            Err(missing) => return Err(missing.clone()),
+            Ok(()) => {}
+        }
+        let urls = client_urls(cluster, member)?;
+        let requires_certificate = if member.probe.tls { Ok(is_certified) } else { member.switch("client-cert-auth") };
+        let open = urls.iter().find(|url| !is_tls(url) || requires_certificate == Ok(false));
+        match open {
+            None if urls.is_empty() => fine(member, "listens on loopback only"),
+            None => requires_certificate.and_then(|_| fine(member, "requires a client certificate")),
+            Some(_) if is_certified => Err(Missing::Failed("doctor's certificate may stand for a user".to_owned())),
+            Some(url) => {
+                Ok(Verdict::warn(format!("Anybody who reaches {} at {url} can read and write all keys.", member.name))
+                    .fix("Require certificates with --client-cert-auth, or create users and run `auth enable`."))
+            }
+        }
+    })
+}
+
+pub fn peers(cluster: &Cluster) -> Option<Verdict> {
+    let well = "Peers on other machines must have a certificate.";
+    each(&cluster.members, "whether peers must authenticate", well, |member| {
+        let listed = cluster.listed.iter().find(|listed| listed.id == member.id);
+        let urls = exposed(member, "listen-peer-urls", listed.map_or(&[], |listed| &listed.peer_ur_ls))?;
+        let Some(url) = urls.iter().find(|url| !is_tls(url)).or(urls.first()) else {
+            return fine(member, "listens on loopback only");
+        };
+        // A file of authorities makes a member require certificates, too.
+        let has_authority = member.setting("peer-trusted-ca-file").is_ok_and(|file| !file.is_empty())
+            || member
+                .describe
+                .iter()
+                .flat_map(|all| &all.certificates)
+                .any(|one| one.flag.ends_with("peer-trusted-ca-file"));
+        if is_tls(url) && (has_authority || member.switch("peer-client-cert-auth")?) {
+            return fine(member, "requires a certificate");
+        }
+        Ok(Verdict::warn(format!("Anybody who reaches {} at {url} can act as a member.", member.name))
+            .fix("Use https:// peer URLs, with --peer-client-cert-auth and --peer-trusted-ca-file."))
+    })
+}
+
+pub fn pprof(cluster: &Cluster) -> Option<Verdict> {
+    each(&cluster.members, "whether profiles are served", "No member serves profiles.", |member| {
+        if !member.pprof.clone().or_else(|_| member.switch("enable-pprof"))? {
+            return fine(member, "off");
+        }
+        Ok(Verdict::warn(format!("{} serves profiles at /debug/pprof, without a login.", member.name))
+            .fix("Remove --enable-pprof and --log-level=debug when you no longer need them."))
+    })
+}
+
+/// Warns of members that run with a switch.
+fn leftover(cluster: &Cluster, flag: &str, risk: &str) -> Option<Verdict> {
+    each(&cluster.members, &format!("whether --{flag} is set"), &format!("No member runs with --{flag}."), |member| {
+        if !member.switch(flag)? {
+            return fine(member, "not set");
+        }
+        Ok(Verdict::warn(format!("{} runs with --{flag}, so {risk}.", member.name))
+            .fix(format!("Remove --{flag} from its configuration, and restart it.")))
+    })
+}
+
+pub fn force_new_cluster(cluster: &Cluster) -> Option<Verdict> {
+    leftover(cluster, "force-new-cluster", "its next start drops the other members or is refused")
+}
+
+pub fn no_fsync(cluster: &Cluster) -> Option<Verdict> {
+    leftover(cluster, "unsafe-no-fsync", "a power failure loses acknowledged writes")
+}

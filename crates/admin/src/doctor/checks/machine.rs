@@ -1,0 +1,125 @@
+//! The disk, memory, CPU and descriptors of each member.
+
+use super::{LATELY, age, duration, each, fine, percent, size};
+use crate::doctor::observations::{Cluster, Member, Missing, Seen};
+use crate::doctor::report::{Status, Verdict};
+
+/// The 99th percentile of fsync in seconds.
+const SLOW_FSYNC: f64 = 0.010;
+const UNUSABLE_FSYNC: f64 = 1.0;
+/// With fewer syncs, one slow one is the 99th percentile.
+const MIN_SYNCS: f64 = 100.0;
+/// The samples with syncs that describe the last minutes better than the time since the start does.
+const MIN_SAMPLES: usize = 6;
+const LOW_DISK_SHARE: f64 = 0.1;
+const LOW_DISK_BYTES: i64 = 10_000_000_000;
+const HIGH_MEMORY: f64 = 0.9;
+const HIGH_THROTTLING: f64 = 0.25;
+const HIGH_DESCRIPTORS: f64 = 0.8;
+const IN_MEMORY: [&str; 2] = ["tmpfs", "ramfs"];
+/// The beginnings of the names of network file systems.
+const REMOTE: [&str; 8] = ["nfs", "cifs", "smb", "9p", "ceph", "fuse", "glusterfs", "lustre"];
+
+pub fn fsync(cluster: &Cluster) -> Option<Verdict> {
+    each(&cluster.members, "how fast the disks sync", "The disks sync within 10 ms.", |member| {
+        let (p99, period) = fsync_p99(cluster, member)?;
+        let took = duration(p99);
+        if p99 <= SLOW_FSYNC {
+            return fine(member, format_args!("p99 {took} {period}"));
+        }
+        let status = if p99 > UNUSABLE_FSYNC { Status::Fail } else { Status::Warn };
+        Ok(Verdict::new(
+            status,
+            format!("The disk of {} is slow: 1 % of its syncs {period} took over {took}.", member.name),
+        )
+        .fix("Give the member a fast disk of its own, or move its log to one with --wal-dir."))
+    })
+}
+
+fn fsync_p99(cluster: &Cluster, member: &Member) -> Seen<(f64, &'static str)> {
+    let now = member.time(cluster.now);
+    let samples = member.recent.iter().flat_map(|recent| &recent.samples).filter(|one| age(now, one.time) < LATELY);
+    let mut lately: Vec<f64> = samples.map(|sample| sample.fsync_p99).filter(|p99| *p99 > 0.0).collect();
+    if lately.len() >= MIN_SAMPLES {
+        lately.sort_by(f64::total_cmp);
+        return Ok((lately[lately.len() / 2], "lately"));
+    }
+    let syncs =
+        member.metrics.as_ref()?.histogram("etcd_disk_wal_fsync_duration_seconds", &[]).ok_or(Missing::Unsupported)?;
+    let p99 = syncs.quantile(0.99).filter(|p99| *p99 <= SLOW_FSYNC || syncs.count() >= MIN_SYNCS);
+    Ok((p99.ok_or_else(|| Missing::Failed(format!("only {} syncs so far", syncs.count())))?, "since its start"))
+}
+
+pub fn disk(cluster: &Cluster) -> Option<Verdict> {
+    each(&cluster.members, "how much disk space is free", "The disks have room.", |member| {
+        const FIX: &str = "Free some space on the disk, or enlarge it.";
+        let sizes = member.describe.as_ref().map(|described| (described.disk_free_bytes, described.disk_bytes));
+        let shown = |(free, total): (i64, i64)| format!("{} of {} free", size(free), size(total));
+        let no_space =
+            member.metrics.as_ref().ok().and_then(|metrics| metrics.sum("dolmen_no_space", &[("of", "disk")]));
+        if no_space == Some(1.0) || member.error("disk of this member").is_some() {
+            let summary = format!("The disk of {} is full, so it refuses writes.", member.name);
+            return Ok(Verdict::fail(summary).evidence(sizes.map(shown)).fix(FIX));
+        }
+        match sizes? {
+            (_, ..=0) => Err(Missing::Unsupported),
+            (free, total) if (free as f64) < LOW_DISK_SHARE * total as f64 && free < LOW_DISK_BYTES => {
+                Ok(Verdict::warn(format!("The disk of {} has only {}.", member.name, shown((free, total)))).fix(FIX))
+            }
+            sizes => fine(member, shown(sizes)),
+        }
+    })
+}
+
+pub fn file_system(cluster: &Cluster) -> Option<Verdict> {
+    each(&cluster.members, "which file system holds the data", "The data is on local disks.", |member| {
+        let kind = member.describe.as_ref()?.file_system.as_str();
+        let risk = match kind {
+            "" => return Err(Missing::Unsupported),
+            _ if IN_MEMORY.contains(&kind) => "is lost when the machine restarts",
+            _ if REMOTE.iter().any(|remote| kind.starts_with(remote)) => "may sync slowly or not at all",
+            _ => return fine(member, kind),
+        };
+        Ok(Verdict::warn(format!("{} keeps its data on {kind}, which {risk}.", member.name))
+            .fix("Move --data-dir to a local disk or a block volume."))
+    })
+}
+
+pub fn memory(cluster: &Cluster) -> Option<Verdict> {
+    each(&cluster.members, "how close memory is to its limit", "Memory is below its limit.", |member| {
+        let limit = Some(member.describe.as_ref()?.memory_limit_bytes).filter(|limit| *limit > 0);
+        let (limit, used) = (limit.ok_or(Missing::Unsupported)?, member.metric("process_resident_memory_bytes")?);
+        let shown = format!("{} of {}", size(used as i64), size(limit));
+        if used < HIGH_MEMORY * limit as f64 {
+            return fine(member, shown);
+        }
+        Ok(Verdict::warn(format!("{} uses {shown} of memory.", member.name)).fix("Raise its memory limit."))
+    })
+}
+
+pub fn cpu(cluster: &Cluster) -> Option<Verdict> {
+    each(&cluster.members, "whether a CPU limit slows the members", "No CPU limit slows the members.", |member| {
+        let throttled = member.describe.as_ref()?.cpu_throttled;
+        if throttled < HIGH_THROTTLING {
+            return fine(member, format_args!("throttled in {} of the periods", percent(throttled)));
+        }
+        Ok(Verdict::warn(format!("{} hits its CPU limit in {} of the periods.", member.name, percent(throttled)))
+            .fix("Raise or remove its CPU limit."))
+    })
+}
+
+pub fn descriptors(cluster: &Cluster) -> Option<Verdict> {
+    let well = "The members have file descriptors to spare.";
+    each(&cluster.members, "how many file descriptors are in use", well, |member| {
+        let files = (member.metric("process_open_fds")?, member.metric("process_max_fds")?, "file descriptors");
+        // Dolmen keeps descriptors for its files, and refuses clients before it has none left.
+        let limit = member.metrics.as_ref()?.sum("dolmen_connections_limit", &[("Port", "client")]);
+        let connections = member.metric("dolmen_client_connections").ok().zip(limit);
+        let connections = connections.map(|(open, limit)| (open, limit, "client connections"));
+        match connections.into_iter().chain([files]).find(|(used, limit, _)| *used >= HIGH_DESCRIPTORS * limit) {
+            None => fine(member, format_args!("{} of {}", files.0, files.1)),
+            Some((used, limit, what)) => Ok(Verdict::warn(format!("{} uses {used} of {limit} {what}.", member.name))
+                .fix("Find the clients that leak connections, or raise the limit (LimitNOFILE, ulimit -n).")),
+        }
+    })
+}

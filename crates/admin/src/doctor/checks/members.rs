@@ -1,0 +1,220 @@
+//! Whether the members are one cluster, and enough of them run.
+
+use std::collections::BTreeSet;
+
+use dolmen_client::pb;
+use dolmen_types::TIMELINE_CONFLICT;
+
+use super::consensus::{MAX_LAG, lag_of};
+use super::{count, each, fine, whole};
+use crate::doctor::observations::{Cluster, Link, Member, Missing, Presence, Seen};
+use crate::doctor::report::Verdict;
+
+pub fn cluster_id(cluster: &Cluster) -> Option<Verdict> {
+    let ids: Vec<_> = cluster.named.iter().filter_map(|named| Some((&named.url, named.cluster_id()?))).collect();
+    let (_, first) = *ids.first()?;
+    let evidence = ids.iter().map(|(url, id)| format!("{url}: cluster {id:x}"));
+    if ids.iter().all(|(_, id)| *id == first) {
+        return Some(Verdict::pass("The endpoints belong to one cluster.").evidence(evidence));
+    }
+    let fix = "Correct --endpoints, or add the member that founded its own cluster again with an empty data directory.";
+    let verdict = Verdict::fail("The endpoints belong to different clusters; only the first was examined.");
+    Some(verdict.evidence(evidence).fix(fix))
+}
+
+pub fn timeline(cluster: &Cluster) -> Option<Verdict> {
+    let dolmens = cluster.members.iter().filter(|member| !member.is_etcd());
+    each(dolmens, "whether the members share one history", "The members share one history.", |member| {
+        let conflict = member.error(TIMELINE_CONFLICT);
+        if conflict.is_none() && member.metric("dolmen_timeline_conflicts")? == 0.0 {
+            return fine(member, "no conflict");
+        }
+        Ok(Verdict::fail(format!("{} has met a member with a different history.", member.name)).evidence(conflict).fix(
+            "Decide which history to keep, and stop the other side: see the guide \"Resolve a timeline conflict\".",
+        ))
+    })
+}
+
+fn with_presence(cluster: &Cluster, presence: Presence) -> impl Iterator<Item = &pb::Member> {
+    cluster.listed.iter().filter(move |member| cluster.presence(member) == presence)
+}
+
+/// The number of voters, and of those that are known not to run.
+fn voters(cluster: &Cluster) -> (usize, usize) {
+    let voters = || cluster.listed.iter().filter(|member| !member.is_learner);
+    let is_lost = |member: &&pb::Member| matches!(cluster.presence(member), Presence::Down | Presence::NeverStarted);
+    (voters().count(), voters().filter(is_lost).count())
+}
+
+fn has_lost_quorum(cluster: &Cluster) -> bool {
+    let (voters, lost) = voters(cluster);
+    voters - lost <= voters / 2
+}
+
+pub fn unstarted(cluster: &Cluster) -> Option<Verdict> {
+    whole("whether every member has started", || {
+        cluster.list()?;
+        let verdicts = with_presence(cluster, Presence::NeverStarted).map(|member| {
+            let summary = format!("Member {:x} was added but has never started.", member.id);
+            let verdict = if has_lost_quorum(cluster) && !member.is_learner {
+                Verdict::fail(summary)
+                    .fix("Start it with --initial-cluster-state=existing: removing it needs a quorum.")
+            } else {
+                Verdict::warn(summary)
+                    .fix("Start it with --initial-cluster-state=existing, or remove it.")
+                    .command(cluster.ctl(&format!("member remove {:x}", member.id)))
+            };
+            verdict.evidence([format!("peer URLs: {}", member.peer_ur_ls.join(", "))])
+        });
+        Ok(Verdict::worst(verdicts.chain([Verdict::pass("")]), "Every member has started."))
+    })
+}
+
+pub fn down(cluster: &Cluster) -> Option<Verdict> {
+    whole("whether every member runs", || {
+        let verdicts = cluster.list()?.iter().filter_map(|member| {
+            let name = cluster.name(member.id);
+            match cluster.presence(member) {
+                Presence::NeverStarted => None,
+                Presence::Up if cluster.member(member.id).is_some() => Some(Verdict::pass(format!("{name}: answers"))),
+                Presence::Up => Some(Verdict::pass(format!("{name}: other members are connected to it"))),
+                Presence::Unknown => Some(Verdict::unknown(format!("Cannot tell whether {name} runs."))),
+                Presence::Down => Some(is_down(cluster, member, &name)),
+            }
+        });
+        Ok(Verdict::worst(verdicts, "Every member that has started runs."))
+    })
+}
+
+fn is_down(cluster: &Cluster, member: &pb::Member, name: &str) -> Verdict {
+    let verdict = if cluster.contacts(member).any(|contact| contact.is_silent()) {
+        Verdict::fail(format!("{name} hangs: it accepts connections but does not answer."))
+            .fix("Read its log, check its disk, and restart it.")
+    } else {
+        Verdict::fail(format!("{name} is down, or cut off from the members that answer."))
+            .fix("Start it or repair its network; if it is lost for good, replace it.")
+    };
+    let failures = cluster.contacts(member).filter_map(|contact| contact.probe.failure.as_ref());
+    let cut_off = cluster.members.iter().filter(|observer| observer.link(member.id) == Ok(Link::Down));
+    verdict
+        .evidence(failures.map(|failure| format!("{}: {}", failure.error.endpoint, failure.error.text)))
+        .evidence(cut_off.map(|observer| format!("{} has no connection to {name}", observer.name)))
+}
+
+pub fn quorum(cluster: &Cluster) -> Option<Verdict> {
+    whole("how many failures the cluster tolerates", || {
+        cluster.list()?;
+        let (voters, lost) = voters(cluster);
+        let (running, majority) = (voters - lost, voters / 2 + 1);
+        let evidence = [format!("{running} of {} run; a quorum is {majority}", count(voters, "voting member"))];
+        if running < majority {
+            let verdict = Verdict::fail("The cluster has lost its quorum.").evidence(evidence);
+            return Ok(Some(if cluster.members.iter().any(Member::is_etcd) {
+                verdict.fix(
+                    "Start the missing members; if they are lost, restart one that is left with --force-new-cluster.",
+                )
+            } else {
+                verdict
+                    .fix("Start the missing members; if they are lost, continue with one that is left.")
+                    .command(cluster.ctl("cluster rescue"))
+            }));
+        }
+        if with_presence(cluster, Presence::Unknown).any(|member| !member.is_learner) {
+            return Err(Missing::Failed("not every member is known to run".to_owned()));
+        }
+        let verdict = match running - majority {
+            0 if lost > 0 => Verdict::warn("The cluster stops if one more member fails.")
+                .fix("Bring the missing member back before you restart another."),
+            0 => Verdict::pass("The cluster has a quorum, and is too small to tolerate a failure."),
+            spare => Verdict::pass(format!("The cluster tolerates the failure of {}.", count(spare, "member"))),
+        };
+        Ok(Some(verdict.evidence(evidence)))
+    })
+}
+
+pub fn list(cluster: &Cluster) -> Option<Verdict> {
+    let ids = |members: &[pb::Member]| members.iter().map(|one| (one.id, one.is_learner)).collect::<BTreeSet<_>>();
+    each(cluster.voters(), "whether the member lists agree", "The member lists agree.", |member| {
+        let own = &member.list.as_ref()?.members;
+        if ids(own) == ids(cluster.list()?) {
+            return fine(member, count(own.len(), "member"));
+        }
+        let names =
+            |members: &[pb::Member]| members.iter().map(|one| cluster.name(one.id)).collect::<Vec<_>>().join(", ");
+        Ok(Verdict::warn(format!("{} has a different member list.", member.name))
+            .evidence([format!("{}: {}", member.name, names(own)), format!("newest: {}", names(&cluster.listed))])
+            .fix("If this lasts, check that the member is connected to the leader."))
+    })
+}
+
+pub fn learners(cluster: &Cluster) -> Option<Verdict> {
+    let learners = cluster.listed.iter().filter(|member| member.is_learner && cluster.presence(member) == Presence::Up);
+    let verdicts = learners.map(|learner| {
+        let name = cluster.name(learner.id);
+        match cluster.member(learner.id).and_then(|member| lag_of(cluster, member).ok()) {
+            Some(lag) if lag > MAX_LAG => Verdict::warn(format!("The learner {name} is {lag} entries behind."))
+                .fix("Wait for it; if it does not catch up, check its log, disk and network."),
+            _ => Verdict::warn(format!("{name} is still a learner, and does not vote."))
+                .fix("Promote it, unless it is meant to stay a learner.")
+                .command(cluster.ctl(&format!("member promote {:x}", learner.id))),
+        }
+    });
+    Verdict::worst(verdicts, "")
+}
+
+pub fn voter_count(cluster: &Cluster) -> Option<Verdict> {
+    whole("how many members vote", || {
+        let voters = cluster.list()?.iter().filter(|member| !member.is_learner).count();
+        Ok(Some(if voters.is_multiple_of(2) {
+            Verdict::warn(format!(
+                "{voters} voting members tolerate no more failures than {}.",
+                voters.saturating_sub(1)
+            ))
+            .fix("Add or remove one member.")
+        } else {
+            Verdict::pass(format!("The number of voting members, {voters}, is odd."))
+        }))
+    })
+}
+
+/// Compares one property of all members. `None` if there is only one.
+fn alike(cluster: &Cluster, what: &str, fix: &str, value: impl Fn(&Member) -> Seen<String>) -> Option<Verdict> {
+    if cluster.listed.len().max(cluster.members.len()) < 2 {
+        return None;
+    }
+    let values: Vec<Seen<String>> = cluster.members.iter().map(value).collect();
+    let distinct: BTreeSet<&String> = values.iter().flatten().collect();
+    let shown = |value: &Seen<String>| value.clone().unwrap_or_else(|missing| missing.to_string());
+    let evidence =
+        cluster.members.iter().zip(&values).map(|(member, value)| format!("{}: {}", member.name, shown(value)));
+    Some(match distinct.first() {
+        _ if distinct.len() > 1 => Verdict::warn(format!("The members differ in {what}.")).evidence(evidence).fix(fix),
+        Some(same) if values.len() > 1 && values.iter().all(Result::is_ok) => Verdict::pass(format!("{what}: {same}")),
+        _ => Verdict::unknown(format!("Cannot tell whether the members differ in {what}.")),
+    })
+}
+
+pub fn versions(cluster: &Cluster) -> Option<Verdict> {
+    const FIX: &str = "Finish the upgrade or migration, one member at a time.";
+    let as_etcd = alike(cluster, "program and version", FIX, |member| {
+        let program = if member.is_dolmen()? { "Dolmen as etcd" } else { "etcd" };
+        Ok(format!("{program} {}", member.version()?))
+    });
+    let release = cluster
+        .members
+        .iter()
+        .all(|member| !member.is_etcd())
+        .then(|| alike(cluster, "Dolmen's release", FIX, |member| Ok(member.describe.as_ref()?.version.clone())));
+    Verdict::worst(as_etcd.into_iter().chain(release.flatten()), "The members run the same version.")
+}
+
+pub fn limits(cluster: &Cluster) -> Option<Verdict> {
+    const FIX: &str = "Give all members the same value, and restart them one at a time.";
+    let quota = alike(cluster, "--quota-backend-bytes", FIX, |member| Ok(member.quota()?.to_string()));
+    let flags = ["max-request-bytes", "max-txn-ops", "heartbeat-interval", "election-timeout"]
+        .map(|flag| alike(cluster, &format!("--{flag}"), FIX, |member| member.setting(flag).map(str::to_owned)));
+    Verdict::worst(
+        quota.into_iter().chain(flags.into_iter().flatten()),
+        "The members have the same limits and timeouts.",
+    )
+}

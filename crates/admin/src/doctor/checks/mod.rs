@@ -1,0 +1,157 @@
+//! The checks: pure functions from observations to a verdict, or to `None` if the check does not apply.
+
+mod clients;
+mod consensus;
+mod data;
+mod exposure;
+mod kubernetes;
+mod machine;
+mod members;
+mod protection;
+mod reach;
+mod space;
+#[cfg(test)]
+mod tests;
+
+use super::observations::{Cluster, Member, Missing, Seen};
+use super::report::{Finding, Verdict};
+
+type Check = fn(&Cluster) -> Option<Verdict>;
+
+/// Every check, causes before their symptoms. Standing risks come last, behind what affects the cluster now.
+const CHECKS: &[(&str, Check)] = &[
+    ("reach.config", reach::config),
+    ("reach.tls", reach::tls),
+    ("reach.expiry", reach::expiry),
+    ("members.cluster_id", members::cluster_id),
+    ("members.timeline", members::timeline),
+    ("members.unstarted", members::unstarted),
+    ("members.down", members::down),
+    ("reach.dns", reach::dns),
+    ("reach.tcp", reach::tcp),
+    ("reach.answer", reach::answer),
+    ("reach.login", reach::login),
+    ("reach.advertised", reach::advertised),
+    ("machine.disk", machine::disk),
+    ("machine.file_system", machine::file_system),
+    ("machine.memory", machine::memory),
+    ("machine.descriptors", machine::descriptors),
+    ("machine.cpu", machine::cpu),
+    ("machine.fsync", machine::fsync),
+    ("consensus.links", consensus::links),
+    ("consensus.round_trip", consensus::round_trip),
+    ("members.quorum", members::quorum),
+    ("consensus.leader", consensus::leader),
+    ("data.damage", data::damage),
+    ("data.hashes", data::hashes),
+    ("data.divergence", data::divergence),
+    ("kubernetes.events", kubernetes::events),
+    ("kubernetes.resources", kubernetes::resources),
+    ("space.compaction", space::compaction),
+    ("space.fragmentation", space::fragmentation),
+    ("space.quota", space::quota),
+    ("data.alarms", data::alarms),
+    ("consensus.lag", consensus::lag),
+    ("consensus.reads", consensus::reads),
+    ("members.list", members::list),
+    ("members.learners", members::learners),
+    ("members.count", members::voter_count),
+    ("members.versions", members::versions),
+    ("members.limits", members::limits),
+    ("consensus.clocks", consensus::clocks),
+    ("consensus.elections", consensus::elections),
+    ("clients.leases", clients::leases),
+    ("clients.ranges", clients::ranges),
+    ("clients.watchers", clients::watchers),
+    ("clients.balance", clients::balance),
+    ("clients.failures", clients::failures),
+    ("space.large_values", space::large_values),
+    ("space.hot_keys", space::hot_keys),
+    ("space.growth", space::growth),
+    ("exposure.force_new_cluster", exposure::force_new_cluster),
+    ("exposure.no_fsync", exposure::no_fsync),
+    ("exposure.authentication", exposure::authentication),
+    ("exposure.plain_text", exposure::plain_text),
+    ("exposure.peers", exposure::peers),
+    ("exposure.pprof", exposure::pprof),
+    ("kubernetes.secrets", kubernetes::secrets),
+    ("data.scrub", data::scrub),
+    ("protection.undo", protection::undo),
+    ("protection.timeline", protection::timeline),
+    ("protection.verification", protection::verification),
+    ("protection.backups", protection::backups),
+    ("protection.archive", protection::archive),
+    ("protection.copy", protection::copy),
+    ("protection.drill", protection::drill),
+];
+
+/// Runs all checks.
+pub fn findings(cluster: &Cluster) -> Vec<Finding> {
+    let possible = CHECKS.iter().filter(|(name, _)| !cluster.members.is_empty() || name.starts_with("reach."));
+    possible.filter_map(|(name, check)| Some(check(cluster)?.finding(name))).collect()
+}
+
+/// Judges each member, and keeps the worst verdict. `well` is the summary if all pass; `question` completes "Cannot
+/// tell ...".
+pub fn each<'c>(
+    members: impl IntoIterator<Item = &'c Member>,
+    question: &str,
+    well: &str,
+    judge: impl Fn(&'c Member) -> Seen<Verdict>,
+) -> Option<Verdict> {
+    let verdict = |member: &'c Member| {
+        judge(member).unwrap_or_else(|missing| unknown(question, format_args!("{}: {missing}", member.name)))
+    };
+    Verdict::worst(members.into_iter().map(verdict), well)
+}
+
+/// Judges the cluster as a whole. `question` is as in [`each`].
+pub fn whole(question: &str, judge: impl FnOnce() -> Seen<Option<Verdict>>) -> Option<Verdict> {
+    judge().unwrap_or_else(|missing| {
+        Some(match missing {
+            Missing::Unsupported => unknown(question, "the members do not report it"),
+            missing => unknown(question, missing),
+        })
+    })
+}
+
+fn unknown(question: &str, why: impl std::fmt::Display) -> Verdict {
+    Verdict::unknown(format!("Cannot tell {question}.")).evidence([why.to_string()])
+}
+
+/// A member's pass, with what was measured.
+pub fn fine(member: &Member, measured: impl std::fmt::Display) -> Seen<Verdict> {
+    Ok(Verdict::pass(format!("{}: {measured}", member.name)))
+}
+
+fn size(bytes: i64) -> String {
+    dolmen_cli::humanize::bytes(u64::try_from(bytes).unwrap_or(0))
+}
+
+fn percent(share: f64) -> String {
+    format!("{:.0} %", (share * 100.0).floor())
+}
+
+/// `1 member`, `2 members`.
+pub fn count(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+/// A duration in the largest unit of which it has two.
+fn duration(seconds: f64) -> String {
+    let units = [(86_400.0, "days"), (3600.0, "hours"), (60.0, "minutes"), (1.0, "s")];
+    match units.iter().find(|(length, _)| seconds >= 2.0 * length) {
+        Some((length, unit)) => format!("{:.0} {unit}", seconds / length),
+        None if seconds < 0.01 => format!("{:.1} ms", seconds.max(0.0) * 1000.0),
+        None => format!("{:.0} ms", seconds * 1000.0),
+    }
+}
+
+/// Seconds from `then` to `now`, both in milliseconds since 1970.
+fn age(now: i64, then: i64) -> f64 {
+    now.saturating_sub(then) as f64 / 1000.0
+}
+
+const DAY: f64 = 86_400.0;
+/// What "lately" means, in seconds.
+const LATELY: f64 = 15.0 * 60.0;

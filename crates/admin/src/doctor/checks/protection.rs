@@ -1,0 +1,202 @@
+//! Whether the data can be brought back: backups and undo.
+
+use dolmen_proto::dolmen::NO_REPOSITORY;
+use dolmen_proto::dolmen::v1::BackupRepository;
+
+use super::{DAY, age, duration, each, fine};
+use crate::doctor::observations::{Cluster, Member, Missing};
+use crate::doctor::report::Verdict;
+
+/// All in seconds.
+const OVERDUE_AFTER: f64 = 3600.0;
+const MAX_ARCHIVE_LAG: i64 = 120;
+const MAX_DRILL_AGE: f64 = 14.0 * DAY;
+
+/// The repositories of all members. Members that share one each have their own view of it.
+fn repositories(cluster: &Cluster) -> impl Iterator<Item = (&Member, &BackupRepository)> {
+    cluster.members.iter().flat_map(|member| {
+        member.backups.iter().flat_map(|status| &status.repositories).map(move |repository| (member, repository))
+    })
+}
+
+/// One view of each repository: the greatest by `key`.
+fn best<K: Ord>(
+    cluster: &Cluster,
+    key: fn(&BackupRepository) -> K,
+) -> impl Iterator<Item = (&Member, &BackupRepository)> {
+    let mut all: Vec<_> = repositories(cluster).collect();
+    all.sort_by(|(_, one), (_, other)| one.url.cmp(&other.url).then(key(other).cmp(&key(one))));
+    all.dedup_by_key(|(_, repository)| repository.url.clone());
+    all.into_iter()
+}
+
+/// A command of `backup` for one member and repository.
+fn command(cluster: &Cluster, member: &Member, words: &str, repository: &BackupRepository) -> String {
+    let command = cluster.ctl_at(member, words);
+    let is_first =
+        member.backups.iter().flat_map(|status| status.repositories.first()).any(|first| first.url == repository.url);
+    if is_first { command } else { command.flag("repo", &repository.url) }.to_string()
+}
+
+pub fn backups(cluster: &Cluster) -> Option<Verdict> {
+    if repositories(cluster).next().is_none() {
+        return each(cluster.voters(), "whether backups are made", "", |member| match &member.backups {
+            Err(Missing::Failed(text)) if text == NO_REPOSITORY => Ok(Verdict::warn("The members make no backups.")
+                .fix("Start them with --backup-repo, unless something else saves snapshots.")),
+            other => Err(other.as_ref().err().cloned().unwrap_or(Missing::Unsupported)),
+        });
+    }
+    let failing =
+        repositories(cluster).filter(|(_, repository)| !repository.error.is_empty()).map(|(member, repository)| {
+            Verdict::fail(format!("{} cannot back up to {}.", member.name, repository.url))
+                .evidence([&repository.error])
+                .fix("Repair what the error names, and then make a backup.")
+                .command(command(cluster, member, "backup now", repository))
+        });
+    let newest = best(cluster, |repository| (repository.newest.as_ref().map(|base| base.time), !repository.unknown));
+    let aged = newest.map(|(member, repository)| {
+        let (url, now) = (&repository.url, member.time(cluster.now));
+        let make = |summary| {
+            Verdict::warn(summary).fix("Make a backup.").command(command(cluster, member, "backup now", repository))
+        };
+        let Some(base) = &repository.newest else {
+            return if repository.unknown || repository.running {
+                Verdict::unknown(format!("Cannot tell yet whether {url} has a backup."))
+            } else {
+                make(format!("{url} has no backup."))
+            };
+        };
+        let due = member
+            .metrics
+            .as_ref()
+            .ok()
+            .and_then(|all| all.sum("dolmen_backup_due_timestamp_seconds", &[("repository", url)]));
+        let interval = member.backups.as_ref().map_or(0, |status| status.interval);
+        let due = due.filter(|due| *due > 0.0).unwrap_or(base.time as f64 / 1000.0 + interval as f64);
+        let old = duration(age(now, base.time));
+        if now as f64 / 1000.0 > due + OVERDUE_AFTER {
+            return make(format!("The newest backup in {url} is {old} old, and the next is overdue."));
+        }
+        Verdict::pass(format!("{url}: revision {}, {old} old", base.revision))
+    });
+    Verdict::worst(failing.chain(aged), "Backups are made on schedule.")
+}
+
+pub fn archive(cluster: &Cluster) -> Option<Verdict> {
+    let verdicts = repositories(cluster).filter_map(|(member, repository)| {
+        let (archive, url) = (repository.archive.as_ref()?, &repository.url);
+        let lag = duration(archive.lag as f64);
+        Some(if !archive.error.is_empty() {
+            Verdict::fail(format!("{} cannot archive changes to {url}.", member.name))
+                .evidence([&archive.error])
+                .fix("Repair what the error names; the member then catches up by itself.")
+        } else if archive.lag > MAX_ARCHIVE_LAG {
+            Verdict::warn(format!("The archive in {url} is {lag} behind."))
+                .fix("Check the bandwidth to the repository: a disaster would lose these changes.")
+        } else {
+            Verdict::pass(format!("{url}: revision {}", archive.revision))
+        })
+    });
+    Verdict::worst(verdicts, "Changes reach the archive within two minutes.")
+}
+
+pub fn verification(cluster: &Cluster) -> Option<Verdict> {
+    let verdicts = best(cluster, |repository| (!repository.damage.is_empty(), repository.newest.is_some())).filter_map(
+        |(member, repository)| {
+            if repository.damage.is_empty() {
+                // A member verifies each base that it makes.
+                return repository.newest.as_ref().map(|_| Verdict::pass(&repository.url));
+            }
+            Some(
+                Verdict::fail(format!("Backups in {} are damaged.", repository.url))
+                    .evidence([&repository.damage])
+                    .fix("Make a new backup, and check the repository's storage.")
+                    .command(command(cluster, member, "backup now", repository)),
+            )
+        },
+    );
+    Verdict::worst(verdicts, "No damage was found in the backups.")
+}
+
+pub fn timeline(cluster: &Cluster) -> Option<Verdict> {
+    let members = cluster.members.iter().filter(|member| member.backups.is_ok());
+    let well = "A restore of the latest backup would take this cluster's timeline.";
+    each(members, "which timeline a restore would take", well, |member| {
+        let metric = "dolmen_backup_timeline_conflict";
+        member.metric(metric)?;
+        let Some(conflict) = member.metrics.as_ref()?.series(metric).find(|repository| repository.value > 0.0) else {
+            return fine(member, "no conflict");
+        };
+        let url = conflict.label("repository");
+        Ok(Verdict::fail(format!("A restore of the latest backup in {url} would not take this cluster's timeline."))
+            .fix("Choose one with `backup timeline choose`: see the guide \"Choose a backup timeline\"."))
+    })
+}
+
+pub fn drill(cluster: &Cluster) -> Option<Verdict> {
+    let failed = repositories(cluster).filter(|(_, repository)| !repository.drill_error.is_empty());
+    let failed = failed.map(|(member, repository)| {
+        Verdict::fail(format!("The last test restore from {} failed.", repository.url))
+            .evidence([&repository.drill_error])
+            .fix("Repair what the error names, and test again.")
+            .command(command(cluster, member, "backup drill", repository))
+    });
+    let newest = best(cluster, |repository| (repository.drill.map(|drill| drill.time), repository.newest.is_some()));
+    let aged = newest.filter_map(|(member, repository)| {
+        let (url, is_encrypted) = (&repository.url, repository.newest.as_ref()?.encrypted);
+        let summary = match repository.drill.map(|drill| age(member.time(cluster.now), drill.time)) {
+            Some(ago) if ago <= MAX_DRILL_AGE => return Some(Verdict::pass(format!("{url}: {} ago", duration(ago)))),
+            Some(ago) => format!("A restore from {url} was last tested {} ago.", duration(ago)),
+            None => format!("A restore from {url} was never tested."),
+        };
+        Some(if is_encrypted {
+            Verdict::warn(summary).fix("Run `dolmen utl backup drill` where the key is.")
+        } else {
+            Verdict::warn(summary).fix("Test one now, and set --backup-drill-schedule.").command(command(
+                cluster,
+                member,
+                "backup drill",
+                repository,
+            ))
+        })
+    });
+    Verdict::worst(failed.chain(aged), "A restore was tested within 14 days.")
+}
+
+pub fn copy(cluster: &Cluster) -> Option<Verdict> {
+    repositories(cluster).next()?;
+    Some(match repositories(cluster).find(|(_, repository)| !repository.same_disk) {
+        Some((_, repository)) => Verdict::pass("Backups are kept apart from the data.").evidence([&repository.url]),
+        None => Verdict::warn("All backups are on the disk of the data, and would be lost with it.")
+            .evidence(repositories(cluster).map(|(member, repository)| format!("{}: {}", member.name, repository.url)))
+            .fix("Add a bucket or another disk to --backup-repo."),
+    })
+}
+
+pub fn undo(cluster: &Cluster) -> Option<Verdict> {
+    let dolmens = cluster.voters().filter(|member| !member.is_etcd());
+    each(
+        dolmens,
+        "how far back undo reaches",
+        "Undo reaches as far back as configured, or to the member's first data.",
+        |member| {
+            let keep = member.number_setting("history-keep")?;
+            if keep == 0.0 {
+                let summary = format!("{} keeps no history, so nothing can be undone after a compaction.", member.name);
+                return Ok(Verdict::warn(summary).fix("Remove --history-keep=0."));
+            }
+            let first = member.coverage.as_ref()?.first.unwrap_or_default();
+            let reach = (first.time > 0).then(|| age(member.time(cluster.now), first.time));
+            let shown = reach.map_or_else(|| format!("revision {}", first.revision), duration);
+            if member.metric("dolmen_store_history_dropped_bytes_total")? == 0.0
+                || reach.is_some_and(|reach| reach >= 0.9 * keep)
+            {
+                return fine(member, shown);
+            }
+            Ok(Verdict::warn(format!("{} has dropped history for lack of room.", member.name))
+                .evidence([format!("{}: back to {shown}, --history-keep is {}", member.name, duration(keep))])
+                .fix("Raise --history-max-bytes, and keep a fifth of the disk free.")
+                .command(cluster.ctl_at(member, "history status")))
+        },
+    )
+}

@@ -1,0 +1,317 @@
+//! Whether clients get through to the members. A named endpoint must work. An advertised URL need not work from here.
+
+use dolmen_cli::escape;
+use dolmen_client::{Certificate, ConnectionReason as Reason, Step, pb};
+
+use super::{DAY, duration};
+use crate::doctor::observations::{Cluster, Contact, Member, Missing, Presence, host, is_tls, same_place};
+use crate::doctor::report::{Status, Verdict};
+
+const EXPIRY_WARNING: f64 = 21.0 * DAY;
+
+pub fn config(cluster: &Cluster) -> Option<Verdict> {
+    let verdict = Verdict::fail("The client's settings cannot be used.").evidence([cluster.unusable.as_ref()?]);
+    Some(verdict.fix("Check --endpoints, --cacert, --cert and --key."))
+}
+
+/// The checks of connecting, in order.
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
+enum Stage {
+    Dns,
+    Tcp,
+    Tls,
+    Answer,
+}
+
+/// The stage at which connecting failed, and what that means.
+fn explain(cluster: &Cluster, contact: &Contact) -> Option<(Stage, Verdict)> {
+    let (url, (step, reason)) = (&contact.url, contact.failure()?);
+    let detail = &contact.probe.failure.as_ref()?.error.text;
+    let has_certificate = cluster.own_certificates.iter().any(|(_, certificate)| !certificate.is_authority);
+    let is_cut_off = step == Step::Http2 && contact.probe.asks_for_certificate && reason == Reason::Protocol;
+    let (stage, summary, fix) = match (step, reason) {
+        (Step::Resolve, Reason::Configuration) => {
+            (Stage::Dns, format!("{url} is not a valid endpoint."), "Write it as HOST:PORT or as a URL.")
+        }
+        (Step::Resolve, _) => {
+            (Stage::Dns, format!("The host of {url} does not resolve."), "Check its spelling and this machine's DNS.")
+        }
+        (Step::Connect, Reason::Refused) => (
+            Stage::Tcp,
+            format!("Nothing listens at {url}."),
+            "Check the port, and the member's log: after a start, it serves clients only once it has a leader.",
+        ),
+        (Step::Connect, _) => {
+            (Stage::Tcp, format!("{url} cannot be reached."), "Check that the machine runs, and the firewalls.")
+        }
+        (_, Reason::Timeout) => (
+            Stage::Answer,
+            format!("{url} accepts connections but does not answer."),
+            "Read the member's log: it hangs, or has had no leader since it started.",
+        ),
+        (_, Reason::ServerCertificate) => {
+            let (problem, fix) = server_certificate(detail);
+            (Stage::Tls, format!("The certificate of {url} {problem}."), fix)
+        }
+        _ if (reason == Reason::ClientCertificate || is_cut_off) && !has_certificate => {
+            (Stage::Tls, format!("{url} requires a client certificate."), "Give --cert and --key.")
+        }
+        _ if reason == Reason::ClientCertificate || is_cut_off => (
+            Stage::Tls,
+            format!("{url} rejects the client certificate."),
+            "Use a current certificate for client authentication from the member's --trusted-ca-file; its log has the reason.",
+        ),
+        (Step::Tls, _) => (
+            Stage::Tls,
+            format!("{url} does not complete a TLS handshake."),
+            "If the member serves plain text, use http:// in the endpoint.",
+        ),
+        _ if contact.probe.tls => {
+            (Stage::Answer, format!("{url} does not serve gRPC."), "Use the member's client port.")
+        }
+        _ => (
+            Stage::Tls,
+            format!("{url} does not serve gRPC in plain text."),
+            "Use https:// with --cacert, and the client port rather than the peer port.",
+        ),
+    };
+    Some((stage, Verdict::fail(summary).evidence([detail]).fix(fix)))
+}
+
+/// What is wrong with a server's certificate, by Go's text for it, and the fix.
+fn server_certificate(detail: &str) -> (&'static str, &'static str) {
+    let has = |words: &[&str]| words.iter().any(|word| detail.contains(word));
+    if has(&["is valid for", "not valid for any names", "IP SANs", "Common Name"]) {
+        ("is for another name", "Connect by one of its names, or issue one that has this name.")
+    } else if has(&["has expired"]) {
+        ("has expired or is not valid yet", "Renew it or its authority, and check this machine's clock.")
+    } else if has(&["key usage"]) {
+        ("is not meant for servers", "Issue one with the extended key usages serverAuth and clientAuth.")
+    } else if has(&["unknown authority"]) {
+        (
+            "is signed by an unknown authority",
+            "Give its authority as --cacert, and put any intermediate certificates into the member's --cert-file.",
+        )
+    } else {
+        ("is not accepted", "Issue a new certificate.")
+    }
+}
+
+/// Judges the named endpoints that got as far as `stage`.
+fn named(cluster: &Cluster, stage: Stage, well: &str, passed: impl Fn(&Contact) -> Option<Verdict>) -> Option<Verdict> {
+    let verdicts = cluster.named.iter().filter_map(|contact| match explain(cluster, contact) {
+        Some((failed, verdict)) if failed == stage => Some(verdict),
+        Some((failed, _)) if failed < stage => None,
+        _ => passed(contact),
+    });
+    Verdict::worst(verdicts, well)
+}
+
+pub fn dns(cluster: &Cluster) -> Option<Verdict> {
+    named(cluster, Stage::Dns, "The endpoints resolve.", |contact| Some(Verdict::pass(&contact.url)))
+}
+
+pub fn tcp(cluster: &Cluster) -> Option<Verdict> {
+    named(cluster, Stage::Tcp, "The endpoints accept connections.", |contact| Some(Verdict::pass(&contact.url)))
+}
+
+pub fn tls(cluster: &Cluster) -> Option<Verdict> {
+    named(cluster, Stage::Tls, "TLS handshakes succeed.", |contact| {
+        (!contact.probe.certificates.is_empty()).then(|| Verdict::pass(&contact.url))
+    })
+}
+
+pub fn answer(cluster: &Cluster) -> Option<Verdict> {
+    named(cluster, Stage::Answer, "The endpoints answer.", |contact| {
+        let url = &contact.url;
+        Some(match &contact.identity.as_ref()?.status {
+            Err(why @ (Missing::Timeout | Missing::Unsupported)) => {
+                Verdict::fail(format!("{url} does not report its status."))
+                    .evidence([why.to_string()])
+                    .fix("Check that it is an etcd member, and read its log.")
+            }
+            Err(why) if contact.member_id().is_none() && !is_login_problem(why) => {
+                Verdict::fail(format!("{url} refuses to report its status.")).evidence([why.to_string()])
+            }
+            _ => Verdict::pass(url),
+        })
+    })
+}
+
+fn is_login_problem(missing: &Missing) -> bool {
+    match missing {
+        Missing::NeedsLogin | Missing::Denied => true,
+        Missing::Failed(text) => text == dolmen_client::text::INVALID_AUTH_TOKEN,
+        _ => false,
+    }
+}
+
+pub fn login(cluster: &Cluster) -> Option<Verdict> {
+    let statuses: Vec<_> = cluster.named.iter().filter_map(|named| Some(&named.identity.as_ref()?.status)).collect();
+    if statuses.is_empty() {
+        return None;
+    }
+    let is_named = |member: &&Member| cluster.named.iter().any(|named| named.url == member.url);
+    let reads = cluster.members.iter().filter(is_named).filter_map(|member| member.read.as_ref().err());
+    let refusals = statuses.iter().filter_map(|status| status.as_ref().err()).chain(reads);
+    // A user need not be allowed to read, or to ask for the status, as long as something can be examined.
+    let is_limited = |why: &Missing| *why == Missing::Denied && !cluster.members.is_empty();
+    let refusal = refusals.filter(|why| is_login_problem(why)).find(|why| !is_limited(why));
+    let lacks_leader = cluster.members.iter().any(|member| member.has_leader() == Ok(false));
+    Some(match (&cluster.login, refusal) {
+        (Some(Err(why)), _) if lacks_leader => {
+            Verdict::unknown("Cannot log in without a leader.").evidence([why.to_string()])
+        }
+        (Some(Err(Missing::Timeout)), _) => {
+            Verdict::fail("The login does not complete.").fix("It needs a quorum: see the other findings.")
+        }
+        (Some(Err(why)), _) => {
+            Verdict::fail("The login is refused.").evidence([why.to_string()]).fix("Check --user and the password.")
+        }
+        (_, Some(Missing::NeedsLogin)) => {
+            Verdict::fail("The cluster requires a login.").fix("Give --user, best one with the role root.")
+        }
+        (_, Some(why)) => Verdict::fail("The cluster rejects the user or token.")
+            .evidence([why.to_string()])
+            .fix("Use a current token, or a user with the role root."),
+        (_, None) => Verdict::pass("The cluster accepts this client."),
+    })
+}
+
+pub fn advertised(cluster: &Cluster) -> Option<Verdict> {
+    let started = cluster
+        .listed
+        .iter()
+        .filter(|member| !matches!(cluster.presence(member), Presence::Down | Presence::NeverStarted));
+    let verdicts =
+        started.flat_map(|member| member.client_ur_ls.iter().map(|url| advertised_url(cluster, member, url)));
+    Verdict::worst(verdicts, "All running members are reached at their advertised URLs.")
+}
+
+fn advertised_url(cluster: &Cluster, member: &pb::Member, url: &str) -> Verdict {
+    const CORRECT: &str = "Set --advertise-client-urls to the address at which clients reach this member.";
+    let name = cluster.name(member.id);
+    let sharing =
+        cluster.listed.iter().find(|other| other.id != member.id && other.client_ur_ls.iter().any(|own| own == url));
+    if let Some(other) = sharing {
+        return Verdict::warn(format!("{name} advertises {url}, as does {}.", cluster.name(other.id))).fix(CORRECT);
+    }
+    if host(url).parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_unspecified()) {
+        return Verdict::warn(format!("{name} advertises {url}, which is not the address of a machine.")).fix(CORRECT);
+    }
+    let examined = cluster.member(member.id);
+    let out_of_reach = |why: String| match examined {
+        Some(_) => {
+            Verdict::unknown(format!("The URL that {name} advertises cannot be checked from here.")).evidence([why])
+        }
+        None => Verdict::unknown(format!("{name} was not examined: its advertised URL cannot be used from here."))
+            .evidence([why])
+            .fix("Name every member in --endpoints, or run doctor in the cluster's network."),
+    };
+    let Some(contact) = cluster.contacts(member).find(|contact| same_place(&contact.url, url)) else {
+        return out_of_reach(format!("{url} was not tried: it is local to the member"));
+    };
+    match explain(cluster, contact) {
+        Some((Stage::Dns | Stage::Tcp, verdict)) => out_of_reach(verdict.summary),
+        Some((_, mut verdict)) => {
+            verdict.status = Status::Warn;
+            verdict.evidence([format!("{name} advertises this URL")])
+        }
+        None if examined.is_none() || contact.member_id().is_some_and(|id| id != member.id) => {
+            out_of_reach(format!("the server at {url} does not identify itself as {name}"))
+        }
+        None if examined.is_some_and(|examined| examined.read == Err(Missing::NeedsLogin))
+            && is_unnamed(cluster, url) =>
+        {
+            Verdict::unknown(format!("{name} was examined without a login."))
+                .fix("Name every member in --endpoints, or allow a login at the advertised URLs.")
+                .command(cluster.ctl("doctor").switch("cluster"))
+        }
+        None => Verdict::pass(format!("{name}: {url}")),
+    }
+}
+
+fn is_unnamed(cluster: &Cluster, url: &str) -> bool {
+    !cluster.named.iter().any(|named| same_place(&named.url, url))
+}
+
+/// A certificate that the cluster depends on.
+struct Expiry {
+    what: String,
+    /// Seconds since 1970.
+    not_after: f64,
+    /// A file of authorities may keep an old one that nothing uses.
+    is_authority: bool,
+}
+
+impl Expiry {
+    fn of(certificate: &Certificate, place: &str) -> Expiry {
+        let name = certificate.common_name.as_ref().map_or_else(String::new, |name| escape::name(name) + " ");
+        let kind = if certificate.is_authority { "authority" } else { "certificate" };
+        let (not_after, is_authority) = (certificate.not_after as f64, certificate.is_authority);
+        Expiry { what: format!("{kind} {name}{place}"), not_after, is_authority }
+    }
+
+    /// The certificates that a member has loaded; `None` if it does not tell.
+    fn loaded(member: &Member) -> Option<Vec<Expiry>> {
+        let expiry = |what: String, not_after, is_authority| {
+            let kind = if is_authority { "authority" } else { "certificate" };
+            Expiry { what: format!("{kind} {what} of {}", member.name), not_after, is_authority }
+        };
+        if let Ok(described) = &member.describe {
+            let all = described.certificates.iter().map(|loaded| {
+                let flag = loaded.flag.trim_start_matches('-');
+                let what = format!("{} in --{flag}", escape::name(&loaded.subject));
+                expiry(what, loaded.not_after as f64 / 1000.0, flag.ends_with("ca-file"))
+            });
+            return Some(all.collect());
+        }
+        let metrics = member.metrics.as_ref().ok().filter(|_| !member.is_etcd())?;
+        let files = metrics.series("dolmen_tls_expiry_timestamp_seconds").filter(|file| file.label("Kind") != "crl");
+        Some(
+            files
+                .map(|file| expiry(format!("in {}", file.label("File")), file.value, file.label("Kind") == "ca"))
+                .collect(),
+        )
+    }
+}
+
+pub fn expiry(cluster: &Cluster) -> Option<Verdict> {
+    let mut all: Vec<Expiry> =
+        cluster.own_certificates.iter().map(|(file, own)| Expiry::of(own, &format!("in {file}"))).collect();
+    for contact in cluster.named.iter().chain(cluster.members.iter().filter_map(|member| {
+        cluster.advertised.iter().map(|(_, contact)| contact).find(|contact| contact.url == member.url)
+    })) {
+        let place = format!("that {} presents", contact.url);
+        all.extend(contact.probe.certificates.iter().map(|presented| Expiry::of(presented, &place)));
+    }
+    let mut verdicts = Vec::new();
+    let peers_use_tls = cluster.listed.iter().flat_map(|member| &member.peer_ur_ls).any(|url| is_tls(url));
+    for member in &cluster.members {
+        match Expiry::loaded(member) {
+            Some(loaded) => all.extend(loaded),
+            None if peers_use_tls => {
+                verdicts.push(Verdict::unknown("Cannot tell when the peer certificates expire.").evidence([format!(
+                    "{}: {}",
+                    member.name,
+                    Missing::Unsupported
+                )]))
+            }
+            None => {}
+        }
+    }
+    all.sort_by(|one, other| one.not_after.total_cmp(&other.not_after));
+    verdicts.extend(all.iter().map(|Expiry { what, not_after, is_authority }| {
+        const RENEW: &str = "Renew it; members load a changed certificate file without a restart.";
+        const REPLACE: &str = "Trust a new authority beside it, issue new certificates, and then remove it.";
+        let (status, fix) = if *is_authority { (Status::Warn, REPLACE) } else { (Status::Fail, RENEW) };
+        match not_after - cluster.now as f64 / 1000.0 {
+            left if left < 0.0 => Verdict::new(status, format!("The {what} expired {} ago.", duration(-left))).fix(fix),
+            left if left < EXPIRY_WARNING => {
+                Verdict::warn(format!("The {what} expires in {}.", duration(left))).fix(fix)
+            }
+            left => Verdict::pass(format!("{what}: {}", duration(left))),
+        }
+    }));
+    Verdict::worst(verdicts, "No certificate expires within 21 days.")
+}

@@ -1,0 +1,171 @@
+//! The quota, and what fills it.
+
+use dolmen_cli::escape;
+
+use super::{DAY, age, duration, each, fine, percent, size, whole};
+use crate::doctor::observations::{Cluster, Member, Missing, Seen};
+use crate::doctor::report::{Status, Verdict};
+
+const HIGH_FILL: f64 = 0.8;
+/// A member keeps its alarm until it is below this share of the quota.
+const FULL: f64 = 0.95;
+const FULL_SOON: f64 = 7.0 * DAY;
+/// A member estimates its growth after this many seconds.
+const GROWTH_KNOWN_AFTER: f64 = 3600.0;
+const MANY_REVISIONS: i64 = 10_000;
+const MUCH_UNUSED_BYTES: i64 = 100_000_000;
+const DEFAULT_MAX_REQUEST_BYTES: f64 = 1.5 * 1024.0 * 1024.0;
+const NEAR_REQUEST_LIMIT: f64 = 0.8;
+const HOT_MIN_CHANGES: usize = 500;
+const HOT_PER_SECOND: f64 = 10.0;
+
+/// The share of its quota that a member uses; 0 without a quota.
+pub fn fill(member: &Member) -> Seen<f64> {
+    let quota = member.quota()?;
+    Ok(if quota > 0 { member.counted_bytes()? as f64 / quota as f64 } else { 0.0 })
+}
+
+/// How serious a member's use of its quota is. A cause of that use has the same status.
+pub fn pressure(member: &Member) -> Seen<Status> {
+    let is_alarmed = member.alarms()?.iter().any(|(_, kind)| *kind == "NOSPACE");
+    Ok(match fill(member)? {
+        fill if fill >= 1.0 || is_alarmed && fill >= HIGH_FILL => Status::Fail,
+        fill if fill >= HIGH_FILL => Status::Warn,
+        _ => Status::Pass,
+    })
+}
+
+pub fn quota(cluster: &Cluster) -> Option<Verdict> {
+    each(&cluster.members, "how full the quota is", "The members are below 80 % of their quota.", |member| {
+        let (quota, used, name) = (member.quota()?, size(member.counted_bytes()?), &member.name);
+        if quota <= 0 {
+            return fine(member, format_args!("{used}, no quota"));
+        }
+        let shown = format!("{used} of {}", size(quota));
+        let verdict = match pressure(member)? {
+            Status::Fail => Verdict::fail(format!("{name} has reached its quota, so writes are refused.")),
+            Status::Warn => Verdict::warn(format!("{name} uses {} of its quota.", percent(fill(member)?))),
+            _ => return fine(member, shown),
+        };
+        let verdict = verdict.evidence([format!("{name}: {shown}")]);
+        Ok(if member.is_etcd() {
+            verdict.fix("Delete keys, compact and defragment, or raise --quota-backend-bytes.")
+        } else {
+            let fix =
+                format!("Delete keys and compact to get below {}, or raise --quota-backend-bytes.", percent(FULL));
+            verdict.fix(fix).command(cluster.ctl_at(member, "top"))
+        })
+    })
+}
+
+pub fn growth(cluster: &Cluster) -> Option<Verdict> {
+    let (store, main) = (cluster.store.as_ref()?, cluster.main()?);
+    whole("when the quota will be full", || {
+        let seconds = store.usage.as_ref()?.full_in as f64;
+        if seconds <= 0.0 && main.uptime(cluster.now)? < GROWTH_KNOWN_AFTER {
+            return Err(Missing::Failed("a member estimates this an hour after its start".to_owned()));
+        }
+        let summary = format!("At this rate the quota is full in {}.", duration(seconds));
+        Ok(Some(match seconds {
+            ..=0.0 => Verdict::pass("The data does not grow towards the quota."),
+            ..FULL_SOON => Verdict::warn(summary)
+                .fix("Find out which keys grow, or raise --quota-backend-bytes.")
+                .command(cluster.ctl_at(main, "top")),
+            _ => Verdict::pass(summary),
+        }))
+    })
+}
+
+pub fn compaction(cluster: &Cluster) -> Option<Verdict> {
+    let main = cluster.main()?;
+    whole("whether old revisions pile up", || {
+        let (revision, compacted) = (main.revision()?, main.metric("etcd_debugging_mvcc_compact_revision")? as i64);
+        let keys = main.metric("etcd_debugging_mvcc_keys_total")?;
+        let kept = revision.saturating_sub(compacted.max(0));
+        let superseded = match cluster.store.as_ref().map(|store| &store.usage) {
+            Some(Ok(usage)) => usage.superseded_bytes as f64 / usage.live_bytes.max(1) as f64,
+            // Each revision changes a key, and only one change of each key is current.
+            _ => 1.0 - keys / kept.max(1) as f64,
+        };
+        let last = if compacted > 0 { format!("compacted at {compacted}") } else { "never compacted".to_owned() };
+        let evidence = [format!("revision {revision}, {last}, {keys} keys")];
+        let is_automatic =
+            main.setting("auto-compaction-retention").is_ok_and(|keep| !keep.trim_matches(['0', 's']).is_empty());
+        // etcd's file stays large after a compaction, and then another one does not help.
+        let fills_quota = main.live_bytes()? as f64 >= 0.5 * main.counted_bytes()? as f64 && kept > 1;
+        let status = match pressure(main)? {
+            _ if superseded < 0.5 => Status::Pass,
+            status @ (Status::Fail | Status::Warn) if fills_quota => status,
+            _ if compacted <= 0 && revision >= MANY_REVISIONS && !is_automatic => Status::Warn,
+            _ => Status::Pass,
+        };
+        if status == Status::Pass {
+            return Ok(Some(Verdict::pass("Old revisions do not pile up.").evidence(evidence)));
+        }
+        let then = if main.is_etcd() { ", defragment," } else { "," };
+        let verdict = Verdict::new(status, format!("About {} of the data is old revisions.", percent(superseded)))
+            .evidence(evidence)
+            .fix(format!("Compact{then} and set --auto-compaction-retention, for example to 1h."));
+        Ok(Some(verdict.command(cluster.ctl(&format!("compaction {revision}")))))
+    })
+}
+
+pub fn fragmentation(cluster: &Cluster) -> Option<Verdict> {
+    let etcds = cluster.members.iter().filter(|member| member.is_etcd());
+    each(etcds, "whether the database is fragmented", "The database files are not fragmented.", |member| {
+        let (file, live) = (member.file_bytes()?, member.live_bytes()?);
+        let shown = format!("{} of {} in use", size(live), size(file));
+        let status = match pressure(member)? {
+            _ if live > file / 2 => Status::Pass,
+            Status::Pass if file.saturating_sub(live) >= MUCH_UNUSED_BYTES => Status::Warn,
+            status => status,
+        };
+        if status == Status::Pass {
+            return fine(member, shown);
+        }
+        Ok(Verdict::new(status, format!("The database of {} is fragmented: {shown}.", member.name))
+            .fix("Defragment one member at a time; each pauses meanwhile.")
+            .command(cluster.ctl_at(member, "defrag")))
+    })
+}
+
+pub fn large_values(cluster: &Cluster) -> Option<Verdict> {
+    let (store, main) = (cluster.store.as_ref()?, cluster.main()?);
+    whole("whether values are near the request limit", || {
+        let limit = main.number_setting("max-request-bytes").unwrap_or(DEFAULT_MAX_REQUEST_BYTES);
+        let changed = store.changes.as_ref()?.iter().map(|(key, changes)| (changes.largest_value, key));
+        let mut large: Vec<_> = changed.filter(|(bytes, _)| *bytes as f64 >= NEAR_REQUEST_LIMIT * limit).collect();
+        large.sort_by(|one, other| other.cmp(one));
+        if large.is_empty() {
+            return Ok(Some(Verdict::pass("No value written lately is near the request limit.")));
+        }
+        let verdict = Verdict::warn(format!("Values are near the request limit of {}.", size(limit as i64)))
+            .evidence(large.iter().map(|(bytes, key)| format!("{}: {}", escape::name(key), size(*bytes))));
+        Ok(Some(verdict.fix("Split or shrink them before writes fail, or raise --max-request-bytes on all members.")))
+    })
+}
+
+pub fn hot_keys(cluster: &Cluster) -> Option<Verdict> {
+    let (store, main) = (cluster.store.as_ref()?, cluster.main()?);
+    whole("which keys are written most", || {
+        let mut keys: Vec<_> = store.changes.as_ref()?.iter().collect();
+        keys.sort_by_key(|(_, changes)| std::cmp::Reverse(changes.count));
+        let all: usize = keys.iter().map(|(_, changes)| changes.count).sum();
+        let evidence = keys
+            .iter()
+            .take(3)
+            .map(|(key, one)| format!("{}: {} of the last {all} changes", escape::name(key), one.count));
+        let hot = keys.first().and_then(|(key, hottest)| {
+            let rate = hottest.count as f64 / age(main.time(cluster.now), hottest.since).max(1.0);
+            (hottest.count >= HOT_MIN_CHANGES.max(all / 2) && rate >= HOT_PER_SECOND).then_some((key, rate))
+        });
+        let verdict = match hot {
+            None => Verdict::pass("No key takes most of the writes at a high rate."),
+            Some((key, rate)) => {
+                Verdict::warn(format!("The key {} is written {rate:.0} times a second.", escape::name(key)))
+                    .fix("Check its writer for a loop: every write is kept until the next compaction.")
+            }
+        };
+        Ok(Some(verdict.evidence(evidence)))
+    })
+}

@@ -1,0 +1,133 @@
+//! Asks one member about itself.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dolmen_client::{Page, get_page};
+use dolmen_proto::dolmen::v1;
+
+use super::{STEP, Session, now};
+use crate::doctor::observations::{Clock, Contact, Identity, Member, Missing, Seen, server_id};
+
+/// Time limit for a call that needs a quorum. It spans an election with the default timeouts.
+const QUORUM: Duration = Duration::from_secs(3);
+const MAX_PAGE_BYTES: usize = 1 << 20;
+/// The key that `endpoint health` reads. It need not exist.
+const KEY: &str = "health";
+
+/// The flags that are taken from a command line. It may also hold credentials, so nothing else of it is kept.
+const SWITCHES: [&str; 3] = ["force-new-cluster", "peer-client-cert-auth", "unsafe-no-fsync"];
+const VALUES: [&str; 8] = [
+    "auto-compaction-retention",
+    "election-timeout",
+    "heartbeat-interval",
+    "listen-client-urls",
+    "listen-peer-urls",
+    "max-request-bytes",
+    "max-txn-ops",
+    "peer-trusted-ca-file",
+];
+
+pub async fn examine(session: Session, id: u64, name: String, contact: Contact, identity: Identity) -> Member {
+    let Contact { url, probe, .. } = contact;
+    let (client, anonymous) = (session.client(&url), session.anonymous.at(&url));
+    let page = |path| session.within(STEP, get_page(&url, session.config.tls.as_ref(), path, MAX_PAGE_BYTES));
+    let describe = async {
+        let asked = now();
+        let describe = session.within(STEP, client.inspect_describe()).await;
+        if let Ok(described) = &describe {
+            let settings = described.settings.iter().map(|one| (one.name.clone(), one.value.clone())).collect();
+            let clock = Ok(clock(asked, described.time, 0));
+            return (describe, settings, clock);
+        }
+        let asked = now();
+        let variables = page("/debug/vars").await;
+        let clock = variables.as_ref().map_err(Missing::from).and_then(|page| clock_of_page(asked, page));
+        (describe, variables.map(|page| command_line(&page.body)).unwrap_or_default(), clock)
+    };
+    let (status, (describe, settings, clock), recent, backups, coverage, read, anonymous_read, profiles) = tokio::join!(
+        // Again, so that the indexes of all members are of one moment.
+        session.within(STEP, client.status()),
+        describe,
+        session.within(STEP, client.inspect_recent(v1::RecentRequest::default())),
+        session.within(STEP, client.backup_status(v1::BackupStatusRequest {})),
+        session.within(QUORUM, client.history_coverage()),
+        session.within(QUORUM, client.get(KEY).count_only(true).into_future()),
+        session.within(STEP, anonymous.get(KEY).count_only(true).serializable(true).into_future()),
+        page("/debug/pprof/"),
+    );
+    let metrics = identity.metrics.and_then(|metrics| match server_id(&metrics) {
+        Some(other) if other != id => Err(Missing::Failed(format!("a proxy gave the metrics of member {other:x}"))),
+        _ => Ok(metrics),
+    });
+    Member {
+        id,
+        name,
+        probe,
+        status: status.or(identity.status),
+        list: identity.list,
+        // Where /metrics is not served, profiles are on another port as well.
+        pprof: metrics.as_ref().map_err(Missing::from).and(profiles).map(|page| page.status == 200),
+        metrics,
+        describe,
+        recent,
+        backups,
+        coverage,
+        read: read.map(drop),
+        anonymous_read: anonymous_read.map(drop),
+        settings,
+        clock,
+        url,
+    }
+}
+
+/// The member's clock showed `time`, or up to `resolution` more, between `asked` and now.
+fn clock(asked: i64, time: i64, resolution: i64) -> Clock {
+    let answered = now();
+    let offset = time.saturating_add(resolution / 2).saturating_sub(asked.midpoint(answered));
+    Clock { offset, error: (answered - asked + resolution) / 2 }
+}
+
+fn clock_of_page(asked: i64, page: &Page) -> Seen<Clock> {
+    let parser = jiff::fmt::rfc2822::DateTimeParser::new();
+    let date = page.date.as_ref().and_then(|date| parser.parse_timestamp(date).ok()).ok_or(Missing::Unsupported)?;
+    Ok(clock(asked, date.as_millisecond(), 1000))
+}
+
+/// The flags that `/debug/vars` shows. One that is absent may still be set by a variable.
+fn command_line(variables: &[u8]) -> BTreeMap<String, String> {
+    #[derive(Default, serde::Deserialize)]
+    struct Variables {
+        cmdline: Vec<String>,
+    }
+    let words = serde_json::from_slice::<Variables>(variables).unwrap_or_default().cmdline;
+    let mut settings = BTreeMap::new();
+    for (at, word) in words.iter().enumerate().filter(|(_, word)| word.starts_with('-')) {
+        let word = word.trim_start_matches('-');
+        let (name, inline) = word.split_once('=').map_or((word, None), |(name, value)| (name, Some(value)));
+        let value = match name {
+            // The file replaces all flags.
+            "config-file" => return BTreeMap::new(),
+            _ if SWITCHES.contains(&name) => inline.or(Some("true")),
+            _ if VALUES.contains(&name) => inline.or(words.get(at + 1).map(String::as_str)),
+            _ => None,
+        };
+        settings.extend(value.map(|value| (name.to_owned(), value.to_owned())));
+    }
+    settings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_known_flags_are_taken_from_a_command_line() {
+        let page = br#"{"cmdline": ["etcd", "--discovery-password", "pw", "-max-txn-ops", "9", "--unsafe-no-fsync",
+            "--force-new-cluster=false"], "memstats": {}}"#;
+        let found: Vec<String> = command_line(page).iter().map(|(name, value)| format!("{name}={value}")).collect();
+        assert_eq!(found, ["force-new-cluster=false", "max-txn-ops=9", "unsafe-no-fsync=true"]);
+        assert!(command_line(br#"{"cmdline": ["etcd", "--unsafe-no-fsync", "--config-file", "f"]}"#).is_empty());
+        assert!(command_line(b"404 page not found").is_empty());
+    }
+}

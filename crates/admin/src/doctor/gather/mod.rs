@@ -1,0 +1,238 @@
+//! Collects the observations, in three rounds: the named endpoints, the URLs that members advertise, and the details of
+//! each member that answered. Within a round everything runs at once. Each wait has a limit, and ends with the whole
+//! examination at the latest.
+
+mod member;
+mod store;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dolmen_cli::shell::Suggestion;
+use dolmen_client::{Client, Config, probe};
+use dolmen_types::url::Parts;
+use tokio::time::Instant;
+
+use super::Options;
+use super::observations::{Cluster, Contact, Identity, Missing, Seen, is_local, is_tls, same_place};
+use crate::metrics::{self, FetchError};
+
+/// Time limit for everything. The rest of the ten seconds is for starting and printing.
+const TOTAL: Duration = Duration::from_millis(9000);
+/// Time limit for connecting, for logging in, and for a call that needs no quorum.
+const STEP: Duration = Duration::from_secs(2);
+/// The most advertised URLs that are tried.
+const MAX_ADVERTISED: usize = 64;
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
+
+/// The clients and the deadline of one examination.
+#[derive(Clone)]
+struct Session {
+    config: Arc<Config>,
+    anonymous: Client,
+    /// Has the password or token, unless the login failed.
+    authorized: Client,
+    /// Whether advertised URLs get the password or token.
+    trusts_advertised: bool,
+    end: Instant,
+}
+
+impl Session {
+    /// Runs `work` for at most `limit`.
+    async fn within<T, E: Into<Missing>>(&self, limit: Duration, work: impl Future<Output = Result<T, E>>) -> Seen<T> {
+        let outcome = tokio::time::timeout_at(self.end.min(Instant::now() + limit), work).await;
+        outcome.map_err(|_| Missing::Timeout)?.map_err(Into::into)
+    }
+
+    fn client(&self, url: &str) -> Client {
+        let allowed = may_log_in(url, &self.config, self.trusts_advertised);
+        if allowed { self.authorized.at(url) } else { self.anonymous.at(url) }
+    }
+
+    /// Asks the server who it is, if the probe reached one.
+    async fn identify(self, mut contact: Contact) -> Contact {
+        if contact.probe.failure.is_none() {
+            let client = self.client(&contact.url);
+            let (status, list, metrics) = tokio::join!(
+                self.within(STEP, client.status()),
+                self.within(STEP, client.member_list(false)),
+                self.within(STEP, metrics::fetch(&contact.url, &self.config)),
+            );
+            contact.identity = Some(Identity { status, list, metrics: metrics.map(Arc::new) });
+        }
+        contact
+    }
+}
+
+impl From<FetchError> for Missing {
+    fn from(error: FetchError) -> Missing {
+        Missing::Failed(format!("no metrics: {error}"))
+    }
+}
+
+/// Whether the password or token may go to `url`. An advertised URL such as `localhost:2379` can be anything on this
+/// machine, so it gets them only on request, and never in plain text if the user chose TLS.
+fn may_log_in(url: &str, config: &Config, trusts_advertised: bool) -> bool {
+    let chose_tls = config.tls.is_some() || config.endpoints.iter().any(|named| is_tls(named));
+    config.endpoints.iter().any(|named| named == url) || trusts_advertised && (is_tls(url) || !chose_tls)
+}
+
+/// Runs futures as tasks, and returns their results in order. Dropping it cancels them.
+async fn all<T: Send + 'static>(work: Vec<impl Future<Output = T> + Send + 'static>) -> Vec<T> {
+    let numbered = work.into_iter().enumerate().map(|(at, one)| async move { (at, one.await) });
+    let tasks: tokio::task::JoinSet<_> = numbered.collect();
+    let mut done = tasks.join_all().await;
+    done.sort_by_key(|(at, _)| *at);
+    done.into_iter().map(|(_, result)| result).collect()
+}
+
+async fn knock(url: String, config: Arc<Config>) -> Contact {
+    let probe = probe(&url, config.tls.as_ref(), STEP).await;
+    Contact { url, probe, identity: None }
+}
+
+/// Milliseconds since 1970.
+fn now() -> i64 {
+    jiff::Timestamp::now().as_millisecond()
+}
+
+/// Observes the cluster behind the endpoints of `config`.
+pub async fn cluster(config: &Config, options: &Options) -> Cluster {
+    let end = Instant::now() + TOTAL;
+    let config = Arc::new(Config {
+        tls: config.tls.clone(),
+        user: config.user.clone(),
+        token: config.token.clone(),
+        dial_timeout: STEP,
+        max_recv_bytes: MAX_RESPONSE_BYTES,
+        ..Config::new(&config.endpoints)
+    });
+    let own = config.tls.iter().flat_map(|tls| tls.certificates());
+    let mut cluster = Cluster {
+        now: now(),
+        ctl: options.ctl.clone().unwrap_or_else(|| ctl_for(&config)),
+        own_certificates: own.map(|(path, certificate)| (path.display().to_string(), certificate)).collect(),
+        ..Cluster::default()
+    };
+    let anonymous = match Client::connect(Config { user: None, token: None, ..Config::clone(&config) }).await {
+        Ok(client) => client,
+        Err(error) => return Cluster { unusable: Some(error.to_string()), ..cluster },
+    };
+
+    let probes = config.endpoints.iter().map(|url| knock(url.clone(), Arc::clone(&config))).collect();
+    let (probes, login) = tokio::join!(all(probes), Client::connect(Config::clone(&config)));
+    if config.user.is_some() || login.is_err() {
+        cluster.login = Some(login.clone().map(drop).map_err(Missing::from));
+    }
+    let authorized = login.unwrap_or_else(|_| anonymous.clone());
+    // The last round keeps a share of the time, however slow the others are.
+    let early = Session { config, anonymous, authorized, trusts_advertised: options.cluster, end: end - STEP };
+    cluster.named = all(probes.into_iter().map(|contact| early.clone().identify(contact)).collect()).await;
+    cluster.listed = member_list(&cluster);
+    cluster.advertised = advertised(&early, &cluster).await;
+
+    let session = Session { end, ..early };
+    let found = answering(&cluster);
+    let details = found.iter().map(|(id, contact, identity)| {
+        member::examine(session.clone(), *id, cluster.name(*id), contact.clone(), identity.clone())
+    });
+    let details = all(details.collect());
+    let (members, (secrets, store)) = tokio::join!(details, store::examine(&session, &found, options.quick));
+    Cluster { members, secrets, store, ..cluster }
+}
+
+/// The named endpoints that belong to the same cluster as the first one.
+fn of_first_cluster(cluster: &Cluster) -> impl Iterator<Item = &Contact> {
+    let first = cluster.named.iter().find_map(Contact::cluster_id);
+    cluster.named.iter().filter(move |contact| contact.cluster_id().is_none_or(|id| Some(id) == first))
+}
+
+/// The list of the member that has applied most.
+fn member_list(cluster: &Cluster) -> Vec<dolmen_client::pb::Member> {
+    let identities = of_first_cluster(cluster).filter_map(|contact| contact.identity.as_ref());
+    let lists = identities.filter_map(|identity| {
+        Some((identity.status.as_ref().map_or(0, |status| status.raft_applied_index), identity.list.as_ref().ok()?))
+    });
+    let mut members =
+        lists.max_by_key(|(applied, _)| *applied).map(|(_, list)| list.members.clone()).unwrap_or_default();
+    members.sort_by(|one, other| (&one.name, one.id).cmp(&(&other.name, other.id)));
+    members
+}
+
+/// Tries the advertised URLs that the user did not name.
+async fn advertised(session: &Session, cluster: &Cluster) -> Vec<(u64, Contact)> {
+    let is_remote = !cluster.named.iter().any(|named| is_local(&named.url));
+    // A socket, or the loopback address of another machine, would be something else on this one.
+    let is_elsewhere =
+        |url: &str| Parts::split(url).is_none_or(|parts| parts.scheme.is_unix()) || is_remote && is_local(url);
+    let is_named = |url: &str| cluster.named.iter().any(|named| same_place(&named.url, url));
+    let urls = cluster.listed.iter().flat_map(|member| member.client_ur_ls.iter().map(|url| (member.id, url.clone())));
+    let mut visits = Vec::new();
+    for (id, url) in urls.filter(|(_, url)| !is_elsewhere(url) && !is_named(url)).take(MAX_ADVERTISED) {
+        let is_known = cluster.named.iter().any(|named| named.member_id() == Some(id));
+        let session = session.clone();
+        visits.push(async move {
+            let contact = knock(url, Arc::clone(&session.config)).await;
+            (id, if is_known { contact } else { session.identify(contact).await })
+        });
+    }
+    all(visits).await
+}
+
+/// A member's id, where it answered, and what it said.
+type Found = (u64, Contact, Identity);
+
+/// One contact for each member of the cluster that answered.
+fn answering(cluster: &Cluster) -> Vec<Found> {
+    let cluster_id = cluster.named.iter().find_map(Contact::cluster_id);
+    let genuine = cluster.advertised.iter().filter(|(id, contact)| {
+        contact.member_id() == Some(*id) && contact.cluster_id().is_none_or(|own| Some(own) == cluster_id)
+    });
+    let mut found: Vec<Found> = Vec::new();
+    for contact in of_first_cluster(cluster).chain(genuine.map(|(_, contact)| contact)) {
+        if let (Some(id), Some(identity)) = (contact.member_id(), &contact.identity)
+            && found.iter().all(|(known, ..)| *known != id)
+        {
+            found.push((id, contact.clone(), identity.clone()));
+        }
+    }
+    found
+}
+
+/// The start of a command that reaches the same cluster. It asks for the password.
+fn ctl_for(config: &Config) -> Suggestion {
+    let mut ctl = Suggestion::elsewhere("dolmen ctl").instead("endpoints", &config.endpoints.join(","));
+    if let Some(tls) = &config.tls {
+        for (flag, file) in [("cacert", &tls.ca_file), ("cert", &tls.cert_file), ("key", &tls.key_file)] {
+            if let Some(file) = file {
+                ctl = ctl.instead(flag, &file.display().to_string());
+            }
+        }
+        if tls.skip_verify {
+            ctl = ctl.instead("insecure-skip-tls-verify", "true");
+        }
+    }
+    match &config.user {
+        Some((name, _)) => ctl.instead("user", name),
+        None => ctl,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials_go_to_advertised_urls_only_on_request_and_never_with_less_protection() {
+        for (named, url, trusts_advertised, expected) in [
+            ("http://a:1", "http://a:1", false, true),
+            ("http://a:1", "http://b:1", false, false),
+            ("https://a:1", "https://b:1", false, false),
+            ("http://a:1", "http://b:1", true, true),
+            ("https://a:1", "https://b:1", true, true),
+            ("https://a:1", "http://b:1", true, false),
+        ] {
+            assert_eq!(may_log_in(url, &Config::new([named]), trusts_advertised), expected, "{named} {url}");
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Whether Dolmen can take an etcd cluster over, and the steps to do so.
+//!
+//! A migration stops members, so what it rests on must be confirmed: here, "cannot tell" is a failure.
+
+use super::checks::{count, each, fine};
+use super::observations::{Cluster, Member};
+use super::report::{Finding, Report, Status, Step, Verdict, line, without_credentials};
+
+/// The releases of etcd whose data Dolmen imports.
+const SUPPORTED: [&str; 3] = ["3.5.", "3.6.", "3.7."];
+
+/// What is known of the members beyond what they report.
+#[derive(Clone, Debug, Default)]
+pub struct Migration {
+    pub flags: Option<FlagReview>,
+}
+
+/// What the server makes of a member's manifest or configuration file.
+#[derive(Clone, Debug, Default)]
+pub struct FlagReview {
+    pub file: String,
+    /// Why it would not start.
+    pub refusal: Option<String>,
+    /// What it accepts with a warning, or ignores.
+    pub notes: Vec<String>,
+    /// What cannot be checked on this machine.
+    pub unchecked: Vec<String>,
+}
+
+/// Adds the checks of a migration to `general`, and the steps if nothing fails.
+pub(super) fn report(cluster: &Cluster, migration: &Migration, general: Vec<Finding>) -> Report {
+    let passes =
+        |check| general.iter().find(|finding| finding.check == check).is_none_or(|one| one.status == Status::Pass);
+    let own = [
+        ("migration.members", members(cluster)),
+        ("migration.versions", versions(cluster)),
+        ("migration.hashes", hashes(cluster, passes("data.hashes"))),
+        ("migration.certificates", certificates(cluster)),
+        ("migration.flags", Some(flags(migration.flags.as_ref()))),
+    ];
+    let own = own.into_iter().filter_map(|(check, verdict)| Some(verdict?.finding(check)));
+    let mut report = Report::new(general.into_iter().chain(own).collect());
+    if report.status != Status::Fail {
+        report.steps = steps(cluster);
+    }
+    report
+}
+
+fn members(cluster: &Cluster) -> Option<Verdict> {
+    cluster.main()?;
+    const FIX: &str = "Start or remove it, or name it in --endpoints, with a user that has the role root.";
+    let listed = match cluster.list() {
+        Ok(listed) => listed,
+        Err(why) => return Some(Verdict::fail("The members cannot be listed.").evidence([why.to_string()])),
+    };
+    let verdicts = listed.iter().map(|listed| {
+        let name = cluster.name(listed.id);
+        match cluster.member(listed.id).map(|member| member.status.as_ref().ok().zip(member.is_dolmen().ok())) {
+            Some(Some((_, is_dolmen))) => {
+                Verdict::pass(format!("{name}: {}", if is_dolmen { "Dolmen" } else { "etcd" }))
+            }
+            _ => Verdict::fail(format!("{name} could not be examined.")).fix(FIX),
+        }
+    });
+    Verdict::worst(verdicts, "Every member was examined.")
+}
+
+fn versions(cluster: &Cluster) -> Option<Verdict> {
+    let etcds = cluster.members.iter().filter(|member| member.is_etcd());
+    each(etcds, "which version runs", "Dolmen imports the data of these versions.", |member| {
+        let (name, version) = (&member.name, member.version()?);
+        if !SUPPORTED.iter().any(|release| version.starts_with(release)) {
+            return Ok(Verdict::fail(format!("{name} runs etcd {version}, whose data Dolmen does not import."))
+                .fix("Bring the cluster to etcd 3.5, 3.6 or 3.7 first."));
+        }
+        if member.status.as_ref()?.downgrade_info.as_ref().is_some_and(|downgrade| downgrade.enabled) {
+            return Ok(Verdict::fail("A downgrade is in progress.")
+                .fix("Finish or cancel it.")
+                .command(cluster.ctl("downgrade cancel")));
+        }
+        fine(member, version)
+    })
+}
+
+fn hashes(cluster: &Cluster, are_equal: bool) -> Option<Verdict> {
+    cluster.voters().nth(1)?;
+    Some(if are_equal && cluster.store.is_some() {
+        Verdict::pass("The members begin with the same data.")
+    } else {
+        Verdict::fail("The members are not known to hold the same data.")
+            .fix("See the finding data.hashes; a large store takes longer than doctor waits, so compare it yourself.")
+            .command(cluster.ctl("endpoint hashkv").switch("cluster").flag("command-timeout", "5m"))
+    })
+}
+
+/// Doctor verifies certificates with the code of the server, so one that it accepts is one that Dolmen can use.
+fn certificates(cluster: &Cluster) -> Option<Verdict> {
+    let secured = cluster.members.iter().filter(|member| member.probe.tls);
+    each(secured, "", "Dolmen's TLS accepts the certificates of the client ports.", |member| {
+        fine(member, count(member.probe.certificates.len(), "certificate"))
+    })
+}
+
+fn flags(review: Option<&FlagReview>) -> Verdict {
+    let Some(FlagReview { file, refusal, notes, unchecked }) = review else {
+        return Verdict::unknown("The members' flags and TLS files were not checked.")
+            .fix("On each member's machine, add --flags-from with its pod manifest or configuration file.");
+    };
+    let verdict = match refusal {
+        Some(why) => Verdict::fail(format!("Dolmen would not start with {file}."))
+            .evidence([why])
+            .fix("Correct or remove that setting."),
+        None if unchecked.is_empty() => Verdict::pass(format!("Dolmen accepts the settings in {file}.")),
+        None => Verdict::unknown(format!("Not all settings in {file} can be checked here.")).evidence(unchecked),
+    };
+    verdict.evidence(notes)
+}
+
+fn steps(cluster: &Cluster) -> Vec<Step> {
+    let step = |text: String, command: String| Step { text: line(&text), command: without_credentials(&command) };
+    let mut etcds: Vec<&Member> = cluster.members.iter().filter(|member| member.is_etcd()).collect();
+    // The leader goes last, so that leadership moves only once.
+    etcds.sort_by_key(|member| member.leads());
+    let Some(last) = etcds.last() else { return Vec::new() };
+    let mut steps = vec![
+        step(
+            "Install Dolmen on each machine, and check that its disk has room for a second copy of the data.".into(),
+            String::new(),
+        ),
+        step("Save a snapshot.".into(), cluster.ctl_at(last, "snapshot save before-dolmen.db").to_string()),
+    ];
+    for member in etcds {
+        let name = &member.name;
+        let outage = if member.is_learner() || cluster.voters().count() > 2 {
+            let drain = cluster.ctl(&format!("member drain {:x}", member.id));
+            steps
+                .push(step(format!("Check that {name} is safe to stop, and move leadership away."), drain.to_string()));
+            ""
+        } else {
+            " The cluster is down meanwhile."
+        };
+        steps.push(step(
+            format!("Stop etcd on {name}, and start Dolmen as the same user with the same flags.{outage}"),
+            String::new(),
+        ));
+        let check = cluster.ctl("doctor").switch("migration");
+        steps.push(step(format!("Check the cluster with {name} on Dolmen."), check.to_string()));
+    }
+    steps
+}

@@ -1,0 +1,62 @@
+//! Examines a cluster and says what is wrong with it. Changes nothing.
+//!
+//! `gather` asks all members at once, with deadlines, and returns `observations`. `checks` are pure functions from those
+//! to findings, one file an area. `docs/reference/doctor.md` lists them with their thresholds.
+
+mod bundle;
+mod checks;
+mod gather;
+mod migration;
+mod observations;
+mod report;
+
+use dolmen_cli::shell::Suggestion;
+use dolmen_client::Config;
+
+pub use self::migration::{FlagReview, Migration};
+pub use self::report::{Finding, Report, Status, Step};
+
+/// What to examine.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// Leaves out the checks whose cost grows with the store: hashes, usage, leases and recent changes.
+    pub quick: bool,
+    /// Also sends the password or token to the URLs that members advertise, as `--cluster` does in other commands.
+    pub cluster: bool,
+    /// How suggested commands begin. `None`: `dolmen ctl`, with the endpoints, files and user of the configuration.
+    pub ctl: Option<Suggestion>,
+    /// Also checks whether Dolmen can take the cluster over, and lists the steps.
+    pub migration: Option<Migration>,
+}
+
+/// Runs all checks. Ends within ten seconds; whatever goes wrong is a finding.
+pub async fn examine(config: &Config, options: &Options) -> Report {
+    Examination::run(config, options).await.report
+}
+
+/// A report, with the observations behind it.
+pub struct Examination {
+    pub report: Report,
+    cluster: observations::Cluster,
+}
+
+impl Examination {
+    /// As [`examine`].
+    pub async fn run(config: &Config, options: &Options) -> Examination {
+        let cluster = gather::cluster(config, options).await;
+        let findings = checks::findings(&cluster);
+        let report = match &options.migration {
+            Some(migration) => migration::report(&cluster, migration, findings),
+            None => Report::new(findings),
+        };
+        Examination { report, cluster }
+    }
+
+    /// Writes the support bundle: gzipped JSON without values or credentials.
+    ///
+    /// # Errors
+    /// Those of `out`.
+    pub fn write_bundle(&self, out: impl std::io::Write) -> std::io::Result<()> {
+        bundle::write(&self.report, &self.cluster, out)
+    }
+}

@@ -1,0 +1,440 @@
+//! What doctor has seen of a cluster. Checks read nothing else.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use dolmen_cli::escape;
+use dolmen_cli::shell::Suggestion;
+use dolmen_client::{Certificate, Code, ConnectionReason, Error, Probe, Step, pb, text};
+use dolmen_proto::dolmen::v1;
+use dolmen_types::url::{Parts, split_host_port};
+
+use crate::metrics::Metrics;
+
+/// An observation, or the reason why there is none.
+pub type Seen<T> = Result<T, Missing>;
+
+/// Why something was not observed.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Missing {
+    /// The member has no such call or metric.
+    Unsupported,
+    NeedsLogin,
+    Denied,
+    Timeout,
+    Failed(String),
+}
+
+impl From<Error> for Missing {
+    fn from(error: Error) -> Missing {
+        match error.code() {
+            Code::Unimplemented => Missing::Unsupported,
+            Code::PermissionDenied => Missing::Denied,
+            Code::DeadlineExceeded => Missing::Timeout,
+            _ if error.is(text::USER_EMPTY) => Missing::NeedsLogin,
+            _ => Missing::Failed(error.message().to_owned()),
+        }
+    }
+}
+
+impl From<&Missing> for Missing {
+    fn from(missing: &Missing) -> Missing {
+        missing.clone()
+    }
+}
+
+impl fmt::Display for Missing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Unsupported => "does not report it",
+            Self::NeedsLogin => "needs a login",
+            Self::Denied => "needs the role root",
+            Self::Timeout => "no answer in time",
+            Self::Failed(text) => text,
+        })
+    }
+}
+
+/// All observations.
+#[derive(Default)]
+pub struct Cluster {
+    /// This machine's clock, in milliseconds since 1970.
+    pub now: i64,
+    /// How suggested commands begin.
+    pub ctl: Suggestion,
+    /// Why no client can be made from the configuration.
+    pub unusable: Option<String>,
+    /// The certificates of this client and its authorities, with their files.
+    pub own_certificates: Vec<(String, Certificate)>,
+    /// `None` without a password.
+    pub login: Option<Seen<()>>,
+    /// The endpoints that the user named.
+    pub named: Vec<Contact>,
+    /// The other URLs that members advertise, by member id.
+    pub advertised: Vec<(u64, Contact)>,
+    /// The member list; empty if no member gave one.
+    pub listed: Vec<pb::Member>,
+    /// The members that answered, each once.
+    pub members: Vec<Member>,
+    /// The first Secrets of Kubernetes; `None` if there is no sign of Kubernetes.
+    pub secrets: Option<Seen<Secrets>>,
+    /// `None` in a quick examination.
+    pub store: Option<Store>,
+}
+
+/// What was found at one URL.
+#[derive(Clone, Default)]
+pub struct Contact {
+    pub url: String,
+    pub probe: Probe,
+    /// `None` if the probe failed, or the member was already known.
+    pub identity: Option<Identity>,
+}
+
+impl Contact {
+    /// The step that failed, and why.
+    pub fn failure(&self) -> Option<(Step, ConnectionReason)> {
+        self.probe.failure.as_ref().map(|failure| (failure.step, crate::check::reason(&failure.error)))
+    }
+
+    /// Whether it accepts connections, and then says nothing.
+    pub fn is_silent(&self) -> bool {
+        matches!(self.failure(), Some((Step::Tls | Step::Http2, ConnectionReason::Timeout)))
+    }
+
+    /// The id of the member that answers here.
+    pub fn member_id(&self) -> Option<u64> {
+        let identity = self.identity.as_ref()?;
+        let header = identity.status.as_ref().ok().and_then(|status| status.header.as_ref());
+        header.map(|header| header.member_id).or_else(|| server_id(identity.metrics.as_ref().ok()?))
+    }
+
+    /// The id of the cluster that answers here.
+    pub fn cluster_id(&self) -> Option<u64> {
+        let identity = self.identity.as_ref()?;
+        let header = identity.status.as_ref().ok().and_then(|status| status.header.as_ref());
+        Some(header.or_else(|| identity.list.as_ref().ok()?.header.as_ref())?.cluster_id)
+    }
+}
+
+/// The member id in metrics.
+pub fn server_id(metrics: &Metrics) -> Option<u64> {
+    u64::from_str_radix(metrics.series("etcd_server_id").next()?.label("server_id"), 16).ok()
+}
+
+/// The first answers of a server. None of them needs a quorum.
+#[derive(Clone)]
+pub struct Identity {
+    pub status: Seen<pb::StatusResponse>,
+    pub list: Seen<pb::MemberListResponse>,
+    pub metrics: Seen<Arc<Metrics>>,
+}
+
+/// A member that answered.
+pub struct Member {
+    pub id: u64,
+    /// Escaped; the id if the name is not known.
+    pub name: String,
+    pub url: String,
+    pub probe: Probe,
+    pub status: Seen<pb::StatusResponse>,
+    pub list: Seen<pb::MemberListResponse>,
+    pub metrics: Seen<Arc<Metrics>>,
+    pub describe: Seen<v1::DescribeResponse>,
+    pub recent: Seen<v1::RecentResponse>,
+    pub backups: Seen<v1::BackupStatusResponse>,
+    pub coverage: Seen<v1::CoverageResponse>,
+    /// A linearizable read.
+    pub read: Seen<()>,
+    /// A read without password or token.
+    pub anonymous_read: Seen<()>,
+    /// By flag name: from `describe`, or else those on the command line.
+    pub settings: BTreeMap<String, String>,
+    pub clock: Seen<Clock>,
+    /// Whether it serves profiles.
+    pub pprof: Seen<bool>,
+}
+
+/// A member's clock against this machine's, in milliseconds.
+#[derive(Clone, Copy, Debug)]
+pub struct Clock {
+    pub offset: i64,
+    /// How far `offset` may be wrong in either direction.
+    pub error: i64,
+}
+
+/// The state of the connection between two members, as one of them sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Link {
+    Up,
+    OneWay,
+    Down,
+}
+
+/// Observations whose cost grows with the store.
+pub struct Store {
+    /// By member id, all for one revision.
+    pub hashes: Vec<(u64, Seen<pb::HashKvResponse>)>,
+    /// Of one member, by Kubernetes resource.
+    pub usage: Seen<v1::UsageResponse>,
+    pub leases: Seen<usize>,
+    /// The keys that the latest revisions changed.
+    pub changes: Seen<BTreeMap<Bytes, Changes>>,
+    /// The number of Kubernetes' Events.
+    pub events: Seen<i64>,
+}
+
+/// The latest changes of one key.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Changes {
+    pub count: usize,
+    /// When the first was made, in milliseconds since 1970; 0 if that is not known.
+    pub since: i64,
+    pub largest_value: i64,
+}
+
+/// How many of the sampled Secrets are of each kind.
+#[derive(Clone, Copy, Debug)]
+pub struct Secrets {
+    pub plain: usize,
+    pub encrypted: usize,
+}
+
+impl Member {
+    /// The sum of a metric's series.
+    pub fn metric(&self, name: &str) -> Seen<f64> {
+        self.metrics.as_ref()?.sum(name, &[]).ok_or(Missing::Unsupported)
+    }
+
+    /// The value of a label of the first series of a metric.
+    fn label(&self, metric: &str, label: &str) -> Seen<&str> {
+        Ok(self.metrics.as_ref()?.series(metric).next().ok_or(Missing::Unsupported)?.label(label))
+    }
+
+    /// A number from the status, or else from a metric: the status may need a login, and metrics never do.
+    fn number(&self, field: fn(&pb::StatusResponse) -> i64, metric: &str) -> Seen<i64> {
+        self.status.as_ref().map(field).or_else(|_| self.metric(metric).map(|value| value as i64))
+    }
+
+    pub fn setting(&self, flag: &str) -> Seen<&str> {
+        let missing = || self.describe.as_ref().err().cloned().unwrap_or(Missing::Unsupported);
+        self.settings.get(flag).map(String::as_str).ok_or_else(missing)
+    }
+
+    pub fn number_setting(&self, flag: &str) -> Seen<f64> {
+        self.setting(flag)?.parse().map_err(|_| Missing::Unsupported)
+    }
+
+    pub fn switch(&self, flag: &str) -> Seen<bool> {
+        dolmen_cli::golang::parse_bool(self.setting(flag)?).map_err(|_| Missing::Unsupported)
+    }
+
+    /// Whether it runs Dolmen rather than etcd.
+    pub fn is_dolmen(&self) -> Seen<bool> {
+        match (&self.metrics, &self.coverage) {
+            (Ok(metrics), _) => Ok(metrics.series("dolmen_store_history_bytes").next().is_some()),
+            (_, Ok(_)) => Ok(true),
+            (_, Err(Missing::Unsupported)) => Ok(false),
+            (Err(missing), _) => Err(missing.clone()),
+        }
+    }
+
+    pub fn is_etcd(&self) -> bool {
+        self.is_dolmen() == Ok(false)
+    }
+
+    /// The etcd version that it reports.
+    pub fn version(&self) -> Seen<&str> {
+        let reported = self.status.as_ref().map(|status| status.version.as_str());
+        reported.or_else(|_| self.label("etcd_server_version", "server_version"))
+    }
+
+    pub fn has_leader(&self) -> Seen<bool> {
+        Ok(self.number(|status| (status.leader != 0).into(), "etcd_server_has_leader")? != 0)
+    }
+
+    pub fn leads(&self) -> bool {
+        let by_status = self.status.as_ref().map(|status| status.leader == self.id);
+        by_status.unwrap_or_else(|_| self.metric("etcd_server_is_leader") == Ok(1.0))
+    }
+
+    pub fn is_learner(&self) -> bool {
+        self.number(|status| status.is_learner.into(), "etcd_server_is_learner") == Ok(1)
+    }
+
+    pub fn applied(&self) -> Seen<i64> {
+        self.number(|status| status.raft_applied_index as i64, "etcd_server_proposals_applied_total")
+    }
+
+    pub fn revision(&self) -> Seen<i64> {
+        let revision = |status: &pb::StatusResponse| status.header.as_ref().map_or(0, |header| header.revision);
+        self.number(revision, "etcd_debugging_mvcc_current_revision")
+    }
+
+    pub fn file_bytes(&self) -> Seen<i64> {
+        self.number(|status| status.db_size, "etcd_mvcc_db_total_size_in_bytes")
+    }
+
+    pub fn live_bytes(&self) -> Seen<i64> {
+        self.number(|status| status.db_size_in_use, "etcd_mvcc_db_total_size_in_use_in_bytes")
+    }
+
+    /// What counts towards the quota: on etcd, the whole file.
+    pub fn counted_bytes(&self) -> Seen<i64> {
+        if self.is_etcd() { self.file_bytes() } else { self.live_bytes() }
+    }
+
+    /// Negative if there is none.
+    pub fn quota(&self) -> Seen<i64> {
+        // The status of etcd 3.5 has none, and that of early 3.6 has 0 for the default.
+        let reported = self.status.as_ref().ok().map(|status| status.db_size_quota).filter(|quota| *quota != 0);
+        reported.map_or_else(|| self.metric("etcd_server_quota_backend_bytes").map(|quota| quota as i64), Ok)
+    }
+
+    /// Seconds since it started.
+    pub fn uptime(&self, now: i64) -> Seen<f64> {
+        Ok(self.time(now) as f64 / 1000.0 - self.metric("process_start_time_seconds")?)
+    }
+
+    /// What its clock shows when this machine's shows `now`.
+    pub fn time(&self, now: i64) -> i64 {
+        now.saturating_add(self.clock.as_ref().map_or(0, |clock| clock.offset))
+    }
+
+    /// The first error in its status that contains `text`.
+    pub fn error(&self, text: &str) -> Option<&str> {
+        self.status.as_ref().ok()?.errors.iter().map(String::as_str).find(|error| error.contains(text))
+    }
+
+    /// The raised alarms: member id and type. They come from the status, because listing them needs a quorum.
+    pub fn alarms(&self) -> Seen<Vec<(u64, &str)>> {
+        let Ok(status) = &self.status else {
+            let raised = self.metrics.as_ref()?.series("etcd_debugging_server_alarms").filter(|one| one.value > 0.0);
+            let id = |hex| u64::from_str_radix(hex, 16).unwrap_or(0);
+            return Ok(raised.map(|one| (id(one.label("server_id")), one.label("alarm_type"))).collect());
+        };
+        let alarms = status.errors.iter().filter_map(|error| {
+            let field = |name| error.split_whitespace().find_map(|word| word.strip_prefix(name));
+            Some((field("memberID:").and_then(|id| id.parse().ok()).unwrap_or(0), field("alarm:")?))
+        });
+        Ok(alarms.collect())
+    }
+
+    /// Its connection to another member.
+    pub fn link(&self, to: u64) -> Seen<Link> {
+        if let Some(peer) = self.recent.iter().flat_map(|recent| &recent.peers).find(|peer| peer.id == to) {
+            return Ok(match (peer.sending, peer.receiving) {
+                (true, true) => Link::Up,
+                (false, false) => Link::Down,
+                _ => Link::OneWay,
+            });
+        }
+        let active = self.metrics.as_ref()?.sum("etcd_network_active_peers", &[("Remote", &format!("{to:x}"))]);
+        Ok(if active.is_some_and(|active| active > 0.0) { Link::Up } else { Link::Down })
+    }
+}
+
+/// What is known of a member in the list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Presence {
+    /// It answered, or another member is connected to it.
+    Up,
+    Down,
+    NeverStarted,
+    Unknown,
+}
+
+impl Cluster {
+    /// A suggested command. `words` is split at blanks.
+    pub fn ctl(&self, words: &str) -> Suggestion {
+        words.split(' ').fold(self.ctl.clone(), Suggestion::arg)
+    }
+
+    /// A suggested command for one member.
+    pub fn ctl_at(&self, member: &Member, words: &str) -> Suggestion {
+        self.ctl(words).instead("endpoints", &member.url)
+    }
+
+    pub fn member(&self, id: u64) -> Option<&Member> {
+        self.members.iter().find(|member| member.id == id)
+    }
+
+    /// The member that speaks for the cluster: the leader, or else the first.
+    pub fn main(&self) -> Option<&Member> {
+        self.members.iter().find(|member| member.leads()).or(self.members.first())
+    }
+
+    /// The members that answered and vote.
+    pub fn voters(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(|member| !member.is_learner())
+    }
+
+    /// The escaped name of a member, or else its id.
+    pub fn name(&self, id: u64) -> String {
+        let named = self.listed.iter().find(|member| member.id == id && !member.name.is_empty());
+        named.map_or_else(|| format!("{id:x}"), |member| escape::name(&member.name))
+    }
+
+    /// The member list, or why there is none.
+    pub fn list(&self) -> Seen<&[pb::Member]> {
+        if self.listed.is_empty() {
+            let why = self.members.iter().find_map(|member| member.list.as_ref().err());
+            return Err(why.cloned().unwrap_or(Missing::Unsupported));
+        }
+        Ok(&self.listed)
+    }
+
+    /// What was found at the URLs that a member advertises.
+    pub fn contacts<'c>(&'c self, member: &'c pb::Member) -> impl Iterator<Item = &'c Contact> {
+        let named = self.named.iter().filter(|named| member.client_ur_ls.iter().any(|url| same_place(url, &named.url)));
+        named.chain(self.advertised.iter().filter(|(id, _)| *id == member.id).map(|(_, contact)| contact))
+    }
+
+    /// A member that doctor cannot reach may be fine, so the word of the other members decides.
+    pub fn presence(&self, member: &pb::Member) -> Presence {
+        if self.member(member.id).is_some() {
+            return Presence::Up;
+        }
+        let links: Vec<Link> = self.members.iter().filter_map(|observer| observer.link(member.id).ok()).collect();
+        // Members take some seconds to give up on one that hangs.
+        let hangs = self.contacts(member).any(Contact::is_silent) && self.voters().all(|voter| voter.read.is_err());
+        match links.iter().any(|link| *link != Link::Down) {
+            false if member.name.is_empty() => Presence::NeverStarted,
+            _ if hangs => Presence::Down,
+            true => Presence::Up,
+            false if links.is_empty() => Presence::Unknown,
+            false => Presence::Down,
+        }
+    }
+}
+
+/// `host:port` of a URL or an endpoint.
+fn address(url: &str) -> &str {
+    let address = Parts::split(url).map_or(url, |parts| parts.address);
+    address.rsplit('@').next().unwrap_or(address)
+}
+
+/// Whether two URLs or endpoints have the same host and port.
+pub fn same_place(one: &str, other: &str) -> bool {
+    address(one).eq_ignore_ascii_case(address(other))
+}
+
+/// The host of a URL or an endpoint.
+pub fn host(url: &str) -> &str {
+    split_host_port(address(url)).map_or(address(url), |(host, _)| host)
+}
+
+/// Whether only the same machine can connect to a URL.
+pub fn is_local(url: &str) -> bool {
+    Parts::split(url).is_some_and(|parts| parts.scheme.is_unix())
+        || host(url).eq_ignore_ascii_case("localhost")
+        || host(url).parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
+}
+
+/// Whether a URL has a scheme with TLS.
+pub fn is_tls(url: &str) -> bool {
+    Parts::split(url).is_some_and(|parts| parts.scheme.is_tls())
+}

@@ -1,0 +1,184 @@
+//! Findings, in the shape of `doctor -w json`.
+
+use dolmen_cli::escape;
+use serde::Serialize;
+
+/// Limits for text that members control.
+const MAX_EVIDENCE_LINES: usize = 20;
+const MAX_LINE_CHARS: usize = 1000;
+
+/// The outcome of a check, from the worst to the best.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Status {
+    /// Something is broken now.
+    Fail,
+    /// Something works, but is at risk or slow.
+    Warn,
+    /// Nothing tells.
+    Unknown,
+    Pass,
+}
+
+impl Status {
+    /// As in JSON.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Fail => "fail",
+            Self::Warn => "warn",
+            Self::Unknown => "unknown",
+            Self::Pass => "pass",
+        }
+    }
+}
+
+/// The result of one check. Its texts are single lines without control characters.
+#[derive(Clone, Debug, Serialize)]
+pub struct Finding {
+    /// `area.name`
+    pub check: &'static str,
+    pub area: &'static str,
+    pub status: Status,
+    pub summary: String,
+    pub evidence: Vec<String>,
+    /// May be empty.
+    pub fix: String,
+    /// A command for bash that fixes the problem or shows more of it; may be empty.
+    pub command: String,
+}
+
+/// One step of a migration.
+#[derive(Clone, Debug, Serialize)]
+pub struct Step {
+    pub text: String,
+    /// May be empty.
+    pub command: String,
+}
+
+/// The results of all checks that apply.
+#[derive(Clone, Debug, Serialize)]
+pub struct Report {
+    /// The worst of the findings.
+    pub status: Status,
+    /// By status, the worst first; within one status, causes before symptoms.
+    pub findings: Vec<Finding>,
+    /// Of a migration that can begin.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub steps: Vec<Step>,
+}
+
+impl Report {
+    /// `findings`: causes before symptoms.
+    pub(super) fn new(mut findings: Vec<Finding>) -> Report {
+        findings.sort_by_key(|finding| finding.status);
+        Report { status: findings.first().map_or(Status::Fail, |worst| worst.status), findings, steps: Vec::new() }
+    }
+}
+
+/// What a check says about the cluster or a part of it.
+#[derive(Clone, Debug)]
+pub(super) struct Verdict {
+    pub status: Status,
+    pub summary: String,
+    pub evidence: Vec<String>,
+    fix: String,
+    command: String,
+}
+
+impl Verdict {
+    pub fn new(status: Status, summary: impl Into<String>) -> Verdict {
+        Verdict { status, summary: summary.into(), evidence: Vec::new(), fix: String::new(), command: String::new() }
+    }
+
+    pub fn pass(summary: impl Into<String>) -> Verdict {
+        Self::new(Status::Pass, summary)
+    }
+
+    pub fn unknown(summary: impl Into<String>) -> Verdict {
+        Self::new(Status::Unknown, summary)
+    }
+
+    pub fn warn(summary: impl Into<String>) -> Verdict {
+        Self::new(Status::Warn, summary)
+    }
+
+    pub fn fail(summary: impl Into<String>) -> Verdict {
+        Self::new(Status::Fail, summary)
+    }
+
+    pub fn evidence(mut self, lines: impl IntoIterator<Item = impl Into<String>>) -> Verdict {
+        self.evidence.extend(lines.into_iter().map(Into::into));
+        self
+    }
+
+    pub fn fix(self, fix: impl Into<String>) -> Verdict {
+        Verdict { fix: fix.into(), ..self }
+    }
+
+    pub fn command(self, command: impl ToString) -> Verdict {
+        Verdict { command: command.to_string(), ..self }
+    }
+
+    /// The first of the worst verdicts, with the other problems as evidence. If all pass, the summary is `well` and
+    /// theirs are the evidence. `None` without verdicts.
+    pub fn worst(verdicts: impl IntoIterator<Item = Verdict>, well: &str) -> Option<Verdict> {
+        let mut verdicts: Vec<Verdict> = verdicts.into_iter().collect();
+        verdicts.sort_by_key(|verdict| verdict.status);
+        let mut verdicts = verdicts.into_iter();
+        let mut worst = verdicts.next()?;
+        if worst.status == Status::Pass {
+            return Some(Verdict::pass(well).evidence([worst].into_iter().chain(verdicts).map(|one| one.summary)));
+        }
+        for other in verdicts.filter(|other| other.status != Status::Pass) {
+            let summary = (other.summary != worst.summary).then_some(other.summary);
+            for line in summary.into_iter().chain(other.evidence) {
+                if !worst.evidence.contains(&line) {
+                    worst.evidence.push(line);
+                }
+            }
+        }
+        Some(worst)
+    }
+
+    pub fn finding(self, check: &'static str) -> Finding {
+        let mut evidence: Vec<String> =
+            self.evidence.iter().filter(|text| !text.is_empty()).map(|text| line(text)).collect();
+        if evidence.len() > MAX_EVIDENCE_LINES {
+            let more = evidence.drain(MAX_EVIDENCE_LINES..).count();
+            evidence.push(format!("and {more} more"));
+        }
+        Finding {
+            check,
+            area: check.split_once('.').map_or(check, |(area, _)| area),
+            status: self.status,
+            summary: line(&self.summary),
+            evidence,
+            fix: line(&self.fix),
+            command: without_credentials(&self.command),
+        }
+    }
+}
+
+/// A text as one harmless line of limited length.
+pub(super) fn line(text: &str) -> String {
+    let text = without_credentials(text);
+    match text.char_indices().nth(MAX_LINE_CHARS) {
+        Some((end, _)) => escape::line(&text[..end]) + "...",
+        None => escape::line(text),
+    }
+}
+
+/// Removes `user:password@` from the URLs in a text. Clients ignore that part of an endpoint.
+pub(super) fn without_credentials(text: &str) -> String {
+    let mut pieces = text.split("://");
+    let mut out = pieces.next().unwrap_or_default().to_owned();
+    for piece in pieces {
+        let authority = piece.split(['/', ' ']).next().unwrap_or_default();
+        let host = authority.rfind('@').map_or(0, |at| at + 1);
+        // A quote belongs to the shell, and removing one would change the meaning of a command.
+        let quotes = piece[..host].contains('\'');
+        out.push_str("://");
+        out.push_str(if quotes { piece } else { &piece[host..] });
+    }
+    out
+}

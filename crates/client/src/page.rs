@@ -1,0 +1,58 @@
+//! Reads the HTTP pages that members serve beside gRPC, such as `/metrics`.
+
+use std::pin::Pin;
+
+use http::header::{CONNECTION, DATE, HOST, HeaderValue};
+use http_body::Body;
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+
+use crate::config::Tls;
+use crate::endpoint::Endpoint;
+use crate::error::Error;
+use crate::probe::Progress;
+
+/// An HTTP response.
+#[derive(Clone, Debug)]
+pub struct Page {
+    pub status: u16,
+    /// The header `Date`.
+    pub date: Option<String>,
+    pub body: Vec<u8>,
+}
+
+/// Sends a GET request without password or token. Follows no redirect, and has no time limit of its own.
+///
+/// # Errors
+/// The connection fails, or the body is larger than `max_bytes`.
+pub async fn get_page(endpoint: &str, tls: Option<&Tls>, path: &str, max_bytes: usize) -> Result<Page, Error> {
+    let endpoint = Endpoint::parse(endpoint, tls.is_some());
+    let opened = Progress::default().open(&endpoint, tls, b"http/1.1").await;
+    let stream = opened.map_err(|failure| Error::client(failure.1))?;
+    let failed = |error: hyper::Error| Error::client(dolmen_types::error_chain(&error));
+    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(failed)?;
+    let host = HeaderValue::from_str(&endpoint.authority).unwrap_or(HeaderValue::from_static("localhost"));
+    let request = http::Request::get(path).header(HOST, host).header(CONNECTION, "close").body(String::new());
+    let request = request.map_err(|error| Error::client(error.to_string()))?;
+    let exchange = async move {
+        let (head, mut incoming) = sender.send_request(request).await.map_err(failed)?.into_parts();
+        let mut body = Vec::new();
+        while let Some(frame) = std::future::poll_fn(|cx| Pin::new(&mut incoming).poll_frame(cx)).await {
+            body.extend_from_slice(&frame.map_err(failed)?.into_data().unwrap_or_default());
+            if body.len() > max_bytes {
+                return Err(Error::client(format!("the response is larger than {max_bytes} bytes")));
+            }
+        }
+        let date = head.headers.get(DATE).and_then(|date| date.to_str().ok()).map(str::to_owned);
+        Ok(Page { status: head.status.as_u16(), date, body })
+    };
+    // Not a task of its own, so that the connection closes with this future. Its errors reach the exchange.
+    let drive = async {
+        let _ = connection.await;
+        std::future::pending().await
+    };
+    tokio::select! {
+        page = exchange => page,
+        never = drive => never,
+    }
+}

@@ -1,0 +1,144 @@
+//! `doctor`: prints what is wrong with a cluster. etcdctl has no such command.
+
+use std::fs::{File, OpenOptions};
+use std::os::unix::fs::OpenOptionsExt;
+use std::sync::OnceLock;
+
+pub use dolmen_admin::doctor::FlagReview;
+use dolmen_admin::doctor::{self, Examination, Finding, Migration, Report, Status};
+use dolmen_cli::shell::Suggestion;
+use dolmen_cli::{Args, Call, Command, Failure, Flag, escape, golang, note};
+
+use crate::connect::{self, Options};
+use crate::output::{Format, write_stdout};
+
+/// The command `doctor`.
+pub static COMMAND: Command = Command {
+    usage: "doctor",
+    short: "Checks a cluster, and says what is wrong and how to fix it",
+    long: "Checks a cluster, and says what is wrong and how to fix it. Causes come before their symptoms.\n\n\
+           It changes nothing, ends within ten seconds, and works without a quorum and on etcd. It exits with 1 if a check\n\
+           fails. Most checks need the role root if authentication is on.\n",
+    // Hidden, because etcdctl does not have it and the help texts are compared.
+    hidden: true,
+    flags: &[
+        Flag::boolean("all", "Show every check with its evidence"),
+        Flag::boolean("quick", "Leave out the checks that read the whole store"),
+        Flag::boolean("cluster", "Also send the password or token to the URLs in the member list"),
+        Flag::text("bundle", "", "Write a support bundle, without values or credentials, to this new file (.json.gz)"),
+        Flag::boolean("migration", "Also check whether Dolmen can take over this etcd cluster, and print the steps"),
+        Flag::text(
+            "flags-from",
+            "",
+            "With --migration: check the flags in this pod manifest or etcd configuration file",
+        ),
+    ],
+    args: Args::None,
+    run: Some(run),
+    ..Command::NEW
+};
+
+/// Reads a member's manifest or configuration file; an error if it is neither.
+pub type Reviewer = fn(&str) -> Result<FlagReview, String>;
+
+static REVIEWER: OnceLock<Reviewer> = OnceLock::new();
+
+/// Lets `--flags-from` use the server's own parser, which is in a crate above this one.
+pub fn review_flags_with(reviewer: Reviewer) {
+    REVIEWER.get_or_init(|| reviewer);
+}
+
+fn run(call: &Call) -> Result<(), Failure> {
+    let options = doctor::Options {
+        quick: call.boolean("quick"),
+        cluster: call.boolean("cluster"),
+        ctl: Some(Suggestion::here("etcdctl")),
+        migration: migration(call)?,
+    };
+    connect::block_on(async {
+        let global = Options::read(call).await?;
+        let format = global.printer.format();
+        if !matches!(format, Format::Simple | Format::Json) {
+            return Err(global.printer.unsupported());
+        }
+        let (config, path) = (global.config()?, call.text("bundle"));
+        let bundle = call.changed("bundle").then(|| create(path)).transpose()?;
+        let examination = Examination::run(&config, &options).await;
+        let report = &examination.report;
+        let text = match format {
+            Format::Json => serde_json::to_string(report).map_err(Failure::error)? + "\n",
+            _ => escape::lines(lines(report, call.boolean("all"), options.migration.is_some())),
+        };
+        if let Some(file) = bundle {
+            examination.write_bundle(file).map_err(|error| Failure::io(golang::path_error("write", path, &error)))?;
+            note(format!("Wrote {path}. It has names of keys, members and hosts, but no values or credentials."));
+        }
+        write_stdout(text.as_bytes())?;
+        if report.status == Status::Fail { Err(Failure::silent(1)) } else { Ok(()) }
+    })
+}
+
+fn migration(call: &Call) -> Result<Option<Migration>, Failure> {
+    match (call.boolean("migration"), call.changed("flags-from")) {
+        (false, false) => Ok(None),
+        (false, true) => Err(Failure::bad_args("--flags-from needs --migration")),
+        _ if call.boolean("quick") => Err(Failure::bad_args("--migration compares hashes, which --quick leaves out")),
+        (true, false) => Ok(Some(Migration::default())),
+        (true, true) => {
+            let review =
+                REVIEWER.get().ok_or_else(|| Failure::bad_feature("this program has no server to check flags"))?;
+            Ok(Some(Migration { flags: Some(review(call.text("flags-from")).map_err(Failure::io)?) }))
+        }
+    }
+}
+
+/// Creates a file that only its owner can read, and never overwrites one.
+fn create(path: &str) -> Result<File, Failure> {
+    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
+    file.map_err(|error| Failure::io(golang::path_error("create", path, &error)))
+}
+
+/// The report for people. Without `all`, unknowns take one line each, and passes are only counted.
+fn lines(report: &Report, all: bool, is_migration: bool) -> Vec<String> {
+    let mut lines = Vec::new();
+    for finding in &report.findings {
+        match finding.status {
+            Status::Fail | Status::Warn => lines.extend(details(finding)),
+            _ if all || finding.area == "migration" => lines.extend(details(finding)),
+            Status::Unknown if finding.fix.is_empty() => lines.push(heading(finding)),
+            Status::Unknown => lines.extend(details(finding)),
+            Status::Pass => {}
+        }
+    }
+    if lines.last().is_some_and(|last| !last.is_empty()) {
+        lines.push(String::new());
+    }
+    let [failed, warned, unknown, passed] = [Status::Fail, Status::Warn, Status::Unknown, Status::Pass]
+        .map(|status| report.findings.iter().filter(|finding| finding.status == status).count());
+    let more = if all || unknown + passed == 0 { "" } else { " Add --all for the evidence of each." };
+    lines.push(format!("Checks: {failed} fail, {warned} warn, {unknown} unknown, {passed} pass.{more}"));
+    if is_migration {
+        lines.push(String::new());
+        lines.push(match (report.status, report.steps.is_empty()) {
+            (Status::Fail, _) => "Do not migrate yet: fix the failures above.".to_owned(),
+            (_, true) => "Every member runs Dolmen: there is nothing to migrate.".to_owned(),
+            (_, false) => "Dolmen can take over this cluster:".to_owned(),
+        });
+    }
+    for (at, step) in report.steps.iter().enumerate() {
+        lines.push(format!("{:>3}. {}", at + 1, step.text));
+        lines.extend((!step.command.is_empty()).then(|| format!("     $ {}", step.command)));
+    }
+    lines
+}
+
+fn heading(finding: &Finding) -> String {
+    format!("{:<8} {}: {}", finding.status.name().to_uppercase(), finding.check, finding.summary)
+}
+
+fn details(finding: &Finding) -> Vec<String> {
+    let advice = [("Fix: ", &finding.fix), ("$ ", &finding.command)].into_iter().filter(|(_, text)| !text.is_empty());
+    let body = finding.evidence.iter().map(|line| ("- ", line)).chain(advice);
+    let body = body.map(|(label, text)| format!("         {label}{text}"));
+    [heading(finding)].into_iter().chain(body).chain([String::new()]).collect()
+}
