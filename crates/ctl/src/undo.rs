@@ -2,7 +2,7 @@
 
 pub mod alternatives;
 pub mod plan;
-mod report;
+pub mod report;
 pub mod wait;
 
 use std::collections::BTreeMap;

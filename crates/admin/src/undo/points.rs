@@ -7,7 +7,8 @@ use dolmen_client::Client;
 use dolmen_client::history::{ChangesRequest, Moment};
 
 use super::deletions::{self, Deletion, Finder};
-use super::layout::Layout;
+use super::layout::{Layout, NAMESPACES, Name};
+use super::request::Target;
 use super::{UndoError, history};
 
 /// Number of keys from which a deletion counts as a mass deletion.
@@ -26,6 +27,8 @@ pub struct Point {
     pub before: Option<i64>,
     /// The key of the namespace or CRD that was deleted.
     pub container: Option<Bytes>,
+    /// The first key of a deletion.
+    subject: Bytes,
     /// Number of changes by namespace or folder.
     groups: BTreeMap<Bytes, usize>,
 }
@@ -33,6 +36,21 @@ pub struct Point {
 impl Point {
     pub fn is_mass_delete(&self) -> bool {
         self.before.is_some() && self.deletes >= MANY
+    }
+
+    /// The narrowest target of an undo that covers this deletion.
+    pub fn target(&self, layout: &Layout) -> Target {
+        let name = layout.name(&self.subject);
+        match name {
+            Some(name) if self.container.is_some() && name.resource != NAMESPACES => Target::Crd(name.name.into()),
+            _ if self.container.is_none() && self.deletes == 1 => Target::Key(self.subject.to_vec()),
+            Some(Name { namespace: Some(namespace), .. }) => Target::Namespace(namespace.into()),
+            _ => {
+                let common = |a: &[u8], b: &[u8]| a.iter().zip(b).take_while(|(a, b)| a == b).count();
+                let len = self.groups.keys().map(|group| common(group, &self.subject)).min().unwrap_or(0);
+                Target::Prefix(history::folder(&self.subject[..len]).into())
+            }
+        }
     }
 
     /// The namespace or folder with the most changes.
@@ -93,7 +111,32 @@ fn of_deletions(deletions: Vec<Deletion>) -> impl Iterator<Item = Point> {
         puts: 0,
         deletes: keys,
         before: Some(before),
-        container: is_container.then_some(subject),
+        container: is_container.then(|| subject.clone()),
+        subject,
         groups,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_target_covers_the_deletion() {
+        let layout = Layout::default();
+        let target = |keys: &[&'static str], is_container: bool| {
+            let groups = keys.iter().map(|key| (deletions::group(&layout, key.as_bytes()), 1)).collect();
+            let (subject, deletes) = (Bytes::from(keys[0]), keys.len());
+            let container = is_container.then(|| subject.clone());
+            Point { subject, deletes, container, groups, ..Point::default() }.target(&layout)
+        };
+        assert_eq!(target(&["/app/a"], false), Target::Key("/app/a".into()));
+        assert_eq!(target(&["/app/db/a", "/app/dns/b"], false), Target::Prefix("/app/".into()));
+        assert_eq!(target(&["a", "/b/c"], false), Target::Prefix(Vec::new()));
+        assert_eq!(target(&["/registry/namespaces/shop"], true), Target::Namespace("shop".into()));
+        let objects = ["/registry/secrets/shop/a", "/registry/configmaps/shop/b"];
+        assert_eq!(target(&objects, false), Target::Namespace("shop".into()));
+        let crd = "/registry/apiextensions.k8s.io/customresourcedefinitions/widgets.example.org";
+        assert_eq!(target(&[crd], true), Target::Crd("widgets.example.org".into()));
+    }
 }

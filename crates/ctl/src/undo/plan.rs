@@ -109,7 +109,8 @@ fn found(deletions: &[Deletion]) -> Vec<String> {
     lines
 }
 
-fn summary(request: &UndoRequest, plan: &Plan) -> Vec<(usize, String)> {
+/// How many keys are treated in each way.
+pub fn summary(request: &UndoRequest, plan: &Plan) -> Vec<(usize, String)> {
     let changed = match request {
         UndoRequest::Revert(_) => "changed since the run: keep",
         UndoRequest::Restore(_) => "changed since: keep (undo --exact reverts them)",
@@ -161,7 +162,7 @@ pub(super) fn undo_command(request: &UndoRequest, plan: &Plan, key: &str, exact:
 }
 
 /// A warning's code for programs, and what it means and what to do.
-pub(super) fn explain(request: &UndoRequest, plan: &Plan, warning: &Warning) -> (&'static str, String) {
+pub fn explain(request: &UndoRequest, plan: &Plan, warning: &Warning) -> (&'static str, String) {
     let command = |key: &Bytes, exact| undo_command(request, plan, &words::from_bytes(key.to_vec()), exact);
     let undo = |key: &Bytes| command(key, false);
     let undo_any = undo_command(request, plan, "KEY", false);

@@ -33,10 +33,22 @@ impl Report<'_> {
     /// Prints the result on stdout, and the exceptions on stderr.
     pub fn print(&self, format: Format) -> Result<(), Failure> {
         write_stdout((if format == Format::Json { self.json() } else { self.text() } + "\n").as_bytes())?;
-        self.explain_writes();
-        self.explain_reversed();
-        not_reverted(self.request, self.plan)?;
-        if self.exceptions() == 0 { Ok(()) } else { Err(Failure::silent(INCOMPLETE)) }
+        self.notes().into_iter().for_each(note);
+        if self.is_complete() { Ok(()) } else { Err(Failure::silent(INCOMPLETE)) }
+    }
+
+    /// Whether all keys are as the plan says.
+    pub fn is_complete(&self) -> bool {
+        self.exceptions() == 0
+    }
+
+    /// The exceptions and what to do about them, a line each.
+    pub fn notes(&self) -> Vec<String> {
+        let mut notes = Notes::default();
+        self.explain_writes(&mut notes);
+        self.explain_reversed(&mut notes);
+        explain_not_reverted(self.request, self.plan, &mut notes);
+        notes.0
     }
 
     /// The numbers of keys that were restored and deleted, and have stayed so.
@@ -73,6 +85,12 @@ impl Report<'_> {
     }
 
     fn text(&self) -> String {
+        let revert = Suggestion::here(&format!("etcdctl undo --revert {}", self.run.id));
+        format!("{} `{revert}` reverts this run.", self.outcome())
+    }
+
+    /// What was done, in a sentence or two.
+    pub fn outcome(&self) -> String {
         let done = match self.counts() {
             (0, 0) => "No key is restored".to_owned(),
             (restored, 0) => format!("Restored {}", count(restored, "key")),
@@ -83,55 +101,54 @@ impl Report<'_> {
             0 => String::new(),
             keys => format!(" Incomplete: see the {} below.", count(keys, "key")),
         };
-        let revert = Suggestion::here(&format!("etcdctl undo --revert {}", self.run.id));
-        format!("{done}.{exceptions} `{revert}` reverts this run.")
+        format!("{done}.{exceptions}")
     }
 
-    fn explain_writes(&self) {
+    fn explain_writes(&self, notes: &mut Notes) {
         let Applied { replaced, changed, refused, .. } = &self.applied;
         let changed: BTreeSet<&Bytes> = changed.iter().collect();
-        list("restored in place of a new one that its controller had just created", replaced);
+        notes.list("restored in place of a new one that its controller had just created", replaced);
         if !replaced.is_empty() {
-            note("hint: restart pods that may have started with the new ones");
+            notes.add("hint: restart pods that may have started with the new ones");
         }
-        list(
+        notes.list(
             "restored although it was changed after the plan was made; `history` shows how",
             &self.applied.overwritten,
         );
         for (key, _, step) in self.plan.steps.iter().filter(|(key, ..)| changed.contains(key)) {
             let what = if *step == Step::Delete { "deleted" } else { "restored" };
-            note(format!("not {what}, because another client wrote it first: {}", escape::name(key)));
+            notes.add(format!("not {what}, because another client wrote it first: {}", escape::name(key)));
         }
         for (key, error) in refused {
-            note(format!("not restored: {} ({error})", escape::name(key)));
+            notes.add(format!("not restored: {} ({error})", escape::name(key)));
         }
         if !refused.is_empty() {
             let resume = continue_command(self.run.id);
-            note(format!("hint: raise --max-request-bytes on the members, then run `{resume}`"));
+            notes.add(format!("hint: raise --max-request-bytes on the members, then run `{resume}`"));
         }
     }
 
-    fn explain_reversed(&self) {
+    fn explain_reversed(&self, notes: &mut Notes) {
         let Self { request, plan, reversed: Reversed { deleted, created }, .. } = self;
         let mut unexpected: Vec<&Bytes> = deleted.iter().collect();
         for (warning, keys) in plan.expected_deletions() {
             unexpected.retain(|key| !keys.contains(*key));
             let (gone, left): (Vec<_>, Vec<_>) = keys.iter().partition(|key| deleted.binary_search(key).is_ok());
-            list("deleted again", gone);
-            list("may be deleted again", left);
-            note(format!("hint: {}", explain(request, plan, warning).1));
+            notes.list("deleted again", gone);
+            notes.list("may be deleted again", left);
+            notes.add(format!("hint: {}", explain(request, plan, warning).1));
         }
-        list("deleted again", unexpected.iter().copied());
+        notes.list("deleted again", unexpected.iter().copied());
         if !unexpected.is_empty() {
-            note(format!(
+            notes.add(format!(
                 "hint: repeat the undo with --at rev:{}; its plan names any owner that is missing. If the objects are \
                  deleted again although their owners exist, restart kube-controller-manager first",
                 plan.at.revision
             ));
         }
-        list("deleted, but created again", created);
+        notes.list("deleted, but created again", created);
         if !created.is_empty() {
-            note("hint: a controller creates these objects: delete or change their owners with kubectl");
+            notes.add("hint: a controller creates these objects: delete or change their owners with kubectl");
         }
     }
 }
@@ -141,28 +158,46 @@ impl Report<'_> {
 /// # Errors
 /// Exit code 3 if there are any.
 pub fn not_reverted(request: &UndoRequest, plan: &Plan) -> Result<(), Failure> {
+    let mut notes = Notes::default();
+    explain_not_reverted(request, plan, &mut notes);
+    notes.0.into_iter().for_each(note);
+    if plan.not_reverted.is_empty() { Ok(()) } else { Err(Failure::silent(INCOMPLETE)) }
+}
+
+fn explain_not_reverted(request: &UndoRequest, plan: &Plan, notes: &mut Notes) {
     if plan.not_reverted.is_empty() {
-        return Ok(());
+        return;
     }
     let mut others = plan.not_reverted.clone();
-    list("not reverted, because it has changed since the run", plan.changed.iter().filter(|key| others.remove(*key)));
+    notes.list(
+        "not reverted, because it has changed since the run",
+        plan.changed.iter().filter(|key| others.remove(*key)),
+    );
     if !plan.changed.is_empty() {
         let undo = undo_command(request, plan, "KEY", true);
-        note(format!(
+        notes.add(format!(
             "hint: `{undo}` reverts a key together with its later changes; it also takes --prefix, or --namespace instead of KEY"
         ));
     }
     for (warning, keys) in &plan.warnings {
         let kept: Vec<&Bytes> = keys.iter().filter(|key| others.remove(*key)).collect();
         if !kept.is_empty() {
-            list("not reverted", kept);
-            note(format!("hint: {}", explain(request, plan, warning).1));
+            notes.list("not reverted", kept);
+            notes.add(format!("hint: {}", explain(request, plan, warning).1));
         }
     }
-    list("not reverted, because its earlier value is purged or marked for deletion", &others);
-    Err(Failure::silent(INCOMPLETE))
+    notes.list("not reverted, because its earlier value is purged or marked for deletion", &others);
 }
 
-fn list<'a>(what: &str, keys: impl IntoIterator<Item = &'a Bytes>) {
-    keys.into_iter().for_each(|key| note(format!("{what}: {}", escape::name(key))));
+#[derive(Default)]
+struct Notes(Vec<String>);
+
+impl Notes {
+    fn add(&mut self, line: impl Into<String>) {
+        self.0.push(line.into());
+    }
+
+    fn list<'a>(&mut self, what: &str, keys: impl IntoIterator<Item = &'a Bytes>) {
+        keys.into_iter().for_each(|key| self.add(format!("{what}: {}", escape::name(key))));
+    }
 }

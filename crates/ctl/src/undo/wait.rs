@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
+use dolmen_admin::undo::UndoError;
 use dolmen_admin::undo::layout::NAMESPACES;
 use dolmen_admin::undo::ongoing::Ongoing;
 use dolmen_admin::undo::scope::Scope;
@@ -15,7 +17,53 @@ const CHURN: Duration = Duration::from_secs(30);
 /// The time between two lines of progress.
 const PROGRESS: Duration = Duration::from_secs(15);
 
-/// Returns when no deletion is under way, and at once if `limit` is zero.
+/// What to do while a namespace is being deleted.
+pub const RETAIN_HINT: &str =
+    "unless a volume's reclaim policy is Retain, its disk is erased with its claim: set that now";
+
+/// How waiting has ended.
+pub enum Rest {
+    /// No deletion is under way.
+    Reached,
+    /// Objects such as this one keep being deleted.
+    Churning(Bytes),
+    /// This namespace or CRD is still being deleted.
+    Deleting(Bytes),
+}
+
+/// Waits for at most `limit`. Calls `waiting` now and then, with the time so far and what is being deleted.
+///
+/// # Errors
+/// A connection error.
+pub async fn rest(
+    client: &Client,
+    scope: Scope,
+    limit: Duration,
+    mut waiting: impl FnMut(Duration, &Bytes),
+) -> Result<Rest, UndoError> {
+    let (mut ongoing, time, begun) = (Ongoing::new(scope.clone()), Timestamp::now().as_millisecond(), Instant::now());
+    loop {
+        let waited = begun.elapsed();
+        let Some(key) = ongoing.check(client, time + waited.as_millis() as i64).await? else {
+            return Ok(Rest::Reached);
+        };
+        let is_container = scope.layout.name(&key).is_some_and(|name| name.is_container());
+        if !is_container && waited >= limit.min(CHURN) {
+            return Ok(Rest::Churning(key));
+        } else if waited >= limit {
+            return Ok(Rest::Deleting(key));
+        }
+        waiting(waited, &key);
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+/// The text for [`Rest::Churning`].
+pub fn churn_warning(key: &[u8]) -> String {
+    format!("objects in this scope keep being deleted, such as {}; planning all the same", escape::name(key))
+}
+
+/// Returns when no deletion is under way, and at once if `limit` is zero. Prints its progress.
 ///
 /// # Errors
 /// A namespace or CRD is still being deleted after `limit`; a connection error.
@@ -23,39 +71,27 @@ pub async fn until_at_rest(client: &Client, scope: Scope, limit: Duration) -> Re
     if limit.is_zero() {
         return Ok(());
     }
-    let (mut ongoing, time, begun) = (Ongoing::new(scope.clone()), Timestamp::now().as_millisecond(), Instant::now());
-    let mut next_line = Duration::ZERO;
-    loop {
-        let waited = begun.elapsed();
-        let Some(key) = ongoing.check(client, time + waited.as_millis() as i64).await.map_err(super::failure)? else {
-            return Ok(());
-        };
-        let is_namespace = scope.layout.name(&key).is_some_and(|name| name.resource == NAMESPACES);
-        let is_container = scope.layout.name(&key).is_some_and(|name| name.is_container());
-        let key = escape::name(key);
-        if !is_container && waited >= limit.min(CHURN) {
-            note(format!("warning: objects in this scope keep being deleted, such as {key}; planning all the same"));
-            return Ok(());
-        }
-        if waited >= limit {
-            return Err(Failure::error(format!(
-                "Kubernetes is still deleting after {limit:?} ({key}): nothing was changed"
-            ))
-            .hint("repeat the command, with a longer --wait if the deletion is large")
-            .hint("--wait 0s plans at once, but Kubernetes may then delete objects again"));
-        }
+    let (layout, mut next_line) = (scope.layout.clone(), Duration::ZERO);
+    let waiting = |waited: Duration, key: &Bytes| {
         if waited >= next_line {
-            note(format!(
-                "waiting for Kubernetes to stop deleting ({}s of at most {limit:?}): {key}",
-                waited.as_secs()
-            ));
-            if next_line.is_zero() && is_namespace {
-                note(
-                    "hint: unless a volume's reclaim policy is Retain, its disk is erased with its claim: set that now",
-                );
+            let (seconds, name) = (waited.as_secs(), escape::name(key));
+            note(format!("waiting for Kubernetes to stop deleting ({seconds}s of at most {limit:?}): {name}"));
+            if next_line.is_zero() && layout.name(key).is_some_and(|name| name.resource == NAMESPACES) {
+                note(format!("hint: {RETAIN_HINT}"));
             }
             next_line += PROGRESS;
         }
-        tokio::time::sleep(POLL).await;
+    };
+    match rest(client, scope, limit, waiting).await.map_err(super::failure)? {
+        Rest::Reached => {}
+        Rest::Churning(key) => note(format!("warning: {}", churn_warning(&key))),
+        Rest::Deleting(key) => {
+            let text =
+                format!("Kubernetes is still deleting after {limit:?} ({}): nothing was changed", escape::name(key));
+            return Err(Failure::error(text)
+                .hint("repeat the command, with a longer --wait if the deletion is large")
+                .hint("--wait 0s plans at once, but Kubernetes may then delete objects again"));
+        }
     }
+    Ok(())
 }
