@@ -1,0 +1,61 @@
+//! Leases with their keys, and the locks and elections that those keys form.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use dolmen_client::mvccpb::KeyValue;
+use dolmen_client::{Client, Code, Error, SortOrder, SortTarget, pb};
+
+/// Number of leases in a page: each takes a call.
+pub const PAGE: usize = 100;
+/// Maximum number of keys to keep of a lease, and to read of a lock.
+const KEYS: usize = 20;
+
+/// A page of leases.
+#[derive(Debug, Default)]
+pub struct Leases {
+    /// Each with its first keys, and the number of all. Those with a key that the caller may not read are left out.
+    pub leases: Vec<(pb::LeaseTimeToLiveResponse, usize)>,
+    /// Of all pages.
+    pub total: usize,
+    /// The names of the locks that these leases hold or wait for, each with its keys; the first is the holder's.
+    pub locks: Vec<(Bytes, Vec<KeyValue>)>,
+}
+
+/// Reads the leases in the order of their ids, after the first `skip`.
+///
+/// # Errors
+/// No permission to list them; no quorum.
+pub async fn read(client: &Client, skip: usize) -> Result<Leases, Error> {
+    let mut ids: Vec<i64> = client.leases().await?.leases.iter().map(|lease| lease.id).collect();
+    ids.sort_unstable();
+    let (mut found, mut names) = (Leases { total: ids.len(), ..Leases::default() }, BTreeSet::new());
+    for id in ids.into_iter().skip(skip).take(PAGE) {
+        let Some(mut lease) = permitted(client.lease_time_to_live(id, true).await)?.filter(|it| it.ttl >= 0) else {
+            continue;
+        };
+        let count = lease.keys.len();
+        lease.keys.sort();
+        lease.keys = lease.keys.iter().take(KEYS).map(|key| Bytes::copy_from_slice(key)).collect();
+        names.extend(lease.keys.iter().filter_map(|key| lock_name(key, id)));
+        found.leases.push((lease, count));
+    }
+    for name in names.into_iter().take(PAGE) {
+        let get = client.get([&name[..], b"/"].concat()).prefix().keys_only(true).limit(KEYS as i64);
+        let queue = permitted(get.sort(SortTarget::Create, SortOrder::Ascend).await)?;
+        found.locks.extend(queue.map(|queue| (name, queue.kvs)));
+    }
+    Ok(found)
+}
+
+/// A contender for a lock or an election writes the name, a slash, and its lease in hexadecimal.
+fn lock_name(key: &Bytes, lease: i64) -> Option<Bytes> {
+    key.strip_suffix(format!("/{lease:x}").as_bytes()).map(|name| key.slice(..name.len()))
+}
+
+fn permitted<T>(outcome: Result<T, Error>) -> Result<Option<T>, Error> {
+    match outcome {
+        Err(error) if error.code() == Code::PermissionDenied => Ok(None),
+        outcome => outcome.map(Some),
+    }
+}

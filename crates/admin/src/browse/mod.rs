@@ -1,0 +1,31 @@
+//! Reads and edits a cluster in bounded pieces, for the console. Uses `dolmen.v1` where a member has it, and etcd's API
+//! otherwise.
+
+pub mod access;
+pub mod edit;
+pub mod leases;
+pub mod members;
+pub mod pages;
+pub mod samples;
+pub mod search;
+pub mod transfer;
+pub mod tree;
+pub mod versions;
+
+use bytes::Bytes;
+use dolmen_client::{Code, Error, pb, prefix_end};
+
+/// The start and end of the range of keys that begin with `prefix`.
+pub fn prefix_range(prefix: &[u8]) -> (Bytes, Bytes) {
+    let start = if prefix.is_empty() { &[0] } else { prefix };
+    (Bytes::copy_from_slice(start), prefix_end(prefix).into())
+}
+
+/// Whether the server is etcd, or a Dolmen from before that call.
+pub fn is_unimplemented(error: &Error) -> bool {
+    error.code() == Code::Unimplemented
+}
+
+fn revision_of(header: Option<&pb::ResponseHeader>) -> i64 {
+    header.map_or(0, |header| header.revision)
+}

@@ -1,0 +1,88 @@
+//! Reads the keys that the caller may read in pages, all at one revision, even a compacted one.
+
+use bytes::Bytes;
+use dolmen_client::history::{Moment, RangeAtRequest};
+use dolmen_client::mvccpb::KeyValue;
+use dolmen_client::{Client, Code, Error, text};
+
+use super::access::Readable;
+use super::{is_unimplemented, revision_of};
+
+/// The history reads its whole log for each call, so its pages are long: at most this many keys, and about this many
+/// bytes.
+const PAST_PAGE: (usize, usize) = (50_000, 16 << 20);
+
+/// Some keys in order.
+#[derive(Debug, Default)]
+pub struct Page {
+    pub kvs: Vec<KeyValue>,
+    /// Where the next page begins; `None` after the last.
+    pub next: Option<Bytes>,
+}
+
+/// A member's keys at one revision. Needs no quorum, unless the revision is compacted.
+pub struct Pages<'a> {
+    pub client: &'a Client,
+    pub readable: &'a Readable,
+    /// 0: that of the first page.
+    pub revision: i64,
+}
+
+impl Pages<'_> {
+    /// The first keys of a range (start, end). `limit` does not apply to a compacted revision. A page that is empty may
+    /// still have a next one.
+    ///
+    /// # Errors
+    /// The revision is before the history; no permission; a connection error.
+    pub async fn read(&mut self, range: &(Bytes, Bytes), limit: i64, values: bool) -> Result<Page, Error> {
+        let mut parts = self.readable.clip(range).into_iter();
+        let Some((start, end)) = parts.next() else { return Ok(Page::default()) };
+        let get = self.client.get(start.clone()).range_end(end.clone()).revision(self.revision);
+        let (kvs, more) = match get.limit(limit).keys_only(!values).serializable(true).await {
+            Ok(found) => {
+                if self.revision == 0 {
+                    self.revision = revision_of(found.header.as_ref());
+                }
+                (found.kvs, found.more)
+            }
+            Err(compacted) if compacted.is(text::COMPACTED) => {
+                self.past(start, end).await.map_err(|error| if is_unimplemented(&error) { compacted } else { error })?
+            }
+            Err(error) => return Err(error),
+        };
+        let within = kvs.last().filter(|_| more).map(|last| after(&last.key));
+        Ok(Page { next: within.or(parts.next().map(|(start, _)| start)), kvs })
+    }
+
+    /// One key with its value.
+    ///
+    /// # Errors
+    /// As for [`Pages::read`].
+    pub async fn key(&mut self, key: &Bytes) -> Result<Option<KeyValue>, Error> {
+        let range = (key.clone(), after(key));
+        if self.readable.clip(&range).is_empty() {
+            return Err(Error::status(Code::PermissionDenied, text::PERMISSION_DENIED));
+        }
+        Ok(self.read(&range, 1, true).await?.kvs.pop())
+    }
+
+    async fn past(&self, key: Bytes, range_end: Bytes) -> Result<(Vec<KeyValue>, bool), Error> {
+        let at = Some(Moment { revision: self.revision, time: 0 });
+        let mut stream = self.client.history_range_at(RangeAtRequest { key, range_end, at }).await?;
+        let (mut kvs, mut bytes) = (Vec::new(), 0);
+        while let Some(message) = stream.next().await {
+            if kvs.len() >= PAST_PAGE.0 || bytes >= PAST_PAGE.1 {
+                return Ok((kvs, true));
+            }
+            let more = message?.kvs;
+            bytes += more.iter().map(|kv| kv.key.len() + kv.value.len()).sum::<usize>();
+            kvs.extend(more);
+        }
+        Ok((kvs, false))
+    }
+}
+
+/// The first key after `key`.
+pub(super) fn after(key: &[u8]) -> Bytes {
+    [key, &[0]].concat().into()
+}
