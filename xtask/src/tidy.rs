@@ -80,7 +80,7 @@ const CRATES: &[Crate] = &[
     edge("backup", &["types", "env", "bolt", "mvcc", "lease", "machine", "tls", "cli", "datadir"]),
     edge("utl", &["types", "env", "proto", "bolt", "wal", "mvcc", "backup", "cli", "datadir"]),
     edge("admin", &["types", "proto", "bolt", "cli", "client"]),
-    edge("ctl", &["admin", "backup", "types", "proto", "cli", "client", "utl"]),
+    edge("ctl", &["admin", "backup", "types", "proto", "cli", "client", "net", "utl"]),
     edge(
         "server",
         &[
@@ -215,8 +215,8 @@ fn arrows(root: &Path) -> Result<Vec<String>> {
         let entries = std::fs::read_dir(root.join(parent)).map_err(|error| error.to_string())?;
         folders.extend(entries.flatten().map(|entry| format!("{parent}/{}", entry.file_name().to_string_lossy())));
     }
-    // The fuzz targets may use any crate, and `interop` is Go code.
-    folders.retain(|folder| !["testing/fuzz", "testing/interop"].contains(&folder.as_str()));
+    // The fuzz targets may use any crate, `interop` is Go code, and `console` is JavaScript.
+    folders.retain(|folder| !["testing/console", "testing/fuzz", "testing/interop"].contains(&folder.as_str()));
     for folder in &folders {
         let Some(one) = known.get(folder) else {
             faults.push(format!("{folder}: not in the table of xtask/src/tidy.rs; say what it may use"));

@@ -18,6 +18,7 @@
 mod archived;
 pub mod commands;
 pub mod connect;
+mod console;
 pub mod etcd_defrag;
 pub mod hints;
 pub mod metrics;

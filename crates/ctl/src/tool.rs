@@ -3,9 +3,9 @@
 use dolmen_cli::{Carry, Command, Flag, Tool};
 
 use crate::commands::{
-    alarm, auth, backup, check, cluster, compaction, completion, defrag, del, doctor, downgrade, elect, endpoint, get,
-    history, lease, lock, make_mirror, member, move_leader, options, put, restore, rewind, role, snapshot, space, top,
-    txn, undo, user, version, watch,
+    alarm, auth, backup, check, cluster, compaction, completion, console, defrag, del, doctor, downgrade, elect,
+    endpoint, get, history, lease, lock, make_mirror, member, move_leader, options, put, restore, rewind, role,
+    snapshot, space, top, txn, undo, user, version, watch,
 };
 
 /// The etcd release whose etcdctl this reproduces; printed by `etcdctl version`, which scripts read.
@@ -80,6 +80,7 @@ pub static ROOT: Command = Command {
         &top::COMMAND,
         &backup::COMMAND,
         &cluster::COMMAND,
+        &console::COMMAND,
         &doctor::COMMAND,
     ],
     ..Command::NEW

@@ -8,6 +8,7 @@ pub mod check;
 pub mod cluster;
 pub mod compaction;
 pub mod completion;
+pub mod console;
 pub mod defrag;
 pub mod del;
 pub mod doctor;

@@ -63,7 +63,7 @@ fn run(call: &Call) -> Result<(), Failure> {
 }
 
 /// Whether the store contains objects of Kubernetes.
-async fn has_kubernetes(client: &Client) -> Result<bool, Failure> {
+pub(crate) async fn has_kubernetes(client: &Client) -> Result<bool, Failure> {
     for (key, range_end) in Layout::default().ranges() {
         let first = Get::new(key).range_end(range_end).limit(1).keys_only(true).on(client).await;
         if !first.map_err(|error| hints::failure(&error))?.kvs.is_empty() {
@@ -74,7 +74,7 @@ async fn has_kubernetes(client: &Client) -> Result<bool, Failure> {
 }
 
 /// Changes per second; `None` if the server does not know the period of the count.
-fn rate(group: &KeyGroup, window: i64) -> Option<f64> {
+pub(crate) fn rate(group: &KeyGroup, window: i64) -> Option<f64> {
     (window > 0).then(|| group.changes as f64 * 1000.0 / window as f64)
 }
 

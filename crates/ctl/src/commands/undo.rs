@@ -283,7 +283,7 @@ fn check_hash(call: &Call, plan: &Plan) -> Result<(), Failure> {
 }
 
 /// Has the member log what is about to happen, and returns the caller's user name.
-async fn announce(client: &Client, words: &[String]) -> Result<String, Failure> {
+pub(crate) async fn announce(client: &Client, words: &[String]) -> Result<String, Failure> {
     match client.history_announce(shell::join(words)).await {
         Ok(answer) => Ok(answer.user),
         // A member of an earlier release does not have this call.
@@ -323,7 +323,7 @@ fn show(link: &Link, request: &UndoRequest, plan: &Plan, deletions: &[Deletion])
 }
 
 /// The command line that makes this request.
-fn command_line(request: &UndoRequest) -> Vec<String> {
+pub(crate) fn command_line(request: &UndoRequest) -> Vec<String> {
     let restore = match request {
         UndoRequest::Restore(restore) => restore,
         UndoRequest::Revert(id) => return vec!["undo".to_owned(), format!("--revert={id}")],
@@ -361,7 +361,7 @@ fn command_line(request: &UndoRequest) -> Vec<String> {
     line
 }
 
-fn command_of(run: &Run) -> Vec<String> {
+pub(crate) fn command_of(run: &Run) -> Vec<String> {
     match &run.request {
         StoredRequest::Typed(request) => command_line(request),
         StoredRequest::Command(words) => words.clone(),

@@ -1,0 +1,156 @@
+//! The members, their recent metrics and events, and doctor's findings.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dolmen_admin::browse::members::Reached;
+use dolmen_admin::browse::{is_unimplemented, samples};
+use dolmen_admin::{doctor, metrics};
+use dolmen_cli::shell::Suggestion;
+use dolmen_client::history::{Moment, RecentRequest, RecentResponse};
+use dolmen_client::{Error, pb};
+use dolmen_types::hex_id;
+use jiff::Timestamp;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+
+use super::Outcome;
+use crate::console::Settings;
+use crate::console::session::Session;
+use crate::console::wire::{Problem, raw};
+
+/// Time limit for a member's metrics, so that one that hangs does not stop the charts.
+const RECENT_TIMEOUT: Duration = Duration::from_millis(1500);
+
+pub async fn members(settings: &Settings, session: &Session) -> Outcome {
+    let members = session.members_within(Duration::from_secs(1)).await?;
+    let moment = |moment: Option<Moment>| {
+        let Moment { revision, time } = moment.unwrap_or_default();
+        json!({"revision": revision.to_string(), "time": time})
+    };
+    let history = members.longest_history().map(|(_, it)| json!({"first": moment(it.first), "last": moment(it.last)}));
+    let header = members.best().map(Reached::header).unwrap_or_default();
+    Ok(json!({
+        "id": hex_id(header.cluster_id),
+        "revision": header.revision.to_string(),
+        "leader": members.leader().map(hex_id),
+        "members": members.all.iter().map(member).collect::<Value>(),
+        "dolmen": members.reached().any(|member| member.is_dolmen),
+        "history": history,
+        "write": settings.write,
+        "user": session.user(),
+    }))
+}
+
+fn member((member, reached): &(pb::Member, Result<Reached, Error>)) -> Value {
+    let status = |reached: &Reached| {
+        let Reached { endpoint, status, is_dolmen, .. } = reached;
+        json!({
+            "endpoint": endpoint,
+            "dolmen": is_dolmen,
+            "version": status.version,
+            "term": status.raft_term.to_string(),
+            "applied": status.raft_applied_index.to_string(),
+            "size": status.db_size,
+            "sizeInUse": status.db_size_in_use,
+            "quota": status.db_size_quota,
+            "errors": status.errors,
+        })
+    };
+    json!({
+        "id": hex_id(member.id),
+        "name": member.name,
+        "learner": member.is_learner,
+        "urls": member.client_ur_ls,
+        "status": reached.as_ref().ok().map(status),
+        "error": reached.as_ref().err().map(ToString::to_string),
+    })
+}
+
+#[derive(Deserialize)]
+pub struct Since {
+    /// The time of the last sample that the page has, by member id.
+    since: BTreeMap<String, i64>,
+}
+
+/// What a member has recorded, or else its metrics with the time of reading.
+enum Reading {
+    Recent(RecentResponse),
+    Metrics(i64, metrics::Metrics),
+}
+
+pub async fn recent(session: &Session, Since { since }: Since) -> Outcome {
+    let mut asked = JoinSet::new();
+    for member in session.members().await?.reached() {
+        let (id, config) = (member.header().member_id, session.config.clone());
+        let (client, endpoint) = (member.client.with_timeout(Some(RECENT_TIMEOUT)), member.endpoint.clone());
+        let request = RecentRequest { since: since.get(&hex_id(id)).copied().unwrap_or(0) };
+        asked.spawn(async move {
+            let reading = match client.inspect_recent(request).await {
+                Err(error) if is_unimplemented(&error) => {
+                    let fetched = tokio::time::timeout(RECENT_TIMEOUT, metrics::fetch(&endpoint, &config)).await;
+                    fetched.ok()?.ok().map(|metrics| Reading::Metrics(Timestamp::now().as_millisecond(), metrics))
+                }
+                recent => recent.ok().map(Reading::Recent),
+            };
+            Some((id, reading?))
+        });
+    }
+    let readings = asked.join_all().await.into_iter().flatten();
+    let of_member = |(id, reading)| match reading {
+        Reading::Recent(recent) => recorded(id, &recent, true),
+        Reading::Metrics(time, metrics) => {
+            let (peers, now, mut known) = (samples::peers(&metrics), (time, metrics), session.metrics.borrow_mut());
+            let samples = known.get(&id).map(|earlier| samples::between(earlier, &now)).into_iter().collect();
+            known.insert(id, now);
+            recorded(id, &RecentResponse { samples, peers, ..RecentResponse::default() }, false)
+        }
+    };
+    Ok(readings.map(of_member).collect())
+}
+
+fn recorded(id: u64, recent: &RecentResponse, has_recorder: bool) -> Value {
+    let samples = recent.samples.iter().map(|it| {
+        json!({
+            "time": it.time, "reads": it.reads, "writes": it.writes, "failures": it.failures, "readP99": it.read_p99,
+            "writeP99": it.write_p99, "fsyncP99": it.fsync_p99, "liveBytes": it.live_bytes, "keys": it.keys,
+            "watchers": it.watchers, "residentBytes": it.resident_bytes, "cpu": it.cpu,
+        })
+    });
+    let events = recent
+        .events
+        .iter()
+        .map(|it| json!({"time": it.time, "kind": it.kind, "text": it.text, "prefix": raw(&it.prefix)}));
+    let peers = recent.peers.iter().map(
+        |it| json!({"id": hex_id(it.id), "sending": it.sending, "receiving": it.receiving, "roundTrip": it.round_trip}),
+    );
+    let callers = recent
+        .callers
+        .iter()
+        .map(|it| json!({"address": it.address, "requests": it.requests, "connections": it.connections}));
+    let slow = recent.slow_requests.iter();
+    let slow =
+        slow.map(|it| json!({"time": it.time, "method": it.method, "duration": it.duration, "detail": it.detail}));
+    json!({
+        "id": hex_id(id),
+        "recorder": has_recorder,
+        "samples": samples.collect::<Value>(),
+        "events": events.collect::<Value>(),
+        "peers": peers.collect::<Value>(),
+        "callers": callers.collect::<Value>(),
+        "slow": slow.collect::<Value>(),
+    })
+}
+
+#[derive(Deserialize)]
+pub struct Depth {
+    /// Includes the checks that read the whole store.
+    full: bool,
+}
+
+pub async fn doctor(session: &Session, Depth { full }: Depth) -> Result<Value, Problem> {
+    let options = doctor::Options { quick: !full, ..doctor::Options::default() };
+    let report = doctor::examine(&session.config, &options).await;
+    Ok(json!({"report": report, "command": Suggestion::here("etcdctl doctor").to_string()}))
+}

@@ -1,0 +1,105 @@
+//! Changes keys. Each change has a plan, which the page shows first, and fails if the keys have changed since.
+
+use dolmen_admin::browse::edit::{self, EditError, Removal};
+use dolmen_admin::browse::transfer::Import;
+use dolmen_cli::shell::Suggestion;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::Outcome;
+use crate::console::session::Session;
+use crate::console::wire::{Raw, Revision, raw};
+use crate::console::{Settings, values};
+
+/// Maximum bytes of a value in a suggested command.
+const SHORT_VALUE: usize = 200;
+/// Maximum number of keys that a plan names.
+const NAMED: usize = 50;
+
+#[derive(Deserialize)]
+pub struct Write {
+    key: Raw,
+    value: Raw,
+    /// Of the key's last change; 0: it does not exist.
+    revision: Revision,
+    #[serde(default)]
+    reveal: bool,
+}
+
+pub async fn put_plan(session: &Session, Write { key, value, revision, reveal }: Write) -> Outcome {
+    let current = session.quorum().await?.get(key.0.clone()).await?.kvs.pop().unwrap_or_default();
+    let is_secret = [&current.value, &value.0].iter().any(|value| values::is_secret(&key.0, value));
+    let command = Suggestion::here("etcdctl put").arg(&key.word());
+    let command = if current.lease == 0 { command } else { command.switch("ignore-lease") };
+    let is_short = !is_secret && value.0.len() <= SHORT_VALUE && !value.0.contains(&0);
+    let is_masked = is_secret && !reveal;
+    Ok(json!({
+        "lines": if is_masked { Vec::new() } else { values::diff(&current.value, &value.0, true) },
+        "masked": is_masked,
+        "equal": current.mod_revision != 0 && current.value == value.0,
+        "revision": current.mod_revision.to_string(),
+        "conflict": current.mod_revision != revision.0,
+        "command": if is_short { command.arg(&value.word()).to_string() } else { format!("{command} < FILE") },
+    }))
+}
+
+pub async fn put(settings: &Settings, session: &Session, Write { key, value, revision, .. }: Write) -> Outcome {
+    let revision = edit::put(&session.quorum().await?, &settings.layout, key.0, value.0, revision.0).await?;
+    Ok(json!({"revision": revision.to_string()}))
+}
+
+#[derive(Deserialize)]
+pub struct Delete {
+    key: Raw,
+    prefix: bool,
+    /// At which the plan was made.
+    #[serde(default)]
+    revision: Revision,
+}
+
+pub async fn delete_plan(settings: &Settings, session: &Session, Delete { key, prefix, .. }: Delete) -> Outcome {
+    let client = session.quorum().await?;
+    let (keys, revision) = Removal::new(&client, &settings.layout, key.0.clone(), prefix).await?.count(&client).await?;
+    let command = Suggestion::here(if prefix { "etcdctl del --prefix" } else { "etcdctl del" }).arg(&key.word());
+    Ok(json!({"keys": keys, "revision": revision.to_string(), "command": command.to_string()}))
+}
+
+pub async fn delete(settings: &Settings, session: &Session, Delete { key, prefix, revision }: Delete) -> Outcome {
+    let client = session.quorum().await?;
+    let removal = Removal::new(&client, &settings.layout, key.0, prefix).await?;
+    Ok(json!({"revision": removal.apply(&client, revision.0).await?.to_string()}))
+}
+
+#[derive(Deserialize)]
+pub struct File {
+    text: String,
+    /// A prefix of the file's keys, and what replaces it.
+    from: Raw,
+    to: Raw,
+    overwrite: bool,
+    #[serde(default)]
+    hash: String,
+}
+
+pub async fn import(settings: &Settings, session: &Session, file: File, apply: bool) -> Outcome {
+    let client = session.quorum().await?;
+    let plan = Import::plan(&client, &settings.layout, &file.text, (&file.from.0, &file.to.0), file.overwrite).await?;
+    if apply && plan.hash() != file.hash {
+        return Err(EditError::Conflict.into());
+    } else if apply {
+        plan.apply(&client).await?;
+    }
+    let created = plan.steps.iter().filter(|(.., revision)| *revision == 0).count();
+    let named =
+        plan.steps.iter().take(NAMED).map(|(key, _, revision)| json!({"key": raw(key), "exists": *revision != 0}));
+    Ok(json!({
+        "created": created,
+        "replaced": plan.steps.len() - created,
+        "unchanged": plan.unchanged,
+        "kept": plan.kept,
+        "leased": plan.leased,
+        "keys": named.collect::<Value>(),
+        "hash": plan.hash(),
+        "command": format!("{} < VALUE   # for each key", Suggestion::here("etcdctl put KEY")),
+    }))
+}

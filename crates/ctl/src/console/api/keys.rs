@@ -1,0 +1,143 @@
+//! Reads folders, keys, their versions, and leases.
+
+use dolmen_admin::browse::pages::Pages;
+use dolmen_admin::browse::{edit, leases, transfer, tree, versions};
+use dolmen_cli::shell::Suggestion;
+use dolmen_client::history::{Change, Child};
+use dolmen_client::mvccpb::KeyValue;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::Outcome;
+use crate::console::session::Session;
+use crate::console::wire::{Problem, Raw, Revision, raw};
+use crate::console::{Settings, values};
+
+/// A key or a prefix at a revision.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub struct Place {
+    key: Raw,
+    /// Where an earlier listing ended.
+    from: Raw,
+    revision: Revision,
+    /// For a diff, the revision to compare with.
+    since: Revision,
+    /// Secrets are not masked.
+    reveal: bool,
+}
+
+impl Place {
+    fn command(&self, words: &str) -> String {
+        let at = if self.revision.0 > 0 { format!("rev:{}", self.revision.0) } else { String::new() };
+        Suggestion::here(words).arg(&self.key.word()).flag("at", &at).to_string()
+    }
+}
+
+/// A lease's id as etcdctl prints it; empty for none.
+pub(super) fn lease_id(id: i64) -> String {
+    if id == 0 { String::new() } else { format!("{id:016x}") }
+}
+
+pub(super) fn child(child: &Child) -> Value {
+    let Child { key, folder, keys, more_keys, value_size, lease, .. } = child;
+    json!({"key": raw(key), "folder": folder, "keys": keys, "moreKeys": more_keys, "size": value_size, "lease": lease_id(*lease)})
+}
+
+pub async fn children(session: &Session, place: Place) -> Outcome {
+    let (client, readable) = (session.client_at(place.revision.0).await?, session.readable().await);
+    let mut pages = Pages { client: &client, readable: &readable, revision: place.revision.0 };
+    let listing = tree::children(&mut pages, &place.key.0, &place.from.0).await?;
+    Ok(json!({
+        "children": listing.children.iter().map(child).collect::<Value>(),
+        "next": listing.next.map(raw),
+        "command": place.command("etcdctl get --prefix --keys-only"),
+    }))
+}
+
+async fn read(session: &Session, key: &Raw, Revision(revision): Revision) -> Result<Option<KeyValue>, Problem> {
+    let (client, readable) = (session.client_at(revision).await?, session.readable().await);
+    Ok(Pages { client: &client, readable: &readable, revision }.key(&key.0).await?)
+}
+
+pub async fn key(settings: &Settings, session: &Session, place: Place) -> Outcome {
+    let found = read(session, &place.key, place.revision).await?.map(|kv| {
+        json!({
+            "createRevision": kv.create_revision.to_string(),
+            "modRevision": kv.mod_revision.to_string(),
+            "version": kv.version.to_string(),
+            "lease": lease_id(kv.lease),
+            "value": values::forms(&kv.key, &kv.value, place.reveal),
+        })
+    });
+    let is_kubernetes = edit::is_kubernetes(&settings.layout, &place.key.0);
+    let command = place.command(if is_kubernetes { "etcdctl get --decode" } else { "etcdctl get" });
+    Ok(json!({"found": found, "kubernetes": is_kubernetes, "command": command}))
+}
+
+pub async fn versions(session: &Session, Place { key, .. }: Place) -> Outcome {
+    let client = match session.history().await {
+        Ok(history) => history,
+        Err(_) => session.quorum().await?,
+    };
+    let (changes, has_older) = versions::of_key(&client, &key.0).await?;
+    let version = |change: &Change| {
+        let kv = change.kv.clone().unwrap_or_default();
+        json!({
+            "revision": kv.mod_revision.to_string(),
+            "time": change.time,
+            "deleted": change.deleted,
+            "created": kv.create_revision == kv.mod_revision,
+            "size": change.value_size,
+        })
+    };
+    Ok(json!({
+        "versions": changes.iter().map(version).collect::<Value>(),
+        "older": has_older,
+        "command": Suggestion::here("etcdctl history").arg(&key.word()).to_string(),
+    }))
+}
+
+pub async fn diff(session: &Session, Place { key, revision, since, reveal, .. }: Place) -> Outcome {
+    let (old, new) = (read(session, &key, since).await?, read(session, &key, revision).await?);
+    let (old, new) = (old.unwrap_or_default().value, new.unwrap_or_default().value);
+    let is_masked = !reveal && [&old, &new].iter().any(|value| values::is_secret(&key.0, value));
+    let command = Suggestion::here("etcdctl history").arg(&key.word()).flag("diff", &since.0.to_string());
+    let command = if revision.0 > 0 { command.arg(&revision.0.to_string()) } else { command };
+    let lines = if is_masked { Vec::new() } else { values::diff(&old, &new, false) };
+    Ok(json!({"lines": lines, "masked": is_masked, "equal": old == new, "command": command.to_string()}))
+}
+
+pub async fn export(session: &Session, place: Place) -> Outcome {
+    let (client, readable) = (session.client_at(place.revision.0).await?, session.readable().await);
+    let mut pages = Pages { client: &client, readable: &readable, revision: place.revision.0 };
+    let omit = |key: &[u8], value: &[u8]| !place.reveal && values::is_secret(key, value);
+    let transfer::Export { text, keys, omitted } = transfer::export(&mut pages, &place.key.0, omit).await?;
+    Ok(
+        json!({"text": text, "keys": keys, "omitted": omitted, "command": place.command("etcdctl get --prefix -w json")}),
+    )
+}
+
+#[derive(Deserialize)]
+pub struct Skip {
+    skip: usize,
+}
+
+pub async fn leases(session: &Session, Skip { skip }: Skip) -> Outcome {
+    let found = leases::read(&session.quorum().await?, skip).await?;
+    let all = found.leases.iter().map(|(lease, count)| {
+        let keys: Value = lease.keys.iter().map(raw).collect();
+        json!({"id": lease_id(lease.id), "ttl": lease.ttl, "granted": lease.granted_ttl, "keys": keys, "count": count})
+    });
+    let locks = found.locks.iter().map(|(name, queue)| {
+        let queue: Value = queue.iter().map(|kv| json!({"key": raw(&kv.key), "lease": lease_id(kv.lease)})).collect();
+        json!({"name": raw(name), "queue": queue})
+    });
+    Ok(json!({
+        "leases": all.collect::<Value>(),
+        "locks": locks.collect::<Value>(),
+        "total": found.total,
+        "page": leases::PAGE,
+        "command": Suggestion::here("etcdctl lease list").to_string(),
+    }))
+}

@@ -1,0 +1,62 @@
+//! What takes the space of each member, and which keys do.
+
+use dolmen_cli::shell::Suggestion;
+use dolmen_client::history::UsageRequest;
+use dolmen_client::history::usage_request::Grouping;
+use dolmen_types::hex_id;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+
+use super::Outcome;
+use crate::commands::top;
+use crate::console::session::{LONG_TIMEOUT, Session, TIMEOUT};
+use crate::console::wire::Problem;
+
+/// Maximum number of groups to send, the largest first.
+const GROUPS: usize = 100;
+
+pub async fn members(session: &Session) -> Outcome {
+    let mut asked = JoinSet::new();
+    for member in session.members().await?.reached().filter(|member| member.is_dolmen) {
+        let (id, client) = (member.header().member_id, member.client.with_timeout(Some(TIMEOUT)));
+        asked.spawn(async move { (id, client.space_usage(UsageRequest::default()).await) });
+    }
+    let member = |(id, usage): (u64, Result<dolmen_client::history::UsageResponse, _>)| match usage {
+        Err(error) => json!({"id": hex_id(id), "problem": <Problem as From<dolmen_client::Error>>::from(error)}),
+        Ok(it) => json!({"id": hex_id(id), "usage": {
+            "keys": it.keys, "disk": it.disk_bytes, "live": it.live_bytes, "superseded": it.superseded_bytes,
+            "history": it.history_bytes, "log": it.log_bytes, "quota": it.quota_bytes, "fullIn": it.full_in,
+            "damaged": it.damaged_records,
+        }}),
+    };
+    let members: Value = asked.join_all().await.into_iter().map(member).collect();
+    Ok(json!({"members": members, "command": Suggestion::here("etcdctl space --cluster").to_string()}))
+}
+
+#[derive(Deserialize)]
+pub struct By {
+    /// `resource`, `namespace` or `prefix`; anything else: whichever suits the keys.
+    by: String,
+    depth: u8,
+}
+
+pub async fn groups(session: &Session, By { by, depth }: By) -> Outcome {
+    let client = session.client().await?.with_timeout(Some(LONG_TIMEOUT));
+    let (by, grouping) = match by.as_str() {
+        "resource" => ("resource", Grouping::Resource),
+        "namespace" => ("namespace", Grouping::Namespace),
+        other if other == "prefix" || !top::has_kubernetes(&client).await? => ("prefix", Grouping::Prefix),
+        _ => ("resource", Grouping::Resource),
+    };
+    let usage = client.space_usage(UsageRequest { by: grouping as i32, depth: depth.max(1).into() }).await?;
+    let groups = usage.groups.iter().take(GROUPS).map(|it| {
+        let rate = top::rate(it, usage.window);
+        json!({"name": it.name, "keys": it.keys, "bytes": it.bytes, "rate": rate, "watchers": it.watchers})
+    });
+    let depth = if grouping == Grouping::Prefix { depth.to_string() } else { String::new() };
+    let command = Suggestion::here("etcdctl top").flag("by", by).flag("depth", &depth);
+    Ok(
+        json!({"by": by, "groups": groups.collect::<Value>(), "total": usage.groups.len(), "command": command.to_string()}),
+    )
+}

@@ -1,0 +1,63 @@
+//! The web console's server: static files, and calls with JSON in both directions.
+//!
+//! The pages are ES modules in `crates/ctl/web`. They post to `/api/NAME`, where [`api`] calls `dolmen_admin` with the
+//! session's client, so permissions are the cluster's own. Everything runs on the command's thread, which knows the flags
+//! that suggested commands repeat. `docs/internals/adr/0015-console.md` has the reasons.
+
+mod api;
+mod assets;
+mod guard;
+mod http;
+mod session;
+mod sessions;
+mod values;
+mod wire;
+
+use std::rc::Rc;
+
+use dolmen_admin::undo::layout::Layout;
+use tokio::sync::{RwLock, watch};
+
+pub use self::guard::Hosts;
+pub use self::http::serve;
+pub use self::sessions::{Entry, Sessions};
+
+/// What the flags decide.
+pub struct Settings {
+    /// Changes are allowed.
+    pub write: bool,
+    pub layout: Layout,
+    /// As given; empty: any well-known one.
+    pub etcd_prefix: String,
+}
+
+/// The state of a running console.
+pub struct Console {
+    settings: Settings,
+    hosts: Hosts,
+    sessions: Sessions,
+    /// Every change holds it for reading while it runs.
+    changes: RwLock<()>,
+}
+
+impl Console {
+    /// A console without sessions.
+    pub fn new(settings: Settings, hosts: Hosts, sessions: Sessions) -> Rc<Self> {
+        Rc::new(Self { settings, hosts, sessions, changes: RwLock::new(()) })
+    }
+
+    /// The code that opens a session, which changes when it is used; `None` if visitors need a password.
+    pub fn codes(&self) -> watch::Receiver<Option<String>> {
+        self.sessions.codes()
+    }
+
+    /// Whether a change is under way.
+    pub fn is_writing(&self) -> bool {
+        self.changes.try_write().is_err()
+    }
+
+    /// Waits for the changes that are under way.
+    pub async fn until_written(&self) {
+        drop(self.changes.write().await);
+    }
+}

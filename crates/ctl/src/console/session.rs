@@ -1,0 +1,114 @@
+//! One identity's connections to the cluster, and what it has lately learned from them.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use dolmen_admin::browse::access::Readable;
+use dolmen_admin::browse::members::{Finder, Members};
+use dolmen_admin::metrics::Metrics;
+use dolmen_client::{Client, Config};
+use tokio::sync::Mutex;
+
+use super::wire::{Kind, Problem};
+
+/// Time limit of an ordinary call to a member.
+pub const TIMEOUT: Duration = Duration::from_secs(5);
+/// Time limit of a call that reads the whole history or index.
+pub const LONG_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long the choice of a member holds. An open page renews it sooner.
+const MEMBERS_AGE: Duration = Duration::from_secs(8);
+/// How long a user's permissions are remembered. They only narrow requests, which the member checks anyway.
+const READABLE_AGE: Duration = Duration::from_secs(15);
+
+/// See the module.
+pub struct Session {
+    pub config: Config,
+    finder: Mutex<Finder>,
+    members: RefCell<Option<(Instant, Rc<Members>)>>,
+    readable: RefCell<(Option<Instant>, Readable)>,
+    /// The last metrics of the members that do not sample themselves, with the times of reading, by member id.
+    pub metrics: RefCell<BTreeMap<u64, (i64, Metrics)>>,
+}
+
+impl Session {
+    pub fn new(client: Client, config: Config) -> Rc<Self> {
+        let finder = Mutex::new(Finder::new(client, &config));
+        let (members, readable, metrics) = Default::default();
+        Rc::new(Self { config, finder, members, readable, metrics })
+    }
+
+    /// The name of the user; `None` without a login, or with a certificate or token.
+    pub fn user(&self) -> Option<&str> {
+        self.config.user.as_ref().map(|(name, _)| name.as_str())
+    }
+
+    /// The members, as they were at most `age` ago.
+    pub async fn members_within(&self, age: Duration) -> Result<Rc<Members>, Problem> {
+        let recent = || self.members.borrow().clone().filter(|(at, _)| at.elapsed() < age).map(|(_, members)| members);
+        if let Some(members) = recent() {
+            return Ok(members);
+        }
+        let mut finder = self.finder.lock().await;
+        if let Some(members) = recent() {
+            return Ok(members);
+        }
+        let members = Rc::new(finder.find().await?);
+        self.members.replace(Some((Instant::now(), members.clone())));
+        Ok(members)
+    }
+
+    pub async fn members(&self) -> Result<Rc<Members>, Problem> {
+        self.members_within(MEMBERS_AGE).await
+    }
+
+    /// A client of the member that keys are read from.
+    pub async fn client(&self) -> Result<Client, Problem> {
+        let members = self.members().await?;
+        let best = members.best().ok_or_else(|| Problem::new(Kind::Unavailable, "no member answers"))?;
+        Ok(best.client.with_timeout(Some(TIMEOUT)))
+    }
+
+    /// As [`Session::client`], for calls that would wait for a leader in vain.
+    pub async fn quorum(&self) -> Result<Client, Problem> {
+        let client = self.client().await?;
+        self.members().await?.leader().map(|_| client).ok_or_else(no_quorum)
+    }
+
+    /// A client of the member with the longest history.
+    pub async fn history(&self) -> Result<Client, Problem> {
+        let members = self.members().await?;
+        match members.longest_history() {
+            Some((member, _)) => Ok(member.client.with_timeout(Some(LONG_TIMEOUT))),
+            None if members.reached().next().is_some() && members.reached().all(|member| !member.is_dolmen) => {
+                Err(Problem::new(Kind::Unsupported, "etcd keeps no history"))
+            }
+            None => Err(no_quorum()),
+        }
+    }
+
+    /// A client for reading keys at a revision; 0: now.
+    pub async fn client_at(&self, revision: i64) -> Result<Client, Problem> {
+        match self.history().await {
+            Ok(history) if revision > 0 => Ok(history),
+            _ => self.client().await,
+        }
+    }
+
+    /// The keys that the user may read, as far as is known.
+    pub async fn readable(&self) -> Readable {
+        let is_stale = self.readable.borrow().0.is_none_or(|at| at.elapsed() > READABLE_AGE);
+        if let Some(user) = self.user().filter(|_| is_stale)
+            && let Ok(client) = self.quorum().await
+            && let Ok(readable) = Readable::read(&client, user).await
+        {
+            self.readable.replace((Some(Instant::now()), readable));
+        }
+        self.readable.borrow().1.clone()
+    }
+}
+
+fn no_quorum() -> Problem {
+    Problem::new(Kind::Unavailable, "this needs a quorum, and the cluster has no leader")
+}

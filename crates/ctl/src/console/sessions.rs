@@ -1,0 +1,139 @@
+//! Lets visitors in, and knows them by a bearer token afterwards. Cookies would be shared with every port of localhost.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use dolmen_client::{Client, Config, Error};
+use dolmen_types::hex;
+use serde::Deserialize;
+use sha2::{Digest, Sha256};
+use tokio::sync::{Semaphore, watch};
+
+use super::session::Session;
+use super::wire::{Kind, Problem};
+
+/// Maximum number of tokens. A new one replaces the one that has been idle longest.
+const MAX_TOKENS: usize = 100;
+/// A login by password ends after this long without a call, and after this long in any case.
+const LIFETIME: (Duration, Duration) = (Duration::from_secs(3600), Duration::from_secs(12 * 3600));
+/// Maximum number of passwords that are checked at once, and the time that a wrong one occupies its place.
+const GUESSES: (usize, Duration) = (4, Duration::from_secs(1));
+
+/// How visitors get in.
+pub enum Entry {
+    /// By a link that works once. All share the credentials in the configuration.
+    Code(Config),
+    /// As etcd users. The configuration has no credentials.
+    Password(Config),
+}
+
+/// What a visitor presents.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Login {
+    code: String,
+    user: String,
+    password: String,
+}
+
+/// All sessions.
+pub struct Sessions {
+    config: Config,
+    /// The session of everybody who came with a code.
+    shared: Option<Rc<Session>>,
+    code: watch::Sender<Option<String>>,
+    /// By the hash of the token, so that the time of a lookup says nothing about tokens.
+    tokens: RefCell<BTreeMap<[u8; 32], Visitor>>,
+    guesses: Semaphore,
+}
+
+struct Visitor {
+    session: Rc<Session>,
+    since: Instant,
+    seen: Instant,
+}
+
+impl Sessions {
+    /// # Errors
+    /// The credentials in the configuration are refused.
+    pub async fn new(entry: Entry) -> Result<Self, Error> {
+        let (config, shared) = match entry {
+            Entry::Code(config) => (config.clone(), Some(Session::new(Client::connect(config.clone()).await?, config))),
+            Entry::Password(config) => (config, None),
+        };
+        let code = watch::Sender::new(shared.as_ref().map(|_| secret()));
+        Ok(Self { config, shared, code, tokens: RefCell::default(), guesses: Semaphore::new(GUESSES.0) })
+    }
+
+    pub(super) fn codes(&self) -> watch::Receiver<Option<String>> {
+        self.code.subscribe()
+    }
+
+    pub(super) fn needs_password(&self) -> bool {
+        self.shared.is_none()
+    }
+
+    /// Returns a new token.
+    pub(super) async fn log_in(&self, login: Login) -> Result<String, Problem> {
+        let session = match &self.shared {
+            Some(shared) if self.code.borrow().as_deref().map(hash) == Some(hash(&login.code)) => shared.clone(),
+            Some(_) => {
+                return Err(Problem::new(Kind::Denied, "this link was used already, or is that of another console"));
+            }
+            None => self.authenticate(login).await?,
+        };
+        if !self.needs_password() {
+            self.code.send_replace(Some(secret()));
+        }
+        let (token, now, mut tokens) = (secret(), Instant::now(), self.tokens.borrow_mut());
+        let idlest = tokens.iter().min_by_key(|(_, visitor)| visitor.seen).map(|(hash, _)| *hash);
+        if let Some(idlest) = idlest.filter(|_| tokens.len() >= MAX_TOKENS) {
+            tokens.remove(&idlest);
+        }
+        tokens.insert(hash(&token), Visitor { session, since: now, seen: now });
+        Ok(token)
+    }
+
+    async fn authenticate(&self, Login { user, password, .. }: Login) -> Result<Rc<Session>, Problem> {
+        let _place = self.guesses.acquire().await;
+        let config = Config { user: Some((user, password)), ..self.config.clone() };
+        let client = match Client::connect(config.clone()).await {
+            Ok(client) => client,
+            Err(error) => {
+                tokio::time::sleep(GUESSES.1).await;
+                return Err(error.into());
+            }
+        };
+        // Without authentication, the client accepts any password.
+        if !client.with_timeout(Some(Duration::from_secs(5))).auth_status().await?.enabled {
+            return Err(Problem::new(Kind::Denied, "a shared console needs a cluster with authentication enabled"));
+        }
+        Ok(Session::new(client, config))
+    }
+
+    pub(super) fn find(&self, token: &str) -> Option<Rc<Session>> {
+        let mut tokens = self.tokens.borrow_mut();
+        if self.needs_password() {
+            tokens.retain(|_, visitor| visitor.seen.elapsed() < LIFETIME.0 && visitor.since.elapsed() < LIFETIME.1);
+        }
+        let visitor = tokens.get_mut(&hash(token))?;
+        visitor.seen = Instant::now();
+        Some(visitor.session.clone())
+    }
+
+    pub(super) fn log_out(&self, token: &str) {
+        self.tokens.borrow_mut().remove(&hash(token));
+    }
+}
+
+fn secret() -> String {
+    let mut bytes = [0; 24];
+    getrandom::fill(&mut bytes).expect("the kernel has random bytes");
+    hex(&bytes)
+}
+
+fn hash(secret: &str) -> [u8; 32] {
+    Sha256::digest(secret).into()
+}

@@ -1,0 +1,120 @@
+//! Decodes values for the pages, and masks secrets.
+
+use std::time::Duration;
+
+use dolmen_admin::kubernetes::{self, Decoded};
+use serde_json::{Value, json};
+use similar::{ChangeTag, TextDiff};
+
+use super::wire::raw;
+use crate::{readable, yaml};
+
+/// A key with one of these in its name, in any case, holds a secret.
+const SECRET_WORDS: [&str; 7] = ["secret", "password", "passwd", "token", "credential", "private", "apikey"];
+const MASK: &str = "••••••••";
+/// Maximum number of lines in a diff, and the time after which it gives up finding the shortest.
+const DIFF: (usize, Duration) = (2_000, Duration::from_millis(200));
+
+/// Whether a key's value is masked until the user asks for it. Without the value, only the name decides.
+pub fn is_secret(key: &[u8], value: &[u8]) -> bool {
+    let name = String::from_utf8_lossy(key).to_lowercase().replace(['-', '_'], "");
+    SECRET_WORDS.iter().any(|word| name.contains(word)) || String::from_utf8_lossy(value).contains("PRIVATE KEY-----")
+}
+
+/// The forms in which a value can be shown. A masked one has no bytes.
+pub fn forms(key: &[u8], value: &[u8], reveal: bool) -> Value {
+    let is_masked = !reveal && is_secret(key, value);
+    let (format, object) = match kubernetes::decode(value) {
+        Decoded::Encrypted(with) => (format!("encrypted with {with}"), None),
+        Decoded::Object(object) => match (object["apiVersion"].as_str(), object["kind"].as_str()) {
+            (Some(version), Some(kind)) => (format!("{version} {kind}"), Some(object)),
+            _ => ("JSON".to_owned(), Some(object)),
+        },
+        Decoded::Unknown => match serde_json::from_slice(value) {
+            Ok(list @ Value::Array(_)) => ("JSON".to_owned(), Some(list)),
+            _ => (String::new(), None),
+        },
+    };
+    let object = if is_masked { object.and_then(masked) } else { object };
+    let as_yaml = |object: &Value| {
+        let mut object = object.clone();
+        object.pointer_mut("/metadata").and_then(Value::as_object_mut).map(|fields| fields.remove("managedFields"));
+        yaml::document(&object)
+    };
+    json!({
+        "size": value.len(),
+        "format": format,
+        "masked": is_masked,
+        "bytes": (!is_masked).then(|| raw(value)),
+        "json": object.as_ref().map(|object| format!("{object:#}")),
+        "yaml": object.as_ref().map(as_yaml),
+    })
+}
+
+/// What can be shown of a Secret: its name, type and labels, and the names of its entries. Annotations may repeat the
+/// entries.
+fn masked(object: Value) -> Option<Value> {
+    let names = object["data"].as_object().into_iter().flatten();
+    let data: serde_json::Map<_, _> = names.map(|(name, _)| (name.clone(), MASK.into())).collect();
+    let kept = ["name", "namespace", "uid", "creationTimestamp", "labels"].into_iter();
+    let metadata: serde_json::Map<_, _> =
+        kept.filter_map(|name| Some((name.to_owned(), object["metadata"].get(name)?.clone()))).collect();
+    (object["apiVersion"] == "v1" && object["kind"] == "Secret").then(
+        || json!({"apiVersion": "v1", "kind": "Secret", "type": object["type"], "metadata": metadata, "data": data}),
+    )
+}
+
+/// The lines that differ between two values, with three around them. Each begins with `+`, `-` or a blank; `@` stands for
+/// lines that are left out. `exact`: text is compared as it is, and not as [`readable::text`] formats it.
+pub fn diff(old: &[u8], new: &[u8], exact: bool) -> Vec<String> {
+    let (old, new) = match (str::from_utf8(old), str::from_utf8(new)) {
+        (Ok(old), Ok(new)) if exact => (old.to_owned(), new.to_owned()),
+        _ => (readable::text(old), readable::text(new)),
+    };
+    let (diff, mut lines) = (TextDiff::configure().timeout(DIFF.1).diff_lines(&old, &new), Vec::new());
+    for group in diff.grouped_ops(3) {
+        lines.extend((!lines.is_empty()).then(|| "@".to_owned()));
+        for change in group.iter().flat_map(|operation| diff.iter_changes(operation)) {
+            if lines.len() >= DIFF.0 {
+                lines.push("@ the rest of the differences is not shown".to_owned());
+                return lines;
+            }
+            let mark = match change.tag() {
+                ChangeTag::Delete => '-',
+                ChangeTag::Insert => '+',
+                ChangeTag::Equal => ' ',
+            };
+            let line: &str = change.value();
+            lines.push(format!("{mark}{}", line.strip_suffix('\n').unwrap_or(line)));
+        }
+    }
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_of_a_masked_value_is_sent() {
+        let secret = br#"{"apiVersion":"v1","kind":"Secret","data":{"pin":"aHVudGVy"},"stringData":{"a":"hunter"},
+            "metadata":{"name":"db","annotations":{"last-applied":"hunter"}}}"#;
+        for (key, value) in [
+            ("/registry/secrets/shop/db", &secret[..]),
+            ("/app/DB_PASSWORD", b"hunter"),
+            ("/app/api-key", br#"{"a":"hunter"}"#),
+            ("/tls/key", b"-----BEGIN EC PRIVATE KEY-----\nhunter"),
+        ] {
+            let sent = forms(key.as_bytes(), value, false).to_string();
+            assert!(!sent.contains("hunter") && !sent.contains("aHVudGVy"), "{sent}");
+            assert!(forms(key.as_bytes(), value, true).to_string().contains("hunter"));
+        }
+        assert!(forms(b"/registry/secrets/shop/db", secret, false)["yaml"].as_str().unwrap().contains("pin: "));
+    }
+
+    #[test]
+    fn an_edit_shows_a_change_of_layout() {
+        assert!(diff(br#"{"a":1}"#, br#"{"a": 1}"#, false).is_empty());
+        assert_eq!(diff(br#"{"a":1}"#, br#"{"a": 1}"#, true), [r#"-{"a":1}"#, r#"+{"a": 1}"#]);
+    }
+}

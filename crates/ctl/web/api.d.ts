@@ -1,0 +1,306 @@
+// The calls of crates/ctl/src/console/api. Times are milliseconds since 1970 (0: unknown), and durations are seconds.
+
+/** Bytes, as one character from U+0000 to U+00FF each. Show it with `name` or `text` of lib/bytes.js. */
+export type Raw = string;
+/** A 64-bit number in decimal. */
+export type Revision = string;
+
+export interface Problem {
+  kind: "denied" | "unavailable" | "unsupported" | "conflict" | "deleting" | "failed";
+  message: string;
+  hints: string[];
+}
+export interface Moment {
+  revision: Revision;
+  time: number;
+}
+export interface Member {
+  id: string;
+  name: string;
+  learner: boolean;
+  urls: string[];
+  error: string | null;
+  status: {
+    endpoint: string;
+    dolmen: boolean;
+    version: string;
+    term: string;
+    applied: string;
+    size: number;
+    sizeInUse: number;
+    quota: number;
+    errors: string[];
+  } | null;
+}
+export interface Cluster {
+  id: string;
+  revision: Revision;
+  leader: string | null;
+  members: Member[];
+  dolmen: boolean;
+  history: { first: Moment; last: Moment } | null;
+  write: boolean;
+  user: string | null;
+}
+export type Measure = "reads" | "writes" | "failures" | "readP99" | "writeP99" | "fsyncP99";
+export type Sample = Record<Measure | "time" | "liveBytes" | "keys" | "watchers" | "residentBytes" | "cpu", number>;
+export interface Recent {
+  id: string;
+  recorder: boolean;
+  samples: Sample[];
+  events: { time: number; kind: string; text: string; prefix: Raw }[];
+  peers: { id: string; sending: boolean; receiving: boolean; roundTrip: number }[];
+  callers: { address: string; requests: number; connections: number }[];
+  slow: { time: number; method: string; duration: number; detail: string }[];
+}
+export type Status = "pass" | "warn" | "fail" | "unknown";
+export interface Finding {
+  check: string;
+  area: string;
+  status: Status;
+  summary: string;
+  evidence: string[];
+  fix: string;
+  command: string;
+}
+export interface Child {
+  key: Raw;
+  folder: boolean;
+  keys: number;
+  moreKeys: boolean;
+  size: number;
+  lease: string;
+}
+export interface Listing {
+  children: Child[];
+  next: Raw | null;
+  command: string;
+}
+export interface Value {
+  size: number;
+  format: string;
+  masked: boolean;
+  bytes: Raw | null;
+  json: string | null;
+  yaml: string | null;
+}
+export interface Stored {
+  createRevision: Revision;
+  modRevision: Revision;
+  version: string;
+  lease: string;
+  value: Value;
+}
+export interface Version extends Moment {
+  deleted: boolean;
+  created: boolean;
+  size: number;
+}
+export interface Diff {
+  lines: string[];
+  masked: boolean;
+  equal: boolean;
+  command: string;
+}
+export interface Change {
+  key: Raw;
+  revision: Revision;
+  deleted: boolean;
+  created: boolean;
+}
+export interface Import {
+  created: number;
+  replaced: number;
+  unchanged: number;
+  kept: number;
+  leased: number;
+  keys: { key: Raw; exists: boolean }[];
+  hash: string;
+  command: string;
+}
+export interface Activity {
+  intervals: { from: number; to: number; first: Revision; last: Revision }[];
+  rows: { key: Raw; folder: boolean; puts: number[]; deletions: number[] }[];
+  truncated: boolean;
+}
+export interface Deletion {
+  time: number;
+  before: Revision;
+  keys: number;
+  /** The namespace or CRD itself was deleted. */
+  whole: boolean;
+  kind: string;
+  name: Raw;
+}
+export interface Plan {
+  at: Moment;
+  counts: { count: number; what: string }[];
+  steps: { key: Raw; action: "restore" | "revert" | "delete" }[];
+  total: number;
+  warnings: { text: string; count: number; keys: Raw[] }[];
+  hash: string;
+  command: string;
+}
+export interface Run {
+  id: Revision;
+  time: number;
+  user: string;
+  keys: number;
+  done: number;
+  command: string;
+  resume: string | null;
+}
+export type Usage = Record<
+  "keys" | "disk" | "live" | "superseded" | "history" | "log" | "quota" | "fullIn" | "damaged",
+  number
+>;
+export interface Base extends Moment {
+  id: string;
+  bytes: number;
+  member: string;
+  label: string;
+  encrypted: boolean;
+}
+export interface Repository {
+  url: string;
+  newest: Base | null;
+  archive: { revision: Revision; lag: number } | null;
+  /** `took`: milliseconds. */
+  drill: { time: number; took: number } | null;
+  verified: number;
+  running: boolean;
+  sameDisk: boolean;
+  unknown: boolean;
+  practice: boolean;
+  errors: string[];
+  commands: Record<"list" | "now" | "verify" | "drill", string>;
+}
+export interface Backups {
+  bases: Base[];
+  total: number;
+  runs: { first: Revision; last: Revision; from: number; to: number }[];
+  timelines: {
+    id: string;
+    state: string;
+    origin: string;
+    parent: string;
+    fork: Revision;
+    began: number;
+    lastWrite: number;
+    revision: Revision;
+    own: boolean;
+  }[];
+  damaged: string[];
+}
+export interface Permission {
+  read: boolean;
+  write: boolean;
+  start: Raw;
+  /** Exclusive; null: none. */
+  end: Raw | null;
+}
+export interface Directory {
+  enabled: boolean;
+  users: { name: string; roles: string[] }[];
+  roles: { name: string; permissions: Permission[] }[];
+  own: boolean;
+  truncated: boolean;
+  commands: Record<"users" | "roles", string>;
+}
+
+interface Place {
+  key: Raw;
+  from?: Raw;
+  revision?: Revision;
+  since?: Revision;
+  reveal?: boolean;
+}
+interface Write {
+  key: Raw;
+  value: Raw;
+  revision: Revision;
+  reveal?: boolean;
+}
+interface File {
+  text: string;
+  from: Raw;
+  to: Raw;
+  overwrite: boolean;
+  hash?: string;
+}
+interface Period {
+  prefix: Raw;
+  from: number;
+  to: number;
+  intervals?: number;
+}
+interface Undo {
+  kind: string;
+  name: Raw;
+  revision: Revision;
+  exact: boolean;
+  hash?: string;
+}
+type None = Record<string, never>;
+
+/** The arguments and the result of each call. */
+export interface Calls {
+  hello: [None, { needsPassword: boolean; loggedIn: boolean }];
+  login: [{ code: string } | { user: string; password: string }, { token: string }];
+  logout: [None, boolean];
+  cluster: [None, Cluster];
+  recent: [{ since: Record<string, number> }, Recent[]];
+  doctor: [{ full: boolean }, { report: { status: Status; findings: Finding[] }; command: string }];
+  children: [Place, Listing];
+  key: [Place, { found: Stored | null; kubernetes: boolean; command: string }];
+  versions: [Place, { versions: Version[]; older: boolean; command: string }];
+  diff: [Place, Diff];
+  export: [Place, { text: string; keys: number; omitted: number; command: string }];
+  leases: [
+    { skip: number },
+    {
+      leases: { id: string; ttl: number; granted: number; keys: Raw[]; count: number }[];
+      locks: { name: Raw; queue: { key: Raw; lease: string }[] }[];
+      total: number;
+      page: number;
+      command: string;
+    },
+  ];
+  "put-plan": [Write, Diff & { revision: Revision; conflict: boolean }];
+  put: [Write, { revision: Revision }];
+  "delete-plan": [{ key: Raw; prefix: boolean }, { keys: number; revision: Revision; command: string }];
+  delete: [{ key: Raw; prefix: boolean; revision: Revision }, { revision: Revision }];
+  "import-plan": [File, Import];
+  import: [File, Import];
+  moment: [{ text: string; zone: string }, Moment];
+  activity: [Period, Activity];
+  deletions: [Period, { deletions: Deletion[]; total: number; command: string }];
+  "undo-plan": [Undo, Plan];
+  undo: [Undo, { id: Revision; complete: boolean; text: string; notes: string[] }];
+  "undo-runs": [None, Run[]];
+  space: [None, { members: { id: string; usage?: Usage; problem?: Problem }[]; command: string }];
+  "space-groups": [
+    { by: string; depth: number },
+    {
+      by: string;
+      groups: { name: string; keys: number; bytes: number; rate: number | null; watchers: number }[];
+      total: number;
+      command: string;
+    },
+  ];
+  backups: [None, { repositories: Repository[]; interval: number; schedule: string }];
+  "backup-list": [{ repository: string }, Backups];
+  "backup-verify": [{ repository: string }, { damaged: string[]; encrypted: boolean }];
+  "backup-now": [{ repository: string; label: string }, Base];
+  "backup-drill": [{ repository: string }, { revision: Revision; took: number }];
+  access: [None, Directory];
+}
+
+/** The arguments and each piece of the calls that answer in pieces. */
+export interface Streams {
+  search: [
+    { prefix: Raw; text: Raw; values: boolean; from: Raw; revision: Revision; reveal: boolean },
+    { matches: { child: Child; inValue: boolean }[]; examined: number; next: Raw; revision: Revision | null },
+  ];
+  changes: [{ prefix: Raw }, { changes: Change[]; busy: boolean }];
+}

@@ -1,0 +1,34 @@
+// The state of the cluster, which every page shares.
+
+import { call, problemOf } from "./api.js";
+import { line } from "./bytes.js";
+
+/** @import { Cluster, Problem } from "../api.js" */
+
+/** @type {{cluster: Cluster | null, problem: Problem | null}} `cluster` stays while there is a problem. */
+export const state = { cluster: null, problem: null };
+
+const events = new EventTarget();
+
+export async function refresh() {
+  try {
+    Object.assign(state, { cluster: await call("cluster", {}), problem: null });
+  } catch (error) {
+    state.problem = problemOf(error);
+  }
+  events.dispatchEvent(new Event("change"));
+}
+
+/** Calls `listener` now and after each refresh, until the signal. @param {AbortSignal} signal @param {() => void} listener */
+export function follow(signal, listener) {
+  events.addEventListener("change", listener, { signal });
+  listener();
+}
+
+/** @param {string} id */
+export const memberName = (id) => line(state.cluster?.members.find((member) => member.id === id)?.name || id);
+
+export const canWrite = () => state.cluster?.write ?? false;
+
+/** Whether all members that answer are etcd's. */
+export const isEtcd = () => state.cluster?.dolmen === false && state.cluster.members.some((member) => member.status);

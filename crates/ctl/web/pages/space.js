@@ -1,0 +1,155 @@
+// What takes the space, and when the quota will be full.
+
+import { call } from "../lib/api.js";
+import { line } from "../lib/bytes.js";
+import { isEtcd, memberName, state } from "../lib/cluster.js";
+import { fill, h } from "../lib/dom.js";
+import { count, duration, number, size } from "../lib/format.js";
+import { href } from "../lib/route.js";
+import {
+  callout,
+  card,
+  command,
+  empty,
+  figure,
+  heading,
+  needsDolmen,
+  note,
+  problemView,
+  prose,
+  region,
+  stack,
+  table,
+  tabs,
+} from "../lib/ui.js";
+
+/** @import { Member, Usage } from "../api.js" */
+
+/** The parts of a member's disk, with their bytes. @param {NonNullable<Member["status"]>} status @param {Usage} [usage] @returns {[string, number][]} */
+function parts(status, usage) {
+  if (!usage)
+    return [
+      ["In use", status.sizeInUse],
+      ["Free until defragmented", status.size - status.sizeInUse],
+    ];
+  const { live, superseded, history, log, disk } = usage;
+  return [
+    ["Current keys", live - superseded],
+    ["Until compaction", superseded],
+    ["History", history],
+    ["Raft log", log],
+    ["Being freed", Math.max(0, disk - live - history)],
+  ];
+}
+
+/** @param {string} id @param {[string, number][]} parts */
+function memberBar(id, parts) {
+  const total = parts.reduce((sum, [, bytes]) => sum + bytes, 0);
+  return stack(
+    h("div", { class: "row apart" }, h("strong", {}, h("bdi", {}, memberName(id))), note(size(total))),
+    h(
+      "div",
+      { class: "stacked" },
+      parts.map(([, bytes], at) => h("i", { class: `series-${at}`, "--share": bytes / Math.max(1, total) })),
+    ),
+    h(
+      "div",
+      { class: "legend" },
+      parts.map(([label, bytes], at) => h("span", { class: `series-${at}` }, h("i"), label, h("b", {}, size(bytes)))),
+    ),
+  );
+}
+
+/** @param {AbortSignal} signal */
+async function memberCards(signal) {
+  const { members: answers, command: text } = await call("space", {}, signal);
+  const members = (state.cluster?.members ?? []).flatMap(({ id, status }) =>
+    status ? [{ status, ...answers.find((answer) => answer.id === id), id }] : [],
+  );
+  // etcd's quota counts its whole file.
+  const used = (/** @type {(typeof members)[number]} */ { status, usage }) =>
+    usage?.live ?? (status.dolmen ? status.sizeInUse : status.size);
+  const fullest = members.toSorted((a, b) => used(b) - used(a))[0];
+  if (!fullest) return empty("No member answers");
+  const [quota, fullIn] = [fullest.usage?.quota ?? fullest.status.quota, fullest.usage?.fullIn];
+  const damaged = members.reduce((sum, { usage }) => sum + (usage?.damaged ?? 0), 0);
+  const first = state.cluster?.history?.first.time;
+  return [
+    h(
+      "div",
+      { class: "figures" },
+      figure(
+        "Quota used",
+        quota > 0 ? `${number((used(fullest) / quota) * 100)} %` : "–",
+        `${size(used(fullest))}${quota > 0 ? ` of ${size(quota)}` : ""}`,
+      ),
+      figure(
+        "Full in",
+        fullIn ? duration(fullIn) : "–",
+        fullIn
+          ? "at the last day's growth"
+          : fullest.usage
+            ? "no growth, or under an hour of data"
+            : "the member does not tell",
+      ),
+      fullest.usage && figure("Keys", number(fullest.usage.keys)),
+      Boolean(first) &&
+        figure(
+          "Undo reaches back",
+          duration(Math.round((Date.now() - (first ?? 0)) / 1000)),
+          fullest.usage && `${size(fullest.usage.history)} of history, outside the quota`,
+        ),
+    ),
+    damaged > 0 &&
+      callout("fail", prose(`${count(damaged, "damaged record")} waiting for repair. See doctor on the overview.`)),
+    card(
+      "Disk of each member",
+      null,
+      members.map(({ id, status, usage, problem }) =>
+        problem ? stack(h("strong", {}, memberName(id)), problemView(problem)) : memberBar(id, parts(status, usage)),
+      ),
+      !isEtcd() && command(text),
+    ),
+  ];
+}
+
+/** @param {string} asked @param {number} depth @param {AbortSignal} signal */
+async function groupTable(asked, depth, signal) {
+  const { by, groups, total, command: text } = await call("space-groups", { by: asked, depth }, signal);
+  const most = Math.max(1, ...groups.map(({ bytes }) => bytes));
+  const rows = groups.map(({ name, keys, bytes, rate, watchers }) => [
+    name ? h("bdi", { class: "mono key-name" }, line(name)) : note("others"),
+    [h("span", { class: "bar", "--share": bytes / most }), size(bytes)],
+    number(keys),
+    rate === null ? "–" : number(rate),
+    number(watchers),
+  ]);
+  /** @type {[string, string, boolean][]} */
+  const choices = ["resource", "namespace"].map((one) => [`By ${one}`, href("space", { by: one }), by === one]);
+  for (const one of [1, 2, 3])
+    choices.push([
+      one === 1 ? "By prefix" : `${one} levels`,
+      href("space", { by: "prefix", depth: String(one) }),
+      by === "prefix" && depth === one,
+    ]);
+  return [
+    tabs("Grouping", choices),
+    rows.length ? table(["Group", "Size", "Keys>", "Writes/s>", "Watchers>"], rows) : empty("No keys"),
+    total > groups.length && note(`And ${count(total - groups.length, "smaller group")}.`),
+    command(text),
+  ];
+}
+
+/** @type {import("../lib/route.js").Page} */
+export function space(root, { by = "", depth = "1" }, signal) {
+  const levels = Math.min(9, Math.max(1, parseInt(depth) || 1));
+  const groups = isEtcd()
+    ? needsDolmen("Dolmen's members tell which keys take the space, and when the quota will be full.")
+    : region(signal, (own) => groupTable(by, levels, own)).element;
+  fill(
+    root,
+    heading("Space", "What takes it, and how long it will last."),
+    region(signal, memberCards).element,
+    card("Largest groups of keys", null, groups),
+  );
+}

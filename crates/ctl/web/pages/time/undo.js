@@ -1,0 +1,143 @@
+// The plan of an undo, applying it, and its outcome.
+
+import { call, Refusal } from "../../lib/api.js";
+import { parent } from "../../lib/bytes.js";
+import { canWrite, isEtcd } from "../../lib/cluster.js";
+import { fill, h } from "../../lib/dom.js";
+import { count, number, time } from "../../lib/format.js";
+import { go, here, href } from "../../lib/route.js";
+import {
+  badge,
+  button,
+  callout,
+  card,
+  check,
+  command,
+  empty,
+  failure,
+  figure,
+  heading,
+  keyText,
+  needsDolmen,
+  note,
+  perform,
+  prose,
+  region,
+  row,
+  stack,
+  table,
+  writeButton,
+} from "../../lib/ui.js";
+
+/** @import { Calls, Plan } from "../../api.js" */
+
+const TONES = /** @type {const} */ ({ restore: "pass", revert: "warn", delete: "fail" });
+
+/** @param {Plan["warnings"][number]} warning */
+function warningView({ text, count: all, keys }) {
+  const list = [
+    h("summary", {}, count(all, "key")),
+    keys.map((key) => h("div", {}, keyText(key))),
+    all > keys.length && note(`And ${number(all - keys.length)} more.`),
+  ];
+  return callout("warn", prose(text), all > 0 && h("details", { open: all <= 5 }, ...list));
+}
+
+/** @param {Calls["undo"][1]} outcome @param {string} keys The URL of the restored keys. */
+function outcomeView({ id, complete, text, notes }, keys) {
+  const links = row(
+    h("a", { class: "button primary", href: keys }, "Show the keys"),
+    h("a", { class: "button", href: href("undo", { kind: "revert", rev: id }) }, "Revert this run…"),
+  );
+  const result = h(
+    "div",
+    { role: "status" },
+    callout(complete ? "pass" : "fail", h("strong", {}, text), notes.map(prose)),
+  );
+  return card(`Run ${id}`, null, result, links);
+}
+
+/** @type {import("../../lib/route.js").Page} */
+export function undo(root, { kind = "prefix", name = "", rev = "", exact }, signal) {
+  const title = heading(
+    kind === "revert" ? "Revert a run" : "Undo",
+    "Nothing changes until you apply the plan.",
+    h("a", { class: "button", href: href("time") }, "Back to Time"),
+  );
+  if (isEtcd()) return fill(root, title, card("Plan", null, needsDolmen("Dolmen keeps a history to undo from.")));
+  const request = { kind, name, revision: rev, exact: Boolean(exact) };
+  const subject =
+    kind === "revert"
+      ? `Revert run ${rev}`
+      : name
+        ? [`Restore the ${kind === "crd" ? "CRD" : kind} `, keyText(name)]
+        : "Restore all keys";
+  /** @type {HTMLInputElement} */
+  const exactBox = h("input", {
+    type: "checkbox",
+    checked: request.exact,
+    onchange: () => go(here({ exact: exactBox.checked ? "1" : "" })),
+  });
+
+  const { element, reload } = region(signal, async (own) => {
+    const plan = await call("undo-plan", request, own);
+    const outcome = stack();
+    const apply = async () => {
+      fill(outcome, note("Writing. For Kubernetes objects, it then waits ten seconds to check that they stay."));
+      try {
+        const done = await call("undo", { ...request, hash: plan.hash });
+        const first = plan.steps[0]?.key ?? "";
+        fill(
+          element,
+          outcomeView(
+            done,
+            href("keys", kind === "key" ? { key: name } : { prefix: kind === "prefix" ? parent(name) : parent(first) }),
+          ),
+        );
+      } catch (error) {
+        if (!(error instanceof Refusal) || error.problem.kind !== "conflict") throw error;
+        fill(outcome, failure(error), row(button("Make the plan again", reload)));
+      }
+    };
+    const submit = writeButton(
+      `Apply: write ${count(plan.total, "key")}`,
+      () => perform(submit, outcome, apply),
+      "primary",
+    );
+    const counts = plan.counts.map(({ count: keys, what }) =>
+      figure(what.split(":")[0] ?? "", number(keys), what.slice(what.indexOf(":") + 1)),
+    );
+    return [
+      card(
+        subject,
+        kind !== "revert" && check("Also revert changes, and delete keys created since", exactBox),
+        note(`To the state at revision ${plan.at.revision}${plan.at.time ? `, ${time(plan.at.time)}` : ""}.`),
+        counts.length > 0 && h("div", { class: "figures" }, counts),
+        plan.warnings.map(warningView),
+        plan.total > 0
+          ? [
+              command(plan.command),
+              outcome,
+              row(
+                submit,
+                !canWrite() && note("This console is read-only. Run the command, or start the console with --write."),
+              ),
+            ]
+          : empty("Nothing to write"),
+      ),
+      plan.total > 0 &&
+        card(
+          "Keys, in the order of writing",
+          plan.total > plan.steps.length && note(`The first ${plan.steps.length} of ${number(plan.total)}`),
+          table(
+            ["Action", "Key"],
+            plan.steps.map(({ key, action }) => [
+              badge(TONES[action], action),
+              h("a", { href: href("keys", { key, rev: action === "delete" ? "" : plan.at.revision }) }, keyText(key)),
+            ]),
+          ),
+        ),
+    ];
+  });
+  fill(root, title, element);
+}
