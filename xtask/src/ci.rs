@@ -5,6 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::builds::{self, program};
 use crate::chart;
+use crate::console;
 use crate::lint;
 use crate::plan::{self, BUILD, Need, Stage};
 use crate::reference;
@@ -25,6 +26,12 @@ pub const STAGES: &[Stage] = &[
         run: lint::shell,
     },
     Stage { name: "vet", what: "lint Go files", needs: &[Need::Go], run: lint::go },
+    Stage {
+        name: "web",
+        what: "format, lint and type-check the console's pages",
+        needs: &[console::NPM],
+        run: console::lint,
+    },
     Stage {
         name: "alerts",
         what: "check the Prometheus alert rules",
@@ -108,6 +115,12 @@ pub const STAGES: &[Stage] = &[
         what: "three disasters in a row, with backups on SeaweedFS",
         needs: &[Need::Build],
         run: || e2e(&["recovery", "--only", "disasters"], &[("--server", "dolmen")]),
+    },
+    Stage {
+        name: "console",
+        what: "the console in Chromium, on Dolmen and on etcd",
+        needs: &[Need::Build, Need::Go, console::NPM, console::CHROMIUM],
+        run: || console::test(&program("dolmen")),
     },
     Stage {
         name: "tools-diff",

@@ -11,6 +11,7 @@ mod builds;
 mod chart;
 mod ci;
 mod codegen;
+mod console;
 mod crash;
 mod dist;
 mod fuzz;
@@ -45,6 +46,9 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                             (--control: etcd's own tools); needs Go
   tools-diff [--only PART] [--list] [--self] [--verbose] [--tools PATH] [--command DIR] [--defrag PATH]
                             the same command lines given to etcd's tools and to ours; needs Go
+  console [--screenshots|--format] [--server PATH]
+                            lint the console's pages and test them in Chromium; or take their screenshots, the README's too;
+                            or format them; needs Node.js, chromium, openssl and Go
   sim [ARGUMENTS]           the simulator, in release; arguments are its own
   crash [--quick]           power loss and kill -9
   hostile [--only SCENARIO] [--quick] [--list] [--server PATH] [--load PATH]
@@ -65,10 +69,11 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                             as folders; --binary: package this one, which for images need not be static)
   fuzz [--seconds N] [--target NAME] [--libfuzzer]
                             damaged bytes to everything that reads bytes, a minute each (--libfuzzer: guided by coverage; needs C++)
-  bench [tools|history|backup] [--only NAME,NAME] [--members 1|3] [--client load|benchmark] [--rounds N] [--scale X] [--keys N]
+  bench [tools|history|backup|console] [--only NAME,NAME] [--members 1|3] [--client load|benchmark] [--rounds N] [--scale X] [--keys N]
         [--server PATH] [--load PATH] [--commit NAME] [--page]
                             side by side with etcd 3.6, or with etcd's tools, and writes the benchmark page;
-                            or Dolmen with its history beside Dolmen without; or backups beside etcd's snapshots
+                            or Dolmen with its history beside Dolmen without; or backups beside etcd's snapshots;
+                            or what an open console costs
 ";
 
 /// Runs a command of `testing/e2e`.
@@ -91,6 +96,7 @@ fn main() -> ExitCode {
         "codegen" => codegen::run(rest),
         "reference" => reference::run(rest),
         "chart" => chart::run(rest),
+        "console" => console::run(rest),
         "sim" => sim::run(rest),
         "crash" => crash::run(rest),
         "backup" => run::delegate("dolmen-e2e", &[&["hostile", "--only", "archive"].map(str::to_owned), rest].concat()),

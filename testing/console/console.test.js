@@ -1,0 +1,399 @@
+// The console in a browser, against real members. Every test ends by checking that the page logged no error.
+
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { request } from "node:http";
+import { after, afterEach, before, describe, test } from "node:test";
+
+import { launch, visit } from "./browser.js";
+import { folder, freePort, run, startCluster, stopAll, until } from "./cluster.js";
+import * as demo from "./demo.js";
+
+const MARKUP = "<img src=x onerror=alert(1)>";
+const VIEWS = [
+  "overview",
+  "keys?prefix=/app/",
+  "keys?key=/registry/deployments/shop/web",
+  "keys?q=cart",
+  "leases",
+  "time",
+  "undo?kind=prefix&name=/app/&rev=2&exact=1",
+  "space",
+  "backups",
+  "access?key=/app/config/motd",
+];
+
+let browser;
+before(async () => (browser = await launch()));
+after(async () => {
+  await browser.close();
+  stopAll();
+});
+
+async function filled(options) {
+  const cluster = await startCluster(options);
+  await cluster.putAll([...demo.kubernetes(), ...demo.application()]);
+  await demo.lock(cluster);
+  await demo.users(cluster);
+  return cluster;
+}
+
+/** A call as another program would make it; returns the status and the text. */
+function post(link, name, body, headers = {}) {
+  return new Promise((resolve, reject) => {
+    const options = { method: "POST", headers: { "content-type": "application/json", ...headers } };
+    const read = async (response) => resolve([response.statusCode, (await response.toArray()).join("")]);
+    request(new URL(`/api/${name}`, link), options, read)
+      .on("error", reject)
+      .end(JSON.stringify(body));
+  });
+}
+
+/** What works the same on Dolmen and on etcd. `state` has the cluster and the tab once the tests run. */
+function browsesAndEdits(state) {
+  test("a folder is read in pages, and a search finds what no page has shown", async () => {
+    const { open, see, press } = state.tab;
+    await open("keys?prefix=/app/tenants/");
+    await see("t1199", "table");
+    await press("Next");
+    await see("t1200", "table");
+    await open("keys?q=T1449");
+    await see("/app/tenants/t1449");
+    await open("keys?q=sunday&values=1");
+    await see("/app/config/motd");
+    await see("That is all of them.");
+  });
+
+  test("markup and control characters stay text", async () => {
+    const { page, open, see } = state.tab;
+    await state.cluster.put(
+      Buffer.concat([Buffer.from(`/odd/${MARKUP}\u202e\n\x1b`), Buffer.from([0xff])]),
+      `<script>alert(1)</script>\u202e\x07`,
+    );
+    await open("keys?prefix=/odd/");
+    await page.locator("table").getByText(`${MARKUP}\\u{202e}\\n\\x1b\\xff`).click();
+    await see("<script>alert(1)</script>\\u{202e}\\x07", "pre");
+    await page.reload();
+    await see("<script>alert(1)</script>", "pre");
+    for (const view of ["keys?q=onerror", "time?prefix=/odd/", "space?by=prefix&depth=2"]) {
+      await open(view);
+      assert.equal(await page.locator("main img, main script").count(), 0);
+      assert.ok(!(await page.content()).includes("\u202e"));
+    }
+  });
+
+  test("an edit keeps its bytes, and does not overwrite another client's", async () => {
+    const { page, open, see, press } = state.tab;
+    const [key, value] = ["/app/config/limits", '{"burst":   1,\n"größe": 1e3}\n'];
+    await open(`keys?key=${key}`);
+    await press("Edit");
+    await page.locator("textarea").fill(value);
+    await press("Review");
+    await see('+{"burst":   1,');
+    await state.cluster.put(key, "theirs");
+    await press("Save");
+    await see("nothing was written");
+    assert.equal(await state.cluster.get(key), "theirs");
+    await press("Back");
+    await press("Review");
+    await see("since you opened it");
+    await press("Overwrite");
+    await see("Saved at revision");
+    assert.equal(await state.cluster.get(key), value);
+    await page.getByRole("link", { name: "What changed" }).first().click();
+    await see("-theirs");
+  });
+
+  test("changes appear as they happen", async () => {
+    const { open, see } = state.tab;
+    await open("keys?prefix=/app/flags/");
+    await see("live", ".badge");
+    await state.cluster.put("/app/flags/fresh", "on");
+    await see("/app/flags/fresh", "table");
+    await see("fresh", '[role="tree"]');
+  });
+
+  test("an export is imported under another prefix, without its secrets", async () => {
+    const { page, open, see, press } = state.tab;
+    await open("keys?prefix=/app/config/");
+    await press("Export");
+    const [download] = await Promise.all([page.waitForEvent("download"), press("Download")]);
+    await see("Left out as secrets: 1 key.");
+    await press("Close");
+    await press("Import");
+    await page
+      .locator('[type="file"]')
+      .setInputFiles({ name: "keys.json", mimeType: "application/json", buffer: readFileSync(await download.path()) });
+    await page.getByLabel("Replace this prefix").fill("/app/config/");
+    await page.getByLabel("with this one").fill("/copy/");
+    await press("Review");
+    await press("Write 2 keys");
+    await see("Imported 2 keys");
+    assert.equal(await state.cluster.get("/copy/motd"), await state.cluster.get("/app/config/motd"));
+    assert.equal(await state.cluster.get("/copy/db-password"), undefined);
+  });
+
+  test("a lock shows its holder", async () => {
+    await state.tab.open("leases");
+    const [holder] = (
+      await state.cluster.ctl("get", "/app/locks/", "--prefix", "--keys-only", "--sort-by=CREATE")
+    ).split("\n");
+    await state.tab.see(holder, "section:first-of-type");
+  });
+}
+
+/** Enables authentication, so it comes last. */
+function confinesANarrowRole(state) {
+  test("a narrow role sees only its keys", async () => {
+    await state.cluster.ctl("auth", "enable");
+    const tab = await visit(browser, (await state.cluster.console("--user=reader:reader")).link);
+    await tab.open("keys?prefix=/app/config/");
+    await tab.see("motd", '[role="tree"]');
+    for (const view of ["keys?prefix=/", "keys?q=e", "time", "leases", "space", "overview"]) {
+      await tab.open(view);
+      if (view.includes("q=")) await tab.see("That is all of them.");
+      assert.doesNotMatch(await tab.page.locator("main").innerText(), /registry|tenants|flags\/|locks\//, view);
+    }
+    await tab.open("keys?key=/app/flags/dark-mode");
+    await tab.see("No permission");
+    await tab.open("access");
+    await tab.see("only your own user");
+    tab.assertNoErrors();
+    await tab.close();
+  });
+}
+
+describe("on three members of Dolmen", () => {
+  const state = {};
+  before(async () => {
+    state.cluster = await filled({ size: 3, flags: ["--backup-repo=backups"] });
+    state.console = await state.cluster.console("--write");
+    state.tab = await visit(browser, state.console.link);
+  });
+  afterEach(() => state.tab.assertNoErrors());
+  after(async () => {
+    await state.tab.close();
+    state.cluster.stop();
+  });
+
+  test("every page loads, is accessible in both themes, and fits a narrow window", async () => {
+    const { page, open, assertAccessible } = state.tab;
+    for (const view of VIEWS) {
+      await open(view);
+      assert.equal(await page.locator(".blank .icon:is(.fail, .warn, .leases, .unknown)").count(), 0, view);
+      for (const colorScheme of ["dark", "light"]) {
+        await page.emulateMedia({ colorScheme });
+        await assertAccessible(`${view}, ${colorScheme}`);
+      }
+      await page.setViewportSize({ width: 390, height: 800 });
+      assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `${view} is too wide`);
+      await page.setViewportSize({ width: 1440, height: 900 });
+    }
+  });
+
+  test("a deleted prefix comes back in three clicks, and the run can be reverted", async () => {
+    const { page, open, see, press } = state.tab;
+    await state.cluster.ctl("del", "--prefix", "/app/tenants/");
+    await open("overview");
+    await page.getByRole("link", { name: "Time" }).click();
+    await page.getByRole("row", { name: "/app/tenants/" }).getByRole("link", { name: "Undo…" }).click();
+    await press("Apply: write 450 keys");
+    await see("Restored 450 keys.");
+    assert.equal(await state.cluster.get("/app/tenants/t1449"), '{"plan":"team"}');
+    await page.getByRole("link", { name: "Revert this run…" }).click();
+    await press("Apply: write 450 keys");
+    await see("Deleted 450 keys.");
+    assert.equal(await state.cluster.get("/app/tenants/t1449"), undefined);
+    await open("undo?kind=prefix&name=/app/tenants/");
+    await state.cluster.put("/app/tenants/t1000", "theirs");
+    await press("Apply: write 450 keys");
+    await press("Make the plan again");
+    await press("Apply: write 449 keys");
+    await see("Restored 449 keys.");
+  });
+
+  browsesAndEdits(state);
+
+  test("the slider shows keys as they were, after a compaction too", async () => {
+    const { page, open, see } = state.tab;
+    await state.cluster.put("/past/old", "first");
+    await state.cluster.ctl("compaction", (await state.cluster.delete("/past/old")).header.revision);
+    const now = await state.cluster.put("/past/new", "second");
+    await open("keys?prefix=/past/");
+    await see(now, "header");
+    await page.getByRole("slider").press("ArrowLeft");
+    await page.getByRole("slider").press("ArrowLeft");
+    await page.locator("table").getByText("old").click();
+    await see("first", "pre");
+    assert.equal(await page.getByRole("treeitem", { name: "new" }).count(), 0);
+  });
+
+  test("Kubernetes objects are decoded and read-only, and secrets are not sent until asked for", async () => {
+    const { page, open, see, press } = state.tab;
+    await open("keys?key=/registry/deployments/default/protobuf");
+    await see("replicas", "pre");
+    assert.equal(await page.getByRole("button", { name: "Edit" }).count(), 0);
+    await open("keys?prefix=/");
+    await press("Delete");
+    await see("read-only here");
+    const answers = [];
+    const keep = (response) => response.url().endsWith("changes") || answers.push(response.text().catch(() => ""));
+    page.on("response", keep);
+    await open("keys?key=/registry/secrets/shop/web");
+    await see("password", "pre");
+    await open("keys?q=hunter2&values=1");
+    await see("No match");
+    page.off("response", keep);
+    assert.ok(!(await Promise.all(answers)).join().includes(btoa("hunter2")));
+    await open("keys?key=/app/config/db-password");
+    await press("Reveal");
+    await see("hunter2", "pre");
+  });
+
+  test("the palette and the tree work by keyboard", async () => {
+    const { page, open, see, settled, assertAccessible } = state.tab;
+    await open("space");
+    await page.keyboard.press("Control+k");
+    await page.keyboard.type("/app/flags/");
+    await assertAccessible("the palette");
+    for (const key of ["ArrowDown", "Enter"]) await page.keyboard.press(key);
+    await see("dark-mode", '[role="tree"]');
+    await settled();
+    await page.getByRole("treeitem", { selected: true }).focus();
+    for (const key of ["ArrowDown", "Enter"]) await page.keyboard.press(key);
+    await page.waitForURL(/key=\/app\/flags\/dark-mode/);
+  });
+
+  test("a backup is made, verified and drilled", async () => {
+    const { page, open, see, press } = state.tab;
+    await open("backups");
+    for (const [action, outcome] of [
+      ["Back up now", "Backed up and verified"],
+      ["Verify", "is good"],
+      ["Drill", "was equal"],
+    ]) {
+      await press(action);
+      await press("Start");
+      await see(outcome, "dialog");
+      await page.keyboard.press("Escape");
+    }
+    await see("this cluster");
+  });
+
+  test("a link works once, other sites are refused, and without --write nothing changes", async () => {
+    const { link, nextLink, stop } = await state.cluster.console();
+    const code = link.split("code=")[1];
+    const { token } = JSON.parse((await post(link, "login", { code }))[1]).result;
+    assert.match((await post(link, "login", { code }))[1], /used already/);
+    const authorization = `Bearer ${token}`;
+    const status = async (name, headers) =>
+      (await post(link, name, { key: "/a", value: "", revision: "0" }, headers))[0];
+    assert.equal(await status("key", { authorization }), 200);
+    assert.equal(await status("key", { authorization: `Bearer ${code}` }), 401);
+    assert.equal(await status("key", { authorization, host: "example.org" }), 421);
+    assert.equal(await status("key", { authorization, origin: "http://127.0.0.1:1" }), 403);
+    for (const name of ["put", "delete", "import", "undo", "backup-now", "backup-drill"])
+      assert.equal(await status(name, { authorization }), 403);
+    const tab = await visit(browser, await nextLink());
+    await tab.open("keys?prefix=/app/");
+    assert.ok(await tab.page.getByRole("button", { name: "New key" }).isDisabled());
+    const second = await tab.page.context().newPage();
+    await second.goto(tab.page.url());
+    await second.getByRole("heading", { name: "Keys", exact: true }).waitFor();
+    tab.assertNoErrors();
+    await tab.close();
+    stop();
+  });
+
+  test("the page survives a killed leader and a lost quorum", async () => {
+    const { page, open, see, assertAccessible } = state.tab;
+    await open("overview");
+    const first = await state.cluster.leader();
+    first.kill();
+    await see("2 of 3 answering");
+    const second = await until("a new leader", state.cluster.leader);
+    await page.getByRole("row", { name: second.name }).getByText("leader", { exact: true }).first().waitFor();
+    second.kill();
+    await see("1 of 3 answering");
+    await see("No quorum", ".banner");
+    await see(/checks? failed/);
+    await assertAccessible("no quorum");
+    await open("keys?key=/app/config/motd");
+    await see("Maintenance on Sunday", "pre");
+    await open("leases");
+    await see("needs a quorum");
+    first.start();
+    second.start();
+    await see("3 of 3 answering");
+    await see("Time left");
+  });
+
+  confinesANarrowRole(state);
+
+  test("a team logs in over TLS as etcd users", async () => {
+    const subject = [
+      "-subj",
+      "/CN=localhost",
+      "-addext",
+      "basicConstraints=CA:FALSE",
+      "-keyout",
+      "key.pem",
+      "-out",
+      "cert.pem",
+    ];
+    await run("openssl", [
+      "req",
+      "-x509",
+      "-newkey",
+      "ec",
+      "-pkeyopt",
+      "ec_paramgen_curve:P-256",
+      "-nodes",
+      ...subject,
+    ]);
+    const flags = [
+      `--listen=127.0.0.1:${await freePort()}`,
+      `--listen-cert=${folder}/cert.pem`,
+      "--listen-key=key.pem",
+      "--host=127.0.0.1",
+    ];
+    await assert.rejects(state.cluster.ctl("console", "--user=root:root", ...flags), /cannot be combined/);
+    const tab = await visit(browser, (await state.cluster.console(...flags)).link);
+    for (const password of ["wrong", "deployer"]) {
+      await tab.page.getByLabel("etcd user").fill("deployer");
+      await tab.page.getByLabel("Password").fill(password);
+      await tab.press("Log in");
+      if (password === "wrong") await tab.see("authentication failed");
+    }
+    await tab.open("keys?prefix=/");
+    await tab.see("app/", "table");
+    assert.doesNotMatch(await tab.page.locator("main").innerText(), /registry/);
+    await tab.press("Log out");
+    await tab.see("etcd user");
+    tab.assertNoErrors();
+    await tab.close();
+  });
+});
+
+describe("on etcd", () => {
+  const state = {};
+  before(async () => {
+    state.cluster = await filled({ etcd: true });
+    state.tab = await visit(browser, (await state.cluster.console("--write")).link);
+  });
+  afterEach(() => state.tab.assertNoErrors());
+
+  test("every page loads, and says what etcd lacks", async () => {
+    const { page, open, see } = state.tab;
+    await open("overview");
+    await see(/^\d{3}$/, ".figure:first-child");
+    for (const view of VIEWS) {
+      await open(view);
+      assert.equal(await page.locator(".blank .icon:is(.fail, .warn, .leases)").count(), 0, view);
+      if (/^(time|undo|backups|space)/.test(view)) await see("Not available on etcd");
+    }
+  });
+
+  browsesAndEdits(state);
+  confinesANarrowRole(state);
+});
