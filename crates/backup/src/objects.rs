@@ -1,7 +1,8 @@
 //! Blocking access to named objects.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
@@ -17,6 +18,18 @@ use crate::{Error, location};
 /// Limits for objects that are read together: their number, and their total size in bytes.
 const TOGETHER: usize = 8;
 const TOGETHER_BYTES: u64 = 8 << 20;
+
+/// How long a bucket's store is used again. After that, the files with its settings and credentials are read anew.
+const REUSE: Duration = Duration::from_secs(60);
+
+/// The buckets that this process has opened recently.
+static RECENT: Mutex<Vec<Recent>> = Mutex::new(Vec::new());
+
+struct Recent {
+    url: String,
+    opened: Instant,
+    objects: Objects,
+}
 
 /// Splits objects into batches to be read together, in order. `size` returns the size of an object in bytes.
 pub(crate) fn batches<T>(mut objects: &[T], size: impl Fn(&T) -> u64) -> impl Iterator<Item = &[T]> {
@@ -55,8 +68,29 @@ pub(crate) struct Objects {
 }
 
 impl Objects {
-    /// The objects at a URL. `create`: see [`location::store`].
+    /// The objects at a URL. `create`: see [`location::store`]. A member opens its bucket every few seconds, so a recent
+    /// store that is idle is used again, with its token and its connections.
     pub(crate) fn open(url: &str, create: bool) -> Result<Self, Error> {
+        if location::folder(url).is_some() {
+            return Self::open_anew(url, create);
+        }
+        let mut recent = RECENT.lock().unwrap_or_else(PoisonError::into_inner);
+        let expired: Vec<Recent> = recent.extract_if(.., |one| one.opened.elapsed() > REUSE).collect();
+        let idle = recent.iter().find(|one| one.url == url && Arc::strong_count(&one.objects.driver) == 1);
+        let idle = idle.map(|one| Self { found: Arc::default(), ..one.objects.clone() });
+        // The lock goes first, because the end of a runtime waits for its name lookups.
+        drop((recent, expired));
+        if let Some(idle) = idle {
+            return Ok(idle);
+        }
+        let objects = Self::open_anew(url, create)?;
+        let opened = Recent { url: url.to_owned(), opened: Instant::now(), objects: objects.clone() };
+        RECENT.lock().unwrap_or_else(PoisonError::into_inner).push(opened);
+        Ok(objects)
+    }
+
+    /// As [`Objects::open`], with the settings and credentials as they are now.
+    pub(crate) fn open_anew(url: &str, create: bool) -> Result<Self, Error> {
         let driver = if location::folder(url).is_some() { Driver::for_files() } else { Driver::for_network() };
         Ok(Self::with(location::store(url, create)?, url, driver.map_err(Error::Thread)?))
     }

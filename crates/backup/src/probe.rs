@@ -28,7 +28,7 @@ impl Repository {
     /// # Errors
     /// `Url` and `Thread`. Missing capabilities are not errors.
     pub fn probe(url: &str) -> Result<Vec<Ability>, Error> {
-        Ok(Probe::run(Objects::open(url, true)?))
+        Ok(Probe::run(Objects::open_anew(url, true)?))
     }
 
     /// Like [`Repository::probe`], with an object store provided by the caller.

@@ -146,6 +146,17 @@ fn metadata_servers_are_asked_directly_and_again_when_a_token_expires() {
 }
 
 #[test]
+fn a_token_serves_many_openings_of_a_repository() {
+    isolated(&[], |mock| {
+        for url in [GCS, AZURE] {
+            drop(Repository::open_or_create(url, "1").expect("created"));
+            (0..3).for_each(|_| drop(Repository::open(url).expect("it exists")));
+            assert_eq!(mock.take_requests().0.len(), 1, "{url}");
+        }
+    });
+}
+
+#[test]
 fn an_emulator_gets_no_credentials() {
     isolated(&[("STORAGE_EMULATOR_HOST", "127.0.0.1:8080"), ("GOOGLE_APPLICATION_CREDENTIALS", "unread")], |mock| {
         assert_eq!(lacking(GCS.split('?').next().expect("a place")), []);
