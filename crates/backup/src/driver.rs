@@ -2,10 +2,8 @@
 
 use std::io;
 use std::pin::pin;
-use std::sync::Arc;
-use std::task::{Context, Poll, Wake, Waker};
-use std::thread::{self, Thread};
 
+use futures_util::FutureExt;
 use tokio::runtime::{Builder, Runtime};
 
 /// Number of concurrent requests.
@@ -37,22 +35,13 @@ impl Driver {
 
     /// Runs a future that makes `count` concurrent requests.
     pub(crate) fn run_batch<F: Future>(&self, count: usize, requests: F) -> F::Output {
-        if self.is_for_files && count < AT_ONCE { without_runtime(requests) } else { self.runtime.block_on(requests) }
-    }
-}
-
-fn without_runtime<F: Future>(future: F) -> F::Output {
-    struct Unpark(Thread);
-    impl Wake for Unpark {
-        fn wake(self: Arc<Self>) {
-            self.0.unpark();
+        let mut requests = pin!(requests);
+        if self.is_for_files
+            && count < AT_ONCE
+            && let Some(output) = requests.as_mut().now_or_never()
+        {
+            return output;
         }
-    }
-    let (mut future, waker) = (pin!(future), Waker::from(Arc::new(Unpark(thread::current()))));
-    loop {
-        match future.as_mut().poll(&mut Context::from_waker(&waker)) {
-            Poll::Ready(output) => return output,
-            Poll::Pending => thread::park(),
-        }
+        self.runtime.block_on(requests)
     }
 }
