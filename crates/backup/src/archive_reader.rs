@@ -46,7 +46,7 @@ impl Repository {
         // The segment that spans the time, and what it may hide.
         let mut spanning = None;
         for segment in segments {
-            let incomplete = |what: String| Error::Incomplete { what, last_good: Some(before.0) };
+            let incomplete = |what: String| Error::incomplete(&what, base, before.0);
             let content = self.segment(segment);
             let content =
                 content.map_err(|error| if error.is_damage() { incomplete(error.to_string()) } else { error })?;

@@ -11,7 +11,7 @@ use dolmen_types::marks::Mark;
 use crate::manifest::{self, Position};
 use crate::segment::{Change, Segment};
 use crate::tables::Uncertain;
-use crate::{Base, Error, Finding, rfc3339};
+use crate::{Base, Error, Finding, LastGood, rfc3339};
 
 /// The bases and segments of a repository. See [`crate::Repository::catalog`].
 #[derive(Clone, Debug, Default)]
@@ -149,8 +149,8 @@ impl Catalog {
         Some(Finding { object: first.object(), what })
     }
 
-    /// Other ways to a state that `error` has kept from being read, best first: from earlier bases, and for the commit of a
-    /// revision, from a base of that very revision, which may have later users and leases.
+    /// Other ways to the keys of a state that `error` has kept from being read: from earlier bases, and for the commit of
+    /// a revision, from later bases of that very revision. See [`Point::has_later_tables`].
     pub(crate) fn detours(&self, point: &Point, error: &Error) -> Vec<Point> {
         let own = self.bases.iter().filter(|base| base.generation == point.base.generation).collect::<Vec<_>>();
         let Some(at) = own.iter().position(|base| base.id == point.base.id) else { return Vec::new() };
@@ -272,7 +272,10 @@ impl Catalog {
                 )
             });
         match self.damaged_newest().map(Finding::to_string).or(gap) {
-            Some(what) => Err(Error::Incomplete { what, last_good }),
+            Some(what) => {
+                let last_good = latest.ok().map(|point| LastGood::after(&point.base, point.revision));
+                Err(Error::Incomplete { what, last_good })
+            }
             None => latest,
         }
     }
@@ -290,7 +293,7 @@ impl Catalog {
         // A base of that very revision may have later users and leases. Of such bases, the earliest is the nearest.
         let mut nearest = None;
         for point in self.bases.iter().rev().filter_map(|base| self.through(base, revision, index)) {
-            if point.is_after(&point.base) {
+            if !point.has_later_tables() {
                 return Ok(point);
             }
             nearest = Some(point);
@@ -401,9 +404,9 @@ impl Point {
         self.base.bytes + 2 * self.segments.iter().map(|segment| segment.bytes).sum::<u64>()
     }
 
-    /// Whether this state includes everything in a base.
-    pub(crate) fn is_after(&self, base: &Base) -> bool {
-        base.revision < self.revision || base.index <= self.index || base.tables_unchanged
+    /// Whether its base has the keys of this very state, but may have later users, roles and leases.
+    pub(crate) fn has_later_tables(&self) -> bool {
+        self.base.revision == self.revision && self.base.index > self.index && !self.base.tables_unchanged
     }
 
     /// Whether this state includes everything in a segment.
@@ -475,7 +478,7 @@ mod tests {
         assert_eq!((other.base.revision, other.revision, other.segments.len()), (10, 40, 3));
         assert_eq!(catalog.detours(other, &damaged("chunk/00/ff")), []);
         assert_eq!(latest.before(&damaged(&latest.segments[1].object())), Some(30));
-        assert_eq!(catalog.detours(&latest, &Error::Incomplete { what: String::new(), last_good: Some(30) }), []);
+        assert_eq!(catalog.detours(&latest, &Error::Incomplete { what: String::new(), last_good: None }), []);
         assert_eq!(latest.before(&damaged("chunk/00/ff")), None);
         assert_eq!(catalog.gap(), None);
         let torn =
@@ -554,7 +557,7 @@ mod tests {
     fn latest_is_refused_where_a_later_state_is_known() {
         let last_good = |catalog: Catalog| match catalog.complete_latest() {
             Ok(_) => None,
-            Err(Error::Incomplete { last_good, .. }) => last_good,
+            Err(Error::Incomplete { last_good, .. }) => last_good.map(|good| good.revision),
             Err(error) => panic!("{error}"),
         };
         let with = |segments: &[Segment]| Catalog::new(vec![base(10, 2, 20)], segments.to_vec());

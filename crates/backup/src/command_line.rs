@@ -7,7 +7,7 @@ use dolmen_cli::Failure;
 use dolmen_cli::shell::Suggestion;
 use dolmen_types::error_chain;
 
-use crate::{Error, Resolved, Site, place};
+use crate::{Error, LastGood, Resolved, Site, place};
 
 /// The exit code for a backup that is damaged.
 pub const DAMAGED: u8 = 3;
@@ -18,9 +18,16 @@ pub const NO_KEY: u8 = 12;
 pub fn refused(error: &Error) -> Failure {
     let code = match error {
         Error::Ambiguous { wanted, choices, url } => return ambiguous(wanted, choices, url),
-        Error::Incomplete { last_good: Some(revision), .. } => {
-            let accept =
-                format!("the last good state is revision {revision}; to accept it, ask for it: --to-rev {revision}");
+        Error::Incomplete { last_good: Some(LastGood { revision, base }), .. } => {
+            let accept = match base {
+                None => {
+                    format!("the last good state is revision {revision}; to accept it, ask for it: --to-rev {revision}")
+                }
+                Some(id) => format!(
+                    "the last good state is revision {revision} in base {id}; to accept it, give that id instead of latest, \
+                     --to-rev or --to-time"
+                ),
+            };
             return Failure::new(DAMAGED, error).hint(format!("{accept} (branch and undo: --at rev:{revision})"));
         }
         Error::Identity { why } => return Failure::new(NO_KEY, format!("--identity: {why}")),

@@ -1,9 +1,24 @@
 //! Errors of backup repositories.
 
-use std::io;
 use std::path::PathBuf;
+use std::{fmt, io};
 
-use crate::without_keys;
+use crate::{Base, without_keys};
+
+/// The state to accept in place of one that is out of reach.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LastGood {
+    pub revision: i64,
+    /// The id of the base to ask for instead of the revision, as it may have later users, roles and leases.
+    pub base: Option<String>,
+}
+
+impl LastGood {
+    /// The state at `revision`, up to which `base` and the archive after it are good.
+    pub(crate) fn after(base: &Base, revision: i64) -> Self {
+        Self { revision, base: (revision == base.revision && !base.tables_unchanged).then(|| base.id.clone()) }
+    }
+}
 
 /// An error. Its message says what is wrong, where, and what to do next.
 #[derive(Debug, thiserror::Error)]
@@ -31,9 +46,9 @@ pub enum Error {
     Needed { timeline: String, why: String },
     #[error("{url} holds another timeline of cluster {cluster_id} in the place of {ours}: copy to a path of its own")]
     OtherTimeline { url: String, cluster_id: String, ours: String },
-    /// The requested state is out of reach. `last_good`: the last revision before the damage.
+    /// The requested state is out of reach, because the archive is damaged or has a gap.
     #[error("{what}")]
-    Incomplete { what: String, last_good: Option<i64> },
+    Incomplete { what: String, last_good: Option<LastGood> },
     #[error(
         "{object} is of format {found}, and this program knows format {known}: use the release that wrote it, or a later one"
     )]
@@ -84,6 +99,11 @@ pub enum Error {
 impl Error {
     pub(crate) fn damaged(object: &str, what: impl Into<String>) -> Self {
         Self::Damaged { object: object.to_owned(), what: what.into() }
+    }
+
+    /// The archive after `base` only leads as far as the revision `last_good`.
+    pub(crate) fn incomplete(what: &dyn fmt::Display, base: &Base, last_good: i64) -> Self {
+        Self::Incomplete { what: what.to_string(), last_good: Some(LastGood::after(base, last_good)) }
     }
 
     /// Whether there was no space left for writing. The object store's errors only contain text.

@@ -92,7 +92,7 @@ pub use catalog::{Catalog, Point, Run};
 pub use copy::Copied;
 pub use drills::{Drill, DrillError, DrillErrorKind, DrillReport};
 pub use encrypt::Identities;
-pub use error::Error;
+pub use error::{Error, LastGood};
 pub use export::Exported;
 pub use live::Live;
 pub use location::{folder, place, take_option};

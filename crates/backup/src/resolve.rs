@@ -68,14 +68,35 @@ pub struct Resolved<'s> {
     pub point: Point,
     /// What the user should know, although the request could be met.
     pub warnings: Vec<String>,
+    /// See [`Site::resolve_keys`].
+    pub(crate) is_for_keys: bool,
 }
 
 impl Site {
     /// Finds the wanted state.
     ///
     /// # Errors
-    /// As [`Site::timeline_for`]; `NoPoint`; `Incomplete` if the newest state is known to be out of reach.
+    /// As [`Site::timeline_for`]; `NoPoint`; `Incomplete` if the newest state is known to be out of reach, or if only a
+    /// base with possibly later users and leases has the revision.
     pub fn resolve(&self, wanted: &Wanted) -> Result<Resolved<'_>, Error> {
+        let state = self.resolve_keys(wanted)?;
+        let Point { base, revision, .. } = &state.point;
+        // Releases without timelines never recorded that the tables were unchanged, so their bases only get a warning.
+        if state.point.has_later_tables() && !base.timeline.is_empty() {
+            let what = format!(
+                "the archive does not lead to revision {revision}, and its base may have later users, roles and leases"
+            );
+            return Err(Error::incomplete(&what, base, *revision));
+        }
+        Ok(Resolved { is_for_keys: false, ..state })
+    }
+
+    /// As [`Site::resolve`], for those who only need the keys: if the archive does not lead to a revision, a base of that
+    /// revision will do, with a warning.
+    ///
+    /// # Errors
+    /// As [`Site::resolve`].
+    pub fn resolve_keys(&self, wanted: &Wanted) -> Result<Resolved<'_>, Error> {
         let timeline = self.timeline_for(wanted)?;
         let (repository, catalog) = (self.repository_of(timeline), &timeline.catalog);
         // Naming a subdirectory chooses among rivals, but says nothing about a cluster that was restored from it later.
@@ -115,7 +136,7 @@ impl Site {
                 self.choose_command(&timeline.id)
             ));
         }
-        Ok(Resolved { timeline, repository, point, warnings })
+        Ok(Resolved { timeline, repository, point, warnings, is_for_keys: true })
     }
 
     /// The timeline that a request means.

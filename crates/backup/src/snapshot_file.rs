@@ -130,7 +130,10 @@ impl Resolved<'_> {
             Err(error) if error.is_damage() => error,
             read => return read,
         };
-        for other in self.timeline.catalog.detours(&self.point, &error) {
+        let detours = self.timeline.catalog.detours(&self.point, &error);
+        let (refused, usable): (Vec<Point>, Vec<Point>) =
+            detours.into_iter().partition(|other| other.has_later_tables() && !self.is_for_keys);
+        for other in usable {
             match read(&other) {
                 // What is wrong with a detour says nothing about the last good state.
                 Err(error) if error.is_damage() => {}
@@ -145,7 +148,11 @@ impl Resolved<'_> {
                 }
             }
         }
-        Err(error)
+        match (&error, refused.first()) {
+            // That base loses less than the last revision before the damage does.
+            (Error::Incomplete { .. }, Some(other)) => Err(Error::incomplete(&error, &other.base, other.revision)),
+            _ => Err(error),
+        }
     }
 
     fn write_point(
@@ -173,7 +180,7 @@ fn append_trailer(path: &Path) -> io::Result<()> {
 /// Adds the last revision before a damaged segment to the error about it.
 fn with_last_good(point: &Point, error: Error) -> Error {
     match point.before(&error) {
-        Some(last_good) => Error::Incomplete { what: error.to_string(), last_good: Some(last_good) },
+        Some(last_good) => Error::incomplete(&error, &point.base, last_good),
         None => error,
     }
 }

@@ -94,7 +94,7 @@ impl Repository {
     /// # Errors
     /// `Missing`, `Damaged`, `Incomplete`, and errors of the object store.
     pub(crate) fn tables_at(&self, point: &Point, list: &List, progress: &Progress<'_>) -> Result<Tables, Error> {
-        let uncertain = if point.is_after(&point.base) { point.uncertain } else { Uncertain::All };
+        let uncertain = if point.has_later_tables() { Uncertain::All } else { point.uncertain };
         let mut tables = Tables { rows: MemorySource::new(), uncertain };
         for bucket in list.buckets.iter().filter(|bucket| bucket.name != "key") {
             let rows = tables.table(&bucket.name);
@@ -134,7 +134,7 @@ impl Repository {
             Ok(())
         })?;
         if let Some((finding, last_good)) = links.unhealed() {
-            return Err(Error::Incomplete { what: finding.to_string(), last_good: Some(last_good) });
+            return Err(Error::incomplete(&finding, &point.base, last_good));
         }
         leases.add_missing(tables.table("lease"));
         if compact > point.base.compact_revision {

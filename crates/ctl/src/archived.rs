@@ -19,7 +19,7 @@ pub(crate) fn read<T>(
     read: impl FnOnce(&Path) -> Result<T, Failure>,
 ) -> Result<(i64, T), Failure> {
     let site = open(url, identity)?;
-    let state = site.resolve(&at.into()).map_err(|error| refused(&error))?;
+    let state = site.resolve_keys(&at.into()).map_err(|error| refused(&error))?;
     notes(&site, &state).into_iter().for_each(note);
     let snapshot = TemporarySnapshot::new().map_err(|error| refused(&error))?;
     let (path, bar) = (snapshot.path(), Bar::bytes("reading", Some(state.point.bytes())));

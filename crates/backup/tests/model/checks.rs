@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use dolmen_backup::{Error, Recovery, Repository, Site, Wanted};
+use dolmen_backup::{Error, LastGood, Recovery, Repository, Site, Wanted};
 use dolmen_env::Rng;
 
 use crate::actions::{Action, random_request};
@@ -82,6 +82,9 @@ impl World {
         let told = || format!("{request:?} should give {expected:?}, but gives {outcome:?}");
         let is_damaged = self.damage.is_some();
         let has_lost_record = self.damage.as_ref().is_some_and(Damage::is_record);
+        if let Err(Error::Incomplete { last_good: Some(last_good), .. }) = &outcome {
+            self.check_accepted(request, last_good)?;
+        }
         match (&expected, &outcome) {
             (&Expected::Moment { line, at, is_promised, .. }, Ok(restored)) => {
                 let moment = &self.history.lines[line].moments[at];
@@ -91,7 +94,9 @@ impl World {
                 let is_exact = restored.revision == moment.revision && is_as_told(restored, &moment.state);
                 ensure(guarantee, is_exact, || format!("{}; it was {:?}", told(), moment.state))?;
                 let is_whole = matches!(request.target, Target::Latest | Target::Base(_));
-                let may_doubt = is_damaged || !is_whole && (moment.is_blurred || !is_promised);
+                // A member may archive again what was pruned, but after a restart it cannot tell when tables changed.
+                let is_forgotten = !is_promised && at < self.history.lines[line].remembered;
+                let may_doubt = (moment.is_blurred || is_forgotten) && (is_damaged || !is_whole);
                 ensure(1, may_doubt || !restored.doubts_users && !restored.doubts_leases, told)?;
             }
             // Nothing else says that the only timeline with this state was one for practice, or set aside.
@@ -100,14 +105,6 @@ impl World {
             }
             (Expected::AtMostEmpty, Ok(restored)) => ensure(2, self.history.lines[restored.line].is_empty(), told)?,
             (Expected::Ambiguous(_) | Expected::Nothing, Ok(_)) => ensure(2, false, told)?,
-            (_, Err(Error::Incomplete { last_good: Some(revision), .. })) if is_damaged => {
-                // The flag that accepts the loss.
-                let site = self.site_for(&self.url, request).expect("it was open");
-                let timeline = site.timeline_for(&request.target.wanted()).expect("it was found");
-                let line = self.history.saved().find(|line| timeline.is_named(self.place(*line)));
-                let accepted = self.restore(&self.url, &Request { target: Target::Revision(*revision), line }, false);
-                ensure(1, accepted.is_ok(), || format!("{}; that revision gives {accepted:?}", told()))?;
-            }
             (_, Err(_)) if is_damaged => {}
             (Expected::Moment { has_rival, .. }, Err(Error::Ambiguous { .. })) => ensure(2, *has_rival, told)?,
             (Expected::Moment { is_promised, .. }, Err(_)) => ensure(guarantee, !is_promised, told)?,
@@ -118,6 +115,25 @@ impl World {
             (Expected::AtMostEmpty | Expected::Nothing, Err(_)) => {}
         }
         Ok(outcome.ok())
+    }
+
+    /// Guarantee 1: what a refusal offers instead can be restored, and is what it says.
+    fn check_accepted(&self, refused: &Request, last_good: &LastGood) -> Checked {
+        let site = self.site_for(&self.url, refused).expect("it was open");
+        let timeline = site.timeline_for(&refused.target.wanted()).expect("it was found");
+        let line = self.history.saved().find(|line| timeline.is_named(self.place(*line)));
+        let target = last_good.base.clone().map_or(Target::Revision(last_good.revision), Target::Base);
+        let request = Request { target, line };
+        match self.restore(&self.url, &request, false) {
+            Ok(accepted) if accepted.revision == last_good.revision => self.check_request(1, &request, false).map(drop),
+            // A request can be refused before any chunk was read.
+            Err(Error::Damaged { object, .. } | Error::Missing { object }) if object.starts_with("chunk/") => {
+                ensure(1, self.damage.as_ref().is_some_and(|it| it.object.ends_with(&object)), || {
+                    format!("{object} is lost")
+                })
+            }
+            accepted => Err(Violation::new(1, format!("{refused:?} offers {last_good:?}, which gives {accepted:?}"))),
+        }
     }
 
     /// The last state of a timeline can be restored.

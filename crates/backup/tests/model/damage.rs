@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use dolmen_backup::{Site, Timeline};
 use dolmen_env::Rng;
 
 use crate::actions::pick;
 use crate::checks::LATEST;
+use crate::history::History;
 use crate::world::World;
 
 #[derive(Debug)]
@@ -21,9 +21,8 @@ pub struct Harm {
 
 pub struct Damage {
     pub object: String,
-    site: String,
-    /// The other objects that the site had then.
-    others: Vec<String>,
+    /// If it is a segment: the bases and segments that it continued then.
+    predecessors: Vec<PathBuf>,
     path: PathBuf,
     before: Vec<u8>,
     after: Option<Vec<u8>>,
@@ -62,7 +61,7 @@ pub fn random(world: &World, rng: &mut Rng) -> Option<Harm> {
 }
 
 impl Damage {
-    pub fn inflict(site: &str, harm: &Harm, rng: &mut Rng) -> Self {
+    pub fn inflict(site: &str, harm: &Harm, history: &History, rng: &mut Rng) -> Self {
         let path = Path::new(site).join(&harm.object);
         let before = std::fs::read(&path).expect("it was listed");
         let after = (!harm.is_deleted).then(|| {
@@ -75,8 +74,8 @@ impl Damage {
             bytes
         });
         after.as_ref().map_or_else(|| std::fs::remove_file(&path), |bytes| std::fs::write(&path, bytes)).expect("done");
-        let others = objects(Path::new(site)).into_keys().collect();
-        Self { object: harm.object.clone(), site: site.to_owned(), others, path, before, after }
+        let predecessors = predecessors(Path::new(site), &harm.object, history);
+        Self { object: harm.object.clone(), predecessors, path, before, after }
     }
 
     /// Whether it is neither a chunk nor a segment.
@@ -89,20 +88,46 @@ impl Damage {
         self.object.contains("timeline/") || self.object.contains("choice/")
     }
 
-    /// Puts the object back, unless it was pruned or written again.
+    /// Puts the object back, unless it was pruned or written again, or a pruning has removed all that led to it.
     pub fn repair(self) {
-        if std::fs::read(&self.path).ok() == self.after {
+        let is_stranded = !self.predecessors.is_empty() && !self.predecessors.iter().any(|path| path.exists());
+        if std::fs::read(&self.path).ok() == self.after && !(is_stranded && self.after.is_none()) {
             std::fs::write(&self.path, &self.before).expect("written");
-            if self.after.is_none() && self.has_escaped_a_pruning() {
-                std::fs::remove_file(&self.path).expect("it was just written");
-            }
         }
     }
+}
 
-    /// Whether it is a segment whose part of the archive was pruned while it was away.
-    fn has_escaped_a_pruning(&self) -> bool {
-        let is_cut_off = |one: &Timeline| one.catalog.gap().is_some_and(|gap| self.object.ends_with(&gap.object));
-        self.others.iter().any(|other| !Path::new(&self.site).join(other).exists())
-            && Site::open(&self.site, None).is_ok_and(|site| site.timelines().iter().any(is_cut_off))
+/// A segment, as the documented format of its name describes it.
+struct Span<'n> {
+    folder: &'n str,
+    generation: &'n str,
+    first: i64,
+    last: i64,
+    index: u64,
+}
+
+impl<'n> Span<'n> {
+    fn of(object: &'n str) -> Option<Self> {
+        let (folder, name) = object.split_once("log/")?;
+        let [first, last, term, index, ..] = name.split('-').collect::<Vec<_>>()[..] else { return None };
+        let (first, last, index) = (first.parse().ok()?, last.parse().ok()?, index.parse().ok()?);
+        Some(Self { folder, generation: term.split_once('.').map_or("0", |parts| parts.0), first, last, index })
     }
+}
+
+/// The files of the earlier bases and segments that a segment continues without a gap; none for other objects.
+fn predecessors(site: &Path, object: &str, history: &History) -> Vec<PathBuf> {
+    let Some(span) = Span::of(object) else { return Vec::new() };
+    let leads_to_it = |last: i64, index: u64| last + 1 >= span.first && index < span.index;
+    let is_before = |other: Span<'_>| {
+        (other.folder, other.generation) == (span.folder, span.generation) && leads_to_it(other.last, other.index)
+    };
+    let mut names: Vec<String> =
+        objects(site).into_keys().filter(|name| Span::of(name).is_some_and(is_before)).collect();
+    let generation = format!(".{}", span.generation);
+    for line in history.lines.iter().filter(|line| line.place.as_ref().is_some_and(|it| it.ends_with(&generation))) {
+        let bases = line.bases.iter().filter(|base| leads_to_it(line.moments[base.at].revision, base.index));
+        names.extend(bases.map(|base| format!("{}base/{}.json", span.folder, base.id)));
+    }
+    names.iter().map(|name| site.join(name)).filter(|path| path.exists()).collect()
 }

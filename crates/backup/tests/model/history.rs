@@ -18,6 +18,8 @@ pub struct Moment {
 pub struct KnownBase {
     pub id: String,
     pub at: usize,
+    /// Its raft index.
+    pub index: u64,
     pub time_ms: u64,
     pub is_labelled: bool,
 }
@@ -49,6 +51,8 @@ pub struct Line {
     /// The retention rules promise every saved moment from this one on.
     pub promised: usize,
     pub has_crashed: bool,
+    /// The first moment after the last restart.
+    pub remembered: usize,
     pub bases: Vec<KnownBase>,
 }
 

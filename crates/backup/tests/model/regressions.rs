@@ -1,8 +1,9 @@
 //! Faults that seeds have found, each as the few actions that show it. Unlike a seed, these outlast changes of the generator.
 
+use std::cell::RefCell;
 use std::path::Path;
 
-use dolmen_backup::{Error, Repository};
+use dolmen_backup::{Error, LastGood, Repository, Wanted};
 
 use crate::actions::Action;
 use crate::checks::{Checked, LATEST, Violation};
@@ -45,10 +46,24 @@ impl World {
         }));
     }
 
-    /// Damages the first object whose name contains a text.
+    /// The first object whose name contains a text.
+    fn object(&self, part: &str) -> String {
+        damage::objects(Path::new(&self.url)).into_keys().find(|name| name.contains(part)).expect("it was written")
+    }
+
     fn damage(&mut self, part: &str) {
-        let object = damage::objects(Path::new(&self.url)).into_keys().find(|name| name.contains(part));
-        self.play([Action::Damage(Harm { object: object.expect("it was written"), is_deleted: false, lasts: true })]);
+        self.play([Action::Damage(Harm { object: self.object(part), is_deleted: false, lasts: true })]);
+    }
+
+    /// Asserts that a request is refused, and a base of a timeline is offered instead.
+    fn expect_only_base(&self, request: &Request, line: usize, base: usize) {
+        passes(self.check_request(1, request, false));
+        match self.restore(&self.url, request, false) {
+            Err(Error::Incomplete { last_good: Some(LastGood { base: Some(id), .. }), .. }) => {
+                assert_eq!(id, self.history.lines[line].bases[base].id);
+            }
+            outcome => panic!("{outcome:?}"),
+        }
     }
 }
 
@@ -65,11 +80,10 @@ fn a_damaged_record_does_not_settle_a_time_before_the_first_base_of_its_timeline
 }
 
 #[test]
-fn the_fork_of_a_rescue_is_restored_even_if_the_backups_of_the_parent_begin_later() {
+fn the_fork_of_a_rescue_is_offered_even_if_the_backups_of_the_parent_begin_later() {
     let mut world = World::scripted();
     world.play([put(0, 4, true), Action::Rescue { line: 0, lacks: 2 }, back_up(1), put(1, 2, true)]);
-    let restored = passes(world.check_request(1, &request(Target::Revision(3), Some(1)), false));
-    assert_eq!(restored.map(|restored| restored.line), Some(1));
+    world.expect_only_base(&request(Target::Revision(3), Some(1)), 1, 0);
 }
 
 #[test]
@@ -82,13 +96,19 @@ fn a_clean_stop_after_a_compaction_leaves_no_doubt_about_leases() {
 }
 
 #[test]
-fn the_last_good_revision_is_taken_from_its_base_if_the_archive_before_that_is_damaged() {
-    let mut world = World::scripted();
-    let add_user = Action::Write { line: 0, changes: vec![Change::AddUser("u".into())], then_poll: false };
-    world.play([back_up(0), put(0, 2, false), add_user, back_up(0), put(0, 1, true)]);
-    world.damage("log/000000000002-");
-    let restored = passes(world.check_request(1, &request(Target::Revision(3), None), false));
-    assert!(restored.is_some_and(|restored| restored.doubts_users));
+fn a_base_with_later_users_is_only_offered_if_the_archive_before_it_is_damaged_or_lost() {
+    for is_deleted in [false, true] {
+        let mut world = World::scripted();
+        let add_user = Action::Write { line: 0, changes: vec![Change::AddUser("u".into())], then_poll: false };
+        world.play([back_up(0), put(0, 2, false), add_user, back_up(0), put(0, 1, true)]);
+        world.play([Action::Damage(Harm { object: world.object("log/000000000002-"), is_deleted, lasts: true })]);
+        world.expect_only_base(&request(Target::Revision(3), None), 0, 1);
+        // `undo` and `branch` still get the keys.
+        let (site, warnings) = (world.site(&world.url).expect("it has backups"), RefCell::new(String::new()));
+        let keys = site.resolve_keys(&Wanted::Revision(3)).expect("a base has it");
+        keys.check(&|warning| warnings.borrow_mut().push_str(warning)).expect("that base is sound");
+        assert!(warnings.into_inner().contains("users"));
+    }
 }
 
 #[test]
@@ -134,7 +154,6 @@ fn the_rescue_of_a_chosen_cluster_is_not_passed_over_when_the_chosen_record_is_m
     let practice = Action::Restore { request: LATEST, is_practice: true, starts: true, replaces: false };
     world.play([back_up(0), practice, back_up(1), Action::Choose(1)]);
     world.play([Action::Rescue { line: 1, lacks: 0 }, put(2, 1, true)]);
-    let record = format!("timeline/0-{}", world.history.lines[1].id);
-    let object = damage::objects(Path::new(&world.url)).into_keys().find(|name| name.ends_with(&record));
-    world.play([Action::Damage(Harm { object: object.expect("it was written"), is_deleted: true, lasts: false })]);
+    let object = world.object(&format!("timeline/0-{}", world.history.lines[1].id));
+    world.play([Action::Damage(Harm { object, is_deleted: true, lasts: false })]);
 }

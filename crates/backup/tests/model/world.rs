@@ -161,7 +161,7 @@ impl World {
             Action::Prune(rules) => self.prune(&rules.parse().expect("valid rules"))?,
             Action::Copy => self.check_copy()?,
             Action::Damage(ref harm) => {
-                self.damage = Some(Damage::inflict(&self.url, harm, &mut self.rng));
+                self.damage = Some(Damage::inflict(&self.url, harm, &self.history, &mut self.rng));
                 self.check_damaged()?;
                 self.damage.take_if(|_| !harm.lasts).into_iter().for_each(Damage::repair);
                 self.sites.close();
@@ -239,6 +239,7 @@ impl World {
             self.history.lines[line].save(false);
             self.check_saved(5, line)?;
         }
+        self.history.lines[line].remembered = self.history.lines[line].moments.len();
         self.members[line].cluster.forget_table_changes();
         self.change_leader(line);
         Ok(())
@@ -278,7 +279,7 @@ impl World {
             let place = format!("{}.{}", base.cluster_id, base.generation);
             ensure(3, *line.place.get_or_insert(place.clone()) == place, || format!("timeline {at} moved to {place}"))?;
             let (at, is_labelled) = (line.moments.len() - 1, !base.label.is_empty());
-            line.bases.push(KnownBase { id: base.id, at, time_ms: now_ms, is_labelled });
+            line.bases.push(KnownBase { id: base.id, at, index: base.index, time_ms: now_ms, is_labelled });
         }
         let has_recent_base = line.bases.iter().any(|base| base.time_ms.abs_diff(now_ms) < HOUR_MS);
         ensure(5, has_recent_base || !is_poll, || format!("timeline {at} has made no base for an hour"))?;

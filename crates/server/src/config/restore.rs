@@ -4,8 +4,11 @@ use dolmen_backup::{LATEST, Repository, Token, Wanted, take_option};
 use dolmen_cli::moment::{Moment, MomentError};
 use jiff::ZonedDateTime;
 
-/// The value of `--restore-from`: `URL?to=latest|rev:N|<time>|<token>`. The URL may have further options, among them
-/// `timeline=ID` and `practice=true`.
+/// What precedes the id or label of a base in the option `to`.
+const BASE: &str = "base:";
+
+/// The value of `--restore-from`: `URL?to=latest|rev:N|base:ID|<time>|<token>`. The URL may have further options, among
+/// them `timeline=ID` and `practice=true`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestoreFrom {
     pub url: String,
@@ -36,6 +39,7 @@ impl RestoreFrom {
         let words = to.unwrap_or_else(|| LATEST.to_owned());
         let wanted = match words.as_str() {
             LATEST => Ok(Wanted::Latest),
+            word if word.starts_with(BASE) => Ok(Wanted::Base(word[BASE.len()..].to_owned())),
             word if Token::is_meant(word) => {
                 let token: Token = word.parse().map_err(|error| format!("--restore-from: {error}"))?;
                 if timeline.is_some() || is_practice && !token.is_practice {
@@ -69,6 +73,7 @@ mod tests {
         let url = "s3://bucket/path?region=eu&path-style=true";
         let with_to = "s3://bucket/path?region=eu&to=rev:77&path-style=true";
         assert_eq!(parse(with_to), Ok(Some((url.into(), Wanted::Revision(77)))));
+        assert_eq!(parse("/backups?to=base:7-2-ff"), Ok(Some(("/backups".into(), Wanted::Base("7-2-ff".into())))));
         let time = Wanted::Time(1_797_000_000_000);
         assert_eq!(parse("/backups?to=2026-12-11T14:40:00Z"), Ok(Some(("/backups".into(), time))));
         assert!(parse("/backups?to=soon").expect_err("no moment").contains("invalid time"));

@@ -164,7 +164,7 @@ pub const FLAGS: &[Group] = &[
                 "restore-from",
                 FlagKind::Text,
                 "",
-                "Backup repository from which a member without data restores: URL?to=latest, rev:N, a time or a token; also timeline=ID, practice=true.",
+                "Backup repository from which a member without data restores: URL?to=latest, rev:N, base:ID, a time or a token; also timeline=ID, practice=true.",
             ),
             flag(
                 "backup-rpo",

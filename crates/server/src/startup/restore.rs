@@ -10,7 +10,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use dolmen_backup::{Error, Recovery, Site, Token, Wanted, place, without_keys};
+use dolmen_backup::{Error, LastGood, Recovery, Site, Token, Wanted, place, without_keys};
 use dolmen_cli::moment;
 use dolmen_datadir::RestoreOptions;
 use dolmen_env::Disk;
@@ -282,8 +282,9 @@ fn explain(site: &Site, error: &Error) -> String {
         Error::Ambiguous { .. } => {
             format!("{error}. Run `{}`, or add timeline=ID to --restore-from", site.choose_command("ID"))
         }
-        Error::Incomplete { last_good: Some(revision), .. } => {
-            format!("{error}; the last good state is revision {revision}: to accept it, use to=rev:{revision}")
+        Error::Incomplete { last_good: Some(LastGood { revision, base }), .. } => {
+            let to = base.as_ref().map_or_else(|| format!("rev:{revision}"), |id| format!("base:{id}"));
+            format!("{error}; the last good state is revision {revision}: to accept it, use to={to}")
         }
         error => error_chain(error),
     }

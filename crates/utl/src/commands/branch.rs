@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use dolmen_backup::Wanted;
+use dolmen_backup::command_line::refused;
 use dolmen_cli::moment::{self, Moment};
 use dolmen_cli::shell::Suggestion;
 use dolmen_cli::{Args, Call, Command, Failure, Flag, escape, print};
@@ -12,7 +13,7 @@ use dolmen_datadir::{BranchError, BranchOptions, Branched, RestoreOptions, branc
 use dolmen_env::RealClock;
 use jiff::ZonedDateTime;
 
-use super::backup::{IDENTITY, TIMELINE, open_selected, resolve};
+use super::backup::{IDENTITY, TIMELINE, open_selected, tell_of};
 use super::datadir::with_causes;
 use super::failed;
 use super::recover::{prepare, restore_written, write_database};
@@ -94,7 +95,8 @@ fn of_member(at: Option<Moment>) -> dolmen_datadir::Moment {
 /// Restores from a backup into the directory `to`; returns the revision and its time.
 fn of_backup(call: &Call, at: Option<Moment>, to: &str) -> Result<(i64, u64), Failure> {
     let site = open_selected(call)?;
-    let state = resolve(&site, &Wanted::from(at))?;
+    let state = site.resolve_keys(&Wanted::from(at)).map_err(|error| refused(&error))?;
+    tell_of(&site, &state);
     let (name, url) = ("branch", "http://localhost:2380");
     let options = RestoreOptions {
         snapshot: prepare(Path::new(to))?,
