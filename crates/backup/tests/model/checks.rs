@@ -82,6 +82,7 @@ impl World {
         let told = || format!("{request:?} should give {expected:?}, but gives {outcome:?}");
         let is_damaged = self.damage.is_some();
         let has_lost_record = self.damage.as_ref().is_some_and(Damage::is_record);
+        let looks_like_crash = self.damage.as_ref().is_some_and(Damage::looks_like_crash);
         if let Err(Error::Incomplete { last_good: Some(last_good), .. }) = &outcome {
             self.check_accepted(request, last_good)?;
         }
@@ -96,7 +97,7 @@ impl World {
                 let is_whole = matches!(request.target, Target::Latest | Target::Base(_));
                 // A member may archive again what was pruned, but after a restart it cannot tell when tables changed.
                 let is_forgotten = !is_promised && at < self.history.lines[line].remembered;
-                let may_doubt = (moment.is_blurred || is_forgotten) && (is_damaged || !is_whole);
+                let may_doubt = (moment.is_blurred || is_forgotten || looks_like_crash) && (is_damaged || !is_whole);
                 ensure(1, may_doubt || !restored.doubts_users && !restored.doubts_leases, told)?;
             }
             // Nothing else says that the only timeline with this state was one for practice, or set aside.

@@ -88,6 +88,11 @@ impl Damage {
         self.object.contains("timeline/") || self.object.contains("choice/")
     }
 
+    /// Whether it is the loss of a segment without records. If that was its writer's last, a crash would have left the same.
+    pub fn looks_like_crash(&self) -> bool {
+        self.after.is_none() && Span::of(&self.object).is_some_and(|span| span.last < span.first)
+    }
+
     /// Puts the object back, unless it was pruned or written again, or a pruning has removed all that led to it.
     pub fn repair(self) {
         let is_stranded = !self.predecessors.is_empty() && !self.predecessors.iter().any(|path| path.exists());

@@ -157,3 +157,26 @@ fn the_rescue_of_a_chosen_cluster_is_not_passed_over_when_the_chosen_record_is_m
     let object = world.object(&format!("timeline/0-{}", world.history.lines[1].id));
     world.play([Action::Damage(Harm { object, is_deleted: true, lasts: false })]);
 }
+
+#[test]
+fn the_loss_of_the_last_table_changes_of_a_writer_is_warned_of_like_a_crash() {
+    let mut world = World::scripted();
+    let add_user = Action::Write { line: 0, changes: vec![Change::AddUser("u".into())], then_poll: true };
+    world.play([back_up(0), add_user, Action::ChangeLeader(0), put(0, 2, true)]);
+    let object = world.object("log/000000000002-000000000001-");
+    world.play([Action::Damage(Harm { object, is_deleted: true, lasts: true })]);
+    let restored = passes(world.check_request(1, &request(Target::Revision(2), None), false));
+    assert!(restored.is_some_and(|restored| restored.doubts_users));
+}
+
+#[test]
+fn a_lost_segment_is_put_back_unless_the_archive_before_it_was_pruned() {
+    for (rules, is_back) in [("within=48h", true), ("daily=9,max-bytes=1", false)] {
+        let mut world = World::scripted();
+        world.play([Action::BackUp { line: 0, is_labelled: true }, put(0, 1, true), put(0, 1, true), back_up(0)]);
+        let object = world.object("log/000000000003-");
+        let harm = Harm { object: object.clone(), is_deleted: true, lasts: true };
+        world.play([put(0, 1, true), Action::Damage(harm), Action::Prune(rules), Action::Repair, Action::Copy]);
+        assert_eq!(Path::new(&world.url).join(object).exists(), is_back, "{rules}");
+    }
+}
