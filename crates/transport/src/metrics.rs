@@ -45,6 +45,8 @@ pub struct PeerStats {
     pub round_trip: Histogram,
     /// Smoothed round-trip time in nanoseconds.
     pub smoothed_round_trip_nanos: AtomicU64,
+    /// The shortest of the last few round trips in nanoseconds; 0 if the last probe has failed, or there was none.
+    pub recent_round_trip_nanos: AtomicU64,
 }
 
 impl PeerStats {
@@ -62,6 +64,7 @@ impl PeerStats {
             snapshot_receive: SnapshotCounts::new(),
             round_trip: Histogram::new(100_000, 16),
             smoothed_round_trip_nanos: AtomicU64::new(0),
+            recent_round_trip_nanos: AtomicU64::new(0),
         }
     }
 

@@ -1,7 +1,8 @@
 //! Measures the round-trip time to peers with a request to `/raft/probing` every few seconds, and responds to theirs.
 //!
-//! The response contains the time, which also reveals clock differences. The results are only used for metrics and the log.
+//! The response contains the time, which also reveals clock differences. The results are only reported, never acted on.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -18,9 +19,13 @@ use crate::peer::Peer;
 
 /// Shorter than the time after which a peer closes an idle connection.
 const INTERVAL: Duration = Duration::from_secs(4);
+/// Time from the first successful probe, which had to connect, to the next.
+const SECOND_PROBE: Duration = Duration::from_millis(100);
 /// Time between two reports about a peer that responds, and about one that does not.
 const REPORT_HEALTHY: Duration = Duration::from_secs(30);
 const REPORT_UNHEALTHY: Duration = Duration::from_secs(5);
+/// Number of probes of which the fastest is the recent round trip. A single one may include connecting.
+const RECENT: usize = 3;
 /// A larger clock difference than this is logged.
 const MAX_CLOCK_DRIFT: Duration = Duration::from_secs(1);
 
@@ -31,16 +36,25 @@ pub(crate) async fn run(peer: Arc<Peer>) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut last_report = Instant::now();
     let mut report_after = REPORT_UNHEALTHY;
+    let mut recent = VecDeque::with_capacity(RECENT);
     loop {
         ticks.tick().await;
         let outcome = probe(&peer).await;
+        recent.truncate(if outcome.is_ok() { RECENT - 1 } else { 0 });
+        if let Ok((took, _)) = outcome {
+            if recent.is_empty() {
+                ticks.reset_after(SECOND_PROBE);
+            }
+            recent.push_front(took);
+        }
+        peer.stats.recent_round_trip_nanos.store(recent.iter().min().map_or(0, |took| nanos(*took)), Relaxed);
         if last_report.elapsed() < report_after {
             continue;
         }
         last_report = Instant::now();
         let round_trip = Duration::from_nanos(peer.stats.smoothed_round_trip_nanos.load(Relaxed));
         match outcome {
-            Ok(drift) => {
+            Ok((_, drift)) => {
                 report_after = REPORT_HEALTHY;
                 if drift > MAX_CLOCK_DRIFT {
                     tracing::warn!(
@@ -60,8 +74,8 @@ pub(crate) async fn run(peer: Arc<Peer>) {
     }
 }
 
-/// Makes one round trip, and returns the difference between the clocks.
-async fn probe(peer: &Peer) -> Result<Duration, String> {
+/// Makes one round trip, and returns its duration and the difference between the clocks.
+async fn probe(peer: &Peer) -> Result<(Duration, Duration), String> {
     let url = peer.picker.pick();
     let began = Instant::now();
     let call = Call {
@@ -85,7 +99,7 @@ async fn probe(peer: &Peer) -> Result<Duration, String> {
     peer.stats.smoothed_round_trip_nanos.store(smoothed, Relaxed);
     // The peer read its clock half a round trip ago.
     let ours = since_epoch().saturating_sub(took / 2);
-    Ok(ours.abs_diff(theirs))
+    Ok((took, ours.abs_diff(theirs)))
 }
 
 fn since_epoch() -> Duration {

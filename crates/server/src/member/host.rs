@@ -77,7 +77,7 @@ impl dolmen_api::Host for Host {
         let streams = self.transport.streams(peer);
         // The last measurement says nothing about a member that can no longer be reached.
         let stats = self.transport.stats().get(peer).filter(|_| streams.receiving);
-        let round_trip = Duration::from_nanos(stats.map_or(0, |stats| stats.smoothed_round_trip_nanos.load(Relaxed)));
+        let round_trip = Duration::from_nanos(stats.map_or(0, |stats| stats.recent_round_trip_nanos.load(Relaxed)));
         PeerLink {
             id: peer.get(),
             sending: streams.sending,
