@@ -28,7 +28,10 @@ export function stopAll() {
 process.on("exit", stopAll);
 
 function start(program, args, stdout = "ignore") {
-  const child = spawn(program, args, { env, cwd: folder, stdio: ["ignore", stdout, "ignore"] });
+  const child = spawn(program, args, { env, cwd: folder, stdio: ["ignore", stdout, "pipe"] });
+  let last = "";
+  child.stderr.on("data", (data) => (last = data));
+  child.on("exit", (code) => code && console.error(`${program} exited with ${code}: ${last}`));
   children.add(child);
   return child;
 }

@@ -72,6 +72,7 @@ function browsesAndEdits(state) {
     );
     await open("keys?prefix=/odd/");
     await page.locator("table").getByText(`${MARKUP}\\u{202e}\\n\\x1b\\xff`).click();
+    await page.getByRole("link", { name: "Text" }).click();
     await see("<script>alert(1)</script>\\u{202e}\\x07", "pre");
     await page.reload();
     await see("<script>alert(1)</script>", "pre");
@@ -135,10 +136,11 @@ function browsesAndEdits(state) {
 
   test("a lock shows its holder", async () => {
     await state.tab.open("leases");
-    const [holder] = (
+    const [holder, , waiter] = (
       await state.cluster.ctl("get", "/app/locks/", "--prefix", "--keys-only", "--sort-by=CREATE")
     ).split("\n");
-    await state.tab.see(holder, "section:first-of-type");
+    await state.tab.see(holder, "section:first-of-type td:nth-child(2)");
+    await state.tab.see(waiter, "section:first-of-type td:nth-child(3)");
   });
 }
 
@@ -166,7 +168,7 @@ function confinesANarrowRole(state) {
 describe("on three members of Dolmen", () => {
   const state = {};
   before(async () => {
-    state.cluster = await filled({ size: 3, flags: ["--backup-repo=backups"] });
+    state.cluster = await filled({ size: 3, flags: [`--backup-repo=${folder}/backups`] });
     state.console = await state.cluster.console("--write");
     state.tab = await visit(browser, state.console.link);
   });

@@ -48,6 +48,10 @@ export function kubernetes() {
     pairs.push(object("serviceaccounts", "v1", "ServiceAccount", namespace, "default"));
     for (const app of apps) {
       pairs.push(deployment(namespace, app, 3, "1.8.2"));
+      const set = object("replicasets", "apps/v1", "ReplicaSet", namespace, `${app}-7d9f6c5b8d`, {
+        spec: { replicas: 12 },
+      });
+      pairs.push(set);
       pairs.push(object("services/specs", "v1", "Service", namespace, app, { spec: { selector: { app } } }));
       pairs.push(
         object("secrets", "v1", "Secret", namespace, app, { type: "Opaque", data: { password: btoa("hunter2") } }),
@@ -63,7 +67,15 @@ export function kubernetes() {
         const [key, value] = object("pods", "v1", "Pod", namespace, `${app}-7d9f6c5b8d-${randomUUID().slice(0, 5)}`, {
           spec: { nodeName: NODES[at] },
         });
-        const ownerReferences = [{ kind: "ReplicaSet", name: `${app}-7d9f6c5b8d`, uid: app, controller: true }];
+        const ownerReferences = [
+          {
+            apiVersion: "apps/v1",
+            kind: "ReplicaSet",
+            name: `${app}-7d9f6c5b8d`,
+            uid: JSON.parse(set[1]).metadata.uid,
+            controller: true,
+          },
+        ];
         const pod = JSON.parse(value);
         pairs.push([key, JSON.stringify({ ...pod, metadata: { ...pod.metadata, ownerReferences } })]);
       }

@@ -40,6 +40,8 @@ export interface Cluster {
   dolmen: boolean;
   history: { first: Moment; last: Moment } | null;
   write: boolean;
+  /** The prefixes that belong to Kubernetes. */
+  kubernetes: Raw[];
   user: string | null;
 }
 export type Measure = "reads" | "writes" | "failures" | "readP99" | "writeP99" | "fsyncP99";
@@ -252,7 +254,7 @@ export interface Calls {
   recent: [{ since: Record<string, number> }, Recent[]];
   doctor: [{ full: boolean }, { report: { status: Status; findings: Finding[] }; command: string }];
   children: [Place, Listing];
-  key: [Place, { found: Stored | null; kubernetes: boolean; command: string }];
+  key: [Place, { found: Stored | null; command: string }];
   versions: [Place, { versions: Version[]; older: boolean; command: string }];
   diff: [Place, Diff];
   export: [Place, { text: string; keys: number; omitted: number; command: string }];
@@ -260,7 +262,7 @@ export interface Calls {
     { skip: number },
     {
       leases: { id: string; ttl: number; granted: number; keys: Raw[]; count: number }[];
-      locks: { name: Raw; queue: { key: Raw; lease: string }[] }[];
+      locks: { name: Raw; queue: Raw[] }[];
       total: number;
       page: number;
       command: string;

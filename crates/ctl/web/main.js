@@ -114,8 +114,8 @@ async function start() {
   if (theme) document.documentElement.dataset.theme = theme;
   const hasPassword = await logIn();
   const tools = [
-    button([icon("search"), h("span", { class: "wide" }, "Go to"), h("kbd", { class: "wide" }, "Ctrl K")], palette, {
-      "aria-label": "Go to",
+    button([icon("search"), h("span", { class: "wide" }, "Go to "), h("kbd", { class: "wide" }, "Ctrl K")], palette, {
+      "aria-label": "Go to Ctrl K",
     }),
     button(icon("theme"), switchTheme, { class: "quiet", "aria-label": "Switch the theme" }),
     hasPassword && button("Log out", logOut),
@@ -123,7 +123,16 @@ async function start() {
   fill(
     document.body,
     button("Skip to the content", () => main.focus(), { class: "skip" }),
-    h("aside", {}, h("div", { class: "brand" }, h("img", { src: "/icon.svg", alt: "" }), "Dolmen"), menu),
+    h(
+      "aside",
+      {},
+      h(
+        "div",
+        { class: "side" },
+        h("div", { class: "brand" }, h("img", { src: "/icon.svg", alt: "" }), "Dolmen"),
+        menu,
+      ),
+    ),
     h("div", { class: "content" }, h("header", {}, status, h("div", { class: "row" }, tools)), banner, main),
     h("div", { id: "toasts", role: "status" }),
   );

@@ -32,3 +32,6 @@ export const canWrite = () => state.cluster?.write ?? false;
 
 /** Whether all members that answer are etcd's. */
 export const isEtcd = () => state.cluster?.dolmen === false && state.cluster.members.some((member) => member.status);
+
+/** Whether only kubectl should change this key or prefix. @param {string} key */
+export const isKubernetes = (key) => state.cluster?.kubernetes.some((root) => key.startsWith(root)) ?? false;

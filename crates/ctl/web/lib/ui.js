@@ -115,7 +115,12 @@ export function command(text) {
   return h(
     "div",
     { class: "command" },
-    h("code", {}, text),
+    // A line would otherwise break after the dashes of a flag.
+    h(
+      "code",
+      {},
+      text.split(/(?<= )/).map((word) => h("span", {}, word)),
+    ),
     button(icon("copy"), copy, { class: "quiet", "aria-label": "Copy the command" }),
   );
 }
@@ -224,7 +229,9 @@ export async function perform(trigger, outcome, action) {
   }
 }
 
-/** Opens a modal dialog, which ends with the view. @param {string} title */
+/** @typedef {{show: (...content: Content[]) => void, close: () => void}} Modal */
+
+/** Opens a modal dialog, which ends with the view. @param {string} title @returns {Modal} */
 export function dialog(title) {
   const body = stack();
   /** @type {HTMLDialogElement} */

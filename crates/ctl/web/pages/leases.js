@@ -13,8 +13,8 @@ export function leases(root, params, signal) {
     const { leases, locks, total, page, command: line } = await call("leases", { skip }, own);
     const lockRows = locks.map(({ name, queue: [holder, ...waiting] }) => [
       keyText(name),
-      holder && keyLink(holder.key),
-      waiting.length ? waiting.map(({ lease }) => h("div", { class: "mono" }, lease)) : "nobody",
+      holder && keyLink(holder),
+      waiting.length ? waiting.map((key) => h("div", {}, keyLink(key))) : "nobody",
     ]);
     const leaseRows = leases.map(({ id, ttl, granted, keys, count: all }) => [
       h("code", {}, id),
@@ -31,7 +31,7 @@ export function leases(root, params, signal) {
       card(
         "Locks and elections",
         total > page && note("Of the leases on this page"),
-        locks.length ? table(["Name", "Holder", "Leases waiting, in order"], lockRows) : empty("Nobody holds a lock"),
+        locks.length ? table(["Name", "Holder", "Waiting, in order"], lockRows) : empty("Nobody holds a lock"),
       ),
       card(
         "Leases",

@@ -37,8 +37,8 @@ function parts(status, usage) {
     ["Current keys", live - superseded],
     ["Until compaction", superseded],
     ["History", history],
-    ["Raft log", log],
     ["Being freed", Math.max(0, disk - live - history)],
+    ["Raft log", log],
   ];
 }
 

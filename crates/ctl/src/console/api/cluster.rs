@@ -39,6 +39,7 @@ pub async fn members(settings: &Settings, session: &Session) -> Outcome {
         "dolmen": members.reached().any(|member| member.is_dolmen),
         "history": history,
         "write": settings.write,
+        "kubernetes": settings.layout.ranges().iter().map(|(root, _)| raw(root)).collect::<Value>(),
         "user": session.user(),
     }))
 }

@@ -72,7 +72,7 @@ pub async fn key(settings: &Settings, session: &Session, place: Place) -> Outcom
     });
     let is_kubernetes = edit::is_kubernetes(&settings.layout, &place.key.0);
     let command = place.command(if is_kubernetes { "etcdctl get --decode" } else { "etcdctl get" });
-    Ok(json!({"found": found, "kubernetes": is_kubernetes, "command": command}))
+    Ok(json!({"found": found, "command": command}))
 }
 
 pub async fn versions(session: &Session, Place { key, .. }: Place) -> Outcome {
@@ -130,7 +130,7 @@ pub async fn leases(session: &Session, Skip { skip }: Skip) -> Outcome {
         json!({"id": lease_id(lease.id), "ttl": lease.ttl, "granted": lease.granted_ttl, "keys": keys, "count": count})
     });
     let locks = found.locks.iter().map(|(name, queue)| {
-        let queue: Value = queue.iter().map(|kv| json!({"key": raw(&kv.key), "lease": lease_id(kv.lease)})).collect();
+        let queue: Value = queue.iter().map(|kv| raw(&kv.key)).collect();
         json!({"name": raw(name), "queue": queue})
     });
     Ok(json!({

@@ -36,7 +36,7 @@ export const buttons = (...content) => h("div", { class: "row end" }, ...content
 
 /**
  * Shows the difference to the key's current value, and writes if the user agrees.
- * @param {ReturnType<typeof dialog>} modal @param {Raw} key @param {Raw} value
+ * @param {import("../../lib/ui.js").Modal} modal @param {Raw} key @param {Raw} value
  * @param {string | null} revision That the user has seen; null: any. @param {HTMLElement} back @param {() => void} wrote
  */
 async function review(modal, key, value, revision, back, wrote) {

@@ -1,7 +1,7 @@
 // The children of a folder, and what can be done with all its keys.
 
 import { call, repeat } from "../../lib/api.js";
-import { isEtcd } from "../../lib/cluster.js";
+import { isEtcd, isKubernetes } from "../../lib/cluster.js";
 import { h, icon } from "../../lib/dom.js";
 import { number, size } from "../../lib/format.js";
 import { folderHref, href, keyHref } from "../../lib/route.js";
@@ -81,7 +81,10 @@ export function folder(prefix, revision, wrote, signal) {
     writeButton("Import", () => importKeys(prefix, wrote)),
     prefix !== "" && writeButton("Delete", () => remove(prefix, true, wrote), "danger"),
   ];
-  const tools = [button("Export", () => exportKeys(prefix, revision)), ...(revision ? [!isEtcd() && undo] : changes)];
+  const tools = [
+    button("Export", () => exportKeys(prefix, revision)),
+    ...(revision ? [!isEtcd() && undo] : isKubernetes(prefix) ? [] : changes),
+  ];
   let isStale = false;
   repeat(1500, signal, async () => {
     if (!isStale || element.contains(document.activeElement)) return;

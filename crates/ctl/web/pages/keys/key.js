@@ -2,7 +2,7 @@
 
 import { call, repeat } from "../../lib/api.js";
 import { toArray } from "../../lib/bytes.js";
-import { isEtcd } from "../../lib/cluster.js";
+import { isEtcd, isKubernetes } from "../../lib/cluster.js";
 import { fill, h } from "../../lib/dom.js";
 import { size, time } from "../../lib/format.js";
 import { folderHref, here, href } from "../../lib/route.js";
@@ -32,14 +32,23 @@ import { diffView, formsOf, valueView } from "./value.js";
 /** The secret that the user has asked to see. It is in no URL, and is masked again on the next key. @type {Raw | null} */
 let revealed = null;
 
+/** Listing versions reads the whole history, so it is not repeated while one key stays open.
+ * @type {{key: Raw, answer: import("../../api.js").Calls["versions"][1]} | null} */
+let listed = null;
+
+/** Masks the secret again, and drops the versions. */
+export function forgetKey() {
+  revealed = listed = null;
+}
+
 /** @param {Stored} stored */
 function facts({ version, createRevision, modRevision, lease, value }) {
   const all = [
     ["Size", size(value.size)],
     ["Format", value.format],
     ["Version", version],
-    ["Created at", createRevision],
-    ["Changed at", modRevision],
+    ["Created", `revision ${createRevision}`],
+    ["Changed", `revision ${modRevision}`],
     ["Lease", lease],
   ];
   return h(
@@ -51,7 +60,11 @@ function facts({ version, createRevision, modRevision, lease, value }) {
 
 /** @param {Raw} key @param {string} shown The revision of the page. @param {AbortSignal} signal */
 async function versionTable(key, shown, signal) {
-  const { versions, older, command: line } = await call("versions", { key }, signal);
+  const {
+    versions,
+    older,
+    command: line,
+  } = listed?.key === key ? listed.answer : (listed = { key, answer: await call("versions", { key }, signal) }).answer;
   /** @param {Version} version @param {number} at */
   const cells = ({ revision, time: when, deleted, created, size: bytes }, at) => [
     h(
@@ -86,7 +99,6 @@ async function versionTable(key, shown, signal) {
  * @returns {import("./page.js").View}
  */
 export function keyView(key, { rev = "", view, diff = "" }, wrote, signal) {
-  if (revealed !== key) revealed = null;
   const tools = row();
   const reveal = (/** @type {boolean} */ isShown) => () => {
     revealed = isShown ? key : null;
@@ -95,11 +107,7 @@ export function keyView(key, { rev = "", view, diff = "" }, wrote, signal) {
   };
   let hasVersions = false;
   const value = region(signal, async (own) => {
-    const {
-      found,
-      kubernetes,
-      command: line,
-    } = await call("key", { key, revision: rev, reveal: revealed === key }, own);
+    const { found, command: line } = await call("key", { key, revision: rev, reveal: revealed === key }, own);
     if (!found) {
       fill(tools);
       return [empty(rev ? "This key did not exist at that moment" : "This key does not exist"), command(line)];
@@ -117,7 +125,7 @@ export function keyView(key, { rev = "", view, diff = "" }, wrote, signal) {
       tools,
       (masked || revealed === key) && button(masked ? "Reveal" : "Mask", reveal(masked)),
       bytes !== null && button("Download", () => download("value", toArray(bytes))),
-      kubernetes ? h("span", { class: "muted" }, "Change it with kubectl") : edits,
+      isKubernetes(key) ? h("span", { class: "muted" }, "Change it with kubectl") : edits,
     );
     const label = (/** @type {string} */ one) => ({ text: "Text", hex: "Hex" })[one] ?? one.toUpperCase();
     return [
@@ -144,7 +152,9 @@ export function keyView(key, { rev = "", view, diff = "" }, wrote, signal) {
         return [diffView(found), !isEtcd() && command(found.command)];
       });
   const versions = region(signal, (own) => versionTable(key, rev, own).finally(() => (hasVersions = true)));
-  const refresh = button("Show new versions", () => ((refresh.hidden = true), versions.reload()), { hidden: true });
+  const refresh = button("Show new versions", () => ((refresh.hidden = true), (listed = null), versions.reload()), {
+    hidden: true,
+  });
   let isStale = false;
   repeat(1000, signal, async () => {
     if (!isStale || getSelection()?.type === "Range") return;
@@ -153,14 +163,13 @@ export function keyView(key, { rev = "", view, diff = "" }, wrote, signal) {
   });
   return {
     element: stack(
-      card(path(key, false, folderHref), tools, value.element),
       changes && card(`What revision ${diff} changed`, h("a", { href: here({ diff: "" }) }, "Close"), changes.element),
+      card(path(key, false, folderHref), tools, value.element),
       card("Versions", refresh, versions.element),
     ),
     changed(made, isPartial) {
       const isChanged = made.some((change) => change.key === key);
       isStale ||= isChanged || isPartial;
-      // Listing versions reads the whole history, so it is not repeated unasked.
       if (isChanged && hasVersions) refresh.hidden = false;
     },
   };

@@ -6,7 +6,7 @@ import { current, go, href } from "../../lib/route.js";
 import { timebar } from "../../lib/timebar.js";
 import { check, form, heading, input, stack } from "../../lib/ui.js";
 import { folder } from "./folder.js";
-import { keyView } from "./key.js";
+import { forgetKey, keyView } from "./key.js";
 import { liveChanges } from "./live.js";
 import { results } from "./search.js";
 import { tree } from "./tree.js";
@@ -23,6 +23,8 @@ export function keys(root, params, signal) {
     go(href("keys", { q: encode(text.value), values: values.checked ? "1" : "", rev: current().params.rev }));
   const [bar, outline, pane] = [timebar(signal), tree(signal), stack()];
   let stop = new AbortController();
+  /** @type {string | undefined} */
+  let openKey;
 
   /** @param {Params} params */
   function update(params) {
@@ -30,10 +32,13 @@ export function keys(root, params, signal) {
     stop = new AbortController();
     const own = AbortSignal.any([signal, stop.signal]);
     const { key, prefix = "", q, rev = "" } = params;
+    if (key !== openKey) forgetKey();
+    openKey = key;
     text.value = decode(q ?? "");
     values.checked = Boolean(params.values);
     const wrote = () => {
       outline.refresh();
+      forgetKey();
       update(current().params);
     };
     const view = q ? results(params, own) : key ? keyView(key, params, wrote, own) : folder(prefix, rev, wrote, own);

@@ -77,8 +77,8 @@ export function tree(signal) {
     draw();
   }
 
-  /** @param {Row} row */
-  function item(row) {
+  /** @param {Row} row @param {boolean} takesFocus */
+  function item(row, takesFocus) {
     const { id, depth, child, text } = row;
     const isOpen = child?.folder ? open.has(child.key) : undefined;
     const onclick = (/** @type {Event} */ event) => {
@@ -98,7 +98,7 @@ export function tree(signal) {
       : text;
     return h(
       "div",
-      { ...roles, tabindex: id === focused ? 0 : -1, "--depth": depth, title: child && name(child.key), onclick },
+      { ...roles, tabindex: takesFocus ? 0 : -1, "--depth": depth, title: child && name(child.key), onclick },
       child?.folder ? icon("chevron") : h("i"),
       child && icon(child.folder ? "folder" : "key"),
       h("bdi", { class: !child && "muted" }, label),
@@ -109,8 +109,11 @@ export function tree(signal) {
   function draw() {
     const hadFocus = list.contains(document.activeElement);
     rows = rowsOf("", 0);
-    if (!rows.some(({ id }) => id === focused)) focused = rows[0]?.id ?? "";
-    fill(list, rows.map(item));
+    const stop = rows.find(({ id }) => id === focused) ?? rows[0];
+    fill(
+      list,
+      rows.map((row) => item(row, row === stop)),
+    );
     if (!rows.length) fill(element, folders.has("") ? note("No keys") : loading());
     else if (!list.isConnected) fill(element, list);
     if (hadFocus)
@@ -119,9 +122,10 @@ export function tree(signal) {
 
   /** @param {KeyboardEvent} event */
   function onkeydown(event) {
-    const at = rows.findIndex(({ id }) => id === focused);
+    const at = [...list.children].findIndex((child) => child === event.target);
     const row = rows[at];
     if (!row) return;
+    focused = row.id;
     const prefix = row.child?.folder ? row.child.key : null;
     const outer = rows.findLast(({ depth }, index) => index < at && depth < row.depth);
     /** @type {Record<string, Row | undefined>} */

@@ -75,7 +75,12 @@ export function events(answers) {
     (event, at) =>
       !all
         .slice(Math.max(0, at - 20), at)
-        .some((other) => other.text === event.text && other.id !== event.id && other.time - event.time < SAME_EVENT),
+        .some(
+          (other) =>
+            other.text === event.text &&
+            other.id !== event.id &&
+            (event.kind === "backup" || other.time - event.time < SAME_EVENT),
+        ),
   );
   if (!distinct.length) return empty("No events");
   /** @type {Record<string, "fail" | "warn">} */

@@ -15,7 +15,6 @@ import {
   command,
   empty,
   failure,
-  figure,
   heading,
   keyText,
   needsDolmen,
@@ -104,15 +103,13 @@ export function undo(root, { kind = "prefix", name = "", rev = "", exact }, sign
       () => perform(submit, outcome, apply),
       "primary",
     );
-    const counts = plan.counts.map(({ count: keys, what }) =>
-      figure(what.split(":")[0] ?? "", number(keys), what.slice(what.indexOf(":") + 1)),
-    );
+    const counts = plan.counts.flatMap(({ count: keys, what }) => [h("strong", {}, number(keys)), h("span", {}, what)]);
     return [
       card(
         subject,
         kind !== "revert" && check("Also revert changes, and delete keys created since", exactBox),
         note(`To the state at revision ${plan.at.revision}${plan.at.time ? `, ${time(plan.at.time)}` : ""}.`),
-        counts.length > 0 && h("div", { class: "figures" }, counts),
+        counts.length > 0 && h("div", { class: "counts" }, counts),
         plan.warnings.map(warningView),
         plan.total > 0
           ? [
