@@ -1,6 +1,6 @@
 //! `cargo xtask bench`: Dolmen compared with Go etcd 3.6.18, which is faster than 3.7; `bench tools`: their tools;
 //! `bench history`: Dolmen with history compared with Dolmen without; `bench backup`: backups compared with etcd's
-//! snapshots.
+//! snapshots; `bench console`: the console on a large store.
 //!
 //! A *part* is one workload, measured with one client and a number of members ([`parts`]). A *round* of it measures
 //! both servers one after the other, each on a fresh cluster with the same flags on the same disk; the order
@@ -17,6 +17,7 @@
 
 mod backup;
 mod big;
+mod console;
 mod gotool;
 mod history;
 mod lean;
@@ -70,6 +71,7 @@ enum Subject {
     Tools,
     History,
     Backup,
+    Console,
 }
 
 impl Subject {
@@ -81,6 +83,7 @@ impl Subject {
                 &[GoBinary::Etcd36, GoBinary::Etcdctl, GoBinary::Benchmark, GoBinary::Etcd37, GoBinary::Etcdutl]
             }
             Subject::History => &[],
+            Subject::Console => &[GoBinary::Etcd36],
             Subject::Backup => &[GoBinary::Etcd36, GoBinary::Etcdctl, GoBinary::Etcdutl],
         }
     }
@@ -109,6 +112,7 @@ fn bench(arguments: &[String]) -> Result {
         Some((first, rest)) if first == "tools" => (Subject::Tools, rest),
         Some((first, rest)) if first == "history" => (Subject::History, rest),
         Some((first, rest)) if first == "backup" => (Subject::Backup, rest),
+        Some((first, rest)) if first == "console" => (Subject::Console, rest),
         _ => (Subject::Servers, arguments),
     };
     let request = parse(arguments)?;
@@ -140,6 +144,7 @@ fn bench(arguments: &[String]) -> Result {
         Subject::Servers => bench.servers()?,
         Subject::Tools => tools::run(&mut bench)?,
         Subject::History => return history::run(&bench),
+        Subject::Console => return console::run(&bench),
         Subject::Backup => bench.rounds(backup::KEY, backup::measure)?,
     }
     write_page(&bench.results)
@@ -185,6 +190,7 @@ fn known(request: &Request, subject: Subject) -> Result {
     let names: Vec<&str> = match subject {
         Subject::Servers => WORK.iter().map(|work| work.name).chain(big::NAMES).collect(),
         Subject::Tools => tools::PARTS.iter().map(|part| part.name).collect(),
+        Subject::Console => console::PARTS.into(),
         Subject::History | Subject::Backup => Vec::new(),
     };
     match request.only.iter().flatten().find(|name| !names.contains(&name.as_str())) {
