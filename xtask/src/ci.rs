@@ -93,6 +93,12 @@ pub const STAGES: &[Stage] = &[
         run: || hostile(&[]),
     },
     Stage {
+        name: "doctor",
+        what: "doctor names the cause of each staged fault first",
+        needs: BUILD_AND_GO,
+        run: || e2e(&["doctor"], &[("--server", "dolmen")]),
+    },
+    Stage {
         name: "mixed",
         what: "Dolmen members join and leave a cluster of etcd 3.6 under writes",
         needs: BUILD_AND_GO,

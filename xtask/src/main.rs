@@ -53,6 +53,8 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   crash [--quick]           power loss and kill -9
   hostile [--only SCENARIO] [--quick] [--list] [--server PATH] [--load PATH]
                             scenarios by real processes: members that lose what they held, peers that mean harm
+  doctor [--only GROUP,...] [--server PATH] [--etcd PATH]
+                            stages faults, and checks that `ctl doctor` names each cause first; needs Go
   controllers [--only SCENARIO] [--server PATH]
                             undo under Kubernetes' controllers; needs kube-apiserver, kube-controller-manager and kubectl
   kube --image REPOSITORY:TAG [--shell-image IMAGE] [--seaweed-image IMAGE] [--only SCENARIO,...]
@@ -102,7 +104,7 @@ fn main() -> ExitCode {
         "backup" => run::delegate("dolmen-e2e", &[&["hostile", "--only", "archive"].map(str::to_owned), rest].concat()),
         "dist" => dist::run(rest),
         "fuzz" => fuzz::run(rest),
-        "interop" | "controllers" | "hostile" | "kube" | "recovery" | "tools-diff" | "upgrade" => {
+        "interop" | "controllers" | "doctor" | "hostile" | "kube" | "recovery" | "tools-diff" | "upgrade" => {
             run::delegate("dolmen-e2e", &arguments)
         }
         "bench" => run::delegate("dolmen-bench", rest),

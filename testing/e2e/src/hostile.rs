@@ -7,11 +7,11 @@
 //! its end.
 
 mod archive;
-mod bit_rot;
+pub mod bit_rot;
 mod bootstrap;
 mod discovery;
-mod disk;
-mod divergent;
+pub mod disk;
+pub mod divergent;
 mod failover;
 mod growing;
 mod hanging;
@@ -100,7 +100,8 @@ pub struct World {
 }
 
 impl World {
-    fn new(server: &std::path::Path, name: &str, quick: bool, load: Option<PathBuf>) -> Result<Self> {
+    /// Makes a folder with copies of the server.
+    pub fn new(server: &std::path::Path, name: &str, quick: bool, load: Option<PathBuf>) -> Result<Self> {
         let scratch = Scratch::new(&format!("hostile-{name}"))?;
         let bin = scratch.dir.join("bin");
         run::make_dir(&bin)?;

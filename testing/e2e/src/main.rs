@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `interop` | [`interop`] has its suites, most of them a module: [`buckets`], [`etcd_suites`], [`formats`], [`import`], [`metrics`], [`operations`], [`scripts`] |
 //! | `controllers` | [`controllers`] |
+//! | `doctor` | [`doctor`], one module below it a group of faults |
 //! | `hostile` | [`hostile`], one module below it a scenario |
 //! | `kube` | [`kube`] |
 //! | `recovery` | [`recovery`] |
@@ -17,6 +18,7 @@
 
 mod buckets;
 mod controllers;
+mod doctor;
 mod etcd_suites;
 mod first_cluster;
 mod formats;
@@ -41,14 +43,15 @@ fn main() -> ExitCode {
     let outcome = match command {
         "interop" => interop::run(rest),
         "controllers" => controllers::run(rest),
+        "doctor" => doctor::run(rest),
         "hostile" => hostile::run(rest),
         "kube" => kube::run(rest),
         "recovery" => recovery::run(rest),
         "tools-diff" => tools_diff::run(rest),
         "upgrade" => upgrade::run(rest),
-        other => {
-            Err(format!("no command {other:?}: interop, controllers, hostile, kube, recovery, tools-diff, upgrade"))
-        }
+        other => Err(format!(
+            "no command {other:?}: interop, controllers, doctor, hostile, kube, recovery, tools-diff, upgrade"
+        )),
     };
     run::conclude(command, outcome)
 }

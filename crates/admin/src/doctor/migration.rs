@@ -3,8 +3,8 @@
 //! A migration stops members, so what it rests on must be confirmed: here, "cannot tell" is a failure.
 
 use super::checks::{count, each, fine};
-use super::observations::{Cluster, Member};
-use super::report::{Finding, Report, Status, Step, Verdict, line, without_credentials};
+use super::observations::{Cluster, Member, Missing};
+use super::report::{Finding, Report, Status, Step, Verdict, line};
 
 /// The releases of etcd whose data Dolmen imports.
 const SUPPORTED: [&str; 3] = ["3.5.", "3.6.", "3.7."];
@@ -47,8 +47,8 @@ pub(super) fn report(cluster: &Cluster, migration: &Migration, general: Vec<Find
 }
 
 fn members(cluster: &Cluster) -> Option<Verdict> {
-    cluster.main()?;
     const FIX: &str = "Start or remove it, or name it in --endpoints, with a user that has the role root.";
+    cluster.main()?;
     let listed = match cluster.list() {
         Ok(listed) => listed,
         Err(why) => return Some(Verdict::fail("The members cannot be listed.").evidence([why.to_string()])),
@@ -96,9 +96,17 @@ fn hashes(cluster: &Cluster, are_equal: bool) -> Option<Verdict> {
 /// Doctor verifies certificates with the code of the server, so one that it accepts is one that Dolmen can use.
 fn certificates(cluster: &Cluster) -> Option<Verdict> {
     let secured = cluster.members.iter().filter(|member| member.probe.tls);
-    each(secured, "", "Dolmen's TLS accepts the certificates of the client ports.", |member| {
-        fine(member, count(member.probe.certificates.len(), "certificate"))
-    })
+    each(
+        secured,
+        "whether Dolmen's TLS accepts the certificates",
+        "Dolmen's TLS accepts the certificates of the client ports.",
+        |member| {
+            if cluster.skips_verification {
+                return Err(Missing::Failed("its certificate was not verified".to_owned()));
+            }
+            fine(member, count(member.probe.certificates.len(), "certificate"))
+        },
+    )
 }
 
 fn flags(review: Option<&FlagReview>) -> Verdict {
@@ -117,7 +125,7 @@ fn flags(review: Option<&FlagReview>) -> Verdict {
 }
 
 fn steps(cluster: &Cluster) -> Vec<Step> {
-    let step = |text: String, command: String| Step { text: line(&text), command: without_credentials(&command) };
+    let step = |text: String, command: String| Step { text: line(&text), command };
     let mut etcds: Vec<&Member> = cluster.members.iter().filter(|member| member.is_etcd()).collect();
     // The leader goes last, so that leadership moves only once.
     etcds.sort_by_key(|member| member.leads());

@@ -34,6 +34,12 @@ pub async fn examine(config: &Config, options: &Options) -> Report {
     Examination::run(config, options).await.report
 }
 
+// Callers run it as a task.
+const _: fn(&Config, &Options) = |config, options| {
+    fn is_send(_: impl Send) {}
+    is_send(examine(config, options));
+};
+
 /// A report, with the observations behind it.
 pub struct Examination {
     pub report: Report,

@@ -69,6 +69,8 @@ pub struct Cluster {
     pub unusable: Option<String>,
     /// The certificates of this client and its authorities, with their files.
     pub own_certificates: Vec<(String, Certificate)>,
+    /// Whether this client accepts any certificate.
+    pub skips_verification: bool,
     /// `None` without a password.
     pub login: Option<Seen<()>>,
     /// The endpoints that the user named.
@@ -399,8 +401,12 @@ impl Cluster {
             return Presence::Up;
         }
         let links: Vec<Link> = self.members.iter().filter_map(|observer| observer.link(member.id).ok()).collect();
-        // Members take some seconds to give up on one that hangs.
-        let hangs = self.contacts(member).any(Contact::is_silent) && self.voters().all(|voter| voter.read.is_err());
+        // Members take some seconds to give up on one that hangs. Silence could also be a proxy's, unless the cluster has
+        // stalled, or the advertised URL of another member works.
+        let answers = |other: &pb::Member| self.contacts(other).any(|contact| contact.member_id() == Some(other.id));
+        let is_stalled = |voter: &Member| matches!(voter.read, Err(Missing::Timeout | Missing::Failed(_)));
+        let hangs = self.contacts(member).any(Contact::is_silent)
+            && (self.voters().all(is_stalled) || self.listed.iter().any(answers));
         match links.iter().any(|link| *link != Link::Down) {
             false if member.name.is_empty() => Presence::NeverStarted,
             _ if hangs => Presence::Down,

@@ -154,7 +154,7 @@ impl Verdict {
             summary: line(&self.summary),
             evidence,
             fix: line(&self.fix),
-            command: without_credentials(&self.command),
+            command: self.command,
         }
     }
 }
@@ -175,10 +175,9 @@ pub(super) fn without_credentials(text: &str) -> String {
     for piece in pieces {
         let authority = piece.split(['/', ' ']).next().unwrap_or_default();
         let host = authority.rfind('@').map_or(0, |at| at + 1);
-        // A quote belongs to the shell, and removing one would change the meaning of a command.
-        let quotes = piece[..host].contains('\'');
+
         out.push_str("://");
-        out.push_str(if quotes { piece } else { &piece[host..] });
+        out.push_str(&piece[host..]);
     }
     out
 }

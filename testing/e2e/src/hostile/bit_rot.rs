@@ -131,11 +131,8 @@ fn beside_go(world: &World) -> Result<String> {
 }
 
 fn alone(world: &World) -> Result {
-    let cluster = Cluster::start(&world.server, 1, &world.scratch.dir.join("alone"), &[NO_PAST])?;
-    seal(world, &cluster, 1)?;
+    let cluster = damaged_member(world)?;
     let client = cluster.client(0);
-    let get = || world.ctl(client, &["get", "b", "--print-value-only"]);
-    damage(&cluster.data(0).join("member/store"), "b", &get)?;
     let damaged = |key: &str| match world.ctl(client, &["get", key]) {
         Err(why) if why.contains("is damaged on this member") => Ok(()),
         other => Err(format!("a damaged record was read as {other:?}")),
@@ -160,6 +157,16 @@ fn alone(world: &World) -> Result {
         std::thread::sleep(Duration::from_millis(100));
     }
     Ok(())
+}
+
+/// Starts a single member that has found its record of the key `b` damaged.
+pub fn damaged_member(world: &World) -> Result<Cluster> {
+    let cluster = Cluster::start(&world.server, 1, &world.scratch.dir.join("alone"), &[NO_PAST])?;
+    seal(world, &cluster, 1)?;
+    let client = cluster.client(0);
+    let get = || world.ctl(client, &["get", "b", "--print-value-only"]);
+    damage(&cluster.data(0).join("member/store"), "b", &get)?;
+    Ok(cluster)
 }
 
 /// Writes three keys into a segment that is then sealed on every member.

@@ -33,11 +33,11 @@ const VALUE_BYTES: usize = 100_000;
 const VALUES: usize = 700;
 
 /// A file system of 400 MiB in memory, unmounted when dropped.
-struct Small(PathBuf);
+pub struct Small(PathBuf);
 
 impl Small {
     /// `None` if the user may not mount file systems.
-    fn mount(at: &Path) -> Result<Option<Self>> {
+    pub fn mount(at: &Path) -> Result<Option<Self>> {
         run::make_dir(at)?;
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", "size=400m,mode=0700", "tmpfs"]).arg(at);
@@ -45,7 +45,7 @@ impl Small {
     }
 
     /// Writes a file until no byte is free.
-    fn fill(&self) -> Result {
+    pub fn fill(&self) -> Result {
         let path = self.0.join("others");
         let mut file = File::create(&path).map_err(|error| error.to_string())?;
         let mut part = vec![1; 1 << 20];

@@ -42,7 +42,8 @@ pub const ALARM: Scenario = Scenario {
 };
 
 const FOUND: Duration = Duration::from_secs(10);
-const RIGHT: &[u8] = b"the value that everybody agreed on";
+/// The value that [`alter`] changes.
+pub const RIGHT: &[u8] = b"the value that everybody agreed on";
 const WRONG: &[u8] = b"the value that nobody agreed on ..";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -169,7 +170,7 @@ fn lead(world: &World, cluster: &Cluster, member: usize) -> Result {
 const HEADER: usize = 104;
 
 /// Changes the value in the files of a store, and the checksums of its frame (docs/internals/formats/store.md).
-fn alter(store: &Path) -> Result {
+pub fn alter(store: &Path) -> Result {
     for entry in std::fs::read_dir(store).map_err(|error| error.to_string())?.flatten() {
         let path = entry.path();
         let mut bytes = std::fs::read(&path).map_err(|error| error.to_string())?;

@@ -151,7 +151,7 @@ fn slowest_peer(member: &Member) -> Seen<(u64, f64)> {
             metrics.series(&format!("{METRIC}_count")).filter_map(|peer| median(peer.label("To"))).collect()
         }
     };
-    let measured = trips.into_iter().filter(|(_, seconds)| *seconds > 0.0);
+    let measured = trips.into_iter().filter(|(to, seconds)| *seconds > 0.0 && member.link(*to) != Ok(Link::Down));
     measured.max_by(|one, other| one.1.total_cmp(&other.1)).ok_or(Missing::Failed("not measured yet".to_owned()))
 }
 

@@ -106,7 +106,7 @@ pub fn quorum(cluster: &Cluster) -> Option<Verdict> {
         cluster.list()?;
         let (voters, lost) = voters(cluster);
         let (running, majority) = (voters - lost, voters / 2 + 1);
-        let evidence = [format!("{running} of {} run; a quorum is {majority}", count(voters, "voting member"))];
+        let evidence = [format!("voting members that run: {running} of {voters}; a quorum is {majority}")];
         if running < majority {
             let verdict = Verdict::fail("The cluster has lost its quorum.").evidence(evidence);
             return Ok(Some(if cluster.members.iter().any(Member::is_etcd) {

@@ -21,8 +21,8 @@ type Check = fn(&Cluster) -> Option<Verdict>;
 /// Every check, causes before their symptoms. Standing risks come last, behind what affects the cluster now.
 const CHECKS: &[(&str, Check)] = &[
     ("reach.config", reach::config),
-    ("reach.tls", reach::tls),
     ("reach.expiry", reach::expiry),
+    ("reach.tls", reach::tls),
     ("members.cluster_id", members::cluster_id),
     ("members.timeline", members::timeline),
     ("members.unstarted", members::unstarted),

@@ -117,7 +117,13 @@ pub fn tcp(cluster: &Cluster) -> Option<Verdict> {
 
 pub fn tls(cluster: &Cluster) -> Option<Verdict> {
     named(cluster, Stage::Tls, "TLS handshakes succeed.", |contact| {
-        (!contact.probe.certificates.is_empty()).then(|| Verdict::pass(&contact.url))
+        let verdict = if cluster.skips_verification {
+            Verdict::unknown("The members' certificates were not verified.")
+                .fix("Give --cacert instead of --insecure-skip-tls-verify.")
+        } else {
+            Verdict::pass(&contact.url)
+        };
+        (!contact.probe.certificates.is_empty()).then_some(verdict)
     })
 }
 
@@ -133,6 +139,7 @@ pub fn answer(cluster: &Cluster) -> Option<Verdict> {
             Err(why) if contact.member_id().is_none() && !is_login_problem(why) => {
                 Verdict::fail(format!("{url} refuses to report its status.")).evidence([why.to_string()])
             }
+            Ok(_) if contact.member_id().is_none() => Verdict::fail(format!("{url} does not say which member it is.")),
             _ => Verdict::pass(url),
         })
     })
@@ -267,10 +274,12 @@ impl Expiry {
             return Some(all.collect());
         }
         let metrics = member.metrics.as_ref().ok().filter(|_| !member.is_etcd())?;
-        let files = metrics.series("dolmen_tls_expiry_timestamp_seconds").filter(|file| file.label("Kind") != "crl");
+        let files = metrics
+            .series("dolmen_tls_expiry_timestamp_seconds")
+            .filter(|file| file.label("Kind") != "revocation_list");
         Some(
             files
-                .map(|file| expiry(format!("in {}", file.label("File")), file.value, file.label("Kind") == "ca"))
+                .map(|file| expiry(format!("in {}", file.label("File")), file.value, file.label("Kind") == "authority"))
                 .collect(),
         )
     }

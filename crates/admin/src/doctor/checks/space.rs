@@ -2,7 +2,7 @@
 
 use dolmen_cli::escape;
 
-use super::{DAY, age, duration, each, fine, percent, size, whole};
+use super::{DAY, age, count, duration, each, fine, percent, size, whole};
 use crate::doctor::observations::{Cluster, Member, Missing, Seen};
 use crate::doctor::report::{Status, Verdict};
 
@@ -88,7 +88,7 @@ pub fn compaction(cluster: &Cluster) -> Option<Verdict> {
             _ => 1.0 - keys / kept.max(1) as f64,
         };
         let last = if compacted > 0 { format!("compacted at {compacted}") } else { "never compacted".to_owned() };
-        let evidence = [format!("revision {revision}, {last}, {keys} keys")];
+        let evidence = [format!("revision {revision}, {last}, {}", count(keys as usize, "key"))];
         let is_automatic =
             main.setting("auto-compaction-retention").is_ok_and(|keep| !keep.trim_matches(['0', 's']).is_empty());
         // etcd's file stays large after a compaction, and then another one does not help.

@@ -1,1 +1,259 @@
-//! Tests.
+//! The checks whose faults are too costly to stage with processes. `cargo xtask doctor` stages the others.
+
+use std::sync::Arc;
+
+use dolmen_cli::shell::Suggestion;
+use dolmen_client::{Probe, pb};
+use dolmen_proto::dolmen::v1;
+
+use super::*;
+use crate::doctor::observations::{Clock, Store};
+use crate::doctor::report::{Report, Status};
+use crate::doctor::{Migration, migration};
+use crate::metrics::Metrics;
+
+/// In milliseconds. The members have run for ten days.
+const NOW: i64 = 1_000_000_000_000;
+const HOUR: i64 = 3_600_000;
+const METRICS: &str = "process_start_time_seconds 999136000\nprocess_resident_memory_bytes 1e8\n\
+    process_open_fds 10\nprocess_max_fds 1000\netcd_server_leader_changes_seen_total 1\n\
+    etcd_debugging_mvcc_compact_revision 90\netcd_debugging_mvcc_keys_total 10\n\
+    etcd_debugging_mvcc_slow_watcher_total 0\netcd_debugging_mvcc_watcher_total 1\ngrpc_server_handled_total 0\n\
+    etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.002\"} 500\n\
+    etcd_disk_wal_fsync_duration_seconds_bucket{le=\"+Inf\"} 500\n\
+    dolmen_store_history_bytes 0\ndolmen_store_history_dropped_bytes_total 0\ndolmen_timeline_conflicts 0\n\
+    dolmen_divergence 0\ndolmen_store_damaged_records 0\ndolmen_client_connections 5\n\
+    dolmen_scrub_last_pass_timestamp_seconds 999990000\ndolmen_backup_timeline_conflict{repository=\"s3://b\"} 0\n";
+const SETTINGS: &str = "listen-client-urls=http://127.0.0.1:1 listen-peer-urls=http://127.0.0.1:2 heartbeat-interval=100 \
+    election-timeout=1000 max-request-bytes=9 max-txn-ops=9 force-new-cluster=false unsafe-no-fsync=false \
+    history-keep=86400 scrub-interval=86400";
+
+fn member(id: u64, listed: &[pb::Member]) -> Member {
+    let peer = |id| v1::PeerLink { id, sending: true, receiving: true, round_trip: 0.001 };
+    let repository = v1::BackupRepository {
+        url: "s3://b".into(),
+        newest: Some(v1::BackupBase { time: NOW - HOUR, ..Default::default() }),
+        drill: Some(v1::BackupDrill { time: NOW - HOUR, ..Default::default() }),
+        archive: Some(v1::BackupArchive::default()),
+        ..Default::default()
+    };
+    let settings = SETTINGS.split(' ').filter_map(|setting| setting.split_once('='));
+    Member {
+        id,
+        name: format!("m{id}"),
+        url: format!("http://m{id}:1"),
+        probe: Probe::default(),
+        status: Ok(pb::StatusResponse {
+            header: Some(pb::ResponseHeader { member_id: id, revision: 100, ..Default::default() }),
+            version: "3.7.3".into(),
+            leader: 1,
+            raft_applied_index: 9000,
+            db_size_in_use: 100,
+            db_size_quota: 1000,
+            ..Default::default()
+        }),
+        list: Ok(pb::MemberListResponse { members: listed.to_vec(), ..Default::default() }),
+        metrics: Ok(Arc::new(Metrics::parse(METRICS))),
+        describe: Ok(v1::DescribeResponse {
+            file_system: "ext4".into(),
+            disk_bytes: 1000,
+            disk_free_bytes: 500,
+            memory_limit_bytes: 1 << 30,
+            ..Default::default()
+        }),
+        recent: Ok(v1::RecentResponse {
+            peers: (1..=3).filter(|to| *to != id).map(peer).collect(),
+            ..Default::default()
+        }),
+        backups: Ok(v1::BackupStatusResponse {
+            interval: 6 * 3600,
+            repositories: vec![repository],
+            ..Default::default()
+        }),
+        coverage: Ok(v1::CoverageResponse {
+            first: Some(v1::Moment { revision: 1, time: NOW - HOUR }),
+            ..Default::default()
+        }),
+        read: Ok(()),
+        anonymous_read: Ok(()),
+        settings: settings.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+        clock: Ok(Clock { offset: 0, error: 5 }),
+        pprof: Ok(false),
+    }
+}
+
+fn healthy() -> Cluster {
+    let listed: Vec<_> = (1..=3).map(|id| pb::Member { id, name: format!("m{id}"), ..Default::default() }).collect();
+    let store = Store {
+        hashes: (1..=3).map(|id| (id, Ok(pb::HashKvResponse::default()))).collect(),
+        usage: Ok(v1::UsageResponse::default()),
+        leases: Ok(0),
+        changes: Ok(Default::default()),
+        events: Ok(0),
+    };
+    Cluster {
+        now: NOW,
+        ctl: Suggestion::elsewhere("ctl"),
+        members: (1..=3).map(|id| member(id, &listed)).collect(),
+        listed,
+        store: Some(store),
+        ..Cluster::default()
+    }
+}
+
+/// Replaces a piece of the second member's metrics.
+fn metrics(cluster: &mut Cluster, from: &str, to: &str) {
+    assert!(METRICS.contains(from));
+    cluster.members[1].metrics = Ok(Arc::new(Metrics::parse(&METRICS.replace(from, to))));
+}
+
+fn status(cluster: &mut Cluster, at: usize) -> &mut pb::StatusResponse {
+    cluster.members[at].status.as_mut().unwrap()
+}
+
+fn described(cluster: &mut Cluster) -> &mut v1::DescribeResponse {
+    cluster.members[1].describe.as_mut().unwrap()
+}
+
+fn recent(cluster: &mut Cluster) -> &mut v1::RecentResponse {
+    cluster.members[1].recent.as_mut().unwrap()
+}
+
+fn repositories(cluster: &mut Cluster, change: fn(&mut v1::BackupRepository)) {
+    cluster.members.iter_mut().for_each(|member| change(&mut member.backups.as_mut().unwrap().repositories[0]));
+}
+
+fn hash(cluster: &mut Cluster, at: usize) -> &mut pb::HashKvResponse {
+    cluster.store.as_mut().unwrap().hashes[at].1.as_mut().unwrap()
+}
+
+fn first(report: &Report) -> String {
+    let Finding { status, check, summary, .. } = &report.findings[0];
+    format!("{} {check}: {summary}", status.name())
+}
+
+#[test]
+fn a_healthy_cluster_passes_every_check() {
+    let report = Report::new(findings(&healthy()));
+    assert_eq!(report.status, Status::Pass, "{:?}", report.findings[0]);
+}
+
+#[test]
+fn the_cause_is_named_first() {
+    type Fault = fn(&mut Cluster);
+    let table: &[(Fault, &str)] = &[
+        (|c| described(c).cpu_throttled = 0.5, "warn machine.cpu: m2 hits its CPU limit in 50 %"),
+        (|c| described(c).memory_limit_bytes = 105_000_000, "warn machine.memory: m2 uses 100 MB of 105 MB"),
+        (|c| described(c).disk_free_bytes = 50, "warn machine.disk: The disk of m2 has only 50 B"),
+        (|c| described(c).file_system = "nfs4".into(), "warn machine.file_system: m2 keeps its data on nfs4"),
+        (
+            |c| recent(c).samples = vec![v1::Sample { time: NOW, fsync_p99: 3.0, ..Default::default() }; 6],
+            "fail machine.fsync",
+        ),
+        (|c| recent(c).peers[1].round_trip = 0.06, "warn consensus.round_trip: A round trip from m2 to m3 takes 60 ms"),
+        (
+            |c| recent(c).peers[0] = v1::PeerLink { id: 1, ..Default::default() },
+            "fail consensus.links: m2 has no connection",
+        ),
+        (
+            |c| c.members[1].clock = Ok(Clock { offset: 3010, error: 5 }),
+            "warn consensus.clocks: The clock of m2 is at least 3 s",
+        ),
+        (|c| c.members[1].clock = Ok(Clock { offset: 1400, error: 500 }), "pass"),
+        (|c| status(c, 1).raft_applied_index = 9, "warn consensus.lag: m2 is 8991 entries behind"),
+        (|c| status(c, 1).leader = 0, "fail consensus.leader: m2 has no leader"),
+        (
+            |c| status(c, 0).errors = vec!["memberID:3  alarm:CORRUPT ".into()],
+            "fail data.alarms: The alarm CORRUPT is raised for m3",
+        ),
+        (|c| c.members[1].read = Err(Missing::Timeout), "fail consensus.reads: m2"),
+        (|c| c.members[1].list.as_mut().unwrap().members.truncate(2), "warn members.list: m2"),
+        (|c| described(c).version = "0.2.0".into(), "warn members.versions"),
+        (|c| hash(c, 0).hash = 1, "fail data.hashes: The data of m1 differs"),
+        (|c| (hash(c, 0).hash, hash(c, 1).hash) = (1, 2), "fail data.hashes: The members hold different data"),
+        (|c| (hash(c, 0).hash, hash(c, 0).compact_revision) = (1, 7), "unknown data.hashes"),
+        (|c| metrics(c, "divergence 0", "divergence 3"), "fail data.divergence: m2 was superseded"),
+        (|c| metrics(c, "999990000", "999500000"), "warn data.scrub: m2 has not finished a scan for 6 days"),
+        (|c| metrics(c, "dropped_bytes_total 0", "dropped_bytes_total 1"), "warn protection.undo: m2 has dropped"),
+        (|c| metrics(c, "b\"} 0", "b\"} 1"), "fail protection.timeline"),
+        (|c| c.store.as_mut().unwrap().usage.as_mut().unwrap().full_in = 3 * 86_400, "warn space.growth"),
+        (
+            |c| repositories(c, |one| one.newest.as_mut().unwrap().time = NOW - 8 * HOUR),
+            "warn protection.backups: The newest",
+        ),
+        (|c| repositories(c, |one| one.archive.as_mut().unwrap().lag = 600), "warn protection.archive"),
+        (|c| repositories(c, |one| one.damage = "a chunk is missing".into()), "fail protection.verification"),
+        (|c| repositories(c, |one| one.drill_error = "hashes differ".into()), "fail protection.drill"),
+        (|c| repositories(c, |one| one.drill.as_mut().unwrap().time = NOW - 400 * HOUR), "warn protection.drill"),
+        (|c| c.members.truncate(2), "unknown clients.balance"),
+    ];
+    for (fault, expected) in table {
+        let mut cluster = healthy();
+        fault(&mut cluster);
+        let first = first(&Report::new(findings(&cluster)));
+        assert!(first.starts_with(expected), "expected {expected}, got {first}");
+    }
+}
+
+#[test]
+fn what_nothing_tells_does_not_pass() {
+    let mut cluster = healthy();
+    for member in &mut cluster.members {
+        let denied = Missing::Denied;
+        (member.metrics, member.describe) = (Err(denied.clone()), Err(denied.clone()));
+        (member.recent, member.backups) = (Err(denied.clone()), Err(denied.clone()));
+        (member.clock, member.pprof) = (Err(denied.clone()), Err(denied));
+        member.settings.clear();
+    }
+    let areas = ["machine", "protection", "exposure", "clients"];
+    for finding in findings(&cluster).iter().filter(|finding| areas.contains(&finding.area)) {
+        assert_eq!(finding.status, Status::Unknown, "{finding:?}");
+    }
+    assert_eq!(Report::new(findings(&Cluster::default())).status, Status::Fail);
+}
+
+#[test]
+fn text_from_members_stays_text() {
+    let mut cluster = healthy();
+    repositories(&mut cluster, |one| one.error = format!("https://id:secret@host/\x1b[2J\n{}", "x".repeat(5000)));
+    cluster.members[0].url = "http://a;$(reboot):1".into();
+    let finding = &Report::new(findings(&cluster)).findings[0];
+    assert!(finding.evidence[0].starts_with(r"https://host/\x1b[2J\nx") && finding.evidence[0].len() < 1100);
+    assert_eq!(finding.command, "ctl backup now --endpoints='http://a;$(reboot):1'");
+}
+
+#[test]
+fn a_migration_is_refused_unless_its_conditions_are_confirmed() {
+    type Fault = fn(&mut Cluster);
+    let downgrade: Fault =
+        |c| status(c, 0).downgrade_info = Some(pb::DowngradeInfo { enabled: true, ..Default::default() });
+    let table: &[(Fault, Option<&str>)] = &[
+        (|_| {}, None),
+        (|c| status(c, 2).version = "3.4.37".into(), Some("fail migration.versions: m3 runs etcd 3.4.37")),
+        (downgrade, Some("fail migration.versions: A downgrade")),
+        (|c| c.store.as_mut().unwrap().hashes[0].1 = Err(Missing::Timeout), Some("fail migration.hashes")),
+        (|c| c.members.truncate(2), Some("fail migration.members: m3")),
+    ];
+    for (fault, refusal) in table {
+        let mut cluster = healthy();
+        let of_etcd = Arc::new(Metrics::parse(&METRICS.replace("dolmen_", "other_")));
+        cluster.members.iter_mut().for_each(|member| member.metrics = Ok(Arc::clone(&of_etcd)));
+        fault(&mut cluster);
+        let report = migration::report(&cluster, &Migration::default(), findings(&cluster));
+        assert_eq!(report.steps.is_empty(), refusal.is_some(), "{}", first(&report));
+        assert!(refusal.is_none_or(|refusal| first(&report).starts_with(refusal)), "{}", first(&report));
+        assert!(report.steps.last().is_none_or(|last| last.text.contains("m1")), "the leader goes last");
+    }
+}
+
+#[test]
+fn the_reference_lists_every_check() {
+    let page = include_str!("../../../../../docs/reference/doctor.md");
+    let listed: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next()).collect();
+    let mut listed: Vec<&str> =
+        listed.into_iter().filter(|name| name.contains('.') && !name.starts_with("migration.")).collect();
+    let mut names: Vec<&str> = CHECKS.iter().map(|(name, _)| *name).collect();
+    listed.sort_unstable();
+    names.sort_unstable();
+    assert_eq!(listed, names);
+}

@@ -1,16 +1,13 @@
 //! Asks one member about itself.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use dolmen_client::{Page, get_page};
 use dolmen_proto::dolmen::v1;
 
-use super::{STEP, Session, now};
+use super::{QUORUM, STEP, Session, now};
 use crate::doctor::observations::{Clock, Contact, Identity, Member, Missing, Seen, server_id};
 
-/// Time limit for a call that needs a quorum. It spans an election with the default timeouts.
-const QUORUM: Duration = Duration::from_secs(3);
 const MAX_PAGE_BYTES: usize = 1 << 20;
 /// The key that `endpoint health` reads. It need not exist.
 const KEY: &str = "health";

@@ -15,10 +15,13 @@ use tokio::time::Instant;
 
 use super::Options;
 use super::observations::{Cluster, Contact, Identity, Missing, Seen, is_local, is_tls, same_place};
+use super::report::without_credentials;
 use crate::metrics::{self, FetchError};
 
 /// Time limit for everything. The rest of the ten seconds is for starting and printing.
-const TOTAL: Duration = Duration::from_millis(9000);
+const TOTAL: Duration = Duration::from_secs(8);
+/// Time limit for a call that needs a quorum. It spans an election with the default timeouts.
+const QUORUM: Duration = Duration::from_secs(3);
 /// Time limit for connecting, for logging in, and for a call that needs no quorum.
 const STEP: Duration = Duration::from_secs(2);
 /// The most advertised URLs that are tried.
@@ -99,18 +102,24 @@ fn now() -> i64 {
 /// Observes the cluster behind the endpoints of `config`.
 pub async fn cluster(config: &Config, options: &Options) -> Cluster {
     let end = Instant::now() + TOTAL;
+    let endpoints: Vec<String> = config.endpoints.iter().map(|endpoint| without_credentials(endpoint)).collect();
+    let mut ctl = options.ctl.clone().unwrap_or_else(|| ctl_for(config));
+    if endpoints != config.endpoints {
+        ctl = ctl.instead("endpoints", &endpoints.join(","));
+    }
     let config = Arc::new(Config {
         tls: config.tls.clone(),
         user: config.user.clone(),
         token: config.token.clone(),
         dial_timeout: STEP,
         max_recv_bytes: MAX_RESPONSE_BYTES,
-        ..Config::new(&config.endpoints)
+        ..Config::new(&endpoints)
     });
     let own = config.tls.iter().flat_map(|tls| tls.certificates());
     let mut cluster = Cluster {
         now: now(),
-        ctl: options.ctl.clone().unwrap_or_else(|| ctl_for(&config)),
+        ctl,
+        skips_verification: config.tls.as_ref().is_some_and(|tls| tls.skip_verify),
         own_certificates: own.map(|(path, certificate)| (path.display().to_string(), certificate)).collect(),
         ..Cluster::default()
     };
@@ -166,7 +175,10 @@ async fn advertised(session: &Session, cluster: &Cluster) -> Vec<(u64, Contact)>
     let is_elsewhere =
         |url: &str| Parts::split(url).is_none_or(|parts| parts.scheme.is_unix()) || is_remote && is_local(url);
     let is_named = |url: &str| cluster.named.iter().any(|named| same_place(&named.url, url));
-    let urls = cluster.listed.iter().flat_map(|member| member.client_ur_ls.iter().map(|url| (member.id, url.clone())));
+    let urls = cluster
+        .listed
+        .iter()
+        .flat_map(|member| member.client_ur_ls.iter().map(|url| (member.id, without_credentials(url))));
     let mut visits = Vec::new();
     for (id, url) in urls.filter(|(_, url)| !is_elsewhere(url) && !is_named(url)).take(MAX_ADVERTISED) {
         let is_known = cluster.named.iter().any(|named| named.member_id() == Some(id));

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use dolmen_client::{Client, Error};
 use dolmen_proto::dolmen::v1;
 
-use super::{Found, STEP, Session, TOTAL, all};
+use super::{Found, QUORUM, STEP, Session, TOTAL, all};
 use crate::doctor::observations::{Changes, Missing, Secrets, Seen, Store};
 use crate::kubernetes::Encryption;
 
@@ -24,10 +24,9 @@ pub async fn examine(session: &Session, found: &[Found], quick: bool) -> (Option
         let status = identity.status.as_ref().ok();
         status.map(|status| (!status.is_learner, status.leader != 0, status.leader != *id))
     };
-    let Some((_, contact, identity)) = found.iter().max_by_key(fitness) else { return (None, None) };
+    let Some((_, contact, _)) = found.iter().max_by_key(fitness) else { return (None, None) };
     let client = session.client(&contact.url);
-    // Without a leader, the calls that need one would only use up the time.
-    let limit = if identity.status.as_ref().is_ok_and(|status| status.leader != 0) { TOTAL } else { STEP };
+
     let kubernetes = async {
         let root = session.within(STEP, kubernetes_root(&client)).await;
         let Some(root) = root.transpose() else { return (None, Err(Missing::Unsupported)) };
@@ -40,7 +39,7 @@ pub async fn examine(session: &Session, found: &[Found], quick: bool) -> (Option
                 return Err(Missing::Unsupported);
             }
             let count = client.get(format!("{root}/events/")).prefix().count_only(true).serializable(true);
-            Ok(session.within(limit, count.into_future()).await?.count)
+            Ok(session.within(TOTAL, count.into_future()).await?.count)
         };
         let (secrets, events) = tokio::join!(session.within(STEP, secrets(&client, root)), events);
         (Some(secrets), events)
@@ -53,8 +52,8 @@ pub async fn examine(session: &Session, found: &[Found], quick: bool) -> (Option
         kubernetes,
         hashes(session, found),
         session.within(TOTAL, client.space_usage(v1::UsageRequest { by, depth: 0 })),
-        session.within(limit, client.leases()),
-        session.within(limit, changes(&client)),
+        session.within(QUORUM, client.leases()),
+        session.within(QUORUM, changes(&client)),
     );
     (secrets, Some(Store { hashes, usage, leases: leases.map(|list| list.leases.len()), changes, events }))
 }

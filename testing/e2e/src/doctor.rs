@@ -1,0 +1,281 @@
+//! `cargo xtask doctor`: stages faults with real processes, and checks that `ctl doctor` names each cause first.
+//!
+//! Every run of doctor must end within ten seconds, with the exit code of its report. The commands that it suggests are
+//! run as printed.
+
+mod access;
+mod backups;
+mod cluster;
+mod etcd;
+mod machine;
+mod member;
+
+use std::cell::Cell;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+
+use crate::go::GoBinary;
+use crate::hostile::World;
+use crate::member::{Cluster, free_ports};
+use crate::run::{self, Arguments, Result};
+use crate::wait;
+
+type Group = fn(&Suite) -> Result;
+
+const GROUPS: &[(&str, Group)] = &[
+    ("endpoints", cluster::endpoints),
+    ("membership", cluster::membership),
+    ("outages", cluster::outages),
+    ("histories", cluster::histories),
+    ("tls", access::tls),
+    ("users", access::users),
+    ("exposure", access::exposure),
+    ("flags", member::flags),
+    ("space", member::space),
+    ("clients", member::clients),
+    ("kubernetes", member::kubernetes),
+    ("backups", backups::run),
+    ("machine", machine::run),
+    ("etcd", etcd::faults),
+    ("migration", etcd::migration),
+];
+
+const TIME_LIMIT: Duration = Duration::from_secs(10);
+/// How long members may take to notice a fault, or its end.
+const PATIENCE: Duration = Duration::from_secs(25);
+/// Checks that may rightly warn about the machine that runs the tests. Such a warning may come before the staged one.
+const OF_THIS_MACHINE: [&str; 6] =
+    ["machine.fsync", "machine.cpu", "machine.disk", "machine.memory", "machine.file_system", "consensus.round_trip"];
+
+/// The environment of a group of faults.
+struct Suite {
+    world: World,
+    etcd: Option<PathBuf>,
+    faults: Cell<usize>,
+    failures: Cell<usize>,
+}
+
+/// A command line of `ctl`, without its command.
+#[derive(Clone)]
+struct Ctl(Vec<String>);
+
+impl Ctl {
+    fn with(&self, more: &[&str]) -> Ctl {
+        Ctl(self.0.iter().cloned().chain(more.iter().map(ToString::to_string)).collect())
+    }
+
+    /// The flags follow `words`, because some belong to that command.
+    fn command(&self, words: &[&str]) -> Command {
+        let (program, flags) =
+            self.0.split_at(self.0.iter().take_while(|word| !word.starts_with("--endpoints")).count());
+        let mut command = Command::new(&program[0]);
+        command.args(&program[1..]).args(words).args(flags);
+        command
+    }
+
+    /// Runs a command, and returns its output.
+    fn run(&self, words: &[&str]) -> Result<String> {
+        run::text(&mut self.command(words))
+    }
+
+    /// Runs doctor once.
+    fn report(&self) -> Result<Report> {
+        let begin = Instant::now();
+        let output = run::output(&mut self.command(&["doctor", "--write-out=json"]))?;
+        // Not an error, which callers would retry.
+        assert!(begin.elapsed() < TIME_LIMIT, "doctor took {:?}: {:?}", begin.elapsed(), self.0);
+        let json = serde_json::from_slice(&output.stdout);
+        let report = Report(json.map_err(|_| format!("no JSON: {}", String::from_utf8_lossy(&output.stderr)))?);
+        assert_eq!(output.status.code(), Some((report.0["status"] == "fail").into()), "{report}");
+        Ok(report)
+    }
+}
+
+struct Report(Value);
+
+impl Report {
+    fn findings(&self) -> impl Iterator<Item = &Value> {
+        self.0["findings"].as_array().into_iter().flatten()
+    }
+
+    /// The failures and warnings, without warnings about this machine unless they are `wanted`.
+    fn problems(&self, wanted: &str) -> impl Iterator<Item = &Value> {
+        self.findings().filter(move |finding| {
+            let is_expected = OF_THIS_MACHINE.contains(&text(finding, "check")) && !title(finding).starts_with(wanted);
+            finding["status"] == "fail" || finding["status"] == "warn" && !is_expected
+        })
+    }
+
+    /// The finding whose title begins with `wanted`.
+    fn find(&self, wanted: &str) -> Result<&Value> {
+        self.findings().find(|finding| title(finding).starts_with(wanted)).ok_or(format!("no {wanted:?} in:{self}"))
+    }
+}
+
+impl std::fmt::Display for Report {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let mut shown = self.findings().filter(|finding| finding["status"] != "pass");
+        shown.try_for_each(|finding| write!(f, "\n    {} {}", title(finding), finding["evidence"]))
+    }
+}
+
+fn text<'v>(object: &'v Value, field: &str) -> &'v str {
+    object[field].as_str().unwrap_or_default()
+}
+
+/// `fail members.down: m2 hangs`
+fn title(finding: &Value) -> String {
+    format!("{} {}: {}", text(finding, "status"), text(finding, "check"), text(finding, "summary"))
+}
+
+impl Suite {
+    fn dir(&self) -> &Path {
+        &self.world.scratch.dir
+    }
+
+    fn etcd(&self) -> Result<PathBuf> {
+        self.etcd.clone().map_or_else(|| GoBinary::Etcd37.build(), Ok)
+    }
+
+    /// Dolmen members in a new folder, not started yet.
+    fn prepare(&self, members: usize, flags: &[&str]) -> Result<Cluster> {
+        let ports = free_ports(3 * members)?;
+        Cluster::prepare(&self.world.server, &ports, &self.dir().join(ports[0].to_string()), flags, None)
+    }
+
+    fn start(&self, members: usize, flags: &[&str]) -> Result<Cluster> {
+        let mut cluster = self.prepare(members, flags)?;
+        cluster.restart()?;
+        Ok(cluster)
+    }
+
+    fn ctl(&self, endpoints: &str) -> Ctl {
+        Ctl(vec![self.world.etcdctl.display().to_string(), format!("--endpoints={endpoints}")])
+    }
+
+    /// Counts and prints one result.
+    fn check<T>(&self, name: &str, outcome: Result<T>) -> Option<T> {
+        run::count(outcome.is_ok().into(), outcome.is_err().into());
+        self.failures.set(self.failures.get() + usize::from(outcome.is_err()));
+        match &outcome {
+            Ok(_) => println!("ok: {name}"),
+            Err(why) => println!("FAILED: {name}: {why}"),
+        }
+        outcome.ok()
+    }
+
+    /// Checks that the first problem is `cause` (status and check), with `words` in its summary.
+    fn fault(&self, name: &str, ctl: &Ctl, cause: &str, words: &str) -> Option<Report> {
+        self.faults.set(self.faults.get() + 1);
+        let named_first = wait::until(PATIENCE, || {
+            let report = ctl.report()?;
+            let first = report.problems(cause).next().map(title).unwrap_or_default();
+            if first.starts_with(&format!("{cause}:")) && first.contains(words) {
+                Ok(report)
+            } else {
+                Err(format!("expected {cause:?} with {words:?} first:{report}"))
+            }
+        });
+        self.check(&format!("{name} -> {cause}"), named_first)
+    }
+
+    /// Checks that nothing fails, and that only the checks in `warnings` warn.
+    fn healthy(&self, name: &str, ctl: &Ctl, warnings: &[&str]) -> Option<Report> {
+        let quiet = wait::until(PATIENCE, || {
+            let report = ctl.report()?;
+            let is_allowed =
+                |finding: &Value| finding["status"] == "warn" && warnings.contains(&text(finding, "check"));
+            let is_quiet = report.problems("none").all(is_allowed);
+            if is_quiet { Ok(report) } else { Err(format!("expected no problem:{report}")) }
+        });
+        self.check(name, quiet)
+    }
+
+    /// Runs a suggested command in bash.
+    fn bash(&self, command: &str) -> Result<String> {
+        if command.is_empty() {
+            return Err("no command was suggested".to_owned());
+        }
+        let mut bash = Command::new("bash");
+        if command.contains("--user=") {
+            bash.env("ETCDCTL_PASSWORD", access::PASSWORD);
+        }
+        run::text(bash.args(["-c", command]).current_dir(self.dir()))
+    }
+
+    /// Checks that the command of a finding succeeds.
+    fn follow(&self, report: Option<Report>, finding: &str) {
+        let Some(report) = report else { return };
+        let outcome = report.find(finding).and_then(|finding| self.bash(text(finding, "command")));
+        self.check(&format!("the command of {finding}"), outcome);
+    }
+
+    /// As [`Suite::fault`], and then runs the suggested command.
+    fn fault_with_command(&self, name: &str, ctl: &Ctl, cause: &str, words: &str) {
+        self.follow(self.fault(name, ctl, cause, words), cause);
+    }
+}
+
+fn ensure(holds: bool, otherwise: impl std::fmt::Display) -> Result {
+    if holds { Ok(()) } else { Err(otherwise.to_string()) }
+}
+
+/// Posts to the JSON gateway, which is quicker than starting a program, and returns the response.
+fn post(address: &str, path: &str, body: &Value) -> Result<String> {
+    let answer = crate::member::post(address, path, &body.to_string()).unwrap_or_default();
+    if answer.split(' ').nth(1) == Some("200") { Ok(answer) } else { Err(format!("{path}: {answer}")) }
+}
+
+fn base64(bytes: impl AsRef<[u8]>) -> String {
+    base64::Engine::encode(&base64::engine::general_purpose::STANDARD, bytes)
+}
+
+/// Puts a value of `bytes` bytes.
+fn put(address: &str, key: &str, bytes: usize) -> Result {
+    let request = serde_json::json!({"key": base64(key), "value": "dnZ2".repeat(bytes / 3)});
+    post(address, "/v3/kv/put", &request).map(drop)
+}
+
+/// Puts values of 50 kB until the quota refuses one.
+fn fill_quota(address: &str, key: impl Fn(usize) -> String) -> Result {
+    let refusal = (0..1000).find_map(|number| put(address, &key(number), 50_000).err()).unwrap_or_default();
+    ensure(refusal.contains("database space exceeded"), format!("the quota was not reached: {refusal}"))
+}
+
+/// Runs `cargo xtask doctor` with the given arguments.
+pub fn run(arguments: &[String]) -> Result {
+    let (mut only, mut server, mut etcd) = (None, None, None);
+    let mut arguments = Arguments::new(arguments);
+    while let Some(name) = arguments.next_name() {
+        let path = |text: &str| Path::new(text).canonicalize().map_err(|error| format!("{text}: {error}"));
+        match name {
+            "--only" => only = Some(arguments.value(name)?.split(',').collect::<Vec<_>>()),
+            "--server" => server = Some(path(arguments.value(name)?)?),
+            "--etcd" => etcd = Some(path(arguments.value(name)?)?),
+            other => return Err(format!("unknown argument {other}")),
+        }
+    }
+    let names: Vec<&str> = GROUPS.iter().map(|(name, _)| *name).collect();
+    if let Some(unknown) = only.iter().flatten().find(|name| !names.contains(name)) {
+        return Err(format!("unknown group {unknown:?}: expected {}", names.join(", ")));
+    }
+    let server = server.map_or_else(|| run::release("dolmen"), Ok)?;
+    let (mut faults, mut failed) = (0, Vec::new());
+    for (name, group) in GROUPS.iter().filter(|(name, _)| only.as_ref().is_none_or(|only| only.contains(name))) {
+        let begin = Instant::now();
+        let world = World::new(&server, &format!("doctor-{name}"), true, None)?;
+        let suite = Suite { world, etcd: etcd.clone(), faults: Cell::new(0), failures: Cell::new(0) };
+        if let Err(why) = group(&suite) {
+            suite.check::<()>(&format!("staging {name}"), Err(why));
+        }
+        println!("{name}: {} faults in {:.1} s\n", suite.faults.get(), begin.elapsed().as_secs_f64());
+        run::flush();
+        faults += suite.faults.get();
+        failed.extend((suite.failures.get() > 0).then_some(*name));
+    }
+    println!("{faults} faults were staged");
+    ensure(failed.is_empty(), format!("failed: {}", failed.join(", ")))
+}

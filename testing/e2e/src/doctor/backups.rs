@@ -1,0 +1,34 @@
+//! Faults of backups.
+
+use super::machine::InMemory;
+use super::{Suite, ensure, put};
+use crate::run::{self, Result};
+
+pub fn run(suite: &Suite) -> Result {
+    let beside = suite.dir().join("repository");
+    let member = suite.start(1, &[&format!("--backup-repo={}", beside.display())])?;
+    let ctl = suite.ctl(member.client(0));
+    ctl.run(&["backup", "now"])?;
+    suite.fault("backups on the disk of the data", &ctl, "warn protection.copy", "would be lost");
+
+    // Unlike missing permissions, a file in place of the folder also stops root.
+    let moved = beside.with_extension("moved");
+    std::fs::rename(&beside, &moved).map_err(|error| error.to_string())?;
+    run::write(&beside, "")?;
+    put(member.client(0), "a", 3)?;
+    ensure(ctl.run(&["backup", "now"]).is_err(), "a backup was made without a repository")?;
+    let report = suite.fault("a repository that fails", &ctl, "fail protection.backups", "cannot back up");
+    std::fs::remove_file(&beside).and_then(|()| std::fs::rename(&moved, &beside)).map_err(|error| error.to_string())?;
+    suite.follow(report, "fail protection.backups");
+    drop(member);
+
+    let Some(elsewhere) = InMemory::new() else {
+        run::skip("backups that were never tested", "there is no /dev/shm");
+        return Ok(());
+    };
+    let member = suite.start(1, &[&format!("--backup-repo={}", elsewhere.0.join("it's").display())])?;
+    let ctl = suite.ctl(member.client(0));
+    suite.fault_with_command("backups that were never tested", &ctl, "warn protection.drill", "never tested");
+    suite.healthy("no warning about a member with tested backups", &ctl, &[]);
+    Ok(())
+}

@@ -1,0 +1,89 @@
+//! Doctor on etcd, and `--migration`.
+
+use super::cluster::NO_BACKUPS;
+use super::{Suite, ensure, fill_quota, put, text};
+use crate::member::Cluster;
+use crate::run::{self, Result};
+
+fn start(suite: &Suite, members: usize, flags: &[&str]) -> Result<Cluster> {
+    let mut cluster = suite.prepare(members, flags)?;
+    cluster.set_program(&suite.etcd()?);
+    cluster.restart()?;
+    Ok(cluster)
+}
+
+pub fn faults(suite: &Suite) -> Result {
+    let member = start(suite, 1, &["--quota-backend-bytes=2000000", "--unsafe-no-fsync"])?;
+    let (address, ctl) = (member.client(0), suite.ctl(member.client(0)));
+    suite.fault("--unsafe-no-fsync on etcd", &ctl, "warn exposure.no_fsync", "loses acknowledged writes");
+    fill_quota(address, |_| "one".to_owned())?;
+    suite.fault_with_command("etcd is full of old revisions", &ctl, "fail space.compaction", "old revisions");
+    suite.fault_with_command("etcd is fragmented", &ctl, "fail space.fragmentation", "fragmented");
+    suite.fault_with_command("etcd's alarm stays raised", &ctl, "fail data.alarms", "NOSPACE");
+    suite.check("the suggested commands let etcd accept writes", put(address, "one", 3));
+
+    let mut cluster = start(suite, 3, &[])?;
+    let first = suite.ctl(cluster.client(0));
+    if let Some(report) = suite.healthy("a healthy etcd cluster", &first, &[]) {
+        let expected =
+            ["pass data.hashes", "pass consensus.clocks", "unknown machine.disk", "unknown protection.backups"];
+        suite.check(
+            "what etcd does not tell is unknown",
+            expected.iter().try_for_each(|one| report.find(one).map(drop)),
+        );
+    }
+    cluster.kill_one(2);
+    suite.fault("an etcd member is down", &first, "fail members.down", "m2 is down");
+    let refused = first.with(&["--migration"]).report()?;
+    let has_no_steps = ensure(refused.0["steps"].is_null(), "there are steps");
+    suite.check("no migration without all members", refused.find("fail migration.members: m2").and(has_no_steps));
+    cluster.kill_one(1);
+    if let Some(report) = suite.fault("etcd has no quorum", &first, "fail members.down", "is down") {
+        let advice =
+            report.find("fail members.quorum").and_then(|quorum| ensure(text(quorum, "command").is_empty(), quorum));
+        suite.check("etcd is not told to use Dolmen's rescue", advice);
+    }
+    Ok(())
+}
+
+const POD: &str = "apiVersion: v1\nkind: Pod\nspec:\n  containers:\n  - name: etcd\n    command:\n    - etcd\n    \
+                   - --data-dir=/nonexistent/etcd\n    - --experimental-initial-corrupt-check=true\n";
+
+/// Follows the printed steps to their end.
+pub fn migration(suite: &Suite) -> Result {
+    let mut cluster = start(suite, 3, &[])?;
+    put(cluster.client(0), "a", 3)?;
+    let plain = suite.ctl(&cluster.endpoints());
+    let ctl = plain.with(&["--migration"]);
+    let with_file = |content: &str| {
+        let file = suite.dir().join("member.yaml");
+        run::write(&file, content).map(|()| ctl.with(&[&format!("--flags-from={}", file.display())]))
+    };
+    let unknown_flag = with_file(&format!("{POD}    - --proxy=on\n"))?;
+    suite.fault("a flag that Dolmen lacks", &unknown_flag, "fail migration.flags", "would not start");
+    let bad_file = with_file("heartbeat-interval: 900\nelection-timeout: 1000\n")?;
+    suite.fault("a file that Dolmen refuses", &bad_file, "fail migration.flags", "would not start");
+
+    let Some(ready) = suite.healthy("a cluster that is ready", &with_file(POD)?, &[]) else { return Ok(()) };
+    suite.check("its manifest is accepted", ready.find("pass migration.flags"));
+    let mut migrated = 0;
+    for step in ready.0["steps"].as_array().into_iter().flatten() {
+        let (words, command) = (text(step, "text"), text(step, "command"));
+        if let Some(member) = (0..3).find(|member| words.starts_with(&format!("Stop etcd on m{member}"))) {
+            cluster.stop_one(member);
+            cluster.set_program_of(member, &suite.world.server);
+            cluster.restart()?;
+            migrated += 1;
+            if migrated == 1 {
+                suite.fault("an unfinished migration", &plain, "warn members.versions", "program and version");
+            }
+        } else if !command.is_empty() {
+            suite.check(words, crate::wait::until(super::PATIENCE, || suite.bash(command)));
+        }
+    }
+    suite.check("the steps name every member", ensure(migrated == 3, &ready.0["steps"]));
+    suite.healthy("the cluster is healthy on Dolmen", &plain, NO_BACKUPS);
+    let last = plain.run(&["doctor", "--migration"])?;
+    suite.check("nothing is left to migrate", ensure(last.contains("nothing to migrate"), &last));
+    Ok(())
+}

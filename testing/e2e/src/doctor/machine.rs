@@ -1,0 +1,76 @@
+//! Faults of a member's machine.
+
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+
+use super::cluster::connections;
+use super::{Suite, put};
+use crate::hostile::disk::Small;
+use crate::member::Cluster;
+use crate::run::{self, Result};
+
+/// A folder in memory, and so on another file system than the members. It is removed when dropped.
+pub struct InMemory(pub PathBuf);
+
+impl InMemory {
+    /// `None` if the machine has no `/dev/shm`.
+    pub fn new() -> Option<Self> {
+        let dir = PathBuf::from(format!("/dev/shm/dolmen-doctor-{}", std::process::id()));
+        std::fs::create_dir(&dir).ok().map(|()| Self(dir))
+    }
+}
+
+impl Drop for InMemory {
+    fn drop(&mut self) {
+        let _left = run::remove(&self.0);
+    }
+}
+
+/// Starts a member under a program such as `prlimit`; `None` if that does not work here.
+fn start_under(suite: &Suite, wrapper: &str) -> Result<Option<Cluster>> {
+    if suite.bash(&format!("{wrapper} true")).is_err() {
+        return Ok(None);
+    }
+    let script = suite.dir().join("wrapper");
+    run::write(&script, &format!("#!/bin/sh\nexec {wrapper} \"$(dirname \"$0\")/bin/etcd\" \"$@\"\n"))?;
+    std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o700)).map_err(|error| error.to_string())?;
+    let mut member = suite.prepare(1, &[])?;
+    member.set_program(&script);
+    member.restart()?;
+    Ok(Some(member))
+}
+
+pub fn run(suite: &Suite) -> Result {
+    if let Some(member) = start_under(suite, "prlimit --nofile=600:600")? {
+        let metrics = crate::member::get(member.client(0), "/metrics").unwrap_or_default();
+        let limit = metrics.lines().find_map(|line| line.strip_prefix("dolmen_connections_limit{Port=\"client\"} "));
+        let limit: usize = limit.and_then(|limit| limit.parse().ok()).ok_or("no limit of connections")?;
+        let _idle = connections(member.client(0), limit * 85 / 100)?;
+        suite.fault("few descriptors", &suite.ctl(member.client(0)), "warn machine.descriptors", "client connections");
+    } else {
+        run::skip("few descriptors", "prlimit is missing");
+    }
+
+    let delay = "strace -f --seccomp-bpf -o /dev/null -e trace=fdatasync -e inject=fdatasync:delay_exit=20000";
+    if let Some(member) = start_under(suite, delay)? {
+        (0..100).try_for_each(|number| put(member.client(0), &number.to_string(), 3))?;
+        suite.fault("a slow disk", &suite.ctl(member.client(0)), "warn machine.fsync", "is slow");
+        suite.world.scratch.sweep();
+    } else {
+        run::skip("a slow disk", "strace is missing, or may not trace");
+    }
+
+    let mut member = suite.prepare(1, &[])?;
+    let Some(disk) = Small::mount(member.data(0))? else {
+        for fault in ["data in memory", "a full disk"] {
+            run::skip(fault, "mounting a file system needs root");
+        }
+        return Ok(());
+    };
+    member.restart()?;
+    let ctl = suite.ctl(member.client(0));
+    suite.fault("data in memory", &ctl, "warn machine.file_system", "tmpfs");
+    disk.fill()?;
+    suite.fault("a full disk", &ctl, "fail machine.disk", "is full");
+    Ok(())
+}

@@ -1,0 +1,112 @@
+//! Faults that need only one member: flags, space, clients and Kubernetes' objects.
+
+use std::io::Write;
+use std::net::TcpStream;
+
+use serde_json::json;
+
+use super::{Suite, base64, ensure, fill_quota, post, put};
+use crate::run::Result;
+
+const SMALL_QUOTA: &str = "--quota-backend-bytes=1000000";
+
+pub fn flags(suite: &Suite) -> Result {
+    for (flag, cause, words) in [
+        ("--unsafe-no-fsync", "warn exposure.no_fsync", "loses acknowledged writes"),
+        ("--enable-pprof", "warn exposure.pprof", "serves profiles"),
+        ("--history-keep=0", "warn protection.undo", "keeps no history"),
+        ("--scrub-interval=0", "warn data.scrub", "never scans"),
+    ] {
+        let member = suite.start(1, &[flag])?;
+        suite.fault(flag, &suite.ctl(member.client(0)), cause, words);
+    }
+    let mut member = suite.start(1, &[])?;
+    let ctl = suite.ctl(member.client(0));
+    suite.fault("no backups", &ctl, "warn protection.backups", "make no backups");
+    member.stop();
+    member.set_flag(0, "--force-new-cluster", "true");
+    member.set_flag(0, "--name", "a\x1b[2J\nFAIL $(b)");
+    member.restart()?;
+    suite.fault("--force-new-cluster", &ctl, "warn exposure.force_new_cluster", "next start");
+    let shown = ctl.run(&["doctor", "--all"])?;
+    let is_text = shown.contains(r"$'a\x1b[2J\nFAIL $(b)'") && !shown.contains('\x1b') && !shown.contains("\nFAIL");
+    suite.check("a member's name stays text", ensure(is_text, shown));
+    Ok(())
+}
+
+pub fn space(suite: &Suite) -> Result {
+    let member = suite.start(1, &[SMALL_QUOTA])?;
+    let (address, ctl) = (member.client(0), suite.ctl(member.client(0)));
+    (0..17).try_for_each(|number| put(address, &format!("/early/{number}"), 50_000))?;
+    suite.fault_with_command("a nearly full quota", &ctl, "warn space.quota", "% of its quota");
+    fill_quota(address, |number| format!("/late/{number}"))?;
+    suite.fault("a full quota", &ctl, "fail space.quota", "writes are refused");
+
+    let member = suite.start(1, &[SMALL_QUOTA, "--auto-disarm=false"])?;
+    let ctl = suite.ctl(member.client(0));
+    fill_quota(member.client(0), |_| "one".to_owned())?;
+    suite.fault_with_command("a quota full of old revisions", &ctl, "fail space.compaction", "old revisions");
+    suite.fault_with_command("an alarm that stays raised", &ctl, "fail data.alarms", "NOSPACE");
+    suite.check("the suggested commands let it accept writes", put(member.client(0), "one", 3));
+
+    let member = suite.start(1, &["--max-request-bytes=100000"])?;
+    put(member.client(0), "large", 90_000)?;
+    suite.fault("a large value", &suite.ctl(member.client(0)), "warn space.large_values", "request limit");
+
+    let member = suite.start(1, &["--unsafe-no-fsync"])?;
+    (0..510).try_for_each(|_| put(member.client(0), "hot", 3))?;
+    suite.fault("a key written in a loop", &suite.ctl(member.client(0)), "warn space.hot_keys", "The key hot");
+    Ok(())
+}
+
+pub fn clients(suite: &Suite) -> Result {
+    let member = suite.start(1, &["--unsafe-no-fsync"])?;
+    let (address, ctl) = (member.client(0), suite.ctl(member.client(0)));
+    let grant = |id: usize| post(address, "/v3/lease/grant", &json!({"ID": id, "TTL": 600}));
+    let refused = (0..40).filter(|_| grant(1).is_err()).count();
+    ensure(refused == 39, "a lease was granted twice")?;
+    suite.fault("calls that keep failing", &ctl, "warn clients.failures", "have failed");
+
+    let mut watcher = TcpStream::connect(address).map_err(|error| error.to_string())?;
+    let watch = json!({"create_request": {"key": base64("watched"), "start_revision": 1}}).to_string();
+    let request =
+        format!("POST /v3/watch HTTP/1.1\r\nHost: {address}\r\nContent-Length: {}\r\n\r\n{watch}", watch.len());
+    watcher.write_all(request.as_bytes()).map_err(|error| error.to_string())?;
+    (0..400).try_for_each(|_| put(address, "watched", 30_000))?;
+    suite.fault("a watcher that reads nothing", &ctl, "warn clients.watchers", "1 slow watcher");
+    drop(watcher);
+
+    (2..=1000).try_for_each(|id| grant(id).map(drop))?;
+    suite.fault("leases that nobody revokes", &ctl, "warn clients.leases", "hold no key");
+
+    let member = suite.start(1, &["--warning-unary-request-duration=1ms"])?;
+    let ctl = suite.ctl(member.client(0));
+    put_many(member.client(0), "/all", 3000)?;
+    (0..4).try_for_each(|_| ctl.run(&["get", "/all", "--prefix"]).map(drop))?;
+    suite.fault("clients that read everything", &ctl, "warn clients.ranges", "slow reads");
+    Ok(())
+}
+
+/// Puts small values below a prefix, a hundred in each transaction.
+fn put_many(address: &str, prefix: &str, count: usize) -> Result {
+    (0..count / 100).try_for_each(|batch| {
+        let put =
+            |number| json!({"request_put": {"key": base64(format!("{prefix}/{batch}-{number}")), "value": "e30="}});
+        post(address, "/v3/kv/txn", &json!({"success": (0..100).map(put).collect::<Vec<_>>()})).map(drop)
+    })
+}
+
+pub fn kubernetes(suite: &Suite) -> Result {
+    let member = suite.start(1, &["--quota-backend-bytes=8000000"])?;
+    let (address, ctl) = (member.client(0), suite.ctl(member.client(0)));
+    ctl.run(&["put", "/registry/namespaces/default", "{}"])?;
+    ctl.run(&["put", "/registry/secrets/default/a", "k8s:enc:aescbc:v1:key1:x"])?;
+    suite.check("encrypted Secrets", ctl.report()?.find("pass kubernetes.secrets"));
+    ctl.run(&["put", "/registry/secrets/default/b", "{}"])?;
+    suite.fault("an unencrypted Secret", &ctl, "warn kubernetes.secrets", "unencrypted");
+    (0..45).try_for_each(|number| put(address, &format!("/registry/configmaps/default/{number}"), 50_000))?;
+    suite.fault_with_command("an oversized resource", &ctl, "warn kubernetes.resources", "configmaps");
+    put_many(address, "/registry/events/default", 10_000)?;
+    suite.fault("a flood of Events", &ctl, "warn kubernetes.events", "Events");
+    Ok(())
+}
