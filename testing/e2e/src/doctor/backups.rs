@@ -26,9 +26,9 @@ pub fn run(suite: &Suite) -> Result {
         run::skip("backups that were never tested", "there is no /dev/shm");
         return Ok(());
     };
-    let member = suite.start(1, &[&format!("--backup-repo={}", elsewhere.0.join("it's").display())])?;
-    let ctl = suite.ctl(member.client(0));
+    let cluster = suite.start(3, &[&format!("--backup-repo={}", elsewhere.0.display())])?;
+    let ctl = suite.ctl(cluster.client(0));
     suite.fault_with_command("backups that were never tested", &ctl, "warn protection.drill", "never tested");
-    suite.healthy("no warning about a member with tested backups", &ctl, &[]);
+    suite.healthy("no warning about a cluster with tested backups", &ctl, &[]);
     Ok(())
 }

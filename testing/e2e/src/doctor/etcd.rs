@@ -18,9 +18,14 @@ pub fn faults(suite: &Suite) -> Result {
     suite.fault("--unsafe-no-fsync on etcd", &ctl, "warn exposure.no_fsync", "loses acknowledged writes");
     fill_quota(address, |_| "one".to_owned())?;
     suite.fault_with_command("etcd is full of old revisions", &ctl, "fail space.compaction", "old revisions");
-    suite.fault_with_command("etcd is fragmented", &ctl, "fail space.fragmentation", "fragmented");
+    suite.fault_with_command("etcd was compacted, but not defragmented", &ctl, "fail space.quota", "reached");
     suite.fault_with_command("etcd's alarm stays raised", &ctl, "fail data.alarms", "NOSPACE");
     suite.check("the suggested commands let etcd accept writes", put(address, "one", 3));
+    fill_quota(address, |number| (number % 3).to_string())?;
+    suite.bash(&format!("{} --physical", text(ctl.report()?.find("fail space.compaction")?, "command")))?;
+    ["0", "1", "2"].iter().try_for_each(|key| ctl.run(&["del", key]).map(drop))?;
+    suite.fault_with_command("etcd is fragmented", &ctl, "fail space.fragmentation", "fragmented");
+    drop(member);
 
     let mut cluster = start(suite, 3, &[])?;
     let first = suite.ctl(cluster.client(0));

@@ -72,7 +72,7 @@ pub fn clients(suite: &Suite) -> Result {
     let request =
         format!("POST /v3/watch HTTP/1.1\r\nHost: {address}\r\nContent-Length: {}\r\n\r\n{watch}", watch.len());
     watcher.write_all(request.as_bytes()).map_err(|error| error.to_string())?;
-    (0..400).try_for_each(|_| put(address, "watched", 30_000))?;
+    (0..300).try_for_each(|_| put(address, "watched", 30_000))?;
     suite.fault("a watcher that reads nothing", &ctl, "warn clients.watchers", "1 slow watcher");
     drop(watcher);
 

@@ -85,7 +85,7 @@ pub fn pprof(cluster: &Cluster) -> Option<Verdict> {
         if !member.pprof.clone().or_else(|_| member.switch("enable-pprof"))? {
             return fine(member, "off");
         }
-        Ok(Verdict::warn(format!("{} serves profiles at /debug/pprof, without a login.", member.name))
+        Ok(Verdict::warn(format!("{} serves profiles at /debug/pprof, to clients without a password.", member.name))
             .fix("Remove --enable-pprof and --log-level=debug when you no longer need them."))
     })
 }

@@ -30,12 +30,15 @@ fn best<K: Ord>(
     all.into_iter()
 }
 
+/// The place of a repository among those of its member. Metrics have the same order, but may spell the URL differently.
+fn position(member: &Member, repository: &BackupRepository) -> usize {
+    member.backups.iter().flat_map(|status| &status.repositories).take_while(|one| one.url != repository.url).count()
+}
+
 /// A command of `backup` for one member and repository.
 fn command(cluster: &Cluster, member: &Member, words: &str, repository: &BackupRepository) -> String {
     let command = cluster.ctl_at(member, words);
-    let is_first =
-        member.backups.iter().flat_map(|status| status.repositories.first()).any(|first| first.url == repository.url);
-    if is_first { command } else { command.flag("repo", &repository.url) }.to_string()
+    if position(member, repository) == 0 { command } else { command.flag("repo", &repository.url) }.to_string()
 }
 
 pub fn backups(cluster: &Cluster) -> Option<Verdict> {
@@ -66,11 +69,9 @@ pub fn backups(cluster: &Cluster) -> Option<Verdict> {
                 make(format!("{url} has no backup."))
             };
         };
-        let due = member
-            .metrics
-            .as_ref()
-            .ok()
-            .and_then(|all| all.sum("dolmen_backup_due_timestamp_seconds", &[("repository", url)]));
+        let due = member.metrics.as_ref().ok().and_then(|all| {
+            Some(all.series("dolmen_backup_due_timestamp_seconds").nth(position(member, repository))?.value)
+        });
         let interval = member.backups.as_ref().map_or(0, |status| status.interval);
         let due = due.filter(|due| *due > 0.0).unwrap_or(base.time as f64 / 1000.0 + interval as f64);
         let old = duration(age(now, base.time));

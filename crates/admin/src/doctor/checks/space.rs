@@ -48,7 +48,14 @@ pub fn quota(cluster: &Cluster) -> Option<Verdict> {
             _ => return fine(member, shown),
         };
         let verdict = verdict.evidence([format!("{name}: {shown}")]);
-        Ok(if member.is_etcd() {
+        // etcd reports what a compaction has freed only after the next write, and a full member takes none.
+        let is_just_compacted =
+            member.metric("etcd_debugging_mvcc_compact_revision").map(|at| at as i64) == Ok(member.revision()?);
+        Ok(if member.is_etcd() && is_just_compacted {
+            verdict
+                .fix("Defragment; if the quota stays full, delete keys or raise --quota-backend-bytes.")
+                .command(cluster.ctl_at(member, "defrag"))
+        } else if member.is_etcd() {
             verdict.fix("Delete keys, compact and defragment, or raise --quota-backend-bytes.")
         } else {
             let fix =
