@@ -80,7 +80,9 @@ impl Repository {
         let point = Point::new(base, &chain, revision, index);
         // A segment of the point is judged when it is read.
         let hidden = spanning.filter(|(segment, _)| !point.segments.contains(segment));
-        Ok(Point { uncertain: hidden.map_or(Uncertain::Nothing, |(_, uncertain)| uncertain), ..point })
+        let uncertain = hidden.map_or(Uncertain::Nothing, |(_, uncertain)| uncertain);
+        // A later base may have that very state. Its token would take that base, and must give the same.
+        Ok(Point { uncertain, ..catalog.at(revision, index)? })
     }
 
     pub(crate) fn segment(&self, segment: &Segment) -> Result<Content, Error> {
