@@ -285,13 +285,10 @@ fn spans(timeline: &Timeline, wanted: &Wanted) -> bool {
         }
 }
 
-/// As [`spans`], except for the revision that a rescued timeline shares with its ancestors. That is theirs, because they know
-/// the users and leases of its commit, unless the rescued one alone can restore it.
+/// As [`spans`], except for the revision that a rescued timeline shares with its parent. That is the parent's, which alone
+/// knows the users and leases of its commit.
 fn has(timeline: &Timeline, all: &[Timeline], wanted: &Wanted) -> bool {
-    let Wanted::Revision(revision) = *wanted else { return spans(timeline, wanted) };
-    let descents = timeline.lineage(all).zip(timeline.lineage(all).skip(1));
-    let shared = descents.take_while(|(child, parent)| Some(revision) <= child.fork() && spans(parent, wanted));
-    let sharing: Vec<&Timeline> = shared.map(|(_, parent)| parent).collect();
-    let restores = |one: &Timeline| one.catalog.at_revision(revision).is_ok();
-    spans(timeline, wanted) && (sharing.is_empty() || restores(timeline) && !sharing.into_iter().any(restores))
+    let is_fork = matches!(*wanted, Wanted::Revision(revision) if Some(revision) <= timeline.fork());
+    let is_shared = is_fork && timeline.lineage(all).nth(1).is_some_and(|parent| spans(parent, wanted));
+    spans(timeline, wanted) && !is_shared
 }

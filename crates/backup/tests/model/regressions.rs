@@ -80,10 +80,32 @@ fn a_damaged_record_does_not_settle_a_time_before_the_first_base_of_its_timeline
 }
 
 #[test]
-fn the_fork_of_a_rescue_is_offered_even_if_the_backups_of_the_parent_begin_later() {
+fn the_first_base_of_a_rescue_is_offered_even_if_the_backups_of_the_parent_begin_later() {
     let mut world = World::scripted();
     world.play([put(0, 4, true), Action::Rescue { line: 0, lacks: 2 }, back_up(1), put(1, 2, true)]);
-    world.expect_only_base(&request(Target::Revision(3), Some(1)), 1, 0);
+    world.damage("log/000000000004-000000000005-1.");
+    world.expect_only_base(&request(Target::Latest, Some(1)), 1, 0);
+}
+
+#[test]
+fn the_fork_of_a_rescue_is_not_ambiguous_when_the_parent_has_pruned_it() {
+    let mut world = World::scripted();
+    world.play([back_up(0), put(0, 3, true), back_up(0), Action::Rescue { line: 0, lacks: 1 }, back_up(1)]);
+    world.play([Action::Return(0), put(0, 1, true), Action::Prune("daily=9,max-bytes=1")]);
+    let outcome = world.restore(&world.url, &request(Target::Revision(3), None), false);
+    assert!(matches!(outcome, Err(Error::NoPoint { .. })), "{outcome:?}");
+}
+
+#[test]
+fn a_time_and_its_token_take_the_same_base() {
+    let mut world = World::scripted();
+    let add_user = Action::Write { line: 0, changes: vec![Change::AddUser("u".into())], then_poll: false };
+    world.play([Action::BackUp { line: 0, is_labelled: true }, add_user, put(0, 2, false)]);
+    let time = request(Target::Time(world.now_ms - TICK_MS / 4), None);
+    // After the crash, the pruned revisions are archived again, without the changes of users.
+    let crash = Action::Stop { line: 0, is_clean: false, restarts: true };
+    world.play([back_up(0), Action::Prune("daily=9,max-bytes=1"), crash, put(0, 1, true)]);
+    assert!(passes(world.check_restore(&time, false)).is_some_and(|restored| !restored.doubts_users));
 }
 
 #[test]
