@@ -96,7 +96,7 @@ impl World {
                 ensure(guarantee, is_exact, || format!("{}; it was {:?}", told(), moment.state))?;
                 let is_whole = matches!(request.target, Target::Latest | Target::Base(_));
                 // A member may archive again what was pruned, but after a restart it cannot tell when tables changed.
-                let is_forgotten = !is_promised && at < self.history.lines[line].remembered;
+                let is_forgotten = !is_promised && self.history.lines[line].has_restarted;
                 let may_doubt = (moment.is_blurred || is_forgotten || looks_like_crash) && (is_damaged || !is_whole);
                 ensure(1, may_doubt || !restored.doubts_users && !restored.doubts_leases, told)?;
             }

@@ -51,8 +51,7 @@ pub struct Line {
     /// The retention rules promise every saved moment from this one on.
     pub promised: usize,
     pub has_crashed: bool,
-    /// The first moment after the last restart.
-    pub remembered: usize,
+    pub has_restarted: bool,
     pub bases: Vec<KnownBase>,
 }
 

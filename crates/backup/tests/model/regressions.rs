@@ -202,3 +202,14 @@ fn a_lost_segment_is_put_back_unless_the_archive_before_it_was_pruned() {
         assert_eq!(Path::new(&world.url).join(object).exists(), is_back, "{rules}");
     }
 }
+
+#[test]
+fn pruned_revisions_that_are_archived_again_across_a_restart_are_warned_of() {
+    let mut world = World::scripted();
+    let restart = Action::Stop { line: 0, is_clean: true, restarts: true };
+    let add_user = Action::Write { line: 0, changes: vec![Change::AddUser("u".into())], then_poll: false };
+    world.play([Action::BackUp { line: 0, is_labelled: true }, put(0, 1, true), restart, add_user, put(0, 2, false)]);
+    world.play([back_up(0), Action::ChangeLeader(0), Action::Prune("daily=9,max-bytes=1"), put(0, 1, true)]);
+    let restored = passes(world.check_request(1, &request(Target::Revision(3), None), false));
+    assert!(restored.is_some_and(|restored| restored.doubts_users));
+}

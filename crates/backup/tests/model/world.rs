@@ -239,7 +239,7 @@ impl World {
             self.history.lines[line].save(false);
             self.check_saved(5, line)?;
         }
-        self.history.lines[line].remembered = self.history.lines[line].moments.len();
+        self.history.lines[line].has_restarted = true;
         self.members[line].cluster.forget_table_changes();
         self.change_leader(line);
         Ok(())
