@@ -1,6 +1,6 @@
-//! Limits scans that nobody's application waits for to a fifth of one core, all of them together.
+//! Limits the scans of consoles and of the recorder to a fifth of one core, all of them together.
 //!
-//! They take turns, a slice of about a millisecond each, and each slice is followed by a pause four times as long. A busy
+//! They take turns, a slice of half a millisecond each, and each slice is followed by a pause four times as long. A busy
 //! machine or a slow disk makes slices longer, and so the pauses.
 
 use std::ops::ControlFlow;
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use crate::runtime::helpers::Helpers;
 use crate::status::{self, Status};
 
-const SLICE: Duration = Duration::from_millis(1);
+const SLICE: Duration = Duration::from_micros(500);
 /// The pause after a slice, in multiples of its duration, and at most.
 const PAUSE: u32 = 4;
 const MAX_PAUSE: Duration = Duration::from_millis(100);

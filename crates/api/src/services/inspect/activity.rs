@@ -19,7 +19,7 @@ use crate::telemetry::recent;
 
 const MAX_INTERVALS: usize = 240;
 /// Maximum number of changes that are examined, of any key.
-const MAX_CHANGES: usize = 2_000_000;
+const MAX_CHANGES: usize = 1_000_000;
 /// Maximum number of rows in a response, including the one for all others.
 const MAX_ROWS: usize = 40;
 /// Number of rows to keep while counting. At twice this number, the quieter half is merged, so the first changes of a

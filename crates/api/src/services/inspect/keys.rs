@@ -24,6 +24,8 @@ const COUNT_KEYS: usize = 1 << 18;
 const HELD: usize = 1 << 20;
 /// Maximum length of the text to search for, in bytes.
 const MAX_TEXT: usize = 4096;
+/// The budget of a turn of a search, for which a write may have to wait: some two hundred keys.
+const SEARCH_TURN: usize = 16 << 10;
 /// Interval between the messages of a search, and the time after which it ends.
 const PROGRESS: Duration = Duration::from_millis(200);
 const MAX_SEARCH: Duration = Duration::from_secs(10);
@@ -101,7 +103,7 @@ async fn search_page(local: &Local, keys: KeySet, options: &SearchOptions) -> Re
     let server = &local.server;
     let _admitted = server.pace.admit()?;
     let search = local.node().reader().search(keys, options).map_err(|error| local.read_failed(error))?;
-    let turn = |search: &mut Search| search.turn(&mut Budget::turn());
+    let turn = |search: &mut Search| search.turn(&mut Budget::new(SEARCH_TURN));
     let search = server.pace.run(&server.helpers, search, turn, Some(Instant::now() + PROGRESS)).await?;
     search.map(Search::finish).map_err(|error| local.read_failed(error))
 }
