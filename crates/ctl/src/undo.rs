@@ -10,16 +10,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dolmen_admin::undo::journal::Run;
-use dolmen_admin::undo::plan::Plan;
+use dolmen_admin::undo::plan::{Obstacle, Plan};
 use dolmen_admin::undo::request::UndoRequest;
 use dolmen_admin::undo::{UndoError, verify};
 use dolmen_cli::progress::Bar;
 use dolmen_cli::shell::Suggestion;
-use dolmen_cli::{Failure, note};
+use dolmen_cli::{Failure, escape, note, words};
 use dolmen_client::{Code, Error};
 
 use self::report::Report;
-pub use self::report::not_reverted;
+pub use self::report::without_steps;
 use crate::connect::Link;
 use crate::output::Format;
 use crate::process::Stop;
@@ -33,8 +33,9 @@ pub fn failure(error: UndoError) -> Failure {
         UndoError::Read(error) | UndoError::Write(error) => hints::failure(error),
         UndoError::SeveralPrefixes(_) => Failure::bad_args(&error).hint("choose one with --etcd-prefix"),
         UndoError::NoSuchRun(_) => Failure::error(&error).hint(list_hint()),
-        UndoError::ConcurrentStart => Failure::error(&error).hint("nothing was changed: repeat the command"),
-        UndoError::NoEndpoint
+        UndoError::PartialRevert { id, obstacle } => Failure::error(&error).hint(instead_of_revert(*id, obstacle)),
+        UndoError::ConcurrentStart
+        | UndoError::NoEndpoint
         | UndoError::NoDeletion(_)
         | UndoError::NoSuchName(_)
         | UndoError::Task(_)
@@ -42,6 +43,29 @@ pub fn failure(error: UndoError) -> Failure {
         | UndoError::NothingWritten(_)
         | UndoError::SavedKeysMissing => Failure::error(&error),
         UndoError::TakenOver(_) => Failure::interrupted(&error).hint(list_hint()),
+    }
+}
+
+/// What to do about a run that cannot be reverted as a whole.
+pub fn instead_of_revert(id: i64, obstacle: &Obstacle) -> String {
+    match obstacle {
+        Obstacle::Containers(containers) => {
+            let delete = |(kind, name): &(&str, Bytes)| {
+                let command = Suggestion::elsewhere(&format!("kubectl delete {kind}"));
+                format!("`{}`", command.arg(&words::from_bytes(name.to_vec())))
+            };
+            let commands: Vec<String> = containers.iter().map(delete).collect();
+            format!("nothing was changed; to delete it again with all its objects, run {}", commands.join(" and "))
+        }
+        Obstacle::HiddenChanges(keys) => format!(
+            "nothing was changed; `{}` reverts a key together with its later changes, and also takes --prefix, or \
+             --namespace instead of KEY. Changed: {}",
+            plan::undo_command(&UndoRequest::Revert(id), id, b"KEY", true),
+            match &keys[..] {
+                [first, _, ..] => format!("{} and {}", escape::name(first), plan::count(keys.len() - 1, "other key")),
+                keys => keys.iter().map(escape::name).collect(),
+            }
+        ),
     }
 }
 

@@ -51,13 +51,17 @@ const PLAIN: Scenario = Scenario {
     exceptions: &[],
 };
 
+const ENCRYPTED: Scenario =
+    Scenario { name: "encrypted", encrypted: &["*.*"], exceptions: &["job_pods_hidden"], ..PLAIN };
+
 const SCENARIOS: &[Scenario] = &[
     PLAIN,
     Scenario { name: "secrets", encrypted: &["secrets"], ..PLAIN },
-    Scenario { name: "encrypted", encrypted: &["*.*"], exceptions: &["job_pods_hidden"], ..PLAIN },
+    ENCRYPTED,
     Scenario { name: "crd", deleted: "crd databases.example.org", ..PLAIN },
     Scenario { name: "immediate", progress: Progress::Begun, ..PLAIN },
     Scenario { name: "stuck", progress: Progress::Stuck, ..PLAIN },
+    Scenario { name: "stuck-encrypted", progress: Progress::Stuck, ..ENCRYPTED },
 ];
 
 /// Runs `cargo xtask controllers` with the given arguments.

@@ -7,18 +7,19 @@
 mod containers;
 mod removals;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use dolmen_client::Client;
-use dolmen_client::history::{Change, ChangesRequest};
+use dolmen_client::history::{Change, ChangesRequest, Moment};
+use dolmen_client::{Client, Code};
 use dolmen_proto::mvccpb::KeyValue;
 
 use self::containers::{Containers, Marked};
 use self::removals::{Removal, Removals};
 use super::history::Past;
-use super::layout::{Layout, Name};
+use super::layout::{Layout, NAMESPACES, Name};
 use super::object::Object;
+use super::plan::Keys;
 use super::scope::Scope;
 use super::{UndoError, history};
 
@@ -175,7 +176,7 @@ impl<'a> Finder<'a> {
         let routine =
             if self.with_routine { Vec::new() } else { self.removals.take_routine(past, self.layout).await? };
         self.removals.read_marks(past, self.layout).await?;
-        let marked = std::mem::take(&mut self.containers).marked(past, self.layout).await?;
+        let marked = std::mem::take(&mut self.containers).marked(past, self.layout, None).await?;
         let mut parts: Vec<Part> = marked.into_iter().map(|marked| self.part_of_container(marked)).collect();
         let mut revisions = BTreeMap::<_, Vec<&Removal>>::new();
         for removal in &self.removals.all {
@@ -287,6 +288,48 @@ pub async fn find(client: &Client, scope: &Scope) -> Result<Vec<Deletion>, UndoE
         found = finder.finish(client).await?.deletions;
     }
     Ok(found)
+}
+
+/// The encrypted namespaces among `keys`, a state at `revision`, that were being deleted then. Each comes with the
+/// revision that marked it.
+pub(super) async fn unfinished(
+    past: &impl Past,
+    layout: &Layout,
+    keys: &Keys,
+    revision: i64,
+) -> Result<BTreeMap<Bytes, i64>, UndoError> {
+    let updated = keys.values().filter(|kv| kv.mod_revision != kv.create_revision).filter_map(|kv| {
+        let name = layout.name(&kv.key).filter(|name| name.resource == NAMESPACES)?;
+        is_marked(layout, kv).is_none().then_some(name.name)
+    });
+    let namespaces: BTreeSet<&[u8]> = updated.collect();
+    let (mut containers, to) = (Containers::default(), Some(Moment { revision, time: 0 }));
+    for (key, range_end) in layout.ranges().into_iter().filter(|_| !namespaces.is_empty()) {
+        let request = ChangesRequest { key, range_end, from: None, to, keys_only: true };
+        let read = past.each_change(request, |change| {
+            let kv = change.kv.unwrap_or_default();
+            let key = Bytes::copy_from_slice(&kv.key);
+            if let Some(name) =
+                layout.name(&key).filter(|name| name.namespace.is_some_and(|it| namespaces.contains(it)))
+            {
+                let is_new = !change.deleted && kv.create_revision == kv.mod_revision;
+                containers.add(
+                    &key,
+                    &name,
+                    Stamp { revision: kv.mod_revision, time: change.time },
+                    is_new,
+                    change.deleted,
+                );
+            }
+        });
+        match read.await {
+            // The plan warns that it has not checked the rest of the cluster.
+            Err(UndoError::History(error)) if error.code() == Code::PermissionDenied => {}
+            outcome => outcome?,
+        }
+    }
+    let marked = containers.marked(past, layout, to).await?.into_iter();
+    Ok(marked.filter(|it| it.removed == i64::MAX).map(|it| (it.key, it.mark.revision)).collect())
 }
 
 #[cfg(test)]

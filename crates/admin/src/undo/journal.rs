@@ -283,7 +283,8 @@ impl Run {
             }
             if let (Outcome::Changed, [step]) = (&outcome, batch) {
                 outcome = self.overwrite(client, plan, step).await?;
-                left.overwritten.extend(matches!(outcome, Outcome::Done).then(|| step.0.clone()));
+                let is_notable = matches!(outcome, Outcome::Done) && !plan.deferred.contains(&step.0);
+                left.overwritten.extend(is_notable.then(|| step.0.clone()));
             }
             if let (Outcome::Changed, [step], Some(since)) = (&outcome, batch, first_write) {
                 outcome = self.replace(client, plan, step, since).await?;
@@ -344,17 +345,16 @@ impl Run {
         Ok((steps, first))
     }
 
-    /// Writes a step of a cancelled deletion whose object has been updated or removed since the plan was made:
-    /// controllers are still reacting to the deletion.
+    /// Makes a step whose object has been updated or removed since the plan was made, if [`Plan::overwrites`] it.
     async fn overwrite(&mut self, client: &Client, plan: &Plan, step: &Planned) -> Result<Outcome, UndoError> {
-        let (key, 1.., put @ Step::Put(_)) = step else { return Ok(Outcome::Changed) };
-        for _ in (0..REPLACEMENTS).filter(|_| plan.is_in_cancelled_deletion(key)) {
+        let (key, 1.., change) = step else { return Ok(Outcome::Changed) };
+        for _ in (0..REPLACEMENTS).filter(|_| plan.overwrites(step)) {
             let found = client.get(key.clone()).keys_only(true).await.map_err(UndoError::Read)?;
             let current = found.kvs.into_iter().next().unwrap_or_default();
             if current.create_revision > plan.seen {
                 break;
             }
-            match self.write(client, &[(key.clone(), current.mod_revision, put.clone())], Entry::Full).await? {
+            match self.write(client, &[(key.clone(), current.mod_revision, change.clone())], Entry::Full).await? {
                 Outcome::Changed => {}
                 outcome => return Ok(outcome),
             }
@@ -378,8 +378,10 @@ impl Run {
         for _ in 0..REPLACEMENTS {
             if let Some(kv) = client.get(key.clone()).await.map_err(UndoError::Read)?.kvs.first() {
                 let is_substitute = Object::read(&plan.layout, kv).is_some_and(|found| found.has_role_of(&wanted));
-                let is_default = plan.layout.name(key).is_some_and(|name| name.is_default());
-                if !is_substitute && !is_default || kv.create_revision <= since {
+                let has_generated_name = plan.layout.name(key).is_some_and(|name| {
+                    name.is_default() || wanted.encrypted && name.is_routine() && name.named_after().is_some()
+                });
+                if !is_substitute && !has_generated_name || kv.create_revision <= since {
                     break;
                 }
                 let guards = [unchanged(self.key(), self.revision), unchanged(key.clone(), kv.mod_revision)];

@@ -179,6 +179,19 @@ impl<'a> Name<'a> {
         suffix.iter().all(u8::is_ascii_digit).then_some((&["statefulsets"], base))
     }
 
+    /// For another object that may have a generated name: the keys that the owner it is named after may have.
+    pub(super) fn named_after(&self) -> Option<Vec<Bytes>> {
+        let resources: &[&str] = match self.resource {
+            "replicasets" => &["deployments"],
+            "controllerrevisions" => &["statefulsets", "daemonsets"],
+            "endpointslices" => &[SERVICES],
+            "jobs" => &["cronjobs"],
+            _ => return None,
+        };
+        let (base, _) = self.split_suffix().filter(|_| self.may_be_routine())?;
+        Some(resources.iter().map(|resource| self.sibling(resource, base)).collect())
+    }
+
     /// Whether the key alone shows that controllers create, change and delete the object in normal operation.
     pub fn is_routine(&self) -> bool {
         let is_random = |suffix: &[u8]| suffix.iter().all(|byte| SUFFIX_CHARACTERS.contains(byte));

@@ -41,6 +41,8 @@ pub enum UndoError {
     UnknownVersion { id: i64, version: u64 },
     #[error("run {0} has not written any keys")]
     NothingWritten(i64),
+    #[error("run {id} cannot be reverted as a whole: {obstacle}")]
+    PartialRevert { id: i64, obstacle: plan::Obstacle },
     #[error("the keys of the snapshot or repository were not provided")]
     SavedKeysMissing,
     #[error("the history has no deletion of these keys")]

@@ -96,6 +96,11 @@ impl Object {
             && self.owners.iter().zip(&other.owners).all(same)
     }
 
+    /// Of a claim: the name of its PersistentVolume.
+    pub fn volume(&self) -> Option<&str> {
+        self.references.iter().find(|(resource, _)| *resource == VOLUMES).map(|(_, name)| name.as_str())
+    }
+
     fn of(resource: &str, json: &Value) -> Object {
         let (metadata, spec) = (&json["metadata"], &json["spec"]);
         let owner =

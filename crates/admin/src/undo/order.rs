@@ -13,6 +13,10 @@
 //! it checks that owner's own owners against this memory, and deletes it. So the dependents of an object that has a
 //! restored owner itself are written after a pause.
 //!
+//! A controller watches owners and dependents separately. If it saw a dependent go before it saw the owner reverted, it would
+//! create it again. So such a deletion comes last, after a pause, together with the reverts of the generated objects that
+//! the controller adjusts meanwhile, such as the ReplicaSets of a Deployment.
+//!
 //! Encrypted objects hide their owners, but an owner is created before any reference to it is written. They are ordered
 //! by the revision of their creation; those of resources that are often adopted later, by that of their last change.
 
@@ -74,6 +78,8 @@ struct Node<'a> {
     phase: Phase,
     /// Number of pauses that must precede it.
     stage: usize,
+    /// See [`deferred`].
+    is_deferred: bool,
 }
 
 impl Node<'_> {
@@ -117,12 +123,34 @@ impl Node<'_> {
     }
 }
 
+/// The keys of the candidates that wait until their controller has seen the revert of their owner.
+pub(super) fn deferred(layout: &Layout, candidates: &Candidates) -> BTreeSet<Bytes> {
+    let is_update = |it: &Candidate| !it.delete && it.revision != 0 && it.displaced.is_none();
+    let reverted = candidates.iter().filter(|(_, it)| is_update(it));
+    let owners = Owners::new(layout, reverted.filter_map(|(key, it)| Some((&key[..], it.object.as_ref()?))));
+    let waits = |(key, candidate): &(&Bytes, &Candidate)| {
+        let (Some(name), Some(object)) = (layout.name(key), &candidate.object) else { return false };
+        let has_reverted_owner = if object.encrypted {
+            name.named_after().into_iter().flatten().any(|owner| candidates.get(&owner).is_some_and(is_update))
+        } else {
+            object.owners.iter().any(|owner| owners.find(&name, owner).is_some())
+        };
+        has_reverted_owner && (candidate.delete && !name.is_container() || is_update(candidate) && name.is_routine())
+    };
+    candidates.iter().filter(waits).map(|(key, _)| key.clone()).collect()
+}
+
 /// The steps in their order, and the pauses before some of their keys.
-pub(super) fn steps(layout: &Layout, candidates: &Candidates) -> (Vec<Planned>, BTreeMap<Bytes, Duration>) {
+pub(super) fn steps(
+    layout: &Layout,
+    candidates: &Candidates,
+    deferred: &BTreeSet<Bytes>,
+) -> (Vec<Planned>, BTreeMap<Bytes, Duration>) {
     let mut nodes = graph(layout, candidates);
+    nodes.iter_mut().for_each(|node| node.is_deferred = deferred.contains(&node.candidate.kv.key));
     let mut order = by_phase(&nodes, candidates);
     order = owners_first(&mut nodes, &order);
-    order.sort_by_key(|at| nodes[*at].stage);
+    order.sort_by_key(|at| (nodes[*at].is_deferred, nodes[*at].stage));
     let ordered: Vec<&Node> = order.into_iter().map(|at| &nodes[at]).collect();
     let step = |node: &&Node| {
         let Candidate { kv, delete, revision, .. } = node.candidate;
@@ -134,7 +162,15 @@ pub(super) fn steps(layout: &Layout, candidates: &Candidates) -> (Vec<Planned>, 
 fn graph<'a>(layout: &Layout, candidates: &'a Candidates) -> Vec<Node<'a>> {
     let node = |(key, candidate): (&'a Bytes, &'a Candidate)| {
         let name = layout.name(key).filter(|_| candidate.object.is_some());
-        Node { candidate, name, owners: Vec::new(), dependents: Vec::new(), phase: Phase::Plain, stage: 0 }
+        Node {
+            candidate,
+            name,
+            owners: Vec::new(),
+            dependents: Vec::new(),
+            phase: Phase::Plain,
+            stage: 0,
+            is_deferred: false,
+        }
     };
     let mut nodes: Vec<Node> = candidates.iter().map(node).collect();
     let index: BTreeMap<&[u8], usize> = candidates.keys().map(|key| &key[..]).zip(0..).collect();
@@ -251,7 +287,8 @@ fn pauses(ordered: &[&Node]) -> BTreeMap<Bytes, Duration> {
             Some(if undiscovered.contains(&previous.stage) { DISCOVER } else { SETTLE })
         } else if cancelling.contains(&previous.phase) && node.phase != previous.phase {
             Some(LAST_PASS)
-        } else if previous.phase == Phase::Crd && node.phase != Phase::Crd {
+        } else if previous.phase == Phase::Crd && node.phase != Phase::Crd || node.is_deferred && !previous.is_deferred
+        {
             Some(SETTLE)
         } else if follows_hidden_owner(previous, node) {
             Some(short)

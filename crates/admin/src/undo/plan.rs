@@ -6,6 +6,8 @@
 //! A plan is determined by two revisions, the one to restore and the one at which it was made, so it can be
 //! reconstructed from them: that is how an interrupted run is resumed ([`super::journal`]).
 
+mod identity;
+mod revert;
 mod states;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,10 +20,12 @@ use dolmen_proto::mvccpb::KeyValue;
 use dolmen_types::{KeyRange, hex};
 use sha2::{Digest, Sha256};
 
+use self::revert::Aftermath;
+pub use self::revert::Obstacle;
 use self::states::{Current, states};
-use super::deletions::Deletion;
+use super::deletions::{self, Deletion};
 use super::history::Past;
-use super::layout::{ENDPOINTS, Layout, Name, SERVICES};
+use super::layout::{CLAIMS, ENDPOINTS, Layout, NAMESPACES, Name, SERVICES};
 use super::object::Object;
 use super::review::{self, Cluster, Warning};
 use super::scope::Scope;
@@ -84,12 +88,16 @@ pub struct Plan {
     pub objects: BTreeSet<Bytes>,
     /// Those of them whose current objects are deleted before the first step.
     pub recreated: BTreeSet<Bytes>,
+    /// The objects that are written or deleted last, when their controllers have seen that their owners are reverted.
+    pub deferred: BTreeSet<Bytes>,
     /// The objects that the steps delete, except those that controllers are expected to create again.
     pub unwanted: BTreeSet<Bytes>,
     /// The objects that an unfinished deletion of their namespace or CRD has not reached.
     pub survivors: BTreeSet<Bytes>,
     /// For a revert: the keys that the run wrote and that no step reverts, for whatever reason.
     pub not_reverted: BTreeSet<Bytes>,
+    /// For a revert: why it must not be started.
+    pub obstacle: Option<Obstacle>,
     /// Neither state has a key in scope.
     pub is_of_nothing: bool,
     /// Keys that were changed since, and are kept.
@@ -127,10 +135,16 @@ impl Plan {
         seen: i64,
         purges: Vec<Purge>,
     ) -> Result<Plan, UndoError> {
-        let (at, then, now) = states(past, scope, at, seen).await?;
+        let (at, mut then, now) = states(past, scope, at, seen).await?;
         let since = purges.into_iter().filter(|purge| purge.revision > at.revision);
         let mut comparison = Comparison::new(scope, at, now.revision);
         comparison.purged = since.map(|purge| KeyRange::parse(purge.key, purge.range_end)).collect();
+        comparison.see_through_encryption(past, &then, &now.keys).await?;
+        comparison.step_back_encrypted(past, &mut then).await?;
+        if let Some(written) = &scope.untouched {
+            comparison.aftermath =
+                Aftermath::read(past, &scope.layout, (at.revision, written), &then, &now.keys).await?;
+        }
         comparison.compare(then, now.keys);
         comparison.step_back(past).await?;
         let cluster =
@@ -152,6 +166,7 @@ impl Plan {
         let now = Current::read(client, scope, 0, seen).await?;
         then.retain(|key, _| !now.unaffected.contains(key));
         let mut comparison = Comparison::new(scope, Moment { revision: at, time: 0 }, now.revision);
+        comparison.see_through_encryption(client, &then, &now.keys).await?;
         comparison.compare(then, now.keys);
         let cluster = Cluster::read(client, &scope.layout, &comparison.candidates, None, now.revision).await?;
         Ok(comparison.finish(&cluster))
@@ -216,6 +231,13 @@ impl Plan {
         deleting.contains(key) || name.containers().any(|container| deleting.contains(&container))
     }
 
+    /// Whether the step is made even if the object has been updated since the plan: controllers react to a cancelled
+    /// deletion, and to the revert of an owner.
+    pub(super) fn overwrites(&self, (key, _, step): &Planned) -> bool {
+        let is_generated = || self.layout.name(key).is_some_and(|name| name.is_routine());
+        *step != Step::Delete && self.is_in_cancelled_deletion(key) || self.deferred.contains(key) && is_generated()
+    }
+
     fn keys_with(&self, wanted: fn(&Warning) -> bool) -> BTreeSet<&Bytes> {
         self.warnings.iter().filter(|(warning, _)| wanted(warning)).flat_map(|(_, keys)| keys).collect()
     }
@@ -240,17 +262,41 @@ pub(super) struct Comparison<'a> {
     /// The namespaces that have lost their default ServiceAccount. That is how an encrypted one shows that it is being
     /// deleted.
     emptied: BTreeSet<Vec<u8>>,
+    /// The keys of the encrypted namespaces that the history shows as marked, with the revisions of the marks.
+    marks: BTreeMap<Bytes, i64>,
+    /// The keys of the encrypted objects that an earlier run has restored.
+    restored: BTreeSet<Bytes>,
+    /// For a revert.
+    aftermath: Aftermath,
     /// The keys of the namespaces and CRDs that existed then and are being deleted now.
     deleting: BTreeSet<Bytes>,
-    /// The keys of the Services that have or may have a selector.
-    selecting: BTreeSet<Bytes>,
+    /// The keys of the StatefulSets, the CronJobs, and the Services that have or may have a selector.
+    controlling: BTreeSet<Bytes>,
 }
 
 impl<'a> Comparison<'a> {
     pub fn new(scope: &'a Scope, at: Moment, seen: i64) -> Self {
         let plan = Plan { at, seen, layout: scope.layout.clone(), ..Plan::default() };
-        let (candidates, purged, emptied, deleting, selecting) = Default::default();
-        Self { scope, plan, candidates, purged, emptied, deleting, selecting }
+        let (candidates, purged, emptied, marks, restored, aftermath, deleting, controlling) = Default::default();
+        Self { scope, plan, candidates, purged, emptied, marks, restored, aftermath, deleting, controlling }
+    }
+
+    /// Infers from the history what encrypted values hide: which namespaces are marked, and which objects are the same.
+    async fn see_through_encryption(&mut self, past: &impl Past, then: &Keys, now: &Keys) -> Result<(), UndoError> {
+        self.marks = deletions::unfinished(past, &self.scope.layout, now, self.plan.seen).await?;
+        self.restored = identity::restored(past, then, now, self.plan.seen).await?;
+        Ok(())
+    }
+
+    /// Replaces encrypted namespaces that were already marked by their last version before that.
+    async fn step_back_encrypted(&mut self, past: &impl Past, then: &mut Keys) -> Result<(), UndoError> {
+        for (key, mark) in &self.marks {
+            if *mark <= self.plan.at.revision {
+                self.plan.warn(Warning::InsideDeletion, key);
+                then.extend(past.key_at(key, mark - 1).await?.map(|kv| (key.clone(), kv)));
+            }
+        }
+        Ok(())
     }
 
     pub fn compare(&mut self, mut then: Keys, mut now: Keys) {
@@ -262,9 +308,11 @@ impl<'a> Comparison<'a> {
         self.emptied =
             gone.filter(|name| name.is_default_account()).filter_map(|name| name.namespace.map(Vec::from)).collect();
         let layout = &self.scope.layout;
-        let services = now.values().filter(|kv| layout.name(&kv.key).is_some_and(|name| name.resource == SERVICES));
-        let selects = |kv: &&KeyValue| Object::read(layout, kv).is_some_and(|it| it.has_selector || it.encrypted);
-        self.selecting = services.filter(selects).map(|kv| kv.key.clone()).collect();
+        let controls = |kv: &&KeyValue| match layout.name(&kv.key).map(|name| name.resource) {
+            Some(SERVICES) => Object::read(layout, kv).is_some_and(|it| it.has_selector || it.encrypted),
+            resource => matches!(resource, Some("statefulsets" | "cronjobs")),
+        };
+        self.controlling = now.values().filter(controls).map(|kv| kv.key.clone()).collect();
         let in_both = || now.values().filter(|kv| then.contains_key(&kv.key));
         let containers = in_both().filter(|kv| layout.name(&kv.key).is_some_and(|name| name.is_container()));
         self.deleting = containers.filter(|kv| self.is_marked(kv)).map(|kv| kv.key.clone()).collect();
@@ -282,9 +330,14 @@ impl<'a> Comparison<'a> {
 
     /// Whether a current object is waiting for its deletion.
     fn is_marked(&self, kv: &KeyValue) -> bool {
-        let namespace = self.scope.layout.name(&kv.key).and_then(|name| name.namespace);
-        let in_emptied = namespace.is_some_and(|name| self.emptied.contains(name));
-        Object::read(&self.scope.layout, kv).is_some_and(|now| now.terminating || now.encrypted && in_emptied)
+        let is_reached = |name: Name| match name.resource {
+            _ if name.namespace.is_some_and(|namespace| self.emptied.contains(namespace)) => true,
+            NAMESPACES => self.marks.contains_key(&kv.key),
+            "pods" => name.namespace_key().is_some_and(|namespace| self.marks.contains_key(&namespace)),
+            _ => false,
+        };
+        let is_reached = self.scope.layout.name(&kv.key).is_some_and(is_reached);
+        Object::read(&self.scope.layout, kv).is_some_and(|now| now.terminating || now.encrypted && is_reached)
     }
 
     fn is_being_emptied(&self, name: &Name) -> bool {
@@ -341,7 +394,7 @@ impl<'a> Comparison<'a> {
         let plan = &mut self.plan;
         if let Some(untouched) = &scope.untouched {
             plan.not_reverted.insert(key.clone());
-            if untouched.get(&key) != Some(&revision) {
+            if untouched.get(&key) != Some(&revision) && !self.aftermath.maintained.contains(&key) {
                 return plan.changed.push(key);
             }
         }
@@ -353,12 +406,13 @@ impl<'a> Comparison<'a> {
         let is_kept = !scope.exact && now.is_some() && (then.is_none() || !marked && !is_stalled);
         let is_same = |current: &Object| match (&then, &now, &object) {
             (Some(_), _, Some(old)) if !old.encrypted && !current.encrypted => old.uid == current.uid,
-            (Some(then), Some(now), _) => then.create_revision == now.create_revision,
+            (Some(then), Some(now), _) => then.create_revision == now.create_revision || self.restored.contains(&key),
             _ => false,
         };
-        let is_routine = |name: &Name| match name.resource {
-            ENDPOINTS => self.selecting.contains(&name.sibling(SERVICES, name.name)),
-            _ => name.is_routine() || name.may_be_routine() && object.as_ref().is_some_and(|it| !it.owners.is_empty()),
+        let is_routine = |name: &Name| match (name.possible_controller(), &object) {
+            (None, _) => name.is_routine(),
+            (Some(_), Some(object)) if name.resource != ENDPOINTS && !object.encrypted => !object.owners.is_empty(),
+            (Some(controller), _) => self.controlling.contains(&controller),
         };
         if let Some(name) = name.filter(|_| !scope.with_volatile)
             && (name.resource == "events" || is_kept && is_routine(&name))
@@ -367,10 +421,18 @@ impl<'a> Comparison<'a> {
         }
         if is_kept && then.is_some() {
             let current = now.as_ref().and_then(|now| Object::read(&scope.layout, now));
-            if current.as_ref().is_some_and(|current| !is_same(current)) {
-                plan.warn(Warning::Replaced, &key);
-            } else if current.is_some_and(|current| current.encrypted) && name.is_some_and(|name| name.is_container()) {
-                plan.warn(Warning::MaybeDeleting, &key);
+            if let (Some(name), Some(current)) = (name, current) {
+                let is_same = is_same(&current);
+                let has_old_volume =
+                    current.volume().is_some() && current.volume() == object.as_ref().and_then(Object::volume);
+                if !is_same {
+                    let has_new_volume = name.resource == CLAIMS && !has_old_volume;
+                    plan.warn(if has_new_volume { Warning::ClaimReplaced } else { Warning::Replaced }, &key);
+                }
+                let is_updated = is_same || now.as_ref().is_some_and(|now| now.create_revision != revision);
+                if current.encrypted && name.is_container() && is_updated {
+                    plan.warn(Warning::MaybeDeleting, &key);
+                }
             }
             plan.changed.push(key);
         } else if is_kept {
@@ -422,7 +484,7 @@ impl<'a> Comparison<'a> {
     }
 
     pub fn finish(self, cluster: &Cluster) -> Plan {
-        let Comparison { scope, mut plan, mut candidates, .. } = self;
+        let Comparison { scope, mut plan, mut candidates, aftermath, .. } = self;
         review::review(scope, cluster, &mut candidates, &mut plan);
         for (key, candidate) in &candidates {
             plan.survivors.remove(key);
@@ -437,7 +499,9 @@ impl<'a> Comparison<'a> {
                 plan.unwanted.insert(key.clone());
             }
         }
-        (plan.steps, plan.pauses) = order::steps(&scope.layout, &candidates);
+        plan.deferred = order::deferred(&scope.layout, &candidates);
+        (plan.steps, plan.pauses) = order::steps(&scope.layout, &candidates, &plan.deferred);
+        plan.obstacle = aftermath.obstacle(&plan);
         plan
     }
 }

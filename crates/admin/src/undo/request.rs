@@ -153,11 +153,14 @@ impl UndoRequest {
     ///
     /// # Errors
     /// The history or the run to revert cannot be read; `saved` is needed and missing; neither state has the namespace
-    /// or CRD.
+    /// or CRD; a new revert would leave half an application.
     pub async fn plan(&self, client: &Client, saved: Option<(i64, Keys)>, seen: i64) -> Result<Plan, UndoError> {
         let (plan, scope) = (self.compare(client, saved, seen).await?, self.scope());
         if plan.is_of_nothing && (scope.namespace.is_some() || scope.crd.is_some()) {
             return Err(UndoError::NoSuchName(Alternatives::find(client, &scope).await?));
+        }
+        if let (Self::Revert(id), Some(obstacle), 0) = (self, &plan.obstacle, seen) {
+            return Err(UndoError::PartialRevert { id: *id, obstacle: obstacle.clone() });
         }
         Ok(plan)
     }

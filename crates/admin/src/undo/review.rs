@@ -12,11 +12,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 pub(super) use self::cluster::Cluster;
+use self::cluster::Deleted;
 use super::layout::{BINDINGS, CLAIMS, ENDPOINTS, Layout, NAMESPACES, NODES, Name, SERVICES, VOLUMES};
 use super::object::{self, Address, Object, Owner};
 use super::plan::{Candidate, Candidates, Plan};
 use super::scope::Scope;
 use crate::kubernetes::Encryption;
+
+/// The longest chain of owners that is followed. References may form a cycle.
+const MAX_OWNERS: usize = 8;
 
 /// Why objects may not end up as they were. Fields of type `Bytes` are keys.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,9 +33,12 @@ pub enum Warning {
     MaybeDeleting,
     /// Pods that are left to their controllers, and are marked for deletion.
     StaysMarked,
+    /// Other claims with the same names were created since, and are kept. They are not known to have the old volumes.
+    ClaimReplaced,
     /// Other objects with the same names were created since, and are kept.
     Replaced,
-    /// An owner no longer exists. `key`: where it was, if the history shows that. `replaced`: another object is there now.
+    /// An owner no longer exists; if its own owner is gone too, this is that one. `key`: where it was, if the history
+    /// shows that. `replaced`: another object is there now.
     OwnerGone { kind: String, name: String, key: Option<Bytes>, replaced: bool },
     /// They need an object outside the scope that is deleted, or is being deleted.
     Missing(Bytes),
@@ -117,6 +124,19 @@ impl<'a> Outcome<'a> {
         }
     }
 
+    /// Whether a controller generated the object for an owner that has been replaced. The garbage collector would delete it
+    /// again, and the successor gets its own. `replaced`: the keys of the successors that the plan names.
+    fn is_superseded(&self, name: &Name, object: &Object, replaced: &BTreeSet<Bytes>) -> bool {
+        let has_successor =
+            |owner: &Owner| self.owners.find(name, owner).is_none() && self.owners.has_named(name, owner);
+        let is_named_after_one = || name.named_after().into_iter().flatten().any(|owner| replaced.contains(&owner));
+        if object.owners.is_empty() {
+            return object.encrypted && is_named_after_one();
+        }
+        let is_generated = name.may_be_routine() || object.recreated_by.is_some();
+        is_generated && (object.owners.iter().all(has_successor) || is_named_after_one())
+    }
+
     /// The resource of the controller that a pod's name is derived from.
     fn controller_by_name(&self, pod: &Name) -> Option<&'static str> {
         let (resources, name) = pod.generated_by()?;
@@ -127,12 +147,11 @@ impl<'a> Outcome<'a> {
 /// Resolves owner references to keys.
 pub(super) struct Owners<'a> {
     by_uid: BTreeMap<&'a str, &'a [u8]>,
-    /// Encrypted objects by name, because their uids are hidden.
-    by_name: BTreeMap<&'a [u8], Vec<Parsed<'a>>>,
+    by_name: BTreeMap<&'a [u8], Vec<Named<'a>>>,
 }
 
-/// A key with its parts.
-type Parsed<'a> = (Name<'a>, &'a [u8]);
+/// The parts of a key, the key, and whether its object is encrypted, which hides its uid.
+type Named<'a> = (Name<'a>, &'a [u8], bool);
 
 impl<'a> Owners<'a> {
     pub fn new(layout: &Layout, objects: impl Iterator<Item = (&'a [u8], &'a Object)>) -> Self {
@@ -140,8 +159,9 @@ impl<'a> Owners<'a> {
         for (key, object) in objects {
             if !object.encrypted {
                 owners.by_uid.insert(&object.uid, key);
-            } else if let Some(name) = layout.name(key) {
-                owners.by_name.entry(name.name).or_default().push((name, key));
+            }
+            if let Some(name) = layout.name(key) {
+                owners.by_name.entry(name.name).or_default().push((name, key, object.encrypted));
             }
         }
         owners
@@ -151,9 +171,17 @@ impl<'a> Owners<'a> {
     pub fn find(&self, dependent: &Name, owner: &Owner) -> Option<&'a [u8]> {
         let by_name = || {
             let named = self.by_name.get(owner.name.as_bytes())?;
-            named.iter().find(|(name, _)| may_be(name, dependent, owner)).map(|(_, key)| *key)
+            named
+                .iter()
+                .find(|(name, _, encrypted)| *encrypted && may_be(name, dependent, owner))
+                .map(|(_, key, _)| *key)
         };
         self.by_uid.get(owner.uid.as_str()).copied().or_else(by_name)
+    }
+
+    /// Whether there is an object with the kind and name of that owner, whatever its uid.
+    fn has_named(&self, dependent: &Name, owner: &Owner) -> bool {
+        self.by_name.get(owner.name.as_bytes()).into_iter().flatten().any(|(name, ..)| may_be(name, dependent, owner))
     }
 }
 
@@ -216,8 +244,20 @@ fn managed(outcome: &Outcome, candidates: &Candidates, plan: &mut Plan) -> BTree
     // No controller can clean up in a namespace that does not exist.
     let loses_namespace =
         |name: &Name| name.namespace_key().and_then(|key| candidates.get(&key)).is_some_and(|it| it.delete);
+    // The garbage collector stops the pods of an encrypted workload that is deleted.
+    let is_collected = |name: &Name| {
+        name.generated_by().is_some_and(|(resources, base)| {
+            resources.iter().any(|resource| candidates.get(&name.sibling(resource, base)).is_some_and(|it| it.delete))
+        })
+    };
+    let replaced = plan.warnings.get(&Warning::Replaced).cloned().unwrap_or_default();
     for (key, name, candidate, object) in objects(outcome.layout, candidates) {
-        if !loses_namespace(&name) && outcome.is_managed(&name, candidate, object) {
+        let follows_owner = if candidate.delete {
+            object.encrypted && is_collected(&name)
+        } else {
+            outcome.is_superseded(&name, object, &replaced)
+        };
+        if !loses_namespace(&name) && (follows_owner || outcome.is_managed(&name, candidate, object)) {
             managed.insert(key.clone());
             plan.leave_to_controller(name.resource);
             if candidate.marked && !candidate.delete && name.resource == "pods" {
@@ -267,20 +307,28 @@ fn harmful(outcome: &Outcome, candidates: &Candidates, plan: &mut Plan) -> BTree
     harmful
 }
 
-fn warn_of_dependencies(outcome: &Outcome, cluster: &Cluster, candidates: &Candidates, plan: &mut Plan) {
-    let mut deleted = BTreeMap::<&[u8], Vec<(Name, &Bytes)>>::new();
-    for (name, key) in cluster.deleted.iter().flatten().filter_map(|key| Some((outcome.layout.name(key)?, key))) {
-        deleted.entry(name.name).or_default().push((name, key));
+/// The warning about a missing owner of `dependent`. It names the topmost owner that is missing, because Kubernetes would
+/// delete any other again.
+fn owner_gone(outcome: &Outcome, cluster: &Cluster, deleted: &Deleted, dependent: &Name, owner: &Owner) -> Warning {
+    let missing_owner_of = |key: &Bytes| {
+        let (name, object) = (outcome.layout.name(key)?, cluster.deleted_owners.get(key)?);
+        let mut missing = object.owners.iter().filter(|owner| outcome.owners.find(&name, owner).is_none());
+        missing.find_map(|owner| Some((owner.clone(), deleted.find(&name, owner)?.clone())))
+    };
+    let (mut owner, mut key) = (owner.clone(), deleted.find(dependent, owner).cloned());
+    for _ in 0..MAX_OWNERS {
+        let Some((next, was)) = key.as_ref().and_then(missing_owner_of) else { break };
+        (owner, key) = (next, Some(was));
     }
+    let replaced = key.as_ref().is_some_and(|key| outcome.has(key));
+    Warning::OwnerGone { kind: owner.kind, name: owner.name, key, replaced }
+}
+
+fn warn_of_dependencies(outcome: &Outcome, cluster: &Cluster, candidates: &Candidates, plan: &mut Plan) {
+    let deleted = Deleted::new(outcome.layout, cluster.deleted.iter().flatten());
     for (key, name, candidate, object) in objects(outcome.layout, candidates).filter(|(_, _, it, _)| !it.delete) {
         for owner in object.owners.iter().filter(|owner| outcome.owners.find(&name, owner).is_none()) {
-            let mut named = deleted.get(owner.name.as_bytes()).into_iter().flatten();
-            let was = named.find(|(it, _)| may_be(it, &name, owner)).map(|(_, key)| (*key).clone());
-            let replaced = was.as_ref().is_some_and(|was| outcome.has(was));
-            plan.warn(
-                Warning::OwnerGone { kind: owner.kind.clone(), name: owner.name.clone(), key: was, replaced },
-                key,
-            );
+            plan.warn(owner_gone(outcome, cluster, &deleted, &name, owner), key);
         }
         let mut needed: Vec<Bytes> = name.containers().collect();
         for (resource, target) in &object.references {

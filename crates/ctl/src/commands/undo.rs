@@ -11,7 +11,8 @@ use dolmen_admin::undo::deletions::Deletion;
 use dolmen_admin::undo::journal::{Run, StoredRequest};
 use dolmen_admin::undo::plan::{Keys, Plan};
 use dolmen_admin::undo::request::{Point, Restore, Source, Target, UndoRequest};
-use dolmen_admin::undo::snapshot;
+use dolmen_admin::undo::review::Warning;
+use dolmen_admin::undo::{UndoError, snapshot};
 use dolmen_backup::command_line::is_repository;
 use dolmen_cli::json::Object;
 use dolmen_cli::moment::Moment;
@@ -252,7 +253,7 @@ pub(super) fn propose(call: &Call, mut request: UndoRequest) -> Result<(), Failu
         let mut is_approved = call.boolean("apply") && !plan.steps.is_empty();
         while !is_approved {
             if !show(&link, &request, &plan, &deletions)? {
-                return if plan.steps.is_empty() { undo::not_reverted(&request, &plan) } else { Ok(()) };
+                return if plan.steps.is_empty() { undo::without_steps(&request, &plan) } else { Ok(()) };
             }
             // A deletion that was at rest may have gone on while the user read the plan, which is from the history.
             is_approved = !plan.cancels_deletion() || wait.is_zero() || make_plan(None).await?.hash() == plan.hash();
@@ -265,7 +266,13 @@ pub(super) fn propose(call: &Call, mut request: UndoRequest) -> Result<(), Failu
         let words = command_line(&request.clone().pinned(plan.at.revision));
         let user = announce(&client, &words).await?;
         let stop = Stop::new()?;
-        let run = Run::begin(&link.client, user, request.clone(), &plan, plan.hash()).await.map_err(undo::failure)?;
+        let run = Run::begin(&link.client, user, request.clone(), &plan, plan.hash()).await.map_err(|error| {
+            if !matches!(error, UndoError::ConcurrentStart) {
+                return undo::failure(error);
+            }
+            let again = undo::plan::repeat_command(&request, plan.at.revision);
+            undo::failure(error).hint(format!("nothing was changed: run `{again}`"))
+        })?;
         undo::apply(run, &link, &request, &plan, BTreeMap::new(), duration(call, "watch"), stop).await
     })
 }
@@ -308,6 +315,7 @@ fn show(link: &Link, request: &UndoRequest, plan: &Plan, deletions: &[Deletion])
         matches!(request, UndoRequest::Restore(Restore { target: Target::Key(key), .. }) if !key.is_empty());
     let end = match plan.steps.len() {
         0 if !plan.not_reverted.is_empty() => "Nothing can be reverted.\n".to_owned(),
+        0 if plan.warnings.contains_key(&Warning::MaybeDeleting) => "Nothing was changed.\n".to_owned(),
         0 if is_one_key => "Nothing to do. For all keys that begin with this one, add --prefix.\n".to_owned(),
         0 => "Nothing to do.\n".to_owned(),
         _ if !deletions.is_empty() && process::is_interactive() => {

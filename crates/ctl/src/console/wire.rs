@@ -8,7 +8,7 @@ use dolmen_cli::{Failure, words};
 use dolmen_client::{Code, Error, text};
 use serde::{Deserialize, Serialize};
 
-use crate::hints;
+use crate::{hints, undo};
 
 /// Bytes, as a string with one character from U+0000 to U+00FF for each. Scripts compare and slice it like the bytes.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq)]
@@ -107,6 +107,9 @@ impl From<UndoError> for Problem {
             | UndoError::Write(error) => error.into(),
             UndoError::SeveralPrefixes(_) => {
                 Self::new(Kind::Failed, error).hint("start the console with --etcd-prefix")
+            }
+            UndoError::PartialRevert { id, ref obstacle } => {
+                Self::new(Kind::Failed, &error).hint(undo::instead_of_revert(id, obstacle))
             }
             error => Self::new(Kind::Failed, error),
         }

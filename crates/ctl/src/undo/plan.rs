@@ -4,7 +4,7 @@ use bytes::Bytes;
 use dolmen_admin::undo::deletions::Deletion;
 use dolmen_admin::undo::object::Address;
 use dolmen_admin::undo::plan::{Plan, Step};
-use dolmen_admin::undo::request::{Restore, Source, UndoRequest};
+use dolmen_admin::undo::request::{Point, Restore, Source, Target, UndoRequest};
 use dolmen_admin::undo::review::Warning;
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::shell::Suggestion;
@@ -146,13 +146,29 @@ fn list<'a>(lines: &mut Vec<String>, keys: impl ExactSizeIterator<Item = (&'a st
     }
 }
 
-/// The command that restores one more key from the same state. `exact`: the key exists.
-pub(super) fn undo_command(request: &UndoRequest, plan: &Plan, key: &str, exact: bool) -> Suggestion {
-    let command = Suggestion::here(if exact { "etcdctl undo --exact" } else { "etcdctl undo" }).arg(key);
-    let at = format!("rev:{}", plan.at.revision);
-    let UndoRequest::Restore(Restore { source, etcd_prefix, .. }) = request else { return command.flag("at", &at) };
-    let command = command.flag("etcd-prefix", etcd_prefix);
-    match source {
+/// The command that makes a request again for the state at `revision`. Without that, it would undo the last deletion,
+/// which by then may be one that the user was told to make.
+pub fn repeat_command(request: &UndoRequest, revision: i64) -> Suggestion {
+    let restore = match request {
+        UndoRequest::Restore(restore) => restore,
+        UndoRequest::Revert(id) => return Suggestion::here(&format!("etcdctl undo --revert {id}")),
+    };
+    let text = |bytes: &[u8]| words::from_bytes(bytes.to_vec());
+    let undo = Suggestion::here(if restore.exact { "etcdctl undo --exact" } else { "etcdctl undo" });
+    let mut command = match &restore.target {
+        Target::All => Suggestion::here("etcdctl rewind"),
+        Target::Key(key) => undo.arg(&text(key)),
+        Target::Prefix(prefix) => undo.arg(&text(prefix)).switch("prefix"),
+        Target::Namespace(name) => undo.flag("namespace", &text(name)),
+        Target::Crd(name) => undo.flag("crd", &text(name)),
+    };
+    let switches =
+        [("with-leased", restore.with_leased), ("with-volatile", restore.with_volatile), ("force", restore.force)];
+    for (name, _) in switches.into_iter().filter(|(_, is_set)| *is_set) {
+        command = command.switch(name);
+    }
+    let (command, at) = (command.flag("etcd-prefix", &restore.etcd_prefix), format!("rev:{revision}"));
+    match &restore.source {
         Source::History(_) | Source::LastDeletion => command.flag("at", &at),
         Source::Snapshot(path) => command.flag("from", path),
         Source::Repository { url, identity, .. } => {
@@ -161,29 +177,53 @@ pub(super) fn undo_command(request: &UndoRequest, plan: &Plan, key: &str, exact:
     }
 }
 
+/// The command that restores one more key from the state at `revision`. `exact`: the key exists.
+pub(super) fn undo_command(request: &UndoRequest, revision: i64, key: &[u8], exact: bool) -> Suggestion {
+    let (source, etcd_prefix) = match request {
+        UndoRequest::Restore(restore) => (restore.source.clone(), restore.etcd_prefix.clone()),
+        UndoRequest::Revert(_) => (Source::History(Point::Revision(revision)), String::new()),
+    };
+    let (target, (with_leased, with_volatile, force)) = (Target::Key(key.to_vec()), (false, false, false));
+    let restore = Restore { target, source, exact, with_leased, with_volatile, force, etcd_prefix };
+    repeat_command(&UndoRequest::Restore(restore), revision)
+}
+
 /// A warning's code for programs, and what it means and what to do.
 pub fn explain(request: &UndoRequest, plan: &Plan, warning: &Warning) -> (&'static str, String) {
-    let command = |key: &Bytes, exact| undo_command(request, plan, &words::from_bytes(key.to_vec()), exact);
+    let command = |key: &Bytes, exact| undo_command(request, plan.at.revision, key, exact);
     let undo = |key: &Bytes| command(key, false);
-    let undo_any = undo_command(request, plan, "KEY", false);
+    let undo_any = undo_command(request, plan.at.revision, b"KEY", false);
+    let again = repeat_command(request, plan.at.revision);
+    let exactly = match request.clone() {
+        UndoRequest::Restore(restore) => UndoRequest::Restore(Restore { exact: true, ..restore }),
+        revert @ UndoRequest::Revert(_) => revert,
+    };
+    let exactly = repeat_command(&exactly, plan.at.revision);
     let name = |key: &Bytes| escape::name(key);
     match warning {
-        Warning::InsideDeletion => (
-            "inside_deletion",
-            "this was already being deleted at that moment, so some of its objects may be missing or have failed. \
-             Leave out --at to start before the deletion."
-                .to_owned(),
-        ),
+        Warning::InsideDeletion => {
+            let text = format!(
+                "this was already being deleted at that moment, so some of its objects may be missing or have failed. \
+                 `{}` shows the revision before the deletion.",
+                Suggestion::here("etcdctl restore points --within 1d")
+            );
+            ("inside_deletion", text)
+        }
         Warning::OwnerGone { kind, name, key, replaced } => {
             let how = key.as_ref().map_or_else(String::new, |key| format!(": `{}`", command(key, *replaced)));
             let text = format!(
                 "the owner {kind} {name} is deleted or was replaced, and Kubernetes deletes objects that have no owner left. \
-                 Restore it first{how}."
+                 Restore it first{how}. Then run `{again}`."
             );
             ("owner_gone", text)
         }
         Warning::Missing(key) => {
-            ("missing", format!("these objects need {}, which is deleted or being deleted. Restore it first: `{}`.", name(key), undo(key)))
+            let text = format!(
+                "these objects need {}, which is deleted or being deleted. Restore it first: `{}`. Then run `{again}`.",
+                name(key),
+                undo(key)
+            );
+            ("missing", text)
         }
         Warning::StillDeleting => (
             "still_deleting",
@@ -193,9 +233,10 @@ pub fn explain(request: &UndoRequest, plan: &Plan, warning: &Warning) -> (&'stat
         ),
         Warning::MaybeDeleting => (
             "maybe_deleting",
-            "this is encrypted and was written since, perhaps to mark it for deletion. If kubectl shows it as Terminating, \
-             Kubernetes will delete its objects again: let the deletion finish, and repeat the undo."
-                .to_owned(),
+            format!(
+                "this is encrypted and was written since, perhaps to mark it for deletion. If kubectl shows it as \
+                 Terminating, Kubernetes will delete its objects again: let the deletion finish, and run `{again}`."
+            ),
         ),
         Warning::StaysMarked => (
             "stays_marked",
@@ -203,9 +244,19 @@ pub fn explain(request: &UndoRequest, plan: &Plan, warning: &Warning) -> (&'stat
              finalizers, or use `kubectl delete pod --force` if its node is down."
                 .to_owned(),
         ),
+        Warning::ClaimReplaced => (
+            "claim_replaced",
+            format!(
+                "the data of these claims is NOT back: new claims have their names, and probably new, empty volumes. If the \
+                 old volumes still exist (`kubectl get pv` shows them as Released), `{exactly}` puts the old claims in \
+                 their place. Restart their pods afterwards."
+            ),
+        ),
         Warning::Replaced => (
             "replaced",
-            "these objects are not restored, because new ones have their names. --exact puts the old ones in their place.".to_owned(),
+            format!(
+                "these objects are not restored, because new ones have their names. `{exactly}` puts the old ones in their place."
+            ),
         ),
         Warning::NodeGone => (
             "node_gone",
@@ -230,15 +281,18 @@ pub fn explain(request: &UndoRequest, plan: &Plan, warning: &Warning) -> (&'stat
         }
         Warning::DiskAtRisk => (
             "disk_at_risk",
-            "these claims, or their volumes or owners, are skipped, because Kubernetes may erase the disk of a claim that is \
-             deleted or replaced. Set the volume's reclaim policy to Retain, delete the claim with kubectl, and repeat the undo."
-                .to_owned(),
+            format!(
+                "these claims, or their volumes or owners, are skipped, because Kubernetes may erase the disk of a claim that \
+                 is deleted or replaced. Set the volume's reclaim policy to Retain, stop the claim's pods, delete the claim \
+                 with kubectl, and run `{again}`."
+            ),
         ),
         Warning::ClaimGone => (
             "claim_gone",
-            "these volumes are skipped, because Kubernetes would erase their disks while their claims are missing. \
-             Restore the claims first."
-                .to_owned(),
+            format!(
+                "these volumes are skipped, because Kubernetes would erase their disks while their claims are missing. \
+                 Restore the claims first: `{undo_any}`. Then run `{again}`."
+            ),
         ),
         Warning::VolumeGone(key) => {
             let text = format!(
@@ -269,7 +323,7 @@ pub fn explain(request: &UndoRequest, plan: &Plan, warning: &Warning) -> (&'stat
             };
             let text = format!(
                 "this Service is skipped, because {} now has its {address}. Create it again with another address \
-                 (`get KEY --at rev:{} --decode` shows it), or delete the other Service and repeat the undo.",
+                 (`get KEY --at rev:{} --decode` shows it), or delete the other Service and run `{again}`.",
                 name(holder),
                 plan.at.revision
             );
@@ -329,9 +383,11 @@ pub fn explain(request: &UndoRequest, plan: &Plan, warning: &Warning) -> (&'stat
         }
         Warning::Unchecked => (
             "unchecked",
-            "you may not read all of Kubernetes' keys, so owners, volumes and addresses were not checked. \
-             Run the command as root to check them."
-                .to_owned(),
+            format!(
+                "you may not read all of Kubernetes' keys, so owners, volumes and addresses were not checked. \
+                 To check them, run `{}`.",
+                again.instead("user", "root")
+            ),
         ),
     }
 }
@@ -347,6 +403,45 @@ mod tests {
                 Warning::OwnerGone { kind: "Widget".into(), name: "w".into(), key: Some("/w".into()), replaced };
             let (_, text) = explain(&UndoRequest::Revert(1), &Plan::default(), &warning);
             assert_eq!(text.contains("--exact"), replaced, "{text}");
+        }
+    }
+
+    #[test]
+    fn advice_to_repeat_an_undo_names_the_same_state() {
+        let mut plan = Plan::default();
+        plan.at.revision = 7;
+        let repository = Source::Repository { url: "s3://b".into(), identity: String::new(), at: None };
+        let warnings = [
+            Warning::MaybeDeleting,
+            Warning::ClaimReplaced,
+            Warning::Replaced,
+            Warning::OwnerGone { kind: "Widget".into(), name: "w".into(), key: None, replaced: false },
+            Warning::Missing("/m".into()),
+            Warning::DiskAtRisk,
+            Warning::ClaimGone,
+            Warning::AddressTaken { address: Address::NodePort(1), holder: "/h".into() },
+            Warning::Unchecked,
+        ];
+        for (source, flags) in [
+            (Source::LastDeletion, "--at=rev:7"),
+            (Source::History(Point::Time(1000)), "--at=rev:7"),
+            (Source::Snapshot("a b".into()), "--from='a b'"),
+            (repository, "--from=s3://b --at=rev:7"),
+        ] {
+            let (target, etcd_prefix) = (Target::Namespace("shop".into()), String::new());
+            let request = UndoRequest::Restore(Restore {
+                target,
+                source,
+                exact: true,
+                with_leased: false,
+                with_volatile: false,
+                force: true,
+                etcd_prefix,
+            });
+            for warning in &warnings {
+                let (_, text) = explain(&request, &plan, warning);
+                assert!(text.contains(&format!(" undo --exact --namespace=shop --force {flags}")), "{text}");
+            }
         }
     }
 }

@@ -6,13 +6,14 @@ use bytes::Bytes;
 use dolmen_admin::undo::journal::{Applied, Run};
 use dolmen_admin::undo::plan::{Plan, Step};
 use dolmen_admin::undo::request::UndoRequest;
+use dolmen_admin::undo::review::Warning;
 use dolmen_admin::undo::verify::Reversed;
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::shell::Suggestion;
 use dolmen_cli::{Failure, escape, note};
 
 use super::continue_command;
-use super::plan::{count, explain, undo_command};
+use super::plan::{count, explain, repeat_command, undo_command};
 use crate::output::{Format, write_stdout};
 
 /// The exit code if some keys are not as the user asked.
@@ -141,9 +142,9 @@ impl Report<'_> {
         notes.list("deleted again", unexpected.iter().copied());
         if !unexpected.is_empty() {
             notes.add(format!(
-                "hint: repeat the undo with --at rev:{}; its plan names any owner that is missing. If the objects are \
+                "hint: run `{}`; its plan names any owner that is missing. If the objects are \
                  deleted again although their owners exist, restart kube-controller-manager first",
-                plan.at.revision
+                repeat_command(request, plan.at.revision)
             ));
         }
         notes.list("deleted, but created again", created);
@@ -153,11 +154,15 @@ impl Report<'_> {
     }
 }
 
-/// Names the keys that a revert leaves as they are.
+/// Ends a command whose plan has no steps.
 ///
 /// # Errors
-/// Exit code 3 if there are any.
-pub fn not_reverted(request: &UndoRequest, plan: &Plan) -> Result<(), Failure> {
+/// A namespace or CRD may be under deletion; exit code 3 if a revert leaves keys as they are, which it names.
+pub fn without_steps(request: &UndoRequest, plan: &Plan) -> Result<(), Failure> {
+    if let Some(key) = plan.warnings.get(&Warning::MaybeDeleting).and_then(BTreeSet::first) {
+        let text = format!("cannot tell whether {} is being deleted, because it is encrypted", escape::name(key));
+        return Err(Failure::error(text).hint("ask kubectl: unless it shows Terminating, there is nothing to do"));
+    }
     let mut notes = Notes::default();
     explain_not_reverted(request, plan, &mut notes);
     notes.0.into_iter().for_each(note);
@@ -174,7 +179,7 @@ fn explain_not_reverted(request: &UndoRequest, plan: &Plan, notes: &mut Notes) {
         plan.changed.iter().filter(|key| others.remove(*key)),
     );
     if !plan.changed.is_empty() {
-        let undo = undo_command(request, plan, "KEY", true);
+        let undo = undo_command(request, plan.at.revision, b"KEY", true);
         notes.add(format!(
             "hint: `{undo}` reverts a key together with its later changes; it also takes --prefix, or --namespace instead of KEY"
         ));

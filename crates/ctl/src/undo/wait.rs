@@ -22,6 +22,7 @@ pub const RETAIN_HINT: &str =
     "unless a volume's reclaim policy is Retain, its disk is erased with its claim: set that now";
 
 /// How waiting has ended.
+#[derive(Debug, PartialEq, Eq)]
 pub enum Rest {
     /// No deletion is under way.
     Reached,
@@ -48,13 +49,20 @@ pub async fn rest(
             return Ok(Rest::Reached);
         };
         let is_container = scope.layout.name(&key).is_some_and(|name| name.is_container());
-        if !is_container && waited >= limit.min(CHURN) {
-            return Ok(Rest::Churning(key));
-        } else if waited >= limit {
-            return Ok(Rest::Deleting(key));
+        if let Some(end) = give_up(&key, is_container, waited, limit) {
+            return Ok(end);
         }
         waiting(waited, &key);
         tokio::time::sleep(POLL).await;
+    }
+}
+
+/// How waiting ends, if it has taken too long.
+fn give_up(key: &Bytes, is_container: bool, waited: Duration, limit: Duration) -> Option<Rest> {
+    if is_container {
+        (waited >= limit).then(|| Rest::Deleting(key.clone()))
+    } else {
+        (waited >= limit.min(CHURN)).then(|| Rest::Churning(key.clone()))
     }
 }
 
@@ -94,4 +102,21 @@ pub async fn until_at_rest(client: &Client, scope: Scope, limit: Duration) -> Re
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_namespace_or_crd_is_waited_for_up_to_the_limit() {
+        let key = Bytes::from("k");
+        let end = |is_container, waited, limit| {
+            give_up(&key, is_container, Duration::from_secs(waited), Duration::from_secs(limit))
+        };
+        assert_eq!([end(false, 29, 300), end(true, 299, 300)], [None, None]);
+        assert_eq!(end(false, 30, 300), Some(Rest::Churning(key.clone())));
+        assert_eq!(end(false, 5, 5), Some(Rest::Churning(key.clone())));
+        assert_eq!(end(true, 300, 300), Some(Rest::Deleting(key.clone())));
+    }
 }

@@ -380,7 +380,7 @@ async fn what_kubernetes_reverses_is_reported_even_if_the_plan_predicted_it() {
     client.delete("/registry/").prefix().await.expect("a deletion");
     client.put(new.clone(), object).await.expect("a write");
     let expected = [
-        format!("deleted again: {plain}\nhint: repeat the undo with --at rev:3"),
+        format!(" undo --exact {plain} --at=rev:3 "),
         format!("deleted again: {orphan}\nhint: the owner Widget w is deleted"),
         format!("deleted, but created again: {new}\nhint: "),
     ];
@@ -415,10 +415,39 @@ async fn a_deletion_under_way_is_waited_for_and_a_run_that_cancels_it_can_be_con
     client.put(set, failed).await.expect("a write");
     let (code, out, errors) = ctl_at(&server, "undo --continue 7 --watch 0s");
     assert!(code == Some(0) && out.starts_with("Restored 3 keys. `"), "{out}{errors}");
+    let overwritten = format!("restored although it was changed after the plan was made; `history` shows how: {set}\n");
+    assert_eq!(errors, overwritten);
+    let (code, out, errors) = ctl_at(&server, "undo --revert 7");
+    assert!(code == Some(1) && out.is_empty() && errors.contains("`kubectl delete namespace shop`"), "{out}{errors}");
     for (key, is_new) in [(namespace, false), (job, true), (set, false)] {
         let kv = client.get(key).await.expect("a read").kvs.remove(0);
         assert_eq!((&kv.value[..], kv.create_revision > 7), (intact.as_bytes(), is_new), "{key}");
     }
+}
+
+#[test]
+fn a_scope_in_which_objects_keep_being_deleted_is_planned_with_a_warning() {
+    let server = Server::start();
+    let key = "/registry/secrets/shop/a";
+    // The time of a deletion is known to the second, and a slow start of the tool may miss it.
+    let is_warned = |_| {
+        ctl_at(&server, &format!("put {key} 1"));
+        ctl_at(&server, &format!("del {key}"));
+        let (code, out, errors) = ctl_at(&server, "undo --namespace shop --wait 1ns");
+        assert!(code == Some(0) && out.contains(&format!("+ {key}\n")), "{out}{errors}");
+        errors.contains(&format!("keep being deleted, such as {key}; planning all the same"))
+    };
+    assert!((0..10).any(is_warned));
+}
+
+#[test]
+fn an_encrypted_namespace_that_may_be_marked_is_not_taken_for_done() {
+    let server = Server::start();
+    for version in [1, 2] {
+        ctl_at(&server, &format!("put /registry/namespaces/shop k8s:enc:aescbc:v1:key1:{version}"));
+    }
+    let (code, out, errors) = ctl_at(&server, "undo --namespace shop --at rev:2 --wait 0s");
+    assert!(code == Some(1) && errors.contains("cannot tell") && !out.contains("Nothing to do"), "{out}{errors}");
 }
 
 #[tokio::test]

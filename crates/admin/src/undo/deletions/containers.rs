@@ -4,17 +4,21 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use dolmen_client::history::ChangesRequest;
+use dolmen_client::history::{ChangesRequest, Moment};
 
 use super::{PAUSE, Stamp, Version, first_marked, is_marked};
 use crate::undo::UndoError;
 use crate::undo::history::{self, Past};
-use crate::undo::layout::{Layout, Name};
+use crate::undo::layout::{Layout, NAMESPACES, Name};
 
 /// The longest pause between two status updates of a namespace or CRD that is being deleted.
 const STATUS_PAUSE: i64 = 70_000;
 /// How long API servers may still create objects in a namespace that was marked.
 const ADMISSION_LAG: i64 = 2_000;
+/// The least by which a namespace grows, in bytes, when its controller first reports on its deletion in five conditions.
+const CONDITIONS: usize = 400;
+/// How soon after the mark that report comes, unless the controller is busy.
+const FIRST_REPORT: i64 = 10_000;
 
 /// What the keys show of a namespace or CRD.
 #[derive(Clone, Debug, Default)]
@@ -60,6 +64,25 @@ impl Container {
             mark = write;
         }
         Some(mark)
+    }
+
+    /// The write that marked an encrypted namespace of which no more than pods are deleted so far: since Kubernetes 1.33,
+    /// all else waits for them. The mark is followed by a report, and nothing can be created after it.
+    fn mark_before_report(&self, versions: &[Version], sizes: &[usize]) -> Option<Stamp> {
+        let created = self.filled.max(self.pod_created);
+        let is_last_before_report = |at: &usize| {
+            let ((mark, _), (report, marked)) = (versions[*at], versions[at + 1]);
+            marked.is_none()
+                && created.time <= mark.time + ADMISSION_LAG
+                && (report.time - mark.time <= FIRST_REPORT || self.reports.contains(&report.revision))
+                && sizes[at + 1..].iter().all(|size| *size >= sizes[*at] + CONDITIONS)
+        };
+        let mut at = (0..versions.len().checked_sub(1)?).find(is_last_before_report)?;
+        // Other controllers react to the mark with writes of their own.
+        while at > 0 && versions[at - 1].0 > created && versions[at].0.time - versions[at - 1].0.time <= PAUSE {
+            at -= 1;
+        }
+        Some(versions[at].0)
     }
 }
 
@@ -121,28 +144,38 @@ impl Containers {
         }
     }
 
-    /// Reads the values of those that were deleted or written, and returns those that were marked.
-    pub async fn marked(self, past: &impl Past, layout: &Layout) -> Result<Vec<Marked>, UndoError> {
+    /// Reads the values up to `to` of those that were deleted or written, and returns those that were marked.
+    pub async fn marked(self, past: &impl Past, layout: &Layout, to: Option<Moment>) -> Result<Vec<Marked>, UndoError> {
         let mut containers = self.deleted;
         containers.extend(self.existing.into_iter().filter(|(_, it)| it.updated));
-        // Each write with whether it was a creation.
-        let mut writes: BTreeMap<Bytes, Vec<(Version, bool)>> =
+        // Each write with its size, and whether it was a creation.
+        let mut writes: BTreeMap<Bytes, Vec<(Version, usize, bool)>> =
             containers.iter().map(|(key, _)| (key.clone(), Vec::new())).collect();
         for (key, range_end) in history::ranges_by_folder(writes.keys()) {
-            past.each_change(ChangesRequest { key, range_end, ..ChangesRequest::default() }, |change| {
+            past.each_change(ChangesRequest { key, range_end, to, ..ChangesRequest::default() }, |change| {
                 let kv = change.kv.unwrap_or_default();
                 let Some(writes) = writes.get_mut(&kv.key).filter(|_| !change.deleted) else { return };
                 let stamp = Stamp { revision: kv.mod_revision, time: change.time };
-                writes.push(((stamp, is_marked(layout, &kv)), kv.version == 1));
+                writes.push(((stamp, is_marked(layout, &kv)), kv.value.len(), kv.version == 1));
             })
             .await?;
         }
         let marked = containers.into_iter().filter_map(|(key, container)| {
             let removed = container.deleted.map_or(i64::MAX, |deleted| deleted.revision);
-            let earlier = writes.get(&key)?.iter().rev().filter(|((write, _), _)| write.revision < removed);
-            let mut versions: Vec<Version> = earlier.take_while(|(_, is_new)| !is_new).map(|(it, _)| *it).collect();
+            let earlier = writes.get(&key)?.iter().rev().filter(|((write, _), ..)| write.revision < removed);
+            let updates = earlier.take_while(|(.., is_new)| !is_new).map(|(version, size, _)| (*version, *size));
+            let (mut versions, mut sizes): (Vec<Version>, Vec<usize>) = updates.unzip();
             versions.reverse();
-            Some(Marked { mark: container.mark(&versions)?, key, removed, filled: container.filled.revision })
+            sizes.reverse();
+            let may_wait_for_pods = container.deleted.or(container.emptied).is_none()
+                && layout.name(&key).is_some_and(|name| name.resource == NAMESPACES);
+            let reported = || container.mark_before_report(&versions, &sizes).filter(|_| may_wait_for_pods);
+            Some(Marked {
+                mark: container.mark(&versions).or_else(reported)?,
+                key,
+                removed,
+                filled: container.filled.revision,
+            })
         });
         Ok(marked.collect())
     }

@@ -1,5 +1,6 @@
 //! Histories are written as `SECOND OPERATION KEY`, one revision each from 1. Operations: `put`, `del`, `lease` (a put with
-//! a lease), `owned` (a put of an object with an owner), and `mark` (a put that marks an object for deletion).
+//! a lease), `owned` (a put of an object with an owner), `mark` (a put that marks an object for deletion), and
+//! `report` (a mark with the conditions of a namespace's status).
 //! `~` stands for `/registry/`.
 
 use super::*;
@@ -7,12 +8,14 @@ use crate::undo::history::recorded::{Recorded, at_once};
 
 fn deletions(history: &str, encrypted: bool) -> Vec<Deletion> {
     let mut past = Recorded::default();
+    let large = format!("k8s:enc:aescbc:v1:key1:{}", "x".repeat(1400));
     for line in history.split(", ") {
         let [second, operation, key] = line.split(' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
         let value = match operation {
             "del" => None,
+            "report" if encrypted => Some(large.as_str()),
             _ if encrypted => Some("k8s:enc:aescbc:v1:key1:x"),
-            "mark" => Some(r#"{"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}"#),
+            "mark" | "report" => Some(r#"{"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}"#),
             "owned" => Some(r#"{"metadata": {"ownerReferences": [{"uid": "1"}]}}"#),
             _ => Some(r#"{"metadata": {}}"#),
         };
@@ -114,4 +117,20 @@ fn a_name_that_looks_generated_is_routine_only_with_a_controller() {
         let both = format!("{made}, 9 del ~services/specs/a/db, 9 del ~services/endpoints/a/db");
         assert_eq!(found(&both, encrypted), [(2, 1)]);
     }
+}
+
+#[test]
+fn a_namespace_that_waits_for_a_pod_is_a_deletion() {
+    let before = "1 put NS, 1 put ~serviceaccounts/a/default, 2 put ~pods/a/web-x2k4z, 50 put NS";
+    let found = |rest: &str, encrypted| found(&format!("{before}, {rest}").replace("NS", "~namespaces/a"), encrypted);
+    let stuck = "100 mark NS, 101 mark NS, 130 mark ~pods/a/web-x2k4z, 130 report NS, 138 report NS";
+    for encrypted in [false, true] {
+        assert_eq!(found(stuck, encrypted), [(4, 0)]);
+        assert_eq!(found("100 mark NS, 105 report NS", encrypted), [(4, 0)], "the pod was marked before");
+        assert_eq!(found(&format!("{stuck}, 200 put NS"), encrypted), [], "cancelled");
+    }
+    // Edits of an active namespace, also a large one.
+    assert_eq!(found("100 put NS, 101 put ~pods/a/web-x2k4z, 102 put NS", true), []);
+    assert_eq!(found("100 report NS", true), []);
+    assert_eq!(found("100 put NS, 101 report NS, 200 put ~pods/a/web-b2k4z", true), []);
 }

@@ -480,3 +480,149 @@ fn a_revert_names_what_it_keeps_for_any_reason() {
     let found = plan(&Scope { untouched, ..exact() }, &Keys::new(), &now);
     assert_eq!((&*steps(&found), &*listed(&found.not_reverted)), ("-~secrets/a/s", "~namespaces/a ~secrets/a/touched"));
 }
+
+const NAMESPACE: &str = "~namespaces/a";
+const DEPLOYMENT: &str = "~deployments/a/web";
+const SET: &str = "~replicasets/a/web-7d4b9c";
+const POD: &str = "~pods/a/web-7d4b9c-x2k4z";
+
+/// A history in which each value is encrypted. An empty one deletes the key.
+fn recorded_encrypted(changes: &[(&str, &str)]) -> Recorded {
+    let value = |text: &str| if text.is_empty() { Value::Null } else { encrypted(text) };
+    recorded(&changes.iter().map(|(key, text)| (*key, value(text))).collect::<Vec<_>>())
+}
+
+/// The plan that reverts the run which wrote the `revisions`.
+fn revert(past: &Recorded, revisions: std::ops::RangeInclusive<i64>) -> Plan {
+    let written = past.changes.iter().filter_map(|change| change.kv.clone()).map(|kv| (kv.key, kv.mod_revision));
+    let untouched = Some(written.filter(|(_, revision)| revisions.contains(revision)).collect());
+    plan_at(&Scope { untouched, with_volatile: true, force: true, ..exact() }, past, revisions.start() - 1)
+}
+
+#[test]
+fn the_deletion_of_an_encrypted_namespace_that_waits_for_a_pod_is_cancelled() {
+    let (report, stuck) = ("x".repeat(1400), "~pods/a/db-0");
+    let mut changes: Vec<_> =
+        [NAMESPACE, DEPLOYMENT, SET, POD, "~statefulsets/a/db", stuck].map(|key| (key, "1")).into();
+    changes.extend([(NAMESPACE, "marked"), (stuck, "marked"), (POD, ""), (SET, "2"), (NAMESPACE, report.as_str())]);
+    let past = recorded_encrypted(&changes);
+    for (scope, at) in [(everything(), 6), (exact(), 6), (everything(), 7)] {
+        let found = plan_at(&scope, &past, at);
+        assert_eq!((steps(&found), &*listed(&found.recreated)), (format!("{NAMESPACE} | {SET}"), SET));
+        assert_eq!(found.steps[0].2, Step::Put("k8s:enc:aescbc:v1:key1:1".into()));
+        assert_eq!(warned(&found, &Warning::StillDeleting), [NAMESPACE]);
+        assert_eq!(warned(&found, &Warning::StaysMarked), [stuck]);
+    }
+    changes.push((NAMESPACE, "1"));
+    let obstacle = revert(&recorded_encrypted(&changes), 12..=12).obstacle;
+    assert_eq!(obstacle, Some(Obstacle::Containers(vec![("namespace", "a".into())])));
+}
+
+#[test]
+fn an_encrypted_object_that_an_undo_restored_is_the_old_one() {
+    let history =
+        |values: &[&str]| recorded_encrypted(&values.iter().map(|value| (DEPLOYMENT, *value)).collect::<Vec<_>>());
+    let is_replaced = |values: &[&str], at| {
+        let past = history(values);
+        let is_named = !warned(&plan_at(&everything(), &past, at), &Warning::Replaced).is_empty();
+        assert_eq!(is_named, !plan_at(&exact(), &past, at).recreated.is_empty());
+        is_named
+    };
+    assert!(is_replaced(&["1", "2", "", "new", "status"], 2));
+    for at in [1, 2] {
+        assert!(!is_replaced(&["1", "2", "", "2", "status"], at));
+        assert!(!is_replaced(&["1", "2", "", "new", "2", "status"], at), "written over its successor");
+    }
+    assert!(!is_replaced(&["1", "2", "", "2", "status", "", "1", "later"], 5), "restored twice");
+    assert!(is_replaced(&["1", "", "new", "", "1", "status"], 3));
+
+    let (set, pod) = ("~statefulsets/a/db", "~pods/a/db-0");
+    let past = recorded_encrypted(&[(set, "1"), (pod, "1"), (pod, ""), (pod, "new")]);
+    assert!(plan_at(&everything(), &past, 2).warnings.is_empty(), "its controller made the new pod");
+}
+
+/// An application at revision 7, which is deleted and installed again.
+fn installed_again(is_encrypted: bool) -> Recorded {
+    let claim = |uid| with(object(uid), "spec", json!({"volumeName": uid}));
+    let old = [
+        (DEPLOYMENT, object("web")),
+        (SET, owned("web-7d4b9c", "Deployment", "web")),
+        ("~replicasets/a/web-bbbbb", owned("web-bbbbb", "Deployment", "web")),
+        (POD, owned("p", "ReplicaSet", "web-7d4b9c")),
+        ("~services/specs/a/svc", object("svc")),
+        ("~endpointslices/a/svc-x2k4z", owned("e", "Service", "svc")),
+        (CLAIM, claim("old")),
+    ];
+    let new =
+        [(DEPLOYMENT, object("d")), (SET, object("r")), ("~services/specs/a/svc", object("s")), (CLAIM, claim("new"))];
+    let deleted = old.clone().map(|(key, _)| (key, Value::Null));
+    let mut changes = [&old[..], &deleted, &new].concat();
+    for (_, value) in changes.iter_mut().filter(|(_, value)| is_encrypted && !value.is_null()) {
+        *value = encrypted(&value.to_string());
+    }
+    recorded(&changes)
+}
+
+#[test]
+fn what_the_successor_of_an_owner_generates_is_skipped_and_a_new_claim_is_named() {
+    for is_encrypted in [false, true] {
+        let found = plan_at(&everything(), &installed_again(is_encrypted), 7);
+        assert_eq!(steps(&found), "");
+        assert_eq!(warned(&found, &Warning::ClaimReplaced), [CLAIM]);
+        assert_eq!(warned(&found, &Warning::Replaced), [DEPLOYMENT, "~services/specs/a/svc"]);
+    }
+}
+
+#[test]
+fn the_topmost_missing_owner_is_the_one_to_restore() {
+    let found = plan_at(&Scope { with_volatile: true, ..only(POD) }, &installed_again(false), 7);
+    let key = Some("/registry/deployments/a/web".into());
+    let expected = Warning::OwnerGone { kind: "Deployment".into(), name: "web".into(), key, replaced: true };
+    assert_eq!(found.warnings.into_keys().collect::<Vec<_>>(), [expected]);
+}
+
+#[test]
+fn a_rollout_is_taken_back_by_its_deployment_first() {
+    let (new, pod) = ("~replicasets/a/web-bbbbb", "~pods/a/web-bbbbb-x2k4z");
+    let set = |uid, replicas: u64| with(owned(uid, "Deployment", "web"), "spec", json!({"replicas": replicas}));
+    let mut changes = [
+        (DEPLOYMENT, object("web")),
+        (SET, set("old", 1)),
+        (DEPLOYMENT, with(object("web"), "spec", json!({"image": 2}))),
+        (new, set("web-bbbbb", 1)),
+        (pod, owned("p", "ReplicaSet", "web-bbbbb")),
+        (SET, set("old", 0)),
+    ];
+    for _ in ["plain", "encrypted"] {
+        let found = plan_at(&exact(), &recorded(&changes), 2);
+        assert_eq!(steps(&found), format!("{DEPLOYMENT} | -{new} {SET}"));
+        assert_eq!(found.steps.iter().map(|step| found.overwrites(step)).collect::<Vec<_>>(), [false, true, true]);
+        changes.iter_mut().for_each(|(_, value)| *value = encrypted(&value.to_string()));
+    }
+}
+
+#[test]
+fn a_revert_takes_what_only_controllers_have_written_and_refuses_if_that_is_hidden() {
+    let after = |restored: Value, updated: Value| {
+        let run = [("~secrets/a/s", object("s")), (DEPLOYMENT, restored)];
+        revert(&recorded(&[&[("other", json!(1))], &run[..], &[(DEPLOYMENT, updated)]].concat()), 2..=3)
+    };
+    let metadata = json!({"uid": "web", "generation": 2, "annotations": {"deployment.kubernetes.io/revision": "2"}});
+    let found = after(object("web"), json!({"metadata": metadata, "status": {"replicas": 1}}));
+    assert_eq!((steps(&found), found.obstacle), (format!("-~secrets/a/s -{DEPLOYMENT}"), None));
+    let found = after(object("web"), with(object("web"), "spec", json!({"replicas": 2})));
+    assert_eq!((&*listed(&found.not_reverted), found.obstacle), (DEPLOYMENT, None));
+    let hidden = Obstacle::HiddenChanges(vec!["/registry/deployments/a/web".into()]);
+    assert_eq!(after(encrypted("1"), encrypted("2")).obstacle, Some(hidden));
+}
+
+#[test]
+fn a_revert_repeats_the_deletion_of_a_namespace_completely_or_not_at_all() {
+    let refused = Some(Obstacle::Containers(vec![("namespace", "a".into())]));
+    let mut changes = vec![("other", json!(1)), (DEPLOYMENT, object("web")), (NAMESPACE, object("n"))];
+    assert_eq!(revert(&recorded(&changes), 2..=3).obstacle, None);
+    changes.push((POD, object("p")));
+    assert_eq!(revert(&recorded(&changes), 2..=3).obstacle, refused);
+    let cancelled = recorded(&[(NAMESPACE, object("n")), (NAMESPACE, marked("n")), (NAMESPACE, object("n"))]);
+    assert_eq!(revert(&cancelled, 3..=3).obstacle, refused);
+}

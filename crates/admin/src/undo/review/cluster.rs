@@ -10,9 +10,28 @@ use dolmen_proto::mvccpb::KeyValue;
 use crate::kubernetes::Encryption;
 use crate::undo::UndoError;
 use crate::undo::history::{self, Past};
-use crate::undo::layout::{CLAIMS, Layout, NAMESPACES, SERVICES, VOLUMES};
-use crate::undo::object::Object;
+use crate::undo::layout::{CLAIMS, Layout, NAMESPACES, Name, SERVICES, VOLUMES};
+use crate::undo::object::{Object, Owner};
 use crate::undo::plan::Candidates;
+
+/// The keys of deleted objects by name.
+pub(super) struct Deleted<'a>(BTreeMap<&'a [u8], Vec<(Name<'a>, &'a Bytes)>>);
+
+impl<'a> Deleted<'a> {
+    pub fn new(layout: &Layout, keys: impl Iterator<Item = &'a Bytes>) -> Self {
+        let mut by_name = BTreeMap::<_, Vec<_>>::new();
+        for (name, key) in keys.filter_map(|key| Some((layout.name(key)?, key))) {
+            by_name.entry(name.name).or_default().push((name, key));
+        }
+        Self(by_name)
+    }
+
+    /// The key that an owner of the object `dependent` had.
+    pub fn find(&self, dependent: &Name, owner: &Owner) -> Option<&'a Bytes> {
+        let named = self.0.get(owner.name.as_bytes())?;
+        named.iter().find(|(name, _)| super::may_be(name, dependent, owner)).map(|(_, key)| *key)
+    }
+}
 
 /// The cluster when the plan is made.
 #[derive(Default)]
@@ -23,6 +42,8 @@ pub(in crate::undo) struct Cluster {
     pub deleted: Option<BTreeSet<Bytes>>,
     /// The cluster-scoped ones of those, as they were at that moment.
     pub deleted_globals: BTreeMap<Bytes, Object>,
+    /// Likewise those that owned a candidate, directly or through others.
+    pub deleted_owners: BTreeMap<Bytes, Object>,
     /// The encryptions in use.
     pub encryptions: BTreeSet<Encryption>,
     /// The user may not read all of it.
@@ -61,7 +82,39 @@ impl Cluster {
             })
             .await?;
         }
+        cluster.read_deleted_owners(past, layout, candidates, revision, seen).await?;
         Ok(cluster)
+    }
+
+    /// Reads the deleted owners at revision `at`, and decodes what has their keys at revision `seen`.
+    async fn read_deleted_owners(
+        &mut self,
+        past: &impl Past,
+        layout: &Layout,
+        candidates: &Candidates,
+        at: i64,
+        seen: i64,
+    ) -> Result<(), UndoError> {
+        let deleted = Deleted::new(layout, self.deleted.iter().flatten());
+        let owners_of = |name: &Name, object: &Object| -> Vec<Bytes> {
+            object.owners.iter().filter_map(|owner| deleted.find(name, owner).cloned()).collect()
+        };
+        let written = super::objects(layout, candidates).filter(|(_, _, candidate, _)| !candidate.delete);
+        let mut waiting: Vec<Bytes> = written.flat_map(|(_, name, _, object)| owners_of(&name, object)).collect();
+        let mut visited = BTreeSet::new();
+        while let Some(key) = waiting.pop() {
+            let Some(name) = layout.name(&key).filter(|_| visited.insert(key.clone())) else { continue };
+            let old = match candidates.get(&key) {
+                Some(candidate) => candidate.object.clone(),
+                None => past.key_at(&key, at).await?.and_then(|kv| Object::read(layout, &kv)),
+            };
+            if let Some(current @ None) = self.objects.get_mut(&key) {
+                *current = past.key_at(&key, seen).await?.and_then(|kv| Object::read(layout, &kv));
+            }
+            waiting.extend(old.iter().flat_map(|old| owners_of(&name, old)));
+            self.deleted_owners.extend(old.map(|old| (key.clone(), old)));
+        }
+        Ok(())
     }
 
     /// An empty cluster that will decode what the candidates refer to, and their namespaces and CRDs.

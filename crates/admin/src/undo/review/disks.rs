@@ -72,8 +72,7 @@ fn bound_claims(layout: &Layout, cluster: &Cluster, candidates: &Candidates) -> 
 }
 
 fn volume_of(name: &Name, claim: &Object) -> Option<Bytes> {
-    let (_, volume) = claim.references.iter().find(|(resource, _)| *resource == VOLUMES)?;
-    Some(name.global(VOLUMES, volume.as_bytes()))
+    Some(name.global(VOLUMES, claim.volume()?.as_bytes()))
 }
 
 /// The candidates that write a volume which would be erased at once, because its claim is missing.

@@ -1,0 +1,111 @@
+//! Decides what the revert of a run does about Kubernetes objects, which controllers update as soon as they are restored.
+//!
+//! What only controllers have written is no change. A revert is refused if that cannot be told, or if it could repeat the
+//! deletion of a namespace or CRD only in part: either would leave half an application.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use serde_json::Value;
+
+use super::{Keys, Plan};
+use crate::kubernetes::{Decoded, decode};
+use crate::undo::history::Past;
+use crate::undo::layout::Layout;
+use crate::undo::object::Object;
+use crate::undo::{UndoError, deletions};
+
+/// The prefix of the annotations that the Deployment controller keeps.
+const ROLLOUT_ANNOTATIONS: &str = "deployment.kubernetes.io/";
+
+/// Why a revert would leave half an application.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Obstacle {
+    /// The kinds, as `kubectl` spells them, and the names.
+    #[error("it brought back a namespace or CRD that only Kubernetes can delete completely")]
+    Containers(Vec<(&'static str, Bytes)>),
+    /// The keys.
+    #[error("encrypted objects have changed since, perhaps only in their status")]
+    HiddenChanges(Vec<Bytes>),
+}
+
+/// What has become of the objects that a run wrote.
+#[derive(Default)]
+pub(super) struct Aftermath {
+    /// Only controllers have written them since.
+    pub maintained: BTreeSet<Bytes>,
+    /// They are encrypted, and somebody has updated them since.
+    hidden: Vec<Bytes>,
+    /// The namespaces and CRDs that the run created.
+    created: BTreeSet<Bytes>,
+    /// Those whose deletion it cancelled.
+    cancelled: BTreeSet<Bytes>,
+}
+
+impl Aftermath {
+    /// `written`: the keys of the run with the id `run`, and their revisions. `then`: those keys before the run.
+    pub async fn read(
+        past: &impl Past,
+        layout: &Layout,
+        (run, written): (i64, &BTreeMap<Bytes, i64>),
+        then: &Keys,
+        now: &Keys,
+    ) -> Result<Self, UndoError> {
+        let (mut found, marked) = (Self::default(), deletions::unfinished(past, layout, then, run).await?);
+        for (key, current) in now {
+            let (Some(name), Some(&revision @ 1..)) = (layout.name(key), written.get(key)) else { continue };
+            let Some(object) = Object::read(layout, current) else { continue };
+            if name.is_container() {
+                match then.get(key) {
+                    None => found.created.insert(key.clone()),
+                    Some(old) if marked.contains_key(key) || Object::is_terminating(layout, old) => {
+                        found.cancelled.insert(key.clone())
+                    }
+                    Some(_) => false,
+                };
+            }
+            if current.mod_revision == revision || current.create_revision > revision {
+                continue;
+            }
+            if name.is_routine() && name.named_after().is_some() {
+                found.maintained.insert(key.clone());
+            } else if !object.encrypted {
+                let restored = past.key_at(key, revision).await?;
+                if restored.is_some_and(|restored| intent(&restored.value) == intent(&current.value)) {
+                    found.maintained.insert(key.clone());
+                }
+            } else if !name.may_be_routine() && !matches!(name.resource, "secrets" | "configmaps") {
+                found.hidden.push(key.clone());
+            }
+        }
+        Ok(found)
+    }
+
+    pub fn obstacle(self, plan: &Plan) -> Option<Obstacle> {
+        let kept =
+            plan.not_reverted.iter().filter_map(|key| Some(plan.layout.name(key)?.containers().chain([key.clone()])));
+        let mut containers = self.cancelled;
+        containers.extend(kept.flatten().filter(|key| self.created.contains(key)));
+        let named = containers.iter().filter_map(|key| plan.layout.name(key)).map(|name| {
+            (if name.namespace.is_some() { "namespace" } else { "crd" }, Bytes::copy_from_slice(name.name))
+        });
+        let hidden: Vec<Bytes> = self.hidden.into_iter().filter(|key| plan.not_reverted.contains(key)).collect();
+        if containers.is_empty() {
+            return (!hidden.is_empty()).then_some(Obstacle::HiddenChanges(hidden));
+        }
+        Some(Obstacle::Containers(named.collect()))
+    }
+}
+
+/// An object without what controllers write into it.
+fn intent(value: &[u8]) -> Option<Value> {
+    let Decoded::Object(mut object) = decode(value) else { return None };
+    object.as_object_mut()?.remove("status");
+    let metadata = object.get_mut("metadata")?.as_object_mut()?;
+    metadata.retain(|field, _| !matches!(field.as_str(), "managedFields" | "generation"));
+    if let Some(Value::Object(mut annotations)) = metadata.remove("annotations") {
+        annotations.retain(|name, _| !name.starts_with(ROLLOUT_ANNOTATIONS));
+        metadata.extend((!annotations.is_empty()).then(|| ("annotations".to_owned(), Value::Object(annotations))));
+    }
+    Some(object)
+}
