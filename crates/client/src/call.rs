@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::config::{Config, DEFAULT_MAX_RECV_BYTES, DEFAULT_MAX_REQUEST_BYTES};
-use crate::dial::{Connection, Peer};
+use crate::dial::{Connection, Peer, Settings};
 use crate::error::{Error, text};
 use crate::pool::{Pool, SharedTls};
 use crate::streaming::{Opening, Requests, Streaming};
@@ -88,7 +88,7 @@ impl Core {
         };
         let tls = SharedTls::new(config.tls.clone());
         tls.check()?;
-        let pool = Pool::new(&config.endpoints, tls.clone(), &config);
+        let pool = Pool::new(&config.endpoints, tls.clone(), Settings::of(&config));
         let endpoints = config.endpoints.clone().into();
         let dial_timeout = config.dial_timeout;
         let refreshing = tokio::sync::Mutex::new(());
@@ -114,7 +114,7 @@ impl Core {
     /// A client of one endpoint, with its own connection and the shared token.
     pub fn at(&self, endpoint: &str) -> Core {
         let endpoints = vec![endpoint.to_owned()];
-        let pool = Pool::new(&endpoints, self.shared.tls.clone(), &self.shared.config);
+        let pool = Pool::new(&endpoints, self.shared.tls.clone(), Settings::of(&self.shared.config));
         Core { pool, endpoints: endpoints.into(), ..self.clone() }
     }
 
@@ -351,32 +351,20 @@ impl Core {
     ) -> Streaming<R> {
         let connection = connection.clone();
         let headers = self.headers(deadline, true);
-        let opening: Opening = Box::pin(async move {
-            send(&connection, path, headers, body).await.map_err(|lost| match lost {
-                Lost::Unprocessed => Error::status(Code::Unavailable, "transport is closing"),
-                Lost::Unknown(error) => error,
-            })
-        });
+        let opening: Opening =
+            Box::pin(async move { send(&connection, path, headers, body).await.map_err(Lost::into_error) });
         Streaming::new(Arc::clone(&self.pool), opening, self.shared.config.max_recv_bytes, deadline)
     }
 
     fn headers(&self, deadline: Option<Instant>, authorized: bool) -> HeaderMap {
         let mut headers = HeaderMap::with_capacity(8);
-        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-        headers.insert(TE, HeaderValue::from_static("trailers"));
-        headers.insert(USER_AGENT, AGENT);
+        add_transport_headers(&mut headers, deadline);
         headers.insert("client-api-version", CLIENT_API_VERSION);
         if self.require_leader {
             headers.insert("hasleader", HeaderValue::from_static("true"));
         }
         if let Some(token) = self.token().filter(|_| authorized) {
             headers.insert("token", token);
-        }
-        if let Some(deadline) = deadline {
-            let left = timeout_text(deadline - Instant::now());
-            if let Ok(value) = HeaderValue::from_str(&left) {
-                headers.insert("grpc-timeout", value);
-            }
         }
         headers
     }
@@ -464,15 +452,37 @@ impl Failure {
 }
 
 /// A request that got no response.
-enum Lost {
+pub(crate) enum Lost {
     /// No server has processed it.
     Unprocessed,
     Unknown(Error),
 }
 
-async fn send(
+impl Lost {
+    pub fn into_error(self) -> Error {
+        match self {
+            Lost::Unprocessed => Error::status(Code::Unavailable, "transport is closing"),
+            Lost::Unknown(error) => error,
+        }
+    }
+}
+
+/// Adds the headers that gRPC requires.
+pub(crate) fn add_transport_headers(headers: &mut HeaderMap, deadline: Option<Instant>) {
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    headers.insert(TE, HeaderValue::from_static("trailers"));
+    headers.insert(USER_AGENT, AGENT);
+    if let Some(deadline) = deadline
+        && let Ok(value) = HeaderValue::from_str(&timeout_text(deadline - Instant::now()))
+    {
+        headers.insert("grpc-timeout", value);
+    }
+}
+
+/// Sends a request, and waits for the headers of its response.
+pub(crate) async fn send(
     connection: &Connection,
-    path: &'static str,
+    path: &str,
     headers: HeaderMap,
     body: Outgoing,
 ) -> Result<http::Response<Incoming>, Lost> {

@@ -23,6 +23,7 @@ use tokio::sync::oneshot;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use crate::config::Config;
 use crate::endpoint::{Address, Endpoint};
 use crate::error::{ConnectionError, ConnectionReason};
 use crate::tls::handshake_text;
@@ -31,6 +32,9 @@ use crate::wire::Outgoing;
 /// Flow control: unread bytes of one response, and of all responses on a connection.
 const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
+/// The same on a shared connection, which stops only when 2,048 responses are unread.
+pub(crate) const SHARED_STREAM_WINDOW: u32 = 1 << 20;
+const LARGEST_WINDOW: u32 = (1 << 31) - 1;
 /// Largest frame accepted from a server.
 const MAX_FRAME: u32 = 256 << 10;
 /// Time limit of a connection attempt.
@@ -56,11 +60,24 @@ pub(crate) struct Peer {
     pub tls: bool,
 }
 
-/// Ping settings for connections in use.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Pings {
-    pub interval: Duration,
-    pub timeout: Duration,
+/// The HTTP/2 settings of connections.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Settings {
+    /// Zero: no pings.
+    pub ping_interval: Duration,
+    pub ping_timeout: Duration,
+    /// Also pings connections without a call.
+    pub ping_idle: bool,
+    /// The connection carries the calls of many independent callers, none of which may hold up the others.
+    pub is_shared: bool,
+}
+
+impl Settings {
+    /// The settings of a client with one caller.
+    pub fn of(config: &Config) -> Settings {
+        let (ping_interval, ping_timeout) = (config.keepalive_time, config.keepalive_timeout);
+        Settings { ping_interval, ping_timeout, ping_idle: false, is_shared: false }
+    }
 }
 
 /// Input of a TLS handshake: the configuration, and the server's name if it is not the endpoint's host.
@@ -84,9 +101,9 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for S {}
 pub(crate) async fn dial(
     endpoint: &Endpoint,
     security: Option<Security>,
-    pings: Pings,
+    settings: Settings,
 ) -> Result<Connection, ConnectionError> {
-    let attempt = tokio::time::timeout(CONNECT_LIMIT, connect(endpoint, security, pings));
+    let attempt = tokio::time::timeout(CONNECT_LIMIT, connect(endpoint, security, settings));
     let result = attempt.await.unwrap_or_else(|_| {
         let text = format!("{DIALING}: dial {}: i/o timeout", endpoint.network());
         Err(Failure(ConnectionReason::Timeout, text))
@@ -94,7 +111,7 @@ pub(crate) async fn dial(
     result.map_err(|Failure(reason, text)| ConnectionError { endpoint: endpoint.text.clone(), reason, text })
 }
 
-async fn connect(endpoint: &Endpoint, security: Option<Security>, pings: Pings) -> Result<Connection, Failure> {
+async fn connect(endpoint: &Endpoint, security: Option<Security>, settings: Settings) -> Result<Connection, Failure> {
     let dialing = |Failure(reason, text)| Failure(reason, format!("{DIALING}: {text}"));
     match &endpoint.address {
         Address::Tcp(address) => {
@@ -102,12 +119,12 @@ async fn connect(endpoint: &Endpoint, security: Option<Security>, pings: Pings) 
             let addresses =
                 stream.local_addr().and_then(|local| Ok((local.to_string(), stream.peer_addr()?.to_string())));
             let addresses = addresses.ok();
-            secure(endpoint, stream, addresses, security, pings).await
+            secure(endpoint, stream, addresses, security, settings).await
         }
         Address::Unix(path) => {
             let stream = connect_unix(path).await.map_err(dialing)?;
             let addresses = Some(("@".to_owned(), path.display().to_string()));
-            secure(endpoint, stream, addresses, security, pings).await
+            secure(endpoint, stream, addresses, security, settings).await
         }
     }
 }
@@ -169,14 +186,14 @@ async fn secure<S: Stream>(
     stream: S,
     addresses: Option<(String, String)>,
     security: Option<Security>,
-    pings: Pings,
+    settings: Settings,
 ) -> Result<Connection, Failure> {
     let Some(security) = security else {
         let peer = Peer { addresses, tls: false };
-        return speak(endpoint, stream, "http", peer, pings).await;
+        return speak(endpoint, stream, "http", peer, settings).await;
     };
     let stream = shake_hands(endpoint, stream, security).await?;
-    speak(endpoint, stream, "https", Peer { addresses, tls: true }, pings).await
+    speak(endpoint, stream, "https", Peer { addresses, tls: true }, settings).await
 }
 
 pub(crate) async fn shake_hands<S: Stream>(
@@ -209,7 +226,7 @@ pub(crate) async fn speak<S: Stream>(
     stream: S,
     scheme: &'static str,
     peer: Peer,
-    pings: Pings,
+    settings: Settings,
 ) -> Result<Connection, Failure> {
     let (greeted, greeting) = oneshot::channel();
     let stream = Greeted { stream, head: Vec::with_capacity(HEAD_LEN), greeted: Some(greeted) };
@@ -219,8 +236,18 @@ pub(crate) async fn speak<S: Stream>(
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_frame_size(MAX_FRAME);
-    if !pings.interval.is_zero() {
-        builder.keep_alive_interval(pings.interval.max(MIN_PING_INTERVAL)).keep_alive_timeout(pings.timeout);
+    if settings.is_shared {
+        builder
+            .initial_stream_window_size(SHARED_STREAM_WINDOW)
+            .initial_connection_window_size(LARGEST_WINDOW)
+            // Data that arrives for a cancelled call counts as an error, and a limit would close the connection.
+            .max_local_error_reset_streams(None);
+    }
+    if !settings.ping_interval.is_zero() {
+        builder
+            .keep_alive_interval(settings.ping_interval.max(MIN_PING_INTERVAL))
+            .keep_alive_timeout(settings.ping_timeout)
+            .keep_alive_while_idle(settings.ping_idle);
     }
     let preface = |reason, text: String| Failure(reason, format!("error reading server preface: {text}"));
     let (sender, connection) = builder

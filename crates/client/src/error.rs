@@ -127,8 +127,8 @@ pub struct Error {
 
 #[derive(Clone, Debug)]
 enum Kind {
-    /// One of [`KNOWN`].
-    Etcd(Code, &'static str),
+    /// One of [`KNOWN`], and the code that came with it.
+    Etcd(Code, &'static str, Code),
     /// Any other status.
     Status(Code, String),
     /// The call exceeded its own time limit.
@@ -144,7 +144,7 @@ impl Error {
     pub fn status(code: Code, message: impl Into<String>) -> Error {
         let message = message.into();
         let kind = match KNOWN.iter().find(|(_, text)| *text == message) {
-            Some((code, text)) => Kind::Etcd(*code, text),
+            Some((known, text)) => Kind::Etcd(*known, text, code),
             None => Kind::Status(code, message),
         };
         Error { kind, connection: None }
@@ -173,17 +173,25 @@ impl Error {
     /// The gRPC code; [`Code::Unknown`] for an error detected by the client.
     pub fn code(&self) -> Code {
         match &self.kind {
-            Kind::Etcd(code, _) | Kind::Status(code, _) => *code,
+            Kind::Etcd(code, ..) | Kind::Status(code, _) => *code,
             Kind::Deadline => Code::DeadlineExceeded,
             Kind::Canceled => Code::Canceled,
             Kind::Client(_) => Code::Unknown,
         }
     }
 
+    /// As [`Error::code`], but for an error that etcd defines, the code that the server sent with its text.
+    pub fn sent_code(&self) -> Code {
+        match self.kind {
+            Kind::Etcd(_, _, sent) => sent,
+            _ => self.code(),
+        }
+    }
+
     /// The message without a code.
     pub fn message(&self) -> &str {
         match &self.kind {
-            Kind::Etcd(_, text) => text,
+            Kind::Etcd(_, text, _) => text,
             Kind::Status(_, text) | Kind::Client(text) => text,
             Kind::Deadline => "context deadline exceeded",
             Kind::Canceled => "context canceled",
@@ -200,7 +208,7 @@ impl Error {
     /// ```
     pub fn with_code(&self) -> String {
         match &self.kind {
-            Kind::Etcd(code, message) => format!("rpc error: code = {} desc = {message}", code),
+            Kind::Etcd(code, message, _) => format!("rpc error: code = {} desc = {message}", code),
             _ => self.to_string(),
         }
     }
@@ -217,7 +225,7 @@ impl Error {
 
     /// True when this is the etcd error with that text, one of [`text`].
     pub fn is(&self, text: &str) -> bool {
-        matches!(self.kind, Kind::Etcd(_, own) if own == text)
+        matches!(self.kind, Kind::Etcd(_, own, _) if own == text)
     }
 
     /// The last failed connection attempt, when no endpoint could be reached.
@@ -318,7 +326,7 @@ mod tests {
     #[test]
     fn a_known_text_brings_its_own_code() {
         let error = Error::status(Code::Unknown, text::LEASE_NOT_FOUND);
-        assert_eq!(error.code(), Code::NotFound);
+        assert_eq!((error.code(), error.sent_code()), (Code::NotFound, Code::Unknown));
         assert!(error.is(text::LEASE_NOT_FOUND) && !error.is(text::NO_LEADER));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::pin::Pin;
 
-use http::header::{CONNECTION, DATE, HOST, HeaderValue};
+use http::header::{CONNECTION, DATE, HOST, HeaderMap, HeaderValue};
 use http_body::Body;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
@@ -26,6 +26,17 @@ pub struct Page {
 /// # Errors
 /// The connection fails, or the body is larger than `max_bytes`.
 pub async fn get_page(endpoint: &str, tls: Option<&Tls>, path: &str, max_bytes: usize) -> Result<Page, Error> {
+    get_page_with(endpoint, tls, path, max_bytes, &HeaderMap::new()).await
+}
+
+/// As [`get_page`], with further headers.
+pub(crate) async fn get_page_with(
+    endpoint: &str,
+    tls: Option<&Tls>,
+    path: &str,
+    max_bytes: usize,
+    headers: &HeaderMap,
+) -> Result<Page, Error> {
     let endpoint = Endpoint::parse(endpoint, tls.is_some());
     let opened = Progress::default().open(&endpoint, tls, b"http/1.1").await;
     let stream = opened.map_err(|failure| Error::client(failure.1))?;
@@ -33,7 +44,8 @@ pub async fn get_page(endpoint: &str, tls: Option<&Tls>, path: &str, max_bytes: 
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(failed)?;
     let host = HeaderValue::from_str(&endpoint.authority).unwrap_or(HeaderValue::from_static("localhost"));
     let request = http::Request::get(path).header(HOST, host).header(CONNECTION, "close").body(String::new());
-    let request = request.map_err(|error| Error::client(error.to_string()))?;
+    let mut request = request.map_err(|error| Error::client(error.to_string()))?;
+    request.headers_mut().extend(headers.clone());
     let exchange = async move {
         let (head, mut incoming) = sender.send_request(request).await.map_err(failed)?.into_parts();
         let mut body = Vec::new();

@@ -17,8 +17,8 @@ use rustls::ClientConfig;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::config::{Config, Tls};
-use crate::dial::{Connection, Pings, Security, dial};
+use crate::config::Tls;
+use crate::dial::{Connection, Security, Settings, dial};
 use crate::endpoint::Endpoint;
 use crate::error::{ConnectionError, ConnectionReason, Error};
 use crate::tls::live_config;
@@ -33,7 +33,7 @@ const LAST_PAUSE: Duration = Duration::from_secs(5);
 pub(crate) struct Pool {
     endpoints: Vec<Endpoint>,
     tls: SharedTls,
-    pings: Pings,
+    settings: Settings,
     state: Mutex<State>,
     /// Notified when a slot changes.
     changed: Notify,
@@ -90,7 +90,7 @@ impl SharedTls {
 }
 
 /// A random number below `count`; 0 when `count` is 0.
-fn lot(count: usize) -> usize {
+pub(crate) fn lot(count: usize) -> usize {
     // The standard library seeds its hashers randomly.
     let drawn = RandomState::new().build_hasher().finish();
     usize::try_from(drawn % count.max(1) as u64).unwrap_or(0)
@@ -98,13 +98,12 @@ fn lot(count: usize) -> usize {
 
 impl Pool {
     /// Creates a pool without connections. Endpoints are not validated until they are dialed.
-    pub fn new(endpoints: &[String], tls: SharedTls, config: &Config) -> Arc<Pool> {
+    pub fn new(endpoints: &[String], tls: SharedTls, settings: Settings) -> Arc<Pool> {
         let endpoints: Vec<Endpoint> = endpoints.iter().map(|text| Endpoint::parse(text, tls.tls.is_some())).collect();
         let slots = endpoints.iter().map(|_| Slot::Idle).collect();
-        let pings = Pings { interval: config.keepalive_time, timeout: config.keepalive_timeout };
         let next = lot(endpoints.len());
         let state = Mutex::new(State { slots, next, picks: 0, last_error: None });
-        Arc::new(Pool { endpoints, tls, pings, state, changed: Notify::new() })
+        Arc::new(Pool { endpoints, tls, settings, state, changed: Notify::new() })
     }
 
     /// The error of the last failed dial, unless a connection has been made since.
@@ -208,7 +207,7 @@ impl Pool {
                 return Err(ConnectionError { endpoint: endpoint.text.clone(), reason, text: error.to_string() });
             }
         };
-        dial(endpoint, security, self.pings).await
+        dial(endpoint, security, self.settings).await
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

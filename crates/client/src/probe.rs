@@ -10,7 +10,7 @@ use rustls::client::ResolvesClientCert;
 use rustls::sign::CertifiedKey;
 
 use crate::config::Tls;
-use crate::dial::{self, Failure, Peer, Pings, Security, Stream};
+use crate::dial::{self, Failure, Peer, Security, Settings, Stream};
 use crate::endpoint::{Address, Endpoint};
 use crate::error::{ConnectionError, ConnectionReason};
 use crate::tls::client_config;
@@ -51,8 +51,8 @@ pub async fn probe(endpoint: &str, tls: Option<&Tls>, limit: Duration) -> Probe 
     let attempt = async {
         let stream = progress.open(&endpoint, tls, b"h2").await?;
         let scheme = if endpoint.tls { "https" } else { "http" };
-        let pings = Pings { interval: Duration::ZERO, timeout: Duration::ZERO };
-        dial::speak(&endpoint, stream, scheme, Peer { addresses: None, tls: endpoint.tls }, pings).await
+        let settings = Settings::default();
+        dial::speak(&endpoint, stream, scheme, Peer { addresses: None, tls: endpoint.tls }, settings).await
     };
     let late = |_| Err(Failure(ConnectionReason::Timeout, format!("no answer within {:.1} s", limit.as_secs_f64())));
     let failure = tokio::time::timeout(limit, attempt).await.unwrap_or_else(late).err();

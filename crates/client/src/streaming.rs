@@ -46,14 +46,19 @@ impl<T: Message + Default> Streaming<T> {
     /// The next message; `None` after the last one, and after an error. Cancel-safe: the future may be dropped while
     /// waiting without losing a message.
     pub async fn next(&mut self) -> Option<Result<T, Error>> {
-        let bytes = match self.first.take() {
-            Some(first) => Some(first),
-            None => match self.next_bytes().await {
-                Ok(bytes) => bytes,
-                Err(error) => return Some(Err(error)),
-            },
-        };
-        bytes.map(|bytes| decode(bytes).inspect_err(|_| self.state = State::Ended))
+        let bytes = self.next_encoded().await.transpose()?;
+        Some(bytes.and_then(decode).inspect_err(|_| self.state = State::Ended))
+    }
+
+    /// As [`Streaming::next`], without decoding the message.
+    ///
+    /// # Errors
+    /// The status of the call, unless that is OK.
+    pub async fn next_encoded(&mut self) -> Result<Option<Bytes>, Error> {
+        match self.first.take() {
+            Some(first) => Ok(Some(first)),
+            None => self.next_bytes().await,
+        }
     }
 
     /// Waits for the first message and keeps it for [`Streaming::next`], so that an immediate failure is reported here.
@@ -91,7 +96,7 @@ impl<T: Message + Default> Streaming<T> {
 }
 
 /// The sending half of a bidirectional stream. Dropping it closes that half.
-pub(crate) struct Requests<T> {
+pub struct Requests<T> {
     frames: mpsc::UnboundedSender<Bytes>,
     /// Maximum bytes of a message.
     limit: usize,
@@ -100,11 +105,14 @@ pub(crate) struct Requests<T> {
 
 impl<T: Message> Requests<T> {
     /// Sends through `frames`; messages larger than `limit` bytes are rejected.
-    pub fn new(frames: mpsc::UnboundedSender<Bytes>, limit: usize) -> Requests<T> {
+    pub(crate) fn new(frames: mpsc::UnboundedSender<Bytes>, limit: usize) -> Requests<T> {
         Requests { frames, limit, message: PhantomData }
     }
 
-    /// Queues a message. Fails when the stream is closed or the message too large.
+    /// Queues a message; the caller bounds their number.
+    ///
+    /// # Errors
+    /// The stream is closed, or the message too large.
     pub fn send(&self, message: &T) -> Result<(), Error> {
         let sent = self.frames.send(frame(message, self.limit)?);
         sent.map_err(|_| Error::status(Code::Unavailable, "the stream is closed"))

@@ -27,14 +27,22 @@ const PREFIX_LEN: usize = 5;
 /// # Errors
 /// The message is larger than `limit` bytes.
 pub(crate) fn frame<M: Message>(message: &M, limit: usize) -> Result<Bytes, Error> {
-    let len = message.encoded_len();
+    let mut out = begin_frame(message.encoded_len(), limit)?;
+    message.encode(&mut out).map_err(|error| Error::status(Code::Internal, error.to_string()))?;
+    Ok(out.freeze())
+}
+
+/// The prefix of a message of `len` bytes, with room for it.
+///
+/// # Errors
+/// As [`frame`].
+pub(crate) fn begin_frame(len: usize, limit: usize) -> Result<BytesMut, Error> {
     match u32::try_from(len) {
         Ok(prefix) if len <= limit => {
             let mut out = BytesMut::with_capacity(PREFIX_LEN + len);
             out.put_u8(0);
             out.put_u32(prefix);
-            message.encode(&mut out).map_err(|error| Error::status(Code::Internal, error.to_string()))?;
-            Ok(out.freeze())
+            Ok(out)
         }
         _ => {
             let text = format!("trying to send message larger than max ({len} vs. {limit})");

@@ -49,7 +49,7 @@ pub struct Hold {
 impl Budget {
     /// `limit`: bytes; 0 means a quarter of the available memory.
     pub fn new(limit: u64) -> Arc<Self> {
-        let limit = if limit == 0 { memory().unwrap_or(UNKNOWN_MEMORY) / 4 } else { limit };
+        let limit = if limit == 0 { Self::default_limit() } else { limit };
         Arc::new(Self {
             limit,
             used: AtomicU64::new(0),
@@ -57,6 +57,11 @@ impl Budget {
             pressed: Notify::new(),
             last_pressed: Mutex::default(),
         })
+    }
+
+    /// A quarter of the available memory, in bytes.
+    pub fn default_limit() -> u64 {
+        memory().unwrap_or(UNKNOWN_MEMORY) / 4
     }
 
     /// Bytes currently held.
