@@ -173,15 +173,17 @@ fn commands_page(dolmen: &Path) -> Result<String> {
     let mut page = format!(
         "# Commands\n\n{GENERATED}\n\n\
          One binary has them all: [dolmen](#dolmen), [etcdctl](#etcdctl) (`dolmen ctl`), [etcdutl](#etcdutl) (`dolmen utl`),\n\
-         [etcd-defrag](#etcd-defrag) (`dolmen defrag`) and [etcd gateway](#etcd-gateway). Add `--help` to a command for its full text.\n\
+         [etcd-defrag](#etcd-defrag) (`dolmen defrag`), [etcd gateway](#etcd-gateway) and [etcd grpc-proxy](#etcd-grpc-proxy).\n\
+         Add `--help` to a command for its full text.\n\
          See also [Server flags](flags.md), [Exit codes](exit-codes.md) and the [differences from etcd's tools](compatibility.md#etcdctl).\n"
     );
-    let tools: [(&str, &[&str]); 5] = [
+    let tools: [(&str, &[&str]); 6] = [
         ("dolmen", &[]),
         ("etcdctl", &["ctl"]),
         ("etcdutl", &["utl"]),
         ("etcd-defrag", &["defrag"]),
         ("etcd gateway", &["gateway"]),
+        ("etcd grpc-proxy", &["grpc-proxy"]),
     ];
     for (title, tool) in tools {
         let mut help = Help::parse(&output(dolmen, &[tool, &["--help"]].concat())?);

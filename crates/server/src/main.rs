@@ -67,10 +67,7 @@ fn main() -> ExitCode {
     }
     let code = match arguments.first().map(String::as_str) {
         Some("gateway") => commands::tcp_gateway::main(arguments),
-        Some("grpc-proxy") => {
-            complain("not yet supported: grpc-proxy\n");
-            ExitCode::FAILURE
-        }
+        Some("grpc-proxy") => commands::grpc_proxy::TOOL.main(arguments),
         _ => server(arguments),
     };
     logging::flush();

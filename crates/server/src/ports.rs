@@ -155,8 +155,11 @@ pub fn shown(urls: &[Url]) -> Vec<String> {
     urls.iter().map(ToString::to_string).collect()
 }
 
-/// Opens a port. Errors have etcd's text and a remedy.
-fn bind(url: &Url, shared: bool) -> Result<Bound, String> {
+/// Opens a port.
+///
+/// # Errors
+/// etcd's text, and a remedy.
+pub fn bind(url: &Url, shared: bool) -> Result<Bound, String> {
     let (network, bound) = if url.scheme.is_unix() {
         ("unix", bind_unix(&url.address))
     } else {

@@ -1,5 +1,6 @@
 //! The commands of `dolmen` itself, which are not programs of etcd.
 
+pub mod grpc_proxy;
 mod links;
 pub mod tcp_gateway;
 mod up;

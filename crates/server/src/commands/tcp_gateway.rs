@@ -114,7 +114,7 @@ fn start(call: &Call) -> Result<(), Failure> {
 }
 
 async fn run(call: &Call) -> Result<(), String> {
-    let records = match found(call).await? {
+    let records = match found(call, call.text("trusted-ca-file")).await? {
         found if found.is_empty() => call.list("endpoints").iter().map(|one| record(one)).collect::<Result<_, _>>()?,
         found => found,
     };
@@ -201,8 +201,9 @@ async fn revive(remotes: Arc<Mutex<Remotes>>, delay: Duration) {
     }
 }
 
-/// The members found by DNS, if that is configured: all, or only those that use TLS with a certificate for the domain.
-async fn found(call: &Call) -> Result<Vec<Record>, String> {
+/// The members found by DNS, if that is configured: all, or only those that use TLS with a certificate for the domain
+/// from the authorities in `ca_file`.
+pub(super) async fn found(call: &Call, ca_file: &str) -> Result<Vec<Record>, String> {
     let domain = call.text("discovery-srv");
     if domain.is_empty() {
         return Ok(Vec::new());
@@ -213,7 +214,7 @@ async fn found(call: &Call) -> Result<Vec<Record>, String> {
     if call.boolean("insecure-discovery") {
         return Ok(records);
     }
-    let authorities = Some(call.text("trusted-ca-file")).filter(|path| !path.is_empty()).map(PathBuf::from);
+    let authorities = Some(ca_file).filter(|path| !path.is_empty()).map(PathBuf::from);
     let tls = TlsInfo { trusted_ca_file: authorities, ..TlsInfo::default() }.client();
     let tls = TlsConnector::from(tls.map_err(|error| dolmen_types::error_chain(&error))?.config());
     let name = ServerName::try_from(domain.to_owned()).map_err(|error| error.to_string())?;

@@ -511,23 +511,31 @@ fn optional_path(values: &Values, flag: &str) -> Option<PathBuf> {
 }
 
 fn versions(values: &Values) -> Result<(Option<TlsVersion>, Option<TlsVersion>), String> {
-    let parse = |flag: &str| match values.text(flag) {
+    tls_versions(values.text("tls-min-version"), values.text("tls-max-version"), &values.list("cipher-suites"))
+}
+
+/// Reads the lowest and the highest version of TLS.
+///
+/// # Errors
+/// A version is unknown, or contradicts the other or the cipher suites.
+pub fn tls_versions(
+    lowest: &str,
+    highest: &str,
+    cipher_suites: &[String],
+) -> Result<(Option<TlsVersion>, Option<TlsVersion>), String> {
+    let parse = |text: &str| match text {
         "" => Ok(None),
         "TLS1.2" => Ok(Some(TlsVersion::Tls12)),
         "TLS1.3" => Ok(Some(TlsVersion::Tls13)),
         other => Err(format!("unexpected TLS version {other:?} (must be one of: TLS1.2, TLS1.3)")),
     };
-    let (min, max) = (parse("tls-min-version")?, parse("tls-max-version")?);
+    let (min, max) = (parse(lowest)?, parse(highest)?);
     if let (Some(low), Some(high)) = (min, max)
         && low > high
     {
-        return Err(format!(
-            "min version ({}) is greater than max version ({})",
-            values.text("tls-min-version"),
-            values.text("tls-max-version")
-        ));
+        return Err(format!("min version ({lowest}) is greater than max version ({highest})"));
     }
-    if min == Some(TlsVersion::Tls13) && !values.list("cipher-suites").is_empty() {
+    if min == Some(TlsVersion::Tls13) && !cipher_suites.is_empty() {
         return Err("cipher suites cannot be configured when only TLS1.3 is enabled".into());
     }
     Ok((min, max))

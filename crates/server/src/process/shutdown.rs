@@ -101,7 +101,7 @@ pub fn not_started(kind: SignalKind) -> ExitCode {
 
 /// Ends the process with the signal's default action, so that its parent sees the reason. The first process of a
 /// container has no default action and exits with 0.
-fn die_by(kind: SignalKind) -> ExitCode {
+pub fn die_by(kind: SignalKind) -> ExitCode {
     if std::process::id() != 1 {
         crate::logging::flush();
         // Only returns if the signal does not end the process.

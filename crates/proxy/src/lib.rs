@@ -1,0 +1,33 @@
+//! `etcd grpc-proxy`: serves etcd's gRPC API by forwarding it to a cluster. Nothing is cached.
+//!
+//! ```text
+//! service      connections, and the dispatch of their calls by the table in `methods`
+//!  forward     one call of a client is one call upstream, with its metadata, deadline and cancellation
+//!  watch       watchers with equal requests share one upstream watcher
+//!  members     the member list that names proxies, and this proxy's registration
+//!  pages       health and metrics
+//!   upstream   the endpoints          namespace   adds and removes the prefix of keys
+//! ```
+//!
+//! The proxy has no identity of its own: the cluster checks every call and every new watcher with the client's token. All
+//! of it runs on the caller's runtime.
+
+#![forbid(unsafe_code)]
+// This crate is at the edge, where the clock is real.
+#![allow(clippy::disallowed_methods)]
+
+mod config;
+mod forward;
+mod members;
+mod methods;
+mod metrics;
+mod namespace;
+mod pages;
+mod service;
+mod upstream;
+mod watch;
+
+pub use config::{Config, Registration};
+pub use dolmen_grpc::Mode;
+pub use dolmen_grpc::listener::Listener;
+pub use service::Proxy;

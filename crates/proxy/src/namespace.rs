@@ -1,0 +1,271 @@
+//! Confines calls to the keys that begin with a prefix, and hides the prefix.
+//!
+//! Messages are decoded and encoded anew, so no field that the proxy does not know reaches the other side. The key that
+//! equals the prefix is outside the namespace: it would be the empty key, which etcd does not have.
+
+use bytes::Bytes;
+use dolmen_client::prefix_end;
+use dolmen_grpc::{Code, Status};
+use dolmen_proto::authpb::Permission;
+use dolmen_proto::etcdserverpb::request_op::Request;
+use dolmen_proto::etcdserverpb::response_op::Response;
+use dolmen_proto::mvccpb::{Event, KeyValue};
+use dolmen_proto::{etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
+use prost::Message;
+
+const EMPTY_KEY: Status = Status::new(Code::InvalidArgument, "etcdserver: key is not provided");
+/// As a key, the smallest one. As the end of a range, no end.
+const ZERO: Bytes = Bytes::from_static(&[0]);
+
+/// A prefix of keys. The empty one is the whole key space.
+pub struct Namespace(Vec<u8>);
+
+impl Namespace {
+    pub fn new(prefix: Vec<u8>) -> Self {
+        Self(prefix)
+    }
+
+    /// Whether there are keys outside it.
+    pub fn confines(&self) -> bool {
+        !self.0.is_empty()
+    }
+
+    /// The cluster's key for a key of the namespace.
+    pub fn key(&self, key: &[u8]) -> Bytes {
+        [&self.0[..], key].concat().into()
+    }
+
+    /// The cluster's end for the end of a range in the namespace.
+    pub fn end(&self, end: &[u8]) -> Bytes {
+        match end {
+            [] => Bytes::new(),
+            [0] => prefix_end(&self.0).into(),
+            end => self.key(end),
+        }
+    }
+
+    /// Whether a key of the cluster is in the namespace.
+    pub fn contains(&self, key: &[u8]) -> bool {
+        key.len() > self.0.len() && key.starts_with(&self.0)
+    }
+
+    fn enter_key(&self, key: &mut Bytes) -> Result<(), Status> {
+        if key.is_empty() {
+            return Err(EMPTY_KEY);
+        }
+        *key = self.key(key);
+        Ok(())
+    }
+
+    fn enter_range(&self, key: &mut Bytes, end: &mut Bytes) -> Result<(), Status> {
+        *end = self.end(end);
+        self.enter_key(key)
+    }
+
+    /// Removes the prefix. A key outside the namespace becomes empty.
+    fn leave_key(&self, key: &mut Bytes) {
+        *key = if self.contains(key) { key.slice(self.0.len()..) } else { Bytes::new() };
+    }
+
+    /// The part of a permission that concerns the namespace, without the prefix.
+    fn clip(&self, mut permission: Permission) -> Option<Permission> {
+        let Permission { key, range_end: end, .. } = &mut permission;
+        if !end.is_empty() {
+            *key = key.clone().max(self.key(&ZERO));
+            if *end != ZERO && end <= key {
+                return None;
+            }
+            // An end above a key of the namespace, and not in it, is beyond all of it.
+            *end = if self.contains(end) { end.slice(self.0.len()..) } else { ZERO };
+        }
+        self.leave_key(key);
+        (!permission.key.is_empty()).then_some(permission)
+    }
+}
+
+/// Decodes a message.
+///
+/// # Errors
+/// `Internal`, as in grpc-go.
+pub fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
+    M::decode(message).map_err(|why| Status::owned(Code::Internal, format!("grpc: error unmarshalling request: {why}")))
+}
+
+/// Adds the prefix to the keys of an encoded request.
+pub fn request<Q: Enter + Message + Default>(namespace: &Namespace, message: Bytes) -> Result<Bytes, Status> {
+    let mut request: Q = decode(message)?;
+    request.enter(namespace)?;
+    Ok(request.encode_to_vec().into())
+}
+
+/// Removes the prefix from the keys of an encoded response.
+pub fn response<R: Leave + Message + Default>(namespace: &Namespace, message: Bytes) -> Result<Bytes, Status> {
+    let mut response: R = decode(message)?;
+    response.leave(namespace);
+    Ok(response.encode_to_vec().into())
+}
+
+/// A request with keys.
+pub trait Enter {
+    /// Adds the prefix to all keys.
+    ///
+    /// # Errors
+    /// A key is empty.
+    fn enter(&mut self, namespace: &Namespace) -> Result<(), Status>;
+}
+
+/// A response with keys.
+pub trait Leave {
+    /// Removes the prefix from all keys.
+    fn leave(&mut self, namespace: &Namespace);
+}
+
+/// Implements [`Enter`] with an expression of the message and the namespace.
+macro_rules! enter {
+    ($($($type:ty)|+ => |$message:ident, $namespace:ident| $body:expr;)*) => {
+        $(enter!(@each [$($type),+] $message, $namespace, $body);)*
+    };
+    (@each [$($type:ty),+] $message:ident, $namespace:ident, $body:expr) => {
+        $(impl Enter for $type {
+            fn enter(&mut self, $namespace: &Namespace) -> Result<(), Status> {
+                let $message = self;
+                $body
+            }
+        })+
+    };
+}
+
+enter! {
+    pb::RangeRequest | pb::DeleteRangeRequest | pb::Compare | pb::AuthRoleRevokePermissionRequest | Permission =>
+        |range, namespace| namespace.enter_range(&mut range.key, &mut range.range_end);
+    pb::PutRequest | lock::UnlockRequest => |request, namespace| namespace.enter_key(&mut request.key);
+    // The keys of a lock or an election are `NAME/LEASE`, so the name may be empty.
+    lock::LockRequest | election::CampaignRequest | election::LeaderRequest => |request, namespace| {
+        request.name = namespace.key(&request.name);
+        Ok(())
+    };
+    election::ProclaimRequest | election::ResignRequest => |request, namespace| {
+        let Some(leader) = &mut request.leader else { return Ok(()) };
+        leader.name = namespace.key(&leader.name);
+        namespace.enter_key(&mut leader.key)
+    };
+    pb::AuthRoleGrantPermissionRequest =>
+        |request, namespace| request.perm.as_mut().map_or(Ok(()), |permission| permission.enter(namespace));
+    pb::TxnRequest => |txn, namespace| {
+        txn.compare.iter_mut().try_for_each(|compare| compare.enter(namespace))?;
+        txn.success.iter_mut().chain(&mut txn.failure).try_for_each(|operation| match &mut operation.request {
+            Some(Request::RequestRange(range)) => range.enter(namespace),
+            Some(Request::RequestPut(put)) => put.enter(namespace),
+            Some(Request::RequestDeleteRange(delete)) => delete.enter(namespace),
+            Some(Request::RequestTxn(txn)) => txn.enter(namespace),
+            None => Ok(()),
+        })
+    };
+}
+
+/// Implements [`Leave`] for messages whose keys are all in the named fields.
+macro_rules! leave {
+    ($($type:ty: $($field:ident),+;)*) => {
+        $(impl Leave for $type {
+            fn leave(&mut self, namespace: &Namespace) {
+                $(self.$field.leave(namespace);)+
+            }
+        })*
+    };
+}
+
+leave! {
+    KeyValue: key;
+    Event: kv, prev_kv;
+    pb::RangeResponse: kvs;
+    pb::RangeStreamResponse: range_response;
+    pb::PutResponse: prev_kv;
+    pb::DeleteRangeResponse: prev_kvs;
+    pb::TxnResponse: responses;
+    pb::WatchResponse: events;
+    lock::LockResponse: key;
+    election::CampaignResponse: leader;
+    election::LeaderKey: name, key;
+    election::LeaderResponse: kv;
+}
+
+impl Leave for Bytes {
+    fn leave(&mut self, namespace: &Namespace) {
+        namespace.leave_key(self);
+    }
+}
+
+impl<T: Leave> Leave for Option<T> {
+    fn leave(&mut self, namespace: &Namespace) {
+        self.iter_mut().for_each(|one| one.leave(namespace));
+    }
+}
+
+impl<T: Leave> Leave for Vec<T> {
+    fn leave(&mut self, namespace: &Namespace) {
+        self.iter_mut().for_each(|one| one.leave(namespace));
+    }
+}
+
+impl Leave for pb::ResponseOp {
+    fn leave(&mut self, namespace: &Namespace) {
+        match &mut self.response {
+            Some(Response::ResponseRange(range)) => range.leave(namespace),
+            Some(Response::ResponsePut(put)) => put.leave(namespace),
+            Some(Response::ResponseDeleteRange(delete)) => delete.leave(namespace),
+            Some(Response::ResponseTxn(txn)) => txn.leave(namespace),
+            None => {}
+        }
+    }
+}
+
+impl Leave for pb::LeaseTimeToLiveResponse {
+    fn leave(&mut self, namespace: &Namespace) {
+        self.keys.retain(|key| namespace.contains(key));
+        self.keys.leave(namespace);
+    }
+}
+
+impl Leave for pb::AuthRoleGetResponse {
+    fn leave(&mut self, namespace: &Namespace) {
+        self.perm = self.perm.drain(..).filter_map(|permission| namespace.clip(permission)).collect();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_range_without_an_end_stops_where_the_namespace_does() {
+        for (prefix, end) in [(&b"a/"[..], &b"a0"[..]), (b"a\xff", b"b"), (b"\xff", b"\0"), (b"", b"\0")] {
+            assert_eq!(Namespace::new(prefix.to_vec()).end(&ZERO), end);
+        }
+    }
+
+    #[test]
+    fn permissions_are_clipped_to_the_namespace() {
+        let permission = |(key, end): (&'static str, &'static str)| Permission {
+            perm_type: 1,
+            key: key.into(),
+            range_end: end.into(),
+        };
+        let table = [
+            (("n/a", ""), Some(("a", ""))),
+            (("n/a", "n/b"), Some(("a", "b"))),
+            (("n/a", "n0"), Some(("a", "\0"))),
+            (("a", "n/b"), Some(("\0", "b"))),
+            (("a", "z"), Some(("\0", "\0"))),
+            (("", "\0"), Some(("\0", "\0"))),
+            (("n/", ""), None),
+            (("a", ""), None),
+            (("a", "n/"), None),
+            (("a", "n/\0"), None),
+            (("n0", "z"), None),
+            (("z", "\0"), None),
+        ];
+        for (whole, part) in table {
+            assert_eq!(Namespace::new(b"n/".to_vec()).clip(permission(whole)), part.map(permission), "{whole:?}");
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Watches: the watchers of clients, served from fewer watchers in the cluster.
+//!
+//! A **stream** is one `Watch` call of a client, with a bounded queue of responses. A **watcher** on it is a cursor: its
+//! **next** revision, below which all its events have been queued. A **feed** is one `Watch` call upstream with exactly one
+//! watcher, and has a next revision too. Each watcher is attached to one feed.
+//!
+//! ```text
+//!            create           same token, request and member, both current
+//! client ──> own feed ─────────────────────────────────────────────────────> shared feed
+//!               ^                                                                │
+//!               └── from the next revision: the queue was full, and has room ────┘
+//! ```
+//!
+//! # Why it is correct
+//!
+//! * **No event is missed.** A feed's next revision is never above that of one of its watchers: watchers move only to a
+//!   feed that is not ahead of theirs, and every new or reopened feed starts at or below the next revisions of its watchers.
+//! * **None is repeated or reordered.** A watcher gets only events from its next revision on, in the feed's order, and
+//!   whole revisions at a time: a feed joins fragments first.
+//! * **Permissions and compaction are the cluster's decision.** Every watcher begins on a feed of its own, with the
+//!   client's token and start revision. It is merged only once that feed is current, so it has had any such error by then.
+//! * **Progress is never ahead of events.** It names a watcher's next revision minus one, and goes through the same queue.
+//!   A feed has a call of its own, so a progress request upstream concerns no other feed. A client's request is answered
+//!   when each of its watchers has heard from its feed. One response covers the stream if a revision is true for all its
+//!   watchers and takes none back; otherwise each watcher gets its own.
+//! * **A slow client holds up nobody.** Feeds are always read. When a queue is full, the stream's watchers move to a feed
+//!   that is opened once there is room again; until then they cost only their cursors.
+//! * **A lost member is replaced.** Its feeds reopen on any endpoint. If that is refused, because the token has expired or
+//!   lost its permission, the streams end with `Unavailable` and the reason, and clients resume as after a lost connection.
+//!   Only feeds of the same member are merged, so a member that is cut off or behind delays nobody who reached another one.
+//!
+//! `hub` decides all this without I/O. `feed` and `stream` drive it from either side, through `Watches`.
+
+mod feed;
+mod hub;
+mod queue;
+mod stream;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use dolmen_grpc::Budget;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+pub use self::hub::Stats;
+use self::hub::{Effect, FeedId, Hub, StreamId};
+use self::queue::Memory;
+use crate::upstream::Upstream;
+
+/// All watches of a proxy.
+pub struct Watches {
+    upstream: Arc<Upstream>,
+    budget: Arc<Budget>,
+    memory: Memory,
+    state: Mutex<State>,
+}
+
+struct State {
+    hub: Hub,
+    feeds: HashMap<FeedId, feed::Task>,
+    /// Notified when a stream has responses.
+    streams: HashMap<StreamId, Arc<Notify>>,
+}
+
+impl Watches {
+    pub fn new(upstream: Arc<Upstream>, budget: Arc<Budget>) -> Arc<Self> {
+        let memory = Memory::default();
+        let state = State { hub: Hub::new(memory.clone()), feeds: HashMap::new(), streams: HashMap::new() };
+        Arc::new(Self { upstream, budget, memory, state: Mutex::new(state) })
+    }
+
+    pub fn stats(&self) -> Stats {
+        self.state.lock().hub.stats()
+    }
+
+    /// Calls the hub, and carries out its effects.
+    fn with<T>(self: &Arc<Self>, call: impl FnOnce(&mut Hub) -> T) -> T {
+        let mut state = self.state.lock();
+        let output = call(&mut state.hub);
+        for effect in state.hub.effects() {
+            match effect {
+                Effect::Open(opening) => {
+                    state.feeds.insert(opening.feed, feed::Task::spawn(self.clone(), opening));
+                }
+                Effect::AskProgress(feed) => state.feeds.get(&feed).into_iter().for_each(feed::Task::ask_progress),
+                Effect::Close(feed) => {
+                    state.feeds.remove(&feed);
+                }
+                Effect::Wake(stream) => state.streams.get(&stream).into_iter().for_each(|wake| wake.notify_one()),
+            }
+        }
+        if self.memory.is_short() {
+            // Closes the connections of clients that have read nothing for a while.
+            self.budget.press();
+        }
+        output
+    }
+}

@@ -1,0 +1,12 @@
+//! `etcd grpc-proxy start` in front of real members. Where a member can answer the same question, its answer is expected.
+//!
+//! `DOLMEN_PROXY_MEMBER` names another program for the members, such as Go's etcd.
+
+#![allow(clippy::disallowed_methods, reason = "a test has the real clock and real files")]
+
+mod calls;
+mod namespace;
+mod random;
+mod setup;
+mod watches;
+mod wire;

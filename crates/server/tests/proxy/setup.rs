@@ -1,0 +1,126 @@
+//! Flags, TLS, pages, the member list, and the stop.
+
+use std::os::unix::process::ExitStatusExt as _;
+use std::path::Path;
+
+use dolmen_client::{Client, Code, Config, Forwarder, Tls};
+use dolmen_harness::member::{self, Cluster};
+use dolmen_harness::ports;
+use rcgen::{BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair};
+
+use crate::wire::{PATIENCE, Proxy, Wire, client, key, member_program, members, range, until};
+
+/// Writes `ca.crt`, and `NAME.crt` with `NAME.key.insecure` for `server` and for `nameless`, which has no common name.
+fn certificates(dir: &Path) {
+    let (mut authority, signer) = (CertificateParams::default(), KeyPair::generate().unwrap());
+    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    std::fs::write(dir.join("ca.crt"), authority.self_signed(&signer).unwrap().pem()).unwrap();
+    let issuer = Issuer::new(authority, signer);
+    for (name, part) in [("server", DnType::CommonName), ("nameless", DnType::OrganizationName)] {
+        let mut params = CertificateParams::new(["localhost".to_owned(), "127.0.0.1".to_owned()]).unwrap();
+        params.distinguished_name = DistinguishedName::new();
+        params.distinguished_name.push(part, name);
+        let key = KeyPair::generate().unwrap();
+        std::fs::write(dir.join(format!("{name}.crt")), params.signed_by(&key, &issuer).unwrap().pem()).unwrap();
+        std::fs::write(dir.join(format!("{name}.key.insecure")), key.serialize_pem()).unwrap();
+    }
+}
+
+/// What a proxy that does not start says.
+fn refusal(endpoints: &str, flags: &[&str]) -> String {
+    let mut proxy = Proxy::spawn(endpoints, flags);
+    assert_eq!(proxy.process.wait_for_exit(PATIENCE).unwrap().code(), Some(1), "{flags:?}");
+    proxy.process.log()
+}
+
+#[tokio::test]
+async fn both_sides_use_tls_and_metrics_have_a_port_of_their_own() {
+    let dir = tempfile::tempdir().unwrap();
+    certificates(dir.path());
+    let cluster = Cluster::start_tls(&member_program(), 1, dir.path(), dir.path()).unwrap();
+    let endpoint = format!("https://{}", cluster.client(0));
+    let flag = |name: &str, file: &str| format!("--{name}={}", dir.path().join(file).display());
+    let named = refusal(&endpoint, &[&flag("cert", "server.crt"), &flag("key", "server.key.insecure")]);
+    assert!(named.contains("cert has non empty Common Name (server)"), "{named}");
+
+    let [metrics] = ports::free().map(|address| address.to_string());
+    let flags = [
+        flag("cacert", "ca.crt"),
+        flag("cert", "nameless.crt"),
+        flag("key", "nameless.key.insecure"),
+        flag("trusted-ca-file", "ca.crt"),
+        flag("cert-file", "server.crt"),
+        flag("key-file", "server.key.insecure"),
+        format!("--metrics-addr=http://{metrics}"),
+    ];
+    let proxy = Proxy::start(&endpoint, &flags.each_ref().map(String::as_str));
+    let [ca_file, cert_file, key_file] =
+        ["ca.crt", "server.crt", "server.key.insecure"].map(|file| Some(dir.path().join(file)));
+    let anonymous = Tls { ca_file, ..Tls::default() };
+    let config = |tls| Config { tls, ..Config::new([&proxy.address]) };
+    let certified = config(Some(Tls { cert_file, key_file, ..anonymous.clone() }));
+    Client::connect(certified.clone()).await.unwrap().put("k", "v").await.unwrap();
+    let page = async |config| Forwarder::new(config, false).unwrap().page("/health", &Default::default()).await.ok();
+    assert_eq!(page(certified).await.unwrap(), br#"{"health":"true","reason":""}"#);
+    assert_eq!((page(config(Some(anonymous))).await, page(config(None)).await), (None, None));
+
+    for (path, part) in [
+        ("/metrics", "\netcd_server_has_leader 1\n"),
+        ("/proxy/metrics", "\netcd_grpc_proxy_watchers_coalescing_total 0\n"),
+        ("/health", r#""health":"true""#),
+        ("/proxy/health", r#""health":"true""#),
+        ("/version", "404 page not found"),
+    ] {
+        let page = member::get(&metrics, path).unwrap();
+        assert!(page.contains(part), "{path}: {page}");
+    }
+    assert!(Wire::to(&metrics).call::<()>("/etcdserverpb.KV/Range", range("k", "")).await.is_err());
+}
+
+#[tokio::test]
+async fn flags_that_cannot_be_honoured_are_refused_and_a_loop_is_reported() {
+    for (flag, why) in [
+        ("--experimental-leasing-prefix=l/", "has no cache"),
+        ("--experimental-serializable-ordering", "use linearizable reads"),
+        ("--resolver-prefix=p", "invalid resolver-ttl 0"),
+        ("--resolver-ttl=5", "invalid resolver-prefix \"\""),
+        ("--tls-min-version=TLS1.1", "unexpected TLS version"),
+        ("--metrics-addr=https://127.0.0.1:0", "needs a certificate"),
+        ("--key-file=missing", "must both be present"),
+    ] {
+        let log = refusal("SELF", &[flag]);
+        assert!(log.contains(why), "{flag}: {log}");
+    }
+    let proxy = Proxy::start("SELF", &[]);
+    let wire = Wire::to(&proxy.address);
+    let (code, why) = wire.call::<()>("/etcdserverpb.KV/Range", range("k", "")).await.unwrap_err();
+    assert!(code == Code::FailedPrecondition && why.contains("leads back to the proxy"), "{why}");
+    let mut stream = wire.watch().await;
+    stream.create(key("k"));
+    assert_eq!(stream.next().await, Err((code, why)));
+    assert!(member::get(&proxy.address, "/metrics").unwrap().contains(" 500 "));
+}
+
+#[tokio::test]
+async fn proxies_list_each_other_until_they_stop() {
+    let (cluster, _dir) = members(1, &[]);
+    let flags = ["--advertise-client-url=SELF", "--resolver-prefix=proxies", "--resolver-ttl=600", "--namespace=n/"];
+    let [first, mut second] = [(); 2].map(|()| Proxy::start(&cluster.endpoints(), &flags));
+    let listed = async |proxy: &Proxy| -> Vec<String> {
+        let members = client(&proxy.address).await.member_list(true).await.unwrap().members;
+        members.into_iter().flat_map(|member| member.client_ur_ls).collect()
+    };
+    let mut both = [first.address.clone(), second.address.clone()];
+    both.sort();
+    until("both registrations", async || listed(&first).await == both).await;
+    assert_eq!(client(cluster.client(0)).await.get("n/proxies/").prefix().await.unwrap().count, 2);
+
+    let mut stream = Wire::to(&second.address).watching(key("k")).await;
+    second.process.terminate();
+    assert_eq!(stream.next().await.unwrap_err().0, Code::Unavailable);
+    assert_eq!(second.process.wait_for_exit(PATIENCE).unwrap().signal(), Some(libc::SIGTERM));
+    assert_eq!(listed(&first).await, [first.address.as_str()]);
+
+    let alone = Proxy::start(&cluster.endpoints(), &["--advertise-client-url=proxy.example:1"]);
+    assert_eq!(listed(&alone).await, ["proxy.example:1"]);
+}
