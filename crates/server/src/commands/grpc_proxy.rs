@@ -236,7 +236,11 @@ fn listeners(call: &Call) -> Result<Vec<Listener>, String> {
         urls.push((url, Mode::Metrics));
     }
     let room = Room::new(Shares::of(raise_descriptors()).clients);
-    let listen = |(url, mode): (Url, Mode)| {
+    let listen = |(mut url, mode): (Url, Mode)| {
+        // As in Go, no host means all addresses.
+        if url.address.starts_with(':') {
+            url.address.insert_str(0, "0.0.0.0");
+        }
         let plain = !url.scheme.is_tls();
         Ok(Listener {
             socket: bind(&url, false)?,

@@ -92,6 +92,8 @@ async fn flags_that_cannot_be_honoured_are_refused_and_a_loop_is_reported() {
         assert!(log.contains(why), "{flag}: {log}");
     }
     let proxy = Proxy::start("SELF", &[]);
+    let without_host = format!("--listen-addr={}", proxy.address.trim_start_matches("127.0.0.1"));
+    assert!(refusal("SELF", &[&without_host]).contains("address already in use"));
     let wire = Wire::to(&proxy.address);
     let (code, why) = wire.call::<()>("/etcdserverpb.KV/Range", range("k", "")).await.unwrap_err();
     assert!(code == Code::FailedPrecondition && why.contains("leads back to the proxy"), "{why}");
