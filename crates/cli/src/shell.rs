@@ -18,6 +18,9 @@ pub fn quote(word: &str) -> String {
         word.to_owned()
     } else if word.chars().all(golang::printable) {
         format!("'{}'", word.replace('\'', r"'\''"))
+    } else if word.contains('\0') {
+        // Bash would end the argument there, and a prefix would mean other keys. This makes it refuse the command.
+        escaped(&words::bytes(word)) + "\"${NUL?cannot be in an argument}\""
     } else {
         escaped(&words::bytes(word))
     }
@@ -176,6 +179,13 @@ impl fmt::Display for Suggestion {
 mod tests {
     use super::*;
     use crate::{Command, Flag, Tool, escape};
+
+    #[test]
+    fn bash_runs_no_command_with_a_nul_in_an_argument() {
+        let script = format!("echo {}", quote("a\0b"));
+        let ran = std::process::Command::new("bash").args(["-c", &script]).output().expect("bash starts");
+        assert!(!ran.status.success() && ran.stdout.is_empty());
+    }
 
     #[test]
     fn bash_reads_back_every_byte() {
