@@ -250,6 +250,11 @@ describe("on three members of Dolmen", () => {
     await open("keys?key=/app/config/db-password");
     await press("Reveal");
     await see("hunter2", "pre");
+    const harmless = await state.cluster.put("/tls/key", "none yet");
+    await state.cluster.put("/tls/key", "-----BEGIN PRIVATE KEY-----");
+    await open(`keys?key=/tls/key&rev=${harmless}`);
+    await press("Put this version back");
+    await see("They are masked", "dialog");
   });
 
   test("the palette and the tree work by keyboard", async () => {
@@ -361,6 +366,10 @@ describe("on three members of Dolmen", () => {
     ];
     await assert.rejects(state.cluster.ctl("console", "--user=root:root", ...flags), /cannot be combined/);
     const tab = await visit(browser, (await state.cluster.console(...flags)).link);
+    const empty = await tab.page.request.post(new URL("/api/login", tab.page.url()).href, {
+      data: { user: "root", password: "" },
+    });
+    assert.equal((await empty.json()).problem?.kind, "denied");
     for (const password of ["wrong", "deployer"]) {
       await tab.page.getByLabel("etcd user").fill("deployer");
       await tab.page.getByLabel("Password").fill(password);

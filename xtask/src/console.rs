@@ -43,9 +43,9 @@ pub fn lint() -> Result {
 /// Runs the browser tests, and counts them.
 pub fn test(server: &Path) -> Result {
     install()?;
-    go::build(&[GoBinary::Etcd37])?;
+    go::build(&[GoBinary::Etcd36])?;
     let mut node = node(server);
-    node.args(["--test", "--test-reporter=tap", "console.test.js"]).env("ETCD", GoBinary::Etcd37.path());
+    node.args(["--test", "--test-reporter=tap", "console.test.js"]).env("ETCD", GoBinary::Etcd36.path());
     let output = run::output(&mut node)?;
     let text = String::from_utf8_lossy(&output.stdout);
     println!("{text}{}", String::from_utf8_lossy(&output.stderr));

@@ -271,7 +271,7 @@ export interface Calls {
   "put-plan": [Write, Diff & { revision: Revision; conflict: boolean }];
   put: [Write, { revision: Revision }];
   "delete-plan": [{ key: Raw; prefix: boolean }, { keys: number; revision: Revision; command: string }];
-  delete: [{ key: Raw; prefix: boolean; revision: Revision }, { revision: Revision }];
+  delete: [{ key: Raw; prefix: boolean; revision: Revision }, { keys: number }];
   "import-plan": [File, Import];
   import: [File, Import];
   moment: [{ text: string; zone: string }, Moment];

@@ -12,6 +12,18 @@ use dolmen_types::KeyRange;
 const MAX_NAMES: usize = 500;
 const ROOT: &str = "root";
 
+/// Whether authentication is enabled.
+///
+/// # Errors
+/// No quorum.
+pub async fn is_enabled(client: &Client) -> Result<bool, Error> {
+    match client.auth_status().await {
+        // etcd 3.6 tells only root.
+        Err(error) if error.code() == Code::PermissionDenied => Ok(true),
+        status => Ok(status?.enabled),
+    }
+}
+
 /// Users and roles, as far as the caller may see them.
 #[derive(Debug, Default)]
 pub struct Directory {
@@ -78,7 +90,7 @@ impl Readable {
     /// # Errors
     /// No quorum.
     pub async fn read(client: &Client, user: &str) -> Result<Self, Error> {
-        if !client.auth_status().await?.enabled {
+        if !is_enabled(client).await? {
             return Ok(Self::default());
         }
         let roles = Directory::own(client, user).await?.roles;

@@ -38,7 +38,9 @@ pub async fn put(
         return Err(EditError::Kubernetes);
     }
     let guard = compare::mod_revision(key.clone(), Is::Equal, mod_revision);
-    write(client, vec![guard], vec![Put::new(key, value).ignore_lease(mod_revision != 0).into()]).await
+    write(client, vec![guard], vec![Put::new(key, value).ignore_lease(mod_revision != 0).into()])
+        .await
+        .map(|response| revision_of(response.header.as_ref()))
 }
 
 /// The deletion of a key, or of all keys with a prefix.
@@ -70,7 +72,7 @@ impl Removal {
         Ok((found.count, revision_of(found.header.as_ref())))
     }
 
-    /// Deletes the keys, unless one was written after the revision `seen`. Returns the new revision.
+    /// Deletes the keys, unless one was written after the revision `seen`. Returns their number.
     ///
     /// # Errors
     /// See [`EditError`].
@@ -78,7 +80,11 @@ impl Removal {
         let (key, range_end) = self.range;
         let guard = compare::mod_revision(key.clone(), Is::Less, seen.saturating_add(1));
         let guard = pb::Compare { range_end: range_end.clone(), ..guard };
-        write(client, vec![guard], vec![Delete::new(key).range_end(range_end).into()]).await
+        let mut response = write(client, vec![guard], vec![Delete::new(key).range_end(range_end).into()]).await?;
+        match response.responses.pop().and_then(|only| only.response) {
+            Some(pb::response_op::Response::ResponseDeleteRange(removed)) => Ok(removed.deleted),
+            _ => Err(Error::client("the member did not say what it deleted").into()),
+        }
     }
 }
 
@@ -86,7 +92,7 @@ pub(super) async fn write(
     client: &Client,
     guards: Vec<pb::Compare>,
     operations: Vec<pb::RequestOp>,
-) -> Result<i64, EditError> {
+) -> Result<pb::TxnResponse, EditError> {
     let response = client.txn().when(guards).then(operations).await?;
-    if response.succeeded { Ok(revision_of(response.header.as_ref())) } else { Err(EditError::Conflict) }
+    if response.succeeded { Ok(response) } else { Err(EditError::Conflict) }
 }

@@ -29,7 +29,7 @@ pub enum TransferError {
     Format(String),
     #[error("the file has keys that do not begin with the prefix to replace")]
     OutsidePrefix,
-    #[error("the import stopped after {written} keys, which stay written: {cause}")]
+    #[error("the import stopped after at least {written} keys, which stay written: {cause}; repeat it to finish")]
     Stopped { written: usize, cause: String },
     #[error(transparent)]
     Edit(#[from] EditError),

@@ -3,15 +3,17 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use dolmen_admin::browse::access;
 use dolmen_client::{Client, Config, Error};
 use dolmen_types::hex;
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 use tokio::sync::{Semaphore, watch};
 
-use super::session::Session;
+use super::session::{Session, TIMEOUT};
 use super::wire::{Kind, Problem};
 
 /// Maximum number of tokens. A new one replaces the one that has been idle longest.
@@ -46,7 +48,7 @@ pub struct Sessions {
     code: watch::Sender<Option<String>>,
     /// By the hash of the token, so that the time of a lookup says nothing about tokens.
     tokens: RefCell<BTreeMap<[u8; 32], Visitor>>,
-    guesses: Semaphore,
+    guesses: Arc<Semaphore>,
 }
 
 struct Visitor {
@@ -64,7 +66,7 @@ impl Sessions {
             Entry::Password(config) => (config, None),
         };
         let code = watch::Sender::new(shared.as_ref().map(|_| secret()));
-        Ok(Self { config, shared, code, tokens: RefCell::default(), guesses: Semaphore::new(GUESSES.0) })
+        Ok(Self { config, shared, code, tokens: RefCell::default(), guesses: Arc::new(Semaphore::new(GUESSES.0)) })
     }
 
     pub(super) fn codes(&self) -> watch::Receiver<Option<String>> {
@@ -97,17 +99,24 @@ impl Sessions {
     }
 
     async fn authenticate(&self, Login { user, password, .. }: Login) -> Result<Rc<Session>, Problem> {
-        let _place = self.guesses.acquire().await;
+        // The client would then not log in at all.
+        if user.is_empty() || password.is_empty() {
+            return Err(Problem::new(Kind::Denied, "a user and a password are needed"));
+        }
+        let place = self.guesses.clone().acquire_owned().await;
         let config = Config { user: Some((user, password)), ..self.config.clone() };
-        let client = match Client::connect(config.clone()).await {
-            Ok(client) => client,
-            Err(error) => {
+        let connecting = Client::connect(config.clone());
+        // In a task, so that hanging up does not free the place.
+        let attempt = tokio::task::spawn_local(async move {
+            let (_place, client) = (place, connecting.await);
+            if client.is_err() {
                 tokio::time::sleep(GUESSES.1).await;
-                return Err(error.into());
             }
-        };
+            client
+        });
+        let client = attempt.await.map_err(|error| Problem::new(Kind::Failed, error))??;
         // Without authentication, the client accepts any password.
-        if !client.with_timeout(Some(Duration::from_secs(5))).auth_status().await?.enabled {
+        if !access::is_enabled(&client.with_timeout(Some(TIMEOUT))).await? {
             return Err(Problem::new(Kind::Denied, "a shared console needs a cluster with authentication enabled"));
         }
         Ok(Session::new(client, config))

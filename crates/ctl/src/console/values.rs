@@ -18,7 +18,12 @@ const DIFF: (usize, Duration) = (2_000, Duration::from_millis(200));
 /// Whether a key's value is masked until the user asks for it. Without the value, only the name decides.
 pub fn is_secret(key: &[u8], value: &[u8]) -> bool {
     let name = String::from_utf8_lossy(key).to_lowercase().replace(['-', '_'], "");
-    SECRET_WORDS.iter().any(|word| name.contains(word)) || String::from_utf8_lossy(value).contains("PRIVATE KEY-----")
+    // An object may be compressed.
+    let text = || match kubernetes::decode(value) {
+        Decoded::Object(object) => object.to_string(),
+        _ => String::from_utf8_lossy(value).into_owned(),
+    };
+    SECRET_WORDS.iter().any(|word| name.contains(word)) || text().contains("PRIVATE KEY-----")
 }
 
 /// The forms in which a value can be shown. A masked one has no bytes.

@@ -142,6 +142,13 @@ export function toast(text) {
   setTimeout(() => shown.remove(), 4000);
 }
 
+/** Reports the outcome of an action whose dialog or page has been left. It stays until it is closed. @param {Content} content */
+export function notice(content) {
+  const shown = h("div", { class: "card" }, content);
+  shown.append(row(button("Dismiss", () => shown.remove())));
+  document.getElementById("toasts")?.append(shown);
+}
+
 /** @param {Icon} symbol @param {string} title @param {Content[]} content */
 export const blank = (symbol, title, ...content) =>
   h("div", { class: "blank" }, icon(symbol), h("strong", {}, title), ...content);
@@ -224,6 +231,7 @@ export async function perform(trigger, outcome, action) {
     await action();
   } catch (error) {
     fill(outcome, failure(error));
+    if (!outcome.isConnected) notice(failure(error));
   } finally {
     trigger.ariaBusy = null;
   }

@@ -21,6 +21,7 @@ import {
   input,
   needsDolmen,
   note,
+  notice,
   perform,
   prose,
   region,
@@ -47,6 +48,7 @@ function confirm(title, about, text, action, done) {
     fill(outcome, note("Working. It goes on if you close this."));
     fill(outcome, await action().finally(done));
     submit.hidden = true;
+    if (!outcome.isConnected) notice(outcome);
   };
   modal.show(
     form(

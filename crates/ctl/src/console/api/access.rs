@@ -1,6 +1,6 @@
 //! Users and roles.
 
-use dolmen_admin::browse::access::Directory;
+use dolmen_admin::browse::access::{self, Directory};
 use dolmen_cli::shell::Suggestion;
 use dolmen_client::authpb::Permission;
 use dolmen_client::authpb::permission::Type;
@@ -13,13 +13,13 @@ use crate::console::wire::raw;
 
 pub async fn directory(session: &Session) -> Outcome {
     let client = session.quorum().await?;
-    let (status, found) = (client.auth_status().await?, Directory::read(&client, session.user()).await?);
+    let (is_enabled, found) = (access::is_enabled(&client).await?, Directory::read(&client, session.user()).await?);
     let users = found.users.iter().map(|(name, roles)| json!({"name": name, "roles": roles}));
     let roles = found.roles.iter();
     let roles =
         roles.map(|(name, all)| json!({"name": name, "permissions": all.iter().map(permission).collect::<Value>()}));
     Ok(json!({
-        "enabled": status.enabled,
+        "enabled": is_enabled,
         "users": users.collect::<Value>(),
         "roles": roles.collect::<Value>(),
         "own": found.is_own,

@@ -151,7 +151,12 @@ pub struct Depth {
 }
 
 pub async fn doctor(session: &Session, Depth { full }: Depth) -> Result<Value, Problem> {
-    let options = doctor::Options { quick: !full, ..doctor::Options::default() };
-    let report = doctor::examine(&session.config, &options).await;
+    let options =
+        doctor::Options { quick: !full, ctl: Some(Suggestion::here("etcdctl")), ..doctor::Options::default() };
+    // With the members that the console has found, doctor can go on when the configured ones are down.
+    let (mut config, members) = (session.config.clone(), session.members().await.unwrap_or_default());
+    let found = members.reached().map(|member| member.endpoint.clone());
+    config.endpoints.extend(found.filter(|endpoint| !session.config.endpoints.contains(endpoint)));
+    let report = doctor::examine(&config, &options).await;
     Ok(json!({"report": report, "command": Suggestion::here("etcdctl doctor").to_string()}))
 }

@@ -8,11 +8,13 @@ use serde_json::{Value, json};
 
 use super::Outcome;
 use crate::console::session::Session;
-use crate::console::wire::{Raw, Revision, raw};
+use crate::console::wire::{Kind, Problem, Raw, Revision, raw};
 use crate::console::{Settings, values};
 
 /// Maximum bytes of a value in a suggested command.
 const SHORT_VALUE: usize = 200;
+/// Maximum number of keys to delete at once if a member is etcd.
+const ETCD_DELETIONS: i64 = 10_000;
 /// Maximum number of keys that a plan names.
 const NAMED: usize = 50;
 
@@ -61,13 +63,17 @@ pub async fn delete_plan(settings: &Settings, session: &Session, Delete { key, p
     let client = session.quorum().await?;
     let (keys, revision) = Removal::new(&client, &settings.layout, key.0.clone(), prefix).await?.count(&client).await?;
     let command = Suggestion::here(if prefix { "etcdctl del --prefix" } else { "etcdctl del" }).arg(&key.word());
+    if keys > ETCD_DELETIONS && session.members().await?.reached().any(|member| !member.is_dolmen) {
+        let text = format!("etcd would load all {keys} keys with their values to check that they have not changed");
+        return Err(Problem::new(Kind::Failed, text).hint(format!("`{command}` deletes them without that check")));
+    }
     Ok(json!({"keys": keys, "revision": revision.to_string(), "command": command.to_string()}))
 }
 
 pub async fn delete(settings: &Settings, session: &Session, Delete { key, prefix, revision }: Delete) -> Outcome {
     let client = session.quorum().await?;
     let removal = Removal::new(&client, &settings.layout, key.0, prefix).await?;
-    Ok(json!({"revision": removal.apply(&client, revision.0).await?.to_string()}))
+    Ok(json!({"keys": removal.apply(&client, revision.0).await?}))
 }
 
 #[derive(Deserialize)]

@@ -23,7 +23,7 @@ import {
   stack,
   toast,
 } from "../../lib/ui.js";
-import { diffView } from "./value.js";
+import { diffView, secret } from "./value.js";
 
 /** @import { Raw, Stored } from "../../api.js" */
 /** @import { Content } from "../../lib/dom.js" */
@@ -40,8 +40,7 @@ export const buttons = (...content) => h("div", { class: "row end" }, ...content
  * @param {string | null} revision That the user has seen; null: any. @param {HTMLElement} back @param {() => void} wrote
  */
 async function review(modal, key, value, revision, back, wrote) {
-  // The user has the old or the new value before them, unless the key was meant to be new.
-  const plan = await call("put-plan", { key, value, revision: revision ?? "", reveal: revision !== "0" });
+  const plan = await call("put-plan", { key, value, revision: revision ?? "", reveal: secret.revealed === key });
   const isConflict = plan.conflict && revision !== null;
   const outcome = stack();
   const save = async () => {
@@ -126,9 +125,9 @@ export async function remove(key, prefix, wrote) {
   try {
     const plan = await call("delete-plan", { key, prefix });
     const apply = async () => {
-      await call("delete", { key, prefix, revision: plan.revision });
+      const { keys } = await call("delete", { key, prefix, revision: plan.revision });
       modal.close();
-      toast(`Deleted ${count(plan.keys, "key")}`);
+      toast(`Deleted ${count(keys, "key")}`);
       wrote();
     };
     const submit = button(`Delete ${count(plan.keys, "key")}`, () => perform(submit, outcome, apply), {

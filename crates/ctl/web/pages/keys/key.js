@@ -25,12 +25,9 @@ import {
 } from "../../lib/ui.js";
 import { editKey, putBack, remove } from "./edit.js";
 import { path } from "./path.js";
-import { diffView, formsOf, valueView } from "./value.js";
+import { diffView, formsOf, secret, valueView } from "./value.js";
 
 /** @import { Raw, Stored, Version } from "../../api.js" */
-
-/** The secret that the user has asked to see. It is in no URL, and is masked again on the next key. @type {Raw | null} */
-let revealed = null;
 
 /** Listing versions reads the whole history, so it is not repeated while one key stays open.
  * @type {{key: Raw, answer: import("../../api.js").Calls["versions"][1]} | null} */
@@ -38,7 +35,7 @@ let listed = null;
 
 /** Masks the secret again, and drops the versions. */
 export function forgetKey() {
-  revealed = listed = null;
+  secret.revealed = listed = null;
 }
 
 /** @param {Stored} stored */
@@ -101,13 +98,13 @@ async function versionTable(key, shown, signal) {
 export function keyView(key, { rev = "", view, diff = "" }, wrote, signal) {
   const tools = row();
   const reveal = (/** @type {boolean} */ isShown) => () => {
-    revealed = isShown ? key : null;
+    secret.revealed = isShown ? key : null;
     value.reload();
     changes?.reload();
   };
   let hasVersions = false;
   const value = region(signal, async (own) => {
-    const { found, command: line } = await call("key", { key, revision: rev, reveal: revealed === key }, own);
+    const { found, command: line } = await call("key", { key, revision: rev, reveal: secret.revealed === key }, own);
     if (!found) {
       fill(tools);
       return [empty(rev ? "This key did not exist at that moment" : "This key does not exist"), command(line)];
@@ -123,7 +120,7 @@ export function keyView(key, { rev = "", view, diff = "" }, wrote, signal) {
         ];
     fill(
       tools,
-      (masked || revealed === key) && button(masked ? "Reveal" : "Mask", reveal(masked)),
+      (masked || secret.revealed === key) && button(masked ? "Reveal" : "Mask", reveal(masked)),
       bytes !== null && button("Download", () => download("value", toArray(bytes))),
       isKubernetes(key) ? h("span", { class: "muted" }, "Change it with kubectl") : edits,
     );
@@ -146,7 +143,7 @@ export function keyView(key, { rev = "", view, diff = "" }, wrote, signal) {
     : region(signal, async (own) => {
         const found = await call(
           "diff",
-          { key, since: String(BigInt(diff) - 1n), revision: diff, reveal: revealed === key },
+          { key, since: String(BigInt(diff) - 1n), revision: diff, reveal: secret.revealed === key },
           own,
         );
         return [diffView(found), !isEtcd() && command(found.command)];

@@ -14,7 +14,8 @@ export function liveChanges(prefix, changed, signal) {
   const [list, status] = [stack(note("Nothing has changed since you opened this.")), row()];
   /** @type {(Change & {seen: number})[]} */
   let newest = [];
-  let isResumed = false;
+  // Changes may have been made between the first reading and the start of the watch.
+  let [isResumed, isDrawn] = [true, true];
 
   /** @param {Change & {seen: number}} change */
   const cells = ({ seen, revision, key, created, deleted }) => [
@@ -33,8 +34,11 @@ export function liveChanges(prefix, changed, signal) {
         isResumed = busy;
         newest = [...changes.map((change) => ({ ...change, seen: Date.now() })).reverse(), ...newest].slice(0, ROWS);
         // Rows do not move away under the pointer or the focus.
-        if (changes.length && !list.matches(":hover, :focus-within"))
+        isDrawn &&= !changes.length;
+        if (!isDrawn && !list.matches(":hover, :focus-within")) {
           fill(list, table(["Seen", "Revision", "Change", "Key"], newest.map(cells)));
+          isDrawn = true;
+        }
         // A browser has few connections for all its tabs.
         if (document.hidden) break;
       }

@@ -7,6 +7,9 @@ import { note } from "../../lib/ui.js";
 
 /** @import { Diff, Value } from "../../api.js" */
 
+/** The key that the user has asked to see. It is in no URL. @type {{revealed: import("../../api.js").Raw | null}} */
+export const secret = { revealed: null };
+
 /** Maximum characters to show, and the maximum with colours. */
 const [SHOWN, COLOURED] = [256 << 10, 64 << 10];
 /** A name before a colon, a string, or a number or constant, in JSON or YAML. */

@@ -19,6 +19,7 @@ import {
   keyText,
   needsDolmen,
   note,
+  notice,
   perform,
   prose,
   region,
@@ -93,8 +94,9 @@ export function undo(root, { kind = "prefix", name = "", rev = "", exact }, sign
             href("keys", kind === "key" ? { key: name } : { prefix: kind === "prefix" ? parent(name) : parent(first) }),
           ),
         );
+        if (!element.isConnected) notice(element);
       } catch (error) {
-        if (!(error instanceof Refusal) || error.problem.kind !== "conflict") throw error;
+        if (!element.isConnected || !(error instanceof Refusal) || error.problem.kind !== "conflict") throw error;
         fill(outcome, failure(error), row(button("Make the plan again", reload)));
       }
     };
