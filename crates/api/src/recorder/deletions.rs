@@ -4,6 +4,7 @@
 //! which is how Kubernetes empties a namespace; a queue that deletes as much as it adds is none.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use dolmen_mvcc::{Deletions, RangeError};
@@ -19,6 +20,8 @@ const IN_ONE_INTERVAL: u64 = 50;
 const MAX_REVISIONS: usize = 16;
 /// Maximum length of a prefix in bytes.
 const MAX_PREFIX: usize = 256;
+/// Time limit for scanning one interval, whose rest is then skipped: a scan keeps superseded revisions from being removed.
+const SCAN_TIME: Duration = Duration::from_secs(10);
 
 pub async fn record(server: Arc<Server>) {
     let node = &server.node;
@@ -26,7 +29,7 @@ pub async fn record(server: Arc<Server>) {
     let (mut before, mut stretch) = (state(), None);
     loop {
         tokio::time::sleep(SAMPLE_INTERVAL).await;
-        let (mut now, mut found) = (state(), Found::default());
+        let (mut now, mut found, mut is_cut) = (state(), Found::default(), false);
         // What a snapshot has replaced is not in the log.
         if now.0 > before.0 && now.2 == before.2 {
             let turn = |(scan, found): &mut (Deletions, Found)| -> Result<bool, RangeError> {
@@ -35,14 +38,18 @@ pub async fn record(server: Arc<Server>) {
             let scan = node.reader().deletions(before.0);
             now.0 = scan.revision();
             // A damaged record is reported by those who need it.
-            if let Ok(Ok((_, all))) = server.pace.run(&server.helpers, (scan, Found::default()), turn, None).await {
-                found = all;
+            let until = tokio::time::Instant::now() + SCAN_TIME;
+            if let Ok(Ok((_, all))) =
+                server.pace.run(&server.helpers, (scan, Found::default()), turn, Some(until)).await
+            {
+                (found, is_cut) = (all, tokio::time::Instant::now() >= until);
             }
         }
         for deletion in found.events(before.1.saturating_sub(now.1), &mut stretch) {
             let known = node.times().time_of(deletion.revision) as i64;
             let time = if known == 0 { recent::now() } else { known };
-            server.recent.add_deletion(time, deletion.revision, deletion.folder(), &deletion.text());
+            let text = format!("{}{}", if is_cut { "at least " } else { "" }, deletion.text());
+            server.recent.add_deletion(time, deletion.revision, deletion.folder(), &text);
         }
         before = now;
     }
