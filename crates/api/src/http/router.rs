@@ -68,7 +68,7 @@ pub async fn serve(
     } else {
         check_host(&local, &head)
     };
-    if let Some(refused) = refused {
+    if let Some(refused) = refused.or_else(|| check_origin(&local, &head.headers)) {
         return refused;
     }
     let mut response = if head.method == Method::OPTIONS {
@@ -313,6 +313,15 @@ fn check_host(local: &Local, head: &Parts) -> Option<Response<Body>> {
          This requirement has been added to help prevent \"DNS Rebinding\" attacks (CVE-2018-5702).\n"
     );
     Some(error(StatusCode::MISDIRECTED_REQUEST, &text))
+}
+
+/// With an empty `--cors`, refuses requests of web pages. Without CORS headers alone, a page could still write.
+fn check_origin(local: &Local, headers: &HeaderMap) -> Option<Response<Body>> {
+    let origin = headers.get(ORIGIN).filter(|_| local.config().cors.is_empty())?;
+    // Some WebSocket libraries name the server itself.
+    let host = origin.to_str().ok().and_then(|origin| origin.split_once("://")).map(|(_, host)| host.as_bytes());
+    let is_own = host.is_some() && host == headers.get(HOST).map(HeaderValue::as_bytes);
+    (!is_own).then(|| error(StatusCode::FORBIDDEN, "requests from web pages are refused: see --cors"))
 }
 
 fn strip_port(host: &str) -> &str {

@@ -45,7 +45,11 @@ static UP: Command = Command {
         Flag::text("dir", "dolmen-data", "Directory for data and logs").dir(),
         Flag::int("base-port", "2379", "First port; each member uses two"),
         Flag::boolean("restart", "Restart a member when it exits"),
-        Flag::text("cors", "", "Origins whose web pages may read responses; * is any"),
+        Flag::text(
+            "cors",
+            "",
+            "Origins whose web pages may read responses; * is any; without one, all web pages are refused",
+        ),
         Flag::text("host-whitelist", "127.0.0.1,localhost", "Hosts that HTTP requests may name; * is any"),
     ],
     args: Args::None,

@@ -38,7 +38,7 @@ struct Plan {
 pub fn run(call: &Call) -> Result<(), Failure> {
     let plan = Plan::new(call.int("members"), call.text("dir"), call.int("base-port"), call.boolean("restart"))
         .map_err(Failure::bad_args)?;
-    // The defaults of a member would let any web page read this cluster, which has no authentication.
+    // The defaults of a member would let any web page use this cluster, which has no authentication.
     let flags = ["cors", "host-whitelist"].map(|flag| format!("--{flag}={}", call.text(flag))).into();
     let plan = Plan { flags, ..plan };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

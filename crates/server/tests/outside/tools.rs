@@ -229,15 +229,17 @@ fn a_cluster_for_trying_out_is_closed_to_web_pages_and_is_stopped_though_nobody_
     assert!(lines.by_ref().flatten().any(|line| line.ends_with(&offer)));
     assert!(lines.by_ref().flatten().any(|line| line.starts_with("Ctrl-C stops everything")));
     drop(lines);
-    let get = |host: &str| {
+    let get = |host: &str, origin: &str| {
         let member = Port { address: ([127, 0, 0, 1], port).into(), tls: false };
-        let headers = format!("Host: {host}:{port}\r\nOrigin: http://page.example\r\nConnection: close");
+        let headers = format!("Host: {host}:{port}\r\nOrigin: http://{origin}:{port}\r\nConnection: close");
         member.connect().http1(&format!("GET /version HTTP/1.1\r\n{headers}\r\n\r\n")).to_lowercase()
     };
-    let (local, rebound) = (get("localhost"), get("page.example"));
+    let (local, rebound) = (get("localhost", "localhost"), get("page.example", "page.example"));
+    let foreign = get("localhost", "page.example");
     kill_process(Pid::from_child(&child), Signal::INT).expect("it runs");
     assert_eq!(child.wait().expect("our child").code(), Some(0));
     assert!(std::net::TcpStream::connect(("127.0.0.1", port)).is_err(), "the member runs on");
     assert!(local.starts_with("http/1.1 200") && !local.contains("access-control"), "{local}");
+    assert!(foreign.starts_with("http/1.1 403"), "{foreign}");
     assert!(rebound.starts_with("http/1.1 421"), "{rebound}");
 }
