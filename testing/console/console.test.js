@@ -405,6 +405,14 @@ describe("on etcd", () => {
     }
   });
 
+  test("the command for a past revision works", async () => {
+    const revision = await state.cluster.put("/then", "old");
+    await state.cluster.put("/then", "new");
+    await state.tab.open(`keys?key=/then&rev=${revision}`);
+    const command = await state.tab.page.locator(".command code").first().textContent();
+    assert.equal(await run("bash", ["-c", command]), "/then\nold\n");
+  });
+
   browsesAndEdits(state);
   confinesANarrowRole(state);
 });

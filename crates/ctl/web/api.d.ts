@@ -43,6 +43,8 @@ export interface Cluster {
   /** The prefixes that belong to Kubernetes. */
   kubernetes: Raw[];
   user: string | null;
+  /** The command that checks whether Dolmen can take over. */
+  migration: string;
 }
 export type Measure = "reads" | "writes" | "failures" | "readP99" | "writeP99" | "fsyncP99";
 export type Sample = Record<Measure | "time" | "liveBytes" | "keys" | "watchers" | "residentBytes" | "cpu", number>;
@@ -241,6 +243,7 @@ interface Undo {
   name: Raw;
   revision: Revision;
   exact: boolean;
+  leased: boolean;
   hash?: string;
 }
 type None = Record<string, never>;

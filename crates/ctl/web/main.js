@@ -59,8 +59,12 @@ function showState() {
   const tone = problem || !cluster?.leader ? "fail" : answering < all ? "warn" : "pass";
   fill(
     status,
-    badge(tone, problem ? "No connection" : `${answering} of ${all} answering`),
-    cluster &&
+    badge(
+      tone,
+      problem ? (problem.kind === "denied" ? "No permission" : "No connection") : `${answering} of ${all} answering`,
+    ),
+    answering > 0 &&
+      cluster &&
       h(
         "span",
         { class: "muted wide" },

@@ -7,6 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use dolmen_client::{Client, Error, Get, Is, Put, compare, pb};
 use dolmen_types::hex;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -39,6 +40,10 @@ pub enum TransferError {
 
 #[derive(Serialize, Deserialize)]
 struct File {
+    /// etcdctl's output has it, and no `kvs` if it found none.
+    #[serde(default, skip_serializing)]
+    header: Option<IgnoredAny>,
+    #[serde(default)]
     kvs: Vec<Entry>,
     /// etcdctl's output was cut off by `--limit`.
     #[serde(default, skip_serializing)]
@@ -91,7 +96,7 @@ pub async fn export(
         next = page.next;
     }
     let keys = kvs.len();
-    let text = serde_json::to_string(&File { kvs, more: false }).expect("strings and numbers are JSON");
+    let text = serde_json::to_string(&File { header: None, kvs, more: false }).expect("strings and numbers are JSON");
     Ok(Export { text, keys, omitted })
 }
 
@@ -186,7 +191,9 @@ impl Import {
 fn parse(text: &str, (from, to): (&[u8], &[u8])) -> Result<(BTreeMap<Bytes, Bytes>, usize), TransferError> {
     let invalid = |why: &dyn std::fmt::Display| TransferError::Format(why.to_string());
     let file: File = serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| invalid(&error))?;
-    if file.more {
+    if file.header.is_none() && file.kvs.is_empty() {
+        return Err(invalid(&"it has no keys"));
+    } else if file.more {
         return Err(invalid(&"it was cut off by --limit"));
     } else if !file.kvs.is_empty() && file.kvs.iter().all(|entry| entry.value.is_none()) {
         return Err(invalid(&"it has no values, as after --keys-only"));

@@ -52,12 +52,12 @@ export function timebar(signal) {
 
   async function jump() {
     try {
-      const text = typed.value.trim().replace(/^\d+$/, "rev:$&");
+      const text = typed.value.trim();
       go(here({ rev: text && (await call("moment", { text, zone }, signal)).revision }));
       typed.value = "";
     } catch (error) {
       if (signal.aborted) return;
-      typed.setCustomValidity(problemOf(error).message);
+      typed.setCustomValidity(problemOf(error).message.replace("--at", "time"));
       typed.reportValidity();
     }
   }

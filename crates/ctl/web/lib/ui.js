@@ -2,7 +2,7 @@
 
 import { problemOf } from "./api.js";
 import { name } from "./bytes.js";
-import { canWrite } from "./cluster.js";
+import { canWrite, state } from "./cluster.js";
 import { fill, h, icon } from "./dom.js";
 import { capital } from "./format.js";
 import { keyHref } from "./route.js";
@@ -161,7 +161,8 @@ export const needsDolmen = (what) =>
   blank(
     "unknown",
     "Not available on etcd",
-    prose(`${what} \`dolmen ctl doctor --migration\` tells whether Dolmen can take over this cluster.`),
+    prose(`${what} This tells whether Dolmen can take over this cluster:`),
+    command(state.cluster?.migration ?? ""),
   );
 
 export const loading = () =>

@@ -18,13 +18,19 @@ use tokio::task::JoinSet;
 use super::Outcome;
 use crate::console::Settings;
 use crate::console::session::Session;
-use crate::console::wire::{Problem, raw};
+use crate::console::wire::{Kind, Problem, raw};
 
 /// Time limit for a member's metrics, so that one that hangs does not stop the charts.
 const RECENT_TIMEOUT: Duration = Duration::from_millis(1500);
 
 pub async fn members(settings: &Settings, session: &Session) -> Outcome {
     let members = session.members_within(Duration::from_secs(1)).await?;
+    let errors = members.all.iter().filter_map(|(_, reached)| reached.as_ref().err());
+    if let Some(denied) = errors.map(|error| Problem::from(error.clone())).find(|problem| problem.kind == Kind::Denied)
+        && members.best().is_none()
+    {
+        return Err(denied);
+    }
     let moment = |moment: Option<Moment>| {
         let Moment { revision, time } = moment.unwrap_or_default();
         json!({"revision": revision.to_string(), "time": time})
@@ -41,6 +47,7 @@ pub async fn members(settings: &Settings, session: &Session) -> Outcome {
         "write": settings.write,
         "kubernetes": settings.layout.ranges().iter().map(|(root, _)| raw(root)).collect::<Value>(),
         "user": session.user(),
+        "migration": Suggestion::here("etcdctl doctor --migration").to_string(),
     }))
 }
 

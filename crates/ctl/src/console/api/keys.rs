@@ -28,9 +28,14 @@ pub struct Place {
 }
 
 impl Place {
-    fn command(&self, words: &str) -> String {
-        let at = if self.revision.0 > 0 { format!("rev:{}", self.revision.0) } else { String::new() };
-        Suggestion::here(words).arg(&self.key.word()).flag("at", &at).to_string()
+    async fn command(&self, session: &Session, words: &str) -> String {
+        let command = Suggestion::here(words).arg(&self.key.word());
+        match self.revision.0 {
+            0 => command,
+            revision if session.history().await.is_ok() => command.flag("at", &format!("rev:{revision}")),
+            revision => command.flag("rev", &revision.to_string()),
+        }
+        .to_string()
     }
 }
 
@@ -51,7 +56,7 @@ pub async fn children(session: &Session, place: Place) -> Outcome {
     Ok(json!({
         "children": listing.children.iter().map(child).collect::<Value>(),
         "next": listing.next.map(raw),
-        "command": place.command("etcdctl get --prefix --keys-only"),
+        "command": place.command(session, "etcdctl get --prefix --keys-only").await,
     }))
 }
 
@@ -71,7 +76,7 @@ pub async fn key(settings: &Settings, session: &Session, place: Place) -> Outcom
         })
     });
     let is_kubernetes = edit::is_kubernetes(&settings.layout, &place.key.0);
-    let command = place.command(if is_kubernetes { "etcdctl get --decode" } else { "etcdctl get" });
+    let command = place.command(session, if is_kubernetes { "etcdctl get --decode" } else { "etcdctl get" }).await;
     Ok(json!({"found": found, "command": command}))
 }
 
@@ -114,7 +119,7 @@ pub async fn export(session: &Session, place: Place) -> Outcome {
     let omit = |key: &[u8], value: &[u8]| !place.reveal && values::is_secret(key, value);
     let transfer::Export { text, keys, omitted } = transfer::export(&mut pages, &place.key.0, omit).await?;
     Ok(
-        json!({"text": text, "keys": keys, "omitted": omitted, "command": place.command("etcdctl get --prefix -w json")}),
+        json!({"text": text, "keys": keys, "omitted": omitted, "command": place.command(session, "etcdctl get --prefix -w json").await}),
     )
 }
 

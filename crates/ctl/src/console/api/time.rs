@@ -40,6 +40,10 @@ pub async fn moment(session: &Session, Typed { text, zone }: Typed) -> Outcome {
     let at = match Moment::read_past("at", &text, &Timestamp::now().to_zoned_datetime(zone))? {
         Moment::Revision(revision) => {
             let client = session.client_at(revision).await?.with_timeout(Some(TIMEOUT));
+            let newest = client.status().await?.header.unwrap_or_default().revision;
+            if revision > newest {
+                return Err(Problem::new(Kind::Failed, format!("the newest revision is {newest}")));
+            }
             pb::Moment { revision, time: versions::time_of(&client, revision).await.unwrap_or(0) }
         }
         Moment::Time(time) => {

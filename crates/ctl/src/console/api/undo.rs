@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use dolmen_admin::undo::journal::Run;
+use dolmen_admin::undo::journal::{self, Run};
 use dolmen_admin::undo::plan::{Plan, Step};
 use dolmen_admin::undo::request::{Point, Restore, Source, Target, UndoRequest};
 use dolmen_admin::undo::verify;
 use dolmen_cli::shell::{self, Suggestion};
-use dolmen_client::Client;
+use dolmen_client::{Client, Code};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -46,6 +46,7 @@ pub struct Asked {
     /// To restore (0: the one before the last deletion), or the id of the run to revert.
     revision: Revision,
     exact: bool,
+    leased: bool,
     #[serde(default)]
     hash: String,
 }
@@ -65,7 +66,7 @@ impl Asked {
             target,
             source: if revision > 0 { Source::History(Point::Revision(revision)) } else { Source::LastDeletion },
             exact: self.exact,
-            with_leased: false,
+            with_leased: self.leased,
             with_volatile: false,
             force: false,
             etcd_prefix: settings.etcd_prefix.clone(),
@@ -113,6 +114,12 @@ pub async fn plan(settings: &Settings, session: &Session, asked: Asked) -> Outco
     }
     if !plan.changed.is_empty() {
         warnings.push(warning("these keys have changed since, and are kept.", &mut plan.changed.iter()));
+    }
+    let journal = session.client().await?.get(journal::PREFIX).prefix().count_only(true).await;
+    if journal.is_err_and(|error| error.code() == Code::PermissionDenied) {
+        let text =
+            "you cannot apply this plan: undo records its runs below dolmen/undo/, and needs to read and write there.";
+        warnings.insert(0, warning(text, &mut std::iter::empty()));
     }
     let mut words = command_line(&request);
     words.splice(1..1, ["--apply".to_owned(), format!("--plan-hash={}", plan.hash())]);

@@ -108,9 +108,9 @@ export function editKey(key, stored, wrote) {
   modal.show(editor);
 }
 
-/** @param {Raw} key @param {Raw} value @param {() => void} wrote */
-export function putBack(key, value, wrote) {
-  const modal = dialog("Put this version back");
+/** @param {Raw} key @param {Raw} value @param {boolean} hadLease @param {() => void} wrote */
+export function putBack(key, value, hadLease, wrote) {
+  const modal = dialog(hadLease ? "Put this value back, without the lease that it had" : "Put this version back");
   const cancel = button("Cancel", modal.close);
   modal.show(loading());
   const done = () => (wrote(), go(href("keys", { key })));
@@ -136,7 +136,9 @@ export async function remove(key, prefix, wrote) {
     });
     const after = isEtcd()
       ? callout("warn", prose("etcd has no undo."))
-      : note("The Time page can undo this, for as long as the history reaches back.");
+      : note(
+          "Undo can bring keys back, without their leases, for as long as the history reaches. It needs permission for dolmen/undo/.",
+        );
     modal.show(h("p", {}, keyText(key)), after, command(plan.command), outcome, buttons(cancel, submit));
   } catch (error) {
     modal.show(failure(error), buttons(cancel));

@@ -113,7 +113,7 @@ export function keyView(key, { rev = "", view, diff = "" }, wrote, signal) {
     const forms = formsOf(found.value);
     const form = forms.find((one) => one === view) ?? forms[0];
     const edits = rev
-      ? [bytes !== null && writeButton("Put this version back", () => putBack(key, bytes, wrote))]
+      ? [bytes !== null && writeButton("Put this version back", () => putBack(key, bytes, found.lease !== "", wrote))]
       : [
           bytes !== null && writeButton("Edit", () => editKey(key, found, wrote)),
           writeButton("Delete", () => remove(key, false, wrote), "danger"),

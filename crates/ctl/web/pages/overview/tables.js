@@ -26,7 +26,9 @@ export function members(answers) {
       id === leader
         ? badge("accent", "leader")
         : badge("unknown", learner ? "learner" : leader ? "follower" : "no leader");
-    const errors = (status?.errors ?? [error ?? ""]).map((text) => h("div", { class: "error" }, line(text)));
+    const errors = (status?.errors ?? [error ?? ""]).map((text) =>
+      h("div", { class: "error" }, line(text.replace(/^memberID:\d+ alarm:/, "Alarm "))),
+    );
     return [
       [h("strong", {}, named(id)), h("div", { class: "muted mono" }, id)],
       [status ? role : badge("fail", "no answer"), errors],

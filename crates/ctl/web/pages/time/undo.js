@@ -58,26 +58,30 @@ function outcomeView({ id, complete, text, notes }, keys) {
 }
 
 /** @type {import("../../lib/route.js").Page} */
-export function undo(root, { kind = "prefix", name = "", rev = "", exact }, signal) {
+export function undo(root, { kind = "prefix", name = "", rev = "", exact, leased }, signal) {
   const title = heading(
     kind === "revert" ? "Revert a run" : "Undo",
-    "Nothing changes until you apply the plan.",
+    "Read the plan, then apply it.",
     h("a", { class: "button", href: href("time") }, "Back to Time"),
   );
   if (isEtcd()) return fill(root, title, card("Plan", null, needsDolmen("Dolmen keeps a history to undo from.")));
-  const request = { kind, name, revision: rev, exact: Boolean(exact) };
+  const request = { kind, name, revision: rev, exact: Boolean(exact), leased: Boolean(leased) };
   const subject =
     kind === "revert"
       ? `Revert run ${rev}`
       : name
         ? [`Restore the ${kind === "crd" ? "CRD" : kind} `, keyText(name)]
         : "Restore all keys";
-  /** @type {HTMLInputElement} */
-  const exactBox = h("input", {
-    type: "checkbox",
-    checked: request.exact,
-    onchange: () => go(here({ exact: exactBox.checked ? "1" : "" })),
-  });
+  /** @param {string} label @param {"exact" | "leased"} name */
+  const option = (label, name) =>
+    check(
+      label,
+      h("input", {
+        type: "checkbox",
+        checked: request[name],
+        onchange: () => go(here({ [name]: request[name] ? "" : "1" })),
+      }),
+    );
 
   const { element, reload } = region(signal, async (own) => {
     const plan = await call("undo-plan", request, own);
@@ -109,7 +113,10 @@ export function undo(root, { kind = "prefix", name = "", rev = "", exact }, sign
     return [
       card(
         subject,
-        kind !== "revert" && check("Also revert changes, and delete keys created since", exactBox),
+        kind !== "revert" && [
+          option("Also revert changes, and delete newer keys (--exact)", "exact"),
+          option("Include keys that had a lease (--with-leased)", "leased"),
+        ],
         note(`To the state at revision ${plan.at.revision}${plan.at.time ? `, ${time(plan.at.time)}` : ""}.`),
         counts.length > 0 && h("div", { class: "counts" }, counts),
         plan.warnings.map(warningView),
