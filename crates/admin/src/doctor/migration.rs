@@ -1,6 +1,11 @@
 //! Whether Dolmen can take an etcd cluster over, and the steps to do so.
 //!
-//! A migration stops members, so what it rests on must be confirmed: here, "cannot tell" is a failure.
+//! A migration stops members, so what it rests on must be confirmed: what doctor cannot tell is a failure, or the first
+//! step.
+
+use std::time::Duration;
+
+use dolmen_cli::shell::Suggestion;
 
 use super::checks::{count, each, fine};
 use super::observations::{Cluster, Member, Missing};
@@ -9,10 +14,15 @@ use super::report::{Finding, Report, Status, Step, Verdict, line};
 /// The releases of etcd whose data Dolmen imports.
 const SUPPORTED: [&str; 3] = ["3.5.", "3.6.", "3.7."];
 
+/// The least time for hashes that is suggested after a timeout.
+const LONG_HASH: Duration = Duration::from_secs(300);
+
 /// What is known of the members beyond what they report.
 #[derive(Clone, Debug, Default)]
 pub struct Migration {
     pub flags: Option<FlagReview>,
+    /// Lengthens the wait for hashes.
+    pub hash_timeout: Option<Duration>,
 }
 
 /// What the server makes of a member's manifest or configuration file.
@@ -34,16 +44,28 @@ pub(super) fn report(cluster: &Cluster, migration: &Migration, general: Vec<Find
     let own = [
         ("migration.members", members(cluster)),
         ("migration.versions", versions(cluster)),
-        ("migration.hashes", hashes(cluster, passes("data.hashes"))),
+        ("migration.hashes", hashes(cluster, migration, passes("data.hashes"))),
         ("migration.certificates", certificates(cluster)),
         ("migration.flags", Some(flags(migration.flags.as_ref()))),
     ];
     let own = own.into_iter().filter_map(|(check, verdict)| Some(verdict?.finding(check)));
     let mut report = Report::new(general.into_iter().chain(own).collect());
-    if report.status != Status::Fail {
-        report.steps = steps(cluster);
+    let steps = steps(cluster, migration);
+    if report.status != Status::Fail && !steps.is_empty() {
+        for open in report.findings.iter().filter(|one| one.area == "migration" && one.status == Status::Unknown) {
+            let text = line(&format!("Settle {}. {} {}", open.check, open.summary, open.fix));
+            report.steps.push(Step { text, command: open.command.clone() });
+            report.conditions.push(open.check);
+        }
+        report.steps.extend(steps);
     }
     report
+}
+
+/// The command that runs these checks again.
+fn again(cluster: &Cluster, hash_timeout: Option<Duration>) -> Suggestion {
+    let timeout = hash_timeout.map(|timeout| format!("{}s", timeout.as_secs())).unwrap_or_default();
+    cluster.ctl("doctor").switch("migration").flag("command-timeout", &timeout)
 }
 
 fn members(cluster: &Cluster) -> Option<Verdict> {
@@ -82,14 +104,20 @@ fn versions(cluster: &Cluster) -> Option<Verdict> {
     })
 }
 
-fn hashes(cluster: &Cluster, are_equal: bool) -> Option<Verdict> {
+fn hashes(cluster: &Cluster, migration: &Migration, are_equal: bool) -> Option<Verdict> {
     cluster.voters().nth(1)?;
-    Some(if are_equal && cluster.store.is_some() {
-        Verdict::pass("The members begin with the same data.")
+    if are_equal && cluster.store.is_some() {
+        return Some(Verdict::pass("The members begin with the same data."));
+    }
+    let verdict = Verdict::fail("The members are not known to hold the same data.");
+    let mut answers = cluster.store.iter().flat_map(|store| &store.hashes);
+    Some(if answers.any(|(_, answer)| matches!(answer, Err(Missing::Timeout))) {
+        let longer = LONG_HASH.max(migration.hash_timeout.unwrap_or_default().saturating_mul(2));
+        verdict
+            .fix("Wait longer for the hashes with --command-timeout, at a quiet time: etcd can stall writes meanwhile.")
+            .command(again(cluster, Some(longer)))
     } else {
-        Verdict::fail("The members are not known to hold the same data.")
-            .fix("See the finding data.hashes; a large store takes longer than doctor waits, so compare it yourself.")
-            .command(cluster.ctl("endpoint hashkv").switch("cluster").flag("command-timeout", "5m"))
+        verdict.fix("See the finding data.hashes.")
     })
 }
 
@@ -102,7 +130,8 @@ fn certificates(cluster: &Cluster) -> Option<Verdict> {
         "Dolmen's TLS accepts the certificates of the client ports.",
         |member| {
             if cluster.skips_verification {
-                return Err(Missing::Failed("its certificate was not verified".to_owned()));
+                return Ok(Verdict::unknown(format!("The certificate of {} was not verified.", member.name))
+                    .fix("Run doctor with --cacert, and without --insecure-skip-tls-verify."));
             }
             fine(member, count(member.probe.certificates.len(), "certificate"))
         },
@@ -119,12 +148,14 @@ fn flags(review: Option<&FlagReview>) -> Verdict {
             .evidence([why])
             .fix("Correct or remove that setting."),
         None if unchecked.is_empty() => Verdict::pass(format!("Dolmen accepts the settings in {file}.")),
-        None => Verdict::unknown(format!("Not all settings in {file} can be checked here.")).evidence(unchecked),
+        None => Verdict::unknown(format!("Not all settings in {file} can be checked here."))
+            .evidence(unchecked)
+            .fix("On the member's machine, give --flags-from a copy that has the real value of each setting."),
     };
     verdict.evidence(notes)
 }
 
-fn steps(cluster: &Cluster) -> Vec<Step> {
+fn steps(cluster: &Cluster, migration: &Migration) -> Vec<Step> {
     let step = |text: String, command: String| Step { text: line(&text), command };
     let mut etcds: Vec<&Member> = cluster.members.iter().filter(|member| member.is_etcd()).collect();
     // The leader goes last, so that leadership moves only once.
@@ -151,7 +182,7 @@ fn steps(cluster: &Cluster) -> Vec<Step> {
             format!("Stop etcd on {name}, and start Dolmen as the same user with the same flags.{outage}"),
             String::new(),
         ));
-        let check = cluster.ctl("doctor").switch("migration");
+        let check = again(cluster, migration.hash_timeout);
         steps.push(step(format!("Check the cluster with {name} on Dolmen."), check.to_string()));
     }
     steps

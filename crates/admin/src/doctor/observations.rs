@@ -14,6 +14,9 @@ use dolmen_types::url::{Parts, split_host_port};
 
 use crate::metrics::Metrics;
 
+/// The most data that etcd is asked to hash, unless the user wants to migrate.
+const SMALL_STORE_BYTES: i64 = 100_000_000;
+
 /// An observation, or the reason why there is none.
 pub type Seen<T> = Result<T, Missing>;
 
@@ -25,6 +28,10 @@ pub enum Missing {
     NeedsLogin,
     Denied,
     Timeout,
+    /// Doctor did not ask, because the member would pause.
+    TooLarge,
+    /// A load balancer or proxy gave the answer of another member.
+    OtherMember,
     Failed(String),
 }
 
@@ -53,6 +60,8 @@ impl fmt::Display for Missing {
             Self::NeedsLogin => "needs a login",
             Self::Denied => "needs the role root",
             Self::Timeout => "no answer in time",
+            Self::TooLarge => "too large to hash without a pause",
+            Self::OtherMember => "another member answered at its URL",
             Self::Failed(text) => text,
         })
     }
@@ -125,6 +134,12 @@ impl Contact {
 /// The member id in metrics.
 pub fn server_id(metrics: &Metrics) -> Option<u64> {
     u64::from_str_radix(metrics.series("etcd_server_id").next()?.label("server_id"), 16).ok()
+}
+
+/// `answer`, unless its header names another member than `id`.
+pub fn of_member<T>(id: u64, answer: Seen<T>, header: fn(&T) -> Option<pb::ResponseHeader>) -> Seen<T> {
+    let answer = answer?;
+    if header(&answer).is_some_and(|header| header.member_id != id) { Err(Missing::OtherMember) } else { Ok(answer) }
 }
 
 /// The first answers of a server. None of them needs a quorum.
@@ -289,6 +304,11 @@ impl Member {
         if self.is_etcd() { self.file_bytes() } else { self.live_bytes() }
     }
 
+    /// Whether it can be hashed unasked. etcd holds a lock for the whole scan, which can stall every write.
+    pub fn is_cheap_to_hash(&self) -> Seen<bool> {
+        Ok(self.is_dolmen() == Ok(true) || self.live_bytes()? <= SMALL_STORE_BYTES)
+    }
+
     /// Negative if there is none.
     pub fn quota(&self) -> Seen<i64> {
         // The status of etcd 3.5 has none, and that of early 3.6 has 0 for the default.
@@ -313,10 +333,16 @@ impl Member {
 
     /// The raised alarms: member id and type. They come from the status, because listing them needs a quorum.
     pub fn alarms(&self) -> Seen<Vec<(u64, &str)>> {
-        let Ok(status) = &self.status else {
-            let raised = self.metrics.as_ref()?.series("etcd_debugging_server_alarms").filter(|one| one.value > 0.0);
-            let id = |hex| u64::from_str_radix(hex, 16).unwrap_or(0);
-            return Ok(raised.map(|one| (id(one.label("server_id")), one.label("alarm_type"))).collect());
+        const METRIC: &str = "etcd_debugging_server_alarms";
+        let status = match &self.status {
+            Ok(status) => status,
+            // Without a series, there may be no alarm, or no such metric.
+            Err(missing) if self.metric(METRIC).is_err() => return Err(missing.clone()),
+            Err(_) => {
+                let raised = self.metrics.as_ref()?.series(METRIC).filter(|one| one.value > 0.0);
+                let id = |hex| u64::from_str_radix(hex, 16).unwrap_or(0);
+                return Ok(raised.map(|one| (id(one.label("server_id")), one.label("alarm_type"))).collect());
+            }
         };
         let alarms = status.errors.iter().filter_map(|error| {
             let field = |name| error.split_whitespace().find_map(|word| word.strip_prefix(name));
@@ -357,7 +383,11 @@ impl Cluster {
 
     /// A suggested command for one member.
     pub fn ctl_at(&self, member: &Member, words: &str) -> Suggestion {
-        self.ctl(words).instead("endpoints", &member.url)
+        let command = self.ctl(words).instead("endpoints", &member.url);
+        // Discovery wins over the endpoints. It is emptied rather than left out, because its variable may be exported.
+        let carried = self.ctl.to_string();
+        let discovers = carried.contains("--discovery-srv=") || carried.contains("_DISCOVERY_SRV=");
+        if discovers { command.instead("discovery-srv", "") } else { command }
     }
 
     pub fn member(&self, id: u64) -> Option<&Member> {

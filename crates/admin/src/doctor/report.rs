@@ -65,13 +65,17 @@ pub struct Report {
     /// Of a migration that can begin.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<Step>,
+    /// The checks of that migration which are unknown. The first steps settle them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub conditions: Vec<&'static str>,
 }
 
 impl Report {
     /// `findings`: causes before symptoms.
     pub(super) fn new(mut findings: Vec<Finding>) -> Report {
         findings.sort_by_key(|finding| finding.status);
-        Report { status: findings.first().map_or(Status::Fail, |worst| worst.status), findings, steps: Vec::new() }
+        let status = findings.first().map_or(Status::Fail, |worst| worst.status);
+        Report { status, findings, steps: Vec::new(), conditions: Vec::new() }
     }
 }
 

@@ -18,7 +18,8 @@ pub static COMMAND: Command = Command {
     short: "Checks a cluster, and says what is wrong and how to fix it",
     long: "Checks a cluster, and says what is wrong and how to fix it. Causes come before their symptoms.\n\n\
            It changes nothing, ends within ten seconds, and works without a quorum and on etcd. It exits with 1 if a check\n\
-           fails. Most checks need the role root if authentication is on.\n",
+           fails. Most checks need the role root if authentication is on.\n\n\
+           --migration hashes a store of any size, and etcd can stall writes meanwhile. --command-timeout lengthens that wait.\n",
     // Hidden, because etcdctl does not have it and the help texts are compared.
     hidden: true,
     flags: &[
@@ -49,7 +50,7 @@ pub fn review_flags_with(reviewer: Reviewer) {
 }
 
 fn run(call: &Call) -> Result<(), Failure> {
-    let options = doctor::Options {
+    let mut options = doctor::Options {
         quick: call.boolean("quick"),
         cluster: call.boolean("cluster"),
         ctl: Some(Suggestion::here("etcdctl")),
@@ -57,6 +58,9 @@ fn run(call: &Call) -> Result<(), Failure> {
     };
     connect::block_on(async {
         let global = Options::read(call).await?;
+        if let Some(migration) = &mut options.migration {
+            migration.hash_timeout = global.command_timeout_given.then_some(global.command_timeout);
+        }
         let format = global.printer.format();
         if !matches!(format, Format::Simple | Format::Json) {
             return Err(global.printer.unsupported());
@@ -87,7 +91,8 @@ fn migration(call: &Call) -> Result<Option<Migration>, Failure> {
         (true, true) => {
             let review =
                 REVIEWER.get().ok_or_else(|| Failure::bad_feature("this program has no server to check flags"))?;
-            Ok(Some(Migration { flags: Some(review(call.text("flags-from")).map_err(Failure::io)?) }))
+            let flags = Some(review(call.text("flags-from")).map_err(Failure::io)?);
+            Ok(Some(Migration { flags, ..Migration::default() }))
         }
     }
 }
@@ -122,7 +127,8 @@ fn lines(report: &Report, all: bool, is_migration: bool) -> Vec<String> {
         lines.push(match (report.status, report.steps.is_empty()) {
             (Status::Fail, _) => "Do not migrate yet: fix the failures above.".to_owned(),
             (_, true) => "Every member runs Dolmen: there is nothing to migrate.".to_owned(),
-            (_, false) => "Dolmen can take over this cluster:".to_owned(),
+            _ if report.conditions.is_empty() => "Dolmen can take over this cluster:".to_owned(),
+            _ => format!("Not confirmed yet. Migrate only once these pass: {}.", report.conditions.join(", ")),
         });
     }
     for (at, step) in report.steps.iter().enumerate() {

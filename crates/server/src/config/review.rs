@@ -22,12 +22,23 @@ pub fn file(path: &str) -> Result<FlagReview, String> {
         Some(invocation) => of_manifest(invocation, &mut review),
         None => crate::flags::file::read(path),
     };
-    let checked = values.and_then(|values| {
-        review.notes.extend(values.remarks().iter().map(|remark| without_keys(remark)));
-        // Flags that depend on each other cannot be judged while one of them is missing.
-        if review.unchecked.is_empty() { check(&values, &mut review) } else { Ok(()) }
-    });
-    Ok(FlagReview { refusal: checked.err().map(|why| without_keys(&why)), ..review })
+    let refusal = match values {
+        Ok(values) => {
+            review.notes.extend(values.remarks().iter().map(|remark| without_keys(remark)));
+            let is_complete = review.unchecked.is_empty();
+            let problems = problems(&values, &mut review);
+            if is_complete {
+                problems.into_iter().next()
+            } else {
+                // A missing value may be the cause, or the remedy.
+                let doubt = |why: &String| format!("with the known settings alone: {}", without_keys(why));
+                review.unchecked.extend(problems.iter().map(doubt));
+                None
+            }
+        }
+        Err(why) => Some(why),
+    };
+    Ok(FlagReview { refusal: refusal.map(|why| without_keys(&why)), ..review })
 }
 
 fn of_manifest(invocation: Invocation, review: &mut FlagReview) -> Result<Values, String> {
@@ -49,17 +60,30 @@ fn of_manifest(invocation: Invocation, review: &mut FlagReview) -> Result<Values
     Ok(values)
 }
 
-fn check(values: &Values, review: &mut FlagReview) -> Result<(), String> {
-    super::log_config(values)?;
-    let config = Config::new(values)?;
-    for (info, port) in [(&config.client_tls, Port::Client), (&config.peer_tls, Port::Peer)] {
-        let TlsInfo { cert_file, key_file, client_cert_file, client_key_file, trusted_ca_file, crl_file, .. } = info;
-        let files = [cert_file, key_file, client_cert_file, client_key_file, trusted_ca_file, crl_file];
-        if let Some(file) = files.into_iter().flatten().find(|file| std::fs::File::open(file).is_err()) {
-            review.unchecked.push(format!("{} cannot be read here", file.display()));
-        } else if !info.is_empty() {
-            info.server(port).map_err(|error| error_chain(&error))?;
+/// Why the server would not start. The TLS files are loaded even if other settings are refused.
+fn problems(values: &Values, review: &mut FlagReview) -> Vec<String> {
+    let mut problems = Vec::new();
+    let (client, peer) = match super::log_config(values).and_then(|_| Config::new(values)) {
+        Ok(config) => (Ok(config.client_tls), Ok(config.peer_tls)),
+        Err(why) => {
+            problems.push(why);
+            (super::client_tls(values), super::peer_tls(values))
         }
+    };
+    for (info, port) in [(client, Port::Client), (peer, Port::Peer)] {
+        problems.extend(info.and_then(|info| load(&info, port, review)).err());
+    }
+    problems.dedup();
+    problems
+}
+
+fn load(info: &TlsInfo, port: Port, review: &mut FlagReview) -> Result<(), String> {
+    let TlsInfo { cert_file, key_file, client_cert_file, client_key_file, trusted_ca_file, crl_file, .. } = info;
+    let files = [cert_file, key_file, client_cert_file, client_key_file, trusted_ca_file, crl_file];
+    if let Some(file) = files.into_iter().flatten().find(|file| std::fs::File::open(file).is_err()) {
+        review.unchecked.push(format!("{} cannot be read here", file.display()));
+    } else if !info.is_empty() {
+        info.server(port).map_err(|error| error_chain(&error))?;
     }
     Ok(())
 }

@@ -34,13 +34,16 @@ fn parse(text: &str) -> Result<Option<Invocation>, String> {
     let mut found = pod.iter().flat_map(|pod| items(pod, "containers")).filter_map(|container| {
         let mut words = [words(container, "command"), words(container, "args")].concat();
         let program = words.first().and_then(|first| first.rsplit('/').next());
-        matches!(program, Some("etcd" | "dolmen")).then(|| (words.split_off(1), items(container, "env")))
+        matches!(program, Some("etcd" | "dolmen")).then(|| (words.split_off(1), container))
     });
-    let (Some((arguments, variables)), None) = (found.next(), found.next()) else {
+    let (Some((arguments, container)), None) = (found.next(), found.next()) else {
         return Err("expected exactly one container whose command is etcd".to_owned());
     };
     let mut invocation = Invocation::default();
-    for variable in variables {
+    if !items(container, "envFrom").is_empty() {
+        invocation.unresolved.push("envFrom".to_owned());
+    }
+    for variable in items(container, "env") {
         let name = field(variable, "name").and_then(scalar).unwrap_or_default();
         match field(variable, "value").and_then(scalar).and_then(|value| invocation.expand(value)) {
             Some(value) => invocation.environment.push((name, value)),

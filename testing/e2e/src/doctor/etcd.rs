@@ -1,9 +1,10 @@
 //! Doctor on etcd, and `--migration`.
 
 use super::cluster::NO_BACKUPS;
-use super::{Suite, ensure, fill_quota, put, text};
+use super::{Ctl, PATIENCE, Suite, ensure, fill_quota, put, text};
 use crate::member::Cluster;
 use crate::run::{self, Result};
+use crate::wait;
 
 fn start(suite: &Suite, members: usize, flags: &[&str]) -> Result<Cluster> {
     let mut cluster = suite.prepare(members, flags)?;
@@ -37,6 +38,13 @@ pub fn faults(suite: &Suite) -> Result {
             expected.iter().try_for_each(|one| report.find(one).map(drop)),
         );
     }
+    (0..101).try_for_each(|number| put(cluster.client(0), &number.to_string(), 1_000_000))?;
+    let finds = |ctl: &Ctl, wanted| wait::until(PATIENCE, || ctl.report()?.find(wanted).map(drop));
+    let unhashed = "unknown data.hashes: The data was not compared";
+    suite.check("a large etcd is not hashed unasked", finds(&first, unhashed));
+    suite.follow(first.report().ok(), unhashed);
+    let migration = first.with(&["--migration", "--command-timeout=1m"]);
+    suite.check("it is hashed for a migration", finds(&migration, "pass migration.hashes"));
     cluster.kill_one(2);
     suite.fault("an etcd member is down", &first, "fail members.down", "m2 is down");
     let refused = first.with(&["--migration"]).report()?;
@@ -69,6 +77,20 @@ pub fn migration(suite: &Suite) -> Result {
     let bad_file = with_file("heartbeat-interval: 900\nelection-timeout: 1000\n")?;
     suite.fault("a file that Dolmen refuses", &bad_file, "fail migration.flags", "would not start");
 
+    let no_certificate = suite.dir().join("member.yaml").display().to_string();
+    let unresolved = format!(
+        "{POD}    - --name=$(POD_NAME)\n    - --cert-file={no_certificate}\n    - --key-file={no_certificate}\n"
+    );
+    for (manifest, evidence) in [
+        (format!("{POD}    envFrom: [{{configMapRef: {{name: etcd}}}}]\n"), "- envFrom"),
+        (unresolved, "- with the known settings alone"),
+    ] {
+        let ctl = with_file(&manifest)?;
+        let shown = wait::until(PATIENCE, || ctl.run(&["doctor"]))?;
+        let is_conditional = shown.contains("1. Settle migration.flags") && !shown.contains("can take over");
+        suite.check("unresolved settings are a condition", ensure(is_conditional && shown.contains(evidence), &shown));
+    }
+
     let Some(ready) = suite.healthy("a cluster that is ready", &with_file(POD)?, &[]) else { return Ok(()) };
     suite.check("its manifest is accepted", ready.find("pass migration.flags"));
     let mut migrated = 0;
@@ -83,7 +105,7 @@ pub fn migration(suite: &Suite) -> Result {
                 suite.fault("an unfinished migration", &plain, "warn members.versions", "program and version");
             }
         } else if !command.is_empty() {
-            suite.check(words, crate::wait::until(super::PATIENCE, || suite.bash(command)));
+            suite.check(words, wait::until(PATIENCE, || suite.bash(command)));
         }
     }
     suite.check("the steps name every member", ensure(migrated == 3, &ready.0["steps"]));

@@ -69,7 +69,7 @@ pub fn reads(cluster: &Cluster) -> Option<Verdict> {
     each(cluster.voters(), "whether linearizable reads work", "Linearizable reads work.", |member| match &member.read {
         Ok(()) => fine(member, "answers"),
         Err(Missing::Denied) => Err(Missing::Failed("the user may not read the key \"health\"".to_owned())),
-        Err(Missing::NeedsLogin) => Err(Missing::NeedsLogin),
+        Err(why @ (Missing::NeedsLogin | Missing::OtherMember)) => Err(why.clone()),
         Err(why) => Ok(Verdict::fail(format!("{} does not answer a linearizable read.", member.name))
             .evidence([format!("{}: {why}", member.name)])
             .fix("If no other finding explains this, read the member's log.")),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{DAY, duration, each, fine, whole};
-use crate::doctor::observations::{Cluster, Member};
+use crate::doctor::observations::{Cluster, Member, Missing};
 use crate::doctor::report::Verdict;
 
 const REPLACE: &str = "Remove the member, and add it again with an empty data directory.";
@@ -16,7 +16,10 @@ fn dolmens(cluster: &Cluster) -> impl Iterator<Item = &Member> {
 pub fn alarms(cluster: &Cluster) -> Option<Verdict> {
     whole("whether an alarm is raised", || {
         let Some(main) = cluster.main() else { return Ok(None) };
-        let verdicts = main.alarms()?.into_iter().map(|(id, kind)| {
+        let mut alarms = main.alarms()?;
+        // The first alarm gives the advice. `alarm disarm` clears all of them, so that is NOSPACE only if all are.
+        alarms.sort_by_key(|(_, kind)| *kind == "NOSPACE");
+        let verdicts = alarms.into_iter().map(|(id, kind)| {
             let verdict = Verdict::fail(format!("The alarm {kind} is raised for {}.", cluster.name(id)));
             let has_room = cluster.members.iter().all(|member| super::space::fill(member).is_ok_and(|fill| fill < 0.8));
             match kind {
@@ -66,6 +69,13 @@ pub fn hashes(cluster: &Cluster) -> Option<Verdict> {
             Verdict::pass("The members that answer hold the same data.")
         }
         None if hashes.is_empty() => Verdict::unknown("Cannot compare the data: only one voting member was examined."),
+        None if hashes.iter().any(|(_, answer)| matches!(answer, Err(Missing::TooLarge))) => {
+            let revision = cluster.voters().filter_map(|voter| voter.revision().ok()).min().unwrap_or(0);
+            let command = cluster.ctl("endpoint hashkv").switch("cluster").flag("rev", &revision.to_string());
+            Verdict::unknown("The data was not compared, because the store is large.")
+                .fix("Compare the hashes at a quiet time: etcd can stall all writes while it reads its whole store.")
+                .command(command.flag("command-timeout", "5m"))
+        }
         None => Verdict::unknown("Cannot compare the data of all members."),
     };
     Some(verdict.evidence(evidence))

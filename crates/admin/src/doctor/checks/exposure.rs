@@ -4,7 +4,8 @@ use super::{each, fine};
 use crate::doctor::observations::{Cluster, Member, Missing, Seen, is_local, is_tls};
 use crate::doctor::report::Verdict;
 
-/// The URLs of a port that other machines can reach. `advertised` tells if the member's flags are not known.
+/// The URLs of a port that other machines can reach. `advertised` tells if the member's flags are not known; it can
+/// show a fault, but not that there is none.
 fn exposed<'c>(member: &'c Member, flag: &str, advertised: &'c [String]) -> Seen<Vec<&'c str>> {
     match member.setting(flag) {
         Ok(urls) => Ok(urls.split(',').map(str::trim).filter(|url| !url.is_empty() && !is_local(url)).collect()),
@@ -18,17 +19,20 @@ fn exposed<'c>(member: &'c Member, flag: &str, advertised: &'c [String]) -> Seen
 
 fn client_urls<'c>(cluster: &'c Cluster, member: &'c Member) -> Seen<Vec<&'c str>> {
     let listed = cluster.listed.iter().find(|listed| listed.id == member.id);
-    exposed(member, "listen-client-urls", listed.map_or(&[], |listed| &listed.client_ur_ls))
+    let mut urls = exposed(member, "listen-client-urls", listed.map_or(&[], |listed| &listed.client_ur_ls))?;
+    urls.extend(exposed(member, "listen-client-http-urls", &[]).unwrap_or_default());
+    Ok(urls)
 }
 
 pub fn plain_text(cluster: &Cluster) -> Option<Verdict> {
     let well = "Clients on other machines must use TLS.";
     each(&cluster.members, "whether clients connect in plain text", well, |member| {
         let Some(url) = client_urls(cluster, member)?.into_iter().find(|url| !is_tls(url)) else {
-            return fine(member, "TLS or loopback");
+            return member.setting("listen-client-urls").and_then(|_| fine(member, "TLS or loopback"));
         };
-        Ok(Verdict::warn(format!("{} serves clients in plain text at {url}.", member.name))
-            .fix("Use https:// in --listen-client-urls, with --cert-file and --key-file."))
+        Ok(Verdict::warn(format!("{} serves clients in plain text at {url}.", member.name)).fix(
+            "Use https:// in --listen-client-urls and --listen-client-http-urls, with --cert-file and --key-file.",
+        ))
     })
 }
 
@@ -47,7 +51,9 @@ pub fn authentication(cluster: &Cluster) -> Option<Verdict> {
         let open = urls.iter().find(|url| !is_tls(url) || requires_certificate == Ok(false));
         match open {
             None if urls.is_empty() => fine(member, "listens on loopback only"),
-            None => requires_certificate.and_then(|_| fine(member, "requires a client certificate")),
+            None => requires_certificate
+                .and(member.setting("listen-client-urls"))
+                .and_then(|_| fine(member, "requires a client certificate")),
             Some(_) if is_certified => Err(Missing::Failed("doctor's certificate may stand for a user".to_owned())),
             Some(url) => {
                 Ok(Verdict::warn(format!("Anybody who reaches {} at {url} can read and write all keys.", member.name))
@@ -73,7 +79,7 @@ pub fn peers(cluster: &Cluster) -> Option<Verdict> {
                 .flat_map(|all| &all.certificates)
                 .any(|one| one.flag.ends_with("peer-trusted-ca-file"));
         if is_tls(url) && (has_authority || member.switch("peer-client-cert-auth")?) {
-            return fine(member, "requires a certificate");
+            return member.setting("listen-peer-urls").and_then(|_| fine(member, "requires a certificate"));
         }
         Ok(Verdict::warn(format!("Anybody who reaches {} at {url} can act as a member.", member.name))
             .fix("Use https:// peer URLs, with --peer-client-cert-auth and --peer-trusted-ca-file."))

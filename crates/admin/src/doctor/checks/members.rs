@@ -111,7 +111,10 @@ pub fn quorum(cluster: &Cluster) -> Option<Verdict> {
             let verdict = Verdict::fail("The cluster has lost its quorum.").evidence(evidence);
             return Ok(Some(if cluster.members.iter().any(Member::is_etcd) {
                 verdict.fix(
-                    "Start the missing members; if they are lost, restart one that is left with --force-new-cluster.",
+                    "Start the missing members, or repair the network: they may be running, with a quorum of their own. \
+                     If they are lost, first make sure that all members are stopped and stay so. Choose the one that \
+                     had the highest raft index, copy its data directory, and start it with --force-new-cluster. Then \
+                     remove that flag, and add the others with empty data directories.",
                 )
             } else {
                 verdict

@@ -13,6 +13,8 @@ const FULL_SOON: f64 = 7.0 * DAY;
 /// A member estimates its growth after this many seconds.
 const GROWTH_KNOWN_AFTER: f64 = 3600.0;
 const MANY_REVISIONS: i64 = 10_000;
+/// A suggested compaction keeps this many revisions, for watches that lag.
+const KEPT_REVISIONS: i64 = 1000;
 const MUCH_UNUSED_BYTES: i64 = 100_000_000;
 const DEFAULT_MAX_REQUEST_BYTES: f64 = 1.5 * 1024.0 * 1024.0;
 const NEAR_REQUEST_LIMIT: f64 = 0.8;
@@ -27,12 +29,18 @@ pub fn fill(member: &Member) -> Seen<f64> {
 
 /// How serious a member's use of its quota is. A cause of that use has the same status.
 pub fn pressure(member: &Member) -> Seen<Status> {
-    let is_alarmed = member.alarms()?.iter().any(|(_, kind)| *kind == "NOSPACE");
+    let is_alarmed = member.alarms().is_ok_and(|alarms| alarms.iter().any(|(_, kind)| *kind == "NOSPACE"));
     Ok(match fill(member)? {
         fill if fill >= 1.0 || is_alarmed && fill >= HIGH_FILL => Status::Fail,
         fill if fill >= HIGH_FILL => Status::Warn,
         _ => Status::Pass,
     })
+}
+
+/// The revision to compact at; `None` if only the margin is left. A young store's margin is a tenth of its revisions.
+fn compaction_target(member: &Member) -> Seen<Option<i64>> {
+    let (revision, compacted) = (member.revision()?, member.metric("etcd_debugging_mvcc_compact_revision")? as i64);
+    Ok(Some(revision - KEPT_REVISIONS.min(revision / 10)).filter(|target| *target > compacted))
 }
 
 pub fn quota(cluster: &Cluster) -> Option<Verdict> {
@@ -49,11 +57,10 @@ pub fn quota(cluster: &Cluster) -> Option<Verdict> {
         };
         let verdict = verdict.evidence([format!("{name}: {shown}")]);
         // etcd reports what a compaction has freed only after the next write, and a full member takes none.
-        let is_just_compacted =
-            member.metric("etcd_debugging_mvcc_compact_revision").map(|at| at as i64) == Ok(member.revision()?);
+        let is_just_compacted = compaction_target(member) == Ok(None);
         Ok(if member.is_etcd() && is_just_compacted {
             verdict
-                .fix("Defragment; if the quota stays full, delete keys or raise --quota-backend-bytes.")
+                .fix("Defragment; if the quota stays full, delete keys and compact, or raise --quota-backend-bytes.")
                 .command(cluster.ctl_at(member, "defrag"))
         } else if member.is_etcd() {
             verdict.fix("Delete keys, compact and defragment, or raise --quota-backend-bytes.")
@@ -89,17 +96,20 @@ pub fn compaction(cluster: &Cluster) -> Option<Verdict> {
         let (revision, compacted) = (main.revision()?, main.metric("etcd_debugging_mvcc_compact_revision")? as i64);
         let keys = main.metric("etcd_debugging_mvcc_keys_total")?;
         let kept = revision.saturating_sub(compacted.max(0));
-        let superseded = match cluster.store.as_ref().map(|store| &store.usage) {
-            Some(Ok(usage)) => usage.superseded_bytes as f64 / usage.live_bytes.max(1) as f64,
+        let usage = cluster.store.as_ref().and_then(|store| store.usage.as_ref().ok());
+        let superseded = match usage {
+            Some(usage) => usage.superseded_bytes as f64 / usage.live_bytes.max(1) as f64,
             // Each revision changes a key, and only one change of each key is current.
-            _ => 1.0 - keys / kept.max(1) as f64,
+            None => 1.0 - keys / kept.max(1) as f64,
         };
+        let target = compaction_target(main)?;
         let last = if compacted > 0 { format!("compacted at {compacted}") } else { "never compacted".to_owned() };
         let evidence = [format!("revision {revision}, {last}, {}", count(keys as usize, "key"))];
         let is_automatic =
             main.setting("auto-compaction-retention").is_ok_and(|keep| !keep.trim_matches(['0', 's']).is_empty());
         // etcd's file stays large after a compaction, and then another one does not help.
-        let fills_quota = main.live_bytes()? as f64 >= 0.5 * main.counted_bytes()? as f64 && kept > 1;
+        let fills_quota = main.live_bytes()? as f64 >= 0.5 * main.counted_bytes()? as f64
+            && (target.is_some() || usage.is_some() && kept > 1);
         let status = match pressure(main)? {
             _ if superseded < 0.5 => Status::Pass,
             status @ (Status::Fail | Status::Warn) if fills_quota => status,
@@ -110,10 +120,23 @@ pub fn compaction(cluster: &Cluster) -> Option<Verdict> {
             return Ok(Some(Verdict::pass("Old revisions do not pile up.").evidence(evidence)));
         }
         let then = if main.is_etcd() { ", defragment," } else { "," };
-        let verdict = Verdict::new(status, format!("About {} of the data is old revisions.", percent(superseded)))
-            .evidence(evidence)
-            .fix(format!("Compact{then} and set --auto-compaction-retention, for example to 1h."));
-        Ok(Some(verdict.command(cluster.ctl(&format!("compaction {revision}")))))
+        let fix = format!("Compact{then} and set --auto-compaction-retention, for example to 1h.");
+        let share = percent(superseded);
+        let verdict = if usage.is_some() {
+            Verdict::new(status, format!("About {share} of the data is old revisions.")).fix(fix)
+        } else {
+            Verdict::new(status, format!("By count, at least {share} of the stored changes are old revisions."))
+                .fix(format!("{fix} Their size is not known, so this may free little."))
+        };
+        let verdict = verdict.evidence(evidence);
+        Ok(Some(match target {
+            Some(target) => verdict
+                .evidence([format!("the command cancels watches over {} revisions behind", revision - target)])
+                .command(cluster.ctl(&format!("compaction {target}"))),
+            None => {
+                verdict.fix("Raise --quota-backend-bytes, or compact further, which cancels every watch that lags.")
+            }
+        }))
     })
 }
 

@@ -7,9 +7,9 @@ use dolmen_client::{Probe, pb};
 use dolmen_proto::dolmen::v1;
 
 use super::*;
-use crate::doctor::observations::{Clock, Store};
+use crate::doctor::observations::{Clock, Store, of_member};
 use crate::doctor::report::{Report, Status};
-use crate::doctor::{Migration, migration};
+use crate::doctor::{FlagReview, Migration, migration};
 use crate::metrics::Metrics;
 
 /// In milliseconds. The members have run for ten days.
@@ -127,6 +127,12 @@ fn hash(cluster: &mut Cluster, at: usize) -> &mut pb::HashKvResponse {
     cluster.store.as_mut().unwrap().hashes[at].1.as_mut().unwrap()
 }
 
+/// Makes all members etcd.
+fn etcd(cluster: &mut Cluster) {
+    let of_etcd = Arc::new(Metrics::parse(&METRICS.replace("dolmen_", "other_")));
+    cluster.members.iter_mut().for_each(|member| member.metrics = Ok(Arc::clone(&of_etcd)));
+}
+
 fn first(report: &Report) -> String {
     let Finding { status, check, summary, .. } = &report.findings[0];
     format!("{} {check}: {summary}", status.name())
@@ -236,14 +242,121 @@ fn a_migration_is_refused_unless_its_conditions_are_confirmed() {
     ];
     for (fault, refusal) in table {
         let mut cluster = healthy();
-        let of_etcd = Arc::new(Metrics::parse(&METRICS.replace("dolmen_", "other_")));
-        cluster.members.iter_mut().for_each(|member| member.metrics = Ok(Arc::clone(&of_etcd)));
+        etcd(&mut cluster);
         fault(&mut cluster);
         let report = migration::report(&cluster, &Migration::default(), findings(&cluster));
         assert_eq!(report.steps.is_empty(), refusal.is_some(), "{}", first(&report));
         assert!(refusal.is_none_or(|refusal| first(&report).starts_with(refusal)), "{}", first(&report));
         assert!(report.steps.last().is_none_or(|last| last.text.contains("m1")), "the leader goes last");
     }
+}
+
+#[test]
+fn an_unknown_check_of_a_migration_is_its_first_step() {
+    let accepted = FlagReview::default();
+    let unresolved = FlagReview { unchecked: vec!["envFrom".into()], ..FlagReview::default() };
+    for (flags, skips_verification, condition) in [
+        (Some(accepted.clone()), false, None),
+        (Some(accepted), true, Some("migration.certificates")),
+        (Some(unresolved), false, Some("migration.flags")),
+        (None, false, Some("migration.flags")),
+    ] {
+        let mut cluster = Cluster { skips_verification, ..healthy() };
+        etcd(&mut cluster);
+        cluster.members[0].probe.tls = true;
+        let report = migration::report(&cluster, &Migration { flags, hash_timeout: None }, Vec::new());
+        assert_eq!(report.conditions, Vec::from_iter(condition));
+        assert!(report.steps[0].text.contains(condition.unwrap_or("Install")), "{:?}", report.steps[0]);
+    }
+}
+
+#[test]
+fn advice_is_safe_and_claims_no_more_than_is_known() {
+    type Fault = fn(&mut Cluster);
+    fn no_hash(cluster: &mut Cluster, why: Missing) {
+        cluster.store.as_mut().unwrap().hashes[0].1 = Err(why);
+    }
+    fn full_of_revisions(cluster: &mut Cluster) {
+        etcd(cluster);
+        cluster.store.as_mut().unwrap().usage = Err(Missing::Unsupported);
+        let status = status(cluster, 0);
+        (status.db_size, status.db_size_in_use) = (1000, 1000);
+        status.header.as_mut().unwrap().revision = 50_000;
+    }
+    fn only_https_is_known(cluster: &mut Cluster) {
+        cluster.listed[0].client_ur_ls = vec!["https://m1:1".into()];
+        cluster.listed[0].peer_ur_ls = vec!["https://m1:2".into()];
+        let member = &mut cluster.members[0];
+        member.settings = [("peer-client-cert-auth".to_owned(), "true".to_owned())].into();
+        (member.probe.tls, member.probe.asks_for_certificate) = (true, true);
+    }
+    const NOSPACE: &str = "memberID:1 alarm:NOSPACE";
+    let both_alarms: Fault = |c| status(c, 0).errors = vec![NOSPACE.into(), "memberID:3 alarm:CORRUPT".into()];
+    let no_status: Fault = |c| c.members.iter_mut().for_each(|member| member.status = Err(Missing::NeedsLogin));
+    let plain_http: Fault = |c| {
+        c.members[0].settings.insert("listen-client-http-urls".into(), "http://0.0.0.0:3".into());
+    };
+    let no_quorum: Fault = |c| {
+        c.members.truncate(1);
+        c.members[0].recent = Err(Missing::Unsupported);
+        etcd(c);
+    };
+    // The fault, the finding, words in its summary or fix, and its command.
+    let table: &[(Fault, &str, &str, &str)] = &[
+        (|c| status(c, 0).errors = vec![NOSPACE.into()], "fail data.alarms", "NOSPACE", "ctl alarm disarm"),
+        (both_alarms, "fail data.alarms", "CORRUPT", ""),
+        (no_status, "unknown data.alarms", "", ""),
+        (
+            |c| no_hash(c, Missing::TooLarge),
+            "unknown data.hashes",
+            "stall",
+            "ctl endpoint hashkv --cluster --rev=100 --command-timeout=5m",
+        ),
+        (
+            |c| no_hash(c, Missing::Timeout),
+            "fail migration.hashes",
+            "--command-timeout",
+            "ctl doctor --migration --command-timeout=300s",
+        ),
+        (|c| c.members[1].read = Err(Missing::OtherMember), "unknown consensus.reads", "", ""),
+        (full_of_revisions, "fail space.compaction", "By count", "ctl compaction 49000"),
+        (no_quorum, "fail members.quorum", "make sure that all members are stopped", ""),
+        (only_https_is_known, "unknown exposure.plain_text", "", ""),
+        (only_https_is_known, "unknown exposure.authentication", "", ""),
+        (only_https_is_known, "unknown exposure.peers", "", ""),
+        (plain_http, "warn exposure.plain_text", "http://0.0.0.0:3", ""),
+    ];
+    for (fault, title, words, command) in table {
+        let mut cluster = healthy();
+        fault(&mut cluster);
+        let report = migration::report(&cluster, &Migration::default(), findings(&cluster));
+        let found = report.findings.iter().find(|one| format!("{} {}", one.status.name(), one.check) == *title);
+        let found = found.unwrap_or_else(|| panic!("no {title} in {report:?}"));
+        assert!(found.summary.contains(words) || found.fix.contains(words), "{found:?}");
+        assert_eq!(found.command, *command);
+    }
+}
+
+#[test]
+fn a_large_store_is_cheap_to_hash_only_on_dolmen() {
+    let mut cluster = healthy();
+    status(&mut cluster, 0).db_size_in_use = 100_000_001;
+    assert_eq!(cluster.members[0].is_cheap_to_hash(), Ok(true));
+    etcd(&mut cluster);
+    assert_eq!([0, 1].map(|at| cluster.members[at].is_cheap_to_hash()), [Ok(false), Ok(true)]);
+}
+
+#[test]
+fn the_answer_of_another_member_is_discarded() {
+    let of = |id| of_member(id, member(1, &[]).status, |status| status.header).map(drop);
+    assert_eq!([of(1), of(2)], [Ok(()), Err(Missing::OtherMember)]);
+}
+
+#[test]
+fn a_command_for_one_member_discovers_no_others() {
+    let cluster = Cluster { ctl: Suggestion::elsewhere("ctl").instead("discovery-srv", "a.test"), ..healthy() };
+    let command = cluster.ctl_at(&cluster.members[0], "defrag").to_string();
+    assert_eq!(command, "ctl defrag --endpoints=http://m1:1 --discovery-srv=''");
 }
 
 #[test]

@@ -6,7 +6,7 @@ use dolmen_client::{Page, get_page};
 use dolmen_proto::dolmen::v1;
 
 use super::{QUORUM, STEP, Session, now};
-use crate::doctor::observations::{Clock, Contact, Identity, Member, Missing, Seen, server_id};
+use crate::doctor::observations::{Clock, Contact, Identity, Member, Missing, Seen, of_member, server_id};
 
 const MAX_PAGE_BYTES: usize = 1 << 20;
 /// The key that `endpoint health` reads. It need not exist.
@@ -14,10 +14,11 @@ const KEY: &str = "health";
 
 /// The flags that are taken from a command line. It may also hold credentials, so nothing else of it is kept.
 const SWITCHES: [&str; 3] = ["force-new-cluster", "peer-client-cert-auth", "unsafe-no-fsync"];
-const VALUES: [&str; 8] = [
+const VALUES: [&str; 9] = [
     "auto-compaction-retention",
     "election-timeout",
     "heartbeat-interval",
+    "listen-client-http-urls",
     "listen-client-urls",
     "listen-peer-urls",
     "max-request-bytes",
@@ -61,8 +62,8 @@ pub async fn examine(session: Session, id: u64, name: String, contact: Contact, 
         id,
         name,
         probe,
-        status: status.or(identity.status),
-        list: identity.list,
+        status: of_member(id, status, |answer| answer.header).or(identity.status),
+        list: of_member(id, identity.list, |answer| answer.header),
         // Where /metrics is not served, profiles are on another port as well.
         pprof: metrics.as_ref().map_err(Missing::from).and(profiles).map(|page| page.status == 200),
         metrics,
@@ -70,7 +71,7 @@ pub async fn examine(session: Session, id: u64, name: String, contact: Contact, 
         recent,
         backups,
         coverage,
-        read: read.map(drop),
+        read: of_member(id, read, |answer| answer.header).map(drop),
         anonymous_read: anonymous_read.map(drop),
         settings,
         clock,

@@ -1,6 +1,6 @@
 //! Collects the observations, in three rounds: the named endpoints, the URLs that members advertise, and the details of
-//! each member that answered. Within a round everything runs at once. Each wait has a limit, and ends with the whole
-//! examination at the latest.
+//! each member that answered. Within a round everything runs at once. Hashes come last, because they can delay a
+//! member's other answers. Each wait has a limit, and ends with the whole examination at the latest.
 
 mod member;
 mod store;
@@ -146,7 +146,10 @@ pub async fn cluster(config: &Config, options: &Options) -> Cluster {
         member::examine(session.clone(), *id, cluster.name(*id), contact.clone(), identity.clone())
     });
     let details = all(details.collect());
-    let (members, (secrets, store)) = tokio::join!(details, store::examine(&session, &found, options.quick));
+    let (members, (secrets, mut store)) = tokio::join!(details, store::examine(&session, &found, options.quick));
+    if let Some(store) = &mut store {
+        store.hashes = store::hashes(&session, &members, options.migration.as_ref()).await;
+    }
     Cluster { members, secrets, store, ..cluster }
 }
 

@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use dolmen_client::{Client, Error};
+use dolmen_client::{Client, Error, pb};
 use dolmen_proto::dolmen::v1;
+use tokio::time::Instant;
 
 use super::{Found, QUORUM, STEP, Session, TOTAL, all};
-use crate::doctor::observations::{Changes, Missing, Secrets, Seen, Store};
+use crate::doctor::Migration;
+use crate::doctor::observations::{Changes, Member, Missing, Secrets, Seen, Store, of_member};
 use crate::kubernetes::Encryption;
 
 /// Where Kubernetes and OpenShift keep their objects.
@@ -17,7 +19,7 @@ const SAMPLED_SECRETS: i64 = 5;
 const SAMPLED_REVISIONS: i64 = 2000;
 const MAX_CHANGES: usize = 20_000;
 
-/// The sample of Secrets if this is Kubernetes' cluster, and unless `quick` the costly observations.
+/// The sample of Secrets if this is Kubernetes' cluster, and unless `quick` the costly observations but the hashes.
 pub async fn examine(session: &Session, found: &[Found], quick: bool) -> (Option<Seen<Secrets>>, Option<Store>) {
     // A follower if there is one, to spare the leader; and one that has a leader and answers this user.
     let fitness = |(id, _, identity): &&Found| {
@@ -48,14 +50,13 @@ pub async fn examine(session: &Session, found: &[Found], quick: bool) -> (Option
         return (kubernetes.await.0, None);
     }
     let by = v1::usage_request::Grouping::Resource.into();
-    let ((secrets, events), hashes, usage, leases, changes) = tokio::join!(
+    let ((secrets, events), usage, leases, changes) = tokio::join!(
         kubernetes,
-        hashes(session, found),
         session.within(TOTAL, client.space_usage(v1::UsageRequest { by, depth: 0 })),
         session.within(QUORUM, client.leases()),
         session.within(QUORUM, changes(&client)),
     );
-    (secrets, Some(Store { hashes, usage, leases: leases.map(|list| list.leases.len()), changes, events }))
+    (secrets, Some(Store { hashes: Vec::new(), usage, leases: leases.map(|list| list.leases.len()), changes, events }))
 }
 
 /// Looks for a namespace that every cluster has, because the cost of a range grows with its keys.
@@ -75,20 +76,30 @@ async fn secrets(client: &Client, root: &str) -> Result<Secrets, Error> {
 }
 
 /// The hashes of the voters at the last revision that all of them have; none if there is only one voter.
-async fn hashes(session: &Session, found: &[Found]) -> Vec<(u64, Seen<dolmen_client::pb::HashKvResponse>)> {
-    let voters: Vec<&Found> = found
-        .iter()
-        .filter(|(_, _, identity)| !identity.status.as_ref().is_ok_and(|status| status.is_learner))
-        .collect();
+pub async fn hashes(
+    session: &Session,
+    members: &[Member],
+    migration: Option<&Migration>,
+) -> Vec<(u64, Seen<pb::HashKvResponse>)> {
+    let voters: Vec<&Member> = members.iter().filter(|member| !member.is_learner()).collect();
     if voters.len() < 2 {
         return Vec::new();
     }
-    let revisions = voters.iter().filter_map(|(_, _, identity)| Some(identity.status.as_ref().ok()?.header?.revision));
-    let revision = revisions.min().unwrap_or(1);
+    let revision = voters.iter().filter_map(|voter| Some(voter.status.as_ref().ok()?.header?.revision)).min();
+    let timeout = migration.and_then(|migration| migration.hash_timeout).unwrap_or_default();
+    let session = Session { end: session.end.max(Instant::now() + timeout), ..session.clone() };
     let mut asked = Vec::new();
-    for (id, contact, _) in voters {
-        let (id, client, session) = (*id, session.client(&contact.url), session.clone());
-        asked.push(async move { (id, session.within(TOTAL, client.hash_kv(revision)).await) });
+    for voter in voters {
+        let may_hash = if migration.is_some() { Ok(true) } else { voter.is_cheap_to_hash() };
+        let (id, client, session) = (voter.id, session.client(&voter.url), session.clone());
+        asked.push(async move {
+            let answer = match may_hash {
+                Ok(true) => session.within(TOTAL.max(timeout), client.hash_kv(revision.unwrap_or(1))).await,
+                Ok(false) => Err(Missing::TooLarge),
+                Err(missing) => Err(missing),
+            };
+            (id, of_member(id, answer, |answer| answer.header))
+        });
     }
     all(asked).await
 }
