@@ -32,7 +32,7 @@ pub async fn examine(session: Session, id: u64, name: String, contact: Contact, 
     let page = |path| session.within(STEP, get_page(&url, session.config.tls.as_ref(), path, MAX_PAGE_BYTES));
     let describe = async {
         let asked = now();
-        let describe = session.within(STEP, client.inspect_describe()).await;
+        let describe = of_member(id, session.within(STEP, client.inspect_describe()).await, |answer| answer.header);
         if let Ok(described) = &describe {
             let settings = described.settings.iter().map(|one| (one.name.clone(), one.value.clone())).collect();
             let clock = Ok(clock(asked, described.time, 0));
@@ -68,8 +68,8 @@ pub async fn examine(session: Session, id: u64, name: String, contact: Contact, 
         pprof: metrics.as_ref().map_err(Missing::from).and(profiles).map(|page| page.status == 200),
         metrics,
         describe,
-        recent,
-        backups,
+        recent: of_member(id, recent, |answer| answer.header),
+        backups: of_member(id, backups, |answer| answer.header),
         coverage,
         read: of_member(id, read, |answer| answer.header).map(drop),
         anonymous_read: anonymous_read.map(drop),
