@@ -29,7 +29,7 @@ pub struct Options {
     pub migration: Option<Migration>,
 }
 
-/// Runs all checks. Ends within ten seconds, unless a migration has a longer time for hashes; whatever goes wrong is a finding.
+/// Runs all checks. Ends within ten seconds, unless hashes are given longer; whatever goes wrong is a finding.
 pub async fn examine(config: &Config, options: &Options) -> Report {
     Examination::run(config, options).await.report
 }

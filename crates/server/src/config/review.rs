@@ -25,6 +25,11 @@ pub fn file(path: &str) -> Result<FlagReview, String> {
     let refusal = match values {
         Ok(values) => {
             review.notes.extend(values.remarks().iter().map(|remark| without_keys(remark)));
+            // Reading a file always sets this one.
+            let mut flags = crate::flags::all().filter(|flag| flag.name != "advertise-client-urls");
+            if review.unchecked.is_empty() && !flags.any(|flag| values.is_given(flag.name)) {
+                review.unchecked.push("it has none of a member's settings: is it the right file?".to_owned());
+            }
             let is_complete = review.unchecked.is_empty();
             let problems = problems(&values, &mut review);
             if is_complete {

@@ -118,6 +118,9 @@ pub fn users(suite: &Suite) -> Result {
     suite.fault("a wrong password", &first.with(&["--user=root:wrong"]), "fail reach.login", "is refused");
     if let Some(report) = suite.healthy("a user without a role", &login(&first, "ann"), &[]) {
         suite.check("what needs root is unknown", report.find("unknown machine.disk"));
+        let shown = login(&first, "ann").run(&["doctor"])?;
+        let is_short = shown.contains("Use a user with the role root") && !shown.contains("machine.disk");
+        suite.check("one finding says so", ensure(is_short, shown));
     }
 
     let got_a_token = || {

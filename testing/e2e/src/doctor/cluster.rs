@@ -136,6 +136,7 @@ pub fn outages(suite: &Suite) -> Result {
     run::signal(ids[2], Signal::CONT);
     cluster.wait_one(2)?;
     suite.fault("one member hangs", &all, "fail members.down", "hangs");
+    suite.fault("a member that is not named hangs", &leader, "fail members.down", "hangs");
 
     cluster.kill_one(0);
     if let Some(report) = suite.fault("one member is down", &leader, "fail members.down", "is down") {

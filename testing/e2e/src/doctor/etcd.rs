@@ -67,6 +67,8 @@ pub fn migration(suite: &Suite) -> Result {
     let mut cluster = start(suite, 3, &[])?;
     put(cluster.client(0), "a", 3)?;
     let plain = suite.ctl(&cluster.endpoints());
+    // Members remember a hash for this revision until they restart.
+    plain.run(&["compaction", "2", "--physical"])?;
     let ctl = plain.with(&["--migration"]);
     let with_file = |content: &str| {
         let file = suite.dir().join("member.yaml");
@@ -83,6 +85,7 @@ pub fn migration(suite: &Suite) -> Result {
     );
     for (manifest, evidence) in [
         (format!("{POD}    envFrom: [{{configMapRef: {{name: etcd}}}}]\n"), "- envFrom"),
+        ("foo: bar\n".to_owned(), "none of a member's settings"),
         (unresolved, "- with the known settings alone"),
     ] {
         let ctl = with_file(&manifest)?;

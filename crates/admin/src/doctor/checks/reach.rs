@@ -64,7 +64,7 @@ fn explain(cluster: &Cluster, contact: &Contact) -> Option<(Stage, Verdict)> {
         (Step::Tls, _) => (
             Stage::Tls,
             format!("{url} does not complete a TLS handshake."),
-            "If the member serves plain text, use http:// in the endpoint.",
+            "Use the client port rather than the peer port; if the member serves plain text, use http://.",
         ),
         _ if contact.probe.tls => {
             (Stage::Answer, format!("{url} does not serve gRPC."), "Use the member's client port.")
@@ -164,6 +164,9 @@ pub fn login(cluster: &Cluster) -> Option<Verdict> {
     // A user need not be allowed to read, or to ask for the status, as long as something can be examined.
     let is_limited = |why: &Missing| *why == Missing::Denied && !cluster.members.is_empty();
     let refusal = refusals.filter(|why| is_login_problem(why)).find(|why| !is_limited(why));
+    let is_denied = |member: &Member| {
+        [member.status.as_ref().err(), member.describe.as_ref().err()].contains(&Some(&Missing::Denied))
+    };
     let lacks_leader = cluster.members.iter().any(|member| member.has_leader() == Ok(false));
     Some(match (&cluster.login, refusal) {
         (Some(Err(why)), _) if lacks_leader => {
@@ -181,6 +184,9 @@ pub fn login(cluster: &Cluster) -> Option<Verdict> {
         (_, Some(why)) => Verdict::fail("The cluster rejects the user or token.")
             .evidence([why.to_string()])
             .fix("Use a current token, or a user with the role root."),
+        _ if cluster.members.iter().any(is_denied) => {
+            Verdict::unknown("This user may not see everything.").fix("Use a user with the role root.")
+        }
         (_, None) => Verdict::pass("The cluster accepts this client."),
     })
 }

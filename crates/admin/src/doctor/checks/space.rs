@@ -7,8 +7,6 @@ use crate::doctor::observations::{Cluster, Member, Missing, Seen};
 use crate::doctor::report::{Status, Verdict};
 
 const HIGH_FILL: f64 = 0.8;
-/// A member keeps its alarm until it is below this share of the quota.
-const FULL: f64 = 0.95;
 const FULL_SOON: f64 = 7.0 * DAY;
 /// A member estimates its growth after this many seconds.
 const GROWTH_KNOWN_AFTER: f64 = 3600.0;
@@ -65,9 +63,9 @@ pub fn quota(cluster: &Cluster) -> Option<Verdict> {
         } else if member.is_etcd() {
             verdict.fix("Delete keys, compact and defragment, or raise --quota-backend-bytes.")
         } else {
-            let fix =
-                format!("Delete keys and compact to get below {}, or raise --quota-backend-bytes.", percent(FULL));
-            verdict.fix(fix).command(cluster.ctl_at(member, "top"))
+            verdict
+                .fix("Delete keys and compact, or raise --quota-backend-bytes.")
+                .command(cluster.ctl_at(member, "top"))
         })
     })
 }

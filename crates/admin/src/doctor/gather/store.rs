@@ -86,6 +86,10 @@ pub async fn hashes(
         return Vec::new();
     }
     let revision = voters.iter().filter_map(|voter| Some(voter.status.as_ref().ok()?.header?.revision)).min();
+    let revision = revision.unwrap_or(1);
+    // For the revision of a compaction, a member that has not restarted since gives the hash from before it.
+    let is_compacted = |voter: &&Member| voter.metric("etcd_debugging_mvcc_compact_revision") == Ok(revision as f64);
+    let requested = if voters.iter().any(is_compacted) { 0 } else { revision };
     let timeout = migration.and_then(|migration| migration.hash_timeout).unwrap_or_default();
     let session = Session { end: session.end.max(Instant::now() + timeout), ..session.clone() };
     let mut asked = Vec::new();
@@ -94,11 +98,17 @@ pub async fn hashes(
         let (id, client, session) = (voter.id, session.client(&voter.url), session.clone());
         asked.push(async move {
             let answer = match may_hash {
-                Ok(true) => session.within(TOTAL.max(timeout), client.hash_kv(revision.unwrap_or(1))).await,
+                Ok(true) => session.within(TOTAL.max(timeout), client.hash_kv(requested)).await,
                 Ok(false) => Err(Missing::TooLarge),
                 Err(missing) => Err(missing),
             };
-            (id, of_member(id, answer, |answer| answer.header))
+            let answer = of_member(id, answer, |answer| answer.header).and_then(|answer| match answer.header {
+                Some(header) if requested == 0 && header.revision != revision => {
+                    Err(Missing::Failed("hashed a later revision; run doctor again".to_owned()))
+                }
+                _ => Ok(answer),
+            });
+            (id, answer)
         });
     }
     all(asked).await
