@@ -48,6 +48,12 @@ pub fn failure(error: UndoError) -> Failure {
 
 /// What to do about a run that cannot be reverted as a whole.
 pub fn instead_of_revert(id: i64, obstacle: &Obstacle) -> String {
+    let named = |keys: &[Bytes]| -> String {
+        match keys {
+            [first, _, ..] => format!("{} and {}", escape::name(first), plan::count(keys.len() - 1, "other key")),
+            keys => keys.iter().map(escape::name).collect(),
+        }
+    };
     match obstacle {
         Obstacle::Containers(containers) => {
             let delete = |(kind, name): &(&str, Bytes)| {
@@ -57,14 +63,16 @@ pub fn instead_of_revert(id: i64, obstacle: &Obstacle) -> String {
             let commands: Vec<String> = containers.iter().map(delete).collect();
             format!("nothing was changed; to delete it again with all its objects, run {}", commands.join(" and "))
         }
-        Obstacle::HiddenChanges(keys) => format!(
+        Obstacle::HiddenChanges(keys) | Obstacle::KeptObjects(keys) => format!(
             "nothing was changed; `{}` reverts a key together with its later changes, and also takes --prefix, or \
-             --namespace instead of KEY. Changed: {}",
+             --namespace instead of KEY. Kept: {}",
             plan::undo_command(&UndoRequest::Revert(id), id, b"KEY", true),
-            match &keys[..] {
-                [first, _, ..] => format!("{} and {}", escape::name(first), plan::count(keys.len() - 1, "other key")),
-                keys => keys.iter().map(escape::name).collect(),
-            }
+            named(keys)
+        ),
+        Obstacle::Owners(keys) => format!(
+            "nothing was changed; use kubectl to delete the owners together with all that they own, or with \
+             --cascade=orphan to keep that, and revert again. Owners: {}",
+            named(keys)
         ),
     }
 }

@@ -273,6 +273,12 @@ impl Run {
         waiting.reverse();
         let mut pauses = plan.pauses.clone();
         while let Some(batch) = waiting.pop() {
+            // Deferred steps come last, so the first of a batch speaks for the rest.
+            if plan.withholds(&batch[0], left.changed.iter().chain(left.refused.iter().map(|(key, _)| key))) {
+                left.changed.extend(batch.iter().map(|step| step.0.clone()));
+                progress(batch.len() as u64);
+                continue;
+            }
             if let Some(pause) = pauses.remove(&batch[0].0) {
                 tokio::time::sleep(pause).await;
             }
@@ -439,7 +445,7 @@ pub struct Applied {
     pub replaced: Vec<Bytes>,
     /// Keys of a cancelled deletion that were written although they had changed since the plan was made.
     pub overwritten: Vec<Bytes>,
-    /// Keys that had been changed in the meantime.
+    /// Keys that had been changed in the meantime, and the deferred ones after any other was skipped.
     pub changed: Vec<Bytes>,
     /// Keys that are too large even for a transaction of their own.
     pub refused: Vec<(Bytes, Error)>,

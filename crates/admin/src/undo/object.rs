@@ -3,7 +3,7 @@
 use dolmen_proto::mvccpb::KeyValue;
 use serde_json::Value;
 
-use super::layout::{BINDINGS, CLAIMS, Layout, NODES, SERVICES, VOLUMES};
+use super::layout::{BINDINGS, CLAIMS, Layout, NODES, Name, SERVICES, VOLUMES};
 use crate::kubernetes::{Decoded, decode};
 
 /// The cluster-scoped resources that objects refer to by name: the referring resource, the field, and the resource
@@ -50,6 +50,8 @@ pub struct Object {
     /// Its status has conditions. A Namespace gets them from the first attempt to delete its objects.
     pub has_conditions: bool,
     pub owners: Vec<Owner>,
+    /// The owner that is its controller.
+    pub controller: Option<Owner>,
     /// The owner whose controller creates a new one when this one is missing.
     pub recreated_by: Option<Owner>,
     /// The cluster-scoped objects that it needs, as resource and name.
@@ -96,6 +98,16 @@ impl Object {
             && self.owners.iter().zip(&other.owners).all(same)
     }
 
+    /// Whether a controller made it for its owner. Only the name of an encrypted object can tell.
+    pub(super) fn is_generated(&self, name: &Name) -> bool {
+        match name.resource {
+            _ if self.encrypted => name.is_routine(),
+            "leases" => true,
+            "endpointslices" => self.recreated_by.is_some(),
+            _ => self.recreated_by.is_some() || name.may_be_routine() && self.controller.is_some(),
+        }
+    }
+
     /// Of a claim: the name of its PersistentVolume.
     pub fn volume(&self) -> Option<&str> {
         self.references.iter().find(|(resource, _)| *resource == VOLUMES).map(|(_, name)| name.as_str())
@@ -111,6 +123,7 @@ impl Object {
             terminating: !metadata["deletionTimestamp"].is_null(),
             has_conditions: items(&json["status"]["conditions"]).next().is_some(),
             owners: items(&metadata["ownerReferences"]).map(owner).collect(),
+            controller: controller.clone(),
             references: references(resource, json),
             ..Object::default()
         };

@@ -141,9 +141,9 @@ impl Plan {
         comparison.purged = since.map(|purge| KeyRange::parse(purge.key, purge.range_end)).collect();
         comparison.see_through_encryption(past, &then, &now.keys).await?;
         comparison.step_back_encrypted(past, &mut then).await?;
-        if let Some(written) = &scope.untouched {
+        if let Some(written) = scope.untouched.as_ref().filter(|_| !scope.is_version_1) {
             comparison.aftermath =
-                Aftermath::read(past, &scope.layout, (at.revision, written), &then, &now.keys).await?;
+                Some(Aftermath::read(past, &scope.layout, (at.revision, written), &then, &now.keys).await?);
         }
         comparison.compare(then, now.keys);
         comparison.step_back(past).await?;
@@ -238,6 +238,12 @@ impl Plan {
         *step != Step::Delete && self.is_in_cancelled_deletion(key) || self.deferred.contains(key) && is_generated()
     }
 
+    /// Whether the step must not be made after those of the keys `skipped` were not: it waits for the revert of its owner,
+    /// which may be one of them.
+    pub(super) fn withholds<'a>(&self, (key, ..): &Planned, mut skipped: impl Iterator<Item = &'a Bytes>) -> bool {
+        self.deferred.contains(key) && skipped.any(|key| !self.deferred.contains(key))
+    }
+
     fn keys_with(&self, wanted: fn(&Warning) -> bool) -> BTreeSet<&Bytes> {
         self.warnings.iter().filter(|(warning, _)| wanted(warning)).flat_map(|(_, keys)| keys).collect()
     }
@@ -267,7 +273,7 @@ pub(super) struct Comparison<'a> {
     /// The keys of the encrypted objects that an earlier run has restored.
     restored: BTreeSet<Bytes>,
     /// For a revert.
-    aftermath: Aftermath,
+    aftermath: Option<Aftermath>,
     /// The keys of the namespaces and CRDs that existed then and are being deleted now.
     deleting: BTreeSet<Bytes>,
     /// The keys of the StatefulSets, the CronJobs, and the Services that have or may have a selector.
@@ -394,7 +400,8 @@ impl<'a> Comparison<'a> {
         let plan = &mut self.plan;
         if let Some(untouched) = &scope.untouched {
             plan.not_reverted.insert(key.clone());
-            if untouched.get(&key) != Some(&revision) && !self.aftermath.maintained.contains(&key) {
+            let is_maintained = self.aftermath.as_ref().is_some_and(|it| it.maintained.contains(&key));
+            if untouched.get(&key) != Some(&revision) && !is_maintained {
                 return plan.changed.push(key);
             }
         }
@@ -499,9 +506,11 @@ impl<'a> Comparison<'a> {
                 plan.unwanted.insert(key.clone());
             }
         }
-        plan.deferred = order::deferred(&scope.layout, &candidates);
+        if !scope.is_version_1 {
+            plan.deferred = order::deferred(&scope.layout, &candidates);
+        }
         (plan.steps, plan.pauses) = order::steps(&scope.layout, &candidates, &plan.deferred);
-        plan.obstacle = aftermath.obstacle(&plan);
+        plan.obstacle = aftermath.and_then(|aftermath| aftermath.obstacle(&plan));
         plan
     }
 }

@@ -181,6 +181,12 @@ impl UndoRequest {
                 if let StoredRequest::Typed(request) = &run.request {
                     scope.layout = request.scope().layout;
                 }
+                // The run that is being continued has the id `seen`.
+                scope.is_version_1 = Run::list(client)
+                    .await?
+                    .iter()
+                    .flatten()
+                    .any(|run| [id, seen].contains(&run.id) && matches!(run.request, StoredRequest::Command(_)));
                 let written = run.written(client).await?;
                 let (Some((first, _)), Some((last, _))) = (written.first_key_value(), written.last_key_value()) else {
                     return Err(UndoError::NothingWritten(id));

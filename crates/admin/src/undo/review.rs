@@ -5,6 +5,7 @@
 //! it was becomes a [`Warning`].
 
 mod cluster;
+mod dependents;
 mod disks;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +14,7 @@ use bytes::Bytes;
 
 pub(super) use self::cluster::Cluster;
 use self::cluster::Deleted;
-use super::layout::{BINDINGS, CLAIMS, ENDPOINTS, Layout, NAMESPACES, NODES, Name, SERVICES, VOLUMES};
+use super::layout::{BINDINGS, CLAIMS, CRDS, ENDPOINTS, Layout, NAMESPACES, NODES, Name, SERVICES, VOLUMES};
 use super::object::{self, Address, Object, Owner};
 use super::plan::{Candidate, Candidates, Plan};
 use super::scope::Scope;
@@ -64,8 +65,10 @@ pub enum Warning {
     NodePorts(Vec<u64>),
     /// Finished Jobs with a time to live.
     Expires,
-    /// The namespace is not deleted, because objects would remain in it.
+    /// The namespace or CRD is not deleted, because objects would remain in it.
     NamespaceNotEmpty,
+    /// They are not deleted, because Kubernetes would delete objects with them that the plan keeps.
+    OwnerInUse,
     /// Their owners and references cannot be read.
     Encrypted,
     /// The values do not say which key of this provider encrypted them, so it may be one that is gone.
@@ -210,12 +213,20 @@ pub(super) fn review(scope: &Scope, cluster: &Cluster, candidates: &mut Candidat
         let managed = managed(&Outcome::new(layout, cluster, candidates), candidates, plan);
         candidates.retain(|key, _| !managed.contains(key));
     }
-    disks::protect(layout, cluster, candidates, plan);
+    // What one check keeps may need what another one has let go.
+    loop {
+        let before = candidates.len();
+        disks::protect(layout, cluster, candidates, plan);
+        dependents::protect(scope, cluster, candidates, plan);
+        let harmful = harmful(&Outcome::new(layout, cluster, candidates), cluster, candidates, plan);
+        candidates.retain(|key, _| !harmful.contains(key));
+        if candidates.len() == before {
+            break;
+        }
+    }
     if cluster.forbidden {
         return objects(layout, candidates).for_each(|(key, ..)| plan.warn(Warning::Unchecked, key));
     }
-    let harmful = harmful(&Outcome::new(layout, cluster, candidates), candidates, plan);
-    candidates.retain(|key, _| !harmful.contains(key));
     let outcome = Outcome::new(layout, cluster, candidates);
     warn_of_dependencies(&outcome, cluster, candidates, plan);
     warn_of_dependents(&outcome, cluster, candidates, plan);
@@ -283,19 +294,21 @@ fn managed(outcome: &Outcome, candidates: &Candidates, plan: &mut Plan) -> BTree
 }
 
 /// The keys of the candidates that would break other objects.
-fn harmful(outcome: &Outcome, candidates: &Candidates, plan: &mut Plan) -> BTreeSet<Bytes> {
-    let (mut holders, mut occupied) = (BTreeMap::new(), BTreeSet::new());
+fn harmful(outcome: &Outcome, cluster: &Cluster, candidates: &Candidates, plan: &mut Plan) -> BTreeSet<Bytes> {
+    let mut holders = BTreeMap::new();
     for (key, object) in outcome.objects.iter().filter(|(key, _)| !candidates.contains_key(**key)) {
         holders.extend(object.iter().flat_map(|object| &object.addresses).map(|address| (address, *key)));
-        occupied.extend(outcome.layout.name(key).and_then(|name| name.namespace_key()));
     }
+    let kept = cluster.objects.keys().filter(|key| !candidates.contains_key(*key));
+    let occupied: BTreeSet<Bytes> =
+        kept.filter_map(|key| outcome.layout.name(key)).flat_map(|name| name.containers()).collect();
     let mut harmful = BTreeSet::new();
-    for (key, _, candidate, object) in objects(outcome.layout, candidates) {
+    for (key, name, candidate, object) in objects(outcome.layout, candidates) {
         let mut refuse = |warning| {
             plan.warn(warning, key);
             harmful.insert(key.clone());
         };
-        if candidate.delete && occupied.contains(key) {
+        if candidate.delete && (occupied.contains(key) || cluster.forbidden && name.resource == CRDS) {
             refuse(Warning::NamespaceNotEmpty);
         }
         for address in object.addresses.iter().filter(|_| !candidate.delete) {

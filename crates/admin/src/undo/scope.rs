@@ -20,6 +20,9 @@ pub struct Scope {
     pub crd: Option<Bytes>,
     /// Only keys that still have the given revision; 0: that still do not exist.
     pub untouched: Option<BTreeMap<Bytes, i64>>,
+    /// With `untouched`: the run, or its revert, has a record of version 1. Every write since counts as a change, and the
+    /// revert is never refused.
+    pub is_version_1: bool,
     /// Include keys that were changed or created since.
     pub exact: bool,
     pub with_leased: bool,

@@ -253,7 +253,11 @@ pub(super) fn propose(call: &Call, mut request: UndoRequest) -> Result<(), Failu
         let mut is_approved = call.boolean("apply") && !plan.steps.is_empty();
         while !is_approved {
             if !show(&link, &request, &plan, &deletions)? {
-                return if plan.steps.is_empty() { undo::without_steps(&request, &plan) } else { Ok(()) };
+                return if plan.steps.is_empty() {
+                    undo::without_steps(&request, &plan, !deletions.is_empty())
+                } else {
+                    Ok(())
+                };
             }
             // A deletion that was at rest may have gone on while the user read the plan, which is from the history.
             is_approved = !plan.cancels_deletion() || wait.is_zero() || make_plan(None).await?.hash() == plan.hash();
@@ -415,7 +419,10 @@ fn resume(call: &Call, id: i64) -> Result<(), Failure> {
             UndoRequest::Revert(_) | UndoRequest::Restore(Restore { source: Source::History(_), .. })
         );
         let has_objects = plan.steps.iter().any(|(key, ..)| plan.layout.name(key).is_some());
-        if matches!(run.request, StoredRequest::Command(_)) && is_from_history && has_objects {
+        let has_grown = matches!(request, UndoRequest::Revert(_)) && plan.steps.len() as u64 > run.keys;
+        if matches!(run.request, StoredRequest::Command(_)) && is_from_history && has_objects && !has_grown {
+            // The plan that was approved does not write over later changes.
+            plan.deferred.clear();
             note(format!("run {id} was started by an older release, and continues with this plan:"));
             complain(undo::plan::text(&request, &plan, &[]));
             run.keys = plan.steps.len() as u64;

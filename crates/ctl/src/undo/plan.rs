@@ -344,7 +344,15 @@ pub fn explain(request: &UndoRequest, plan: &Plan, warning: &Warning) -> (&'stat
         ),
         Warning::NamespaceNotEmpty => (
             "namespace_not_empty",
-            "these namespaces are kept, because other objects are still in them. Use `kubectl delete namespace`.".to_owned(),
+            "these namespaces or CRDs are kept, because other objects are still in them, or may be. Use `kubectl delete \
+             namespace` or `kubectl delete crd`."
+                .to_owned(),
+        ),
+        Warning::OwnerInUse => (
+            "owner_in_use",
+            "these objects are kept, because they own others that the plan keeps and that Kubernetes would delete with \
+             them. Use `kubectl delete`, with --cascade=orphan to keep what they own."
+                .to_owned(),
         ),
         Warning::Encrypted => (
             "encrypted",

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use dolmen_admin::undo::journal::{Applied, Run};
 use dolmen_admin::undo::plan::{Plan, Step};
-use dolmen_admin::undo::request::UndoRequest;
+use dolmen_admin::undo::request::{Restore, Target, UndoRequest};
 use dolmen_admin::undo::review::Warning;
 use dolmen_admin::undo::verify::Reversed;
 use dolmen_cli::json::{self, Object};
@@ -118,7 +118,12 @@ impl Report<'_> {
         );
         for (key, _, step) in self.plan.steps.iter().filter(|(key, ..)| changed.contains(key)) {
             let what = if *step == Step::Delete { "deleted" } else { "restored" };
-            notes.add(format!("not {what}, because another client wrote it first: {}", escape::name(key)));
+            let why = if self.plan.deferred.contains(key) {
+                "it has changed, or a key was skipped that may be its owner"
+            } else {
+                "another client wrote it first"
+            };
+            notes.add(format!("not {what}, because {why}: {}", escape::name(key)));
         }
         for (key, error) in refused {
             notes.add(format!("not restored: {} ({error})", escape::name(key)));
@@ -154,14 +159,21 @@ impl Report<'_> {
     }
 }
 
-/// Ends a command whose plan has no steps.
+/// Ends a command whose plan has no steps. `is_of_last_deletion`: the user gave neither `--at` nor `--from`.
 ///
 /// # Errors
-/// A namespace or CRD may be under deletion; exit code 3 if a revert leaves keys as they are, which it names.
-pub fn without_steps(request: &UndoRequest, plan: &Plan) -> Result<(), Failure> {
+/// The last deletion of a namespace or CRD was asked for, and one may be under way; exit code 3 if a revert leaves keys as
+/// they are, which it names.
+pub fn without_steps(request: &UndoRequest, plan: &Plan, is_of_last_deletion: bool) -> Result<(), Failure> {
     if let Some(key) = plan.warnings.get(&Warning::MaybeDeleting).and_then(BTreeSet::first) {
         let text = format!("cannot tell whether {} is being deleted, because it is encrypted", escape::name(key));
-        return Err(Failure::error(text).hint("ask kubectl: unless it shows Terminating, there is nothing to do"));
+        let hint = "ask kubectl: unless it shows Terminating, there is nothing to do";
+        if is_of_last_deletion
+            && matches!(request, UndoRequest::Restore(Restore { target: Target::Namespace(_) | Target::Crd(_), .. }))
+        {
+            return Err(Failure::error(text).hint(hint));
+        }
+        note(format!("warning: {text}; {hint}"));
     }
     let mut notes = Notes::default();
     explain_not_reverted(request, plan, &mut notes);

@@ -447,7 +447,16 @@ fn an_encrypted_namespace_that_may_be_marked_is_not_taken_for_done() {
         ctl_at(&server, &format!("put /registry/namespaces/shop k8s:enc:aescbc:v1:key1:{version}"));
     }
     let (code, out, errors) = ctl_at(&server, "undo --namespace shop --at rev:2 --wait 0s");
-    assert!(code == Some(1) && errors.contains("cannot tell") && !out.contains("Nothing to do"), "{out}{errors}");
+    assert!(code == Some(0) && errors.contains("cannot tell") && !out.contains("Nothing to do"), "{out}{errors}");
+    // The last deletion is of a key that is back.
+    let (secret, label) = ("/registry/secrets/shop/a", "/registry/namespaces/shop k8s:enc:aescbc:v1:key1:3");
+    for command in
+        [format!("put {secret} 1"), format!("del {secret}"), format!("put {secret} 1"), format!("put {label}")]
+    {
+        ctl_at(&server, &command);
+    }
+    let (code, out, errors) = ctl_at(&server, "undo --namespace shop --wait 0s");
+    assert!(code == Some(1) && errors.contains("cannot tell"), "{out}{errors}");
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! Finds the write that marked a namespace or CRD for deletion. If values are encrypted, it is inferred from the order of
 //! writes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use dolmen_client::history::{ChangesRequest, Moment};
@@ -32,6 +32,12 @@ struct Container {
     /// The revisions of writes that look like reports of progress: the namespace controller deletes the pods first, and
     /// writes how many remain.
     reports: Vec<i64>,
+    /// The keys of the existing pods that were created since the namespace was last written.
+    new_pods: BTreeSet<Bytes>,
+    /// Any other pod was written or deleted since then.
+    old_pod_changed: bool,
+    /// The revisions of the writes at which that was so.
+    after_old_pods: BTreeSet<i64>,
     /// The deletion of a namespace's default ServiceAccount, which the namespace controller does when no pod is left.
     emptied: Option<Stamp>,
     deleted: Option<Stamp>,
@@ -67,12 +73,14 @@ impl Container {
     }
 
     /// The write that marked an encrypted namespace of which no more than pods are deleted so far: since Kubernetes 1.33,
-    /// all else waits for them. The mark is followed by a report, and nothing can be created after it.
+    /// all else waits for them. The mark is followed by a change of its pods and then a report, and nothing can be
+    /// created after it.
     fn mark_before_report(&self, versions: &[Version], sizes: &[usize]) -> Option<Stamp> {
         let created = self.filled.max(self.pod_created);
         let is_last_before_report = |at: &usize| {
             let ((mark, _), (report, marked)) = (versions[*at], versions[at + 1]);
             marked.is_none()
+                && self.after_old_pods.contains(&report.revision)
                 && created.time <= mark.time + ADMISSION_LAG
                 && (report.time - mark.time <= FIRST_REPORT || self.reports.contains(&report.revision))
                 && sizes[at + 1..].iter().all(|size| *size >= sizes[*at] + CONDITIONS)
@@ -113,6 +121,10 @@ impl Containers {
             } else {
                 let container = self.existing.entry(key.clone()).or_default();
                 container.updated |= !is_new;
+                container.new_pods.clear();
+                if std::mem::take(&mut container.old_pod_changed) {
+                    container.after_old_pods.insert(now.revision);
+                }
                 if container.pod_changed.take().is_some_and(|(last, deleted)| deleted || now.time - last.time <= PAUSE)
                 {
                     container.reports.push(now.revision);
@@ -125,7 +137,12 @@ impl Containers {
             let container = self.existing.entry(namespace).or_default();
             if is_new {
                 container.pod_created = now;
+                container.new_pods.insert(key.clone());
             } else {
+                container.old_pod_changed |= !container.new_pods.contains(key);
+                if is_deleted {
+                    container.new_pods.remove(key);
+                }
                 container.pod_changed = Some((now, is_deleted || container.pod_changed.is_some_and(|(_, was)| was)));
             }
             if is_new && !name.may_be_routine() {

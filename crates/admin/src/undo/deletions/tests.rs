@@ -126,7 +126,8 @@ fn a_namespace_that_waits_for_a_pod_is_a_deletion() {
     let stuck = "100 mark NS, 101 mark NS, 130 mark ~pods/a/web-x2k4z, 130 report NS, 138 report NS";
     for encrypted in [false, true] {
         assert_eq!(found(stuck, encrypted), [(4, 0)]);
-        assert_eq!(found("100 mark NS, 105 report NS", encrypted), [(4, 0)], "the pod was marked before");
+        let is_found = !found("100 mark NS, 105 report NS", encrypted).is_empty();
+        assert_eq!(is_found, !encrypted, "without a change of a pod, two edits look the same");
         assert_eq!(found(&format!("{stuck}, 200 put NS"), encrypted), [], "cancelled");
     }
     // Edits of an active namespace, also a large one.

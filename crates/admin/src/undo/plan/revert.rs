@@ -1,7 +1,8 @@
 //! Decides what the revert of a run does about Kubernetes objects, which controllers update as soon as they are restored.
 //!
-//! What only controllers have written is no change. A revert is refused if that cannot be told, or if it could repeat the
-//! deletion of a namespace or CRD only in part: either would leave half an application.
+//! What only controllers have written is no change, provided that all objects of the run are reverted: one that is kept may
+//! depend on any other. A revert is refused if that does not hold or cannot be told, if it has to keep an owner, or if it
+//! could repeat the deletion of a namespace or CRD only in part: each would leave half an application.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,8 +12,9 @@ use serde_json::Value;
 use super::{Keys, Plan};
 use crate::kubernetes::{Decoded, decode};
 use crate::undo::history::Past;
-use crate::undo::layout::Layout;
+use crate::undo::layout::{Layout, Name};
 use crate::undo::object::Object;
+use crate::undo::review::{Owners, Warning};
 use crate::undo::{UndoError, deletions};
 
 /// The prefix of the annotations that the Deployment controller keeps.
@@ -27,6 +29,14 @@ pub enum Obstacle {
     /// The keys.
     #[error("encrypted objects have changed since, perhaps only in their status")]
     HiddenChanges(Vec<Bytes>),
+    /// The keys.
+    #[error(
+        "some of its objects have to be kept, because they have changed since or hold data, and may need the others"
+    )]
+    KeptObjects(Vec<Bytes>),
+    /// The keys of the owners.
+    #[error("Kubernetes would delete objects that were changed or created since, together with their owners")]
+    Owners(Vec<Bytes>),
 }
 
 /// What has become of the objects that a run wrote.
@@ -52,6 +62,20 @@ impl Aftermath {
         now: &Keys,
     ) -> Result<Self, UndoError> {
         let (mut found, marked) = (Self::default(), deletions::unfinished(past, layout, then, run).await?);
+        // The objects of the run that are not as before it. Each is either reverted or listed as kept.
+        let differing = now.values().filter(|kv| then.get(&kv.key).is_none_or(|then| then.value != kv.value));
+        let objects: BTreeMap<&Bytes, Object> =
+            differing.filter_map(|kv| Some((&kv.key, Object::read(layout, kv)?))).collect();
+        let owners = Owners::new(layout, objects.iter().map(|(key, object)| (&key[..], object)));
+        let follows_owner = |name: &Name, object: &Object| {
+            let Some(namesakes) = name.named_after().filter(|_| name.is_routine() && object.is_generated(name)) else {
+                return false;
+            };
+            match &object.controller {
+                Some(controller) => owners.find(name, controller).is_some(),
+                None => namesakes.iter().any(|owner| objects.contains_key(owner)),
+            }
+        };
         for (key, current) in now {
             let (Some(name), Some(&revision @ 1..)) = (layout.name(key), written.get(key)) else { continue };
             let Some(object) = Object::read(layout, current) else { continue };
@@ -67,7 +91,7 @@ impl Aftermath {
             if current.mod_revision == revision || current.create_revision > revision {
                 continue;
             }
-            if name.is_routine() && name.named_after().is_some() {
+            if follows_owner(&name, &object) {
                 found.maintained.insert(key.clone());
             } else if !object.encrypted {
                 let restored = past.key_at(key, revision).await?;
@@ -90,10 +114,19 @@ impl Aftermath {
             (if name.namespace.is_some() { "namespace" } else { "crd" }, Bytes::copy_from_slice(name.name))
         });
         let hidden: Vec<Bytes> = self.hidden.into_iter().filter(|key| plan.not_reverted.contains(key)).collect();
-        if containers.is_empty() {
-            return (!hidden.is_empty()).then_some(Obstacle::HiddenChanges(hidden));
+        if !containers.is_empty() {
+            return Some(Obstacle::Containers(named.collect()));
         }
-        Some(Obstacle::Containers(named.collect()))
+        if !hidden.is_empty() {
+            return Some(Obstacle::HiddenChanges(hidden));
+        }
+        if let Some(owners) = plan.warnings.get(&Warning::OwnerInUse) {
+            return Some(Obstacle::Owners(owners.iter().cloned().collect()));
+        }
+        let kept: Vec<Bytes> =
+            plan.not_reverted.iter().filter(|key| plan.layout.name(key).is_some()).cloned().collect();
+        let takes_maintained = plan.steps.iter().any(|(key, ..)| self.maintained.contains(key));
+        (takes_maintained && !kept.is_empty()).then_some(Obstacle::KeptObjects(kept))
     }
 }
 

@@ -494,9 +494,17 @@ fn recorded_encrypted(changes: &[(&str, &str)]) -> Recorded {
 
 /// The plan that reverts the run which wrote the `revisions`.
 fn revert(past: &Recorded, revisions: std::ops::RangeInclusive<i64>) -> Plan {
+    revert_of(false, past, revisions)
+}
+
+fn revert_of(is_version_1: bool, past: &Recorded, revisions: std::ops::RangeInclusive<i64>) -> Plan {
     let written = past.changes.iter().filter_map(|change| change.kv.clone()).map(|kv| (kv.key, kv.mod_revision));
     let untouched = Some(written.filter(|(_, revision)| revisions.contains(revision)).collect());
-    plan_at(&Scope { untouched, with_volatile: true, force: true, ..exact() }, past, revisions.start() - 1)
+    plan_at(
+        &Scope { untouched, is_version_1, with_volatile: true, force: true, ..exact() },
+        past,
+        revisions.start() - 1,
+    )
 }
 
 #[test]
@@ -597,6 +605,11 @@ fn a_rollout_is_taken_back_by_its_deployment_first() {
         let found = plan_at(&exact(), &recorded(&changes), 2);
         assert_eq!(steps(&found), format!("{DEPLOYMENT} | -{new} {SET}"));
         assert_eq!(found.steps.iter().map(|step| found.overwrites(step)).collect::<Vec<_>>(), [false, true, true]);
+        let withheld = |skipped: usize| -> Vec<bool> {
+            found.steps.iter().map(|step| found.withholds(step, [&found.steps[skipped].0].into_iter())).collect()
+        };
+        assert_eq!(withheld(0), [false, true, true], "somebody has edited the Deployment meanwhile");
+        assert_eq!(withheld(1), [false; 3]);
         changes.iter_mut().for_each(|(_, value)| *value = encrypted(&value.to_string()));
     }
 }
@@ -625,4 +638,107 @@ fn a_revert_repeats_the_deletion_of_a_namespace_completely_or_not_at_all() {
     assert_eq!(revert(&recorded(&changes), 2..=3).obstacle, refused);
     let cancelled = recorded(&[(NAMESPACE, object("n")), (NAMESPACE, marked("n")), (NAMESPACE, object("n"))]);
     assert_eq!(revert(&cancelled, 3..=3).obstacle, refused);
+}
+
+/// A history in which a run writes `run`, from revision 2 on, and others then write `later`.
+fn after_run(run: &[(&str, Value)], later: &[(&str, Value)]) -> Recorded {
+    recorded(&[&[("other", json!(1))], run, later].concat())
+}
+
+fn full(keys: &[&str]) -> Vec<Bytes> {
+    keys.iter().map(|key| key.replace('~', "/registry/").into()).collect()
+}
+
+fn ready(object: Value) -> Value {
+    with(object, "status", json!({"ready": true}))
+}
+
+#[test]
+fn a_revert_takes_what_controllers_have_written_only_if_it_keeps_no_object() {
+    let (owner, secret) = ("~x.org/widgets/a/w", "~secrets/a/s");
+    let run = [(owner, object("w")), (secret, encrypted("1"))];
+    let found = revert(&after_run(&run, &[(owner, ready(object("w"))), (secret, encrypted("2"))]), 2..=3);
+    assert_eq!(found.obstacle, Some(Obstacle::KeptObjects(full(&[secret]))));
+
+    let set = owned("set", "Deployment", "web");
+    let (run, scaled) = ([(DEPLOYMENT, object("web")), (SET, set.clone())], (SET, with(set, "spec", json!(2))));
+    let found = revert(&after_run(&run, std::slice::from_ref(&scaled)), 2..=3);
+    assert_eq!((found.steps.len(), found.obstacle), (2, None));
+    let edited = (DEPLOYMENT, with(object("web"), "spec", json!(2)));
+    let found = revert(&after_run(&run, &[edited, scaled.clone()]), 2..=3);
+    assert_eq!(found.obstacle, Some(Obstacle::KeptObjects(full(&[DEPLOYMENT]))));
+    let found = revert(&after_run(&run, &[scaled]), 3..=3);
+    assert_eq!((&*steps(&found), &*listed(&found.not_reverted)), ("", SET), "its owner is not of the run");
+}
+
+#[test]
+fn a_revert_keeps_an_edited_object_whose_name_only_looks_generated() {
+    let slice = "~endpointslices/a/db-pgsql";
+    let run = [("~services/specs/a/db", object("db")), (slice, object("e"))];
+    let found = revert(&after_run(&run, &[(slice, with(object("e"), "endpoints", json!([1])))]), 2..=3);
+    assert_eq!(listed(&found.not_reverted), slice);
+}
+
+#[test]
+fn no_plan_deletes_the_owner_of_an_object_that_it_keeps() {
+    let (machine, disk) = ("~x.org/machines/a/vm", ("~x.org/disks/a/disk", owned("disk", "Machine", "vm")));
+    let only_machine = Scope { exact: true, ..only(machine) };
+    let past = after_run(&[(machine, object("vm"))], &[disk.clone(), (machine, ready(object("vm")))]);
+    assert_eq!(revert(&past, 2..=2).obstacle, Some(Obstacle::Owners(full(&[machine]))));
+    let found = plan_at(&only_machine, &past, 1);
+    assert_eq!((found.steps.len(), warned(&found, &Warning::OwnerInUse)), (0, vec![machine.to_owned()]));
+    assert_eq!(plan_at(&exact(), &past, 1).steps.len(), 2);
+
+    // Replacing it would erase the disk of a claim that it owns through another object.
+    let claim = with(owned("new", "Disk", "disk"), "spec", json!({"volumeName": "v"}));
+    let later = [(machine, object("vm")), disk, (CLAIM, claim), (VOLUME, volume("Delete"))];
+    let found = plan_at(&only_machine, &after_run(&[(machine, object("old"))], &later), 2);
+    assert_eq!(warned(&found, &Warning::DiskAtRisk), [machine]);
+
+    let mut later =
+        vec![(SET, owned("web-7d4b9c", "Deployment", "web")), (POD, owned("p", "ReplicaSet", "web-7d4b9c"))];
+    let obstacle = |later: &[(&str, Value)]| revert(&after_run(&[(DEPLOYMENT, object("web"))], later), 2..=2).obstacle;
+    assert_eq!(obstacle(&later), None, "generated objects go with their owner");
+    later.push(("~secrets/a/s", owned("s", "Pod", "p")));
+    assert_eq!(obstacle(&later), Some(Obstacle::Owners(full(&[DEPLOYMENT]))));
+}
+
+#[test]
+fn two_edits_of_an_encrypted_namespace_are_no_deletion() {
+    let (applied, new) = ("x".repeat(1400), "~pods/a/web-7d4b9c-bbbbb");
+    for between in [&[][..], &[(new, "1"), (new, "2")]] {
+        let before = [(NAMESPACE, "1"), (SET, "1"), (POD, "1"), (POD, "2"), (NAMESPACE, "labelled")];
+        let past = recorded_encrypted(&[&before[..], between, &[(NAMESPACE, applied.as_str()), (SET, "2")]].concat());
+        let found = plan_at(&everything(), &past, 4);
+        assert_eq!((&*steps(&found), warned(&found, &Warning::MaybeDeleting)), ("", vec![NAMESPACE.to_owned()]));
+    }
+}
+
+#[test]
+fn a_revert_keeps_a_crd_that_has_new_objects() {
+    let crd = format!("~{CRDS}/widgets.x.org");
+    let found = revert(&after_run(&[(&crd, object("crd"))], &[("~x.org/widgets/a/w", object("w"))]), 2..=2);
+    let refused = Obstacle::Containers(vec![("crd", "widgets.x.org".into())]);
+    assert_eq!((&*steps(&found), found.obstacle), ("", Some(refused)));
+}
+
+#[test]
+fn a_revert_keeps_the_volume_of_a_claim_that_remains() {
+    let claim = with(object("new"), "spec", json!({"volumeName": "v"}));
+    for (volume, claim) in
+        [(volume("Retain"), claim), (volume("Delete"), encrypted("")), (encrypted(""), encrypted(""))]
+    {
+        let found = revert(&after_run(&[(VOLUME, volume)], &[(CLAIM, claim)]), 2..=2);
+        assert_eq!((&*steps(&found), &*listed(&found.not_reverted)), ("", VOLUME));
+    }
+    assert_eq!(revert(&after_run(&[(VOLUME, volume("Retain"))], &[]), 2..=2).steps.len(), 1);
+}
+
+#[test]
+fn the_revert_of_a_run_of_version_1_keeps_all_that_was_written_since_and_is_not_refused() {
+    for (restored, updated) in [(object("web"), ready(object("web"))), (encrypted("1"), encrypted("2"))] {
+        let run = [("~secrets/a/s", object("s")), (DEPLOYMENT, restored), (NAMESPACE, object("n"))];
+        let found = revert_of(true, &after_run(&run, &[(DEPLOYMENT, updated)]), 2..=4);
+        assert_eq!((&*steps(&found), found.obstacle), ("-~secrets/a/s", None));
+    }
 }

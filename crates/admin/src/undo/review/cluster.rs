@@ -50,7 +50,7 @@ pub(in crate::undo) struct Cluster {
     pub forbidden: bool,
     /// The names of the objects to decode.
     wanted: BTreeSet<Vec<u8>>,
-    /// A candidate removes an object, so all claims and volumes are decoded, and the StatefulSets that may own claims.
+    /// A candidate removes an object, so all claims, volumes and StatefulSets are decoded, and whatever has an owner.
     wants_disks: bool,
 }
 
@@ -160,8 +160,9 @@ impl Cluster {
         let Some(name) = layout.name(&kv.key).filter(|name| name.resource != "events") else { return };
         let is_disk = self.wants_disks && matches!(name.resource, CLAIMS | VOLUMES | "statefulsets");
         let is_wanted = is_disk || name.resource == SERVICES || self.wanted.contains(name.name);
+        let object = (is_wanted || self.wants_disks).then(|| Object::read(layout, kv)).flatten();
         // A copy, so that the rest of the response is freed.
-        self.objects.insert(Bytes::copy_from_slice(&kv.key), is_wanted.then(|| Object::read(layout, kv)).flatten());
+        self.objects.insert(Bytes::copy_from_slice(&kv.key), object.filter(|it| is_wanted || !it.owners.is_empty()));
     }
 
     /// Whether an object is being deleted, or may have been deleted since the moment to restore.

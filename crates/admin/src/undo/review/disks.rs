@@ -16,6 +16,10 @@ pub(super) fn protect(layout: &Layout, cluster: &Cluster, candidates: &mut Candi
         plan.warn(Warning::DiskAtRisk, &key);
         candidates.remove(&key);
     }
+    for key in claimed_volumes(layout, cluster, candidates) {
+        plan.warn(Warning::DiskAtRisk, &key);
+        candidates.remove(&key);
+    }
     for key in unclaimed_volumes(&Outcome::new(layout, cluster, candidates), candidates) {
         plan.warn(Warning::ClaimGone, &key);
         candidates.remove(&key);
@@ -69,6 +73,30 @@ fn bound_claims(layout: &Layout, cluster: &Cluster, candidates: &Candidates) -> 
     }
     kept.retain(|key| candidates.contains_key(key));
     kept
+}
+
+/// The candidates that delete a volume although a claim remains that is, or may be, bound to it.
+fn claimed_volumes(layout: &Layout, cluster: &Cluster, candidates: &Candidates) -> Vec<Bytes> {
+    let kept = cluster.objects.iter().filter(|(key, _)| !candidates.contains_key(*key));
+    let written = candidates.iter().filter(|(_, it)| !it.delete).map(|(key, it)| (key, &it.object));
+    let (mut named, mut hidden) = (BTreeSet::new(), BTreeSet::new());
+    for (key, claim) in kept.chain(written) {
+        let (Some(name), Some(claim)) = (layout.name(key).filter(|name| name.resource == CLAIMS), claim) else {
+            continue;
+        };
+        named.extend(volume_of(&name, claim));
+        hidden.extend(claim.encrypted.then_some(key));
+    }
+    let may_be_claimed = |name: &Name, volume: &Object| {
+        cluster.forbidden
+            || volume.encrypted && !hidden.is_empty()
+            || hidden.contains(&name.global(CLAIMS, volume.claim_name.as_bytes()))
+    };
+    objects(layout, candidates)
+        .filter(|(_, name, candidate, _)| candidate.delete && name.resource == VOLUMES)
+        .filter(|(key, name, _, volume)| named.contains(*key) || may_be_claimed(name, volume))
+        .map(|(key, ..)| key.clone())
+        .collect()
 }
 
 fn volume_of(name: &Name, claim: &Object) -> Option<Bytes> {
