@@ -52,6 +52,15 @@ impl Repository {
                 content.map_err(|error| if error.is_damage() { incomplete(error.to_string()) } else { error })?;
             if spanning.is_none() {
                 let is_exact = content.head.since.is_some_and(|since| since <= links.index());
+                // Earlier releases never listed changes, so their archive only gets a warning.
+                if !is_exact && content.head.since.is_some() {
+                    let known = Point::new(base, &chain, before.0, links.index());
+                    if let Some(next) = self.base_after_gap(catalog, &known, segment)? {
+                        let what =
+                            format!("the archive lacks the changes of users, roles or leases before base {}", next.id);
+                        return Err(incomplete(what));
+                    }
+                }
                 spanning = Some((segment, if is_exact { Uncertain::Nothing } else { Uncertain::within(&content) }));
                 links.follow(segment, content.head.after, false);
                 if let Some((finding, _)) = links.broken.pop() {
@@ -83,6 +92,22 @@ impl Repository {
         let uncertain = hidden.map_or(Uncertain::Nothing, |(_, uncertain)| uncertain);
         // A later base may have that very state. Its token would take that base, and must give the same.
         Ok(Point { uncertain, ..catalog.at(revision, index)? })
+    }
+
+    /// The next base, if it lies between a state and the segment that follows it, and differs only in its tables. The
+    /// segments that led there were pruned, lost or never written, although no revision is missing.
+    fn base_after_gap<'c>(
+        &self,
+        catalog: &'c Catalog,
+        known: &Point,
+        segment: &Segment,
+    ) -> Result<Option<&'c Base>, Error> {
+        let next = catalog.bases().iter().find(|base| base.index > known.index);
+        let Some(next) = next.filter(|next| next.revision == known.revision && segment.leads_on_from(next)) else {
+            return Ok(None);
+        };
+        let hash = |point: &Point| Ok::<_, Error>(self.tables_at(point, &self.list_of(&point.base)?, &|_| ())?.hash());
+        Ok((hash(known)? != hash(&Point::of(next))?).then_some(next))
     }
 
     pub(crate) fn segment(&self, segment: &Segment) -> Result<Content, Error> {

@@ -112,7 +112,9 @@ impl Repository {
             let claimed = timeline.ancestors.iter().find_map(|id| earlier(*id)).map(|claim| claim.generation);
             let unclaimed = |of: &u64| *of < generation && is_unclaimed(claims, *of);
             let rescued = claimed.or_else(|| catalog.generations().into_iter().rfind(unclaimed));
-            let reached = |of| catalog.of_generation(of).newest_revision();
+            // Only the first record can tell how far the parent had got: it may have gone on since.
+            let is_first = is_unclaimed(claims, generation);
+            let reached = |of| if is_first { catalog.of_generation(of).newest_revision() } else { 0 };
             record.parent = rescued.map(|of| parent(of, Some(timeline.revision), reached(of)));
             let of_parent = rescued.and_then(|of| claim_of(claims, of)?.record.as_ref().ok());
             record.practice = of_parent.is_some_and(|parent| parent.practice);

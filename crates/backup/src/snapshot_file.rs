@@ -134,7 +134,7 @@ impl Resolved<'_> {
         let (refused, usable): (Vec<Point>, Vec<Point>) =
             detours.into_iter().partition(|other| other.has_later_tables() && !self.is_for_keys);
         for other in usable {
-            match read(&other) {
+            match self.check_detour(&other).and_then(|()| read(&other)) {
                 // What is wrong with a detour says nothing about the last good state.
                 Err(error) if error.is_damage() => {}
                 read => {
@@ -153,6 +153,23 @@ impl Resolved<'_> {
             (Error::Incomplete { .. }, Some(other)) => Err(Error::incomplete(&error, &other.base, other.revision)),
             _ => Err(error),
         }
+    }
+
+    /// Refuses a detour that would have to guess users, roles or leases which the damaged way knows, as one through revisions
+    /// that were archived again after a restart. Releases without timelines never knew them, and only get a warning.
+    fn check_detour(&self, other: &Point) -> Result<(), Error> {
+        if self.is_for_keys
+            || self.point.base.timeline.is_empty()
+            || other.segments.last() == self.point.segments.last()
+        {
+            return Ok(());
+        }
+        let tables = self.repository.tables_at(other, &self.repository.list_of(&other.base)?, &|_| ())?;
+        if tables.uncertain > self.point.uncertain {
+            let what = "the archive does not say when users, roles and leases changed".into();
+            return Err(Error::Incomplete { what, last_good: None });
+        }
+        Ok(())
     }
 
     fn write_point(

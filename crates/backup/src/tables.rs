@@ -80,6 +80,13 @@ impl Tables {
         }
     }
 
+    /// Replaces users, roles and the auth switch by those at the end of a segment, if it has them.
+    fn take_auth(&mut self, content: &Content) {
+        for table in AUTH.into_iter().filter(|table| content.has_table(table)) {
+            *self.table(table) = rows(content, table);
+        }
+    }
+
     /// Whether users, roles and the auth switch are the same at the end of a segment. Then they were so throughout: to undo
     /// a change raises their revision.
     fn keeps_auth(&mut self, content: &Content) -> bool {
@@ -126,8 +133,15 @@ impl Repository {
                 tables.take(segment, &content);
                 leases.forget_if_told(&content);
             } else {
-                for change in content.head.changes.iter().filter(|change| point.includes_change(change)) {
+                // A known change may rest on lost ones, as the auth switch does on the user root.
+                let changes = content.head.changes.iter().filter(|change| point.includes_change(change));
+                let (unfounded, sound): (Vec<_>, Vec<_>) =
+                    changes.partition(|change| !is_exact && AUTH.contains(&change.table.as_str()));
+                for change in sound {
                     apply(tables.table(&change.table), change);
+                }
+                if !unfounded.is_empty() {
+                    tables.take_auth(&content);
                 }
                 leases.later = rows(&content, "lease");
             }

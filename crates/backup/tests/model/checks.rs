@@ -42,8 +42,11 @@ fn is_as_told(restored: &Restored, state: &State) -> bool {
     found.keys == state.keys
         && found.keys.values().all(|value| value.lease == 0 || found.leases.contains_key(&value.lease))
         && (restored.doubts_leases || found.leases == state.leases)
-        && (restored.doubts_users
-            || (&found.users, &found.roles, found.has_auth) == (&state.users, &state.roles, state.has_auth))
+        && (restored.doubts_users || has_same_auth(found, state))
+}
+
+fn has_same_auth(one: &State, other: &State) -> bool {
+    (&one.users, &one.roles, one.has_auth) == (&other.users, &other.roles, other.has_auth)
 }
 
 impl World {
@@ -94,6 +97,9 @@ impl World {
                 ensure(2, restored.line == line || is_revision && restored.state.keys == moment.state.keys, told)?;
                 let is_exact = restored.revision == moment.revision && is_as_told(restored, &moment.state);
                 ensure(guarantee, is_exact, || format!("{}; it was {:?}", told(), moment.state))?;
+                // A warning excuses the users of another moment, but no mixture that never existed.
+                let mut moments = self.history.lines[restored.line].moments.iter();
+                ensure(1, moments.any(|other| has_same_auth(&restored.state, &other.state)), told)?;
                 let is_whole = matches!(request.target, Target::Latest | Target::Base(_));
                 // A member may archive again what was pruned, but after a restart it cannot tell when tables changed.
                 let is_forgotten = !is_promised && self.history.lines[line].has_restarted;

@@ -88,6 +88,11 @@ impl Damage {
         self.object.contains("timeline/") || self.object.contains("choice/")
     }
 
+    /// Whether it was done to the record of a timeline, which has been written again since.
+    pub fn is_rewritten_record_of(&self, id: &str) -> bool {
+        self.object.contains("timeline/") && self.object.ends_with(id) && std::fs::read(&self.path).ok() != self.after
+    }
+
     /// Whether it is the loss of a segment without records. If that was its writer's last, a crash would have left the same.
     pub fn looks_like_crash(&self) -> bool {
         self.after.is_none() && Span::of(&self.object).is_some_and(|span| span.last < span.first)

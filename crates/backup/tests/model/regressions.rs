@@ -9,7 +9,7 @@ use crate::actions::Action;
 use crate::checks::{Checked, LATEST, Violation};
 use crate::damage::{self, Harm};
 use crate::history::{Request, Target};
-use crate::state::Change;
+use crate::state::{Change, ROOT};
 use crate::world::{TICK_MS, World};
 
 fn passes<T>(checked: Result<T, Violation>) -> T {
@@ -212,4 +212,54 @@ fn pruned_revisions_that_are_archived_again_across_a_restart_are_warned_of() {
     world.play([back_up(0), Action::ChangeLeader(0), Action::Prune("daily=9,max-bytes=1"), put(0, 1, true)]);
     let restored = passes(world.check_request(1, &request(Target::Revision(3), None), false));
     assert!(restored.is_some_and(|restored| restored.doubts_users));
+}
+
+#[test]
+fn authentication_is_not_restored_without_the_root_user_whose_creation_a_crash_has_hidden() {
+    let mut world = World::scripted();
+    let write = |changes| Action::Write { line: 0, changes, then_poll: false };
+    let add_root = write(vec![Change::AddUser(ROOT.into()), Change::AddRole(ROOT.into()), Change::MakeRoot]);
+    let crash = Action::Stop { line: 0, is_clean: false, restarts: true };
+    world.play([back_up(0), add_root, crash, write(vec![Change::SwitchAuth(true)]), put(0, 2, true)]);
+    let restored = passes(world.check_request(1, &request(Target::Revision(2), None), false)).expect("it is archived");
+    assert!(restored.state.has_auth && restored.state.users.contains_key(ROOT), "{restored:?}");
+}
+
+#[test]
+fn a_time_whose_changes_of_users_were_pruned_is_refused() {
+    let mut world = World::scripted();
+    let add_user = |name: &str| Action::Write { line: 0, changes: vec![Change::AddUser(name.into())], then_poll: true };
+    world.play([Action::BackUp { line: 0, is_labelled: true }, Action::MoveClock { by_ms: 600_000 }, add_user("u")]);
+    let time = request(Target::Time(world.now_ms - TICK_MS / 4), None);
+    world.play([back_up(0), Action::Prune("daily=9,max-bytes=1"), Action::ChangeLeader(0), add_user("v")]);
+    assert!(passes(world.check_request(1, &time, false)).is_none());
+    let outcome = world.restore(&world.url, &time, false);
+    assert!(matches!(outcome, Err(Error::Incomplete { last_good: Some(_), .. })), "{outcome:?}");
+}
+
+#[test]
+fn a_record_that_is_written_again_does_not_settle_the_conflict_of_a_rescue() {
+    let mut world = World::scripted();
+    world.play([put(0, 1, true), Action::Rescue { line: 0, lacks: 0 }, back_up(1), Action::Return(0), put(0, 1, true)]);
+    world.damage(&format!("timeline/1-{}", world.history.lines[1].id));
+    world.play([back_up(1), Action::Repair]);
+    let outcome = world.restore(&world.url, &LATEST, false);
+    assert!(matches!(outcome, Err(Error::Ambiguous { .. })), "{outcome:?}");
+}
+
+#[test]
+fn a_damaged_base_is_not_replaced_by_an_archive_that_has_forgotten_the_users() {
+    let mut world = World::scripted();
+    let add_user = Action::Write { line: 0, changes: vec![Change::AddUser("u".into())], then_poll: false };
+    world.play([Action::BackUp { line: 0, is_labelled: true }, add_user, put(0, 1, true), back_up(0)]);
+    // After the crash, the pruned revision is archived again with the later ones, but without the changes of users.
+    let crash = Action::Stop { line: 0, is_clean: false, restarts: true };
+    world.play([Action::Prune("daily=9,max-bytes=1"), put(0, 2, true), crash, put(0, 1, true)]);
+    let wanted = request(Target::Revision(3), None);
+    assert!(passes(world.check_request(1, &wanted, false)).is_some());
+    for object in damage::objects(Path::new(&world.url)).into_keys().filter(|name| name.starts_with("chunk/")) {
+        world.play([Action::Damage(Harm { object, is_deleted: true, lasts: true })]);
+        passes(world.check_request(1, &wanted, false));
+        world.play([Action::Repair]);
+    }
 }

@@ -254,7 +254,12 @@ impl World {
         );
         let done = done.map_err(|error| Violation::new(3, format!("the backups of timeline {at} stop: {error}")))?;
         self.sites.close();
-        let parent = self.history.lines[at].parent;
+        let Line { id, is_rescued, parent, .. } = &mut self.history.lines[at];
+        // Only that record said how far the parent of a rescue had got.
+        if *is_rescued && self.damage.as_ref().is_some_and(|damage| damage.is_rewritten_record_of(id)) {
+            *parent = parent.map(|parent| Parent { reached: 0, ..parent });
+        }
+        let parent = *parent;
         let reached = parent.map_or(0, |parent| self.history.lines[parent.line].saved_revision());
         let line = &mut self.history.lines[at];
         let may_have_gap = line.saved.is_none() || self.damage.is_some();
