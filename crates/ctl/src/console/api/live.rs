@@ -22,7 +22,7 @@ use crate::console::wire::{Kind, Problem, Raw, Revision, raw};
 const BATCH_TIME: Duration = Duration::from_millis(400);
 /// With more changes than this in a batch, the watch is closed for this long, so that a busy member has no further watcher
 /// to serve.
-const BUSY: (usize, Duration) = (50, Duration::from_secs(3));
+const BUSY: (usize, Duration) = (50, Duration::from_secs(10));
 /// Number of batches after which the page has to ask again, and so to show that it is still logged in.
 const BATCHES: usize = 500;
 

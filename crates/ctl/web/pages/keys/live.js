@@ -30,7 +30,7 @@ export function liveChanges(prefix, changed, signal) {
     try {
       for await (const { changes, busy } of stream("changes", { prefix }, AbortSignal.any([signal, stop.signal]))) {
         fill(status, busy ? badge("warn", "busy: showing a sample") : badge("pass", "live"));
-        changed(changes, busy || isResumed);
+        changed(changes, isResumed);
         isResumed = busy;
         newest = [...changes.map((change) => ({ ...change, seen: Date.now() })).reverse(), ...newest].slice(0, ROWS);
         // Rows do not move away under the pointer or the focus.
