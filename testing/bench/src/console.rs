@@ -23,7 +23,7 @@ const LIMITS: (f64, f64) = (100.0, 1.1);
 /// The other clients: a workload and its rate.
 const OTHERS: [(&str, u32); 2] = [("put", 1000), ("get", 5000)];
 /// Length of one measurement of those. Doctor runs once in each, which is more often than on the page.
-const SECONDS: u64 = 5;
+const SECONDS: u64 = 10;
 
 /// Measures and prints. `--keys` is the size of the store.
 ///
@@ -71,7 +71,8 @@ fn folders(bench: &Bench, console: &Console, server: &str) -> Result<f64> {
 /// Returns the median p99 of a workload with the pages open, divided by that without. The two alternate.
 fn disturbance(bench: &Bench, cluster: &Cluster, console: &Console, workload: &str, rate: u32) -> Result<f64> {
     let total = format!("--total={}", u64::from(rate) * SECONDS);
-    let flags = [format!("--rate={rate}"), total, "--keys=100000".into(), "--clients=20".into()];
+    let flags =
+        [format!("--rate={rate}"), total, "--keys=100000".into(), "--clients=20".into(), "--value-size=100".into()];
     let mut p99 = [Vec::new(), Vec::new()];
     for round in 0..bench.request.rounds {
         for is_open in [round % 2 == 0, round % 2 != 0] {
@@ -132,12 +133,14 @@ impl Console {
             if let Some(last) = recent[0]["samples"].as_array().and_then(|samples| samples.last()) {
                 since = json!({recent[0]["id"].as_str().unwrap_or_default(): last["time"]});
             }
-            for key in ["", "load/", "load/"] {
+            // It ends when nothing is left to read.
+            let mut lines = Vec::new();
+            let _ = changes.read_to_end(&mut lines);
+            // After changes, the tree reads its two open folders again, and so does the table.
+            for key in ["", "load/", "load/"].iter().filter(|_| String::from_utf8_lossy(&lines).contains("revision")) {
                 self.call("children", &json!({"key": key}))?;
             }
-            // It ends when nothing is left to read.
-            let _ = changes.read_to_end(&mut Vec::new());
-            std::thread::sleep(Duration::from_millis(1500));
+            std::thread::sleep(Duration::from_secs(2));
         }
         Ok(())
     }
