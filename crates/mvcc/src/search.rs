@@ -111,8 +111,8 @@ struct Pattern {
 impl Pattern {
     fn new(text: &[u8]) -> Self {
         let mut pattern = Self { text: text.to_ascii_lowercase(), borders: vec![0; text.len()] };
-        for at in 1..text.len() {
-            pattern.borders[at] = pattern.step(pattern.borders[at - 1], text[at]);
+        for (at, byte) in text.iter().enumerate().skip(1) {
+            pattern.borders[at] = pattern.step(pattern.borders[at - 1], *byte);
         }
         pattern
     }
