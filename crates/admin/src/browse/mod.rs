@@ -12,14 +12,9 @@ pub mod transfer;
 pub mod tree;
 pub mod versions;
 
-use bytes::Bytes;
-use dolmen_client::{Code, Error, pb, prefix_end};
+use dolmen_client::{Code, Error, pb};
 
-/// The start and end of the range of keys that begin with `prefix`.
-pub fn prefix_range(prefix: &[u8]) -> (Bytes, Bytes) {
-    let start = if prefix.is_empty() { &[0] } else { prefix };
-    (Bytes::copy_from_slice(start), prefix_end(prefix).into())
-}
+pub use crate::undo::history::prefix_range;
 
 /// Whether the server is etcd, or a Dolmen from before that call.
 pub fn is_unimplemented(error: &Error) -> bool {

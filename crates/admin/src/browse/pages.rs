@@ -7,6 +7,7 @@ use dolmen_client::{Client, Code, Error, text};
 
 use super::access::Readable;
 use super::{is_unimplemented, revision_of};
+use crate::undo::history::after;
 
 /// The history reads its whole log for each call, so its pages are long: at most this many keys, and about this many
 /// bytes.
@@ -80,9 +81,4 @@ impl Pages<'_> {
         }
         Ok((kvs, false))
     }
-}
-
-/// The first key after `key`.
-pub(super) fn after(key: &[u8]) -> Bytes {
-    [key, &[0]].concat().into()
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use dolmen_client::{Client, Code, history};
+use dolmen_client::{Client, Code, history, prefix_end};
 use dolmen_proto::mvccpb::KeyValue;
 
 use super::UndoError;
@@ -109,8 +109,14 @@ pub(super) fn ranges_by_folder<'a>(keys: impl IntoIterator<Item = &'a Bytes>) ->
     ranges.into_values().collect()
 }
 
+/// The start and end of the range of keys that begin with `prefix`.
+pub fn prefix_range(prefix: &[u8]) -> (Bytes, Bytes) {
+    let start = if prefix.is_empty() { &[0] } else { prefix };
+    (Bytes::copy_from_slice(start), prefix_end(prefix).into())
+}
+
 /// The end of a range whose last key is `key`.
-pub(super) fn after(key: &[u8]) -> Bytes {
+pub(crate) fn after(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }
 

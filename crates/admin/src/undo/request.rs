@@ -1,12 +1,13 @@
 //! What an undo is asked to do. These types are stored: see `docs/internals/formats/undo-journal.md`.
 
 use bytes::Bytes;
+use dolmen_client::Client;
 use dolmen_client::history::Moment;
-use dolmen_client::{Client, prefix_end};
 use serde::{Deserialize, Serialize};
 
 use super::alternatives::Alternatives;
 use super::deletions::{self, Deletion};
+use super::history::prefix_range;
 use super::journal::{Run, StoredRequest};
 use super::layout::{DEFAULT_PREFIX, Layout};
 use super::plan::{Keys, Plan};
@@ -81,8 +82,6 @@ impl UndoRequest {
             return Scope { exact: true, with_leased: true, with_volatile: true, force: true, ..Scope::default() };
         };
         let Restore { exact, with_leased, with_volatile, force, .. } = *restore;
-        let prefixed =
-            |prefix: &[u8]| if prefix.is_empty() { (vec![0], vec![0]) } else { (prefix.to_vec(), prefix_end(prefix)) };
         let is_cluster = matches!(restore.target, Target::Namespace(_) | Target::Crd(_));
         let layout = Layout::of(if is_cluster && restore.etcd_prefix.is_empty() {
             DEFAULT_PREFIX
@@ -91,12 +90,13 @@ impl UndoRequest {
         });
         let scope =
             Scope { ranges: layout.ranges(), layout, exact, with_leased, with_volatile, force, ..Scope::default() };
-        let range = |(key, end): (Vec<u8>, Vec<u8>)| vec![(key.into(), end.into())];
         // Keys that are named explicitly are restored even if controllers recreate them.
         match &restore.target {
-            Target::All => Scope { ranges: range(prefixed(b"")), ..scope },
-            Target::Key(key) => Scope { ranges: range((key.clone(), Vec::new())), with_volatile: true, ..scope },
-            Target::Prefix(prefix) => Scope { ranges: range(prefixed(prefix)), with_volatile: true, ..scope },
+            Target::All => Scope { ranges: vec![prefix_range(b"")], ..scope },
+            Target::Key(key) => {
+                Scope { ranges: vec![(key.clone().into(), Bytes::new())], with_volatile: true, ..scope }
+            }
+            Target::Prefix(prefix) => Scope { ranges: vec![prefix_range(prefix)], with_volatile: true, ..scope },
             Target::Namespace(name) => Scope { namespace: Some(Bytes::from(name.clone())), ..scope },
             Target::Crd(name) => Scope { crd: Some(Bytes::from(name.clone())), ..scope },
         }
