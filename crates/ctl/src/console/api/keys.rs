@@ -12,6 +12,7 @@ use super::Outcome;
 use crate::console::session::Session;
 use crate::console::wire::{Problem, Raw, Revision, raw};
 use crate::console::{Settings, values};
+use crate::output::simple;
 
 /// A key or a prefix at a revision.
 #[derive(Default, Deserialize)]
@@ -41,7 +42,7 @@ impl Place {
 
 /// A lease's id as etcdctl prints it; empty for none.
 pub(super) fn lease_id(id: i64) -> String {
-    if id == 0 { String::new() } else { format!("{id:016x}") }
+    if id == 0 { String::new() } else { simple::lease_id(id) }
 }
 
 pub(super) fn child(child: &Child) -> Value {
