@@ -28,7 +28,8 @@
 //!
 //! A [`Reader`] takes a pointer to the list of segments, finds the segment and the record by binary search, verifies the
 //! record's checksum, and returns a slice of the mapping or of the frame. A [`View`] keeps such a list: everything in it
-//! remains readable, and its files remain on disk.
+//! remains readable, and its files remain on disk. It finds the records of a few keys in the key directories of the sealed
+//! segments.
 //!
 //! Stored data may be damaged later. [`Reader::verify`] checks all sealed records, and [`Log::mend`] rewrites a segment with
 //! payloads obtained from another member.
@@ -41,6 +42,7 @@ mod bits;
 mod branch;
 mod choose;
 mod codec;
+mod directory;
 mod durability;
 mod error;
 mod frame;
@@ -49,6 +51,7 @@ mod history;
 mod install;
 mod jobs;
 mod log;
+mod lookup;
 mod manifest;
 mod mend;
 mod options;
@@ -68,6 +71,7 @@ pub use history::Deaths;
 pub use install::{Builder, Replacement};
 pub use jobs::{Job, JobDone, JobKind};
 pub use log::{LastCompaction, Log, Recovered};
+pub use lookup::KeyRecords;
 pub use mend::{Damaged, Verified};
 pub use options::{Hint, Options};
 pub use reader::{Entry, Metas, Reader, RecordMetas, Scan, Sizes, Take, View};

@@ -18,7 +18,8 @@ const MAX_DAMAGED: usize = 64;
 pub struct Damaged {
     /// The revision of the record, or for a footer, the last revision that it covers.
     pub revision: Revision,
-    /// Whether the footer is damaged. This loses no data before the next start, and is mended by rewriting the segment.
+    /// Whether the footer or the key directory is damaged. This loses no data before the next start, and is mended by
+    /// rewriting the segment.
     pub footer: bool,
     pub error: Error,
 }
@@ -53,8 +54,8 @@ impl Reader {
                     out.damaged.push(Damaged { revision: slot.rev(), footer: false, error });
                 }
             }
-            out.bytes += segment.parts.footer.len() as u64;
-            if let Err(error) = segment.metas() {
+            out.bytes += (segment.parts.directory_len + segment.parts.footer.len()) as u64;
+            if let Err(error) = segment.verify_footer() {
                 out.damaged.push(Damaged { revision: segment.last(), footer: true, error });
             }
         }

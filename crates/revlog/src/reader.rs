@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use bytes::Bytes;
-use dolmen_types::Revision;
+use dolmen_types::{KeyRange, Revision};
 use parking_lot::RwLock;
 
 use crate::Error;
 use crate::active::{self, Active};
 use crate::bits::Bits;
+use crate::lookup::KeyRecords;
 use crate::record::{RecordMeta, Slot, is_at_hand};
 use crate::segment::{FooterEntries, Segment};
 
@@ -344,10 +345,25 @@ impl View {
     /// revision order. Keys of sealed records come from the footers, so their payloads are not read. Records that were
     /// appended later may follow.
     pub fn records(&self, from: i64, to: i64) -> RecordMetas {
-        let within = |segment: &&Arc<Segment>| segment.last().main >= from && segment.first().main <= to;
-        let sealed = self.state.sealed.iter().filter(within).map(|segment| (Arc::clone(segment), Bits::default()));
+        let sealed = self.sealed_within(from, to).map(|segment| (segment, Bits::default()));
         let growing = self.state.sealing.iter().chain([&self.state.active]).cloned();
         RecordMetas::new(sealed.collect(), growing.collect())
+    }
+
+    /// Iterates over the metadata of the records of some keys in main revisions `from..=to` that still exist, including dead
+    /// ones, in revision order. In sealed segments, the cost depends on the number of those records, not of all.
+    ///
+    /// An item without a record stands for work that found none. So a caller that counts items, as with [`View::records`],
+    /// does a bounded amount of work.
+    pub fn records_of(&self, keys: &KeyRange, from: i64, to: i64) -> KeyRecords {
+        let growing = self.state.sealing.iter().chain([&self.state.active]);
+        let growing = growing.map(|growing| (Arc::clone(growing), self.limit(growing)));
+        KeyRecords::new(keys.clone(), from..=to, self.sealed_within(from, to).collect(), growing.collect())
+    }
+
+    fn sealed_within(&self, from: i64, to: i64) -> impl Iterator<Item = Arc<Segment>> {
+        let within = move |segment: &&Arc<Segment>| segment.last().main >= from && segment.first().main <= to;
+        self.state.sealed.iter().filter(within).cloned()
     }
 
     fn growing(&self, stage: usize) -> Option<(&Arc<Active>, usize)> {
@@ -424,7 +440,15 @@ impl Iterator for Scan {
     type Item = Result<(Revision, bool, Bytes), Error>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let (stage, slot, record) = self.cursor.next()?;
+        self.next_wanted(|_| true)
+    }
+}
+
+impl Scan {
+    /// The next record whose revision is `wanted`. The payloads of the others are not read.
+    pub fn next_wanted(&mut self, mut wanted: impl FnMut(Revision) -> bool) -> Option<<Self as Iterator>::Item> {
+        let (stage, slot, record) =
+            std::iter::from_fn(|| self.cursor.next()).find(|(_, slot, _)| wanted(slot.rev()))?;
         let payload = match self.cursor.view.state.sealed.get(stage) {
             Some(segment) => segment.payload(&slot),
             None => {
@@ -488,8 +512,7 @@ impl RecordMetas {
                 }
                 Ok(None) => self.current = None,
                 Err(()) => {
-                    let offset = segment.parts.footer.start as u64;
-                    let error = Error::corrupt(&segment.path, offset, "the footer changed while it was read");
+                    let error = segment.footer_changed();
                     self.current = None;
                     return Some(Err(error));
                 }

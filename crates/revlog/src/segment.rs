@@ -12,6 +12,7 @@ use dolmen_types::varint::put_varint;
 
 use crate::Error;
 use crate::codec::{Get, put_signed};
+use crate::directory::{Directory, DirectoryBuilder};
 use crate::manifest::SegmentEntry;
 use crate::record::{Head, KEY_INSIDE, NewRecord, RecordMeta, Slot, TOMBSTONE, checks, put_record};
 use crate::slots::Slots;
@@ -91,7 +92,7 @@ pub(crate) fn check_header(file: &Path, bytes: &[u8], id: u64) -> Result<Content
     }
 }
 
-/// Builds a footer while records are written.
+/// Builds a footer and a key directory while records are written.
 #[derive(Default)]
 pub(crate) struct FooterBuilder {
     entries: Vec<u8>,
@@ -101,6 +102,7 @@ pub(crate) struct FooterBuilder {
     end: u32,
     last_main: i64,
     key: Vec<u8>,
+    directory: DirectoryBuilder,
 }
 
 impl FooterBuilder {
@@ -125,6 +127,7 @@ impl FooterBuilder {
         out.extend_from_slice(&crc32c::crc32c(payload).to_le_bytes());
         self.key.truncate(shared);
         self.key.extend_from_slice(&key[shared..]);
+        self.directory.push(head, key);
         self.last_main = head.rev.main;
         self.end = offset + head.total() as u32;
         let slot = head.slot(offset);
@@ -137,10 +140,13 @@ impl FooterBuilder {
         FOOTER_FIXED + self.entries.len() + TRAILER
     }
 
-    /// Returns the footer and trailer, to be written at `offset`.
+    /// Returns the key directory, the footer and the trailer, to be written at `offset`.
     pub fn finish(self, id: u64, offset: u64) -> (Vec<u8>, FooterParts) {
         let first = self.slots.first().map(Slot::rev).unwrap_or_default();
         let last = self.slots.last().map(Slot::rev).unwrap_or_default();
+        let mut directory = self.directory.finish(id);
+        let directory_len = directory.len();
+        let offset = offset + directory_len as u64;
         let mut out = Vec::with_capacity(self.len());
         out.extend_from_slice(&FOOTER_MAGIC);
         for word in [id, self.slots.len() as u64] {
@@ -161,13 +167,14 @@ impl FooterBuilder {
         out.extend_from_slice(&(len as u64).to_le_bytes());
         out.extend_from_slice(&crc.to_le_bytes());
         out.extend_from_slice(&VERSION.to_le_bytes());
-        out.extend_from_slice(&[0; 4]);
+        out.extend_from_slice(&(directory_len as u32).to_le_bytes());
         let trailer_crc = crc32c::crc32c(&out[len..]);
         out.extend_from_slice(&trailer_crc.to_le_bytes());
         out.extend_from_slice(&TRAILER_MAGIC);
         let footer = offset as usize..offset as usize + len;
         let (slots, record_bytes) = (Slots::new(self.slots), self.record_bytes);
-        (out, FooterParts { slots, record_bytes, footer, footer_crc: crc, version: VERSION })
+        directory.append(&mut out);
+        (directory, FooterParts { slots, record_bytes, directory_len, footer, footer_crc: crc, version: VERSION })
     }
 }
 
@@ -175,6 +182,8 @@ impl FooterBuilder {
 pub(crate) struct FooterParts {
     pub slots: Slots,
     pub record_bytes: u64,
+    /// Bytes of the key directory, which ends where the footer begins; 0 if there is none.
+    pub directory_len: usize,
     /// Position of the footer in the file, without the trailer.
     pub footer: Range<usize>,
     pub footer_crc: u32,
@@ -240,9 +249,7 @@ impl Segment {
     /// The same segment with a third of the memory per record, at the cost of half a microsecond more to find one: for
     /// records that are rarely read.
     pub fn thin(&self) -> Self {
-        let FooterParts { record_bytes, footer_crc, version, .. } = self.parts;
-        let footer = self.parts.footer.clone();
-        let parts = FooterParts { slots: self.slots().thin(), record_bytes, footer, footer_crc, version };
+        let parts = FooterParts { slots: self.slots().thin(), footer: self.parts.footer.clone(), ..self.parts };
         Self { id: self.id, path: self.path.clone(), map: self.map.clone(), parts, held: Arc::clone(&self.held) }
     }
 
@@ -305,6 +312,27 @@ impl Segment {
             return Err(Error::corrupt(&self.path, at, "the footer does not match its checksum"));
         }
         Ok(FooterEntries::new(footer, self.parts.version, self.slots().len()))
+    }
+
+    /// The error for a footer that matched its checksum, and then could not be decoded.
+    pub fn footer_changed(&self) -> Error {
+        Error::corrupt(&self.path, self.parts.footer.start as u64, "the footer changed while it was read")
+    }
+
+    /// The key directory; `None` if there is none, or if its end is damaged.
+    pub fn directory(&self) -> Option<Directory> {
+        let end = self.parts.footer.start;
+        Directory::new(self.id, self.map.slice(end - self.parts.directory_len..end))
+    }
+
+    /// Checks the footer and the key directory against their checksums.
+    pub fn verify_footer(&self) -> Result<(), Error> {
+        self.metas()?;
+        if self.parts.directory_len > 0 && !self.directory().is_some_and(|directory| directory.is_intact()) {
+            let at = (self.parts.footer.start - self.parts.directory_len) as u64;
+            return Err(Error::corrupt(&self.path, at, "the key directory does not match its checksums"));
+        }
+        Ok(())
     }
 
     /// The metadata of the record at a position according to the footer, and the CRC-32C of its original payload, which a
@@ -370,7 +398,7 @@ fn read_footer(path: &Path, map: &Bytes, id: u64) -> Result<FooterParts, Error> 
     let trailer = &map[trailer_at..];
     let mut get = Get::new(trailer, 0);
     let fields = (|| Some((get.u64()?, get.u64()?, get.u32()?, get.u32()?, get.u32()?, get.u32()?)))();
-    let Some((offset, len, footer_crc, version, _, crc)) = fields else {
+    let Some((offset, len, footer_crc, version, directory_len, crc)) = fields else {
         return Err(corrupt(trailer_at, "the trailer is cut"));
     };
     if trailer[32..] != TRAILER_MAGIC || crc != crc32c::crc32c(&trailer[..28]) {
@@ -381,7 +409,8 @@ fn read_footer(path: &Path, map: &Bytes, id: u64) -> Result<FooterParts, Error> 
     }
     let start = usize::try_from(offset).unwrap_or(usize::MAX);
     let end = start.checked_add(usize::try_from(len).unwrap_or(usize::MAX));
-    if start < FILE_HEADER || end != Some(trailer_at) || trailer_at - start < fixed(version) {
+    let directory_len = directory_len as usize;
+    if start < FILE_HEADER + directory_len || end != Some(trailer_at) || trailer_at - start < fixed(version) {
         return Err(corrupt(trailer_at, "the trailer points outside the file"));
     }
     let footer = map.slice(start..trailer_at);
@@ -411,7 +440,8 @@ fn read_footer(path: &Path, map: &Bytes, id: u64) -> Result<FooterParts, Error> 
     if slots.len() as u64 != count {
         return Err(bad());
     }
-    Ok(FooterParts { slots: Slots::new(slots), record_bytes, footer: start..trailer_at, footer_crc, version })
+    let (slots, footer) = (Slots::new(slots), start..trailer_at);
+    Ok(FooterParts { slots, record_bytes, directory_len, footer, footer_crc, version })
 }
 
 fn fixed(version: u32) -> usize {
@@ -543,7 +573,7 @@ impl SegmentWriter {
         Ok(out)
     }
 
-    /// Approximate size of the finished file.
+    /// Approximate size of the finished file, without its key directory.
     pub fn len(&self) -> u64 {
         self.written + self.buffer.len() as u64 + self.footer.len() as u64
     }

@@ -139,7 +139,9 @@ impl Made {
             }
         }
         read_together(&log, &metas, what);
-        refused
+        common::check_lookup(&log.reader().view(), &KeyRange::Single("key/3".into()), 0, i64::MAX);
+        // Opening does not read the key directories.
+        refused || log.reader().verify(Revision::default(), u64::MAX).damaged.iter().any(|damaged| damaged.footer)
     }
 
     /// Records kept on disk that opening leaves out because they were dead.

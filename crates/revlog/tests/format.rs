@@ -9,7 +9,7 @@ use bytes::Bytes;
 use common::{batch, dir, put, settle, small, sync};
 use dolmen_env::{Disk, Mono, OpenMode, PowerLoss, SimDisk};
 use dolmen_revlog::{Batch, Error, Hint, Log, NewRecord, Options, Recovered, Table};
-use dolmen_types::{Index, Revision, Term};
+use dolmen_types::{Index, KeyRange, Revision, Term};
 
 /// What `tests/data/v1` was made of, by a release that knew no other version: revision r writes `key/(r % 10)`, every
 /// fifth deletes it, each fourth writes `other/(r % 7)` as well; 20 is compacted, and what it killed was reclaimed.
@@ -233,6 +233,8 @@ fn a_directory_of_version_2_opens_and_has_no_past() {
         );
         let records = (2..=60).flat_map(|main| (0..=i64::from(main % 4 == 0)).map(move |sub| old_record(main, sub)));
         assert_eq!(scan(&log), records.map(|r| (r.rev, r.tombstone, r.payload)).collect::<Vec<_>>());
+        let (found, _) = common::check_lookup(&log.reader().view(), &KeyRange::Single("key/3".into()), 0, 60);
+        assert_eq!(found, 6, "these segments have no key directory");
         assert_eq!(log.history_floor(), 20, "what is left of before may have holes");
     }
 }

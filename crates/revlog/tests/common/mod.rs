@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dolmen_env::{Disk, Mono, Rng, SimDisk};
 use dolmen_revlog::{
-    Batch, Error, Hint, Job, JobDone, Log, NewRecord, Options, RecordMeta, Recovered, Table, TableOp, Tables,
+    Batch, Error, Hint, Job, JobDone, Log, NewRecord, Options, RecordMeta, Recovered, Table, TableOp, Tables, View,
 };
 use dolmen_types::{Index, KeyRange, Revision, Term};
 
@@ -96,6 +96,15 @@ pub fn live(log: &mut Log, from: Mono, until: Mono) -> Result<Mono, Error> {
 pub fn sync(log: &mut Log, now: Mono) {
     settle(log, now, Hint::Sync);
     assert_eq!(log.durable_index(), log.index());
+}
+
+/// Checks that a lookup finds what reading all records finds. Returns the numbers of records and of steps.
+pub fn check_lookup(view: &View, keys: &KeyRange, from: i64, to: i64) -> (usize, usize) {
+    let wanted = |record: &RecordMeta| keys.contains(&record.key) && (from..=to).contains(&record.rev.main);
+    let expected: Vec<_> = view.records(from, to).map(Result::unwrap).filter(wanted).collect();
+    let steps: Vec<_> = view.records_of(keys, from, to).map(Result::unwrap).collect();
+    assert!(steps.iter().flatten().eq(&expected), "{keys:?} in {from}..={to}");
+    (expected.len(), steps.len())
 }
 
 /// What the store should be after one batch.
@@ -266,6 +275,9 @@ impl World {
             view.metas(Revision::default(), i64::MAX).map(|entry| (entry.rev, entry.tombstone, entry.len as usize));
         assert!(metas.eq(all.iter().map(|(rev, tombstone, payload)| (*rev, *tombstone, payload.len()))));
         assert!(must.iter().all(|rev| all.binary_search_by_key(rev, |(rev, ..)| *rev).is_ok()));
+        let middle = all.get(all.len() / 2).map_or(0, |(rev, ..)| rev.main);
+        check_lookup(&view, &KeyRange::Single("key/1".into()), 0, i64::MAX);
+        check_lookup(&view, &KeyRange::Range("key/10".into(), "key/4".into()), middle - 5, middle + 20);
     }
 
     /// Revisions that are not dead now.

@@ -1,0 +1,274 @@
+//! The key directory of a sealed segment: its records in key order, in blocks that are searched in the mapping.
+//!
+//! The directory only repeats what the footer says, so nothing depends on it: a reader that finds it missing or damaged reads
+//! the footer instead. Each block has its own checksum, which is verified whenever the block is used.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use dolmen_types::varint::put_varint;
+
+use crate::codec::{Get, put_signed};
+use crate::record::Head;
+
+const MAGIC: [u8; 8] = *b"DOLMENKD";
+/// A block ends when it has this many bytes in addition to its first key.
+const BLOCK: usize = 1024;
+/// Bytes of a key that one round of the sort looks at.
+const DIGIT: usize = 7;
+/// Up to this many keys are sorted by comparing them.
+const FEW: usize = 8;
+
+/// What the directory says about a record, apart from its key. The rest is in the record's slot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Row {
+    /// Position of the record in its segment.
+    pub at: u32,
+    pub create: i64,
+    pub version: i64,
+    pub lease: i64,
+}
+
+/// Collects the records of a segment while it is written.
+#[derive(Default)]
+pub(crate) struct DirectoryBuilder {
+    keys: Vec<u8>,
+    /// For each record, the place of its key in `keys`.
+    places: Vec<Range<usize>>,
+    rows: Vec<Row>,
+}
+
+impl DirectoryBuilder {
+    /// Adds the next record.
+    pub fn push(&mut self, head: &Head, key: &[u8]) {
+        self.places.push(self.keys.len()..self.keys.len() + key.len());
+        self.keys.extend_from_slice(key);
+        let Head { create, version, lease, .. } = *head;
+        self.rows.push(Row { at: self.rows.len() as u32, create, version, lease });
+    }
+
+    fn key(&self, at: u32) -> &[u8] {
+        &self.keys[self.places[at as usize].clone()]
+    }
+
+    /// The positions of the records, ordered by key and then by position. Keys have long common prefixes, which a sort by
+    /// comparison would read again and again; this one reads each byte once.
+    fn order(&self) -> impl Iterator<Item = u32> {
+        let mut order: Vec<(u64, u32)> = self.rows.iter().map(|row| (0, row.at)).collect();
+        // Groups of keys that are equal up to a depth.
+        let mut groups = vec![(0..order.len(), 0)];
+        while let Some((range, depth)) = groups.pop() {
+            let (mut start, group) = (range.start, &mut order[range]);
+            if group.len() <= FEW {
+                group.sort_by(|a, b| self.key(a.1)[depth..].cmp(&self.key(b.1)[depth..]));
+                continue;
+            }
+            group.iter_mut().for_each(|item| item.0 = digit(&self.key(item.1)[depth..]));
+            group.sort_by_key(|item| item.0);
+            for run in group.chunk_by(|a, b| a.0 == b.0) {
+                if run.len() > 1 && usize::from(run[0].0 as u8) > DIGIT {
+                    groups.push((start..start + run.len(), depth + DIGIT));
+                }
+                start += run.len();
+            }
+        }
+        order.into_iter().map(|(_, at)| at)
+    }
+
+    /// The directory of segment `id`; empty if it would exceed 4 GiB.
+    pub fn finish(&self, id: u64) -> Vec<u8> {
+        let (mut out, mut starts) = (MAGIC.to_vec(), Vec::new());
+        let (mut before, mut full): (Option<(&[u8], Row)>, usize) = (None, 0);
+        for at in self.order() {
+            let (key, row) = (self.key(at), self.rows[at as usize]);
+            if out.len() >= full {
+                starts.push(out.len());
+                out.extend_from_slice(&[0; 4]);
+                (before, full) = (None, out.len() + key.len() + BLOCK);
+            }
+            put_entry(&mut out, key, row, before);
+            before = Some((key, row));
+        }
+        if u32::try_from(out.len() + 4 * starts.len() + 4).is_err() {
+            return Vec::new();
+        }
+        for (number, start) in starts.iter().copied().enumerate() {
+            let end = starts.get(number + 1).copied().unwrap_or(out.len());
+            let crc = checksum(id, number, starts.len(), &out[start + 4..end]);
+            out[start..start + 4].copy_from_slice(&crc.to_le_bytes());
+        }
+        for word in starts.iter().copied().chain([starts.len()]) {
+            out.extend_from_slice(&(word as u32).to_le_bytes());
+        }
+        out
+    }
+}
+
+/// The next bytes of a key as a number of the same order. Its lowest byte counts them, and is one more if others follow.
+fn digit(rest: &[u8]) -> u64 {
+    let mut bytes = [0; DIGIT + 1];
+    match rest.first_chunk() {
+        Some(first) => bytes = *first,
+        None => bytes[..rest.len()].copy_from_slice(rest),
+    }
+    bytes[DIGIT] = rest.len().min(DIGIT + 1) as u8;
+    u64::from_be_bytes(bytes)
+}
+
+fn put_entry(out: &mut Vec<u8>, key: &[u8], row: Row, before: Option<(&[u8], Row)>) {
+    let (last_key, last) = before.unwrap_or_default();
+    if before.is_some() && key == last_key {
+        out.push(0);
+    } else {
+        let shared = last_key.iter().zip(key).take_while(|(a, b)| a == b).count();
+        put_varint(out, shared as u64 + 1);
+        put_varint(out, (key.len() - shared) as u64);
+        out.extend_from_slice(&key[shared..]);
+    }
+    put_signed(out, i64::from(row.at) - i64::from(last.at));
+    put_signed(out, row.create.wrapping_sub(last.create));
+    put_signed(out, row.version.wrapping_sub(last.version));
+    put_signed(out, row.lease.wrapping_sub(last.lease));
+}
+
+/// The checksum of a block also covers its place, so that the table of blocks needs none.
+fn checksum(id: u64, number: usize, blocks: usize, entries: &[u8]) -> u32 {
+    let place = [id, number as u64, blocks as u64].map(u64::to_le_bytes);
+    crc32c::crc32c_append(crc32c::crc32c(place.as_flattened()), entries)
+}
+
+/// A directory in a mapped file. Every method returns `None` if it meets damage.
+pub(crate) struct Directory {
+    id: u64,
+    bytes: Bytes,
+    blocks: usize,
+    /// Offset of the table of blocks.
+    table: usize,
+}
+
+impl Directory {
+    /// The directory of segment `id`; `None` also if `bytes` is empty.
+    pub fn new(id: u64, bytes: Bytes) -> Option<Self> {
+        let end = bytes.len().checked_sub(4)?;
+        let blocks = Get::new(&bytes, end).u32().filter(|blocks| *blocks > 0)? as usize;
+        let table = end.checked_sub(blocks.checked_mul(4)?)?;
+        Some(Self { id, bytes, blocks, table })
+    }
+
+    /// Number of blocks.
+    pub fn blocks(&self) -> usize {
+        self.blocks
+    }
+
+    /// Whether all of it is as it was written.
+    pub fn is_intact(&self) -> bool {
+        self.bytes.starts_with(&MAGIC) && (0..self.blocks).all(|number| self.block(number).is_some())
+    }
+
+    /// The entries of a block, after verifying its checksum.
+    fn block(&self, number: usize) -> Option<&[u8]> {
+        let mut table = Get::new(&self.bytes, self.table + 4 * number);
+        let start = table.u32()? as usize;
+        let end = if number + 1 < self.blocks { table.u32()? as usize } else { self.table };
+        let (crc, entries) = self.bytes.get(start..end)?.split_first_chunk()?;
+        (u32::from_le_bytes(*crc) == checksum(self.id, number, self.blocks, entries)).then_some(entries)
+    }
+
+    /// Number of blocks whose first key is below `key`.
+    fn below(&self, key: &[u8]) -> Option<usize> {
+        let (mut low, mut high) = (0, self.blocks);
+        while low < high {
+            let middle = low.midpoint(high);
+            // The first key of a block shares no bytes with another.
+            let mut get = Get::new(self.block(middle)?, 1);
+            let len = usize::try_from(get.varint()?).ok()?;
+            if get.bytes(len)? < key { low = middle + 1 } else { high = middle }
+        }
+        Some(low)
+    }
+
+    /// The blocks that may have keys from `start` on and below `end`.
+    pub fn find(&self, start: &[u8], end: Option<&[u8]>) -> Option<Range<usize>> {
+        let last = end.map_or(Some(self.blocks), |end| self.below(end))?;
+        Some(self.below(start)?.saturating_sub(1).min(last)..last)
+    }
+
+    /// Passes the entries of a block to `visit`, and returns their number.
+    pub fn read(&self, number: usize, mut visit: impl FnMut(&[u8], Row)) -> Option<usize> {
+        let mut get = Get::new(self.block(number)?, 0);
+        let (mut key, mut row, mut count) = (Vec::new(), Row::default(), 0);
+        while get.left() > 0 {
+            if let Some(shared) = get.varint()?.checked_sub(1) {
+                key.truncate(usize::try_from(shared).ok().filter(|shared| *shared <= key.len())?);
+                let len = usize::try_from(get.varint()?).ok()?;
+                key.extend_from_slice(get.bytes(len)?);
+            }
+            row = Row {
+                at: u32::try_from(i64::from(row.at).checked_add(get.signed()?)?).ok()?,
+                create: row.create.wrapping_add(get.signed()?),
+                version: row.version.wrapping_add(get.signed()?),
+                lease: row.lease.wrapping_add(get.signed()?),
+            };
+            visit(&key, row);
+            count += 1;
+        }
+        Some(count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dolmen_env::Rng;
+    use dolmen_types::Revision;
+
+    use super::*;
+
+    /// Keys of two bytes only, so that many are equal, are prefixes of others, or differ in trailing zeroes.
+    fn directory(records: u32) -> (Vec<u8>, Vec<(Vec<u8>, Row)>) {
+        let (mut rng, mut builder, mut entries) = (Rng::new(1), DirectoryBuilder::default(), Vec::new());
+        for at in 0..records {
+            let mut key = vec![0; [0, 5, 6, 13, 40][rng.below(5) as usize]];
+            key.extend((0..rng.below(5)).map(|_| [0, 255][rng.below(2) as usize]));
+            let [create, version, lease] = [(); 3].map(|()| rng.next_u64() as i64 >> rng.below(64));
+            let rev = Revision::default();
+            builder.push(&Head { flags: 0, rev, create, version, lease, key_len: 0, len: 0, head: 0 }, &key);
+            entries.push((key, Row { at, create, version, lease }));
+        }
+        entries.sort();
+        (builder.finish(7), entries)
+    }
+
+    fn entries(directory: &Directory, blocks: Range<usize>) -> Option<Vec<(Vec<u8>, Row)>> {
+        let mut found = Vec::new();
+        for number in blocks {
+            directory.read(number, |key, row| found.push((key.to_vec(), row)))?;
+        }
+        Some(found)
+    }
+
+    #[test]
+    fn entries_come_in_key_order_and_a_search_finds_the_blocks_of_a_key() {
+        let (bytes, expected) = directory(5000);
+        let directory = Directory::new(7, bytes.into()).unwrap();
+        assert!(directory.is_intact() && directory.blocks() > 50);
+        assert_eq!(entries(&directory, 0..directory.blocks()).unwrap(), expected);
+        for same in expected.chunk_by(|a, b| a.0 == b.0) {
+            let key = &same[0].0;
+            let blocks = directory.find(key, Some(&[key, &[0][..]].concat())).unwrap();
+            let mut found = entries(&directory, blocks.clone()).unwrap();
+            found.retain(|entry| entry.0 == *key);
+            assert!(found == same && blocks.len() <= 2 + same.len() / 30, "{key:?} in {blocks:?}");
+        }
+    }
+
+    #[test]
+    fn every_bit_counts() {
+        let (bytes, _) = directory(130);
+        assert!(!Directory::new(8, bytes.clone().into()).unwrap().is_intact(), "that of another segment");
+        for bit in 0..bytes.len() * 8 {
+            let mut bad = bytes.clone();
+            bad[bit / 8] ^= 1 << (bit % 8);
+            assert!(Directory::new(7, bad.into()).is_none_or(|directory| !directory.is_intact()), "bit {bit}");
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! Finds the records of a range of keys: in the directory of a sealed segment, and otherwise by reading all record heads.
+
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, VecDeque};
+use std::ops::{Range, RangeInclusive};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use dolmen_types::{KeyRange, Revision};
+
+use crate::Error;
+use crate::active::Active;
+use crate::directory::{Directory, Row};
+use crate::record::{Head, RecordMeta};
+use crate::segment::{FooterEntries, Segment};
+
+/// Number of records that one step reads.
+const CHUNK: usize = 256;
+/// The cost of searching a directory, in record heads.
+const SEARCH_COST: usize = 64;
+/// Bytes of a footer whose checksum costs as much as one record head.
+const CHECKED_PER_HEAD: usize = 512;
+/// The footer is read instead of the directory if a range has more than one in so many blocks, because it needs no sorting.
+const SHARE: usize = 8;
+/// The directory is always used for a range of up to `start` blocks, and never for more than `end`, which limits the
+/// memory for sorting to a few megabytes.
+const BLOCKS: RangeInclusive<usize> = 2..=256;
+
+/// See [`crate::View::records_of`].
+pub struct KeyRecords {
+    keys: KeyRange,
+    mains: RangeInclusive<i64>,
+    sealed: std::vec::IntoIter<Arc<Segment>>,
+    /// Each with the number of its records that belong to the view.
+    growing: std::vec::IntoIter<(Arc<Active>, usize)>,
+    stage: Option<Stage>,
+    ready: VecDeque<RecordMeta>,
+    /// Number of empty items that stand for the last step.
+    pauses: usize,
+}
+
+/// Records from a directory, the first position on top.
+type Found = BinaryHeap<Reverse<(Row, Bytes)>>;
+
+/// The progress within one segment.
+enum Stage {
+    /// Reads blocks of the directory. Nothing is returned before all are read, so the footer can still take over.
+    Collect {
+        segment: Arc<Segment>,
+        directory: Directory,
+        blocks: Range<usize>,
+        wanted: Range<usize>,
+        found: Found,
+    },
+    /// Returns what the directory had, in revision order.
+    Return {
+        segment: Arc<Segment>,
+        found: Found,
+    },
+    Footer {
+        segment: Arc<Segment>,
+        entries: FooterEntries,
+    },
+    Growing {
+        growing: Arc<Active>,
+        left: Range<usize>,
+    },
+}
+
+impl KeyRecords {
+    pub(crate) fn new(
+        keys: KeyRange,
+        mains: RangeInclusive<i64>,
+        sealed: Vec<Arc<Segment>>,
+        growing: Vec<(Arc<Active>, usize)>,
+    ) -> Self {
+        let (sealed, growing) = (sealed.into_iter(), growing.into_iter());
+        Self { keys, mains, sealed, growing, stage: None, ready: VecDeque::new(), pauses: 0 }
+    }
+
+    /// The positions of the wanted revisions, given the position of the first record at or after a revision.
+    fn positions(&self, lower_bound: impl Fn(Revision) -> usize) -> Range<usize> {
+        lower_bound(Revision::new(*self.mains.start(), 0))..lower_bound(Revision::end_of(*self.mains.end()))
+    }
+
+    /// Begins with the next segment; `None` if there is none.
+    fn begin(&mut self) -> Option<Result<Stage, Error>> {
+        let Some(segment) = self.sealed.next() else {
+            let (growing, limit) = self.growing.next()?;
+            let left = self.positions(|rev| growing.lower_bound(rev, limit));
+            return Some(Ok(Stage::Growing { growing, left }));
+        };
+        self.pauses = SEARCH_COST;
+        let searched = segment.directory().and_then(|directory| {
+            let blocks = directory.find(self.keys.start(), self.keys.end().as_deref())?;
+            let most = (directory.blocks() / SHARE).clamp(*BLOCKS.start(), *BLOCKS.end());
+            (blocks.len() <= most).then_some((directory, blocks))
+        });
+        let Some((directory, blocks)) = searched else { return Some(self.begin_footer(segment)) };
+        // This also leaves out the records of a segment that was cut.
+        let slots = segment.slots();
+        let wanted = self.positions(|rev| slots.lower_bound(rev).map_or(slots.len(), |(at, _)| at));
+        Some(Ok(Stage::Collect { segment, directory, blocks, wanted, found: Found::new() }))
+    }
+
+    fn begin_footer(&mut self, segment: Arc<Segment>) -> Result<Stage, Error> {
+        self.pauses += segment.parts.footer.len() / CHECKED_PER_HEAD;
+        Ok(Stage::Footer { entries: segment.metas()?, segment })
+    }
+
+    /// Does a bounded amount of work. Returns `None` at the end of the segment.
+    fn step(&mut self, stage: Stage) -> Result<Option<Stage>, Error> {
+        Ok(match stage {
+            Stage::Collect { segment, directory, mut blocks, wanted, mut found } => {
+                let Some(block) = blocks.next() else { return Ok(Some(Stage::Return { segment, found })) };
+                let read = directory.read(block, |key, row| {
+                    if wanted.contains(&(row.at as usize)) && self.keys.contains(key) {
+                        found.push(Reverse((row, Bytes::copy_from_slice(key))));
+                    }
+                });
+                let Some(read) = read else { return self.begin_footer(segment).map(Some) };
+                self.pauses = read;
+                Some(Stage::Collect { segment, directory, blocks, wanted, found })
+            }
+            Stage::Return { segment, mut found } => {
+                let Some(Reverse((Row { at, create, version, lease }, key))) = found.pop() else { return Ok(None) };
+                let slot = segment.slots().get(at as usize).expect("the position is one of the slots");
+                let (rev, tombstone, len) = (slot.rev(), slot.tombstone(), slot.len);
+                self.ready.push_back(RecordMeta { rev, tombstone, create, version, lease, key, len });
+                // Finding a packed slot takes longer than reading a head.
+                self.pauses = 2;
+                Some(Stage::Return { segment, found })
+            }
+            Stage::Footer { segment, mut entries } => {
+                for _ in 0..CHUNK {
+                    let slot = entries.next_slot().map_err(|()| segment.footer_changed())?;
+                    let Some(slot) = slot.filter(|slot| slot.main <= *self.mains.end()) else { return Ok(None) };
+                    if self.mains.contains(&slot.main) && self.keys.contains(entries.key()) {
+                        self.ready.push_back(entries.meta(&slot));
+                    } else {
+                        self.pauses += 1;
+                    }
+                }
+                Some(Stage::Footer { segment, entries })
+            }
+            Stage::Growing { growing, mut left } => {
+                let chunk = growing.read(left.start, left.end, CHUNK);
+                for (slot, record) in &chunk {
+                    let parsed = record.as_ref().and_then(|record| Some((Head::parse(record)?, record)));
+                    let (head, record) = parsed.ok_or_else(|| growing.damaged(slot))?;
+                    if self.keys.contains(&record[head.key_range()]) {
+                        self.ready.push_back(head.meta(record));
+                    } else {
+                        self.pauses += 1;
+                    }
+                }
+                left.start += chunk.len();
+                (!chunk.is_empty()).then_some(Stage::Growing { growing, left })
+            }
+        })
+    }
+}
+
+impl Iterator for KeyRecords {
+    type Item = Result<Option<RecordMeta>, Error>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        loop {
+            if let Some(record) = self.ready.pop_front() {
+                return Some(Ok(Some(record)));
+            }
+            if self.pauses > 0 {
+                self.pauses -= 1;
+                return Some(Ok(None));
+            }
+            let next = match self.stage.take() {
+                Some(stage) => self.step(stage),
+                None => self.begin()?.map(Some),
+            };
+            match next {
+                Ok(stage) => self.stage = stage,
+                Err(error) => return Some(Err(error)),
+            }
+        }
+    }
+}
