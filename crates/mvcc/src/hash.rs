@@ -58,10 +58,9 @@ impl Hasher {
     }
 
     fn all(&mut self, capture: &Capture, kept: &Kept, revision: i64) -> Result<(), dolmen_revlog::Error> {
-        let mut is_kept = kept.filter();
-        for record in capture.scan(0, revision) {
+        for record in capture.scan_only(0, revision, kept.filter()) {
             let (rev, tombstone, payload) = record?;
-            if rev.main > capture.floor() || (is_kept(rev) && !tombstone) {
+            if rev.main > capture.floor() || !tombstone {
                 self.record(rev, tombstone, &payload);
             }
         }

@@ -62,7 +62,7 @@ impl Reader {
     /// `Compacted` if `at` is below [`Reader::history_floor`], and `FutureRevision`.
     pub fn past_state(&self, range: &KeyRange, at: i64) -> Result<PastState, RangeError> {
         let (read, floor) = self.past(at)?;
-        let records = Box::new(read.capture.records(0, read.revision()));
+        let records = Box::new(read.capture.records_of(range, 0, read.revision()));
         Ok(PastState { read, range: range.clone(), at, floor, records, found: BTreeMap::new(), held: 0 })
     }
 
@@ -72,7 +72,7 @@ impl Reader {
     /// `Compacted` if `from` is below [`Reader::history_floor`], and `FutureRevision`.
     pub fn past_changes(&self, range: &KeyRange, from: i64, to: i64) -> Result<PastChanges, RangeError> {
         let (read, _) = self.past(from)?;
-        let records = Box::new(read.capture.records(from, to.min(read.revision())));
+        let records = Box::new(read.capture.records_of(range, from, to.min(read.revision())));
         Ok(PastChanges { read, range: range.clone(), records })
     }
 

@@ -139,13 +139,10 @@ impl Source for SnapshotSource {
 
     fn for_each(&self, bucket: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> io::Result<()>) -> io::Result<()> {
         if bucket == KEY_BUCKET {
-            let mut kept = self.kept()?.filter();
-            for record in self.capture.scan(0, self.capture.current) {
+            for record in self.capture.scan_only(0, self.capture.current, self.kept()?.filter()) {
                 let (rev, tombstone, payload) = record.map_err(other)?;
-                if rev.main > self.capture.floor() || kept(rev) {
-                    let (key, len) = rev.to_bolt_key(tombstone);
-                    visit(&key[..len], &payload)?;
-                }
+                let (key, len) = rev.to_bolt_key(tombstone);
+                visit(&key[..len], &payload)?;
             }
             return Ok(());
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dolmen_revlog::{Batch, LastCompaction, Log, NewRecord, RecordMeta, Recovered, TableOp, Take, View};
-use dolmen_types::{Index as RaftIndex, LeaseId, Revision, Term};
+use dolmen_types::{Index as RaftIndex, KeyRange, LeaseId, Revision, Term};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
 use crate::hash::{CompactionHash, HashKv};
@@ -132,11 +132,17 @@ impl Capture {
 
     /// See [`View::read_first`].
     pub(crate) fn read_first(&self, revs: &[Revision], take: Take) -> Result<Vec<Bytes>, RangeError> {
-        let tail = self.tail.first().map_or(Revision::end_of(i64::MAX), |first| first.rev);
+        let tail = self.tail_begins();
         match revs.iter().position(|rev| *rev >= tail) {
             Some(0) => Ok(self.read(revs[0], take.may_wait())?.into_iter().collect()),
             logged => Ok(self.view.read_first(&revs[..logged.unwrap_or(revs.len())], take)?),
         }
+    }
+
+    /// The revision from which records are taken from the tail. The view may have those too, because a commit appends them to
+    /// the log before it takes the lock; and it may have the first records of the same request, if that was written in parts.
+    fn tail_begins(&self) -> Revision {
+        self.tail.first().map_or(Revision::end_of(i64::MAX), |first| first.rev)
     }
 
     /// All records in revision order, including dead ones that still exist.
@@ -145,9 +151,26 @@ impl Capture {
         from: i64,
         to: i64,
     ) -> impl Iterator<Item = Result<(Revision, bool, Bytes), dolmen_revlog::Error>> {
-        let tail = self.tail.iter().filter(move |record| (from..=to).contains(&record.rev.main));
-        let tail = tail.map(|record| Ok((record.rev, record.tombstone, record.payload.clone())));
-        self.view.scan(Revision::new(from, 0), to).chain(tail)
+        self.scan_only(from, to, |_| true)
+    }
+
+    /// Like [`Capture::scan`], but does not read records up to the compact revision unless they are `wanted`, which is asked
+    /// in revision order.
+    pub(crate) fn scan_only(
+        &self,
+        from: i64,
+        to: i64,
+        mut wanted: impl FnMut(Revision) -> bool,
+    ) -> impl Iterator<Item = Result<(Revision, bool, Bytes), dolmen_revlog::Error>> {
+        let (floor, end) = (self.floor(), self.tail_begins());
+        let (mut log, mut tail) = (self.view.scan(Revision::new(from, 0), to), self.tail.iter());
+        std::iter::from_fn(move || {
+            let mut wanted = |rev: Revision| rev.main > floor || wanted(rev);
+            log.next_wanted(|rev| rev < end && wanted(rev)).or_else(|| {
+                let record = tail.find(|record| (from..=to).contains(&record.rev.main) && wanted(record.rev))?;
+                Some(Ok((record.rev, record.tombstone, record.payload.clone())))
+            })
+        })
     }
 
     /// The metadata of all records in main revisions `from..=to` that still exist, dead or not, in revision order.
@@ -162,6 +185,25 @@ impl Capture {
         })
     }
 
+    /// Like [`Capture::records`], for a range of keys, at a cost that follows the number of its records. Callers count items
+    /// to end a turn, so work that finds nothing shows as records outside the range, which they must skip.
+    pub(crate) fn records_of(
+        &self,
+        keys: &KeyRange,
+        from: i64,
+        to: i64,
+    ) -> impl Iterator<Item = Result<RecordMeta, dolmen_revlog::Error>> + use<> {
+        // The empty key, or else the first one after the range. A range that has both leaves out no record.
+        let key = if keys.contains(&[]) { keys.end() } else { Some(Bytes::new()) };
+        let rev = Revision::default();
+        let outside = key.map(|key| RecordMeta { rev, tombstone: false, create: 0, version: 0, lease: 0, key, len: 0 });
+        let (log, end) = (self.view.records_of(keys, from, to), self.tail_begins());
+        let log = log.take_while(move |step| !matches!(step, Ok(Some(record)) if record.rev >= end));
+        let log = log.filter_map(move |step| step.map(|record| record.or_else(|| outside.clone())).transpose());
+        let tail = self.tail.iter().filter(|record| (from..=to).contains(&record.rev.main));
+        log.chain(tail.filter_map(Pending::meta).map(Ok).collect::<Vec<_>>())
+    }
+
     /// Like [`Capture::records`], with the other records that have to be read on the way, up to a segment of them.
     pub(crate) fn records_around(
         &self,
@@ -169,11 +211,11 @@ impl Capture {
         to: i64,
     ) -> impl Iterator<Item = Result<RecordMeta, dolmen_revlog::Error>> + use<> {
         let tail: Vec<_> = self.tail.iter().filter_map(Pending::meta).map(Ok).collect();
-        // The view continues with records appended later, which may include those of the tail.
-        let logged = self.tail.first().map_or(i64::MAX, |first| first.rev.main);
-        let log = self.view.records(from, to).take_while(move |record| {
-            record.as_ref().map_or(true, |record| record.rev.main < logged && record.rev.main <= to)
-        });
+        let end = self.tail_begins();
+        let log = self
+            .view
+            .records(from, to)
+            .take_while(move |record| record.as_ref().map_or(true, |record| record.rev < end && record.rev.main <= to));
         log.chain(tail)
     }
 
@@ -181,7 +223,8 @@ impl Capture {
     pub(crate) fn metas(&self, from: i64, to: i64) -> impl Iterator<Item = (Revision, bool, usize)> + use<> {
         let tail = self.tail.iter().filter(|record| (from..=to).contains(&record.rev.main));
         let tail: Vec<_> = tail.map(|record| (record.rev, record.tombstone, record.payload.len())).collect();
-        let metas = self.view.metas(Revision::new(from, 0), to);
+        let end = self.tail_begins();
+        let metas = self.view.metas(Revision::new(from, 0), to).take_while(move |entry| entry.rev < end);
         metas.map(|entry| (entry.rev, entry.tombstone, entry.len as usize)).chain(tail)
     }
 }

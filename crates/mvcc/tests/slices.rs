@@ -7,7 +7,7 @@ use bytes::Bytes;
 use common::{DIR, open, small_options};
 use dolmen_env::{Mono, PowerLoss, Rng, SimDisk};
 use dolmen_mvcc::{Budget, Change, RangeError, RangeOptions, RangeResult, SortOrder, SortTarget, Store};
-use dolmen_revlog::{Hint, Options};
+use dolmen_revlog::{Batch, Hint, Options};
 use dolmen_types::{Index, KeyRange, LeaseId, Revision, Term};
 
 const KEYS: u64 = 300;
@@ -152,6 +152,39 @@ fn a_crash_between_two_slices_leaves_nothing_of_the_request() {
             sync(&mut store);
         }
     }
+}
+
+/// Readers get the newest records from memory until a commit has ended, but the log may have some of them before that.
+#[test]
+fn a_record_is_read_once_while_it_moves_to_the_log() {
+    let (mut store, _) = open(&SimDisk::new(1), small_options());
+    let mut txn = store.begin();
+    txn.put(&key(0), b"in a part", None);
+    txn.suspend();
+    store.append_part();
+    let mut txn = store.resume();
+    txn.put(&key(1), b"in memory", None);
+    txn.finish();
+    let reader = store.reader();
+    let read = || {
+        let (mut watched, mut past, mut counted) = (0, Vec::new(), 0);
+        let watch = |_| {
+            watched += 1;
+            std::ops::ControlFlow::Continue(())
+        };
+        reader.history(2, 2, watch).unwrap();
+        let (mut changes, mut usage) = (reader.past_changes(&everything(), 2, 2).unwrap(), reader.usage());
+        while !changes.turn(usize::MAX, &mut past).unwrap() {}
+        while !usage.turn(|_, _| counted += 1).unwrap() {}
+        ([watched, past.len(), counted], reader.hash_kv(0).unwrap())
+    };
+    let before = read();
+    assert_eq!(before.0, [2; 3]);
+    // The first half of a commit.
+    let rev = Revision::new(2, 1);
+    let records = vec![dolmen_mvcc::record(rev, false, reader.payload(rev).unwrap().unwrap()).unwrap()];
+    store.log().append(Batch { index: Index::new(1), records, ..Batch::default() });
+    assert_eq!(read(), before);
 }
 
 /// Any read: a range, and how to read it.
