@@ -161,6 +161,8 @@ methods! {
         Coverage "Coverage" = Unary, User, ["/v3/dolmen/history/coverage"];
         RangeAt "RangeAt" = ServerStream, Request, ["/v3/dolmen/history/rangeat"];
         Changes "Changes" = ServerStream, Request, ["/v3/dolmen/history/changes"];
+        QueryKeys "QueryKeys" = ServerStream, Request, ["/v3/dolmen/history/querykeys"];
+        QueryChanges "QueryChanges" = ServerStream, Request, ["/v3/dolmen/history/querychanges"];
         Purge "Purge" = Unary, Root, ["/v3/dolmen/history/purge"];
         Announce "Announce" = Unary, User, ["/v3/dolmen/history/announce"];
     }

@@ -287,6 +287,28 @@ impl Client {
         self.core.server_stream("/dolmen.v1.History/Changes", &request).await
     }
 
+    /// Like [`Client::history_range_at`], with a filter. Keys whose values were thinned out are reported as gaps.
+    ///
+    /// # Errors
+    /// As for [`Client::history_range_at`]; `Unimplemented` from a release that thins out nothing.
+    pub async fn history_query_keys(
+        &self,
+        request: history::QueryKeysRequest,
+    ) -> Result<Streaming<history::RangeAtResponse>, Error> {
+        self.core.server_stream("/dolmen.v1.History/QueryKeys", &request).await
+    }
+
+    /// Like [`Client::history_changes`], with filters. Changes that were thinned out are reported as gaps.
+    ///
+    /// # Errors
+    /// As for [`Client::history_query_keys`].
+    pub async fn history_query_changes(
+        &self,
+        request: history::QueryChangesRequest,
+    ) -> Result<Streaming<history::ChangesResponse>, Error> {
+        self.core.server_stream("/dolmen.v1.History/QueryChanges", &request).await
+    }
+
     /// Searches the names or values of the keys under a prefix. Dropping the stream cancels it. Only in Dolmen.
     ///
     /// # Errors

@@ -32,6 +32,14 @@ pub fn failure(error: UndoError) -> Failure {
         UndoError::Journal(error) => refused(error),
         UndoError::Read(error) | UndoError::Write(error) => hints::failure(error),
         UndoError::SeveralPrefixes(_) => Failure::bad_args(&error).hint("choose one with --etcd-prefix"),
+        UndoError::Thinned { first, .. } => Failure::error(&error).hint(format!(
+            "old versions of keys that change often are thinned out. The nearest ones of {} are at rev:{} and rev:{}; \
+             `{}` shows from when the history is complete, and a backup may have the rest",
+            escape::name(&first.key),
+            first.after,
+            first.before,
+            Suggestion::here("etcdctl history status")
+        )),
         UndoError::NoSuchRun(_) => Failure::error(&error).hint(list_hint()),
         UndoError::PartialRevert { id, obstacle } => Failure::error(&error).hint(instead_of_revert(*id, obstacle)),
         UndoError::ConcurrentStart

@@ -59,6 +59,11 @@ pub enum BranchError {
     NoMember { dir: PathBuf },
     #[error("that moment is before the history of the store, which begins at revision {floor}")]
     TooEarly { floor: i64 },
+    #[error(
+        "at that moment, the values of {keys} keys were thinned out of the history: choose revision {complete} or a \
+         later one, or restore a backup"
+    )]
+    Thinned { keys: usize, complete: i64 },
     #[error("the store ends at revision {last} so far")]
     TooLate { last: i64 },
     #[error("reading the store")]
@@ -159,8 +164,11 @@ fn find(log: &Log, times: &Times, moment: Moment) -> Result<i64, BranchError> {
 /// million keys.
 fn alive_at(log: Log, recovered: Recovered, at: i64) -> Result<(Store, Vec<Revision>), BranchError> {
     let (store, _) = Store::open(log, recovered)?;
-    let mut state = store.reader().past_state(&KeyRange::From(Default::default()), at)?;
+    let mut state = store.reader().past_state(KeyRange::From(Default::default()).into(), at)?;
     while !state.turn()? {}
+    if state.gaps() > 0 {
+        return Err(BranchError::Thinned { keys: state.gaps(), complete: store.reader().complete_floor() });
+    }
     let revisions = state.revisions();
     Ok((store, revisions))
 }

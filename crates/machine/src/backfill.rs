@@ -19,8 +19,10 @@ pub enum Backfill {
 pub struct Past {
     /// All records that are dead now.
     pub deaths: Deaths,
-    /// The revision from which nothing is missing; `None` if not all records were received.
+    /// The revision from which the past is known; `None` if not all records were received.
     pub floor: Option<i64>,
+    /// How far that past is thinned out; 0 if it is not.
+    pub thinned_to: i64,
     /// When revisions were made, in order.
     pub times: Vec<Moment>,
     /// Purges that other members were asked to do.
@@ -35,8 +37,8 @@ impl Machine {
             Backfill::Begin => self.store.log().begin_backfill(),
             Backfill::Records(records) => self.store.log().backfill(records),
             Backfill::End(past) => {
-                let Past { deaths, floor, times, purges } = *past;
-                if self.store.log().end_backfill(deaths, floor) {
+                let Past { deaths, floor, thinned_to, times, purges } = *past;
+                if self.store.log().end_backfill(deaths, floor, thinned_to) {
                     self.times.precede(&times, &mut self.ops);
                 }
                 // Backfilled records may include some that were purged here before.

@@ -32,6 +32,7 @@ mod lenient;
 mod membership;
 mod op;
 mod purges;
+mod shrink;
 mod table_changes;
 mod timeline;
 mod times;
@@ -71,6 +72,7 @@ pub use membership::{
 };
 pub use op::Op;
 pub use purges::Purges;
+pub use shrink::Shrink;
 pub use table_changes::{TableChange, TableChanges};
 pub use timeline::{InvalidTimelineId, Origin, Timeline, TimelineId};
 use times::LogClock;

@@ -15,7 +15,7 @@ const HEADS: usize = 1 << 16;
 /// Number of keys for which [`Reader::deaths`] remembers a superseded revision at a time, in some 30 MiB.
 const OPEN: usize = 1 << 17;
 /// Approximate size of a record without its payload.
-const HEAD_BYTES: u64 = 12;
+const HEAD_BYTES: usize = 12;
 
 /// A part of the records that compactions have superseded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,8 +26,10 @@ pub struct Superseded {
     pub next: Option<Revision>,
     /// 0 if there has never been a compaction.
     pub compact_revision: i64,
-    /// The revision from which nothing is missing.
+    /// See [`Reader::history_floor`].
     pub floor: i64,
+    /// See [`Reader::complete_floor`].
+    pub complete_floor: i64,
 }
 
 /// Converts a pair of bucket `key` to a record for the log. `None` if it is invalid.
@@ -48,7 +50,8 @@ impl Reader {
         // The order matters: anything dropped after this is still in the view.
         let read = self.read();
         let (compact_revision, floor) = (read.compact_revision().unwrap_or(0), self.history_floor());
-        let mut found = Superseded { compact_revision, floor, ..Superseded::default() };
+        let mut found =
+            Superseded { compact_revision, floor, complete_floor: self.complete_floor(), ..Superseded::default() };
         let (mut left, mut heads) = (bytes, 0);
         for record in read.capture.records(from.main, to.min(compact_revision)) {
             let record = record?;
@@ -63,7 +66,7 @@ impl Reader {
             let newest = read.held()?.index().get(&record.key, Revision::end_of(compact_revision));
             if newest.is_none_or(|newest| newest.modified != record.rev) {
                 let payload = read.payload(record.rev)?;
-                left = left.saturating_sub(payload.len() + HEAD_BYTES as usize);
+                left = left.saturating_sub(payload.len() + HEAD_BYTES);
                 found.records.push((record.rev, record.tombstone, payload));
             }
         }
@@ -81,15 +84,14 @@ impl Reader {
         let compact = read.compact_revision().unwrap_or(0);
         let mut deaths = Deaths::new(floor, compact);
         // For each key, the record that its next one supersedes.
-        let mut open: BTreeMap<Bytes, (Revision, u64)> = BTreeMap::new();
+        let mut open: BTreeMap<Bytes, Revision> = BTreeMap::new();
         for record in read.capture.records(0, compact) {
             let record = record?;
-            if let Some((rev, bytes)) = open.remove(&record.key) {
-                deaths.push(Some(record.rev.main), rev, bytes);
+            if let Some(rev) = open.remove(&record.key) {
+                deaths.push(Some(record.rev.main), rev);
             }
-            let bytes = u64::from(record.len) + HEAD_BYTES;
             if record.tombstone {
-                deaths.push(Some(record.rev.main), record.rev, bytes);
+                deaths.push(Some(record.rev.main), record.rev);
                 continue;
             }
             let newest = read.held()?.index().get(&record.key, Revision::end_of(compact));
@@ -97,12 +99,12 @@ impl Reader {
                 continue;
             }
             if open.len() < OPEN {
-                open.insert(record.key, (record.rev, bytes));
+                open.insert(record.key, record.rev);
             } else {
-                deaths.push(None, record.rev, bytes);
+                deaths.push(None, record.rev);
             }
         }
-        open.into_values().for_each(|(rev, bytes)| deaths.push(None, rev, bytes));
+        open.into_values().for_each(|rev| deaths.push(None, rev));
         Ok(deaths)
     }
 

@@ -37,6 +37,14 @@ fn int_len(value: i64) -> usize {
 }
 
 impl<'a> KeyValueRef<'a> {
+    /// The length of the value in an encoding of `len` bytes that has these other fields.
+    pub(crate) fn value_len(&self, len: usize) -> usize {
+        let ints = [self.create_revision, self.mod_revision, self.version, self.lease];
+        let field = len.saturating_sub(bytes_len(self.key) + ints.into_iter().map(int_len).sum::<usize>());
+        let without = |prefix: usize| field.checked_sub(1 + prefix).filter(|value| varint_len(*value as u64) == prefix);
+        (1..=5).find_map(without).unwrap_or(0)
+    }
+
     /// Encodes the message, with one allocation of exactly the right size.
     pub fn encode(&self) -> Bytes {
         let len = bytes_len(self.key)

@@ -3,90 +3,169 @@
 //! The index does not contain them, so they use no memory. Instead, a reader scans the heads of the log's records, a few
 //! thousand per turn. The log knows the revision from which nothing is missing ([`Reader::history_floor`]). Records that
 //! were superseded before may be partly gone: an old put may still exist while the deletion that followed it does not. So a
-//! record below the floor only counts if a later one confirms it.
+//! record below the floor only counts if a later one confirms it. Versions that were thinned out are reported as [`Gap`]s.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use dolmen_revlog::RecordMeta;
-use dolmen_types::{Event, KeyRange, Revision};
+use dolmen_revlog::{RecordMeta, Sizes};
+use dolmen_types::{KeyRange, Revision};
 
-use crate::kv::{KeyValueRef, key_of};
+use crate::kv::KeyValueRef;
 use crate::range::RangeError;
 use crate::reader::{ReadTxn, Reader};
+use crate::thinning::{FIRST_KEPT, Gap, Version, gap};
 
 /// Number of record heads read per turn, which takes about a millisecond.
 const TURN: usize = 8192;
 /// Approximate memory used for a key in a map, in addition to its bytes.
-const KEY_OVERHEAD: usize = 96;
+const KEY_OVERHEAD: usize = 128;
 
 type Records = Box<dyn Iterator<Item = Result<RecordMeta, dolmen_revlog::Error>> + Send>;
 
+/// The keys to read.
+#[derive(Clone, Debug)]
+pub struct PastFilter {
+    pub range: KeyRange,
+    /// Only keys that contain these bytes.
+    pub contains: Bytes,
+}
+
+impl From<KeyRange> for PastFilter {
+    fn from(range: KeyRange) -> Self {
+        Self { range, contains: Bytes::new() }
+    }
+}
+
+impl PastFilter {
+    fn matches(&self, key: &[u8]) -> bool {
+        let is_here = |part: &[u8]| part.last() == self.contains.last() && *part == self.contains;
+        self.range.contains(key) && (self.contains.is_empty() || key.windows(self.contains.len()).any(is_here))
+    }
+}
+
 /// The state of a key at the current point of the scan.
 struct Standing {
-    rev: Revision,
+    version: Version,
     alive: bool,
-    /// Whether no missing record could change this.
+    /// Whether no record that is missing below the floor could change this.
     sure: bool,
+    /// Whether the key's next record has been seen.
+    is_followed: bool,
 }
 
 /// A range of keys as of an earlier revision; see [`Reader::past_state`]. Superseded revisions are kept while this value
 /// exists.
 pub struct PastState {
     read: ReadTxn,
-    range: KeyRange,
+    filter: PastFilter,
     at: i64,
     floor: i64,
+    thinned_to: i64,
     records: Records,
     found: BTreeMap<Bytes, Standing>,
+    gaps: BTreeMap<Bytes, Gap>,
     held: usize,
 }
 
 /// The changes of a range of keys, in order; see [`Reader::past_changes`].
 pub struct PastChanges {
     read: ReadTxn,
-    range: KeyRange,
+    filter: PastFilter,
+    revisions: RangeInclusive<i64>,
+    /// 0 if the revisions are complete.
+    thinned_to: i64,
     records: Records,
+    /// The last version of each key that a gap may follow.
+    last: BTreeMap<Bytes, Version>,
+    held: usize,
+}
+
+/// A put or a deletion.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PastChange {
+    pub record: RecordMeta,
+    /// The encoded `KeyValue`, if values were asked for.
+    pub payload: Option<Bytes>,
+}
+
+impl PastChange {
+    /// The length of the value in bytes, whether it was read or not.
+    pub fn value_len(&self) -> usize {
+        let RecordMeta { rev, tombstone, create, version, lease, key, len } = &self.record;
+        let (create_revision, mod_revision, version, lease) = (*create, rev.main, *version, *lease);
+        let kv = KeyValueRef { key, create_revision, mod_revision, version, value: &[], lease };
+        if *tombstone { 0 } else { kv.value_len(*len as usize) }
+    }
+}
+
+/// The result of a turn of [`PastChanges`].
+#[derive(Debug, Default)]
+pub struct PastPage {
+    pub changes: Vec<PastChange>,
+    /// Where changes are missing. A gap comes no later than the change that follows it.
+    pub gaps: Vec<Gap>,
+    /// Whether this is the last page.
+    pub is_done: bool,
 }
 
 impl Reader {
-    /// The lowest revision at which the whole store can be reconstructed, whether it is compacted or not.
+    /// The lowest revision at which the store can be reconstructed, whether it is compacted or not. Below
+    /// [`Reader::complete_floor`], some values may be missing.
     pub fn history_floor(&self) -> i64 {
         self.sizes().history_floor.max(1)
     }
 
-    /// Begins to read a range as of revision `at`: call [`PastState::turn`] until it is done, then [`PastState::next`] for
-    /// each key.
+    /// Begins to read keys as of revision `at`: call [`PastState::turn`] until it is done, then [`PastState::next_gap`] and
+    /// [`PastState::next`] for each key.
     ///
     /// # Errors
     /// `Compacted` if `at` is below [`Reader::history_floor`], and `FutureRevision`.
-    pub fn past_state(&self, range: &KeyRange, at: i64) -> Result<PastState, RangeError> {
-        let (read, floor) = self.past(at)?;
-        let records = Box::new(read.capture.records_of(range, 0, read.revision()));
-        Ok(PastState { read, range: range.clone(), at, floor, records, found: BTreeMap::new(), held: 0 })
+    pub fn past_state(&self, filter: PastFilter, at: i64) -> Result<PastState, RangeError> {
+        let (read, floor, thinned_to) = self.past(at)?;
+        let records = Box::new(read.capture.records_of(&filter.range, 0, read.revision()));
+        let (found, gaps) = Default::default();
+        Ok(PastState { read, filter, at, floor, thinned_to, records, found, gaps, held: 0 })
     }
 
-    /// Begins to read the changes of a range in revisions `from..=to`: call [`PastChanges::turn`] until it is done.
+    /// Begins to read the changes of keys in revisions `from..=to`: call [`PastChanges::turn`] until it is done.
     ///
     /// # Errors
     /// `Compacted` if `from` is below [`Reader::history_floor`], and `FutureRevision`.
-    pub fn past_changes(&self, range: &KeyRange, from: i64, to: i64) -> Result<PastChanges, RangeError> {
-        let (read, _) = self.past(from)?;
-        let records = Box::new(read.capture.records_of(range, from, to.min(read.revision())));
-        Ok(PastChanges { read, range: range.clone(), records })
+    pub fn past_changes(&self, filter: PastFilter, from: i64, to: i64) -> Result<PastChanges, RangeError> {
+        let (read, _, thinned_to) = self.past(from)?;
+        let to = to.min(read.revision());
+        // A gap shows in the versions around it, which may lie outside the revisions.
+        let (first, last) = if thinned_to > 0 { (0, to.max(thinned_to)) } else { (from, to) };
+        let records = Box::new(read.capture.records_of(&filter.range, first, last));
+        Ok(PastChanges { read, filter, revisions: from..=to, thinned_to, records, last: BTreeMap::new(), held: 0 })
     }
 
-    fn past(&self, at: i64) -> Result<(ReadTxn, i64), RangeError> {
+    /// Like [`Reader::past_changes`], for deletions only. These are never thinned out.
+    ///
+    /// # Errors
+    /// As for [`Reader::past_changes`].
+    pub fn past_deletions(&self, filter: PastFilter, from: i64, to: i64) -> Result<PastChanges, RangeError> {
+        let (read, ..) = self.past(from)?;
+        let to = to.min(read.revision());
+        let records = Box::new(read.capture.tombstones(from, to));
+        Ok(PastChanges { read, filter, revisions: from..=to, thinned_to: 0, records, last: BTreeMap::new(), held: 0 })
+    }
+
+    /// A view, the floor, and how far versions are thinned out; 0 if none are missing from `at` on.
+    fn past(&self, at: i64) -> Result<(ReadTxn, i64, i64), RangeError> {
         // The order matters: anything dropped after this is still in the view.
         let read = self.read();
-        let floor = self.history_floor();
+        let Sizes { history_floor, thinned_to, .. } = self.sizes();
+        let floor = history_floor.max(1);
         if at < floor {
             return Err(RangeError::Compacted);
         }
         if at > read.revision() {
             return Err(RangeError::FutureRevision);
         }
-        Ok((read, floor))
+        Ok((read, floor, if at < thinned_to { thinned_to } else { 0 }))
     }
 }
 
@@ -102,28 +181,46 @@ impl PastState {
                 return Ok(true);
             };
             let record = record?;
-            if self.range.contains(&record.key) {
-                self.take(record);
+            if !self.filter.matches(&record.key) {
+                continue;
+            }
+            if record.rev.main <= self.at {
+                let sure = record.tombstone || record.rev.main >= self.floor;
+                let version = Version::of(&record);
+                self.insert(record.key, Standing { version, alive: !record.tombstone, sure, is_followed: false });
+            } else {
+                self.follow(record);
             }
         }
         Ok(false)
     }
 
-    fn take(&mut self, record: RecordMeta) {
-        if record.rev.main <= self.at {
-            let standing = Standing {
-                rev: record.rev,
-                alive: !record.tombstone,
-                sure: record.tombstone || record.rev.main >= self.floor,
-            };
-            let len = record.key.len();
-            if self.found.insert(record.key, standing).is_none() {
-                self.held += len + KEY_OVERHEAD;
+    fn insert(&mut self, key: Bytes, standing: Standing) {
+        let len = key.len();
+        if self.found.insert(key, standing).is_none() {
+            self.held += len + KEY_OVERHEAD;
+        }
+    }
+
+    /// Checks the state of a key against its first record after the revision.
+    fn follow(&mut self, next: RecordMeta) {
+        let standing = self.found.get_mut(&next.key);
+        if standing.as_ref().is_some_and(|standing| standing.is_followed) {
+            return;
+        }
+        let last = standing.as_ref().map(|standing| standing.version);
+        let is_exact = last.is_some_and(|last| last.rev.main == self.at) || next.create > self.at;
+        if let Some(gap) = gap(last, &next, self.thinned_to).filter(|_| !is_exact) {
+            self.held += gap.key.len() + KEY_OVERHEAD;
+            self.gaps.insert(gap.key.clone(), gap);
+            let version = Version::of(&next);
+            self.insert(next.key, Standing { version, alive: false, sure: true, is_followed: true });
+        } else if let Some(standing) = standing {
+            if !standing.sure {
+                // If this record created the key, the key did not exist before.
+                standing.alive = next.tombstone || next.create != next.rev.main;
             }
-        } else if let Some(standing) = self.found.get_mut(&record.key).filter(|standing| !standing.sure) {
-            // If this record created the key, the key did not exist before.
-            standing.alive = record.tombstone || record.create != record.rev.main;
-            standing.sure = true;
+            (standing.sure, standing.is_followed) = (true, true);
         }
     }
 
@@ -134,9 +231,10 @@ impl PastState {
         let now = Revision::end_of(self.read.capture.current);
         self.found.retain(|key, standing| {
             standing.alive
-                && (standing.sure || held.index().get(key, now).is_some_and(|found| found.modified == standing.rev))
+                && (standing.sure
+                    || held.index().get(key, now).is_some_and(|found| found.modified == standing.version.rev))
         });
-        self.held = self.found.keys().map(|key| key.len() + KEY_OVERHEAD).sum();
+        self.held = self.found.keys().chain(self.gaps.keys()).map(|key| key.len() + KEY_OVERHEAD).sum();
         Ok(())
     }
 
@@ -148,12 +246,24 @@ impl PastState {
     pub fn next(&mut self) -> Option<Result<Bytes, RangeError>> {
         let (key, standing) = self.found.pop_first()?;
         self.held -= key.len() + KEY_OVERHEAD;
-        Some(self.read.payload(standing.rev))
+        Some(self.read.payload(standing.version.rev))
+    }
+
+    /// The next of the keys that existed with a value that was thinned out, in key order.
+    pub fn next_gap(&mut self) -> Option<Gap> {
+        let (key, gap) = self.gaps.pop_first()?;
+        self.held -= key.len() + KEY_OVERHEAD;
+        Some(gap)
+    }
+
+    /// Number of remaining gaps.
+    pub fn gaps(&self) -> usize {
+        self.gaps.len()
     }
 
     /// The revisions of the remaining keys' values, in key order.
     pub fn revisions(&self) -> Vec<Revision> {
-        let mut revisions: Vec<_> = self.found.values().map(|standing| standing.rev).collect();
+        let mut revisions: Vec<_> = self.found.values().map(|standing| standing.version.rev).collect();
         revisions.sort_unstable();
         revisions
     }
@@ -170,29 +280,54 @@ impl PastState {
 }
 
 impl PastChanges {
-    /// Processes the next records, and adds those of the range to `changes`; returns true when all are done. Stops early
-    /// once their payloads exceed `bytes` bytes.
+    /// Processes the next records. Stops early once the changes exceed `bytes` bytes.
     ///
     /// # Errors
     /// The store is damaged.
-    pub fn turn(&mut self, bytes: usize, changes: &mut Vec<Event>) -> Result<bool, RangeError> {
-        let mut held: usize = changes.iter().map(|change| change.payload.len()).sum();
+    pub fn turn(&mut self, bytes: usize, with_values: bool) -> Result<PastPage, RangeError> {
+        let (mut page, mut size) = (PastPage::default(), 0);
         for _ in 0..TURN {
-            if held > bytes {
+            if size > bytes {
                 break;
             }
-            let Some(record) = self.records.next() else { return Ok(true) };
-            let RecordMeta { rev, tombstone, key, .. } = record?;
-            if !self.range.contains(&key) {
+            let Some(record) = self.records.next() else { return Ok(PastPage { is_done: true, ..page }) };
+            let record = record?;
+            if !self.filter.matches(&record.key) {
                 continue;
             }
-            let payload = self.read.payload(rev)?;
-            held += payload.len();
-            let kv = KeyValueRef::decode(&payload).ok_or(RangeError::Lost(rev))?;
-            let create = if tombstone { 0 } else { kv.create_revision };
-            let key = key_of(&payload).unwrap_or_default();
-            changes.push(Event { rev, tombstone, key, payload, create });
+            if let Some(gap) = self.gap_before(&record) {
+                size += gap.key.len();
+                page.gaps.push(gap);
+            }
+            if self.revisions.contains(&record.rev.main) {
+                let payload = with_values.then(|| self.read.payload(record.rev)).transpose()?;
+                size += payload.as_ref().map_or(record.key.len(), Bytes::len);
+                page.changes.push(PastChange { record, payload });
+            }
         }
-        Ok(false)
+        Ok(page)
+    }
+
+    /// The gap that ends at a record, if changes of the revisions are missing in it.
+    fn gap_before(&mut self, record: &RecordMeta) -> Option<Gap> {
+        if record.rev.main > self.thinned_to {
+            return None;
+        }
+        let last = if record.tombstone {
+            self.last.remove(&record.key).inspect(|_| self.held -= record.key.len() + KEY_OVERHEAD)
+        } else if record.version >= FIRST_KEPT {
+            let last = self.last.insert(record.key.clone(), Version::of(record));
+            self.held += if last.is_none() { record.key.len() + KEY_OVERHEAD } else { 0 };
+            last
+        } else {
+            None
+        };
+        let overlaps = |gap: &Gap| gap.before > *self.revisions.start() && gap.after < *self.revisions.end();
+        gap(last, record, self.thinned_to).filter(overlaps)
+    }
+
+    /// Approximate memory use in bytes.
+    pub fn held_bytes(&self) -> usize {
+        self.held
     }
 }

@@ -108,14 +108,14 @@ impl SnapshotSource {
     /// All records from `from` on as (revision, tombstone flag, payload), in order, including those compacted since.
     ///
     /// # Errors
-    /// `Compacted` if some of them are gone. Nothing is missing above [`crate::Reader::history_floor`].
+    /// `Compacted` if some of them are gone. Nothing is missing above [`crate::Reader::complete_floor`].
     pub fn changes(
         &self,
         from: Revision,
     ) -> Result<impl Iterator<Item = Result<(Revision, bool, Bytes), RangeError>>, RangeError> {
         // Read this after the capture, which still has everything that is dropped later.
-        let floor = self.shared.inner.read().log.sizes().history_floor;
-        if from.main <= floor {
+        let sizes = self.shared.inner.read().log.sizes();
+        if from.main <= sizes.history_floor.max(sizes.thinned_to) {
             return Err(RangeError::Compacted);
         }
         let records = self.capture.scan(from.main, self.capture.current);

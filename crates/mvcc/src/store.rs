@@ -10,7 +10,7 @@ use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
 use crate::hash::{CompactionHash, HashKv};
 use crate::index::Index;
-use crate::kv::KeyValueRef;
+use crate::kv::{KeyValueRef, key_of};
 use crate::range::RangeError;
 use crate::reader::Reader;
 use crate::snapshot::Restored;
@@ -217,6 +217,23 @@ impl Capture {
             .records(from, to)
             .take_while(move |record| record.as_ref().map_or(true, |record| record.rev < end && record.rev.main <= to));
         log.chain(tail)
+    }
+
+    /// Like [`Capture::records`], for deletions only. Puts are skipped in memory, at a few nanoseconds each.
+    pub(crate) fn tombstones(
+        &self,
+        from: i64,
+        to: i64,
+    ) -> impl Iterator<Item = Result<RecordMeta, dolmen_revlog::Error>> + use<> {
+        let (view, end) = (self.view.clone(), self.tail_begins());
+        let logged = self.view.metas(Revision::new(from, 0), to).take_while(move |entry| entry.rev < end);
+        let logged = logged.filter(|entry| entry.tombstone).map(move |entry| {
+            let key = view.get(entry.rev)?.as_ref().and_then(key_of).unwrap_or_default();
+            Ok(RecordMeta { rev: entry.rev, tombstone: true, create: 0, version: 0, lease: 0, key, len: entry.len })
+        });
+        let is_wanted = |record: &RecordMeta| record.tombstone && (from..=to).contains(&record.rev.main);
+        let tail: Vec<_> = self.tail.iter().filter_map(Pending::meta).filter(is_wanted).map(Ok).collect();
+        logged.chain(tail)
     }
 
     /// Revision, tombstone flag and payload length of the records in main revisions `from..=to`.

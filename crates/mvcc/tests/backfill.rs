@@ -56,7 +56,7 @@ fn live(store: &mut Store, rng: &mut Rng, changes: u64) {
 
 /// Every key as it stood at a revision.
 fn state(reader: &Reader, at: i64) -> Vec<Bytes> {
-    let mut state = reader.past_state(&KeyRange::From(Bytes::new()), at).expect("within the history");
+    let mut state = reader.past_state(KeyRange::From(Bytes::new()).into(), at).expect("within the history");
     while !state.turn().expect("readable") {}
     std::iter::from_fn(|| state.next()).map(|kv| kv.expect("readable")).collect()
 }
@@ -93,7 +93,7 @@ fn what_another_store_tells_makes_the_past_whole() {
             next = page.next;
         }
         let deaths = new.reader().deaths(1).expect("readable");
-        assert!(new.log().end_backfill(deaths, Some(1)));
+        assert!(new.log().end_backfill(deaths, Some(1), 0));
         new.commit(new.log_ref().index(), Term::new(1), Vec::new());
         work(&mut new);
         let check = |new: &Store, first: i64| {

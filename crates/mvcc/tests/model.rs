@@ -207,10 +207,13 @@ impl World {
         assert!(self.options.history_bytes < u64::MAX || floor == 1, "all is kept");
         assert!(floor <= self.model.compact.max(1), "what can be read can be told");
         let range = range_of(&mut self.rng, self.keys);
-        assert!(matches!(reader.past_state(&range, floor - 1), Err(RangeError::Compacted)));
-        assert!(matches!(reader.past_changes(&range, current + 1, current + 1), Err(RangeError::FutureRevision)));
+        assert!(matches!(reader.past_state(range.clone().into(), floor - 1), Err(RangeError::Compacted)));
+        assert!(matches!(
+            reader.past_changes(range.clone().into(), current + 1, current + 1),
+            Err(RangeError::FutureRevision)
+        ));
         let at = floor + self.rng.below((current - floor + 1) as u64) as i64;
-        let mut state = reader.past_state(&range, at).expect("within the history");
+        let mut state = reader.past_state(range.clone().into(), at).expect("within the history");
         while !state.turn().expect("readable") {}
         let told: Vec<Bytes> = std::iter::from_fn(|| state.next()).map(|kv| kv.expect("readable")).collect();
         assert_eq!(state.held_bytes(), 0);
@@ -222,17 +225,17 @@ impl World {
             "at {at} of {floor} to {current}"
         );
 
-        let mut changes = reader.past_changes(&range, at, current).expect("within the history");
+        let mut changes = reader.past_changes(range.clone().into(), at, current).expect("within the history");
         let mut told = Vec::new();
         loop {
-            let mut page = Vec::new();
-            let done = changes.turn(100, &mut page).expect("readable");
-            told.extend(page);
-            if done {
+            let page = changes.turn(100, true).expect("readable");
+            told.extend(page.changes);
+            if page.is_done {
                 break;
             }
         }
-        let told: Vec<_> = told.iter().map(|event| (event.rev, event.tombstone, event.payload.to_vec())).collect();
+        let told = told.into_iter().map(|change| (change.record, change.payload.expect("asked for")));
+        let told: Vec<_> = told.map(|(record, payload)| (record.rev, record.tombstone, payload.to_vec())).collect();
         let expected =
             self.model.records.iter().filter(|record| record.rev.main >= at && range.contains(&record.kv.key));
         // The floor's own revision may have been superseded within itself.

@@ -167,14 +167,14 @@ fn a_record_is_read_once_while_it_moves_to_the_log() {
     txn.finish();
     let reader = store.reader();
     let read = || {
-        let (mut watched, mut past, mut counted) = (0, Vec::new(), 0);
+        let (mut watched, mut counted) = (0, 0);
         let watch = |_| {
             watched += 1;
             std::ops::ControlFlow::Continue(())
         };
         reader.history(2, 2, watch).unwrap();
-        let (mut changes, mut usage) = (reader.past_changes(&everything(), 2, 2).unwrap(), reader.usage());
-        while !changes.turn(usize::MAX, &mut past).unwrap() {}
+        let (mut changes, mut usage) = (reader.past_changes(everything().into(), 2, 2).unwrap(), reader.usage());
+        let past = changes.turn(usize::MAX, true).unwrap().changes;
         while !usage.turn(|_, _| counted += 1).unwrap() {}
         ([watched, past.len(), counted], reader.hash_kv(0).unwrap())
     };

@@ -34,7 +34,7 @@ pub mod start;
 pub use chain_points::ChainPoint;
 pub use disk_room::DiskRoom;
 pub use dolmen_lease::TimeToLive;
-pub use dolmen_machine::{ApplyError, Backfill, Member, Membership, Past, Response, Timeline, TimelineId};
+pub use dolmen_machine::{ApplyError, Backfill, Member, Membership, Past, Response, Shrink, Timeline, TimelineId};
 pub use driver::{DiskFailure, Running, is_urgent_thread, spawn};
 pub use history::HistoryJob;
 pub use identity::{cluster_id, member_id};

@@ -55,7 +55,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dolmen_env::{Disk, Mono};
-use dolmen_machine::{ApplyError, Backfill, InstallError, InstallJob, Installed, Machine};
+use dolmen_machine::{ApplyError, Backfill, InstallError, InstallJob, Installed, Machine, Shrink};
 use dolmen_mvcc::{Budget, CompactionHash};
 use dolmen_proto::raftpb::{Entry, HardState, Message, MessageType, Snapshot};
 use dolmen_proto::walpb;
@@ -196,6 +196,8 @@ pub enum Input {
     Mend(Vec<(Revision, Option<Bytes>)>),
     /// Earlier records, copied from other members; see [`dolmen_revlog::Log::backfill`].
     Backfill(Backfill),
+    /// A step that makes the history smaller.
+    Shrink(Shrink),
     /// Reading our store for a snapshot failed, with this error.
     StoreDamaged(String),
     /// A peer and its quorum say that this member is no longer part of the cluster.
@@ -416,6 +418,7 @@ impl Node {
             Input::StoreDamaged(what) => self.damaged(format!("cannot make a snapshot: {what}")),
             Input::Mend(records) => self.machine.store_mut().log().mend(records),
             Input::Backfill(step) => self.machine.backfill(step),
+            Input::Shrink(step) => self.machine.shrink_history(step),
             Input::RemovedFromCluster => self.told_removed(),
             Input::WalDone(job) => self.wal_done(job),
             Input::StoreDone(done) => self.machine.store_mut().log().finish_job(done),

@@ -11,7 +11,9 @@ use bytes::Bytes;
 use dolmen_auth::{Auth, Tokens};
 use dolmen_env::Mono;
 use dolmen_lease::Renewals;
-use dolmen_machine::{ApplyError, Backfill, Machine, Membership, Purges, TableChanges, Timeline, TimelineId, Times};
+use dolmen_machine::{
+    ApplyError, Backfill, Machine, Membership, Purges, Shrink, TableChanges, Timeline, TimelineId, Times,
+};
 use dolmen_proto::etcdserverpb::{AlarmMember, AlarmType};
 use dolmen_proto::raftpb::Message;
 use dolmen_types::{ClusterId, Index, LeaseId, MemberId, Revision, Term};
@@ -535,6 +537,11 @@ impl Handle {
     /// [`dolmen_mvcc::Reader::history_floor`] the result.
     pub fn backfill(&self, step: Backfill) {
         self.shared.inbox.push(Input::Backfill(step));
+    }
+
+    /// Makes the history smaller.
+    pub fn shrink_history(&self, step: Shrink) {
+        self.shared.inbox.push(Input::Shrink(step));
     }
 
     /// How long a member has been connected without interruption; `None` if it is not connected.

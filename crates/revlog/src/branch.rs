@@ -120,6 +120,7 @@ impl Log {
             active: id,
             durable_seq: FIRST_SEQ,
             history_floor,
+            thinned_to: self.thinned_to().min(at),
             segments,
         })
     }

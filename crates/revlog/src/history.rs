@@ -1,5 +1,5 @@
 //! Dead records that are kept for a while, in the order in which they died, and the revision from which the past is
-//! complete.
+//! known.
 //!
 //! The order is only kept in memory. After a start, all records seem to have died at once, until [`Deaths`] restores the
 //! order.
@@ -9,59 +9,66 @@ use std::collections::VecDeque;
 use dolmen_types::Revision;
 use dolmen_types::varint::put_varint;
 
+use crate::Options;
 use crate::codec::{Get, put_signed};
 
-/// Dead records that are kept after their compaction.
+/// Dead records that are kept after their compaction. Their sizes change when they are compressed, so the caller counts
+/// them, and passes the total as `bytes`.
 ///
-/// Invariant: every record that was superseded by a compaction above `floor` still exists. So the content of the store can
-/// be reconstructed for every revision from `floor` on.
+/// Invariant: every record that was superseded by a compaction above `floor` still exists, unless it was thinned out.
 pub(crate) struct History {
     groups: VecDeque<Group>,
-    bytes: u64,
-    /// More bytes than this are never kept.
+    /// The configured size in bytes.
     most: u64,
-    /// Nor are more than this, as things stand.
+    /// The size that the disk has room for, as things stand.
     limit: u64,
+    /// See [`Options::trims_history`].
+    trims: bool,
+    /// Bytes that are still to be dropped on request.
+    to_drop: u64,
     /// Bytes that went for lack of room, and not because nobody wanted them any longer.
     dropped: u64,
     /// What compactions up to this revision superseded is no longer wanted.
     forgotten: i64,
     floor: i64,
+    /// Whether a group may be worth a sweep.
+    may_sweep: bool,
 }
 
-/// Records that died while the compact revision was the same, in four to six bytes each.
+/// Records that died while the compact revision was the same, in two to four bytes each.
 struct Group {
     compact: i64,
-    /// For each record: its main revision minus that of the previous one, its sub revision, and its weight.
+    /// For each record: its main revision minus that of the previous one, and its sub revision.
     packed: Vec<u8>,
     pushed: i64,
     popped: i64,
     /// Number of bytes of `packed` that have been removed again.
     taken: usize,
-    /// Weight of the remaining records.
-    bytes: u64,
+    /// Number of remaining records.
+    len: usize,
+    /// Approximate number of records that were thinned out.
+    thinned: usize,
 }
 
 impl Group {
     fn new(compact: i64) -> Self {
-        Self { compact, packed: Vec::new(), pushed: 0, popped: 0, taken: 0, bytes: 0 }
+        Self { compact, packed: Vec::new(), pushed: 0, popped: 0, taken: 0, len: 0, thinned: 0 }
     }
 
-    fn push(&mut self, rev: Revision, weight: u64) {
+    fn push(&mut self, rev: Revision) {
         put_signed(&mut self.packed, rev.main - self.pushed);
         put_varint(&mut self.packed, rev.sub as u64);
-        put_varint(&mut self.packed, weight);
         self.pushed = rev.main;
-        self.bytes += weight;
+        self.len += 1;
     }
 
-    fn pop(&mut self) -> Option<(Revision, u64)> {
+    fn pop(&mut self) -> Option<Revision> {
         let mut get = Get::new(&self.packed, self.taken);
-        let (main, sub, weight) = (get.signed()?, get.varint()?, get.varint()?);
+        let (main, sub) = (get.signed()?, get.varint()?);
         self.taken = get.at;
         self.popped += main;
-        self.bytes -= weight;
-        Some((Revision::new(self.popped, sub as i64), weight))
+        self.len -= 1;
+        Some(Revision::new(self.popped, sub as i64))
     }
 }
 
@@ -85,27 +92,29 @@ impl Deaths {
     }
 
     /// Adds a record that was superseded by main revision `by`; for a deletion, that is its own revision. Must be called in
-    /// order of `by`. `None`: unknown, and possibly the latest. `bytes`: approximate size of the record.
-    pub fn push(&mut self, by: Option<i64>, rev: Revision, bytes: u64) {
+    /// order of `by`. `None`: unknown, and possibly the latest.
+    pub fn push(&mut self, by: Option<i64>, rev: Revision) {
         let rounded = |by: i64| self.from + ((by - self.from).max(0) + self.step - 1) / self.step * self.step;
         let Some(compact) = by.map(rounded).filter(|compact| *compact < self.last.compact) else {
-            return self.last.push(rev, bytes);
+            return self.last.push(rev);
         };
         if self.groups.back().is_none_or(|group| group.compact != compact) {
             self.groups.push_back(Group::new(compact));
         }
-        self.groups.back_mut().into_iter().for_each(|group| group.push(rev, bytes));
+        self.groups.back_mut().into_iter().for_each(|group| group.push(rev));
     }
 }
 
 impl History {
-    pub fn new(most: u64, floor: i64) -> Self {
-        Self { groups: VecDeque::new(), bytes: 0, most, limit: most, dropped: 0, forgotten: floor, floor }
+    pub fn new(options: &Options, floor: i64) -> Self {
+        let (most, trims) = (options.history_bytes, options.trims_history);
+        let groups = VecDeque::new();
+        Self { groups, most, limit: most, trims, to_drop: 0, dropped: 0, forgotten: floor, floor, may_sweep: false }
     }
 
     /// That of a store which begins anew with a state, and has nothing from before it.
     pub fn anew(&self, floor: i64) -> Self {
-        Self { limit: self.limit, dropped: self.dropped, ..Self::new(self.most, floor) }
+        Self { groups: VecDeque::new(), to_drop: 0, forgotten: floor, floor, may_sweep: false, ..*self }
     }
 
     /// Leaves room for other things: so many thousandths are kept of what may be at most.
@@ -113,19 +122,28 @@ impl History {
         self.limit = (u128::from(self.most) * u128::from(thousandths.min(1000)) / 1000) as u64;
     }
 
+    /// Whether the disk lacks the room for the configured size.
+    pub fn is_limited(&self) -> bool {
+        self.limit < self.most
+    }
+
+    /// Has the oldest records of this size dropped.
+    pub fn drop_oldest(&mut self, bytes: u64) {
+        self.to_drop = if self.groups.is_empty() { 0 } else { bytes };
+    }
+
     pub fn dropped(&self) -> u64 {
         self.dropped
     }
 
     /// Adds a record that has just died; `compact` is the compact revision.
-    pub fn push(&mut self, compact: i64, rev: Revision, weight: u64) {
+    pub fn push(&mut self, compact: i64, rev: Revision) {
         if self.groups.back().is_none_or(|group| group.compact != compact) {
             // Nothing will be added to the previous group.
             self.groups.back_mut().into_iter().for_each(|group| group.packed.shrink_to_fit());
             self.groups.push_back(Group::new(compact));
         }
-        self.groups.back_mut().into_iter().for_each(|group| group.push(rev, weight));
-        self.bytes += weight;
+        self.groups.back_mut().into_iter().for_each(|group| group.push(rev));
     }
 
     /// Stops dropping records that died up to the floor. They must be added again with [`Self::remember`].
@@ -137,19 +155,14 @@ impl History {
     pub fn remember(&mut self, deaths: Deaths, floor: Option<i64>) {
         self.leave_out(deaths.last.compact);
         let groups = [deaths.last].into_iter().chain(deaths.groups.into_iter().rev());
-        for group in groups.filter(|group| !group.packed.is_empty()) {
-            self.bytes += group.bytes;
-            self.groups.push_front(group);
-        }
+        groups.filter(|group| group.len > 0).for_each(|group| self.groups.push_front(group));
         if let Some(floor) = floor {
             (self.floor, self.forgotten) = (floor, floor);
         }
     }
 
     fn leave_out(&mut self, compact: i64) {
-        while let Some(group) = self.groups.pop_front_if(|group| group.compact <= compact) {
-            self.bytes -= group.bytes;
-        }
+        while self.groups.pop_front_if(|group| group.compact <= compact).is_some() {}
     }
 
     /// Allows records to be dropped that were superseded by compactions up to `compact`.
@@ -157,30 +170,69 @@ impl History {
         self.forgotten = self.forgotten.max(compact);
     }
 
-    /// Whether [`Self::pop`] would return a record.
-    pub fn is_over(&self) -> bool {
-        self.bytes > self.limit || self.groups.front().is_some_and(|group| group.compact <= self.forgotten)
+    /// Whether [`Self::pop`] would drop a record.
+    pub fn is_over(&self, bytes: u64) -> bool {
+        let is_too_large = bytes > self.limit && (self.trims || self.is_limited());
+        self.groups.front().is_some_and(|group| is_too_large || self.to_drop > 0 || group.compact <= self.forgotten)
     }
 
-    /// Removes and returns the record that has been dead for the longest time, if it should be dropped.
-    pub fn pop(&mut self) -> Option<Revision> {
-        if !self.is_over() {
-            return None;
-        }
-        let group = self.groups.front_mut()?;
+    /// Passes the record that has been dead for the longest time to `drop`, which returns its size, if it should be dropped.
+    /// Returns whether it did.
+    pub fn pop(&mut self, bytes: u64, drop: impl FnOnce(Revision) -> u64) -> bool {
+        let is_over = self.is_over(bytes);
+        let Some(group) = self.groups.front_mut().filter(|_| is_over) else { return false };
         self.floor = self.floor.max(group.compact);
-        let (rev, weight) = group.pop()?;
-        self.bytes -= weight;
+        let weight = group.pop().map_or(0, drop);
         if group.compact > self.forgotten && self.most > 0 {
             self.dropped += weight;
         }
-        if group.taken == group.packed.len() {
+        if group.len == 0 {
             self.groups.pop_front();
         }
-        Some(rev)
+        self.to_drop = if self.groups.is_empty() { 0 } else { self.to_drop.saturating_sub(weight) };
+        true
     }
 
-    /// The lowest revision from which everything still exists.
+    /// Notes that a record was thinned out which main revision `by` superseded.
+    pub fn note_thinned(&mut self, by: i64) {
+        let at = self.groups.partition_point(|group| group.compact < by);
+        self.groups.get_mut(at).into_iter().for_each(|group| group.thinned += 1);
+        self.may_sweep = true;
+    }
+
+    /// Whether [`Self::sweep`] may have work.
+    pub fn may_sweep(&self) -> bool {
+        self.may_sweep
+    }
+
+    /// Frees the memory of thinned records: moves those for which `is_kept` holds, of the next `records`, from a group that
+    /// has lost half of them to one before it.
+    pub fn sweep(&mut self, records: usize, mut is_kept: impl FnMut(Revision) -> bool) {
+        let Some(at) = self.groups.iter().position(|group| group.thinned * 2 >= group.len) else {
+            self.may_sweep = false;
+            return;
+        };
+        let group = &mut self.groups[at];
+        let compact = group.compact;
+        let kept: Vec<Revision> =
+            std::iter::from_fn(|| group.pop()).take(records).filter(|rev| is_kept(*rev)).collect();
+        let is_done = group.len == 0;
+        if is_done {
+            self.groups.remove(at);
+        }
+        let before = at.checked_sub(1).filter(|before| self.groups[*before].compact == compact);
+        if before.is_none() && !kept.is_empty() {
+            self.groups.insert(at, Group::new(compact));
+        }
+        if let Some(group) = self.groups.get_mut(before.unwrap_or(at)).filter(|group| group.compact == compact) {
+            kept.into_iter().for_each(|rev| group.push(rev));
+            if is_done {
+                group.packed.shrink_to_fit();
+            }
+        }
+    }
+
+    /// The lowest revision from which everything still exists that was not thinned out.
     pub fn floor(&self) -> i64 {
         self.floor
     }
@@ -190,50 +242,99 @@ impl History {
 mod tests {
     use super::*;
 
+    const WEIGHT: u64 = 20;
+
+    fn of(history_bytes: u64, floor: i64) -> History {
+        History::new(&Options { history_bytes, ..Options::default() }, floor)
+    }
+
+    fn len(history: &History) -> usize {
+        history.groups.iter().map(|group| group.len).sum()
+    }
+
+    /// Drops what is due, and returns the main revisions.
     fn all(history: &mut History) -> Vec<i64> {
-        std::iter::from_fn(|| history.pop()).map(|rev| rev.main).collect()
+        let mut mains = Vec::new();
+        let mut drop = |rev: Revision| {
+            mains.push(rev.main);
+            WEIGHT
+        };
+        while history.pop(len(history) as u64 * WEIGHT, &mut drop) {}
+        mains
     }
 
     #[test]
     fn the_longest_dead_go_first_and_move_the_floor() {
-        let mut history = History::new(100, 0);
+        let mut history = of(100, 0);
         // The order of death, independent of the records' revisions.
         for (compact, main) in [(10, 9), (10, 2), (20, 1), (20, 15), (30, 21)] {
-            history.push(compact, Revision::new(main, main % 3), 20);
+            history.push(compact, Revision::new(main, main % 3));
         }
         assert_eq!((all(&mut history), history.floor()), (vec![], 0));
-        history.push(30, Revision::new(1 << 50, 1 << 30), 30);
+        history.push(30, Revision::new(1 << 50, 1 << 30));
+        history.push(30, Revision::new(22, 0));
         assert_eq!((all(&mut history), history.floor()), (vec![9, 2], 10));
         history.forget(20);
         assert_eq!((all(&mut history), history.floor()), (vec![1, 15], 20));
         history.forget(15);
         assert_eq!((all(&mut history), history.floor()), (vec![], 20));
         history.forget(30);
-        assert_eq!((all(&mut history), history.floor()), (vec![21, 1 << 50], 30));
-        assert!(!history.is_over() && history.bytes == 0);
+        assert_eq!((all(&mut history), history.floor()), (vec![21, 1 << 50, 22], 30));
+        assert!(!history.is_over(u64::MAX));
     }
 
     #[test]
     fn little_room_costs_the_oldest_and_room_that_comes_back_is_used() {
-        let mut history = History::new(100, 0);
+        let mut history = of(100, 0);
         for compact in 1..=5 {
-            history.push(compact * 10, Revision::new(compact, 0), 20);
+            history.push(compact * 10, Revision::new(compact, 0));
         }
         history.forget(10);
         history.limit(500);
         assert_eq!((all(&mut history), history.floor()), (vec![1, 2, 3], 30));
         assert_eq!(history.dropped(), 40, "the first was not wanted any longer");
         history.limit(1000);
-        history.push(60, Revision::new(6, 0), 60);
+        (6..9).for_each(|main| history.push(60, Revision::new(main, 0)));
         assert_eq!((all(&mut history), history.dropped()), (vec![], 40));
         assert_eq!((history.anew(70).limit, history.anew(70).dropped()), (100, 40));
     }
 
     #[test]
     fn without_a_limit_nothing_is_kept() {
-        let mut history = History::new(0, -1);
-        history.push(5, Revision::new(3, 0), 10);
-        assert_eq!((history.pop(), history.pop(), history.floor()), (Some(Revision::new(3, 0)), None, 5));
+        let mut history = of(0, -1);
+        history.push(5, Revision::new(3, 0));
+        assert_eq!((all(&mut history), history.floor()), (vec![3], 5));
         assert_eq!(history.dropped(), 0, "that is what was asked for");
+    }
+
+    #[test]
+    fn a_history_that_the_caller_trims_shrinks_only_on_request_or_for_the_disk() {
+        let mut history = History::new(&Options { history_bytes: 40, trims_history: false, ..Options::default() }, 0);
+        (1..=6).for_each(|main| history.push(main * 10, Revision::new(main, 0)));
+        assert_eq!(all(&mut history), []);
+        history.drop_oldest(WEIGHT + 1);
+        assert_eq!((all(&mut history), history.dropped()), (vec![1, 2], 40));
+        history.limit(999);
+        assert_eq!(all(&mut history), [3, 4, 5]);
+        history.limit(1000);
+        history.drop_oldest(1 << 30);
+        assert_eq!(all(&mut history), [6]);
+        history.push(70, Revision::new(7, 0));
+        assert_eq!(all(&mut history), [], "the request ended with the history");
+    }
+
+    #[test]
+    fn a_sweep_keeps_the_order_of_what_is_left() {
+        let mut history = of(u64::MAX, 0);
+        (1..=300).for_each(|main| history.push((main + 99) / 100 * 100, Revision::new(main, 0)));
+        let is_kept = |main: i64| main <= 100 && main % 10 == 0 || main > 200 && main != 250;
+        (1..=300).filter(|main| !is_kept(*main)).for_each(|main| history.note_thinned(main));
+        while history.may_sweep() {
+            history.sweep(7, |rev| is_kept(rev.main));
+        }
+        assert_eq!((history.groups.len(), history.floor()), (2, 0));
+        history.forget(300);
+        let left: Vec<i64> = (1..=300).filter(|main| is_kept(*main) || *main == 250).collect();
+        assert_eq!(all(&mut history), left);
     }
 }

@@ -79,7 +79,7 @@ pub struct Log {
     pub(crate) backfilled: u64,
     /// Caches for the last records marked as dead, and as gone.
     near_dead: Near,
-    near_gone: Near,
+    pub(crate) near_gone: Near,
     /// Whether records died, or segments were added, since [`Log::thin_out`] last found nothing to do.
     may_thin: bool,
     pub(crate) reclaim: ReclaimState,
@@ -122,7 +122,7 @@ fn locate(published: &Published, rev: Revision) -> Option<(u64, usize, Slot)> {
 
 /// Neighbouring records of a thinned-out segment.
 #[derive(Default)]
-struct Near {
+pub(crate) struct Near {
     id: u64,
     /// Position of the first record.
     first: usize,
@@ -132,7 +132,7 @@ struct Near {
 impl Near {
     /// Like [`locate`], for revisions that are mostly in order: slots decoded from a thin segment are reused for their
     /// neighbours.
-    fn locate(&mut self, published: &Published, rev: Revision) -> Option<(u64, usize, Slot)> {
+    pub fn locate(&mut self, published: &Published, rev: Revision) -> Option<(u64, usize, Slot)> {
         if let Some(found) = self.find(rev) {
             return Some(found);
         }
@@ -193,8 +193,6 @@ pub(crate) struct ReclaimState {
     pub lowers_floor: Option<u64>,
 }
 
-/// Maximum number of history records that one call drops.
-const TRIMMED_AT_ONCE: usize = 4096;
 /// Minimum size of the spare file, unless the options specify less.
 const SPARE_MIN: u64 = 1 << 20;
 /// How long to wait, in nanoseconds, after the disk was too full for a reclaim or a spare file.
@@ -220,7 +218,7 @@ impl Log {
         let state = State { sealed: opened.sealed, sealing: None, active: Arc::clone(&tip.active) };
         let end = tip.tail.written;
         let floor = opened.manifest.history_floor.or(tip.compact).unwrap_or(0);
-        let history = History::new(opened.store.options.history_bytes, floor);
+        let history = History::new(&opened.store.options, floor);
         let mut log = Self {
             store: opened.store,
             published: Arc::new(Published::new(state)),
@@ -410,40 +408,9 @@ impl Log {
         if self.reclaim.sources.contains(&id) {
             self.reclaim.late.push((rev, false));
         }
-        self.history.push(self.superseded(), rev, slot.weight());
+        self.history.push(self.superseded(), rev);
         // Drop two records for each new one, so that any excess shrinks.
         self.trim_history(2);
-    }
-
-    /// Allows the history up to the compaction at `compact` to be dropped, because earlier revisions will not be read any
-    /// more. It is removed by the next calls of [`Log::next_job`].
-    pub fn forget_history(&mut self, compact: i64) {
-        self.history.forget(compact);
-    }
-
-    /// Keeps so many thousandths of [`Options::history_bytes`], the newest, until it is told otherwise. Takes effect as
-    /// [`Log::forget_history`] does.
-    pub fn limit_history(&mut self, thousandths: u64) {
-        self.history.limit(thousandths);
-    }
-
-    fn trim_history(&mut self, records: usize) {
-        for _ in 0..records {
-            let Some(rev) = self.history.pop() else { break };
-            self.mark_gone(rev);
-        }
-    }
-
-    /// The lowest revision from which the store still has everything, including dead records that are kept as history.
-    pub fn history_floor(&self) -> i64 {
-        self.history.floor()
-    }
-
-    fn mark_gone(&mut self, rev: Revision) {
-        let Some((id, at, slot)) = self.near_gone.locate(&self.published, rev) else { return };
-        if self.garbage.mark_gone(id, at, slot.weight()) && self.reclaim.sources.contains(&id) {
-            self.reclaim.late.push((rev, true));
-        }
     }
 
     /// Reduces the memory used for one segment that consists mostly of history.
@@ -468,9 +435,8 @@ impl Log {
     /// first waiting batch, or at `sync_bytes`.
     pub fn next_job(&mut self, now: Mono, hint: Hint) -> Option<Job> {
         self.reclaim.pass |= hint == Hint::Reclaim;
-        if self.history.is_over() {
-            self.trim_history(TRIMMED_AT_ONCE);
-            self.publish_sizes();
+        if self.history_shrinks() {
+            self.shrink_history();
         }
         self.end_purges();
         if self.may_thin {
@@ -503,7 +469,7 @@ impl Log {
             }
             due.extend(self.early_roll_due());
         }
-        if !self.jobs.unlink_out && self.has_rubbish() || self.history.is_over() {
+        if !self.jobs.unlink_out && self.has_rubbish() || self.history_shrinks() {
             due.push(Mono(0));
         }
         if !self.reclaim.out && (self.reclaim.parked.is_some() || self.has_candidate()) {
@@ -741,6 +707,7 @@ impl Log {
             live_bytes: sum.records - sum.dead,
             history_bytes: sum.dead - sum.gone,
             history_floor: self.history.floor(),
+            thinned_to: self.thinned_to(),
             history_dropped: self.history.dropped(),
         });
         self.published.set_backfill(self.backfilled, self.backfilling() as u64);
@@ -857,6 +824,7 @@ impl Log {
         self.early.clear();
         self.backfill = None;
         self.history = self.history.anew(self.superseded());
+        self.store.thinned_to.store(0, Ordering::Relaxed);
         self.reclaim = ReclaimState { not_before: self.reclaim.not_before, ..ReclaimState::default() };
         self.measure();
         Ok(self.recovered())

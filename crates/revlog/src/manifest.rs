@@ -9,8 +9,10 @@ use crate::codec::Get;
 use crate::segment::Segment;
 
 const MAGIC: [u8; 8] = *b"DOLMENMF";
-/// The version that is written. Earlier ones can be read.
-const VERSION: u32 = 3;
+/// The latest version. Earlier ones can be read.
+const VERSION: u32 = 4;
+/// Written while no history is thinned, so that releases which would misread such a history can open the store.
+const UNTHINNED: u32 = 3;
 const HEADER: usize = 24;
 /// Larger than any real MANIFEST: one for a hundred million records takes 13 MB.
 pub(crate) const MAX_BYTES: u64 = 1 << 30;
@@ -55,6 +57,8 @@ pub(crate) struct Manifest {
     pub durable_seq: u64,
     /// See [`crate::Log::history_floor`]; `None` in files before version 3, when stores kept no history.
     pub history_floor: Option<i64>,
+    /// See [`crate::Log::thinned_to`]. Only stored if it is above the floor.
+    pub thinned_to: i64,
     /// Sorted by revision.
     pub segments: Vec<SegmentEntry>,
 }
@@ -64,12 +68,16 @@ impl Manifest {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(HEADER + 32 + self.segments.len() * 64);
         out.extend_from_slice(&MAGIC);
-        out.extend_from_slice(&VERSION.to_le_bytes());
+        let is_thinned = self.thinned_to > self.history_floor.unwrap_or(0).max(0);
+        out.extend_from_slice(&if is_thinned { VERSION } else { UNTHINNED }.to_le_bytes());
         out.resize(HEADER, 0);
         for word in [self.epoch, self.next_id, self.active, self.durable_seq, self.segments.len() as u64] {
             out.extend_from_slice(&word.to_le_bytes());
         }
         out.extend_from_slice(&self.history_floor.unwrap_or(i64::MAX).to_le_bytes());
+        if is_thinned {
+            out.extend_from_slice(&self.thinned_to.to_le_bytes());
+        }
         for segment in &self.segments {
             out.extend_from_slice(&segment.id.to_le_bytes());
             out.extend_from_slice(&segment.len.to_le_bytes());
@@ -127,6 +135,9 @@ impl Manifest {
         if version >= 3 {
             out.history_floor = Some(get.i64()?).filter(|floor| *floor != i64::MAX);
         }
+        if version >= 4 {
+            out.thinned_to = get.i64()?;
+        }
         for _ in 0..segments {
             let (id, len, footer_crc) = (get.u64()?, get.u64()?, get.u32()?);
             let first = Revision::new(get.i64()?, get.i64()?);
@@ -168,11 +179,14 @@ mod tests {
             active: 8,
             durable_seq: 77,
             history_floor: Some(12),
+            thinned_to: 15,
             segments: vec![segment(1, 2, vec![]), segment(7, 20, vec![1, u64::MAX])],
         };
         let path = Path::new("MANIFEST");
         let bytes = manifest.encode();
         assert_eq!(Manifest::decode(path, &bytes).unwrap(), manifest);
+        let passed = Manifest { history_floor: Some(15), ..manifest.clone() }.encode();
+        assert_eq!((bytes[8], passed[8], Manifest::decode(path, &passed).unwrap().thinned_to), (4, 3, 0));
         for cut in 0..bytes.len() {
             assert!(Manifest::decode(path, &bytes[..cut]).is_err());
         }
@@ -186,9 +200,9 @@ mod tests {
     #[test]
     fn a_later_version_is_named_as_such() {
         let mut bytes = Manifest::default().encode();
-        bytes[8] = 4;
+        bytes[8] = 5;
         let error = Manifest::decode(Path::new("MANIFEST"), &bytes).unwrap_err();
-        assert!(matches!(error, Error::Version { found: 4, supported: 3, .. }));
+        assert!(matches!(error, Error::Version { found: 5, supported: 4, .. }));
         assert!(error.to_string().contains("start the version that wrote it"));
     }
 }

@@ -17,6 +17,9 @@ pub struct Options {
     pub garbage_percent: u64,
     /// Bytes of dead records that are kept as history; the most recently superseded ones are kept.
     pub history_bytes: u64,
+    /// Whether the log drops the oldest history at that size by itself. If not, the caller keeps it within the size, with
+    /// [`crate::Log::thin_history`] and [`crate::Log::drop_oldest_history`].
+    pub trims_history: bool,
     /// Maximum size of the file `spare`, which is given up when the disk is full; a small store reserves less. 0 disables
     /// it.
     pub spare_bytes: u64,
@@ -33,6 +36,7 @@ impl Default for Options {
             reclaim_slice_bytes: 1 << 20,
             garbage_percent: 15,
             history_bytes: 0,
+            trims_history: true,
             spare_bytes: 16 << 20,
         }
     }

@@ -99,6 +99,7 @@ pub(crate) struct Published {
     live_bytes: AtomicU64,
     history_bytes: AtomicU64,
     history_floor: AtomicI64,
+    thinned_to: AtomicI64,
     history_dropped: AtomicU64,
     backfilled: AtomicU64,
     backfilling: AtomicU64,
@@ -115,6 +116,7 @@ impl Published {
             live_bytes: AtomicU64::new(0),
             history_bytes: AtomicU64::new(0),
             history_floor: AtomicI64::new(0),
+            thinned_to: AtomicI64::new(0),
             history_dropped: AtomicU64::new(0),
             backfilled: AtomicU64::new(0),
             backfilling: AtomicU64::new(0),
@@ -159,7 +161,9 @@ impl Published {
         self.total_bytes.store(sizes.total_bytes, Ordering::Relaxed);
         self.live_bytes.store(sizes.live_bytes, Ordering::Relaxed);
         self.history_bytes.store(sizes.history_bytes, Ordering::Relaxed);
-        self.history_floor.store(sizes.history_floor, Ordering::Relaxed);
+        self.thinned_to.store(sizes.thinned_to, Ordering::Relaxed);
+        // A reader that sees the lower floor of a backfill also sees how far that history is thinned.
+        self.history_floor.store(sizes.history_floor, Ordering::Release);
         self.history_dropped.store(sizes.history_dropped, Ordering::Relaxed);
     }
 
@@ -176,7 +180,8 @@ impl Published {
             total_bytes: self.total_bytes.load(Ordering::Relaxed),
             live_bytes: self.live_bytes.load(Ordering::Relaxed),
             history_bytes: self.history_bytes.load(Ordering::Relaxed),
-            history_floor: self.history_floor.load(Ordering::Relaxed),
+            history_floor: self.history_floor.load(Ordering::Acquire),
+            thinned_to: self.thinned_to.load(Ordering::Relaxed),
             history_dropped: self.history_dropped.load(Ordering::Relaxed),
         }
     }
@@ -193,6 +198,8 @@ pub struct Sizes {
     pub history_bytes: u64,
     /// See [`crate::Log::history_floor`].
     pub history_floor: i64,
+    /// See [`crate::Log::thinned_to`].
+    pub thinned_to: i64,
     /// Bytes of dead records that went for lack of room since the start, before nobody wanted them any longer.
     pub history_dropped: u64,
 }

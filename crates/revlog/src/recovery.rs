@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use dolmen_env::{Disk, DiskFile, OpenMode};
@@ -65,6 +65,7 @@ pub(crate) fn open(disk: Arc<dyn Disk>, dir: &Path, options: Options) -> Result<
         trash: Arc::new(Trash::default()),
         next_id: AtomicU64::new(next_id),
         spare: AtomicU64::new(spare),
+        thinned_to: AtomicI64::new(found.as_ref().map_or(0, |manifest| manifest.thinned_to)),
         current: Mutex::new(Current { manifest: Manifest::default(), generation: 0 }),
         _lock: lock,
     };
@@ -165,6 +166,7 @@ fn create(store: &Store) -> Result<(Manifest, Tip), Error> {
         active: id,
         durable_seq: FIRST_SEQ,
         history_floor: Some(0),
+        thinned_to: 0,
         segments: Vec::new(),
     };
     store.write_manifest(&manifest)?;

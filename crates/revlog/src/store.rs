@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use dolmen_env::{Disk, DiskLock, OpenMode};
 use parking_lot::Mutex;
@@ -60,6 +60,8 @@ pub(crate) struct Store {
     pub next_id: AtomicU64,
     /// Size of the spare file in bytes; 0 if there is none.
     pub spare: AtomicU64,
+    /// See [`crate::Log::thinned_to`]. Every commit writes it to the MANIFEST.
+    pub thinned_to: AtomicI64,
     /// Locked while the MANIFEST is written, so that concurrent jobs cannot lose each other's changes.
     pub current: Mutex<Current>,
     pub _lock: DiskLock,
@@ -85,6 +87,7 @@ impl Store {
         }
         let mut next = current.manifest.clone();
         edit(&mut next);
+        next.thinned_to = self.thinned_to.load(Ordering::Relaxed);
         next.next_id = self.next_id.load(Ordering::Relaxed);
         self.write_manifest(&next)?;
         current.manifest = next;
@@ -100,6 +103,7 @@ impl Store {
             active,
             durable_seq: FIRST_SEQ,
             history_floor: Some(history_floor),
+            thinned_to: 0,
             segments: segments.iter().map(|segment| SegmentEntry::of(segment, Vec::new())).collect(),
         };
         self.write_manifest(&next)?;

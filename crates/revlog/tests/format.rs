@@ -244,8 +244,8 @@ fn a_later_version_is_refused_by_name() {
     let disk = version_1();
     let path = dir().join("MANIFEST");
     let mut bytes = disk.read(&path).unwrap();
-    bytes[8] = 4;
+    bytes[8] = 5;
     disk.write_atomic(&path, &bytes).unwrap();
     let error = Log::open(Arc::new(disk), Path::new(common::DIR), small()).map(drop).unwrap_err();
-    assert!(matches!(error, Error::Version { found: 4, supported: 3, .. }), "{error}");
+    assert!(matches!(error, Error::Version { found: 5, supported: 4, .. }), "{error}");
 }

@@ -189,6 +189,7 @@ impl Plan {
             reclaim_slice_bytes: rng.range(512, 16 << 10),
             garbage_percent: rng.range(2, 50),
             history_bytes: history,
+            trims_history: true,
             spare_bytes: spare,
         };
         let lease = dolmen_lease::Config {

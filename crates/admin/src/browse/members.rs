@@ -62,7 +62,10 @@ impl Members {
     pub fn longest_history(&self) -> Option<(&Reached, &CoverageResponse)> {
         let with_history = self.reached().filter_map(|member| Some((member, member.coverage.as_ref()?)));
         with_history.max_by_key(|(member, coverage)| {
-            (Reverse(coverage.first.unwrap_or_default().revision), member.status.leader == member.header().member_id)
+            (
+                Reverse(crate::undo::history::beginning(coverage).revision),
+                member.status.leader == member.header().member_id,
+            )
         })
     }
 }

@@ -7,6 +7,7 @@ use dolmen_client::history::{Change, ChangesRequest, Moment};
 use dolmen_client::{Client, Error, text};
 
 use super::{is_unimplemented, prefix_range};
+use crate::undo::history::{self, Filter};
 
 /// Maximum number of versions to return.
 const LIMIT: usize = 100;
@@ -18,14 +19,20 @@ const LIMIT: usize = 100;
 /// No permission; no quorum.
 pub async fn of_key(client: &Client, key: &Bytes) -> Result<(Vec<Change>, bool), Error> {
     let request = ChangesRequest { key: key.clone(), keys_only: true, ..ChangesRequest::default() };
-    let mut stream = match client.history_changes(request).await {
+    let mut stream = match history::changes(client, request, Filter::default()).await {
         Err(error) if is_unimplemented(&error) => return step_back(client, key).await,
         stream => stream?,
     };
     let (mut newest, mut has_older) = (VecDeque::new(), false);
     while let Some(message) = stream.next().await {
-        for change in message?.changes {
+        let message = message?;
+        for change in message.changes {
             newest.push_front(change);
+        }
+        // The list ends where versions were thinned out.
+        if let Some(gap) = message.gaps.last() {
+            newest.retain(|change: &Change| change.kv.as_ref().is_some_and(|kv| kv.mod_revision >= gap.before));
+            has_older = true;
         }
         has_older |= newest.len() > LIMIT;
         newest.truncate(LIMIT);

@@ -278,12 +278,13 @@ pub async fn find(client: &Client, scope: &Scope) -> Result<Vec<Deletion>, UndoE
         let mut finder = Finder { with_routine, ..Finder::new(&scope.layout) };
         for (key, range_end) in scope.ranges.iter().cloned() {
             let request = ChangesRequest { key, range_end, keys_only: true, ..ChangesRequest::default() };
-            history::each_change(client, request, |change| {
-                if change.kv.as_ref().is_some_and(|kv| scope.names(&kv.key)) {
-                    finder.add(&change);
-                }
-            })
-            .await?;
+            client
+                .each_filtered_change(request, scope.filter(), |change| {
+                    if change.kv.as_ref().is_some_and(|kv| scope.names(&kv.key)) {
+                        finder.add(&change);
+                    }
+                })
+                .await?;
         }
         found = finder.finish(client).await?.deletions;
     }

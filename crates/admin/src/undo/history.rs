@@ -3,38 +3,55 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use dolmen_client::{Client, Code, history, prefix_end};
+use dolmen_client::{Client, Code, Error, Streaming, history, prefix_end};
 use dolmen_proto::mvccpb::KeyValue;
 
 use super::UndoError;
+
+/// Lets the member leave out what the reader would skip anyway. Older members ignore it.
+#[derive(Clone, Debug, Default)]
+pub struct Filter {
+    /// Only keys that contain these bytes.
+    pub key_contains: Bytes,
+    /// Only deletions, of changes.
+    pub deletions_only: bool,
+}
+
+/// The moment at which a member's history begins, including its thinned part.
+pub fn beginning(coverage: &history::CoverageResponse) -> history::Moment {
+    coverage.thinned_from.or(coverage.first).unwrap_or_default()
+}
 
 /// Calls `visit` for every key of a range (start, end) as it was at a moment, in the order of keys, and returns that
 /// moment. The default moment is now.
 ///
 /// # Errors
-/// The history does not reach back to the moment; no permission to read the keys; a connection error.
+/// The history does not reach back to the moment; a value was thinned out; no permission to read the keys; a connection
+/// error.
 pub async fn each_key(
     client: &Client,
-    (key, range_end): (Bytes, Bytes),
+    range: (Bytes, Bytes),
     at: history::Moment,
-    mut visit: impl FnMut(KeyValue),
+    visit: impl FnMut(KeyValue),
 ) -> Result<history::Moment, UndoError> {
-    let request = history::RangeAtRequest { key, range_end, at: Some(at) };
-    let mut pages = client.history_range_at(request).await.map_err(UndoError::History)?;
-    let mut at = at;
-    while let Some(page) = pages.next().await {
-        let page = page.map_err(UndoError::History)?;
-        at = page.at.unwrap_or(at);
-        page.kvs.into_iter().for_each(&mut visit);
-    }
-    Ok(at)
+    Past::each_key(client, range, at, visit).await
 }
 
-/// Calls `visit` for every change of a range, in the order of revisions.
+/// Calls `visit` for every change of a range, in the order of revisions. Intermediate versions that were thinned out are
+/// left out; creations and deletions never are.
 ///
 /// # Errors
-/// As for [`each_key`].
+/// The history does not reach back to the moment; no permission to read the keys; a connection error.
 pub async fn each_change(
+    client: &Client,
+    request: history::ChangesRequest,
+    visit: impl FnMut(history::Change),
+) -> Result<(), UndoError> {
+    Past::each_change(client, request, visit).await
+}
+
+/// Like [`each_change`], but fails if changes were thinned out.
+pub(super) async fn every_change(
     client: &Client,
     request: history::ChangesRequest,
     mut visit: impl FnMut(history::Change),
@@ -46,27 +63,70 @@ pub async fn each_change(
     Ok(())
 }
 
+/// The changes of a range with the gaps between them, from a member of any release.
+///
+/// # Errors
+/// As for [`each_change`].
+pub async fn changes(
+    client: &Client,
+    request: history::ChangesRequest,
+    Filter { key_contains, deletions_only }: Filter,
+) -> Result<Streaming<history::ChangesResponse>, Error> {
+    let query = history::QueryChangesRequest { changes: Some(request.clone()), key_contains, deletions_only };
+    match client.history_query_changes(query).await {
+        Err(error) if error.code() == Code::Unimplemented => client.history_changes(request).await,
+        pages => pages,
+    }
+}
+
 /// A history: a member's, or that of a test.
 pub(super) trait Past {
+    /// Like [`each_key`], but returns the keys whose values were thinned out.
+    async fn each_known_key(
+        &self,
+        range: (Bytes, Bytes),
+        filter: Filter,
+        at: history::Moment,
+        visit: impl FnMut(KeyValue),
+    ) -> Result<(history::Moment, Vec<history::Gap>), UndoError>;
+
+    /// Like [`each_change`], with a filter.
+    async fn each_filtered_change(
+        &self,
+        request: history::ChangesRequest,
+        filter: Filter,
+        visit: impl FnMut(history::Change),
+    ) -> Result<(), UndoError>;
+
     /// See [`each_key`].
     async fn each_key(
         &self,
         range: (Bytes, Bytes),
         at: history::Moment,
         visit: impl FnMut(KeyValue),
-    ) -> Result<history::Moment, UndoError>;
+    ) -> Result<history::Moment, UndoError> {
+        let (at, gaps) = self.each_known_key(range, Filter::default(), at, visit).await?;
+        require_no_gaps(at, gaps).map(|()| at)
+    }
 
     /// See [`each_change`].
     async fn each_change(
         &self,
         request: history::ChangesRequest,
         visit: impl FnMut(history::Change),
-    ) -> Result<(), UndoError>;
+    ) -> Result<(), UndoError> {
+        self.each_filtered_change(request, Filter::default(), visit).await
+    }
 
-    /// A key at a revision; `None` if it did not exist, the history does not go back that far, or the user may not read it.
+    /// The revision and time of a moment. `key`: any that the user may read.
+    async fn resolve(&self, key: &Bytes, at: history::Moment) -> Result<history::Moment, UndoError> {
+        Ok(self.each_known_key((key.clone(), Bytes::new()), Filter::default(), at, drop).await?.0)
+    }
+
+    /// A key at a revision; `None` if it did not exist, the history no longer has it, or the user may not read it.
     async fn key_at(&self, key: &Bytes, revision: i64) -> Result<Option<KeyValue>, UndoError> {
         let (mut found, at) = (None, history::Moment { revision, time: 0 });
-        match self.each_key((key.clone(), Bytes::new()), at, |kv| found = Some(kv)).await {
+        match self.each_known_key((key.clone(), Bytes::new()), Filter::default(), at, |kv| found = Some(kv)).await {
             Err(UndoError::History(error)) if matches!(error.code(), Code::OutOfRange | Code::PermissionDenied) => {
                 Ok(None)
             }
@@ -75,22 +135,49 @@ pub(super) trait Past {
     }
 }
 
+/// Refuses a state that lacks values.
+pub(super) fn require_no_gaps(at: history::Moment, mut gaps: Vec<history::Gap>) -> Result<(), UndoError> {
+    if gaps.is_empty() {
+        return Ok(());
+    }
+    Err(UndoError::Thinned { revision: at.revision, keys: gaps.len(), first: gaps.swap_remove(0) })
+}
+
 impl Past for Client {
-    async fn each_key(
+    async fn each_known_key(
         &self,
-        range: (Bytes, Bytes),
-        at: history::Moment,
-        visit: impl FnMut(KeyValue),
-    ) -> Result<history::Moment, UndoError> {
-        each_key(self, range, at, visit).await
+        (key, range_end): (Bytes, Bytes),
+        Filter { key_contains, .. }: Filter,
+        mut at: history::Moment,
+        mut visit: impl FnMut(KeyValue),
+    ) -> Result<(history::Moment, Vec<history::Gap>), UndoError> {
+        let request = history::RangeAtRequest { key, range_end, at: Some(at) };
+        let query = history::QueryKeysRequest { range: Some(request.clone()), key_contains };
+        let pages = match self.history_query_keys(query).await {
+            Err(error) if error.code() == Code::Unimplemented => self.history_range_at(request).await,
+            pages => pages,
+        };
+        let (mut pages, mut gaps) = (pages.map_err(UndoError::History)?, Vec::new());
+        while let Some(page) = pages.next().await {
+            let page = page.map_err(UndoError::History)?;
+            at = page.at.unwrap_or(at);
+            gaps.extend(page.gaps);
+            page.kvs.into_iter().for_each(&mut visit);
+        }
+        Ok((at, gaps))
     }
 
-    async fn each_change(
+    async fn each_filtered_change(
         &self,
         request: history::ChangesRequest,
-        visit: impl FnMut(history::Change),
+        filter: Filter,
+        mut visit: impl FnMut(history::Change),
     ) -> Result<(), UndoError> {
-        each_change(self, request, visit).await
+        let mut pages = changes(self, request, filter).await.map_err(UndoError::History)?;
+        while let Some(page) = pages.next().await {
+            page.map_err(UndoError::History)?.changes.into_iter().for_each(&mut visit);
+        }
+        Ok(())
     }
 }
 

@@ -219,12 +219,12 @@ impl Run {
     /// The keys written by the run, with their revisions afterwards; 0: deleted.
     ///
     /// # Errors
-    /// The history does not reach back far enough; no permission to read all keys.
+    /// The complete history does not reach back far enough; no permission to read all keys.
     pub async fn written(&self, client: &Client) -> Result<BTreeMap<Bytes, i64>, UndoError> {
         let from = Some(Moment { revision: self.id, time: 0 });
         let of_run = ChangesRequest { key: self.key(), from, keys_only: true, ..ChangesRequest::default() };
         let mut revisions = BTreeSet::new();
-        history::each_change(client, of_run, |change| {
+        history::every_change(client, of_run, |change| {
             revisions.insert(change.kv.unwrap_or_default().mod_revision);
         })
         .await?;
@@ -232,7 +232,7 @@ impl Run {
         let all = Bytes::from_static(&[0]);
         let of_all = ChangesRequest { key: all.clone(), range_end: all, from, to, keys_only: true };
         let mut written = BTreeMap::new();
-        history::each_change(client, of_all, |change| {
+        history::every_change(client, of_all, |change| {
             let kv = change.kv.unwrap_or_default();
             if revisions.contains(&kv.mod_revision) && !kv.key.starts_with(PREFIX) {
                 written.insert(kv.key, if change.deleted { 0 } else { kv.mod_revision });

@@ -39,6 +39,9 @@ pub enum UndoError {
     Write(dolmen_client::Error),
     #[error("run {id} has journal version {version}, which this release cannot read: use a newer etcdctl")]
     UnknownVersion { id: i64, version: u64 },
+    /// `first`: the gap of the first of these keys.
+    #[error("the history no longer has the value of {keys} of these keys at revision {revision}")]
+    Thinned { revision: i64, keys: usize, first: dolmen_client::history::Gap },
     #[error("run {0} has not written any keys")]
     NothingWritten(i64),
     #[error("run {id} cannot be reverted as a whole: {obstacle}")]

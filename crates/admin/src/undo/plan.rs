@@ -22,7 +22,7 @@ use sha2::{Digest, Sha256};
 
 use self::revert::Aftermath;
 pub use self::revert::Obstacle;
-use self::states::{Current, states};
+use self::states::{Current, Earlier, states};
 use super::deletions::{self, Deletion};
 use super::history::Past;
 use super::layout::{CLAIMS, ENDPOINTS, Layout, NAMESPACES, Name, SERVICES};
@@ -94,7 +94,8 @@ pub struct Plan {
     pub unwanted: BTreeSet<Bytes>,
     /// The objects that an unfinished deletion of their namespace or CRD has not reached.
     pub survivors: BTreeSet<Bytes>,
-    /// For a revert: the keys that the run wrote and that no step reverts, for whatever reason.
+    /// Keys that are not as asked: those whose values were thinned out, and for a revert all that the run wrote and that no
+    /// step reverts.
     pub not_reverted: BTreeSet<Bytes>,
     /// For a revert: why it must not be started.
     pub obstacle: Option<Obstacle>,
@@ -135,10 +136,11 @@ impl Plan {
         seen: i64,
         purges: Vec<Purge>,
     ) -> Result<Plan, UndoError> {
-        let (at, mut then, now) = states(past, scope, at, seen).await?;
+        let (Earlier { at, keys: mut then, thinned }, now) = states(past, scope, at, seen).await?;
         let since = purges.into_iter().filter(|purge| purge.revision > at.revision);
         let mut comparison = Comparison::new(scope, at, now.revision);
         comparison.purged = since.map(|purge| KeyRange::parse(purge.key, purge.range_end)).collect();
+        comparison.thinned = thinned;
         comparison.see_through_encryption(past, &then, &now.keys).await?;
         comparison.step_back_encrypted(past, &mut then).await?;
         if let Some(written) = scope.untouched.as_ref().filter(|_| !scope.is_version_1) {
@@ -265,6 +267,8 @@ pub(super) struct Comparison<'a> {
     /// Keys whose history was purged after `at`: if one of them is missing in the past state, it may have existed
     /// anyway.
     purged: Vec<KeyRange>,
+    /// Keys that existed at `at`, with values that are not known.
+    thinned: Vec<Bytes>,
     /// The namespaces that have lost their default ServiceAccount. That is how an encrypted one shows that it is being
     /// deleted.
     emptied: BTreeSet<Vec<u8>>,
@@ -284,7 +288,8 @@ impl<'a> Comparison<'a> {
     pub fn new(scope: &'a Scope, at: Moment, seen: i64) -> Self {
         let plan = Plan { at, seen, layout: scope.layout.clone(), ..Plan::default() };
         let (candidates, purged, emptied, marks, restored, aftermath, deleting, controlling) = Default::default();
-        Self { scope, plan, candidates, purged, emptied, marks, restored, aftermath, deleting, controlling }
+        let thinned = Vec::new();
+        Self { scope, plan, candidates, purged, thinned, emptied, marks, restored, aftermath, deleting, controlling }
     }
 
     /// Infers from the history what encrypted values hide: which namespaces are marked, and which objects are the same.
@@ -306,10 +311,12 @@ impl<'a> Comparison<'a> {
     }
 
     pub fn compare(&mut self, mut then: Keys, mut now: Keys) {
+        let thinned: Vec<_> =
+            std::mem::take(&mut self.thinned).into_iter().map(|key| (now.get(&key).cloned(), key)).collect();
         if self.scope.crd.is_some() {
             self.keep_owned(&mut then, &mut now);
         }
-        self.plan.is_of_nothing = then.is_empty() && now.is_empty();
+        self.plan.is_of_nothing = then.is_empty() && now.is_empty() && thinned.is_empty();
         let gone = then.keys().filter(|key| !now.contains_key(*key)).filter_map(|key| self.scope.layout.name(key));
         self.emptied =
             gone.filter(|name| name.is_default_account()).filter_map(|name| name.namespace.map(Vec::from)).collect();
@@ -325,6 +332,10 @@ impl<'a> Comparison<'a> {
         let is_at_risk = |name: Name| !name.may_be_routine() && self.is_being_emptied(&name);
         let survivors = in_both().filter(|kv| layout.name(&kv.key).is_some_and(is_at_risk) && !self.is_marked(kv));
         self.plan.survivors = survivors.map(|kv| kv.key.clone()).collect();
+        for (current, key) in thinned {
+            now.remove(&key);
+            self.judge_thinned(key, current);
+        }
         for (key, then) in then {
             let current = now.remove(&key);
             self.judge(key, Some(then), current);
@@ -379,6 +390,25 @@ impl<'a> Comparison<'a> {
         }
         for keys in [then, now] {
             keys.retain(|key, _| scope.names(key) || kept.contains(key));
+        }
+    }
+
+    /// A key whose earlier value is not known has changed since, and is left as it is. That is an exception unless the plan
+    /// would have left it anyway.
+    fn judge_thinned(&mut self, key: Bytes, now: Option<KeyValue>) {
+        let (scope, name) = (self.scope, self.scope.layout.name(&key));
+        let is_doomed = name.is_some_and(|name| self.is_being_emptied(&name));
+        let is_kept = !scope.exact && !is_doomed && now.as_ref().is_some_and(|now| !self.is_marked(now));
+        let is_volatile = |name: &Name| matches!(name.resource, "events" | "leases") || is_kept && name.is_routine();
+        if let Some(name) = name.filter(|name| !scope.with_volatile && is_volatile(name)) {
+            self.plan.leave_to_controller(name.resource);
+        } else if is_kept {
+            self.plan.changed.push(key);
+        } else if !scope.with_leased && now.is_some_and(|now| now.lease != 0) {
+            self.plan.leased += 1;
+        } else {
+            self.plan.warn(Warning::Thinned, &key);
+            self.plan.not_reverted.insert(key);
         }
     }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use dolmen_client::history::{Change, ChangesRequest, CoverageResponse, Purge};
 use dolmen_client::{Client, Error, text};
 
-use super::history::each_change;
+use super::history::{beginning, each_change};
 use super::sources::HistorySource;
 use super::{UndoError, journal};
 
@@ -88,7 +88,7 @@ fn forgotten(coverage: &CoverageResponse, (key, range_end): &(Bytes, Bytes), las
     let is_it = |purge: &&Purge| purge.key == key && purge.range_end == range_end && purge.revision > last;
     let done = coverage.purges.iter().find(is_it).map(|purge| purge.done);
     // The member's history may have been truncated after that revision in the meantime.
-    done.or_else(|| (coverage.first.unwrap_or_default().revision > last).then_some(true))
+    done.or_else(|| (beginning(coverage).revision > last).then_some(true))
 }
 
 #[cfg(test)]

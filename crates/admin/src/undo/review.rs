@@ -81,6 +81,8 @@ pub enum Warning {
     MaybeNeeded,
     /// Encrypted objects that were deleted since, and that may have belonged to the objects of the CRD.
     MaybeOwned,
+    /// They are left as they are, because their values at that moment were thinned out of the history.
+    Thinned,
     /// The user may not read the rest of the cluster, so nothing was checked.
     Unchecked,
 }

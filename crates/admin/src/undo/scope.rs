@@ -5,8 +5,12 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use dolmen_types::KeyRange;
 
+use super::history::Filter;
 use super::journal;
 use super::layout::{CRDS, Layout};
+
+/// The longest name of a namespace in Kubernetes.
+const MAX_FILTER: usize = 63;
 
 /// The keys to restore, and the changes to include.
 #[derive(Clone, Debug, Default)]
@@ -41,6 +45,12 @@ impl Scope {
             && !journal::is_record(key)
             && self.namespace.as_ref().is_none_or(|wanted| namespace() == Some(wanted))
             && self.untouched.as_ref().is_none_or(|untouched| untouched.contains_key(key))
+    }
+
+    /// What lets a member skip most of the keys that the scope does not hold.
+    pub(super) fn filter(&self) -> Filter {
+        let name = self.namespace.as_ref().map(|name| [b"/", &name[..name.len().min(MAX_FILTER)]].concat());
+        Filter { key_contains: name.unwrap_or_default().into(), deletions_only: false }
     }
 
     /// Whether a key is in scope whatever its value is.

@@ -8,6 +8,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::UndoError;
+use super::history::beginning;
 
 /// How long to wait for other members after the first response.
 const GRACE: Duration = Duration::from_secs(1);
@@ -25,7 +26,7 @@ pub struct HistorySource {
 impl HistorySource {
     /// The first revision in its history; `None` if it did not respond.
     fn first(&self) -> Option<i64> {
-        Some(self.coverage.as_ref().ok()?.first.unwrap_or_default().revision)
+        Some(beginning(self.coverage.as_ref().ok()?).revision)
     }
 }
 

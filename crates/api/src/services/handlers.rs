@@ -145,6 +145,8 @@ handlers! {
         Observe => election::observe;
         RangeAt => history::range_at;
         Changes => history::changes;
+        QueryKeys => history::query_keys;
+        QueryChanges => history::query_changes;
         Search => inspect::search;
         HealthWatch => health::watch;
     }

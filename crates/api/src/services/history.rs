@@ -7,10 +7,10 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use dolmen_auth::Access;
-use dolmen_mvcc::{Event, PastChanges, PastState, RangeError};
+use dolmen_mvcc::{PastChange, PastChanges, PastFilter, PastPage, PastState, RangeError};
 use dolmen_proto::dolmen::v1::{
-    AnnounceRequest, AnnounceResponse, Change, ChangesRequest, ChangesResponse, CoverageRequest, CoverageResponse,
-    Moment, PurgeRequest, PurgeResponse, RangeAtRequest, RangeAtResponse,
+    AnnounceRequest, AnnounceResponse, Change, ChangesRequest, ChangesResponse, CoverageRequest, CoverageResponse, Gap,
+    Moment, PurgeRequest, PurgeResponse, QueryChangesRequest, QueryKeysRequest, RangeAtRequest, RangeAtResponse,
 };
 use dolmen_proto::etcdserverpb::InternalPurgeRequest;
 use dolmen_proto::mvccpb::KeyValue;
@@ -34,6 +34,11 @@ const PAGE_KEYS: usize = 4096;
 /// before it.
 const MAX_PURGES: usize = 1000;
 
+/// Maximum length of a filter in bytes, which bounds the cost of matching a key.
+const MAX_CONTAINS: usize = 256;
+/// Maximum number of bytes of a key in an error.
+const MAX_NAMED: usize = 256;
+
 /// Maximum number of characters of a command in the log.
 const MAX_COMMAND: usize = 1000;
 
@@ -46,13 +51,15 @@ pub async fn coverage(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let local = &*call.local;
     local.read_index(call.deadline).await?;
     let reader = local.node().reader();
-    let (floor, revision) = (reader.history_floor(), reader.revision());
+    let (floor, complete, revision) = (reader.history_floor(), reader.complete_floor(), reader.revision());
+    let beginning = |revision| Moment { revision, time: floor_time(local, revision) };
     let mut purges = local.node().purges().list();
     let (who, auth) = (call.identify().await?, local.node().auth());
     purges.retain(|purge| auth.check_range(who.as_ref(), &purge.key, &purge.range_end, Access::Read).is_ok());
     Ok(Answer::new(&CoverageResponse {
         header: Some(local.header(revision)),
-        first: Some(Moment { revision: floor, time: floor_time(local, floor) }),
+        first: Some(beginning(complete)),
+        thinned_from: (floor < complete).then(|| beginning(floor)),
         last: Some(moment(local, revision)),
         history_bytes: reader.sizes().history_bytes as i64,
         purges,
@@ -62,39 +69,18 @@ pub async fn coverage(call: &Call, message: Bytes) -> Result<Answer, Status> {
 /// Streams a range of keys as they were at an earlier moment.
 ///
 /// # Errors
-/// A moment before the history; keys that the caller may not read; no confirmation in time.
+/// A moment before the history; a value that was thinned out; keys that the caller may not read; no confirmation in time.
 pub async fn range_at(call: &Call, message: Bytes, answers: &Answers) -> Result<(), Status> {
-    let request: RangeAtRequest = decode(message)?;
-    let local = &*call.local;
-    let keys = admit(call, request.key, request.range_end).await?;
-    let at = revision_of(local, request.at.unwrap_or_default())?.unwrap_or_else(|| local.node().revision());
-    let state = local.node().reader().past_state(&keys, at).map_err(|error| refused(local, error))?;
-    let (mut state, ()) = on_helper(local, state, |state| Ok(state.turn()?.then_some(()))).await?;
-    let mut header = Some(local.header(0));
-    let mut at = Some(moment(local, at));
-    loop {
-        let (rest, kvs) = on_helper(local, state, page).await?;
-        state = rest;
-        if kvs.is_empty() && header.is_none() {
-            return Ok(());
-        }
-        let done = state.keys() == 0;
-        answers.send(Answer::new(&RangeAtResponse { header: header.take(), at: at.take(), kvs })).await?;
-        if done {
-            return Ok(());
-        }
-    }
+    let request = QueryKeysRequest { range: Some(decode(message)?), ..QueryKeysRequest::default() };
+    stream_keys(call, request, Gaps::Refuse, answers).await
 }
 
-fn page(state: &mut PastState) -> Result<Option<Vec<KeyValue>>, RangeError> {
-    let (mut kvs, mut bytes) = (Vec::new(), 0);
-    while bytes < PAGE && kvs.len() < PAGE_KEYS {
-        let Some(payload) = state.next() else { break };
-        let payload = payload?;
-        bytes += payload.len();
-        kvs.push(key_value(payload)?);
-    }
-    Ok(Some(kvs))
+/// Like [`range_at`], with a filter and with gaps.
+///
+/// # Errors
+/// As for [`range_at`], except for thinned values.
+pub async fn query_keys(call: &Call, message: Bytes, answers: &Answers) -> Result<(), Status> {
+    stream_keys(call, decode(message)?, Gaps::Report, answers).await
 }
 
 /// Streams the changes of a range of keys, oldest first.
@@ -102,30 +88,115 @@ fn page(state: &mut PastState) -> Result<Option<Vec<KeyValue>>, RangeError> {
 /// # Errors
 /// As for [`range_at`].
 pub async fn changes(call: &Call, message: Bytes, answers: &Answers) -> Result<(), Status> {
-    let request: ChangesRequest = decode(message)?;
-    let local = &*call.local;
-    let keys = admit(call, request.key, request.range_end).await?;
+    let request = QueryChangesRequest { changes: Some(decode(message)?), ..QueryChangesRequest::default() };
+    stream_changes(call, request, Gaps::Refuse, answers).await
+}
+
+/// Like [`changes`], with filters and with gaps.
+///
+/// # Errors
+/// As for [`query_keys`].
+pub async fn query_changes(call: &Call, message: Bytes, answers: &Answers) -> Result<(), Status> {
+    stream_changes(call, decode(message)?, Gaps::Report, answers).await
+}
+
+/// What a call does about versions that were thinned out.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Gaps {
+    /// Its callers may not know of them, and would take the rest for everything.
+    Refuse,
+    Report,
+}
+
+impl Gaps {
+    fn pass(self, local: &Local, gaps: Vec<dolmen_mvcc::Gap>) -> Result<Vec<Gap>, Status> {
+        if let Some(gap) = gaps.first().filter(|_| self == Self::Refuse) {
+            let text = format!(
+                "dolmen: versions of {:?} between revisions {} and {} were thinned out of the history, which is complete \
+                 from revision {}",
+                String::from_utf8_lossy(&gap.key[..gap.key.len().min(MAX_NAMED)]),
+                gap.after,
+                gap.before,
+                local.node().reader().complete_floor()
+            );
+            return Err(Status::owned(Code::OutOfRange, text));
+        }
+        Ok(gaps.into_iter().map(|dolmen_mvcc::Gap { key, after, before }| Gap { key, after, before }).collect())
+    }
+}
+
+async fn stream_keys(call: &Call, query: QueryKeysRequest, on_gap: Gaps, answers: &Answers) -> Result<(), Status> {
+    let (local, request): (_, RangeAtRequest) = (&*call.local, query.range.unwrap_or_default());
+    let keys = admit(call, request.key, request.range_end, query.key_contains).await?;
+    let at = revision_of(local, request.at.unwrap_or_default())?.unwrap_or_else(|| local.node().revision());
+    let state = local.node().reader().past_state(keys, at).map_err(|error| refused(local, error))?;
+    let (mut state, ()) = on_helper(local, state, |state| Ok(state.turn()?.then_some(()))).await?;
+    let mut header = Some(local.header(0));
+    let mut at = Some(moment(local, at));
+    loop {
+        let (rest, (gaps, kvs)) = on_helper(local, state, |state| page(state).map(Some)).await?;
+        state = rest;
+        let gaps = on_gap.pass(local, gaps)?;
+        answers.send(Answer::new(&RangeAtResponse { header: header.take(), at: at.take(), kvs, gaps })).await?;
+        if state.keys() + state.gaps() == 0 {
+            return Ok(());
+        }
+    }
+}
+
+fn page(state: &mut PastState) -> Result<(Vec<dolmen_mvcc::Gap>, Vec<KeyValue>), RangeError> {
+    let (mut gaps, mut kvs, mut bytes) = (Vec::new(), Vec::new(), 0);
+    while bytes < PAGE && gaps.len() + kvs.len() < PAGE_KEYS {
+        if let Some(gap) = state.next_gap() {
+            bytes += gap.key.len();
+            gaps.push(gap);
+            continue;
+        }
+        let Some(payload) = state.next().transpose()? else { break };
+        bytes += payload.len();
+        kvs.push(key_value(payload)?);
+    }
+    Ok((gaps, kvs))
+}
+
+async fn stream_changes(
+    call: &Call,
+    query: QueryChangesRequest,
+    on_gap: Gaps,
+    answers: &Answers,
+) -> Result<(), Status> {
+    let (local, request): (_, ChangesRequest) = (&*call.local, query.changes.unwrap_or_default());
+    let keys = admit(call, request.key, request.range_end, query.key_contains).await?;
     let reader = local.node().reader();
     let from = match request.from.unwrap_or_default() {
         // A time before the history means all of it.
         Moment { revision: ..=0, time } => {
             let known = local.node().times().revision_at(time.max(0) as u64).unwrap_or_default();
-            known.min(reader.revision()).max(reader.history_floor())
+            let is_complete = on_gap == Gaps::Refuse && time > 0;
+            known.min(reader.revision()).max(if is_complete { reader.complete_floor() } else { reader.history_floor() })
         }
         Moment { revision, .. } => revision,
     };
     let to = revision_of(local, request.to.unwrap_or_default())?.unwrap_or(i64::MAX);
-    let mut changes = reader.past_changes(&keys, from, to).map_err(|error| refused(local, error))?;
+    let changes =
+        if query.deletions_only { reader.past_deletions(keys, from, to) } else { reader.past_changes(keys, from, to) };
+    let mut changes = changes.map_err(|error| refused(local, error))?;
     let mut header = Some(local.header(0));
+    // A turn is enough: a page of rare changes in a large store may be empty.
+    let turn = move |changes: &mut PastChanges| {
+        let page = changes.turn(PAGE, !request.keys_only)?;
+        Ok((page.is_done || !page.changes.is_empty() || !page.gaps.is_empty()).then_some(page))
+    };
     loop {
-        let (rest, (done, events)) = on_helper(local, changes, events).await?;
+        let (rest, PastPage { changes: found, gaps, is_done }) = on_helper(local, changes, turn).await?;
         changes = rest;
-        if !events.is_empty() || done && header.is_some() {
-            let changes = events.into_iter().map(|event| change(local, event, request.keys_only));
+        let gaps = on_gap.pass(local, gaps)?;
+        if !found.is_empty() || !gaps.is_empty() || header.is_some() {
+            let changes = found.into_iter().map(|found| change(local, found));
             let changes = changes.collect::<Result<Vec<_>, _>>().map_err(|error| refused(local, error))?;
-            answers.send(Answer::new(&ChangesResponse { header: header.take(), changes })).await?;
+            answers.send(Answer::new(&ChangesResponse { header: header.take(), changes, gaps })).await?;
         }
-        if done {
+        if is_done {
             return Ok(());
         }
     }
@@ -173,23 +244,20 @@ pub async fn announce(call: &Call, message: Bytes) -> Result<Answer, Status> {
     Ok(Answer::new(&AnnounceResponse { header: Some(call.local.header(0)), user }))
 }
 
-/// A turn is enough: a page of rare changes in a large store may be empty.
-fn events(changes: &mut PastChanges) -> Result<Option<(bool, Vec<Event>)>, RangeError> {
-    let mut events = Vec::new();
-    let done = changes.turn(PAGE, &mut events)?;
-    Ok((done || !events.is_empty()).then_some((done, events)))
-}
-
-fn change(local: &Local, event: Event, keys_only: bool) -> Result<Change, RangeError> {
-    let mut kv = key_value(event.payload)?;
-    let value_size = kv.value.len() as i64;
-    if keys_only {
-        kv.value = Bytes::new();
-    }
-    // The store keeps only the key of a deletion.
-    kv.mod_revision = event.rev.main;
-    let time = local.node().times().time_of(event.rev.main) as i64;
-    Ok(Change { kv: Some(kv), deleted: event.tombstone, time, value_size })
+fn change(local: &Local, change: PastChange) -> Result<Change, RangeError> {
+    let (value_size, record) = (change.value_len() as i64, change.record);
+    let value = change.payload.map(key_value).transpose()?.unwrap_or_default().value;
+    let (key, mod_revision) = (record.key, record.rev.main);
+    let kv = KeyValue {
+        key,
+        value,
+        mod_revision,
+        create_revision: record.create,
+        version: record.version,
+        lease: record.lease,
+    };
+    let time = local.node().times().time_of(mod_revision) as i64;
+    Ok(Change { kv: Some(kv), deleted: record.tombstone, time, value_size })
 }
 
 fn key_value(payload: Bytes) -> Result<KeyValue, RangeError> {
@@ -197,13 +265,17 @@ fn key_value(payload: Bytes) -> Result<KeyValue, RangeError> {
 }
 
 /// Admits a read: waits until everything committed before it is applied here, and checks the caller's permission.
-async fn admit(call: &Call, key: Bytes, range_end: Bytes) -> Result<KeyRange, Status> {
+async fn admit(call: &Call, key: Bytes, range_end: Bytes, contains: Bytes) -> Result<PastFilter, Status> {
     if key.is_empty() {
         return Err(status::EMPTY_KEY);
     }
+    if contains.len() > MAX_CONTAINS {
+        let text = format!("dolmen: key_contains is longer than {MAX_CONTAINS} bytes");
+        return Err(Status::owned(Code::InvalidArgument, text));
+    }
     call.local.read_index(call.deadline).await?;
     call.may_read(&key, &range_end).await?;
-    Ok(KeyRange::parse(key, range_end))
+    Ok(PastFilter { range: KeyRange::parse(key, range_end), contains })
 }
 
 /// The revision at a moment; `None` when the moment is unset.
@@ -292,8 +364,7 @@ impl Held for PastState {
 }
 
 impl Held for PastChanges {
-    /// Changes are passed on as they are found.
     fn held_bytes(&self) -> usize {
-        0
+        PastChanges::held_bytes(self)
     }
 }

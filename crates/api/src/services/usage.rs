@@ -107,7 +107,7 @@ fn a_while_ago(local: &Local) -> Option<i64> {
     let reader = local.node().reader();
     let revision = local.node().times().revision_at(RealClock::unix_millis().saturating_sub(WINDOW))?;
     let revision = revision.min(reader.revision());
-    (revision >= reader.history_floor()).then_some(revision)
+    (revision >= reader.complete_floor()).then_some(revision)
 }
 
 #[derive(Clone, Copy, Default)]

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dolmen_admin::undo::history::each_key;
+use dolmen_admin::undo::history::{self, Filter, each_key};
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::{Call, Command, Failure, Flag, escape, note};
 use dolmen_client::Client;
-use dolmen_client::history::{Change, ChangesRequest, Moment};
+use dolmen_client::history::{Change, ChangesRequest, Gap, Moment};
 use jiff::ZonedDateTime;
 use similar::TextDiff;
 
@@ -22,6 +22,9 @@ use crate::{past, readable};
 
 /// After this time, `--diff` settles for a diff that is correct but may be longer than necessary.
 const DIFF_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Maximum number of gaps that are named.
+const NAMED_GAPS: usize = 10;
 
 /// The command `history`.
 pub static COMMAND: Command = Command {
@@ -74,16 +77,25 @@ async fn show(link: &Link, request: ChangesRequest) -> Result<(), Failure> {
         _ => return Err(link.printer.unsupported()),
     };
     let (client, coverage) = past::history_source(link).await?;
-    let first = coverage.first.unwrap_or_default();
+    let first = history::beginning(&coverage);
     let (one_key, mut is_empty) = (request.range_end.is_empty(), true);
     let (all, values) =
         (request.from.is_none_or(|from| from.revision == 0 && from.time < first.time), !request.keys_only);
-    let mut pages = client.history_changes(request).await.map_err(|error| past::refused(&error))?;
+    let mut pages =
+        history::changes(&client, request, Filter::default()).await.map_err(|error| past::refused(&error))?;
+    let (mut named, mut gaps) = (Vec::new(), 0);
     while let Some(page) = pages.next().await {
         let page = page.map_err(|error| past::refused(&error))?;
-        is_empty &= page.changes.is_empty();
+        is_empty &= page.changes.is_empty() && page.gaps.is_empty();
+        gaps += page.gaps.len();
+        named.extend(page.gaps.iter().take(NAMED_GAPS - named.len()).map(thinned));
         let shown: String = page.changes.iter().map(|change| lines(change, values)).collect();
         write_stdout(shown.as_bytes())?;
+    }
+    let others = gaps - named.len();
+    named.into_iter().for_each(note);
+    if others > 0 {
+        note(format!("(and {others} more gaps like these)"));
     }
     if is_empty && link.printer.format() == Format::Simple {
         let more = if one_key { "; --prefix takes in all keys that begin so" } else { "" };
@@ -95,6 +107,10 @@ async fn show(link: &Link, request: ChangesRequest) -> Result<(), Failure> {
         note(format!("(the server's history begins at revision {}{since})", first.revision));
     }
     Ok(())
+}
+
+fn thinned(Gap { key, after, before }: &Gap) -> String {
+    format!("(the versions of {} between revisions {after} and {before} were thinned out)", escape::name(key))
 }
 
 /// `--diff FROM [TO]`: shows the differences between two values of a key by line.

@@ -1,6 +1,7 @@
 //! `history status` and `history purge`: show the history kept by each member, and remove keys from all of them.
 
 use bytes::Bytes;
+use dolmen_admin::undo::history::beginning;
 use dolmen_admin::undo::purge::Superseded;
 use dolmen_admin::undo::sources::HistorySource;
 use dolmen_cli::json::{self, Object};
@@ -21,14 +22,15 @@ pub static STATUS: Command = Command {
     usage: "status",
     short: "Shows how far back each member's history reaches",
     long: "Shows how far back each member's history reaches.\n\n\
-           All members are asked, not only the endpoints. A new member needs some time to copy the history.\n",
+           All members are asked, not only the endpoints. A new member needs some time to copy the history.\n\
+           Before EVERY VERSION SINCE, keys that changed often lack intermediate versions.\n",
     // Hidden subcommands have to be typed in full, so that keys are not mistaken for them.
     hidden: true,
     run: Some(status),
     ..Command::NEW
 };
 
-const HEADINGS: [&str; 5] = ["endpoint", "since revision", "since", "now", "history"];
+const HEADINGS: [&str; 6] = ["endpoint", "since revision", "since", "now", "history", "every version since"];
 
 fn status(call: &Call) -> Result<(), Failure> {
     connect::run(call, Limit::Command, async |link| {
@@ -62,14 +64,15 @@ fn status(call: &Call) -> Result<(), Failure> {
 
 fn rows(found: &[(String, CoverageResponse)]) -> Vec<Vec<String>> {
     let row = |(endpoint, coverage): &(String, CoverageResponse)| {
-        let (first, last) = (coverage.first.unwrap_or_default(), coverage.last.unwrap_or_default());
-        let since = past::shown(first.time);
+        let (first, last) = (beginning(coverage), coverage.last.unwrap_or_default());
+        let (since, complete) = (past::shown(first.time), coverage.first.unwrap_or_default());
         vec![
             endpoint.clone(),
             first.revision.to_string(),
             if since.is_empty() { "unknown".to_owned() } else { since },
             last.revision.to_string(),
             size(coverage.history_bytes),
+            format!("rev:{} {}", complete.revision, past::shown(complete.time)).trim_end().to_owned(),
         ]
     };
     found.iter().map(row).collect()
@@ -77,6 +80,7 @@ fn rows(found: &[(String, CoverageResponse)]) -> Vec<Vec<String>> {
 
 fn object(endpoint: &str, coverage: &CoverageResponse) -> Object {
     let (first, last) = (coverage.first.unwrap_or_default(), coverage.last.unwrap_or_default());
+    let thinned = coverage.thinned_from.unwrap_or_default();
     let member = coverage.header.as_ref().map_or(0, |header| header.member_id);
     Object::new()
         .text("endpoint", endpoint)
@@ -85,6 +89,8 @@ fn object(endpoint: &str, coverage: &CoverageResponse) -> Object {
         .int_or_none("first_time_unix_millis", first.time)
         .int("revision", last.revision)
         .int("history_bytes", coverage.history_bytes)
+        .int_or_none("thinned_from_revision", thinned.revision)
+        .int_or_none("thinned_from_time_unix_millis", thinned.time)
 }
 
 /// The command `history purge`.
@@ -206,11 +212,12 @@ mod tests {
             history_bytes: 2_100_000_000,
             ..CoverageResponse::default()
         };
-        let found = [("a:1".to_owned(), coverage(1)), ("b:22".to_owned(), coverage(9_662_972))];
+        let thinned = CoverageResponse { thinned_from: Some(Moment { revision: 5, time: 0 }), ..coverage(9_662_972) };
+        let found = [("a:1".to_owned(), coverage(1)), ("b:22".to_owned(), thinned)];
         let wanted = "\
-ENDPOINT  SINCE REVISION  SINCE    NOW      HISTORY
-a:1       1               unknown  9670131  2.1 GB
-b:22      9662972         unknown  9670131  2.1 GB
+ENDPOINT  SINCE REVISION  SINCE    NOW      HISTORY  EVERY VERSION SINCE
+a:1       1               unknown  9670131  2.1 GB   rev:1
+b:22      5               unknown  9670131  2.1 GB   rev:9662972
 ";
         assert_eq!(columns(&HEADINGS, &rows(&found)), wanted);
         let json = object("a:1", &found[0].1).end();

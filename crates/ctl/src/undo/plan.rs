@@ -225,6 +225,15 @@ pub fn explain(request: &UndoRequest, plan: &Plan, warning: &Warning) -> (&'stat
             );
             ("missing", text)
         }
+        Warning::Thinned => {
+            let text = format!(
+                "these keys are left as they are: they changed often, and their values at that moment were thinned out of the \
+                 history. `{}` lists the versions that remain, and `{}` restores one. A backup may have the others (--from).",
+                Suggestion::here("etcdctl history KEY"),
+                Suggestion::here("etcdctl undo --exact KEY --at rev:N")
+            );
+            ("thinned", text)
+        }
         Warning::StillDeleting => (
             "still_deleting",
             "this is still being deleted, and the undo cancels that. Any ReplicaSets, DaemonSets and Jobs that lost pods \

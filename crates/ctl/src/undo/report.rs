@@ -162,8 +162,8 @@ impl Report<'_> {
 /// Ends a command whose plan has no steps. `is_of_last_deletion`: the user gave neither `--at` nor `--from`.
 ///
 /// # Errors
-/// The last deletion of a namespace or CRD was asked for, and one may be under way; exit code 3 if a revert leaves keys as
-/// they are, which it names.
+/// The last deletion of a namespace or CRD was asked for, and one may be under way; exit code 3 if keys are left that should
+/// have been reverted, which it names.
 pub fn without_steps(request: &UndoRequest, plan: &Plan, is_of_last_deletion: bool) -> Result<(), Failure> {
     if let Some(key) = plan.warnings.get(&Warning::MaybeDeleting).and_then(BTreeSet::first) {
         let text = format!("cannot tell whether {} is being deleted, because it is encrypted", escape::name(key));
@@ -186,11 +186,9 @@ fn explain_not_reverted(request: &UndoRequest, plan: &Plan, notes: &mut Notes) {
         return;
     }
     let mut others = plan.not_reverted.clone();
-    notes.list(
-        "not reverted, because it has changed since the run",
-        plan.changed.iter().filter(|key| others.remove(*key)),
-    );
-    if !plan.changed.is_empty() {
+    let changed: Vec<&Bytes> = plan.changed.iter().filter(|key| others.remove(*key)).collect();
+    notes.list("not reverted, because it has changed since the run", changed.iter().copied());
+    if !changed.is_empty() {
         let undo = undo_command(request, plan.at.revision, b"KEY", true);
         notes.add(format!(
             "hint: `{undo}` reverts a key together with its later changes; it also takes --prefix, or --namespace instead of KEY"

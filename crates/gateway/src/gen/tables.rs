@@ -216,6 +216,16 @@ pub static METHODS: &[Method] = &[
         takes: &DOLMEN_V1_CHANGES_REQUEST,
         gives: &DOLMEN_V1_CHANGES_RESPONSE,
     },
+    Method {
+        path: "/dolmen.v1.History/QueryKeys",
+        takes: &DOLMEN_V1_QUERY_KEYS_REQUEST,
+        gives: &DOLMEN_V1_RANGE_AT_RESPONSE,
+    },
+    Method {
+        path: "/dolmen.v1.History/QueryChanges",
+        takes: &DOLMEN_V1_QUERY_CHANGES_REQUEST,
+        gives: &DOLMEN_V1_CHANGES_RESPONSE,
+    },
     Method { path: "/dolmen.v1.History/Purge", takes: &DOLMEN_V1_PURGE_REQUEST, gives: &DOLMEN_V1_PURGE_RESPONSE },
     Method {
         path: "/dolmen.v1.History/Announce",
@@ -775,6 +785,14 @@ static DOLMEN_V1_CHANGES_RESPONSE: Message = Message {
             list: true,
             one_of: None,
         },
+        Field {
+            number: 3,
+            name: "gaps",
+            json_name: "gaps",
+            kind: Kind::Message(&DOLMEN_V1_GAP),
+            list: true,
+            one_of: None,
+        },
     ],
 };
 
@@ -874,6 +892,14 @@ static DOLMEN_V1_COVERAGE_RESPONSE: Message = Message {
             list: true,
             one_of: None,
         },
+        Field {
+            number: 6,
+            name: "thinned_from",
+            json_name: "thinnedFrom",
+            kind: Kind::Message(&DOLMEN_V1_MOMENT),
+            list: false,
+            one_of: None,
+        },
     ],
 };
 
@@ -954,6 +980,14 @@ static DOLMEN_V1_EVENT: Message = Message {
     ],
 };
 
+static DOLMEN_V1_GAP: Message = Message {
+    fields: &[
+        Field { number: 1, name: "key", json_name: "key", kind: Kind::Bytes, list: false, one_of: None },
+        Field { number: 2, name: "after", json_name: "after", kind: Kind::Int64, list: false, one_of: None },
+        Field { number: 3, name: "before", json_name: "before", kind: Kind::Int64, list: false, one_of: None },
+    ],
+};
+
 static DOLMEN_V1_KEY_GROUP: Message = Message {
     fields: &[
         Field { number: 1, name: "name", json_name: "name", kind: Kind::String, list: false, one_of: None },
@@ -1015,6 +1049,56 @@ static DOLMEN_V1_PURGE_RESPONSE: Message = Message {
     }],
 };
 
+static DOLMEN_V1_QUERY_CHANGES_REQUEST: Message = Message {
+    fields: &[
+        Field {
+            number: 1,
+            name: "changes",
+            json_name: "changes",
+            kind: Kind::Message(&DOLMEN_V1_CHANGES_REQUEST),
+            list: false,
+            one_of: None,
+        },
+        Field {
+            number: 2,
+            name: "key_contains",
+            json_name: "keyContains",
+            kind: Kind::Bytes,
+            list: false,
+            one_of: None,
+        },
+        Field {
+            number: 3,
+            name: "deletions_only",
+            json_name: "deletionsOnly",
+            kind: Kind::Bool,
+            list: false,
+            one_of: None,
+        },
+    ],
+};
+
+static DOLMEN_V1_QUERY_KEYS_REQUEST: Message = Message {
+    fields: &[
+        Field {
+            number: 1,
+            name: "range",
+            json_name: "range",
+            kind: Kind::Message(&DOLMEN_V1_RANGE_AT_REQUEST),
+            list: false,
+            one_of: None,
+        },
+        Field {
+            number: 2,
+            name: "key_contains",
+            json_name: "keyContains",
+            kind: Kind::Bytes,
+            list: false,
+            one_of: None,
+        },
+    ],
+};
+
 static DOLMEN_V1_RANGE_AT_REQUEST: Message = Message {
     fields: &[
         Field { number: 1, name: "key", json_name: "key", kind: Kind::Bytes, list: false, one_of: None },
@@ -1053,6 +1137,14 @@ static DOLMEN_V1_RANGE_AT_RESPONSE: Message = Message {
             name: "kvs",
             json_name: "kvs",
             kind: Kind::Message(&MVCCPB_KEY_VALUE),
+            list: true,
+            one_of: None,
+        },
+        Field {
+            number: 4,
+            name: "gaps",
+            json_name: "gaps",
+            kind: Kind::Message(&DOLMEN_V1_GAP),
             list: true,
             one_of: None,
         },

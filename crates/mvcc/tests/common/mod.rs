@@ -217,6 +217,7 @@ pub fn small_options() -> Options {
         reclaim_slice_bytes: 1 << 10,
         garbage_percent: 1,
         history_bytes: 0,
+        trims_history: true,
         spare_bytes: 0,
     }
 }

@@ -22,9 +22,12 @@ pub struct CoverageResponse {
     /// What the past takes on disk.
     #[prost(int64, tag = "4")]
     pub history_bytes: i64,
-    /// What was purged since `first`.
+    /// What was purged within the history.
     #[prost(message, repeated, tag = "5")]
     pub purges: ::prost::alloc::vec::Vec<Purge>,
+    /// If present, the history begins here, and up to `first` it lacks intermediate versions of keys that changed often.
+    #[prost(message, optional, tag = "6")]
+    pub thinned_from: ::core::option::Option<Moment>,
 }
 /// A range of keys whose past is forgotten.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -61,6 +64,9 @@ pub struct PastPage {
     pub times: ::prost::alloc::vec::Vec<Moment>,
     #[prost(message, repeated, tag = "7")]
     pub purges: ::prost::alloc::vec::Vec<Purge>,
+    /// From this revision up to `floor`, only versions are missing that were thinned out; 0: there is no such part.
+    #[prost(int64, tag = "8")]
+    pub thinned_from: i64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PastRecord {
@@ -93,6 +99,38 @@ pub struct RangeAtResponse {
     pub at: ::core::option::Option<Moment>,
     #[prost(message, repeated, tag = "3")]
     pub kvs: ::prost::alloc::vec::Vec<super::super::mvccpb::KeyValue>,
+    #[prost(message, repeated, tag = "4")]
+    pub gaps: ::prost::alloc::vec::Vec<Gap>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueryKeysRequest {
+    #[prost(message, optional, tag = "1")]
+    pub range: ::core::option::Option<RangeAtRequest>,
+    /// Only keys that contain these bytes.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key_contains: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueryChangesRequest {
+    #[prost(message, optional, tag = "1")]
+    pub changes: ::core::option::Option<ChangesRequest>,
+    /// Only keys that contain these bytes.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key_contains: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "3")]
+    pub deletions_only: bool,
+}
+/// Versions of a key that were thinned out: it existed between the two revisions, with values that are not known.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Gap {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// The revision of the last version before them; if that is gone too, of the key's creation.
+    #[prost(int64, tag = "2")]
+    pub after: i64,
+    /// The revision of the first version after them.
+    #[prost(int64, tag = "3")]
+    pub before: i64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangesRequest {
@@ -117,6 +155,9 @@ pub struct ChangesResponse {
     pub header: ::core::option::Option<super::super::etcdserverpb::ResponseHeader>,
     #[prost(message, repeated, tag = "2")]
     pub changes: ::prost::alloc::vec::Vec<Change>,
+    /// Each comes no later than the change that follows it.
+    #[prost(message, repeated, tag = "3")]
+    pub gaps: ::prost::alloc::vec::Vec<Gap>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Change {

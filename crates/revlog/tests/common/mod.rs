@@ -29,6 +29,7 @@ pub fn small() -> Options {
         reclaim_slice_bytes: 700,
         garbage_percent: 15,
         history_bytes: 0,
+        trims_history: true,
         spare_bytes: 2000,
     }
 }

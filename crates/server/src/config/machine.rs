@@ -12,7 +12,9 @@ pub fn machine_config(config: &Config) -> dolmen_machine::Config {
         checkpoints: config.gates.on("LeaseCheckpoint"),
         ..dolmen_lease::Config::default()
     };
-    let log = dolmen_revlog::Options { history_bytes: history_bytes(config), ..dolmen_revlog::Options::default() };
+    // A service keeps the history within its size, if there is any history.
+    let (history_bytes, trims_history) = (history_bytes(config), config.history_keep.is_zero());
+    let log = dolmen_revlog::Options { history_bytes, trims_history, ..dolmen_revlog::Options::default() };
     let archives = config.backup.is_some();
     dolmen_machine::Config {
         lease,

@@ -8,6 +8,7 @@
 //! After a start, this service also determines the order in which records were superseded, which decides what is
 //! removed first when the history exceeds its limits.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use dolmen_mvcc::Reader;
@@ -18,7 +19,7 @@ use dolmen_transport::PeerUrl;
 use dolmen_transport::ext::{HistoryQuery, PAST_PATH};
 use dolmen_types::{Revision, error_chain, hex_id};
 use prost::Message;
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, Semaphore};
 use tokio::time::{sleep, timeout};
 
 use super::Services;
@@ -44,17 +45,21 @@ const POLL: Duration = Duration::from_millis(20);
 #[derive(Default)]
 struct Copied {
     floor: i64,
+    thinned_to: i64,
     times: Vec<Moment>,
     purges: Vec<Purge>,
 }
 
-/// Copies missing history until the member stops.
-pub async fn run(services: Services) {
+/// Copies missing history until the member stops. `copying` is locked meanwhile, because a copy fails if the oldest
+/// history is dropped.
+pub async fn run(services: Services, copying: Arc<Mutex<()>>) {
+    let ordering = copying.lock().await;
     if services.node.reader().sizes().history_bytes > 0
         && let Ok(deaths) = deaths(&services, services.node.reader().history_floor()).await
     {
         services.node.backfill(Backfill::Order(deaths));
     }
+    drop(ordering);
     loop {
         sleep(POLL_INTERVAL).await;
         let floor = services.node.reader().history_floor();
@@ -68,7 +73,11 @@ pub async fn run(services: Services) {
         };
         let from = hex_id(source.0.get());
         tracing::info!(from, revision = reaches, "copying the history of another member");
-        match copy(&services, &source, floor).await {
+        let copied = {
+            let _copying = copying.lock().await;
+            copy(&services, &source, floor).await
+        };
+        match copied {
             Ok(floor) => tracing::info!(from, revision = floor, "copied the history of another member"),
             Err(why) => {
                 tracing::warn!(from, error = why, "cannot copy the history of another member; trying again later");
@@ -93,8 +102,13 @@ async fn furthest(services: &Services, floor: i64) -> Option<(Other, i64)> {
         }
     }
     // A member that has compacted less would send records that are not superseded there yet, so it is not suitable.
-    let able = pages.into_iter().filter(|(_, page)| page.floor < floor && page.compact_revision >= floor);
-    able.map(|(other, page)| (other.clone(), page.floor)).min_by_key(|(_, floor)| *floor)
+    let able = pages.into_iter().filter(|(_, page)| oldest(page) < floor && page.compact_revision >= floor);
+    able.map(|(other, page)| (other.clone(), oldest(&page))).min_by_key(|(_, floor)| *floor)
+}
+
+/// The first revision of a member's history, thinned out or not.
+fn oldest(page: &PastPage) -> i64 {
+    if page.thinned_from > 0 { page.thinned_from } else { page.floor }
 }
 
 /// Adds the part of `source`'s history before `floor` to the store. Returns the first revision of the resulting
@@ -104,11 +118,11 @@ async fn copy(services: &Services, source: &Other, floor: i64) -> Result<i64, St
     let fetched = fetch(services, source, floor).await;
     let reaches = fetched.as_ref().ok().map(|copied| copied.floor);
     let deaths = deaths(services, reaches.unwrap_or(floor)).await?;
-    let (error, Copied { times, purges, .. }) = match fetched {
+    let (error, Copied { thinned_to, times, purges, .. }) = match fetched {
         Ok(copied) => (None, copied),
         Err(error) => (Some(error), Copied::default()),
     };
-    services.node.backfill(Backfill::End(Box::new(Past { deaths, floor: reaches, times, purges })));
+    services.node.backfill(Backfill::End(Box::new(Past { deaths, floor: reaches, thinned_to, times, purges })));
     let Some(reaches) = reaches else { return Err(error.unwrap_or_default()) };
     let reader = services.node.reader();
     let is_there = async {
@@ -134,7 +148,8 @@ async fn fetch(services: &Services, source: &Other, to: i64) -> Result<Copied, S
     while let Some(from) = next {
         let path = HistoryQuery { from, to }.path();
         let page = ask(services, &source.1, &path).await?.ok_or("it has become a Go member")?;
-        copied.floor = copied.floor.max(page.floor);
+        copied.floor = copied.floor.max(oldest(&page));
+        copied.thinned_to = copied.thinned_to.max(if page.thinned_from > 0 { page.floor } else { 0 });
         if copied.floor >= to {
             return Err("it has forgotten meanwhile what is missing here".into());
         }
@@ -217,7 +232,9 @@ pub async fn page(node: Handle, HistoryQuery { from, to }: HistoryQuery) -> Opti
         let times = node.times().between(from.main, if next.main > 0 { next.main } else { i64::MAX });
         let page = PastPage {
             compact_revision: found.compact_revision,
-            floor: found.floor,
+            // Members that do not know of thinning read only this field, and take the complete part.
+            floor: found.complete_floor,
+            thinned_from: if found.floor < found.complete_floor { found.floor } else { 0 },
             records: found.records.into_iter().map(record).collect(),
             next_main: next.main,
             next_sub: next.sub,

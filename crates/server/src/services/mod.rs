@@ -17,6 +17,7 @@
 //! | [`marks`] | every member | logs where raft's log was cut |
 //! | [`newcomers`] | every member | tells members that wait for their first start what this one knows of them |
 //! | [`history_backfill`] | every member | copies the history of another member where this one has none |
+//! | [`history_size`] | every member | thins out the history, or drops the oldest, when it exceeds its size |
 //! | [`repair`] | every member | has damaged records of the store replaced by what others have |
 //! | [`scrub`] | every member | reads the whole store, slowly, to find such records |
 //! | [`slow_applies`] | every member | logs what took long to apply |
@@ -32,6 +33,7 @@ pub mod cluster_version;
 pub mod compaction;
 pub mod corruption;
 pub mod history_backfill;
+mod history_size;
 pub mod initial_users;
 mod marks;
 mod newcomers;
@@ -58,7 +60,7 @@ use dolmen_types::MemberId;
 use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::config::Config;
+use crate::config::{Config, machine_config};
 use crate::peers::ANSWER_TIMEOUT;
 use crate::peers::auth::PeerAuth;
 use crate::peers::requests::{self, Other, Word};
@@ -81,7 +83,9 @@ pub fn start(
     tokio::spawn(marks::tell(services.clone()));
     tokio::spawn(newcomers::keep(services.clone()));
     if !config.history_keep.is_zero() {
-        tokio::spawn(history_backfill::run(services.clone()));
+        let (copying, limit) = (Arc::<tokio::sync::Mutex<()>>::default(), machine_config(config).log.history_bytes);
+        tokio::spawn(history_backfill::run(services.clone(), copying.clone()));
+        tokio::spawn(history_size::run(services.node.clone(), limit, backups.clone(), copying));
     }
     tokio::spawn(repair::keep(services.clone(), damage.clone()));
     tokio::spawn(scrub::keep(services.clone(), damage, config.scrub_interval));

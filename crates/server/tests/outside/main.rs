@@ -26,6 +26,7 @@ mod server;
 mod signals;
 mod slips;
 mod statefulset;
+mod thinning;
 mod timelines;
 mod tools;
 mod undo;

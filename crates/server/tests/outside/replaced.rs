@@ -16,15 +16,17 @@ fn tool(words: &[&str]) -> String {
 }
 
 /// Members by name and peer URL, and where their data is.
-struct Cluster {
+pub struct Cluster {
     scratch: tempfile::TempDir,
     members: Vec<(String, String)>,
-    servers: Vec<Server>,
+    pub servers: Vec<Server>,
+    /// Given to every member.
+    flags: Vec<String>,
 }
 
 impl Cluster {
     /// Begins with a snapshot, so that whoever joins gets one, too: there is no log from the first entry on.
-    fn new() -> Self {
+    pub fn new(more: &[&str]) -> Self {
         let scratch = tempfile::tempdir().expect("a directory");
         let at = |name: &str| scratch.path().join(name).display().to_string();
         let mut first = Start::on(Path::new(&at("first"))).spawn();
@@ -40,32 +42,34 @@ impl Cluster {
         tool(&[&words[..], &["--initial-cluster", &cluster, "--initial-advertise-peer-urls", &url]].concat());
         let mut server = {
             // Members are added right after one another.
-            let flags = ["--name", "m0", "--strict-reconfig-check=false"];
+            let flags = [&["--name", "m0", "--strict-reconfig-check=false"], more].concat();
             Start { flags: &flags, ports: Some(ports), ..Start::on(Path::new(&data)) }.spawn()
         };
         server.wait_until_ready();
-        Self { scratch, members: vec![("m0".into(), url)], servers: vec![server] }
+        let flags = more.iter().map(ToString::to_string).collect();
+        Self { scratch, members: vec![("m0".into(), url)], servers: vec![server], flags }
     }
 
-    fn endpoint(&self, at: usize) -> String {
+    pub fn endpoint(&self, at: usize) -> String {
         self.servers[at].client[0].address.to_string()
     }
 
-    fn ctl(&self, words: &[&str]) -> String {
+    pub fn ctl(&self, words: &[&str]) -> String {
         tool(&[&["ctl", "--endpoints", &self.endpoint(0)], words].concat())
     }
 
-    fn data(&self, name: &str) -> PathBuf {
+    pub fn data(&self, name: &str) -> PathBuf {
         self.scratch.path().join(name)
     }
 
-    fn join(&mut self, name: &str) {
+    pub fn join(&mut self, name: &str) {
         let ports = Port::free();
         let url = format!("http://{}", ports[2].address);
         self.ctl(&["member", "add", name, "--peer-urls", &url]);
         self.members.push((name.into(), url));
         let cluster: Vec<String> = self.members.iter().map(|(name, url)| format!("{name}={url}")).collect();
         let flags = ["--name", name, "--initial-cluster-state", "existing", "--initial-cluster", &cluster.join(",")];
+        let flags: Vec<&str> = flags.into_iter().chain(self.flags.iter().map(String::as_str)).collect();
         let mut server = Start { flags: &flags, ports: Some(ports), ..Start::on(&self.data(name)) }.spawn();
         server.wait_until_ready();
         self.servers.push(server);
@@ -96,7 +100,7 @@ async fn past(endpoint: &str, from: i64) -> Result<Vec<Change>, dolmen_client::E
 
 #[tokio::test]
 async fn a_member_that_was_replaced_gets_the_past_from_another() {
-    let mut cluster = Cluster::new();
+    let mut cluster = Cluster::new(&[]);
     cluster.join("m1");
     cluster.join("m2");
     let client = Client::connect(Config::new([cluster.endpoint(0)])).await.expect("a client");

@@ -104,6 +104,8 @@ async fn a_namespace_looks_like_a_cluster_of_its_own() {
         "/etcdserverpb.Maintenance/HashKV",
         "/dolmen.v1.History/RangeAt",
         "/dolmen.v1.History/Changes",
+        "/dolmen.v1.History/QueryKeys",
+        "/dolmen.v1.History/QueryChanges",
         "/dolmen.v1.History/Purge",
         "/dolmen.v1.Space/Usage",
         "/dolmen.v1.Backup/Now",

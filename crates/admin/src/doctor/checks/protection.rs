@@ -1,11 +1,12 @@
 //! Whether the data can be brought back: backups and undo.
 
 use dolmen_proto::dolmen::NO_REPOSITORY;
-use dolmen_proto::dolmen::v1::BackupRepository;
+use dolmen_proto::dolmen::v1::{BackupRepository, Moment};
 
 use super::{DAY, age, duration, each, fine};
 use crate::doctor::observations::{Cluster, Member, Missing};
 use crate::doctor::report::Verdict;
+use crate::undo::history::beginning;
 
 /// All in seconds.
 const OVERDUE_AFTER: f64 = 3600.0;
@@ -186,9 +187,14 @@ pub fn undo(cluster: &Cluster) -> Option<Verdict> {
                 let summary = format!("{} keeps no history, so nothing can be undone after a compaction.", member.name);
                 return Ok(Verdict::warn(summary).fix("Remove --history-keep=0."));
             }
-            let first = member.coverage.as_ref()?.first.unwrap_or_default();
-            let reach = (first.time > 0).then(|| age(member.time(cluster.now), first.time));
-            let shown = reach.map_or_else(|| format!("revision {}", first.revision), duration);
+            let coverage = member.coverage.as_ref()?;
+            let age_of = |moment: Moment| (moment.time > 0).then(|| age(member.time(cluster.now), moment.time));
+            let show =
+                |moment: Moment| age_of(moment).map_or_else(|| format!("revision {}", moment.revision), duration);
+            let (reach, mut shown) = (age_of(beginning(coverage)), show(beginning(coverage)));
+            if coverage.thinned_from.is_some() {
+                shown += &format!(" (every version: {})", show(coverage.first.unwrap_or_default()));
+            }
             if member.metric("dolmen_store_history_dropped_bytes_total")? == 0.0
                 || reach.is_some_and(|reach| reach >= 0.9 * keep)
             {

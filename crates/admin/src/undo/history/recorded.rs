@@ -5,11 +5,11 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use dolmen_client::history::{Change, ChangesRequest, Moment};
+use dolmen_client::history::{Change, ChangesRequest, Gap, Moment};
 use dolmen_proto::mvccpb::KeyValue;
 use dolmen_types::KeyRange;
 
-use super::Past;
+use super::{Filter, Past};
 use crate::undo::UndoError;
 
 /// One change for each revision, from 1.
@@ -18,6 +18,8 @@ pub struct Recorded {
     pub changes: Vec<Change>,
     /// Changes before this revision are no longer listed.
     pub floor: i64,
+    /// The values of these revisions were thinned out.
+    pub thinned: Vec<i64>,
 }
 
 impl Recorded {
@@ -45,20 +47,34 @@ impl Recorded {
     }
 }
 
+fn contains(key: &[u8], Filter { key_contains, .. }: &Filter) -> bool {
+    key_contains.is_empty() || key.windows(key_contains.len()).any(|part| part == key_contains)
+}
+
 impl Past for Recorded {
-    async fn each_key(
+    async fn each_known_key(
         &self,
         range: (Bytes, Bytes),
+        filter: Filter,
         at: Moment,
         visit: impl FnMut(KeyValue),
-    ) -> Result<Moment, UndoError> {
+    ) -> Result<(Moment, Vec<Gap>), UndoError> {
         let revision = if at.revision == 0 { self.changes.len() as i64 } else { at.revision };
         let range = KeyRange::parse(range.0, range.1);
-        self.state(revision).into_values().filter(|kv| range.contains(&kv.key)).for_each(visit);
-        Ok(Moment { revision, time: 0 })
+        let found =
+            self.state(revision).into_values().filter(|kv| range.contains(&kv.key) && contains(&kv.key, &filter));
+        let (thinned, known): (Vec<_>, Vec<_>) = found.partition(|kv| self.thinned.contains(&kv.mod_revision));
+        known.into_iter().for_each(visit);
+        let gaps = thinned.into_iter().map(|kv| Gap { key: kv.key, ..Gap::default() }).collect();
+        Ok((Moment { revision, time: 0 }, gaps))
     }
 
-    async fn each_change(&self, request: ChangesRequest, mut visit: impl FnMut(Change)) -> Result<(), UndoError> {
+    async fn each_filtered_change(
+        &self,
+        request: ChangesRequest,
+        filter: Filter,
+        mut visit: impl FnMut(Change),
+    ) -> Result<(), UndoError> {
         let range = KeyRange::parse(request.key, request.range_end);
         let first = request.from.map_or(self.floor, |from| from.revision);
         let revisions = first..=request.to.map_or(i64::MAX, |to| to.revision);
@@ -67,7 +83,10 @@ impl Past for Recorded {
             if request.keys_only {
                 kv.value.clear();
             }
-            if range.contains(&kv.key) && revisions.contains(&kv.mod_revision) {
+            let is_there = revisions.contains(&kv.mod_revision) && !self.thinned.contains(&kv.mod_revision);
+            let is_wanted =
+                range.contains(&kv.key) && contains(&kv.key, &filter) && (change.deleted || !filter.deletions_only);
+            if is_there && is_wanted {
                 visit(change);
             }
         }

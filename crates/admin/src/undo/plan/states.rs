@@ -6,12 +6,12 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use dolmen_client::history::Moment;
+use dolmen_client::history::{Gap, Moment};
 use dolmen_proto::mvccpb::KeyValue;
 
 use super::Keys;
 use crate::undo::UndoError;
-use crate::undo::history::Past;
+use crate::undo::history::{Past, require_no_gaps};
 use crate::undo::object::Object;
 use crate::undo::scope::Scope;
 
@@ -27,31 +27,42 @@ impl Current {
     /// Reads revision `seen` (0: now). Only deletions after revision `since` count.
     pub async fn read(past: &impl Past, scope: &Scope, since: i64, seen: i64) -> Result<Current, UndoError> {
         let mut unaffected = BTreeSet::new();
-        let (seen, keys) = read(past, scope, Moment { revision: seen, time: 0 }, |kv| {
+        let (seen, keys, gaps) = read(past, scope, Moment { revision: seen, time: 0 }, |kv| {
             let is_wanted =
                 scope.names(&kv.key) || kv.mod_revision > since && Object::is_terminating(&scope.layout, kv);
             unaffected.extend((!is_wanted).then(|| Bytes::copy_from_slice(&kv.key)));
             is_wanted
         })
         .await?;
+        require_no_gaps(seen, gaps)?;
         Ok(Current { revision: seen.revision, keys, unaffected })
     }
 }
 
-/// The moment `at` with its revision, the state at that moment, and the state at revision `seen`.
+/// The state to restore.
+pub(super) struct Earlier {
+    /// With its revision.
+    pub at: Moment,
+    pub keys: Keys,
+    /// The keys that existed, but whose values were thinned out of the history.
+    pub thinned: Vec<Bytes>,
+}
+
+/// The states at a moment and at revision `seen`.
 pub(super) async fn states(
     past: &impl Past,
     scope: &Scope,
     mut at: Moment,
     seen: i64,
-) -> Result<(Moment, Keys, Current), UndoError> {
+) -> Result<(Earlier, Current), UndoError> {
     // Fixes the revision first, so that it is not after the current state.
     if let Some((first, _)) = scope.ranges.first() {
-        at = past.each_key((first.clone(), Bytes::new()), at, drop).await?;
+        at = past.resolve(first, at).await?;
     }
     let now = Current::read(past, scope, at.revision, seen).await?;
-    let (_, then) = read(past, scope, Moment { time: 0, ..at }, |kv| !now.unaffected.contains(&kv.key)).await?;
-    Ok((at, then, now))
+    let (_, keys, gaps) = read(past, scope, Moment { time: 0, ..at }, |kv| !now.unaffected.contains(&kv.key)).await?;
+    let thinned = gaps.into_iter().map(|gap| gap.key).filter(|key| !now.unaffected.contains(key)).collect();
+    Ok((Earlier { at, keys, thinned }, now))
 }
 
 async fn read(
@@ -59,12 +70,13 @@ async fn read(
     scope: &Scope,
     mut at: Moment,
     mut is_wanted: impl FnMut(&KeyValue) -> bool,
-) -> Result<(Moment, Keys), UndoError> {
-    let mut keys = Keys::new();
+) -> Result<(Moment, Keys, Vec<Gap>), UndoError> {
+    let (mut keys, mut all_gaps) = (Keys::new(), Vec::new());
     for range in &scope.ranges {
         // The first range fixes the revision for the others.
-        at = past
-            .each_key(range.clone(), at, |kv| {
+        let gaps;
+        (at, gaps) = past
+            .each_known_key(range.clone(), scope.filter(), at, |kv| {
                 if scope.holds(&kv.key) && is_wanted(&kv) {
                     // Copies, so that the rest of the response is freed.
                     let (key, value) = (Bytes::copy_from_slice(&kv.key), Bytes::copy_from_slice(&kv.value));
@@ -72,6 +84,7 @@ async fn read(
                 }
             })
             .await?;
+        all_gaps.extend(gaps.into_iter().filter(|gap| scope.holds(&gap.key)));
     }
-    Ok((at, keys))
+    Ok((at, keys, all_gaps))
 }

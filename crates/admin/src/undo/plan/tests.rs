@@ -94,6 +94,34 @@ fn deleted_keys_come_back_and_all_else_only_when_asked() {
 }
 
 #[test]
+fn a_thinned_value_is_never_written_and_its_key_never_deleted() {
+    let mut past = Recorded::default();
+    let keys = ["hot", "gone", "~leases/shop/l", "~leases/other/l"];
+    for version in 0..3 {
+        keys.iter().for_each(|key| past.write(0, key, Some(version.to_string()), 0));
+    }
+    past.write(0, "gone", None, 0);
+    past.write(0, "new", Some(String::new()), 0);
+    past.thinned = (5..=8).collect();
+    let at = Moment { revision: 8, time: 0 };
+    let plan = |scope: Scope| at_once(Plan::of_past(&past, &scope, at, 0, Vec::new()));
+    let named =
+        |keys: &BTreeSet<Bytes>| keys.iter().map(|key| String::from_utf8_lossy(key).into_owned()).collect::<Vec<_>>();
+
+    let kept = plan(everything());
+    assert_eq!((&*steps(&kept), named(&kept.not_reverted)), ("", vec!["gone".to_owned()]));
+    assert_eq!((kept.changed, kept.volatile["leases"]), (vec![Bytes::from("hot")], 2));
+    let rewound = plan(exact());
+    assert_eq!(
+        (&*steps(&rewound), named(&rewound.warnings[&Warning::Thinned])),
+        ("-new", named(&rewound.not_reverted))
+    );
+    assert_eq!(named(&rewound.not_reverted), ["gone", "hot"]);
+    let shop = plan(Scope { namespace: Some("shop".into()), with_volatile: true, ..exact() });
+    assert_eq!(named(&shop.not_reverted), ["/registry/leases/shop/l"]);
+}
+
+#[test]
 fn a_key_with_purged_history_does_not_count_as_new() {
     let scope = exact();
     let mut comparison = Comparison::new(&scope, Moment::default(), 0);

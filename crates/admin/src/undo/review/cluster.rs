@@ -9,7 +9,7 @@ use dolmen_proto::mvccpb::KeyValue;
 
 use crate::kubernetes::Encryption;
 use crate::undo::UndoError;
-use crate::undo::history::{self, Past};
+use crate::undo::history::{self, Filter, Past};
 use crate::undo::layout::{CLAIMS, Layout, NAMESPACES, Name, SERVICES, VOLUMES};
 use crate::undo::object::{Object, Owner};
 use crate::undo::plan::Candidates;
@@ -75,7 +75,8 @@ impl Cluster {
         let is_global =
             |key: &&Bytes| layout.name(key).is_some_and(|name| name.namespace.is_none() && !name.is_routine());
         for range in history::ranges_by_folder(deleted.iter().filter(is_global)) {
-            past.each_key(range, Moment { revision, time: 0 }, |kv| {
+            // The ranges also span keys that still exist, such as nodes, whose values may be thinned out.
+            past.each_known_key(range, Filter::default(), Moment { revision, time: 0 }, |kv| {
                 if let Some(key) = deleted.get(&kv.key).filter(is_global) {
                     cluster.deleted_globals.extend(Object::read(layout, &kv).map(|object| (key.clone(), object)));
                 }
@@ -144,7 +145,7 @@ impl Cluster {
         let (Some(revision), Some(deleted)) = (since, &mut self.deleted) else { return Ok(()) };
         let from = Some(Moment { revision, time: 0 });
         let request = ChangesRequest { key, range_end, from, to: Some(now), keys_only: true };
-        past.each_change(request, |change| {
+        past.each_filtered_change(request, Filter { deletions_only: true, ..Filter::default() }, |change| {
             let kv = change.kv.unwrap_or_default();
             let counts = layout.name(&kv.key).is_some_and(|name| name.resource != "events");
             if change.deleted && kv.mod_revision > revision && counts {

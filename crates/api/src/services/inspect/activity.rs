@@ -52,7 +52,7 @@ pub async fn activity(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let node = server.node.clone();
     let begin = move || {
         let reader = node.reader();
-        let (floor, revision) = (reader.history_floor().max(FIRST_CHANGE), reader.revision());
+        let (floor, revision) = (reader.complete_floor().max(FIRST_CHANGE), reader.revision());
         let times = RevisionTimes::new(node.times(), floor, revision);
         let (from, to) = times.period(request.from, request.to, floor > FIRST_CHANGE, recent::now());
         let changes = reader.newest_changes(times.first_from(from)..=times.first_from(to) - 1, MAX_CHANGES);

@@ -1,0 +1,228 @@
+//! Chooses the versions that a history which is too large can do without, and finds where they are missing.
+//!
+//! Only intermediate versions of keys that change often are chosen. These always stay:
+//!
+//! - the first [`FIRST_KEPT`] versions of a key, its last one, and its deletion;
+//! - the last [`LAST_KEPT`] versions of a key that has been deleted;
+//! - in each of four to eight periods of the history, the first and the last version of a key. So a value that has stood for
+//!   a period stays, together with the revision that replaced it.
+//!
+//! Therefore every run of missing versions is followed by a later version of the same key, whose number reveals the
+//! [`Gap`]. The log only has to record the revision up to which that can happen.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use dolmen_revlog::{RecordMeta, Thinned};
+use dolmen_types::Revision;
+
+use crate::range::RangeError;
+use crate::reader::Reader;
+
+/// Versions up to this one are never thinned out, so most keys need no tracking. Readers of stored histories rely on this.
+pub(crate) const FIRST_KEPT: i64 = 8;
+/// Number of versions that are kept before a deletion: Kubernetes keeps updating an object while it terminates.
+const LAST_KEPT: i64 = 1000;
+/// A key with fewer changes in the history is not thinned.
+const MIN_CHANGES: i64 = 16;
+/// Maximum number of keys that are tracked, in some 60 MB. Further ones are not thinned.
+const MAX_KEYS: usize = 1 << 18;
+/// Maximum number of periods.
+const PERIODS: u64 = 8;
+/// Number of records that one turn reads, which takes some ten milliseconds.
+const TURN: usize = 1 << 15;
+/// Maximum number of records that one turn chooses, which the log marks in about a millisecond.
+const CHOSEN: usize = 2048;
+
+type Records = Box<dyn Iterator<Item = Result<RecordMeta, dolmen_revlog::Error>> + Send>;
+
+/// Versions of a key that were thinned out: the key existed between the two revisions, with values that are not known.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Gap {
+    pub key: Bytes,
+    /// The revision of the last version before them; if that is gone too, of the key's creation.
+    pub after: i64,
+    /// The revision of the first version after them.
+    pub before: i64,
+}
+
+/// What identifies a version of a key.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Version {
+    pub rev: Revision,
+    create: i64,
+    number: i64,
+}
+
+impl Version {
+    pub fn of(record: &RecordMeta) -> Self {
+        Self { rev: record.rev, create: record.create, number: record.version }
+    }
+}
+
+/// The gap between a record and `last`, the previous record of its key, in a history that is thinned up to `thinned_to`.
+pub(crate) fn gap(last: Option<Version>, next: &RecordMeta, thinned_to: i64) -> Option<Gap> {
+    if next.tombstone || next.version <= FIRST_KEPT || next.rev.main > thinned_to {
+        return None;
+    }
+    let last = last.filter(|last| last.create == next.create && last.number > 0);
+    if last.is_some_and(|last| last.number + 1 == next.version) {
+        return None;
+    }
+    Some(Gap { key: next.key.clone(), after: last.map_or(next.create, |last| last.rev.main), before: next.rev.main })
+}
+
+/// A key from its creation to its deletion.
+struct Life {
+    /// The numbers of the first and the last version that were seen.
+    first: i64,
+    last: i64,
+    is_deleted: bool,
+    /// While versions are chosen: the previous one, and whether it is the first of its period.
+    previous: Option<(Version, bool)>,
+}
+
+impl Life {
+    /// Keys with about the same number of changes have the same rank; `None` for those that are not thinned.
+    fn rank(&self) -> Option<u32> {
+        let changes = self.last - self.first;
+        (changes >= MIN_CHANGES && self.may_lose(self.first + 1)).then(|| changes.ilog2() / 2)
+    }
+
+    fn may_lose(&self, version: i64) -> bool {
+        !self.is_deleted || version <= self.last - LAST_KEPT
+    }
+}
+
+/// One round of thinning; see [`Reader::thinning`]. It keeps the files that it is reading, but no superseded revisions.
+pub struct Thinning {
+    reader: Reader,
+    /// Only versions that were superseded up to this revision are chosen.
+    to: i64,
+    /// Length of a period in revisions: a power of two, so that later rounds keep the same versions.
+    period: i64,
+    /// By create revision and key.
+    lives: BTreeMap<(i64, Bytes), Life>,
+    /// The create revisions of those that are not deleted.
+    living: BTreeMap<Bytes, i64>,
+    /// Records read since rarely changing keys were last forgotten.
+    read: usize,
+    records: Records,
+    /// Keys of this rank are being thinned; `None` while changes are counted.
+    rank: Option<u32>,
+}
+
+impl Reader {
+    /// The lowest revision from which the history has every version of every key.
+    pub fn complete_floor(&self) -> i64 {
+        let sizes = self.sizes();
+        sizes.history_floor.max(sizes.thinned_to).max(1)
+    }
+
+    /// Begins a round of thinning that spares what revisions after `to` superseded, and the newest `spared_bytes` of compacted
+    /// revisions. Call [`Thinning::count`] until it is done. Then, for each [`Thinning::next_rank`], call
+    /// [`Thinning::choose`]. Use a background thread.
+    pub fn thinning(&self, to: i64, spared_bytes: u64) -> Thinning {
+        let read = self.read();
+        let (complete, compact) = (self.complete_floor(), read.compact_revision().unwrap_or(0));
+        let sizes = || read.capture.metas(complete, compact).map(|(rev, _, len)| (rev.main, len as u64));
+        let mut newer: u64 = sizes().map(|(_, len)| len).sum();
+        let older = sizes().take_while(|(_, len)| {
+            newer -= len;
+            newer >= spared_bytes
+        });
+        let to = older.last().map_or(complete, |(main, _)| main).min(compact).min(to);
+        let span = (to - self.history_floor()).max(1).unsigned_abs();
+        let period = span.div_ceil(PERIODS).next_power_of_two() as i64;
+        let records = Box::new(read.capture.records(0, read.revision()));
+        let (lives, living) = Default::default();
+        Thinning { reader: self.clone(), to, period, lives, living, read: 0, records, rank: None }
+    }
+}
+
+impl Thinning {
+    /// Counts the changes in the next records; returns true when all are done.
+    ///
+    /// # Errors
+    /// The store is damaged.
+    pub fn count(&mut self) -> Result<bool, RangeError> {
+        for _ in 0..TURN {
+            let Some(record) = self.records.next().transpose()? else {
+                self.lives.retain(|_, life| life.rank().is_some());
+                self.living.clear();
+                return Ok(true);
+            };
+            self.read += 1;
+            if record.tombstone {
+                self.count_deletion(record.key);
+            } else if record.version >= FIRST_KEPT {
+                self.count_put(record);
+            }
+        }
+        Ok(false)
+    }
+
+    fn count_deletion(&mut self, key: Bytes) {
+        let Some(create) = self.living.remove(&key) else { return };
+        let id = (create, key);
+        let Some(life) = self.lives.get_mut(&id) else { return };
+        life.is_deleted = true;
+        if life.rank().is_none() {
+            self.lives.remove(&id);
+        }
+    }
+
+    fn count_put(&mut self, RecordMeta { key, create, version, .. }: RecordMeta) {
+        let id = (create, key);
+        if let Some(life) = self.lives.get_mut(&id) {
+            life.last = version;
+            return;
+        }
+        if self.lives.len() >= MAX_KEYS && self.read >= 16 * MAX_KEYS {
+            self.lives.retain(|_, life| life.rank().is_some());
+            self.living.retain(|key, create| self.lives.contains_key(&(*create, key.clone())));
+            self.read = 0;
+        }
+        if self.lives.len() < MAX_KEYS {
+            self.living.insert(id.1.clone(), create);
+            self.lives.insert(id, Life { first: version, last: version, is_deleted: false, previous: None });
+        }
+    }
+
+    /// Turns to the keys that change most, of those that have not had their turn. Returns false if there are none.
+    pub fn next_rank(&mut self) -> bool {
+        let ranks = self.lives.values().filter_map(Life::rank);
+        let Some(rank) = ranks.filter(|rank| self.rank.is_none_or(|done| *rank < done)).max() else { return false };
+        self.lives.values_mut().for_each(|life| life.previous = None);
+        (self.rank, self.records) = (Some(rank), Box::new(self.reader.read().capture.records(0, self.to)));
+        true
+    }
+
+    /// Adds the next versions of those keys that can go to `chosen`, oldest first; returns true when all are done.
+    ///
+    /// # Errors
+    /// The store is damaged.
+    pub fn choose(&mut self, chosen: &mut Vec<Thinned>) -> Result<bool, RangeError> {
+        for _ in 0..TURN {
+            if chosen.len() >= CHOSEN {
+                break;
+            }
+            let Some(record) = self.records.next().transpose()? else { return Ok(true) };
+            if record.tombstone || record.version < FIRST_KEPT {
+                continue;
+            }
+            let version = Version::of(&record);
+            let life = self.lives.get_mut(&(record.create, record.key));
+            let Some(life) = life.filter(|life| life.rank() == self.rank) else { continue };
+            let period = |version: Version| version.rev.main / self.period;
+            let previous = life.previous.filter(|(previous, _)| period(*previous) == period(version));
+            if let Some((previous, false)) = previous
+                && life.may_lose(previous.number)
+            {
+                chosen.push(Thinned { rev: previous.rev, by: version.rev.main });
+            }
+            life.previous = Some((version, previous.is_none()));
+        }
+        Ok(false)
+    }
+}

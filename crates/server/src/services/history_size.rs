@@ -1,0 +1,105 @@
+//! Keeps the history within `--history-max-bytes`: thins out the keys that change most, and only then drops the oldest.
+//!
+//! Nothing goes while the history fits. When a compaction takes it over the limit, its records are on the disk already, so
+//! the seconds that a round takes cost no more space. A round reads the heads of all records, and frees at least an eighth
+//! of the limit so that it is rare. Only a disk that is nearly full makes the store drop history without waiting for one.
+
+use std::sync::Arc;
+use std::sync::mpsc::sync_channel;
+use std::time::Duration;
+
+use dolmen_mvcc::{RangeError, Thinning};
+use dolmen_node::{Handle, Shrink};
+use dolmen_types::error_chain;
+use tokio::sync::Mutex;
+
+use super::backup::Backups;
+
+/// Interval for comparing the size with the limit.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// Time limit for the node to mark a batch of records.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+// Shares of the limit, in eighths.
+/// The newest revisions, which stay complete.
+const SPARED: u64 = 1;
+/// Thinning stops at this size.
+const THINNED_TO: u64 = 4;
+/// Keys that change less often are only thinned above this size.
+const ENOUGH: u64 = 6;
+/// The oldest history is dropped down to this size.
+const DROPPED_TO: u64 = 7;
+
+/// Enforces the limit until the member stops. `copying` is locked while history is copied from another member.
+pub async fn run(node: Handle, limit: u64, backups: Option<Arc<Backups>>, copying: Arc<Mutex<()>>) {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let _not_copying = copying.lock().await;
+        let size = node.reader().sizes().history_bytes;
+        if size <= limit {
+            continue;
+        }
+        // The archive continues within its last revision.
+        let to = backups.as_ref().and_then(|backups| backups.archived()).map_or(i64::MAX, |archived| archived - 1);
+        let mut round = Round { node: node.clone(), eighth: limit / 8, size };
+        let ended = tokio::task::spawn_blocking(move || round.run(to)).await;
+        if ended.is_err() {
+            return;
+        }
+    }
+}
+
+struct Round {
+    node: Handle,
+    /// An eighth of the limit, in bytes.
+    eighth: u64,
+    /// What is left of the history that the round began with, in bytes. What arrives meanwhile waits for the next round.
+    size: u64,
+}
+
+impl Round {
+    fn run(&mut self, to: i64) {
+        let before = self.size;
+        match self.thin(to) {
+            Ok(true) => {}
+            Ok(false) => return,
+            Err(error) => tracing::warn!(error = error_chain(&error), "cannot thin out the history"),
+        }
+        if self.size < before {
+            let (bytes, complete_from) = (before - self.size, self.node.reader().complete_floor());
+            tracing::info!(bytes, complete_from, "thinned out old versions of the keys that change most");
+        }
+        if let Some(excess) = self.size.checked_sub(DROPPED_TO * self.eighth).filter(|excess| *excess > 0) {
+            // Compression, or the previous round's request, may have made it smaller meanwhile.
+            let now = self.node.reader().sizes().history_bytes.saturating_sub(DROPPED_TO * self.eighth);
+            self.node.shrink_history(Shrink::DropOldest(excess.min(now)));
+        }
+    }
+
+    /// Returns false if the node does not respond.
+    fn thin(&mut self, to: i64) -> Result<bool, RangeError> {
+        let mut thinning = self.node.reader().thinning(to, SPARED * self.eighth);
+        while !thinning.count()? {}
+        while self.size > ENOUGH * self.eighth && thinning.next_rank() {
+            if !self.thin_rank(&mut thinning)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn thin_rank(&mut self, thinning: &mut Thinning) -> Result<bool, RangeError> {
+        let mut is_done = false;
+        while !is_done && self.size > THINNED_TO * self.eighth {
+            let mut chosen = Vec::new();
+            is_done = thinning.choose(&mut chosen)?;
+            if !chosen.is_empty() {
+                let (tell, told) = sync_channel(1);
+                self.node.shrink_history(Shrink::Thin(chosen, tell));
+                let Ok(freed) = told.recv_timeout(TIMEOUT) else { return Ok(false) };
+                self.size = self.size.saturating_sub(freed);
+            }
+        }
+        Ok(true)
+    }
+}

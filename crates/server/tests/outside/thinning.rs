@@ -1,0 +1,122 @@
+//! A history that is too small for the churn of a few keys still reaches a deletion from before it.
+
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use dolmen_client::history::{ChangesRequest, CoverageResponse};
+use dolmen_client::{Client, Code, Config, Put};
+use dolmen_env::Rng;
+
+use crate::replaced::Cluster;
+use crate::server::PATIENCE;
+
+const LIMIT: i64 = 2_000_000;
+const FLAG: &str = "--history-max-bytes=2000000";
+const BUSY: usize = 20;
+
+/// The exit code, and all that was printed.
+fn run(words: &[&str]) -> (i32, String) {
+    let output = Command::new(env!("CARGO_BIN_EXE_dolmen")).args(words).output().expect("the tool starts");
+    let printed = [output.stdout, output.stderr].concat();
+    (output.status.code().expect("it exits"), String::from_utf8_lossy(&printed).into_owned())
+}
+
+async fn connect(cluster: &Cluster, at: usize) -> Client {
+    let endpoint = cluster.endpoint(at);
+    Client::connect(Config::new([endpoint.clone()])).await.expect("a client").at(&endpoint)
+}
+
+/// Writes three times the limit to the busy keys, in values that do not compress, and compacts. Returns the last revision.
+async fn churn(client: &Client) -> i64 {
+    let (mut rng, mut revision) = (Rng::new(1), 0);
+    for _ in 0..300 {
+        let mut value = || (0..1000).map(|_| rng.below(256) as u8).collect::<Vec<u8>>();
+        let puts: Vec<Put> = (0..BUSY).map(|at| Put::new(format!("/busy/{at}"), value())).collect();
+        revision = client.txn().then(puts).await.expect("a write").header.expect("a header").revision;
+    }
+    client.compact(revision, true).await.expect("a compaction");
+    revision
+}
+
+async fn coverage_when(client: &Client, is_wanted: impl Fn(&CoverageResponse) -> bool) -> CoverageResponse {
+    let begin = Instant::now();
+    loop {
+        let coverage = client.history_coverage().await.expect("its coverage");
+        if is_wanted(&coverage) {
+            return coverage;
+        }
+        assert!(begin.elapsed() < PATIENCE, "{coverage:?}");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+#[tokio::test]
+async fn a_deletion_outlasts_the_churn_and_thinned_values_are_named() {
+    let mut cluster = Cluster::new(&[FLAG]);
+    let client = connect(&cluster, 0).await;
+    cluster.ctl(&["put", "/app/config", "precious"]);
+    cluster.ctl(&["del", "/app/config"]);
+    let last = churn(&client).await;
+    let coverage = coverage_when(&client, |it| it.history_bytes <= LIMIT).await;
+    let first = coverage.thinned_from.expect("a thinned part").revision;
+    assert!(first <= 2 && coverage.first.expect("a moment").revision > 100, "{coverage:?}");
+
+    // The history of a new member is all that is asked from here on.
+    cluster.join("m1");
+    let new = connect(&cluster, 1).await;
+    coverage_when(&new, |it| it.thinned_from.is_some_and(|from| from.revision == first)).await;
+    let listed = cluster.ctl(&["member", "list"]);
+    let old = listed.lines().find(|line| line.contains("m0")).and_then(|line| line.split(',').next());
+    let endpoint = cluster.endpoint(1);
+    let ctl = |words: &[&str]| run(&[&["ctl", "--endpoints", &endpoint], words].concat());
+    assert_eq!(ctl(&["member", "remove", old.expect("an id")]).0, 0);
+    let begin = Instant::now();
+    while new.history_coverage().await.is_err() {
+        assert!(begin.elapsed() < PATIENCE);
+    }
+
+    let apply = |words: &[&str]| {
+        let (_, plan) = ctl(words);
+        let hash = plan.split("--plan-hash ").nth(1).and_then(|rest| rest.split(' ').next());
+        ctl(&[words, &["--apply", "--plan-hash", hash.unwrap_or_else(|| panic!("no plan: {plan}"))]].concat())
+    };
+    assert_eq!(apply(&["undo", "/app/config"]).0, 0);
+    assert_eq!(ctl(&["get", "/app/config", "--print-value-only"]), (0, "precious\n".into()));
+
+    let says = |(code, printed): (i32, String), wanted: i32, text: &str| {
+        assert!(code == wanted && printed.contains(text), "{code}: {printed}");
+    };
+    says(ctl(&["history", "/busy/1"]), 0, "were thinned out");
+    says(ctl(&["get", "/busy/1", "--at", "rev:40"]), 1, "The nearest ones of /busy/1");
+    says(ctl(&["get", "/busy/1", "--at", &format!("rev:{}", last - 5), "--keys-only"]), 0, "/busy/1");
+    says(ctl(&["undo", "--exact", "/busy/1", "--at", "rev:40"]), 3, "not reverted: /busy/1");
+    says(apply(&["rewind", "--at", "rev:40"]), 3, "thinned out of the history");
+    assert_eq!(
+        ctl(&["get", "--prefix", "/busy/", "--count-only", "-w", "fields"]).1.lines().last(),
+        Some("\"Count\" : 20")
+    );
+    let (data, branch) = (cluster.data("m0").display().to_string(), cluster.data("branch").display().to_string());
+    says(run(&["utl", "branch", "--data-dir", &data, "--at", "rev:40", "--to", &branch]), 1, "thinned out");
+
+    // A program that does not know of gaps must not take the rest for everything.
+    let request = ChangesRequest { key: "/busy/1".into(), ..ChangesRequest::default() };
+    let refused = async {
+        let mut pages = new.history_changes(request).await?;
+        while pages.next().await.transpose()?.is_some() {}
+        Ok::<_, dolmen_client::Error>(())
+    };
+    assert_eq!(refused.await.expect_err("changes are missing").code(), Code::OutOfRange);
+}
+
+#[tokio::test]
+async fn nothing_is_thinned_that_a_repository_lacks() {
+    let scratch = tempfile::tempdir().expect("a directory");
+    // The archive has its first turn long after the test.
+    let repository = format!("--backup-repo={}", scratch.path().join("backups").display());
+    let cluster = Cluster::new(&[FLAG, &repository, "--backup-rpo=30m"]);
+    let client = connect(&cluster, 0).await;
+    cluster.ctl(&["backup", "now"]);
+    churn(&client).await;
+    let coverage = coverage_when(&client, |it| it.history_bytes <= LIMIT).await;
+    assert!(coverage.thinned_from.is_none() && coverage.first.expect("a moment").revision > 100, "{coverage:?}");
+}
