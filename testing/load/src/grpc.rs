@@ -64,6 +64,14 @@ pub struct Endpoint {
     headers: HeaderMap,
 }
 
+impl Endpoint {
+    /// Makes the calls fail while the member has no leader, as etcd's client does with `WithRequireLeader`.
+    pub fn requiring_leader(mut self) -> Self {
+        self.headers.insert(HeaderName::from_static("hasleader"), HeaderValue::from_static("true"));
+        self
+    }
+}
+
 /// A connection. Clones share it.
 #[derive(Clone)]
 pub struct Connection {
@@ -165,11 +173,44 @@ impl Connection {
     /// # Errors
     /// The connection is lost, or the server rejects the call.
     pub async fn stream(&mut self, method: &Endpoint, first: Bytes) -> Result<(SendStream<Bytes>, Messages), Failure> {
+        let (send, body) = self.call(method, first, false).await?;
+        Ok((send, Messages { body, waiting: BytesMut::new() }))
+    }
+
+    /// Starts a call with a message, which is the `last` or not, and waits for the response headers.
+    ///
+    /// # Errors
+    /// The connection is lost, or the server rejects the call.
+    pub async fn call(
+        &mut self,
+        method: &Endpoint,
+        message: Bytes,
+        last: bool,
+    ) -> Result<(SendStream<Bytes>, Body), Failure> {
         let (response, mut send) = self.begin(method).await?;
-        send.send_data(first, false)?;
+        send.send_data(message, last)?;
         let (head, body) = response.await?.into_parts();
         status(&head.headers, true)?;
-        Ok((send, Messages { body, waiting: BytesMut::new() }))
+        Ok((send, Body(body)))
+    }
+}
+
+/// Bytes that arrive in pieces.
+pub trait Chunks {
+    /// The next piece; `None` at the end.
+    async fn chunk(&mut self) -> Result<Option<Bytes>, Failure>;
+}
+
+/// The body of a response. A status other than 0 at its end is an error.
+pub struct Body(RecvStream);
+
+impl Chunks for Body {
+    async fn chunk(&mut self) -> Result<Option<Bytes>, Failure> {
+        let Some(chunk) = self.0.data().await.transpose()? else {
+            return status(&self.0.trailers().await?.unwrap_or_default(), false).map(|()| None);
+        };
+        self.0.flow_control().release_capacity(chunk.len())?;
+        Ok(Some(chunk))
     }
 }
 
@@ -190,7 +231,7 @@ fn status(headers: &HeaderMap, early: bool) -> Result<(), Failure> {
 
 /// The messages of a stream, in order.
 pub struct Messages {
-    body: RecvStream,
+    body: Body,
     waiting: BytesMut,
 }
 
@@ -204,17 +245,9 @@ impl Messages {
             if let Some(message) = take(&mut self.waiting) {
                 return Ok(message);
             }
-            match self.body.data().await {
-                Some(chunk) => {
-                    let chunk = chunk?;
-                    self.body.flow_control().release_capacity(chunk.len())?;
-                    self.waiting.extend_from_slice(&chunk);
-                }
-                None => {
-                    let trailers = self.body.trailers().await?;
-                    status(&trailers.unwrap_or_default(), false)?;
-                    return Err(Failure::Answer("the server ended the stream".into()));
-                }
+            match self.body.chunk().await? {
+                Some(chunk) => self.waiting.extend_from_slice(&chunk),
+                None => return Err(Failure::Answer("the server ended the stream".into())),
             }
         }
     }

@@ -14,6 +14,8 @@
 //! A client waits for each response before it sends the next request (closed loop). With `--rate`, calls are scheduled,
 //! and the latency of a call that starts late because earlier ones were slow counts from its scheduled time: a server
 //! that stalls cannot hide that by receiving fewer requests.
+//!
+//! `dolmen-load replay` sends the storage traffic of a Kubernetes cluster ([`replay`]).
 
 #![forbid(unsafe_code)]
 // A benchmark needs the real clock.
@@ -21,6 +23,7 @@
 
 mod grpc;
 mod options;
+mod replay;
 mod report;
 mod request;
 mod unary;
@@ -35,11 +38,14 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let replays = arguments.first().is_some_and(|workload| workload == "replay");
     if arguments.iter().any(|argument| argument == "--help" || argument == "-h") {
-        print!("{}", options::USAGE);
+        print!("{}", if replays { replay::USAGE } else { options::USAGE });
         return ExitCode::SUCCESS;
     }
-    let outcome = Options::parse(&arguments).and_then(|options| measure(&options));
+    let outcome = on_this_thread(async move {
+        if replays { replay::run(&arguments[1..]).await } else { measure(&Options::parse(&arguments)?).await }
+    });
     match outcome {
         Ok(line) => {
             println!("{line}");
@@ -52,22 +58,25 @@ fn main() -> ExitCode {
     }
 }
 
-/// Runs one workload to completion on this thread.
-fn measure(options: &Options) -> Result<serde_json::Value, String> {
+fn on_this_thread<T: 'static>(work: impl Future<Output = Result<T, String>> + 'static) -> Result<T, String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| format!("no runtime: {error}"))?;
     let local = tokio::task::LocalSet::new();
-    local.block_on(&runtime, async {
-        let work = async {
-            match options.workload {
-                options::Workload::Watch => watch::run(options).await,
-                options::Workload::Keepalive => unary::keepalive(options).await,
-                _ => unary::run(options).await,
-            }
-        };
-        match tokio::time::timeout(options.patience, work).await {
-            Ok(outcome) => outcome.map(|report| report.json(options)),
-            Err(_) => Err(format!("not at its end after {} s", options.patience.as_secs())),
+    // As a task, it is not polled whenever another task wakes.
+    local.block_on(&runtime, local.spawn_local(work)).map_err(|error| error.to_string())?
+}
+
+/// Runs one workload to completion.
+async fn measure(options: &Options) -> Result<serde_json::Value, String> {
+    let work = async {
+        match options.workload {
+            options::Workload::Watch => watch::run(options).await,
+            options::Workload::Keepalive => unary::keepalive(options).await,
+            _ => unary::run(options).await,
         }
-    })
+    };
+    match tokio::time::timeout(options.patience, work).await {
+        Ok(outcome) => outcome.map(|report| report.json(options)),
+        Err(_) => Err(format!("not at its end after {} s", options.patience.as_secs())),
+    }
 }

@@ -13,6 +13,7 @@ workloads:
   keepalive   a lease for each client, kept alive over and over on one stream
   watch       --clients watchers of one key on --conns streams, and one writer at --rate; an operation is an event
   fill        --keys keys, 100 in each transaction, for the other workloads
+  replay      the storage traffic of a Kubernetes cluster; `replay --help` has its flags
 
 flags:
   --clients N       callers, each waiting for its answer before it asks again (100)
@@ -174,7 +175,11 @@ impl Options {
     }
 }
 
-fn number<T: std::str::FromStr>(name: &str, value: &str) -> Result<T, String> {
+/// Parses the value of the flag `name`.
+///
+/// # Errors
+/// It is not a `T`.
+pub fn number<T: std::str::FromStr>(name: &str, value: &str) -> Result<T, String> {
     value.parse().map_err(|_| format!("{name}: {value:?} does not fit"))
 }
 
