@@ -69,7 +69,7 @@ impl Forwarder {
         &self.config.endpoints
     }
 
-    /// Makes a call with one encoded request, and waits for its first response. The others follow it in
+    /// Makes a call with one encoded request, and waits until its first response begins. The responses come from
     /// [`Streaming::next_encoded`]. `deadline` is told to the member; the caller enforces it.
     ///
     /// # Errors
@@ -91,9 +91,9 @@ impl Forwarder {
                 Ok(response) => {
                     let opened = Box::pin(std::future::ready(Ok(response)));
                     let mut responses = Streaming::new(self.pool.clone(), opened, self.config.max_recv_bytes, None);
-                    match responses.begin().await {
+                    match responses.next_len().await {
                         Err(error) if error.is(text::NOT_SUPPORTED_FOR_LEARNER) && self.endpoints().len() > 1 => error,
-                        begun => return begun.map(|()| responses),
+                        begun => return begun.map(|_| responses),
                     }
                 }
                 Err(Lost::Unknown(error)) => return Err(error),

@@ -67,31 +67,60 @@ impl<T: Message + Default> Streaming<T> {
         Ok(())
     }
 
+    /// Waits until the next message begins, and returns its length in bytes. Until it is asked for, no more of it arrives
+    /// than the stream's window holds. Cancel-safe.
+    ///
+    /// # Errors
+    /// As [`Streaming::next_encoded`].
+    pub async fn next_len(&mut self) -> Result<Option<usize>, Error> {
+        if let Some(first) = &self.first {
+            return Ok(Some(first.len()));
+        }
+        let next = by(self.deadline, async {
+            match self.frames().await? {
+                Some(frames) => frames.next_len().await,
+                None => Ok(None),
+            }
+        });
+        let next = next.await;
+        self.end_unless_some(next)
+    }
+
     async fn next_bytes(&mut self) -> Result<Option<Bytes>, Error> {
-        let next = match self.deadline {
-            None => self.advance().await,
-            Some(deadline) => match tokio::time::timeout_at(deadline, self.advance()).await {
-                Ok(next) => next,
-                Err(_) => Err(Error::deadline()),
-            },
-        };
+        let next = by(self.deadline, async {
+            match self.frames().await? {
+                Some(frames) => frames.next().await,
+                None => Ok(None),
+            }
+        });
+        let next = next.await;
+        self.end_unless_some(next)
+    }
+
+    fn end_unless_some<U>(&mut self, next: Result<Option<U>, Error>) -> Result<Option<U>, Error> {
         if !matches!(next, Ok(Some(_))) {
             self.state = State::Ended;
         }
         next
     }
 
-    async fn advance(&mut self) -> Result<Option<Bytes>, Error> {
-        loop {
-            match &mut self.state {
-                State::Opening(opening) => {
-                    let response = opening.await?;
-                    self.state = State::Open(Box::new(Frames::new(response, self.limit)?));
-                }
-                State::Open(frames) => return frames.next().await,
-                State::Ended => return Ok(None),
-            }
+    /// The body, once the headers have arrived; `None` after its end.
+    async fn frames(&mut self) -> Result<Option<&mut Frames>, Error> {
+        if let State::Opening(opening) = &mut self.state {
+            let response = opening.await?;
+            self.state = State::Open(Box::new(Frames::new(response, self.limit)?));
         }
+        match &mut self.state {
+            State::Open(frames) => Ok(Some(&mut **frames)),
+            State::Opening(_) | State::Ended => Ok(None),
+        }
+    }
+}
+
+async fn by<U>(deadline: Option<Instant>, work: impl Future<Output = Result<U, Error>>) -> Result<U, Error> {
+    match deadline {
+        None => work.await,
+        Some(deadline) => tokio::time::timeout_at(deadline, work).await.unwrap_or_else(|_| Err(Error::deadline())),
     }
 }
 

@@ -90,6 +90,9 @@ fn identity(tls: &Tls) -> Result<Option<Identity>, Error> {
     };
     let (cert_pem, key_pem) = (Pem::parse(&read(cert)?), Pem::parse(&read(key)?));
     let chain = cert_pem.certificates().map_err(|error| Error::client(error.to_string()))?;
+    if tls.anonymous {
+        check_anonymous(&chain, cert)?;
+    }
     let key = key_pem.private_key().map_err(|error| Error::client(error.to_string()))?;
     let key = load_key(&key).map_err(|why| Error::client(format!("tls: failed to parse private key: {why}")))?;
     let pair = CertifiedKey::new(chain, key);
@@ -97,6 +100,18 @@ fn identity(tls: &Tls) -> Result<Option<Identity>, Error> {
         Ok(()) | Err(Mismatch::Malformed) => Ok(Some(Identity(Arc::new(pair)))),
         Err(Mismatch::Key) => Err(Error::client("tls: private key does not match public key")),
         Err(Mismatch::KeyType) => Err(Error::client("tls: private key type does not match public key type")),
+    }
+}
+
+fn check_anonymous(chain: &[CertificateDer<'_>], file: &Path) -> Result<(), Error> {
+    let file = file.display();
+    let own = chain.first().and_then(|der| Certificate::parse(der));
+    match own.ok_or_else(|| Error::client(format!("x509: malformed certificate: {file}")))?.common_name {
+        None => Ok(()),
+        Some(name) => Err(Error::client(format!(
+            "cert has non empty Common Name ({name}): {file}; the cluster would take every client without a token for that \
+             user, so use a certificate without one"
+        ))),
     }
 }
 

@@ -114,19 +114,24 @@ impl Frames {
         }
     }
 
-    /// As [`Frames::next`], but streams the message into `intake` as it arrives. Its content is valid only if this
-    /// returns `Some`. Not cancel-safe.
-    pub async fn next_into(&mut self, intake: &mut (dyn Intake + Send)) -> Result<Option<()>, Error> {
-        let mut missing = loop {
+    /// Waits until the next message begins, and returns its length. Cancel-safe.
+    pub async fn next_len(&mut self) -> Result<Option<usize>, Error> {
+        loop {
             if let Some(len) = self.prefix()? {
-                self.buffer.advance(PREFIX_LEN);
-                break len;
+                return Ok(Some(len));
             }
             match self.data().await? {
                 Some(data) => self.buffer.extend_from_slice(&data),
                 None => return Ok(None),
             }
-        };
+        }
+    }
+
+    /// As [`Frames::next`], but streams the message into `intake` as it arrives. Its content is valid only if this
+    /// returns `Some`. Not cancel-safe.
+    pub async fn next_into(&mut self, intake: &mut (dyn Intake + Send)) -> Result<Option<()>, Error> {
+        let Some(mut missing) = self.next_len().await? else { return Ok(None) };
+        self.buffer.advance(PREFIX_LEN);
         intake.begin(missing);
         let early = self.buffer.split_to(missing.min(self.buffer.len()));
         intake.piece(&early);

@@ -6,14 +6,14 @@ use bytes::{Bytes, BytesMut};
 use dolmen_client::Forwarder;
 use dolmen_grpc::body::Emitter;
 use dolmen_grpc::frame::{self, MessageReader};
-use dolmen_grpc::{Budget, Code, Deadline, Status};
+use dolmen_grpc::{Code, Deadline, Status};
 use dolmen_proto::etcdserverpb as pb;
 use http::HeaderMap;
 use prost::Message as _;
 
 use crate::methods::{Keys, LEASE_KEEP_ALIVE, LEASE_REVOKE, LEASE_TIME_TO_LIVE, Method};
 use crate::namespace::decode;
-use crate::upstream::{Upstream, status};
+use crate::upstream::{Upstream, next_held, status};
 
 /// A client's renewals are no longer read while this many are unanswered.
 const MAX_RENEWALS: usize = 128;
@@ -50,19 +50,18 @@ impl Call {
     }
 
     /// Forwards a request, and its responses as fast as the client takes them.
-    pub async fn stream(&self, request: Bytes, budget: &Arc<Budget>, emitter: &Emitter) -> Result<(), Status> {
+    pub async fn stream(&self, request: Bytes, emitter: &Emitter) -> Result<(), Status> {
         let (request, forwarder) = (self.enter(request)?, self.upstream.forwarder());
         let mut responses =
             forwarder.call(&self.path, &self.metadata, self.deadline, &request).await.map_err(status)?;
-        while let Some(response) = responses.next_encoded().await.map_err(status)? {
-            let response = self.leave(response)?;
+        loop {
             // While the client does not read, a window of further responses arrives. The budget is smaller than the
             // connection's window, so such streams are refused before they could stop the connection.
-            let mut hold = budget.hold();
-            hold.set(response.len() + Forwarder::WINDOW)?;
-            emitter.send(framed(&response)).await;
+            let mut hold = self.upstream.budget.hold();
+            let Some(response) = next_held(&mut responses, &mut hold, Forwarder::WINDOW).await? else { return Ok(()) };
+            let response = framed(&self.leave(response)?);
+            emitter.send(response).await;
         }
-        Ok(())
     }
 
     /// Forwards the renewals of leases.
@@ -71,6 +70,7 @@ impl Call {
         let opened = forwarder.duplex::<pb::LeaseKeepAliveRequest, ()>(LEASE_KEEP_ALIVE, &self.metadata, self.deadline);
         let (renewals, mut responses) = opened.await.map_err(status)?;
         let (mut renewals, mut unanswered) = (Some(renewals), 0usize);
+        let mut hold = self.upstream.budget.hold();
         loop {
             tokio::select! {
                 request = requests.next(), if renewals.is_some() && unanswered < MAX_RENEWALS => {
@@ -82,8 +82,8 @@ impl Call {
                         renewals = None;
                     }
                 }
-                response = responses.next_encoded() => {
-                    let Some(response) = response.map_err(status)? else { return Ok(()) };
+                response = next_held(&mut responses, &mut hold, 0) => {
+                    let Some(response) = response? else { return Ok(()) };
                     unanswered = unanswered.saturating_sub(1);
                     emitter.send(framed(&response)).await;
                 }

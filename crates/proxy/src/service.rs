@@ -46,7 +46,6 @@ pub struct Proxy {
     watches: Arc<Watches>,
     members: Option<Members>,
     calls: Arc<Calls>,
-    budget: Arc<Budget>,
     stop: watch::Sender<bool>,
     stopping: watch::Receiver<bool>,
 }
@@ -58,12 +57,12 @@ impl Proxy {
     /// No endpoint; an unusable TLS file.
     pub fn new(config: Config) -> Result<Arc<Self>, dolmen_client::Error> {
         let forwarder = Forwarder::new(config.upstream.clone(), config.ping_idle)?;
-        let upstream = Arc::new(Upstream::new(forwarder, Namespace::new(config.namespace.clone())));
         let budget = Budget::new(Budget::default_limit().min(MAX_BUDGET));
+        let upstream = Arc::new(Upstream::new(forwarder, Namespace::new(config.namespace.clone()), budget));
         let (stop, stopping) = watch::channel(false);
-        let watches = Watches::new(upstream.clone(), budget.clone());
+        let watches = Watches::new(upstream.clone());
         let (members, calls) = (Members::new(upstream.clone(), &config), Calls::new(config.log_calls));
-        Ok(Arc::new(Self { config, upstream, watches, members, calls, budget, stop, stopping }))
+        Ok(Arc::new(Self { config, upstream, watches, members, calls, stop, stopping }))
     }
 
     /// Serves until `stop` completes, lets open calls finish, and returns the output of `stop`.
@@ -111,7 +110,7 @@ impl Proxy {
         }
         self.upstream.mark(&mut metadata)?;
         let limit = MAX_REQUEST.max(self.config.upstream.max_request_bytes);
-        let requests = MessageReader::new(body, encoding, limit, self.budget.hold());
+        let requests = MessageReader::new(body, encoding, limit, self.upstream.budget.hold());
         Ok((Call { upstream: self.upstream.clone(), path, method, metadata, deadline }, requests))
     }
 
@@ -122,7 +121,7 @@ impl Proxy {
             _ => call.unary(request).await?,
         };
         let prefix = Bytes::copy_from_slice(&frame::prefix(response.len()));
-        let (prefix, mut pieces) = self.budget.keep((prefix, vec![response]))?;
+        let (prefix, mut pieces) = self.upstream.budget.keep((prefix, vec![response]))?;
         pieces.insert(0, prefix);
         pieces.retain(|piece| !piece.is_empty());
         Ok(Body::ok(pieces))
@@ -133,7 +132,7 @@ impl Proxy {
             match call.method.kind {
                 Kind::Watch => self.watches.open(&call.metadata).serve(requests, emitter).await,
                 Kind::KeepAlive => call.keep_alive(requests, emitter).await,
-                Kind::Unary | Kind::ServerStream => call.stream(requests.only().await.0?, &self.budget, emitter).await,
+                Kind::Unary | Kind::ServerStream => call.stream(requests.only().await.0?, emitter).await,
             }
         };
         // The others may end by themselves in time.
@@ -157,7 +156,7 @@ impl Service for Proxy {
     }
 
     fn budget(&self) -> &Arc<Budget> {
-        &self.budget
+        &self.upstream.budget
     }
 
     fn stopping(&self) -> &watch::Receiver<bool> {

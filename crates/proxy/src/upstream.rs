@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dolmen_client::{Error, Forwarder};
-use dolmen_grpc::{Code, Deadline, Status, within};
+use dolmen_client::{Error, Forwarder, Streaming};
+use dolmen_grpc::{Budget, Code, Deadline, Hold, Status, within};
 use dolmen_proto::etcdserverpb::{MemberListRequest, MemberListResponse};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use parking_lot::Mutex;
@@ -31,18 +31,39 @@ pub fn status(error: Error) -> Status {
     Status::owned(error.sent_code(), error.message().to_owned())
 }
 
+/// Receives the next response. Before it is buffered, `hold` becomes its length and `more` bytes. Cancel-safe.
+///
+/// # Errors
+/// The status of the call; the budget is exhausted.
+pub async fn next_held<T: Message + Default>(
+    responses: &mut Streaming<T>,
+    hold: &mut Hold,
+    more: usize,
+) -> Result<Option<Bytes>, Status> {
+    let Some(len) = responses.next_len().await.map_err(status)? else { return Ok(None) };
+    hold.set(len + more)?;
+    responses.next_encoded().await.map_err(status)
+}
+
 /// The endpoints, and the part of their keys that clients see.
 pub struct Upstream {
     pub namespace: Namespace,
+    /// The memory for requests and responses in flight.
+    pub budget: Arc<Budget>,
     forwarder: Mutex<Arc<Forwarder>>,
     /// This process's value of [`VIA`].
     id: HeaderValue,
 }
 
 impl Upstream {
-    pub fn new(forwarder: Forwarder, namespace: Namespace) -> Self {
+    pub fn new(forwarder: Forwarder, namespace: Namespace, budget: Arc<Budget>) -> Self {
         // The standard library seeds its hashers randomly.
-        Self { namespace, forwarder: Mutex::new(Arc::new(forwarder)), id: RandomState::new().hash_one(0).into() }
+        Self {
+            namespace,
+            budget,
+            forwarder: Mutex::new(Arc::new(forwarder)),
+            id: RandomState::new().hash_one(0).into(),
+        }
     }
 
     /// The current endpoints. Calls keep their connections when these change.
@@ -71,9 +92,10 @@ impl Upstream {
         request: &[u8],
     ) -> Result<Bytes, Status> {
         let mut responses = self.forwarder().call(path, metadata, deadline, request).await.map_err(status)?;
-        let response = responses.next_encoded().await.map_err(status)?;
+        let mut hold = self.budget.hold();
+        let response = next_held(&mut responses, &mut hold, 0).await?;
         // The status follows the message, and may still be an error.
-        match (response, responses.next_encoded().await.map_err(status)?) {
+        match (response, responses.next_len().await.map_err(status)?) {
             (Some(response), None) => Ok(response),
             _ => Err(Status::new(Code::Internal, "cardinality violation: expected one response message")),
         }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dolmen_client::{Error, text};
-use dolmen_grpc::Code;
+use dolmen_client::{Requests, Streaming, text};
+use dolmen_grpc::{Code, IN_FLIGHT_EXHAUSTED, Status};
 use dolmen_proto::etcdserverpb::watch_request::RequestUnion;
 use dolmen_proto::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
 use dolmen_proto::mvccpb::Event;
@@ -17,17 +17,22 @@ use super::Watches;
 use super::hub::{FeedId, NO_WATCHER, Opening};
 use super::queue::Batch;
 use crate::methods::WATCH;
-use crate::namespace::Leave as _;
-use crate::upstream::status;
+use crate::namespace::{Leave as _, decode};
+use crate::upstream::{next_held, status};
 
 /// Pause before a lost feed is opened again. It doubles with each failure in a row, this many times.
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
 const DOUBLINGS: u32 = 7;
+/// Failures in a row after which a lack of memory ends a feed. By then, clients that read nothing have been disconnected.
+const MEMORY_FAILURES: u32 = 16;
 /// A member ignores progress requests while the watcher catches up. They are repeated at this interval, this many times.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 const PROGRESS_REPEATS: u32 = 20;
 /// Responses that are distributed before the clients' connections get their turn.
-const TURN: u32 = 16;
+const TURN: u64 = 16;
+
+/// etcd's Go client reopens a watch after every other `Unavailable`, and does not tell its caller.
+const NO_LEADER: Status = Status::new(Code::Unavailable, text::NO_LEADER);
 
 /// Dropping it cancels the call.
 pub struct Task {
@@ -56,10 +61,20 @@ async fn run(watches: Arc<Watches>, opening: Opening, progress_wanted: Arc<Notif
     if opening.failures > 0 {
         sleep(FIRST_PAUSE * (1 << opening.failures.min(DOUBLINGS))).await;
     }
-    match follow(&watches, &opening, &progress_wanted).await {
-        Err(error) if !is_transient(&error, opening.failures) => {
-            watches.with(|hub| hub.failed(opening.feed, &status(error)));
+    let metadata: HeaderMap = opening.query.identity.iter().cloned().collect();
+    let (ended, is_unreachable) = match watches.upstream.forwarder().duplex(WATCH, &metadata, None).await {
+        Ok(call) => {
+            let mut count = 0;
+            let ended = follow(&watches, &opening, call, &progress_wanted, &mut count).await;
+            // Something may accept connections in place of a member, such as a load balancer.
+            (ended, count == 0 && opening.failures >= DOUBLINGS)
         }
+        Err(error) => (Err(status(error)), true),
+    };
+    let wants_leader = metadata.get("hasleader").is_some_and(|value| value == "true");
+    match ended {
+        Err(error) if !is_transient(&error, opening.failures) => watches.with(|hub| hub.failed(opening.feed, &error)),
+        _ if wants_leader && is_unreachable => watches.with(|hub| hub.failed(opening.feed, &NO_LEADER)),
         ended => {
             tracing::debug!(error = ended.err().map(tracing::field::display), "lost an upstream watcher");
             watches.with(|hub| hub.lost(opening.feed));
@@ -67,39 +82,50 @@ async fn run(watches: Arc<Watches>, opening: Opening, progress_wanted: Arc<Notif
     }
 }
 
-/// Whether another attempt may succeed. A client that requires a leader wants to know that there is none.
-fn is_transient(error: &Error, failures: u32) -> bool {
-    if error.is(text::NOT_SUPPORTED_FOR_LEARNER) {
-        return failures < DOUBLINGS;
+/// Whether another attempt may succeed. A member says that it has no leader only to clients that want to know.
+fn is_transient(error: &Status, failures: u32) -> bool {
+    if error.message == text::NOT_SUPPORTED_FOR_LEARNER {
+        failures < DOUBLINGS
+    } else if *error == IN_FLIGHT_EXHAUSTED {
+        failures < MEMORY_FAILURES
+    } else {
+        error.code == Code::Unavailable && *error != NO_LEADER
     }
-    error.code() == Code::Unavailable && !error.is(text::NO_LEADER)
 }
 
-/// Runs the call until it ends.
-async fn follow(watches: &Arc<Watches>, opening: &Opening, progress_wanted: &Notify) -> Result<(), Error> {
+/// Runs the call until it ends, and counts its responses.
+async fn follow(
+    watches: &Arc<Watches>,
+    opening: &Opening,
+    (requests, mut responses): (Requests<WatchRequest>, Streaming<()>),
+    progress_wanted: &Notify,
+    count: &mut u64,
+) -> Result<(), Status> {
     let Opening { feed, query, start_revision, .. } = opening;
-    let metadata: HeaderMap = query.identity.iter().cloned().collect();
-    let (requests, mut responses) = watches.upstream.forwarder().duplex(WATCH, &metadata, None).await?;
-    let send = |request| requests.send(&WatchRequest { request_union: Some(request) });
+    let send = |request| requests.send(&WatchRequest { request_union: Some(request) }).map_err(status);
     send(RequestUnion::CreateRequest(WatchCreateRequest { start_revision: *start_revision, ..query.request.clone() }))?;
-    let (mut fragments, mut count) = (Vec::new(), 0u32);
+    // The budget counts a response until its events are in the queues.
+    let (mut fragments, mut fragment_bytes, mut hold) = (Vec::new(), 0, watches.upstream.budget.hold());
     // While a progress request is unanswered: when it is repeated. There is one at a time, for all who wait.
     let (mut repeat_at, mut repeats) = (None, 0);
     loop {
         let asks = tokio::select! {
-            response = responses.next() => {
-                let Some(response) = response else { return Ok(()) };
-                if receive(watches, *feed, response?, &mut fragments) {
+            response = next_held(&mut responses, &mut hold, fragment_bytes) => {
+                let Some(response) = response? else { return Ok(()) };
+                let len = response.len();
+                if receive(watches, *feed, decode(response)?, &mut fragments) {
                     repeat_at = None;
                 }
-                count = count.wrapping_add(1);
+                fragment_bytes = if fragments.is_empty() { 0 } else { fragment_bytes + len };
+                hold.set(fragment_bytes)?;
+                *count += 1;
                 if count.is_multiple_of(TURN) {
                     tokio::task::yield_now().await;
                 }
                 false
             }
             // Not before the creation is confirmed: etcd may then answer ahead of the first events.
-            () = progress_wanted.notified(), if count > 0 && repeat_at.is_none() => {
+            () = progress_wanted.notified(), if *count > 0 && repeat_at.is_none() => {
                 repeats = PROGRESS_REPEATS;
                 true
             }

@@ -27,6 +27,7 @@
 //!   that is opened once there is room again; until then they cost only their cursors.
 //! * **A lost member is replaced.** Its feeds reopen on any endpoint. If that is refused, because the token has expired or
 //!   lost its permission, the streams end with `Unavailable` and the reason, and clients resume as after a lost connection.
+//!   Streams that require a leader end with `no leader` when no endpoint takes the feed.
 //!   Only feeds of the same member are merged, so a member that is cut off or behind delays nobody who reached another one.
 //!
 //! `hub` decides all this without I/O. `feed` and `stream` drive it from either side, through `Watches`.
@@ -39,7 +40,6 @@ mod stream;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use dolmen_grpc::Budget;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -51,7 +51,6 @@ use crate::upstream::Upstream;
 /// All watches of a proxy.
 pub struct Watches {
     upstream: Arc<Upstream>,
-    budget: Arc<Budget>,
     memory: Memory,
     state: Mutex<State>,
 }
@@ -64,10 +63,10 @@ struct State {
 }
 
 impl Watches {
-    pub fn new(upstream: Arc<Upstream>, budget: Arc<Budget>) -> Arc<Self> {
+    pub fn new(upstream: Arc<Upstream>) -> Arc<Self> {
         let memory = Memory::default();
         let state = State { hub: Hub::new(memory.clone()), feeds: HashMap::new(), streams: HashMap::new() };
-        Arc::new(Self { upstream, budget, memory, state: Mutex::new(state) })
+        Arc::new(Self { upstream, memory, state: Mutex::new(state) })
     }
 
     pub fn stats(&self) -> Stats {
@@ -92,7 +91,7 @@ impl Watches {
         }
         if self.memory.is_short() {
             // Closes the connections of clients that have read nothing for a while.
-            self.budget.press();
+            self.upstream.budget.press();
         }
         output
     }

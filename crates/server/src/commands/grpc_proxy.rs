@@ -8,7 +8,6 @@ use dolmen_client::Tls;
 use dolmen_client::discovery::Record;
 use dolmen_net::{Port, Room, ServerTls, Shares, TlsInfo, raise_descriptors};
 use dolmen_proxy::{Config, Listener, Mode, Proxy, Registration};
-use dolmen_tls::{Certificate, Pem};
 use dolmen_types::error_chain;
 use dolmen_types::url::{Scheme, Url};
 use tracing::Level;
@@ -176,25 +175,10 @@ async fn upstream(call: &Call) -> Result<dolmen_client::Config, String> {
     if skip_verify {
         tracing::warn!("--insecure-skip-tls-verify is set: the proxy accepts any certificate of a member");
     }
-    if let Some(file) = &cert_file
-        && let Some(name) = common_name(file)
-    {
-        return Err(format!(
-            "cert has non empty Common Name ({name}): {}; the cluster would take every client without a token for that \
-             user, so give --cert a certificate without one",
-            file.display()
-        ));
-    }
     if skip_verify || ca_file.is_some() || cert_file.is_some() || key_file.is_some() {
-        config.tls = Some(Tls { ca_file, cert_file, key_file, server_name: None, skip_verify });
+        config.tls = Some(Tls { ca_file, cert_file, key_file, server_name: None, skip_verify, anonymous: true });
     }
     Ok(config)
-}
-
-/// The common name of the certificate in a file. A file that cannot be read is reported when it is loaded.
-fn common_name(file: &Path) -> Option<String> {
-    let chain = Pem::parse(&std::fs::read(file).ok()?).certificates().ok()?;
-    Certificate::parse(chain.first()?)?.common_name
 }
 
 /// The TLS of the proxy's own ports; `None` if no flag asks for it.

@@ -123,6 +123,8 @@ async fn run(call: &Call) -> Result<(), String> {
     }
     let listen = call.text("listen-addr");
     let (listen_host, port) = split(listen).ok_or_else(|| format!("failed to validate listen address: {listen}"))?;
+    // As in Go, no host means all addresses.
+    let listen_host = if listen_host.is_empty() { "0.0.0.0" } else { listen_host };
     check_no_loop(&records, listen, listen_host, port)?;
     let bound =
         bind_tcp(listen_host, port).map_err(|error| format!("listen tcp {listen}: bind: {}", io_text(&error)))?;
@@ -272,9 +274,11 @@ fn check_no_loop(records: &[Record], listen: &str, listen_host: &str, port: u16)
         Ok(found.map_err(|_| format!("failed to resolve {what} host: {host}"))?.map(|address| address.ip()).collect())
     };
     let own = resolve(listen_host, "listen")?;
+    let listens_everywhere = own.iter().any(IpAddr::is_unspecified);
+    let is_own = |address: &&IpAddr| own.contains(*address) || listens_everywhere && address.is_loopback();
     for Record { target, port: other, .. } in records {
         let theirs = resolve(target, "endpoint")?;
-        if let Some(address) = theirs.intersection(&own).next().filter(|_| *other == port) {
+        if let Some(address) = theirs.iter().find(is_own).filter(|_| *other == port) {
             return Err(format!(
                 "SRV or endpoint ({target}:{port}->{address}:{port}) should not resolve to the gateway listen addr ({listen})"
             ));

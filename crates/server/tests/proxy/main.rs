@@ -5,6 +5,7 @@
 #![allow(clippy::disallowed_methods, reason = "a test has the real clock and real files")]
 
 mod calls;
+mod memory;
 mod namespace;
 mod random;
 mod setup;

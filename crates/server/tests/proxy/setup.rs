@@ -8,7 +8,7 @@ use dolmen_harness::member::{self, Cluster};
 use dolmen_harness::ports;
 use rcgen::{BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair};
 
-use crate::wire::{PATIENCE, Proxy, Wire, client, key, member_program, members, range, until};
+use crate::wire::{DOLMEN, PATIENCE, Proxy, Wire, client, key, member_program, members, range, until};
 
 /// Writes `ca.crt`, and `NAME.crt` with `NAME.key.insecure` for `server` and for `nameless`, which has no common name.
 fn certificates(dir: &Path) {
@@ -75,6 +75,49 @@ async fn both_sides_use_tls_and_metrics_have_a_port_of_their_own() {
         assert!(page.contains(part), "{path}: {page}");
     }
     assert!(Wire::to(&metrics).call::<()>("/etcdserverpb.KV/Range", range("k", "")).await.is_err());
+}
+
+#[tokio::test]
+async fn a_certificate_that_gets_a_common_name_is_not_loaded() {
+    let dir = tempfile::tempdir().unwrap();
+    certificates(dir.path());
+    let mut cluster = Cluster::start_tls(&member_program(), 1, dir.path(), dir.path()).unwrap();
+    let file = |name: &str| dir.path().join(name);
+    let flags = [("cacert", "ca.crt"), ("cert", "nameless.crt"), ("key", "nameless.key.insecure")]
+        .map(|(flag, name)| format!("--{flag}={}", file(name).display()));
+    let proxy = Proxy::start(&format!("https://{}", cluster.client(0)), &flags.each_ref().map(String::as_str));
+    for end in ["crt", "key.insecure"] {
+        std::fs::copy(file(&format!("server.{end}")), file(&format!("nameless.{end}"))).unwrap();
+    }
+    // The files are looked at when a connection is made.
+    cluster.kill();
+    let wire = Wire::to(&proxy.address);
+    let mut stream = wire.watch().await;
+    stream.create(key("k"));
+    let refused =
+        until("the refusal", async || proxy.process.log().contains("cert has non empty Common Name (server)"));
+    tokio::select! {
+        response = stream.next() => panic!("{response:?}"),
+        () = refused => {}
+    }
+    cluster.restart().unwrap();
+    assert!(stream.next().await.unwrap().created, "the previous certificate stays in use");
+    assert!(!proxy.process.log().contains("in force"), "{}", proxy.process.log());
+}
+
+#[test]
+fn the_tcp_gateway_takes_no_host_for_all_addresses() {
+    // The port is taken, so that nothing listens beyond loopback.
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let own = taken.local_addr().unwrap();
+    for (endpoint, why) in
+        [("127.0.0.1:1".to_owned(), "address already in use"), (own.to_string(), "should not resolve")]
+    {
+        let words = ["gateway", "start", "--listen-addr", &format!(":{}", own.port()), "--endpoints", &endpoint];
+        let output = std::process::Command::new(DOLMEN).args(words).output().unwrap();
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(said.contains(why), "{said}");
+    }
 }
 
 #[tokio::test]

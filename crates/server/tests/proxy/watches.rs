@@ -147,3 +147,19 @@ async fn a_client_that_does_not_read_holds_up_nobody_and_misses_nothing() {
     assert_eq!(slow.revisions(WRITES as usize).await, (2..WRITES + 2).collect::<Vec<_>>());
     proxy.wait_for_metric(UPSTREAM, 1).await;
 }
+
+#[tokio::test]
+async fn only_watchers_that_require_a_leader_end_when_no_member_is_reachable() {
+    let (mut cluster, _dir) = members(1, &[]);
+    let proxy = Proxy::start(&cluster.endpoints(), &[]);
+    let (demanding, modest) = (Wire::to(&proxy.address).with("hasleader", "true"), Wire::to(&proxy.address));
+    let (mut old, mut stays) = (demanding.watching(key("k")).await, modest.watching(key("k")).await);
+    cluster.kill();
+    let mut new = demanding.watch().await;
+    new.create(key("k"));
+    let no_leader = Err((Code::Unavailable, text::NO_LEADER.to_owned()));
+    assert_eq!(tokio::join!(old.next(), new.next()), (no_leader.clone(), no_leader));
+    cluster.restart().unwrap();
+    client(cluster.client(0)).await.put("k", "v").await.unwrap();
+    assert_eq!(stays.revisions(1).await, [2]);
+}
