@@ -102,6 +102,7 @@ fn member() {
         snapshot_count: 10_000,
         catch_up_entries: 5_000,
         snapshot_beyond: false,
+        read_replica: false,
         log_bytes: dolmen_node::LOG_BYTES,
         log_disk_bytes: dolmen_node::LOG_DISK_BYTES,
         max_request_bytes: 1_572_864,

@@ -221,7 +221,8 @@ impl Method {
         ) && !matches!(self, Method::Children | Method::Search | Method::Activity)
     }
 
-    /// Whether a learner serves it.
+    /// Whether every learner serves it. A read replica serves all methods as a follower does, because a client has one list
+    /// of endpoints for everything, and no method depends on the vote of the member that takes it.
     pub fn is_for_learners(self) -> bool {
         matches!(self, Method::Status | Method::Range | Method::Snapshot) || self.info().service == INSPECT
     }

@@ -19,6 +19,7 @@
 //!   confirm      linearizable reads: requests that wait for confirmed leadership
 //!   leases       the leader's part of lease handling
 //!   leadership   the current leader, and leadership transfers
+//!   replica      a learner that serves clients notices that it is cut off or behind
 //!   catch_up     followers that need entries which are only on disk
 //!   members      membership changes, one at a time, and their consequences
 //!   snapshots    creating and installing them, and cutting the log behind them
@@ -43,6 +44,7 @@ mod proposals;
 mod publication;
 mod ready;
 mod records;
+mod replica;
 mod requests;
 mod snapshots;
 mod stop;
@@ -79,6 +81,7 @@ use self::publication::Publication;
 use self::ready::LogWriter;
 use self::records::Records;
 pub use self::records::{RecordJob, RecordRead};
+use self::replica::Replica;
 use self::snapshots::SnapshotExchange;
 use self::stop::Ending;
 use self::upkeep::Upkeep;
@@ -106,6 +109,8 @@ pub struct Config {
     pub tick_nanos: u64,
     pub election_ticks: usize,
     pub pre_vote: bool,
+    /// Whether this member serves clients while it is a learner.
+    pub read_replica: bool,
     /// Number of applied entries between raft snapshots (marks at which the WAL can be cut).
     pub snapshot_count: u64,
     /// Number of entries kept in memory behind a snapshot, for followers that are slightly behind.
@@ -305,6 +310,7 @@ pub struct Node {
     rounds: Rounds,
     notices: Notices,
     leadership: Leadership,
+    replica: Replica,
     leases: LeaseKeeper,
     reconfiguration: Reconfiguration,
     log: LogWriter,
@@ -353,6 +359,7 @@ impl Node {
             rounds: Rounds::default(),
             notices: Notices::default(),
             leadership: Leadership::new(parts.now, config.seed ^ config.incarnation),
+            replica: Replica::default(),
             leases: LeaseKeeper::new(),
             reconfiguration: Reconfiguration::default(),
             log: LogWriter::new(parts.hard_state),
@@ -483,6 +490,7 @@ impl Node {
         }
         if from.is_some_and(|from| from != dolmen_raft::NONE && from == self.raft_status().leader_id) {
             self.leadership.heard(self.cx.now);
+            self.replica.heard();
         }
     }
 
@@ -548,6 +556,7 @@ impl Node {
             self.expire_leases();
             self.expire_catch_up();
         }
+        self.check_replica();
         self.leave_hanging_disk();
         self.retry_record();
         self.forget_history();

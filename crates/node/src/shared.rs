@@ -39,12 +39,19 @@ pub struct Status {
     pub committed: Index,
     pub applied: Index,
     pub is_learner: bool,
+    /// A learner that serves clients; see [`crate::Config::read_replica`].
+    pub is_read_replica: bool,
 }
 
 impl Status {
     /// Whether this member is the leader.
     pub fn is_leader(&self) -> bool {
         self.leader == Some(self.member_id)
+    }
+
+    /// Whether this member serves all calls: it votes, or is a read replica.
+    pub fn serves_clients(&self) -> bool {
+        !self.is_learner || self.is_read_replica
     }
 }
 
@@ -92,6 +99,9 @@ pub struct Shared {
     applied: AtomicU64,
     marked: AtomicU64,
     learner: AtomicBool,
+    read_replica: bool,
+    /// See [`Shared::lags`].
+    lags: AtomicBool,
     /// See [`Shared::leads_alone`].
     alone: AtomicBool,
     /// See [`Handle::much_waits`].
@@ -128,7 +138,13 @@ pub struct Shared {
 
 impl Shared {
     /// `incarnation`: milliseconds of the wall clock at start; ids of different starts must differ.
-    pub(crate) fn new(member_id: MemberId, cluster_id: ClusterId, incarnation: u64, machine: &Machine) -> Arc<Self> {
+    pub(crate) fn new(
+        member_id: MemberId,
+        cluster_id: ClusterId,
+        incarnation: u64,
+        read_replica: bool,
+        machine: &Machine,
+    ) -> Arc<Self> {
         Arc::new(Self {
             member_id,
             cluster_id,
@@ -138,6 +154,8 @@ impl Shared {
             applied: AtomicU64::new(0),
             marked: AtomicU64::new(0),
             learner: AtomicBool::new(false),
+            read_replica,
+            lags: AtomicBool::new(false),
             alone: AtomicBool::new(false),
             much_waits: AtomicBool::new(false),
             published: AtomicBool::new(false),
@@ -190,6 +208,15 @@ impl Shared {
 
     pub(crate) fn set_leads_alone(&self, alone: bool) {
         self.alone.store(alone, Ordering::Release);
+    }
+
+    /// Whether this member is a read replica whose last own read has timed out.
+    pub fn lags(&self) -> bool {
+        self.lags.load(Ordering::Relaxed) && self.learner.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_lags(&self, lags: bool) {
+        self.lags.store(lags, Ordering::Relaxed);
     }
 
     pub(crate) fn note_slow_apply(&self, slow: SlowApply) {
@@ -355,6 +382,7 @@ impl Handle {
     /// The current state of this node.
     pub fn status(&self) -> Status {
         let shared = &self.shared;
+        let is_learner = shared.learner.load(Ordering::Relaxed);
         Status {
             member_id: shared.member_id,
             cluster_id: shared.cluster_id,
@@ -362,7 +390,8 @@ impl Handle {
             term: Term::new(shared.term.load(Ordering::Relaxed)),
             committed: Index::new(shared.committed.load(Ordering::Relaxed)),
             applied: Index::new(shared.applied.load(Ordering::Relaxed)),
-            is_learner: shared.learner.load(Ordering::Relaxed),
+            is_learner,
+            is_read_replica: is_learner && shared.read_replica,
         }
     }
 
@@ -442,9 +471,14 @@ impl Handle {
         }
     }
 
-    /// Whether this member receives new writes: it has a leader, and room for what the leader sends.
+    /// Whether this member receives new writes: it has a leader, room for what the leader sends, and does not lag.
     pub fn follows(&self) -> bool {
-        self.status().leader.is_some() && !self.is_left_behind()
+        self.status().leader.is_some() && !self.is_left_behind() && !self.lags()
+    }
+
+    /// See [`Shared::lags`].
+    pub fn lags(&self) -> bool {
+        self.shared.lags()
     }
 
     /// Whether this member accepts no entries from its leader because its disk is full.

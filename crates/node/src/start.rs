@@ -184,7 +184,7 @@ pub fn start(disk: Arc<dyn Disk>, options: &StartOptions, config: Config, now: M
         drop(Wal::create(disk.clone(), &layout.wal, metadata, options.wal)?);
     }
     let (wal, begin) = open_log(&disk, options, &config, &machine)?;
-    let shared = Shared::new(config.member_id, config.cluster_id, config.incarnation, &machine);
+    let shared = Shared::new(config.member_id, config.cluster_id, config.incarnation, config.read_replica, &machine);
     let Begin { storage, hard_state, marked } = begin;
     let raft = RawNode::new(&raft_config(&config, machine.applied()), storage)
         .map_err(|error| StartError::Raft(error.to_string()))?;

@@ -11,6 +11,8 @@ mod leading;
 mod leases;
 #[path = "turns/members.rs"]
 mod members;
+#[path = "turns/replicas.rs"]
+mod replicas;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};

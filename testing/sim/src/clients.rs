@@ -564,6 +564,7 @@ impl World {
             return Err(format!("request {op} at index {index} was answered {given:?}, the log says {wanted:?}"));
         }
         self.stats.acknowledged += 1;
+        self.stats.learner_writes += u64::from(self.is_learner(issued.node));
         self.floor.index = self.floor.index.max(index);
         self.floor.revision = self.floor.revision.max(effect.revision);
         let owner = issued.owner;
@@ -702,6 +703,7 @@ impl World {
                     self.floor.revision = self.floor.revision.max(found.revision);
                 }
                 self.stats.reads += 1;
+                self.stats.learner_reads += u64::from(*linearizable && self.is_learner(node));
                 if let (Owner::Client(client), KeyRange::Single(key)) = (issued.owner, range) {
                     let seen = kvs.first().map_or(0, |kv| kv.mod_revision);
                     let key = key.clone();

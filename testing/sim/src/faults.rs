@@ -36,6 +36,7 @@ impl World {
         if self.options.mutant == Some(Mutant::SyncLies) {
             self.members.iter().for_each(|member| member.disk.lying_sync(true));
         }
+        self.add_replica();
         let kind = *self.rng.pick(&self.plan.faults);
         let nodes = self.plan.nodes;
         let node = self.rng.below(nodes as u64) as usize;
@@ -133,6 +134,7 @@ impl World {
                 }
             }
             FaultKind::Contest if nodes > 2 => self.contest(node),
+            FaultKind::Strand => self.strand(),
             _ => {}
         }
         self.stats.faults += 1;
@@ -191,10 +193,26 @@ impl World {
         self.net.cut_one_way(other, one);
         self.rivals = Some([one, other]);
         self.trace.note(self.queue.now, one as u8, "contest", other as u64, 0);
-        let leads = |member: &Member| member.running.as_ref().is_some_and(|running| running.node.raft().is_leader());
-        if let Some(leader) = self.members.iter().position(leads) {
+        if let Some(leader) = self.some_leader() {
             self.die_and_come_back(leader, "leader dies", 50 * MS);
         }
+    }
+
+    fn some_leader(&self) -> Option<usize> {
+        let leads = |member: &Member| member.running.as_ref().is_some_and(|running| running.node.raft().is_leader());
+        self.members.iter().position(leads)
+    }
+
+    fn strand(&mut self) {
+        let mut side: Vec<bool> = (0..self.plan.nodes).map(|node| self.is_learner(node)).collect();
+        let Some(leader) = self.some_leader().filter(|_| side.contains(&true)) else { return };
+        side[leader] = true;
+        self.net.partition(&side);
+        let timeout = self.plan.tick * self.plan.election_ticks as u64;
+        let pause = self.rng.range(2 * timeout, 3 * timeout);
+        let member = &mut self.members[leader];
+        member.paused_until = member.paused_until.max(self.queue.now + pause);
+        self.trace.note(self.queue.now, leader as u8, "stranded", pause, 0);
     }
 
     /// Crashes a member whose vote for one of two rivals has just been sent.

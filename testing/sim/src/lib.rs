@@ -105,6 +105,10 @@ pub struct Stats {
     pub renewed: u64,
     /// Number of events received by watchers.
     pub watched: u64,
+    /// Numbers of writes, linearizable reads and events that learners have served.
+    pub learner_writes: u64,
+    pub learner_reads: u64,
+    pub learner_events: u64,
     pub faults: u64,
     pub crashes: u64,
     pub starts: u64,
@@ -142,6 +146,9 @@ impl AddAssign<&Self> for Stats {
         self.unknown += other.unknown;
         self.renewed += other.renewed;
         self.watched += other.watched;
+        self.learner_writes += other.learner_writes;
+        self.learner_reads += other.learner_reads;
+        self.learner_events += other.learner_events;
         self.faults += other.faults;
         self.crashes += other.crashes;
         self.starts += other.starts;

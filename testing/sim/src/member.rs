@@ -184,6 +184,7 @@ impl Member {
             tick_nanos: plan.tick,
             election_ticks: plan.election_ticks,
             pre_vote: plan.pre_vote,
+            read_replica: plan.read_replicas,
             snapshot_count: plan.snapshot_count,
             catch_up_entries: plan.catch_up_entries,
             snapshot_beyond: false,

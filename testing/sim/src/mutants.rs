@@ -48,6 +48,8 @@ pub enum Mutant {
     LearnerVotes,
     /// Entries stored by a learner count for the quorum.
     LearnerAcks,
+    /// A learner's question for a read index counts as a voter's confirmation of the leader.
+    LearnerConfirms,
     /// Votes and acknowledgements of a removed member count.
     RemovedCounts,
     /// A restart uses the configuration before the last change.
@@ -72,6 +74,7 @@ impl PlantedBug for Mutant {
         Self::HandOverLost,
         Self::LearnerVotes,
         Self::LearnerAcks,
+        Self::LearnerConfirms,
         Self::RemovedCounts,
         Self::OldConfiguration,
         Self::ConfigurationAhead,
@@ -92,6 +95,7 @@ impl PlantedBug for Mutant {
             Self::HandOverLost => "hand-over-lost",
             Self::LearnerVotes => "learner-votes",
             Self::LearnerAcks => "learner-acks",
+            Self::LearnerConfirms => "learner-confirms",
             Self::RemovedCounts => "removed-counts",
             Self::OldConfiguration => "old-configuration",
             Self::ConfigurationAhead => "configuration-ahead",

@@ -49,11 +49,26 @@ impl World {
         if kind == ConfChangeType::ConfChangeRemoveNode {
             self.leaving.insert(id);
         }
+        self.change_members(node, at, kind);
+    }
+
+    /// With read replicas, asks for the first joiner as a learner until it has been added, so that clients meet one early.
+    pub(crate) fn add_replica(&mut self) {
+        let first = self.plan.founders;
+        if self.plan.read_replicas && self.members.get(first).is_some_and(|member| member.absent) {
+            let node = self.rng.below(first as u64) as usize;
+            self.change_members(node, first, ConfChangeType::ConfChangeAddLearnerNode);
+        }
+    }
+
+    /// Asks `node` to change the member `at`.
+    fn change_members(&mut self, node: usize, at: usize, kind: ConfChangeType) {
+        let id = self.members[at].id;
         let peer_urls = vec![format!("http://n{at}:{}", self.rng.range(1000, 9999))];
         let is_learner = kind == ConfChangeType::ConfChangeAddLearnerNode;
         let context = ConfChangeContext {
             member: Member { is_learner, ..Member::new(id, peer_urls) },
-            is_promote: kind == ConfChangeType::ConfChangeAddNode && learners.contains(&id),
+            is_promote: kind == ConfChangeType::ConfChangeAddNode && self.is_learner(at),
             max_learners: Some(2),
         };
         let change = ConfChange { id: 0, r#type: kind as i32, node_id: id.get(), context: context.to_json() };
@@ -103,6 +118,10 @@ impl World {
         Ok(())
     }
 
+    pub(crate) fn is_learner(&self, node: usize) -> bool {
+        self.model.roster.is_learner(self.members[node].id)
+    }
+
     /// For planted bugs: members without a vote that receive the message as well.
     pub(crate) fn asked_too(&self, message: &Message) -> Vec<usize> {
         let kind = MessageType::try_from(message.r#type).unwrap_or(MessageType::MsgHup);
@@ -123,6 +142,21 @@ impl World {
             .filter(|(_, m)| m.running.is_some() && m.id.get() != message.from && wanted(m.id))
             .map(|(at, _)| at)
             .collect()
+    }
+
+    /// For [`Mutant::LearnerConfirms`]: sends a learner's question in a voter's name too, and the answers to the learners.
+    pub(crate) fn confirm_by_learner(&mut self, from: usize, message: &Message) {
+        let (voters, learners) = self.model.roster.now();
+        let is_learner = |id: u64| learners.iter().any(|learner| learner.get() == id);
+        if message.r#type == MessageType::MsgReadIndex as i32 && is_learner(message.from) {
+            if let Some(voter) = voters.iter().find(|voter| voter.get() != message.to) {
+                self.send(from, Message { from: voter.get(), ..message.clone() });
+            }
+        } else if message.r#type == MessageType::MsgReadIndexResp as i32 && !is_learner(message.to) {
+            for learner in &learners {
+                self.send(from, Message { to: learner.get(), ..message.clone() });
+            }
+        }
     }
 
     /// For planted bugs: changes the sender of a response that should not count to a voter.

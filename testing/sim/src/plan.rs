@@ -51,6 +51,9 @@ pub(crate) enum FaultKind {
     /// The leader dies, and two members that cannot reach each other campaign. The first member to vote for one of them
     /// dies at once and soon returns, while messages of the winner reach no other member.
     Contest,
+    /// The leader and the learners are separated from the other voters, and the leader is suspended while these elect
+    /// another.
+    Strand,
 }
 
 #[derive(Clone, Debug)]
@@ -61,6 +64,8 @@ pub(crate) struct Plan {
     pub tick: u64,
     pub election_ticks: usize,
     pub pre_vote: bool,
+    /// Whether all members, voters too, have the flag of read replicas. Clients call learners in either case.
+    pub read_replicas: bool,
     /// Whether members know that all others run Dolmen.
     pub known: bool,
     /// Speed of each member's clock, in permille of real time.
@@ -199,12 +204,13 @@ impl Plan {
             retry_interval: std::time::Duration::from_millis(rng.range(300, 1500)),
             revoke_rate: if rng.chance(200) { 2 } else { 1000 },
         };
-        Self {
+        let mut plan = Self {
             nodes,
             founders,
             tick: rng.range(10, 26) * MS,
             election_ticks: rng.range(5, 11) as usize,
             pre_vote,
+            read_replicas: false,
             known: rng.chance(800),
             rates,
             snapshot_count: rng.range(5, 120),
@@ -241,6 +247,11 @@ impl Plan {
             // With a low revoke rate, expiry would be spread over minutes.
             wait_for_leases: rng.chance(300) && lease.revoke_rate > 2,
             deep_check: 20,
+        };
+        plan.read_replicas = plan.keys % 4 != 3;
+        if plan.read_replicas && joiners > 0 {
+            plan.faults.extend([F::Strand, F::Strand, F::Heal]);
         }
+        plan
     }
 }

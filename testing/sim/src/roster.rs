@@ -100,6 +100,11 @@ impl Roster {
         self.at(Index::MAX)
     }
 
+    /// Whether the member is a learner now.
+    pub fn is_learner(&self, id: MemberId) -> bool {
+        self.members.get(&id).is_some_and(|member| member.is_learner)
+    }
+
     /// Whether the member was removed; its id can never be used again.
     pub fn is_removed(&self, id: MemberId) -> bool {
         self.removed.contains(&id)

@@ -168,6 +168,9 @@ impl World {
         if message.r#type == MessageType::MsgTimeoutNow as i32 && self.options.mutant == Some(Mutant::HandOverLost) {
             return;
         }
+        if self.options.mutant == Some(Mutant::LearnerConfirms) {
+            self.confirm_by_learner(from, &message);
+        }
         let now = self.queue.now;
         let Some(to) = self.cluster.position(message.to) else { return };
         for other in self.asked_too(&message) {

@@ -277,6 +277,7 @@ impl World {
         }
         let events = std::mem::take(&mut watcher.parts);
         self.stats.watched += events.len() as u64;
+        self.stats.learner_events += u64::from(self.is_learner(node)) * events.len() as u64;
         self.check_events(at, node, &events)
     }
 

@@ -1,14 +1,21 @@
 //! Fixed seeds that must pass, and runs that must repeat.
 
-use dolmen_sim::{Options, run, statefulset};
+use dolmen_sim::{Options, Stats, run, statefulset};
 
 #[test]
 fn fifty_seeds_keep_every_promise() {
     let options = Options { short: true, ..Options::default() };
-    for seed in 0..50 {
+    let mut total = Stats::default();
+    // Further seeds run until learners have served every kind of request.
+    for seed in 0..500 {
         let report = run(seed, &options);
         assert!(report.failure.is_none(), "{}", report.text(&options));
+        total += &report.stats;
+        if seed >= 49 && total.learner_writes.min(total.learner_reads).min(total.learner_events) > 0 {
+            return;
+        }
     }
+    panic!("clients hardly reach learners: {total}");
 }
 
 #[test]

@@ -282,6 +282,11 @@ impl Member {
         self.number(|status| status.is_learner.into(), "etcd_server_is_learner") == Ok(1)
     }
 
+    pub fn is_read_replica(&self) -> bool {
+        self.metric("dolmen_server_is_read_replica") == Ok(1.0)
+            || self.is_learner() && self.switch("read-replica") == Ok(true)
+    }
+
     pub fn applied(&self) -> Seen<i64> {
         self.number(|status| status.raft_applied_index as i64, "etcd_server_proposals_applied_total")
     }

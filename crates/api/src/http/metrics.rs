@@ -69,6 +69,12 @@ fn node(page: &mut Page, server: &Server) {
     }
     roles(page, [node.follows(), status.is_leader(), status.is_learner]);
     page.single(
+        "dolmen_server_is_read_replica",
+        Gauge,
+        "1 if this member is a learner that serves clients.",
+        flag(status.is_read_replica),
+    );
+    page.single(
         "etcd_server_proposals_committed_total",
         Gauge,
         "Consensus proposals committed.",

@@ -76,7 +76,7 @@ impl Call {
         let deadline = frame::timeout(headers)?.and_then(|timeout| Instant::now().checked_add(timeout));
         let now = local.node().status();
         // Serializable ranges are allowed; the handler checks that once the request is decoded.
-        if now.is_learner && !method.is_for_learners() {
+        if !now.serves_clients() && !method.is_for_learners() {
             return Err(status::NOT_SUPPORTED_FOR_LEARNER);
         }
         // A member whose state is known to be wrong only serves methods for inspection.

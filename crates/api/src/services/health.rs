@@ -172,7 +172,7 @@ async fn run(local: &Local, check: Check) -> Result<(), String> {
         }
         Check::SerializableRead => read(local, true, None).await,
         Check::LinearizableRead => read(local, false, None).await,
-        Check::NonLearner if local.node().status().is_learner => Err("not supported for learner".into()),
+        Check::NonLearner if !local.node().status().serves_clients() => Err("not supported for learner".into()),
         Check::NonLearner => Ok(()),
     }
 }

@@ -33,7 +33,7 @@ const FIRST_STREAM_CHUNK: i64 = 10;
 pub async fn range(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let local = &*call.local;
     let request: RangeRequest = decode(message)?;
-    if !request.serializable && local.node().status().is_learner {
+    if !request.serializable && !local.node().status().serves_clients() {
         return Err(status::NOT_SUPPORTED_FOR_LEARNER);
     }
     validate::range(&request)?;

@@ -41,6 +41,9 @@ pub fn db_size(sizes: &dolmen_revlog::Sizes) -> u64 {
     sizes.total_bytes.saturating_sub(sizes.history_bytes).max(sizes.live_bytes)
 }
 
+const LAGS: &str =
+    "dolmen: this read replica does not keep up with the leader; check its connection to the leader, and its disk";
+
 /// Reports the state of this member. Learners and members without a leader respond as well.
 ///
 /// # Errors
@@ -55,6 +58,9 @@ pub async fn status(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let mut errors = Vec::new();
     if now.leader.is_none() {
         errors.push(status::NO_LEADER.message.into_owned());
+    }
+    if node.lags() {
+        errors.push(LAGS.to_owned());
     }
     errors.extend(node.alarms().iter().map(alarm_text));
     errors.extend(local.server.damage.reason(&node.reader()));

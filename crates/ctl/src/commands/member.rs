@@ -67,6 +67,7 @@ static PROMOTE: Command = Command {
 };
 
 const NO_SUCH_MEMBER: &str = "etcdserver: member not found";
+const TOO_MANY_LEARNERS: &str = "etcdserver: too many learner members in cluster";
 
 fn add(call: &Call) -> Result<(), Failure> {
     let name = match call.args() {
@@ -80,7 +81,10 @@ fn add(call: &Call) -> Result<(), Failure> {
     }
     let is_learner = call.boolean("learner");
     connect::run(call, Limit::Command, async |link| {
-        let response = link.client.member_add(urls(typed)?, is_learner).await.map_err(|e| hints::failure(&e))?;
+        let response = match link.client.member_add(urls(typed)?, is_learner).await {
+            Ok(response) => response,
+            Err(e) => return Err(refused(&link.client, &e).await),
+        };
         link.printer.member_add(&response)?;
         if link.printer.format() != Format::Simple {
             return Ok(());
@@ -267,9 +271,13 @@ fn list(call: &Call) -> Result<(), Failure> {
     })
 }
 
-/// The error for a failed change of a member, with a list of all members if it does not exist.
+/// The error for a failed change of a member, with a list of all members if one of them has to be chosen.
 async fn refused(client: &Client, error: &Error) -> Failure {
     let failure = hints::failure(error);
+    if error.is(TOO_MANY_LEARNERS) {
+        let next = "promote or remove a learner, or restart the members with a higher --max-learners; read replicas count as learners";
+        return with_members(client, failure.hint(next)).await;
+    }
     if error.is(NO_SUCH_MEMBER) { with_members(client, failure).await } else { failure }
 }
 

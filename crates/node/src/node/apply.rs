@@ -285,8 +285,6 @@ impl Node {
     }
 
     pub(super) fn publish_status(&mut self) {
-        let learner =
-            self.machine.membership().members.get(&self.cx.config.member_id).is_some_and(|member| member.is_learner);
         let status = self.raft_status();
         let knows_all = self.leads() && self.machine.applied_term() == status.term;
         self.cx.shared.set_leads_alone(knows_all && self.is_only_voter() && !self.ending.is_here());
@@ -295,7 +293,7 @@ impl Node {
             status.term,
             status.commit,
             self.machine.applied(),
-            learner,
+            self.is_learner(),
             self.proposals.waiting(),
         );
         self.cx.shared.set_live_bytes(self.machine.store().log_ref().sizes().live_bytes);

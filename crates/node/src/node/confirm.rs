@@ -21,6 +21,8 @@ pub(super) enum Confirm {
     TimeToLive(ReplyAddress, LeaseId, bool),
     /// Nobody: the node itself wants to know whether it still leads.
     Doubt,
+    /// Nobody: a read replica wants to know whether it keeps up.
+    Lag,
 }
 
 impl Confirm {
@@ -30,6 +32,7 @@ impl Confirm {
             Self::Renew(completion, _) => cx.reply(completion, Reply::LeaseRenewed(Err(error))),
             Self::TimeToLive(completion, ..) => cx.reply(completion, Reply::LeaseTimeToLive(Err(error))),
             Self::Doubt => {}
+            Self::Lag => cx.shared.set_lags(true),
         }
     }
 }
@@ -101,6 +104,7 @@ impl Node {
                 }
                 // A quorum has just confirmed that this member leads.
                 Confirm::Doubt => self.leadership.confirmed(),
+                Confirm::Lag => self.cx.shared.set_lags(false),
             }
         }
     }

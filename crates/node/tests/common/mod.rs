@@ -42,6 +42,7 @@ pub fn config(id: u64, founders: u64) -> Config {
         snapshot_count: 1000,
         catch_up_entries: 100,
         snapshot_beyond: false,
+        read_replica: false,
         log_bytes: dolmen_node::LOG_BYTES,
         log_disk_bytes: dolmen_node::LOG_DISK_BYTES,
         max_request_bytes: 1 << 20,

@@ -67,7 +67,8 @@ impl<S: Storage> Raft<S> {
     /// this quorum must have moved to a later term by then. This leader has not yet, even now. Neither had the other when it
     /// asked, which was after the read had arrived: a member only asks the leader of its own term, and this one has led that
     /// term, or leads a later one. So the question proves the same as the answer to a heartbeat that was sent for it. It
-    /// proves nothing for reads of other members, which may have arrived since.
+    /// proves nothing for reads of other members, which may have arrived since. A learner is part of no quorum, so its
+    /// question adds nothing.
     fn is_quorum_with(&self, from: u64) -> bool {
         let holds = |id| (id == self.id || id == from).then_some(true);
         self.tracker.config.voters.vote_result(holds) == VoteResult::Won

@@ -76,6 +76,7 @@ pub struct Config {
     pub snapshot_beyond: bool,
     pub quota_bytes: i64,
     pub max_learners: u32,
+    pub read_replica: bool,
     pub strict_reconfig_check: bool,
     /// Whether to clear this member's alarm NOSPACE when there is space again.
     pub auto_disarm: bool,
@@ -300,6 +301,7 @@ impl Config {
             snapshot_beyond: values.is_given("snapshot-catchup-entries"),
             quota_bytes: values.signed("quota-backend-bytes"),
             max_learners: values.signed("max-learners").clamp(0, u32::MAX.into()) as u32,
+            read_replica: values.boolean("read-replica"),
             strict_reconfig_check: values.boolean("strict-reconfig-check"),
             auto_disarm: values.boolean("auto-disarm"),
             auto_compaction: Schedule::parse(

@@ -69,6 +69,12 @@ impl StatefulSet {
                 "--{flag} cannot be used with --statefulset, where the pods find their cluster: remove it"
             ));
         }
+        if values.boolean("read-replica") {
+            return Err(
+                "--read-replica cannot be used with --statefulset, where every pod is promoted: run replicas outside the StatefulSet"
+                    .into(),
+            );
+        }
         let (namespace, name) = text
             .split_once('/')
             .filter(|(namespace, name)| is_name(namespace) && is_name(name))
@@ -203,6 +209,7 @@ mod tests {
             (&["--peer-trusted-ca-file=ca", "--listen-peer-urls=http://0.0.0.0:2380"], "--statefulset-insecure-peers"),
             (&["--statefulset-peer-ca=ca", "--peer-cert-file=c"], "remove the flags"),
             (&["--initial-cluster-state=new"], "--initial-cluster-state cannot"),
+            (&["--read-replica"], "every pod is promoted"),
             (&["--name=db-02"], "name of the pod"),
             (&["--statefulset=db"], "NAMESPACE/NAME"),
             (&["--statefulset-record=../x"], "name of an object"),

@@ -259,6 +259,7 @@ pub const FLAGS: &[Group] = &[
             flag("pre-vote", FlagKind::Bool, "true", "Ask whether an election could be won before calling it."),
             flag("strict-reconfig-check", FlagKind::Bool, "true", "Refuse member changes that would cost the quorum."),
             flag("max-learners", FlagKind::Int, "1", "Learners at a time at most."),
+            flag("read-replica", FlagKind::Bool, "false", "Serve all calls while this member is a learner."),
             flag("auto-compaction-mode", FlagKind::Text, "periodic", "periodic or revision."),
             flag("auto-compaction-retention", FlagKind::Text, "0", "How much history it leaves: a time, or revisions."),
             flag("force-new-cluster", FlagKind::Bool, "false", "Make a cluster of this member alone out of its data."),

@@ -105,6 +105,12 @@ async fn serve(config: Config) -> Result<ExitCode, Failure> {
     };
     probes.hand_over(&parts.edge).await;
     let serves = |parts: &Parts| {
+        let own = parts.node.status().member_id;
+        if config.read_replica && parts.node.members().voters().any(|voter| voter.id == own) {
+            tracing::warn!(
+                "--read-replica has no effect, because this member votes; to make it a replica, remove it and add it with --learner"
+            );
+        }
         parts.serve_clients(clients);
         if !config.keep_imported || restored.is_some() {
             bootstrap::forget_imported(&disk, &layout, restored.as_ref().filter(|_| config.keep_imported));

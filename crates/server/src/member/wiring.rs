@@ -37,6 +37,7 @@ pub fn node_config(config: &Config, identity: &Identity) -> dolmen_node::Config 
         tick_nanos: config.heartbeat.as_nanos() as u64,
         election_ticks: (config.election.as_millis() / config.heartbeat.as_millis().max(1)) as usize,
         pre_vote: config.pre_vote,
+        read_replica: config.read_replica,
         snapshot_count: config.snapshot_count,
         catch_up_entries: config.catch_up_entries,
         snapshot_beyond: config.snapshot_beyond,

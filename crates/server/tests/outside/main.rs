@@ -21,6 +21,7 @@ mod modes;
 mod peer_reads;
 mod pods;
 mod replaced;
+mod replicas;
 mod rescue;
 mod server;
 mod signals;

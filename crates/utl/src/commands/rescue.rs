@@ -164,7 +164,9 @@ fn next_steps(call: &Call, best: &Survivor, archives: &[Archive], applied: bool)
             "{url} holds {more} revisions more than any of these members. To keep them, restore a new cluster instead: `{restore} ...`, with the flags of each member"
         ));
     }
-    let (own, others): (Vec<_>, Vec<_>) = best.members.iter().partition(|member| member.id == best.member_id);
+    let (own, mut others): (Vec<_>, Vec<_>) = best.members.iter().partition(|member| member.id == best.member_id);
+    // Learners may be read replicas. They are not promoted, and come last because they keep their places.
+    others.sort_by_key(|member| member.is_learner);
     if !applied {
         lines.push(format!("{name} ({dir}) has the most recent data, and can become a single-member cluster. Writes that only the lost members had will be lost."));
         lines.push("Nothing was changed. To rescue this member, run the same command with --apply.".to_owned());
@@ -188,7 +190,8 @@ fn next_steps(call: &Call, best: &Survivor, archives: &[Archive], applied: bool)
         let start = Suggestion::elsewhere("etcd").flag("name", &name).flag("initial-cluster-state", "existing");
         let start = start.flag("initial-cluster", &cluster.join(","));
         let promote = Suggestion::elsewhere("etcdctl member promote").arg(&name).flag("endpoints", &endpoints);
-        lines.extend([format!("  {add}"), format!("  {start} ..."), format!("  {promote}")]);
+        lines.extend([format!("  {add}"), format!("  {start} ...")]);
+        lines.extend((!member.is_learner).then(|| format!("  {promote}")));
     }
     lines
 }

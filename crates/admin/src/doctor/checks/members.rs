@@ -154,15 +154,19 @@ pub fn learners(cluster: &Cluster) -> Option<Verdict> {
     let learners = cluster.listed.iter().filter(|member| member.is_learner && cluster.presence(member) == Presence::Up);
     let verdicts = learners.map(|learner| {
         let name = cluster.name(learner.id);
-        match cluster.member(learner.id).and_then(|member| lag_of(cluster, member).ok()) {
+        let member = cluster.member(learner.id);
+        match member.and_then(|member| lag_of(cluster, member).ok()) {
             Some(lag) if lag > MAX_LAG => Verdict::warn(format!("The learner {name} is {lag} entries behind."))
                 .fix("Wait for it; if it does not catch up, check its log, disk and network."),
+            _ if member.is_some_and(|member| member.is_read_replica()) => {
+                Verdict::pass(format!("{name} is a read replica."))
+            }
             _ => Verdict::warn(format!("{name} is still a learner, and does not vote."))
                 .fix("Promote it, unless it is meant to stay a learner.")
                 .command(cluster.ctl(&format!("member promote {:x}", learner.id))),
         }
     });
-    Verdict::worst(verdicts, "")
+    Verdict::worst(verdicts, "Every learner that runs is a read replica.")
 }
 
 pub fn voter_count(cluster: &Cluster) -> Option<Verdict> {
