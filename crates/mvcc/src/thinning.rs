@@ -4,6 +4,7 @@
 //!
 //! - the first [`FIRST_KEPT`] versions of a key, its last one, and its deletion;
 //! - the last [`LAST_KEPT`] versions of a key that has been deleted;
+//! - all versions of the keys that the caller spares by their last value;
 //! - in each of four to eight periods of the history, the first and the last version of a key. So a value that has stood for
 //!   a period stays, together with the revision that replaced it.
 //!
@@ -16,6 +17,7 @@ use bytes::Bytes;
 use dolmen_revlog::{RecordMeta, Thinned};
 use dolmen_types::Revision;
 
+use crate::kv::KeyValueRef;
 use crate::range::RangeError;
 use crate::reader::Reader;
 
@@ -77,6 +79,7 @@ struct Life {
     /// The numbers of the first and the last version that were seen.
     first: i64,
     last: i64,
+    last_rev: Revision,
     is_deleted: bool,
     /// While versions are chosen: the previous one, and whether it is the first of its period.
     previous: Option<(Version, bool)>,
@@ -172,10 +175,10 @@ impl Thinning {
         }
     }
 
-    fn count_put(&mut self, RecordMeta { key, create, version, .. }: RecordMeta) {
+    fn count_put(&mut self, RecordMeta { rev, key, create, version, .. }: RecordMeta) {
         let id = (create, key);
         if let Some(life) = self.lives.get_mut(&id) {
-            life.last = version;
+            (life.last, life.last_rev) = (version, rev);
             return;
         }
         if self.lives.len() >= MAX_KEYS && self.read >= 16 * MAX_KEYS {
@@ -185,8 +188,17 @@ impl Thinning {
         }
         if self.lives.len() < MAX_KEYS {
             self.living.insert(id.1.clone(), create);
-            self.lives.insert(id, Life { first: version, last: version, is_deleted: false, previous: None });
+            self.lives
+                .insert(id, Life { first: version, last: version, last_rev: rev, is_deleted: false, previous: None });
         }
+    }
+
+    /// Leaves out the keys whose last value is one to spare. Call it after the count.
+    pub fn spare(&mut self, is_spared: impl Fn(&[u8]) -> bool) {
+        self.lives.retain(|_, life| {
+            let payload = self.reader.payload(life.last_rev).ok().flatten();
+            payload.as_deref().and_then(KeyValueRef::decode).is_some_and(|kv| !is_spared(kv.value))
+        });
     }
 
     /// Turns to the keys that change most, of those that have not had their turn. Returns false if there are none.

@@ -13,6 +13,9 @@ use dolmen_types::{KeyRange, Revision, Term};
 /// Revision and value length of each change of each key; `None` for a deletion.
 type Model = BTreeMap<Bytes, Vec<(i64, Option<usize>)>>;
 
+/// Keys whose last value has this length are spared.
+const SPARED: usize = 333;
+
 struct World {
     disk: SimDisk,
     store: Store,
@@ -77,6 +80,7 @@ impl World {
     fn thin(&mut self, to: i64, spared: u64, ranks: usize) -> u64 {
         let (mut thinning, mut freed) = (self.store.reader().thinning(to, spared), 0);
         while !thinning.count().expect("readable") {}
+        thinning.spare(|value| value.len() == SPARED);
         for _ in 0..ranks {
             let mut is_done = !thinning.next_rank();
             while !is_done {
@@ -227,6 +231,7 @@ fn what_undo_needs_stays_and_the_busiest_keys_go_first() {
     for round in 0..8000 {
         world.change("lease", Some(10));
         if round % 200 == 0 {
+            world.change("terminating", Some(if round > 7000 { SPARED } else { 10 }));
             world.change("node", Some(10));
         }
         // It stands for a long time between two bursts.
@@ -263,4 +268,25 @@ fn the_newest_revisions_and_those_that_an_archive_lacks_stay_complete() {
     drop(source);
     world.thin(i64::MAX, 60_000, 9);
     assert!((2450..2550).contains(&reader.complete_floor()), "{}", reader.complete_floor());
+}
+
+const SAMPLE: [(&str, &[u8]); 3] = [
+    ("MANIFEST", include_bytes!("data/thinned/MANIFEST")),
+    ("0000000000000002.seg", include_bytes!("data/thinned/0000000000000002.seg")),
+    ("0000000000000003.seg", include_bytes!("data/thinned/0000000000000003.seg")),
+];
+
+/// A store with a MANIFEST of version 4. In it, `quiet` was put and deleted, and then `busy` was put 200 times.
+#[test]
+fn a_stored_sample_opens_with_its_gaps() {
+    let disk = SimDisk::new(1);
+    disk.create_dir_all(Path::new("/member/store")).expect("a folder");
+    for (name, bytes) in SAMPLE {
+        disk.write_atomic(&Path::new("/member/store").join(name), bytes).expect("a file");
+    }
+    let mut model = Model::from([("quiet".into(), vec![(2, Some(5)), (3, None)])]);
+    model.insert("busy".into(), (4..204).map(|revision| (revision, Some(100))).collect());
+    let reader = open(&disk).reader();
+    assert_eq!((reader.history_floor(), reader.revision()), (1, 203));
+    assert!((1..=203).map(|at| check(&reader, &model, at, 203)).sum::<usize>() > 100);
 }

@@ -123,16 +123,34 @@ pub(super) trait Past {
         Ok(self.each_known_key((key.clone(), Bytes::new()), Filter::default(), at, drop).await?.0)
     }
 
-    /// A key at a revision; `None` if it did not exist, the history no longer has it, or the user may not read it.
-    async fn key_at(&self, key: &Bytes, revision: i64) -> Result<Option<KeyValue>, UndoError> {
+    /// A key at a revision. It counts as absent if the history does not go back that far, or the user may not read it.
+    async fn look_up(&self, key: &Bytes, revision: i64) -> Result<Lookup, UndoError> {
         let (mut found, at) = (None, history::Moment { revision, time: 0 });
         match self.each_known_key((key.clone(), Bytes::new()), Filter::default(), at, |kv| found = Some(kv)).await {
+            Ok((_, gaps)) if !gaps.is_empty() => Ok(Lookup::Thinned),
             Err(UndoError::History(error)) if matches!(error.code(), Code::OutOfRange | Code::PermissionDenied) => {
-                Ok(None)
+                Ok(Lookup::Absent)
             }
-            outcome => outcome.map(|_| found),
+            outcome => outcome.map(|_| found.map_or(Lookup::Absent, Lookup::Found)),
         }
     }
+
+    /// The result of [`Past::look_up`], if it is a value.
+    async fn key_at(&self, key: &Bytes, revision: i64) -> Result<Option<KeyValue>, UndoError> {
+        Ok(match self.look_up(key, revision).await? {
+            Lookup::Found(kv) => Some(kv),
+            Lookup::Absent | Lookup::Thinned => None,
+        })
+    }
+}
+
+/// A key in the past.
+#[derive(Debug, PartialEq)]
+pub(super) enum Lookup {
+    Absent,
+    /// It existed, but its value was thinned out.
+    Thinned,
+    Found(KeyValue),
 }
 
 /// Refuses a state that lacks values.

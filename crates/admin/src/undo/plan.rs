@@ -24,7 +24,7 @@ use self::revert::Aftermath;
 pub use self::revert::Obstacle;
 use self::states::{Current, Earlier, states};
 use super::deletions::{self, Deletion};
-use super::history::Past;
+use super::history::{Lookup, Past};
 use super::layout::{CLAIMS, ENDPOINTS, Layout, NAMESPACES, Name, SERVICES};
 use super::object::Object;
 use super::review::{self, Cluster, Warning};
@@ -304,7 +304,11 @@ impl<'a> Comparison<'a> {
         for (key, mark) in &self.marks {
             if *mark <= self.plan.at.revision {
                 self.plan.warn(Warning::InsideDeletion, key);
-                then.extend(past.key_at(key, mark - 1).await?.map(|kv| (key.clone(), kv)));
+                match past.look_up(key, mark - 1).await? {
+                    Lookup::Found(kv) => _ = then.insert(key.clone(), kv),
+                    Lookup::Thinned => self.thinned.extend(then.remove(key).map(|kv| kv.key)),
+                    Lookup::Absent => {}
+                }
             }
         }
         Ok(())
@@ -512,9 +516,16 @@ impl<'a> Comparison<'a> {
         }
         // The version before the mark may be older than the first change in the history.
         for (key, mark) in marks {
-            if let Some(then) = past.key_at(&key, mark - 1).await?.filter(|kv| !Object::is_terminating(layout, kv)) {
-                let now = self.plan.terminating.remove(&key).flatten();
-                self.judge(key, Some(then), now);
+            match past.look_up(&key, mark - 1).await? {
+                Lookup::Found(then) if !Object::is_terminating(layout, &then) => {
+                    let now = self.plan.terminating.remove(&key).flatten();
+                    self.judge(key, Some(then), now);
+                }
+                Lookup::Thinned => {
+                    let now = self.plan.terminating.remove(&key).flatten();
+                    self.judge_thinned(key, now);
+                }
+                Lookup::Found(_) | Lookup::Absent => {}
             }
         }
         Ok(())

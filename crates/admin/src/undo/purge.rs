@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dolmen_client::history::{Change, ChangesRequest, CoverageResponse, Purge};
+use dolmen_client::history::{Change, ChangesRequest, CoverageResponse, Moment, Purge};
 use dolmen_client::{Client, Error, text};
+use dolmen_proto::mvccpb::KeyValue;
 
-use super::history::{beginning, each_change};
+use super::history::{Filter, Past, beginning, each_change};
 use super::sources::HistorySource;
 use super::{UndoError, journal};
 
@@ -31,8 +32,18 @@ impl Superseded {
     pub async fn find(source: &Client, (key, range_end): &(Bytes, Bytes)) -> Result<Superseded, UndoError> {
         let (key, range_end) = (key.clone(), range_end.clone());
         let (mut found, mut standing) = (Superseded::default(), BTreeMap::new());
+        // The values that were current when the history begins are in it too.
+        let first = Moment { time: 0, ..beginning(&source.history_coverage().await.map_err(UndoError::History)?) };
+        let seed = |kv: KeyValue| _ = standing.insert(Bytes::copy_from_slice(&kv.key), kv.value.len() as u64);
+        let (_, gaps) = source.each_known_key((key.clone(), range_end.clone()), Filter::default(), first, seed).await?;
+        standing.extend(gaps.into_iter().map(|gap| (gap.key, 0)));
         let request = ChangesRequest { key, range_end, keys_only: true, ..ChangesRequest::default() };
-        each_change(source, request, |change| found.add(change, &mut standing)).await?;
+        each_change(source, request, |change| {
+            if change.deleted || change.kv.as_ref().is_some_and(|kv| kv.mod_revision > first.revision) {
+                found.add(change, &mut standing);
+            }
+        })
+        .await?;
         Ok(found)
     }
 
@@ -93,9 +104,6 @@ fn forgotten(coverage: &CoverageResponse, (key, range_end): &(Bytes, Bytes), las
 
 #[cfg(test)]
 mod tests {
-    use dolmen_client::history::Moment;
-    use dolmen_proto::mvccpb::KeyValue;
-
     use super::*;
 
     #[test]

@@ -24,9 +24,10 @@ pub struct HistorySource {
 }
 
 impl HistorySource {
-    /// The first revision in its history; `None` if it did not respond.
-    fn first(&self) -> Option<i64> {
-        Some(beginning(self.coverage.as_ref().ok()?).revision)
+    /// The first revisions of its history and of the complete part; `None` if it did not respond.
+    fn first(&self) -> Option<(i64, i64)> {
+        let coverage = self.coverage.as_ref().ok()?;
+        Some((beginning(coverage).revision, coverage.first.unwrap_or_default().revision))
     }
 }
 
@@ -76,7 +77,7 @@ pub async fn history_source(
                 best = Some(source);
             }
             // No history can be longer.
-            if first <= 1 {
+            if first.1 <= 1 {
                 break;
             }
         } else {

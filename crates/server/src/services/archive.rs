@@ -27,6 +27,8 @@ const LOOK: u64 = 6;
 const LEADER_POLL: Duration = Duration::from_millis(100);
 /// How long a member that stops waits for its last revisions to be archived.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a member that does not archive waits to learn where the archive ends.
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// Minimum time between two bases that are made for the archive, unless the first one helped.
 const ASK_AGAIN: Duration = Duration::from_secs(300);
 /// Number of turns between two checks that the archive is still intact.
@@ -51,6 +53,8 @@ struct State {
     /// When this member last found the archive intact.
     checked: Option<Instant>,
     revision: i64,
+    /// Where the archive ended when this member last looked without writing it.
+    found: i64,
     written_bytes: u64,
     failures: u64,
     /// The error of the last attempt.
@@ -103,6 +107,34 @@ pub async fn flush(backups: &Backups) {
         };
         tracing::warn!(repository = worker.url(), error, "the last revisions may not be archived");
     }
+}
+
+/// The revision up to which every repository has what this cluster committed; `i64::MAX` without an archive. For a repository
+/// that is out of reach, what was last known counts.
+pub async fn archived(backups: &Backups) -> i64 {
+    let mut lowest = i64::MAX;
+    for worker in backups.workers.iter().filter(|_| !backups.rpo.is_zero()) {
+        if worker.archiving.told().is_none_or(|archive| archive.revision == 0) {
+            let read = async {
+                // Just after a start, it is not known yet which backups are this cluster's.
+                let own = loop {
+                    match worker.generation() {
+                        Some(own) => break own,
+                        None => tokio::time::sleep(LEADER_POLL).await,
+                    }
+                };
+                let asked = worker.clone();
+                on_prompt_thread(move || Ok::<_, WorkerError>(asked.known()?.of_generation(own).newest_revision()))
+                    .await
+            };
+            if let Ok(Ok(revision)) = tokio::time::timeout(READ_TIMEOUT, read).await {
+                worker.archiving.state.lock().found = revision;
+            }
+        }
+        let state = worker.archiving.state.lock();
+        lowest = lowest.min(state.revision.max(state.found));
+    }
+    lowest
 }
 
 async fn run_worker(worker: Arc<RepositoryWorker>, rpo: Duration) {

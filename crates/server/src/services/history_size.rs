@@ -11,8 +11,11 @@ use std::time::Duration;
 use dolmen_mvcc::{RangeError, Thinning};
 use dolmen_node::{Handle, Shrink};
 use dolmen_types::error_chain;
+use prost::Message;
+use serde_json::Value;
 use tokio::sync::Mutex;
 
+use super::archive;
 use super::backup::Backups;
 
 /// Interval for comparing the size with the limit.
@@ -36,11 +39,19 @@ pub async fn run(node: Handle, limit: u64, backups: Option<Arc<Backups>>, copyin
         tokio::time::sleep(INTERVAL).await;
         let _not_copying = copying.lock().await;
         let size = node.reader().sizes().history_bytes;
+        // On a nearly full disk the store drops history at once, so stay below that size.
+        let limit = match node.history_room() {
+            room @ ..1000 => limit / 1000 * room / 8 * DROPPED_TO,
+            _ => limit,
+        };
         if size <= limit {
             continue;
         }
         // The archive continues within its last revision.
-        let to = backups.as_ref().and_then(|backups| backups.archived()).map_or(i64::MAX, |archived| archived - 1);
+        let to = match &backups {
+            Some(backups) => archive::archived(backups).await - 1,
+            None => i64::MAX,
+        };
         let mut round = Round { node: node.clone(), eighth: limit / 8, size };
         let ended = tokio::task::spawn_blocking(move || round.run(to)).await;
         if ended.is_err() {
@@ -80,6 +91,7 @@ impl Round {
     fn thin(&mut self, to: i64) -> Result<bool, RangeError> {
         let mut thinning = self.node.reader().thinning(to, SPARED * self.eighth);
         while !thinning.count()? {}
+        thinning.spare(is_terminating);
         while self.size > ENOUGH * self.eighth && thinning.next_rank() {
             if !self.thin_rank(&mut thinning)? {
                 return Ok(false);
@@ -101,5 +113,47 @@ impl Round {
             }
         }
         Ok(true)
+    }
+}
+
+/// Whether a value is an object of Kubernetes, in protobuf or JSON, that is marked for deletion. Undo needs its version from
+/// before the mark, however often it has changed since.
+fn is_terminating(value: &[u8]) -> bool {
+    #[derive(Message)]
+    struct Envelope {
+        #[prost(message, tag = "2")]
+        object: Option<Object>,
+    }
+    #[derive(Message)]
+    struct Object {
+        #[prost(message, tag = "1")]
+        metadata: Option<Metadata>,
+    }
+    #[derive(Message)]
+    struct Metadata {
+        #[prost(message, tag = "9")]
+        deletion_timestamp: Option<()>,
+    }
+    match value.strip_prefix(b"k8s\0") {
+        Some(envelope) => {
+            Envelope::decode(envelope).ok().and_then(|it| it.object?.metadata?.deletion_timestamp).is_some()
+        }
+        None => serde_json::from_slice(value).is_ok_and(|it: Value| it["metadata"]["deletionTimestamp"].is_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deletion_mark_is_found_in_protobuf_and_json() {
+        // The envelope's type, then an object whose metadata has a name, and in the first case a time in field 9.
+        assert!(is_terminating(b"k8s\0\x0a\x00\x12\x09\x0a\x07\x0a\x01a\x4a\x02\x08\x05"));
+        assert!(!is_terminating(b"k8s\0\x0a\x00\x12\x05\x0a\x03\x0a\x01a"));
+        assert!(is_terminating(br#"{"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}"#));
+        for other in [&br#"{"metadata": {"deletionTimestamp": null}}"#[..], b"7", b"k8s:enc:aescbc:v1:key1:", b""] {
+            assert!(!is_terminating(other));
+        }
     }
 }

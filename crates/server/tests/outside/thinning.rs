@@ -69,8 +69,12 @@ async fn a_deletion_outlasts_the_churn_and_thinned_values_are_named() {
     let old = listed.lines().find(|line| line.contains("m0")).and_then(|line| line.split(',').next());
     let endpoint = cluster.endpoint(1);
     let ctl = |words: &[&str]| run(&[&["ctl", "--endpoints", &endpoint], words].concat());
-    assert_eq!(ctl(&["member", "remove", old.expect("an id")]).0, 0);
     let begin = Instant::now();
+    // A member is only removed once the others have been connected for a while.
+    while let (1.., refusal) = ctl(&["member", "remove", old.expect("an id")]) {
+        assert!(begin.elapsed() < PATIENCE, "{refusal}");
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
     while new.history_coverage().await.is_err() {
         assert!(begin.elapsed() < PATIENCE);
     }
@@ -116,7 +120,15 @@ async fn nothing_is_thinned_that_a_repository_lacks() {
     let cluster = Cluster::new(&[FLAG, &repository, "--backup-rpo=30m"]);
     let client = connect(&cluster, 0).await;
     cluster.ctl(&["backup", "now"]);
+    cluster.ctl(&["put", "secret", "old"]);
     churn(&client).await;
     let coverage = coverage_when(&client, |it| it.history_bytes <= LIMIT).await;
     assert!(coverage.thinned_from.is_none() && coverage.first.expect("a moment").revision > 100, "{coverage:?}");
+
+    // A value that was written before the history begins is part of it.
+    cluster.ctl(&["put", "secret", "new"]);
+    let at = format!("rev:{}", coverage.last.expect("a moment").revision);
+    assert_eq!(cluster.ctl(&["get", "secret", "--at", &at, "--print-value-only"]), "old\n");
+    cluster.ctl(&["history", "purge", "secret"]);
+    assert_eq!(cluster.ctl(&["get", "secret", "--at", &at, "--print-value-only"]), "");
 }

@@ -8,7 +8,7 @@ use dolmen_proto::mvccpb::KeyValue;
 
 use super::{PAUSE, Stamp, Version, first_marked, is_marked};
 use crate::undo::UndoError;
-use crate::undo::history::{self, Past};
+use crate::undo::history::{self, Lookup, Past};
 use crate::undo::layout::{CLAIMS, ENDPOINTS, Layout, Name, SERVICES};
 use crate::undo::object::Object;
 
@@ -124,6 +124,6 @@ async fn is_owned(past: &impl Past, layout: &Layout, removal: &Removal, controll
     let before = removal.removed.revision - 1;
     match past.key_at(&removal.key, before).await?.and_then(|kv| Object::read(layout, &kv)) {
         Some(object) if !object.encrypted => Ok(!object.owners.is_empty()),
-        _ => Ok(past.key_at(controller, before).await?.is_some()),
+        _ => Ok(past.look_up(controller, before).await? != Lookup::Absent),
     }
 }

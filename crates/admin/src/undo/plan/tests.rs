@@ -122,6 +122,18 @@ fn a_thinned_value_is_never_written_and_its_key_never_deleted() {
 }
 
 #[test]
+fn an_object_whose_value_before_its_mark_was_thinned_is_an_exception() {
+    let (mut past, key) = (Recorded::default(), "~configmaps/shop/a");
+    let marked = json!({"metadata": {"uid": "a", "deletionTimestamp": "2026-01-01T00:00:00Z"}});
+    for value in [Some(object("a")), Some(object("a")), Some(marked), None] {
+        past.write(0, key, value.as_ref().map(Value::to_string), 0);
+    }
+    past.thinned = vec![2];
+    let plan = at_once(Plan::of_past(&past, &everything(), Moment { revision: 3, time: 0 }, 0, Vec::new()));
+    assert_eq!((plan.steps.len(), plan.not_reverted.len(), plan.terminating.len()), (0, 1, 0));
+}
+
+#[test]
 fn a_key_with_purged_history_does_not_count_as_new() {
     let scope = exact();
     let mut comparison = Comparison::new(&scope, Moment::default(), 0);

@@ -48,14 +48,6 @@ impl Backups {
         dolmen_backup::folder(url).is_none() && reports.iter().any(|one| one.repository == place(url) && archives(one))
     }
 
-    /// The revision up to which every repository has its archive, as far as this member knows; `None` without an archive.
-    pub(in crate::services) fn archived(&self) -> Option<i64> {
-        let archived = |worker: &Arc<super::RepositoryWorker>| {
-            self.with_leader(&worker.url, worker.status()).archive.map_or(0, |archive| archive.revision)
-        };
-        self.workers.iter().filter(|_| !self.rpo.is_zero()).map(archived).min()
-    }
-
     /// Adds the leader's report about the repository at `url` to this member's own status of it.
     pub(super) fn with_leader(&self, url: &str, mut own: BackupRepository) -> BackupRepository {
         let report = self.of_leader.lock().iter().find(|report| report.repository == place(url)).cloned();
