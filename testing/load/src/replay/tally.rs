@@ -54,7 +54,7 @@ struct State {
     begin: Instant,
     /// Steps that are due before this time only warm up.
     measured_from: Instant,
-    last_write: Instant,
+    last_response: Instant,
     cpu_before: Duration,
     disturbance: Option<(Instant, Option<Instant>)>,
     latencies: [Histogram<u64>; CLASSES],
@@ -81,7 +81,7 @@ impl Tally {
             watchers,
             begin: now,
             measured_from: now,
-            last_write: now,
+            last_response: now,
             cpu_before: own_cpu(),
             disturbance: None,
             latencies: std::array::from_fn(|_| Histogram::new_with_bounds(1, LONGEST_US, 3).expect("valid bounds")),
@@ -127,7 +127,7 @@ impl Tally {
             state.ended += 1;
         }
         if due >= state.measured_from {
-            state.slowest = state.slowest.max(now - due);
+            (state.slowest, state.last_response) = (state.slowest.max(now - due), now);
         }
         if outcome.is_ok() {
             state.record(class, due, now);
@@ -242,7 +242,7 @@ impl Tally {
         let ms = |class, quantile| {
             (!histogram(class).is_empty()).then(|| histogram(class).value_at_quantile(quantile) as f64 / 1e3)
         };
-        let measured = state.last_write.saturating_duration_since(state.measured_from).as_secs_f64();
+        let measured = state.last_response.saturating_duration_since(state.measured_from).as_secs_f64();
         let per_second = |class| histogram(class).len() as f64 / measured.max(1e-3);
         let (seconds, cpu) = (state.begin.elapsed().as_secs_f64(), (own_cpu() - state.cpu_before).as_secs_f64());
         let disturbed = state.disturbance.map(|(begin, end)| end.unwrap_or_else(Instant::now) - begin);
@@ -286,7 +286,6 @@ impl State {
         }
         self.latencies[class as usize].saturating_record(now.saturating_duration_since(due).as_micros() as u64);
         if class == Class::Write {
-            self.last_write = now;
             match self.disturbance {
                 Some((_, Some(end))) if due > end => {}
                 Some((begin, _)) if now >= begin => self.record(Class::DisturbedWrite, due, now),
