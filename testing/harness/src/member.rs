@@ -1,5 +1,7 @@
 //! Starts servers as processes on loopback, checks that they are ready, measures and stops them.
 
+mod membership;
+
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
@@ -18,6 +20,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 /// A cluster of members that run the same program. Dropping it kills them.
 pub struct Cluster {
     members: Vec<Member>,
+    /// Time limit for a member to get ready.
+    timeout: Duration,
 }
 
 struct Member {
@@ -114,7 +118,7 @@ impl Cluster {
                 process: None,
             });
         }
-        Ok(Self { members })
+        Ok(Self { members, timeout: TIMEOUT })
     }
 
     /// Starts a member on an existing data folder, such as a restored snapshot. `restored` is what the folder was made
@@ -123,6 +127,16 @@ impl Cluster {
     /// # Errors
     /// Like [`Cluster::start`].
     pub fn start_on(program: &Path, data: &Path, restored: &Restored) -> Result<Self> {
+        let mut cluster = Self::prepare_on(program, data, restored)?;
+        cluster.restart()?;
+        Ok(cluster)
+    }
+
+    /// Like [`Cluster::start_on`], without starting the member.
+    ///
+    /// # Errors
+    /// No port is free.
+    pub fn prepare_on(program: &Path, data: &Path, restored: &Restored) -> Result<Self> {
         let ports = free_ports(1)?;
         let client = format!("127.0.0.1:{}", ports[0]);
         let arguments = vec![
@@ -137,9 +151,12 @@ impl Cluster {
         let log = data.with_extension("log");
         let (program, data, health) = (program.to_owned(), data.to_owned(), client.clone());
         let member = Member { program, arguments, client, health, data, log, log_start: 0, process: None };
-        let mut cluster = Self { members: vec![member] };
-        cluster.restart()?;
-        Ok(cluster)
+        Ok(Self { members: vec![member], timeout: TIMEOUT })
+    }
+
+    /// Sets the time limit for a member to get ready, in place of three minutes.
+    pub fn set_timeout(&mut self, timeout: Duration) {
+        self.timeout = timeout;
     }
 
     /// Starts the members that are not running, waits until all are ready, and returns how long that took.
@@ -152,7 +169,7 @@ impl Cluster {
             member.spawn()?;
         }
         for member in &mut self.members {
-            member.wait_ready(begin)?;
+            member.wait_ready(self.timeout.saturating_sub(begin.elapsed()))?;
         }
         Ok(begin.elapsed())
     }
@@ -180,7 +197,7 @@ impl Cluster {
     /// # Errors
     /// It exits, or does not get ready in time.
     pub fn wait_one(&mut self, member: usize) -> Result {
-        self.members[member].wait_ready(Instant::now())
+        self.members[member].wait_ready(self.timeout)
     }
 
     /// Waits for a member that cannot serve to exit, and returns its exit code and its log since the start.
@@ -253,9 +270,14 @@ impl Cluster {
         self.ids().map(|id| cpu(&format!("/proc/{id}/stat"), 11)).sum()
     }
 
+    /// Bytes that the running members have written to disk, or to pages that will go there.
+    pub fn written_bytes(&self) -> f64 {
+        self.ids().map(|id| proc_number(id, "io", "write_bytes:")).sum()
+    }
+
     /// Anonymous memory of the largest member, in MiB; mapped files do not count.
     pub fn anonymous_mib(&self) -> f64 {
-        self.ids().map(|id| status_kib(id, "RssAnon:") / 1024.0).fold(0.0, f64::max)
+        self.ids().map(|id| proc_number(id, "status", "RssAnon:") / 1024.0).fold(0.0, f64::max)
     }
 
     /// Ids of the running processes.
@@ -309,9 +331,9 @@ impl Member {
         Ok(())
     }
 
-    fn wait_ready(&mut self, begin: Instant) -> Result {
+    fn wait_ready(&mut self, timeout: Duration) -> Result {
         let process = self.process.as_mut().ok_or("the member was not started")?;
-        process.wait_until(TIMEOUT.saturating_sub(begin.elapsed()), || healthy(&self.health))
+        process.wait_until(timeout, || healthy(&self.health))
     }
 
     fn said(&self) -> String {
@@ -375,11 +397,11 @@ pub fn children_cpu_us() -> f64 {
 
 /// Peak memory of a process including mapped files, in MiB; 0 if the process is gone.
 pub fn peak_mib(id: u32) -> f64 {
-    status_kib(id, "VmHWM:") / 1024.0
+    proc_number(id, "status", "VmHWM:") / 1024.0
 }
 
-fn status_kib(id: u32, field: &str) -> f64 {
-    let text = std::fs::read_to_string(format!("/proc/{id}/status")).unwrap_or_default();
+fn proc_number(id: u32, file: &str, field: &str) -> f64 {
+    let text = std::fs::read_to_string(format!("/proc/{id}/{file}")).unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix(field));
     line.and_then(|rest| rest.split_whitespace().next()?.parse().ok()).unwrap_or(0.0)
 }
