@@ -4,7 +4,7 @@
 //! Both backups are written to memory, since a real one goes to another machine. Dolmen also reads its backup back and
 //! verifies it, and it writes its archive during the whole measurement.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -19,6 +19,8 @@ use crate::run::{self, Result};
 /// Key of this part in [`Results`](super::results::Results).
 pub const KEY: &str = "backup/1/load";
 
+const REPOSITORY: &str = "backups";
+
 /// Interval at which the server's memory is sampled.
 const LOOK: Duration = Duration::from_millis(20);
 
@@ -27,19 +29,9 @@ const LOOK: Duration = Duration::from_millis(20);
 /// # Errors
 /// A server, a tool or a put fails.
 pub fn measure(bench: &Bench, side: usize) -> Result<Figures> {
-    let away = Path::new("/dev/shm").join(format!("dolmen-bench-{}", std::process::id()));
-    run::make_dir(&away)?;
-    let figures = save_and_restore(bench, side, &away);
-    // Always free the memory, even after a failure.
-    let removed = std::fs::remove_dir_all(&away).map_err(|error| format!("{} is left over: {error}", away.display()));
-    figures.and_then(|figures| removed.map(|()| figures))
-}
-
-fn save_and_restore(bench: &Bench, side: usize, away: &Path) -> Result<Figures> {
+    let away = InMemory::new()?;
     let (mut figures, is_ours) = (Figures::new(), side == 0);
-    let (repo, file) = (away.join("backups").display().to_string(), away.join("snapshot.db").display().to_string());
-    let flag = format!("--backup-repo={repo}");
-    let flags = [QUOTA, &flag];
+    let flags = [QUOTA, &repository_flag(&away.0)];
     let mut cluster = Cluster::start(&bench.servers[side], 1, &bench.data(), &flags[..if is_ours { 2 } else { 1 }])?;
     lean::fill(bench, &cluster, 2 * bench.request.keys, VALUE_BYTES)?;
     // Writeback from the load must not count against the backup.
@@ -51,26 +43,71 @@ fn save_and_restore(bench: &Bench, side: usize, away: &Path) -> Result<Figures> 
     impact(&mut figures, "idle", bench, &cluster, pause)?;
     let endpoints = cluster.endpoints();
     let mut save = if is_ours {
-        let mut save = Command::new(&bench.tool);
-        save.args(["ctl", "--endpoints", &endpoints, "--command-timeout=600s", "backup", "now"]);
-        save
+        now(bench, &endpoints)
     } else {
-        etcdctl(&endpoints, &["snapshot", "save", &file])
+        etcdctl(&endpoints, &["snapshot", "save", &snapshot_file(&away.0)])
     };
     let before = cluster.anonymous_mib();
     let peak = peak_of(&cluster, || impact(&mut figures, "save", bench, &cluster, || run::text(&mut save).map(drop)))?;
     figures.insert("grown_mib".into(), peak - before);
     figures.insert("save_p99_share".into(), figures["save_p99_ms"] / figures["idle_p99_ms"]);
     cluster.stop();
+    let mut restored = restore(bench, side, &away.0, &mut figures)?;
+    restored.restart()?;
+    restored.stop();
+    Ok(figures)
+}
 
+/// A folder in memory. Dropping it frees the memory.
+pub struct InMemory(pub PathBuf);
+
+impl InMemory {
+    /// # Errors
+    /// The folder cannot be created.
+    pub fn new() -> Result<Self> {
+        let dir = Path::new("/dev/shm").join(format!("dolmen-bench-{}", std::process::id()));
+        run::make_dir(&dir).map(|()| Self(dir))
+    }
+}
+
+impl Drop for InMemory {
+    fn drop(&mut self) {
+        if let Err(why) = run::remove(&self.0) {
+            eprintln!("{why}");
+        }
+    }
+}
+
+/// The flag with which Dolmen keeps its backups in the folder `away`.
+pub fn repository_flag(away: &Path) -> String {
+    format!("--backup-repo={}", away.join(REPOSITORY).display())
+}
+
+/// The path of etcd's snapshot in the folder `away`.
+pub fn snapshot_file(away: &Path) -> String {
+    away.join("snapshot.db").display().to_string()
+}
+
+/// The command that makes Dolmen write and verify a backup.
+pub fn now(bench: &Bench, endpoints: &str) -> Command {
+    let mut command = Command::new(&bench.tool);
+    command.args(["ctl", "--endpoints", endpoints, "--command-timeout=600s", "backup", "now"]);
+    command
+}
+
+/// Restores the backup in the folder `away`, adds `restore_s` to `figures`, and returns the member, not yet started.
+///
+/// # Errors
+/// The tool fails.
+pub fn restore(bench: &Bench, side: usize, away: &Path, figures: &mut Figures) -> Result<Cluster> {
     let (data, restored) = (bench.scratch.tmp().join("restored"), Restored::new()?);
-    let mut restore = if is_ours {
+    let mut restore = if side == 0 {
         let mut restore = Command::new(&bench.tool);
-        restore.args(["utl", "backup", "--repo", &repo, "restore", "latest"]);
+        restore.args(["utl", "backup", "--repo"]).arg(away.join(REPOSITORY)).args(["restore", "latest"]);
         restore
     } else {
         let mut restore = Command::new(GoBinary::Etcdutl.path());
-        restore.args(["snapshot", "restore", &file]);
+        restore.args(["snapshot", "restore", &snapshot_file(away)]);
         restore
     };
     restore.arg("--data-dir").arg(&data).args(["--name", &restored.name]);
@@ -79,8 +116,7 @@ fn save_and_restore(bench: &Bench, side: usize, away: &Path) -> Result<Figures> 
     let begin = Instant::now();
     run::text(&mut restore)?;
     figures.insert("restore_s".into(), begin.elapsed().as_secs_f64());
-    Cluster::start_on(&bench.servers[side], &data, &restored)?.stop();
-    Ok(figures)
+    Cluster::prepare_on(&bench.servers[side], &data, &restored)
 }
 
 /// Peak anonymous memory of a member during `work`, in MiB.

@@ -30,7 +30,7 @@ pub const STEPS: [&str; 4] = ["compact", "snapshot", "defragment", "snapshot her
 const OWN_STEPS: usize = 3;
 
 /// How long the probe goes on after a step: a server may respond first and do the work in the background.
-const AFTERMATH: Duration = Duration::from_secs(3);
+pub const AFTERMATH: Duration = Duration::from_secs(3);
 
 /// Measures one server with a large store.
 ///
@@ -153,10 +153,10 @@ pub fn impact(
     outcome.map_err(|why| format!("{step}: {why}"))
 }
 
-/// Go's etcdctl with these arguments; a command may take 300 s.
+/// Go's etcdctl with these arguments; a command may take an hour.
 pub fn etcdctl(endpoints: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(GoBinary::Etcdctl.path());
-    command.args(["--endpoints", endpoints, "--command-timeout=300s"]).args(arguments);
+    command.args(["--endpoints", endpoints, "--command-timeout=1h"]).args(arguments);
     command
 }
 

@@ -70,7 +70,7 @@ impl Probe {
     pub fn start(bench: &Bench, cluster: &Cluster) -> Result<Self> {
         let mut command = command(bench, cluster, "put");
         command.args(["--until-closed", "--clients=10", "--conns=2", "--keys=100", "--value-size=64"]);
-        command.args(["--rate", PROBE_RATE]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        command.args(["--rate", PROBE_RATE, "--patience=7200"]).stdin(Stdio::piped()).stdout(Stdio::piped());
         run::spawn(&mut command).map(Self)
     }
 

@@ -1,6 +1,7 @@
 //! `cargo xtask bench`: Dolmen compared with Go etcd 3.6.18, which is faster than 3.7; `bench tools`: their tools;
 //! `bench history`: Dolmen with history compared with Dolmen without; `bench backup`: backups compared with etcd's
-//! snapshots; `bench console`: the console on a large store.
+//! snapshots; `bench console`: the console on a large store; `bench replay`: only the replay of Kubernetes' traffic, with
+//! which the default run begins; `bench capacity`: a store of many gigabytes.
 //!
 //! A *part* is one workload, measured with one client and a number of members ([`parts`]). A *round* of it measures
 //! both servers one after the other, each on a fresh cluster with the same flags on the same disk; the order
@@ -17,12 +18,14 @@
 
 mod backup;
 mod big;
+mod capacity;
 mod console;
 mod gotool;
 mod history;
 mod lean;
 mod page;
 mod parts;
+mod replay;
 mod results;
 mod tools;
 
@@ -32,7 +35,7 @@ use std::process::{Command, ExitCode};
 use dolmen_harness::{go, member, run};
 use go::GoBinary;
 use parts::{Client, WORK, Work};
-use results::{Figures, Results};
+use results::{Figures, Results, Round};
 use run::{Arguments, Result, Scratch};
 
 /// Enough for the largest store here, on both servers.
@@ -47,12 +50,20 @@ struct Request {
     members: Vec<usize>,
     clients: Vec<Client>,
     only: Option<Vec<String>>,
-    /// Factor for the number of operations of each workload.
+    /// Factor for the number of operations of each workload, and for the length of a replay.
     scale: f64,
     /// Number of keys in the large stores.
     keys: u64,
+    /// For the replay: where a search starts, or the load of a piece that has only one.
+    nodes: Option<u32>,
+    /// For the replay: where a search ends.
+    max_nodes: u32,
+    /// Size of the store for `capacity`.
+    gigabytes: f64,
     server: Option<PathBuf>,
     load: Option<PathBuf>,
+    /// The Cargo profile with which `server` and `load` were built.
+    profile: Option<String>,
     commit: Option<String>,
     /// Only write the page from existing results.
     page: bool,
@@ -61,6 +72,16 @@ struct Request {
 impl Request {
     fn wanted(&self, name: &str) -> bool {
         self.only.as_ref().is_none_or(|only| only.iter().any(|one| one == name))
+    }
+
+    /// How the server and the load generator are built, in words.
+    fn build(&self) -> String {
+        let of = |prebuilt: &Option<PathBuf>| match (prebuilt, &self.profile) {
+            (None, _) => "`release`".to_owned(),
+            (Some(_), Some(profile)) => format!("`{profile}`"),
+            (Some(_), None) => "unknown".to_owned(),
+        };
+        format!("{} for Dolmen, {} for `dolmen-load`", of(&self.server), of(&self.load))
     }
 }
 
@@ -72,19 +93,22 @@ enum Subject {
     History,
     Backup,
     Console,
+    Replay,
+    Capacity,
 }
 
 impl Subject {
     /// etcd's programs that are needed.
     fn binaries(self) -> &'static [GoBinary] {
         match self {
-            Subject::Servers => &[GoBinary::Etcd36, GoBinary::Etcdctl, GoBinary::Benchmark],
+            Subject::Servers => &[GoBinary::Etcd36, GoBinary::Etcd37, GoBinary::Etcdctl, GoBinary::Benchmark],
+            Subject::Replay => &[GoBinary::Etcd36, GoBinary::Etcd37],
             Subject::Tools => {
                 &[GoBinary::Etcd36, GoBinary::Etcdctl, GoBinary::Benchmark, GoBinary::Etcd37, GoBinary::Etcdutl]
             }
             Subject::History => &[],
             Subject::Console => &[GoBinary::Etcd36],
-            Subject::Backup => &[GoBinary::Etcd36, GoBinary::Etcdctl, GoBinary::Etcdutl],
+            Subject::Backup | Subject::Capacity => &[GoBinary::Etcd36, GoBinary::Etcdctl, GoBinary::Etcdutl],
         }
     }
 }
@@ -113,9 +137,11 @@ fn bench(arguments: &[String]) -> Result {
         Some((first, rest)) if first == "history" => (Subject::History, rest),
         Some((first, rest)) if first == "backup" => (Subject::Backup, rest),
         Some((first, rest)) if first == "console" => (Subject::Console, rest),
+        Some((first, rest)) if first == "replay" => (Subject::Replay, rest),
+        Some((first, rest)) if first == "capacity" => (Subject::Capacity, rest),
         _ => (Subject::Servers, arguments),
     };
-    let request = parse(arguments)?;
+    let request = parse(arguments, subject)?;
     known(&request, subject)?;
     if request.page {
         return write_page(&Results::read()?);
@@ -124,15 +150,10 @@ fn bench(arguments: &[String]) -> Result {
     let server = request.server.clone().map_or_else(|| run::release("dolmen"), Ok)?;
     let load = request.load.clone().map_or_else(|| run::release("dolmen-load"), Ok)?;
     let scratch = Scratch::new("bench")?;
-    let place = |from: &Path, folder: &str| -> Result<PathBuf> {
-        let dir = scratch.dir.join(folder);
-        run::make_dir(&dir)?;
-        run::place(from, &dir.join("etcd")).map(|()| dir.join("etcd"))
-    };
     let commit = request.commit.clone().map_or_else(commit, Ok)?;
     let other = if subject == Subject::History { server.clone() } else { GoBinary::Etcd36.path() };
     let mut bench = Bench {
-        servers: [place(&server, "dolmen")?, place(&other, "etcd36")?],
+        servers: [place(&scratch, &server, "dolmen")?, place(&scratch, &other, "etcd36")?],
         tool: server,
         results: Results::read()?,
         request,
@@ -146,20 +167,39 @@ fn bench(arguments: &[String]) -> Result {
         Subject::History => return history::run(&bench),
         Subject::Console => return console::run(&bench),
         Subject::Backup => bench.rounds(backup::KEY, backup::measure)?,
+        Subject::Replay => {
+            let pieces: Vec<&str> = replay::pieces().into_iter().filter(|piece| bench.request.wanted(piece)).collect();
+            let rounds = bench.request.rounds;
+            (0..rounds).try_for_each(|_| replay::run(&mut bench, &pieces))?;
+        }
+        Subject::Capacity => {
+            bench.rounds(&format!("{}{}", capacity::KEY, bench.request.gigabytes), capacity::measure)?
+        }
     }
     write_page(&bench.results)
 }
 
-fn parse(arguments: &[String]) -> Result<Request> {
+/// Puts a server into a folder of `scratch`, under the name `etcd`, and returns its path.
+fn place(scratch: &Scratch, server: &Path, folder: &str) -> Result<PathBuf> {
+    let dir = scratch.dir.join(folder);
+    run::make_dir(&dir)?;
+    run::place(server, &dir.join("etcd")).map(|()| dir.join("etcd"))
+}
+
+fn parse(arguments: &[String], subject: Subject) -> Result<Request> {
     let mut request = Request {
-        rounds: 3,
+        rounds: if matches!(subject, Subject::Replay | Subject::Capacity) { 1 } else { 3 },
         members: vec![1, 3],
         clients: vec![Client::Lean, Client::Tool],
         only: None,
         scale: 1.0,
         keys: 1_000_000,
+        nodes: None,
+        max_nodes: u32::MAX,
+        gigabytes: 2.0,
         server: None,
         load: None,
+        profile: None,
         commit: None,
         page: false,
     };
@@ -172,6 +212,10 @@ fn parse(arguments: &[String]) -> Result<Request> {
             "--only" => request.only = Some(arguments.value(name)?.split(',').map(str::to_owned).collect()),
             "--scale" => request.scale = arguments.parsed(name)?,
             "--keys" => request.keys = arguments.parsed(name)?,
+            "--nodes" => request.nodes = Some(arguments.parsed(name)?),
+            "--max-nodes" => request.max_nodes = arguments.parsed(name)?,
+            "--gigabytes" => request.gigabytes = arguments.parsed(name)?,
+            "--profile" => request.profile = Some(arguments.value(name)?.to_owned()),
             "--server" => request.server = Some(PathBuf::from(arguments.value(name)?)),
             "--load" => request.load = Some(PathBuf::from(arguments.value(name)?)),
             "--commit" => request.commit = Some(arguments.value(name)?.to_owned()),
@@ -182,16 +226,22 @@ fn parse(arguments: &[String]) -> Result<Request> {
     if request.rounds == 0 || request.members.iter().any(|n| !matches!(n, 1 | 3)) || request.keys < 1_000 {
         return Err("--rounds is 1 or more, --members is 1 or 3, --keys is 1000 or more".into());
     }
+    if request.profile.is_some() && request.server.is_none() && request.load.is_none() {
+        return Err(
+            "--profile says how the programs of --server and --load were built; give at least one of them".into()
+        );
+    }
     Ok(request)
 }
 
 /// Refuses unknown names in `--only`.
 fn known(request: &Request, subject: Subject) -> Result {
     let names: Vec<&str> = match subject {
-        Subject::Servers => WORK.iter().map(|work| work.name).chain(big::NAMES).collect(),
+        Subject::Servers => WORK.iter().map(|work| work.name).chain(big::NAMES).chain(["replay"]).collect(),
+        Subject::Replay => replay::pieces(),
         Subject::Tools => tools::PARTS.iter().map(|part| part.name).collect(),
         Subject::Console => console::PARTS.into(),
-        Subject::History | Subject::Backup => Vec::new(),
+        Subject::History | Subject::Backup | Subject::Capacity => Vec::new(),
     };
     match request.only.iter().flatten().find(|name| !names.contains(&name.as_str())) {
         Some(unknown) => Err(format!("no part {unknown:?}; there are {}", names.join(", "))),
@@ -221,6 +271,10 @@ fn write_page(results: &Results) -> Result {
 impl Bench {
     /// Measures the servers.
     fn servers(&mut self) -> Result {
+        // One round: it is a search, of many runs.
+        if self.request.wanted("replay") && self.request.clients.contains(&Client::Lean) {
+            replay::run(self, &replay::pieces())?;
+        }
         for members in self.request.members.clone() {
             for client in self.request.clients.clone() {
                 for work in WORK.iter().filter(|work| client == Client::Lean || work.tool.is_some()) {
@@ -257,10 +311,15 @@ impl Bench {
                 println!("{key:22} round {} {:12}{}", nth + 1, NAMES[side], results::shown(&round[side]));
                 run::flush();
             }
-            self.results.add(key, &self.commit, round);
-            self.results.write()?;
+            self.record(key, round)?;
         }
         Ok(())
+    }
+
+    /// Adds a round to the results, and writes them.
+    fn record(&mut self, key: &str, round: Round) -> Result {
+        self.results.add(key, &self.commit, &self.request.build(), round);
+        self.results.write()
     }
 
     /// The data folder of a cluster.

@@ -1,8 +1,13 @@
 //! Renders `docs/reference/benchmarks.md` from the results, and lists the thresholds that they miss separately.
 
+mod replay;
+
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::NAMES;
 use super::backup;
 use super::big::{self, STEPS};
+use super::capacity;
 use super::parts::{Client, Limit, Threshold, WORK};
 use super::results::{Part, Results};
 use super::tools;
@@ -106,7 +111,10 @@ pub struct Page {
 
 /// Renders the whole page.
 pub fn render(results: &Results) -> Page {
-    let mut page = Page { text: heading(results), missed: Vec::new() };
+    let text = "# Benchmarks\n\nWritten by `cargo xtask bench`; do not edit.\n".to_owned();
+    let mut page = Page { text, missed: Vec::new() };
+    page.replay(results);
+    page.text.push_str(&method(results));
     for members in [1, 3] {
         for client in [Client::Lean, Client::Tool] {
             page.workloads(results, members, client);
@@ -115,11 +123,26 @@ pub fn render(results: &Results) -> Page {
     page.big(results);
     page.keys(results);
     page.backup(results);
+    page.capacity(results);
     page.tools(results);
     page
 }
 
-fn heading(results: &Results) -> String {
+/// How the measured programs were built. If that differs between parts, each build is followed by its parts.
+fn builds(results: &Results) -> String {
+    let mut builds: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for (key, part) in results.below("") {
+        let build = if part.build.is_empty() { "not recorded" } else { &part.build };
+        builds.entry(build).or_default().extend(key.split('/').next());
+    }
+    let one = |(build, parts): (&&str, &BTreeSet<&str>)| match builds.len() {
+        1 => (*build).to_owned(),
+        _ => format!("{build} ({})", Vec::from_iter(parts.iter().copied()).join(", ")),
+    };
+    builds.iter().map(one).collect::<Vec<_>>().join("; ")
+}
+
+fn method(results: &Results) -> String {
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let after = |text: String, name: &str| {
@@ -135,11 +158,10 @@ fn heading(results: &Results) -> String {
     let (fewest, most, commits) = results.extent();
     let rounds = if fewest == most { fewest.to_string() } else { format!("up to {most}") };
     format!(
-        "# Benchmarks\n\n\
-         Written by `cargo xtask bench`; do not edit.\n\n\
-         ## Method\n\n\
-         * **Servers:** Dolmen {} (commit {}) and Go etcd 3.6.18 ({go}), both release builds, with the same flags, on the \
-         same disk, in fresh clusters.\n\
+        "\n## Method\n\n\
+         * **Servers:** Dolmen {} (commit {}) and Go etcd 3.6.18 ({go}), with the same flags, on the same disk, in fresh \
+         clusters.\n\
+         * **Cargo profiles:** {}.\n\
          * **Machine:** {cores} cores ({model}), {memory} GiB, Linux {}.\n\
          * **Rounds:** {rounds} for each part, alternating between the servers. Figures are medians unless noted.\n\
          * **Clients:** `dolmen-load` (`testing/load`), or etcd's `benchmark` where a heading says so. For lease renewals, \
@@ -147,11 +169,13 @@ fn heading(results: &Results) -> String {
          The clients share the cores with the servers, which limits the throughput of both. So compare `server us/op`: the \
          CPU time of all members for one operation. Absolute figures depend on the machine; ratios (Dolmen divided by \
          etcd) less so.\n\n\
-         To measure again, run `cargo xtask bench` (an hour), `cargo xtask bench tools` and `cargo xtask bench backup`. \
+         To measure again, run `cargo xtask bench` (80 minutes), and then `cargo xtask bench` with `tools`, \
+         `backup` and `capacity`. `cargo xtask bench replay` runs only the replay. \
          Select parts with `--only NAME,NAME`, `--members 1|3`, `--client load|benchmark` and `--rounds N`. The rounds of \
          one commit add up in `target/bench/results.json`.\n",
         env!("CARGO_PKG_VERSION"),
         commits.join(", "),
+        builds(results),
         kernel.trim(),
     )
 }
@@ -287,6 +311,43 @@ impl Page {
         self.figures(part, &rows);
     }
 
+    fn capacity(&mut self, results: &Results) {
+        let sizes = results.below(capacity::KEY).filter_map(|(_, part)| Some((part.median(0, "gigabytes")?, part)));
+        let mut sizes: Vec<(f64, &Part)> = sizes.collect();
+        sizes.sort_by(|(a, _), (b, _)| a.total_cmp(b));
+        if !sizes.is_empty() {
+            self.text.push_str(
+                "\n## Capacity\n\n\
+                 One member holds running pods of 10.6 KB, as in the replay. They all have one shape, so they compress \
+                 better than real ones. The backup is on the same disk, and 200 small \
+                 puts a second go on while it is made; Dolmen's time includes reading it back. The new member is a learner \
+                 that joins the restored one, and has caught up when it serves a linearizable read. An empty cell means that \
+                 the disk was too small for it.\n",
+            );
+        }
+        for (gigabytes, part) in sizes {
+            self.text.push_str(&format!("\n### {gigabytes} GB of pods\n\n"));
+            let rows = [
+                ("loading, s", "load_s"),
+                ("anonymous memory, MiB", "anonymous_mib"),
+                ("on disk, MiB", "disk_mib"),
+                ("restart after kill -9, s", "restart_killed_s"),
+                ("restart after a stop, s", "restart_stopped_s"),
+                ("anonymous memory after it, MiB", "restarted_anonymous_mib"),
+                ("backup, s", "save_s"),
+                ("puts during it, p99 ms", "save_p99_ms"),
+                ("puts that failed", "save_failed"),
+                ("size of the backup, MiB", "backup_mib"),
+                ("restore, s", "restore_s"),
+                ("first start after it, s", "restored_start_s"),
+                ("a new member catches up, s", "join_s"),
+                ("its peak on disk, MiB", "join_disk_mib"),
+                ("peak anonymous memory of either member, MiB", "join_anonymous_mib"),
+            ];
+            self.figures(part, &rows);
+        }
+    }
+
     /// Writes a table with one row per figure.
     fn figures(&mut self, part: &Part, rows: &[(&str, &str)]) {
         self.text.push_str(&format!("| | {} | {} | ratio |\n|---|---|---|---|\n", NAMES[0], NAMES[1]));
@@ -344,7 +405,7 @@ mod tests {
             figures.iter().map(|(name, a, b)| ((*name).to_owned(), if side == 0 { *a } else { *b })).collect()
         };
         let mut results = Results::default();
-        results.add(key, "abc", [of(0), of(1)]);
+        results.add(key, "abc", "release", [of(0), of(1)]);
         results
     }
 
@@ -363,7 +424,7 @@ mod tests {
         assert!(render(&results).missed.is_empty());
         for slowest in [60.0, 10.0] {
             let round = [slowest, 900.0].map(|value| Figures::from([("slowest_ms".to_owned(), value)]));
-            results.add("store/1/load", "abc", round);
+            results.add("store/1/load", "abc", "release", round);
         }
         assert_eq!(render(&results).missed.len(), 1);
     }
@@ -377,9 +438,17 @@ mod tests {
     #[test]
     fn the_page_is_of_one_commit() {
         let mut results = results("store/1/load", &[("slowest_ms", 20.0, 900.0)]);
-        results.add("keys/1/load", "def", [Figures::new(), Figures::new()]);
+        results.add("keys/1/load", "def", "release", [Figures::new(), Figures::new()]);
         let text = render(&results).text;
         assert!(text.contains("(commit def)") && !text.contains("A store of 2 GB"), "{text}");
+    }
+
+    #[test]
+    fn the_method_names_the_build_of_each_part() {
+        let mut results = results("store/1/load", &[]);
+        assert!(render(&results).text.contains("**Cargo profiles:** release.\n"));
+        results.add("keys/1/load", "abc", "ci", [Figures::new(), Figures::new()]);
+        assert!(render(&results).text.contains("**Cargo profiles:** ci (keys); release (store).\n"));
     }
 
     #[test]

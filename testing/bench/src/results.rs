@@ -12,10 +12,13 @@ pub type Figures = BTreeMap<String, f64>;
 /// The figures of both sides, Dolmen first.
 pub type Round = [Figures; 2];
 
-/// All rounds of one part at one commit.
+/// All rounds of one part with one build of one commit.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Part {
     pub commit: String,
+    /// How Dolmen and the load generator were built, in words.
+    #[serde(default)]
+    pub build: String,
     pub rounds: Vec<Round>,
 }
 
@@ -23,6 +26,13 @@ impl Part {
     /// The median of a figure on one side; `None` if no round has it.
     pub fn median(&self, side: usize, figure: &str) -> Option<f64> {
         median(self.rounds.iter().filter_map(|round| round[side].get(figure).copied()).collect())
+    }
+
+    /// The round in which side 0 has the median of a figure, or the lower of the middle two; `None` if no round has it.
+    pub fn typical(&self, figure: &str) -> Option<&Round> {
+        let mut rounds: Vec<&Round> = self.rounds.iter().filter(|round| round[0].contains_key(figure)).collect();
+        rounds.sort_by(|a, b| a[0][figure].total_cmp(&b[0][figure]));
+        rounds.get(rounds.len().saturating_sub(1) / 2).copied()
     }
 
     /// The largest value of a figure on one side; `None` if no round has it.
@@ -71,16 +81,28 @@ impl Results {
         self.0.get(key)
     }
 
+    /// The parts whose keys start with `prefix`, with their keys.
+    pub fn below(&self, prefix: &str) -> impl Iterator<Item = (&String, &Part)> {
+        self.0.iter().filter(move |(key, _)| key.starts_with(prefix))
+    }
+
+    /// Drops the results of other commits.
+    pub fn keep_only(&mut self, commit: &str) {
+        self.0.retain(|_, part| part.commit == commit);
+    }
+
     /// Number of rounds of a part at this commit.
     pub fn rounds(&self, key: &str, commit: &str) -> usize {
         self.0.get(key).filter(|part| part.commit == commit).map_or(0, |part| part.rounds.len())
     }
 
-    /// Adds a round, and drops the results of other commits in all parts.
-    pub fn add(&mut self, key: &str, commit: &str, round: Round) {
-        self.0.retain(|_, part| part.commit == commit);
+    /// Adds a round. Drops the results of other commits in all parts, and those of another build in this part.
+    pub fn add(&mut self, key: &str, commit: &str, build: &str, round: Round) {
+        self.keep_only(commit);
         let part = self.0.entry(key.to_owned()).or_default();
-        commit.clone_into(&mut part.commit);
+        if part.commit != commit || part.build != build {
+            *part = Part { commit: commit.to_owned(), build: build.to_owned(), rounds: Vec::new() };
+        }
         part.rounds.push(round);
     }
 
@@ -128,19 +150,21 @@ mod tests {
     fn rounds_add_up_until_the_commit_changes() {
         let mut results = Results::default();
         for (commit, ours) in [("a", 1.0), ("a", 3.0), ("a", 8.0)] {
-            results.add("put", commit, round(ours, 2.0 * ours));
+            results.add("put", commit, "release", round(ours, 2.0 * ours));
         }
         let part = results.get("put").expect("a part");
         assert_eq!((part.median(0, "x"), part.median(1, "x"), part.worst(1, "x")), (Some(3.0), Some(6.0), Some(16.0)));
         assert_eq!((results.rounds("put", "a"), results.rounds("put", "b")), (3, 0));
-        results.add("put", "b", round(5.0, 5.0));
+        results.add("put", "b", "release", round(5.0, 5.0));
         assert_eq!((results.rounds("put", "b"), results.extent()), (1, (1, 1, vec!["b"])));
+        results.add("put", "b", "ci", round(9.0, 5.0));
+        assert_eq!(results.get("put").and_then(|part| part.median(0, "x")), Some(9.0), "builds are not mixed");
     }
 
     #[test]
     fn results_survive_their_file() {
         let mut results = Results::default();
-        results.add("put", "a", round(1.5, 2.5));
+        results.add("put", "a", "release", round(1.5, 2.5));
         let text = serde_json::to_string(&results.0).expect("text");
         let read: BTreeMap<String, Part> = serde_json::from_str(&text).expect("results");
         assert_eq!(read["put"].median(1, "x"), Some(2.5));

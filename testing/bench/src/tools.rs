@@ -166,15 +166,7 @@ fn server(bench: &Bench, server: Server) -> Result<Cluster> {
     // In the scratch folder, so that it is removed with it, and named `etcd` like the others.
     let program = match server {
         Server::Dolmen => bench.servers[0].clone(),
-        Server::Go => {
-            let dir = bench.scratch.dir.join("etcd37");
-            run::make_dir(&dir)?;
-            let at = dir.join("etcd");
-            if !at.exists() {
-                run::place(&GoBinary::Etcd37.path(), &at)?;
-            }
-            at
-        }
+        Server::Go => super::place(&bench.scratch, &GoBinary::Etcd37.path(), "etcd37")?,
     };
     Cluster::start(&program, 1, &bench.data(), &[QUOTA])
 }

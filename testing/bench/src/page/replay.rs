@@ -1,0 +1,210 @@
+//! The page's section on the replay.
+
+use super::{Page, number};
+use crate::replay::{DISTURBANCES, LOADS, NEXT_MISSED, SEARCHES, faster_etcd, key, largest, missed_bar};
+use crate::results::{Figures, Results, Round};
+
+/// Dolmen's targets: its nodes and its CPU as multiples of etcd's, and its disturbed p99 as one of the undisturbed.
+const NODES_TARGET: f64 = 10.0;
+const CPU_TARGET: f64 = 0.25;
+const DISTURBED_TARGET: f64 = 2.0;
+
+/// The figures of a run, with their headings.
+const COLUMNS: [(&str, &str); 11] = [
+    ("nodes", "nodes"),
+    ("writes/s", "writes_per_second"),
+    ("write p99 ms", "write_p99_ms"),
+    ("event p99 ms", "event_p99_ms"),
+    ("progress p99 ms", "progress_p99_ms"),
+    ("server us/write", "server_us"),
+    ("server cores", "server_cores"),
+    ("client cores", "client_cores"),
+    ("memory MiB", "anonymous_mib"),
+    ("disk KiB/write", "disk_kib"),
+    ("run s", "seconds"),
+];
+
+const INTRODUCTION: &str = "\n## A replay of Kubernetes' traffic\n\n\
+    `dolmen-load replay` sends the storage traffic of a cluster of N nodes on a fixed schedule. It is a replay, not a \
+    cluster. A run passes with a write p99 of at most 50 ms, an event and a progress p99 of at most 100 ms, no request \
+    above a second, and no error, cancelled watch or missed event. All times count from the scheduled time.\n";
+
+const METHOD: &str = "\n### How the replay works\n\n\
+    * **Calibrated** against kube-apiserver 1.34.3, with `kubectl` in the roles of the kubelet and the controllers: the \
+    keys and the stored values (pods of 8 to 11 KB, nodes of 10 KB, leases of 0.5 KB, events of 0.7 KB); transactions \
+    that compare `mod_revision`; one connection and one watch for each resource, and no watch of events; the forms of \
+    gets, revision reads, progress requests, pages and compactions. Names, ids and times vary between the copies.\n\
+    * **Assumed:** the rates. A node renews its lease every 10 s and its status every 300 s. At 5,000, 50,000 and 100,000 \
+    nodes there are 150,000, 500,000 and 900,000 pods; 100, 300 and 500 pod lifecycles a second, each of six puts, a \
+    deletion and four events; and 500, 2,500 and 5,000 gets a second. These are linear in between, and proportional \
+    below. There is a revision read with a progress request for every ten gets, and a paged list of a namespace for every \
+    100 lifecycles. Three to six API servers have 60 watches each, every second one without `prev_kv`.\n\
+    * **Left out:** conflicts, TLS, and the network. All pods have one shape, so they compress better than real ones.\n\
+    * **Scaled down:** the store holds a tenth of the objects, and is compacted every 30 s instead of every 300 s.\n\
+    * **The search** goes in steps of about 1.4. Probes of 14 s find the region; runs of 75 s with two compactions \
+    decide. Of several searches, the median is shown. The faster etcd counts, so 3.7 may be tried only above 3.6.\n\
+    * **Costs:** `server` is the CPU time of all members, including that for reads and watches. Memory is the peak \
+    anonymous memory of a member in the second half of a run. Disk is what one member writes.\n";
+
+impl Page {
+    pub(super) fn replay(&mut self, results: &Results) {
+        if results.below("replay/").next().is_none() {
+            return;
+        }
+        self.text.push_str(INTRODUCTION);
+        self.largest(results);
+        self.same_load(results);
+        self.disturbances(results);
+        self.text.push_str(METHOD);
+    }
+
+    fn largest(&mut self, results: &Results) {
+        let mut rows = String::new();
+        for (members, what) in [(1, "one member"), (3, "three members")] {
+            for (server, (_, name)) in SEARCHES.iter().enumerate() {
+                let Some(figures) = largest(results, server, members) else { continue };
+                let next = figures.iter().find_map(|(name, nodes)| Some((name.strip_prefix(NEXT_MISSED)?, *nodes)));
+                let next =
+                    next.map_or("not tried".to_owned(), |(bar, nodes)| format!("{}: {}", count(nodes), words(bar)));
+                rows.push_str(&format!("| {what} | {name} |{} {next} |\n", cells(figures)));
+            }
+            let (Some(ours), Some((_, theirs))) = (largest(results, 0, members), faster_etcd(results, members)) else {
+                continue;
+            };
+            if theirs["nodes"] > 0.0 {
+                let ratio = ours["nodes"] / theirs["nodes"];
+                rows.push_str(&format!("| | ratio | {ratio:.1} |{}\n", " |".repeat(COLUMNS.len())));
+                if ratio < NODES_TARGET {
+                    self.missed
+                        .push(format!("replay, {what}: {ratio:.1} times etcd's nodes; asked is {NODES_TARGET}."));
+                }
+            }
+        }
+        self.runs("The largest cluster that passes", "fails at", &rows);
+    }
+
+    fn same_load(&mut self, results: &Results) {
+        let at_largest = [("cpu", 1, "one member, at etcd's largest"), ("cpu", 3, "three members, at etcd's largest")];
+        let mut rows = String::new();
+        for (piece, members, what) in at_largest.into_iter().chain(LOADS) {
+            let Some(round) = results.get(&key(piece, members)).and_then(|part| part.typical("server_us")) else {
+                continue;
+            };
+            for (what, figures) in [what, ""].into_iter().zip(round) {
+                let (name, verdict) =
+                    (SEARCHES[figures["server"] as usize].1, missed_bar(figures).map_or("none", words));
+                rows.push_str(&format!("| {what} | {name} |{} {verdict} |\n", cells(figures)));
+            }
+            let ratios =
+                COLUMNS.map(|(_, figure)| ratio(round, figure).map_or(" |".into(), |ratio| format!(" {ratio:.2} |")));
+            rows.push_str(&format!("| | ratio |{} |\n", ratios.concat()));
+            if let Some(ratio) = ratio(round, "server_us").filter(|ratio| piece == "cpu" && *ratio > CPU_TARGET) {
+                self.missed.push(format!("replay, {what}: {ratio:.2} of etcd's CPU; asked is at most {CPU_TARGET}."));
+            }
+        }
+        self.runs("At the same load", "missed bar", &rows);
+    }
+
+    fn runs(&mut self, title: &str, last: &str, rows: &str) {
+        if !rows.is_empty() {
+            let (headings, rule) = (COLUMNS.map(|(heading, _)| heading).join(" | "), "---|".repeat(COLUMNS.len() + 3));
+            self.text.push_str(&format!("\n### {title}\n\n| | | {headings} | {last} |\n|{rule}\n{rows}"));
+        }
+    }
+
+    fn disturbances(&mut self, results: &Results) {
+        let mut rows = String::new();
+        for (piece, _, what) in DISTURBANCES {
+            let round = results.get(&key(piece, 3)).and_then(|part| part.typical("disturbed_write_p99_ms"));
+            let Some([figures, _]) = round else { continue };
+            let of = |figure: &str| figures.get(figure).copied().unwrap_or(f64::NAN);
+            let (before, during) = (of("undisturbed_write_p99_ms"), of("disturbed_write_p99_ms"));
+            let (ratio, failures) = (during / before, of("errors") + of("cancelled_watches"));
+            let cells = [of("disturbed_seconds"), before, during].map(number).join(" | ");
+            rows.push_str(&format!(
+                "| {what} | {} | {cells} | {ratio:.2} | {} |\n",
+                count(of("nodes")),
+                count(failures)
+            ));
+            if ratio > DISTURBED_TARGET || failures > 0.0 {
+                self.missed.push(format!(
+                    "replay, while {what}: {ratio:.2} times the write p99, and {failures} failures; asked is at most \
+                     {DISTURBED_TARGET}, and none."
+                ));
+            }
+        }
+        if !rows.is_empty() {
+            self.text.push_str(&format!(
+                "\n### Disturbed\n\n\
+                 Dolmen on three members. The backup goes to memory. No API server is connected to the follower that is \
+                 replaced; its successor joins as a learner, and is promoted.\n\n\
+                 | | nodes | takes s | write p99 before, ms | during, ms | ratio | failures |\n\
+                 |---|---|---|---|---|---|---|\n{rows}"
+            ));
+        }
+    }
+}
+
+fn cells(figures: &Figures) -> String {
+    let cell = |(_, figure): (&str, &str)| match (figure, figures.get(figure), figures.get("above")) {
+        ("nodes", _, Some(above)) if *above > 0.0 => format!(" not above {} |", count(*above)),
+        ("nodes", _, Some(_)) => " none |".to_owned(),
+        ("nodes" | "seconds", Some(value), _) => format!(" {} |", count(*value)),
+        (_, Some(value), _) => format!(" {} |", number(*value)),
+        (_, None, _) => " |".to_owned(),
+    };
+    COLUMNS.map(cell).concat()
+}
+
+fn ratio([ours, theirs]: &Round, figure: &str) -> Option<f64> {
+    let theirs = theirs.get(figure).filter(|theirs| **theirs > 0.0 && !["nodes", "seconds"].contains(&figure))?;
+    Some(ours.get(figure)? / theirs)
+}
+
+/// Formats a whole number.
+fn count(value: f64) -> String {
+    if value < 100.0 { format!("{value:.0}") } else { number(value) }
+}
+
+/// The words for a bar of `dolmen-load replay`.
+fn words(bar: &str) -> &str {
+    match bar {
+        "write_p99_ms" => "write p99",
+        "event_p99_ms" => "event p99",
+        "progress_p99_ms" => "progress p99",
+        "slowest_ms" => "slowest request",
+        "cancelled_watches" => "cancelled watches",
+        "missed_events" => "missed events",
+        other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::render;
+    use super::*;
+
+    fn add(results: &mut Results, piece: &str, figures: &[(&str, f64)]) {
+        let figures = figures.iter().map(|(name, value)| ((*name).to_owned(), *value)).collect();
+        results.add(&key(piece, 3), "abc", "a build", [figures, Figures::new()]);
+    }
+
+    #[test]
+    fn the_faster_etcd_counts_and_the_replay_comes_first() {
+        let mut results = Results::default();
+        for nodes in [50_000.0, 20_000.0, 27_000.0] {
+            add(&mut results, "dolmen", &[("nodes", nodes), ("nodes_that_missed_event_p99_ms", nodes + 10_000.0)]);
+        }
+        add(&mut results, "etcd36", &[("nodes", 2_700.0)]);
+        add(&mut results, "etcd37", &[("nodes", 0.0), ("above", 2_700.0)]);
+        let page = render(&results);
+        assert_eq!(page.missed, [""; 0]);
+        for text in ["| Dolmen | 27,000 |", "| 37,000: event p99 |", "| not above 2,700 |", "| ratio | 10.0 |"] {
+            assert!(page.text.contains(text), "{text} in {}", page.text);
+        }
+        assert!(page.text.find("## A replay") < page.text.find("## Method"));
+
+        (0..2).for_each(|_| add(&mut results, "etcd37", &[("nodes", 3_700.0)]));
+        assert_eq!(render(&results).missed, ["replay, three members: 7.3 times etcd's nodes; asked is 10."]);
+    }
+}
