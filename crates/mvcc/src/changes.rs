@@ -44,8 +44,8 @@ pub struct Deletions {
 
 impl Reader {
     /// Begins to scan the newest of `revisions` that have at most `max_records` changes together: call
-    /// [`NewestChanges::find_first`] and then [`NewestChanges::turn`] until each is done. Revisions before the complete history are
-    /// left out.
+    /// [`NewestChanges::find_first`] and then [`NewestChanges::turn`] until each is done. Revisions before the complete
+    /// history are left out.
     pub fn newest_changes(&self, revisions: RangeInclusive<i64>, max_records: usize) -> NewestChanges {
         // The order matters: anything dropped after this is still in the view.
         let read = self.read();
