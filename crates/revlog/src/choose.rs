@@ -8,8 +8,10 @@ use bytes::Bytes;
 use dolmen_env::Mono;
 use dolmen_types::Revision;
 
+use crate::compress::Compression;
 use crate::jobs::Work;
 use crate::log::Log;
+use crate::reader::State;
 use crate::reclaim::{Progress, Source, Task};
 use crate::segment::Segment;
 
@@ -20,6 +22,10 @@ const ALWAYS_PERCENT: u64 = 50;
 /// A growing segment that is mostly garbage is sealed early after this time without appends, in nanoseconds.
 const QUIET: u64 = 2_000_000_000;
 
+/// The bytes of dead records, of those that may be dropped, and the number of sealed segments. Without a task, a segment only
+/// becomes worth rewriting when one of them changes.
+pub(crate) type Marked = (u64, u64, usize);
+
 impl Log {
     pub(crate) fn reclaim_job(&mut self, now: Mono) -> Option<Work> {
         if self.reclaim.out || now < self.reclaim.not_before {
@@ -29,7 +35,9 @@ impl Log {
             Some(task) => task,
             None => {
                 let asked = self.begin_mend().or_else(|| self.begin_purge()).or_else(|| self.begin_fill());
-                Box::new(asked.or_else(|| self.begin_reclaim())?)
+                let task = asked.or_else(|| self.begin_unasked())?;
+                self.reclaim.idle_at = None;
+                Box::new(task)
             }
         };
         self.reclaim.out = true;
@@ -47,7 +55,18 @@ impl Log {
             && (!self.reclaim.mends.is_empty()
                 || self.next_to_purge().is_some()
                 || self.wants_backfill()
-                || state.sealed.iter().any(|segment| self.eligible(segment, over)))
+                || !self.is_idle(&state)
+                    && (state.sealed.iter().any(|segment| self.eligible(segment, over))
+                        || self.next_to_compress(&state).is_some()))
+    }
+
+    fn marked(&self, state: &State) -> Marked {
+        (self.garbage.total().dead, self.garbage.total().gone, state.sealed.len())
+    }
+
+    /// Whether the segments need not be looked at again. There may be thousands, and the writer asks in every turn.
+    fn is_idle(&self, state: &State) -> bool {
+        !self.reclaim.pass && self.reclaim.idle_at == Some(self.marked(state))
     }
 
     /// Whether the compaction behind the marks is durable. If a power loss could still undo it, no record may be dropped.
@@ -55,10 +74,18 @@ impl Log {
         self.durability.has_compacted()
     }
 
-    fn begin_reclaim(&mut self) -> Option<Task> {
-        if !self.marks_are_durable() {
+    /// Begins to give space back: by dropping garbage, or else by compressing history.
+    fn begin_unasked(&mut self) -> Option<Task> {
+        let state = self.published.state();
+        if !self.marks_are_durable() || self.is_idle(&state) {
             return None;
         }
+        // This is taken back if a task begins.
+        self.reclaim.idle_at = Some(self.marked(&state));
+        self.begin_reclaim().or_else(|| self.begin_compress())
+    }
+
+    fn begin_reclaim(&mut self) -> Option<Task> {
         let state = self.published.state();
         let over = self.over_garbage_limit();
         let candidates = state.sealed.iter().enumerate().filter(|(_, segment)| self.eligible(segment, over));
@@ -96,6 +123,7 @@ impl Log {
             others.filter_map(|segment| Some((segment.id, self.garbage.of(segment.id)?.dead().words().to_vec())));
         let dead = dead.collect();
         let kept = sources.iter().map(|source| self.kept(&source.segment)).sum();
+        let is_compressed = sources.iter().any(|source| source.segment.is_compressed());
         self.reclaim.sources = ids;
         self.reclaim.late.clear();
         let (store, generation) = (Arc::clone(&self.store), self.generation());
@@ -113,21 +141,26 @@ impl Log {
             purged: None,
             added: Vec::new(),
             kept,
+            compression: if is_compressed { Compression::Keep } else { Compression::Off },
             progress: Progress::default(),
         }
     }
 
     /// Extends the range with neighbours that have enough garbage or are too small, as long as the result fits into one
-    /// segment.
+    /// segment. Sizes are those before compression, which the cost of a rewrite follows.
     fn widen(&self, sealed: &[Arc<Segment>], at: usize, over: bool) -> (usize, usize) {
         let limit = self.store.options.segment_bytes;
         let (mut from, mut to) = (at, at + 1);
         if self.reclaim.tight {
             return (from, to);
         }
-        let mut kept = self.kept(&sealed[at]);
+        let plain = |segment: &Segment| {
+            let share = u128::from(self.kept(segment)) * u128::from(segment.len() + segment.parts.saved_bytes);
+            (share / u128::from(segment.len())) as u64
+        };
+        let mut kept = plain(&sealed[at]);
         let mut joins = |segment: &Arc<Segment>| {
-            let size = self.kept(segment);
+            let size = plain(segment);
             let small = size < limit / 4 && !self.published.is_damaged(segment.id);
             let fits = kept + size <= limit && (small || self.eligible(segment, over));
             kept += if fits { size } else { 0 };

@@ -16,8 +16,8 @@ const MAGIC: [u8; 8] = *b"DOLMENKD";
 const BLOCK: usize = 1024;
 /// Bytes of a key that one round of the sort looks at.
 const DIGIT: usize = 7;
-/// Up to this many keys are sorted by comparing them.
-const FEW: usize = 8;
+/// Number of records that the sort loads ahead.
+const PREFETCH: usize = 64;
 
 /// What the directory says about a record, apart from its key. The rest is in the record's slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,69 +29,119 @@ pub(crate) struct Row {
     pub lease: i64,
 }
 
+impl Row {
+    const BYTES: usize = 32;
+
+    fn words(&self) -> [i64; 4] {
+        [self.at.into(), self.create, self.version, self.lease]
+    }
+}
+
 /// Collects the records of a segment while it is written.
 #[derive(Default)]
 pub(crate) struct DirectoryBuilder {
-    keys: Vec<u8>,
-    /// For each record, the place of its key in `keys`.
-    places: Vec<Range<usize>>,
-    rows: Vec<Row>,
+    records: Records,
+    items: Vec<Item>,
+}
+
+/// The key of each record, followed by the words of its row.
+#[derive(Default)]
+struct Records(Vec<u8>);
+
+/// A record to sort.
+#[derive(Clone, Copy)]
+struct Item {
+    /// See [`Records::digit`].
+    digit: u64,
+    /// The place of the key in [`Records`].
+    start: u32,
+    len: u32,
+}
+
+impl Records {
+    fn key(&self, item: &Item) -> &[u8] {
+        &self.0[item.start as usize..][..item.len as usize]
+    }
+
+    fn word(&self, at: usize) -> [u8; 8] {
+        *self.0[at..].first_chunk().expect("a row follows every key")
+    }
+
+    fn row(&self, item: &Item) -> [i64; 4] {
+        std::array::from_fn(|at| i64::from_le_bytes(self.word(item.start as usize + item.len as usize + 8 * at)))
+    }
+
+    /// The bytes of a key at a depth, as a number of the same order. Its lowest byte counts them, and is one more if others
+    /// follow.
+    fn digit(&self, item: &Item, depth: usize) -> u64 {
+        let left = item.len as usize - depth;
+        let bytes = u64::from_be_bytes(self.word(item.start as usize + depth));
+        bytes & !(u64::MAX >> (8 * left.min(DIGIT))) | left.min(DIGIT + 1) as u64
+    }
+
+    /// Loads records into the processor's cache. These loads overlap, while those of the actual work would each wait alone.
+    fn prefetch(&self, items: &[Item]) {
+        let ends = |item: &Item| {
+            let (start, len) = (item.start as usize, item.len as usize + Row::BYTES);
+            self.0[start] ^ self.0[start + len / 2] ^ self.0[start + len - 1]
+        };
+        std::hint::black_box(items.iter().map(ends).fold(0, |a, b| a ^ b));
+    }
+
+    /// Passes the items to `visit`, ordered by key and then as they were. Keys have long common prefixes, which a sort by
+    /// comparison would read again and again; this one reads each byte once.
+    fn sort(&self, items: &mut [Item], mut visit: impl FnMut(&Item)) {
+        // Groups of keys that are equal up to a depth, or entirely; the lowest group on top.
+        let (mut groups, mut prefetched) = (vec![(0..items.len(), Some(0))], 0);
+        while let Some((range, depth)) = groups.pop() {
+            if range.len() <= PREFETCH && range.end > prefetched {
+                let ahead = prefetched.max(range.start)..items.len().min(range.end + PREFETCH);
+                prefetched = ahead.end;
+                self.prefetch(&items[ahead]);
+            }
+            let (mut end, group) = (range.end, &mut items[range]);
+            let Some(depth) = depth.filter(|_| group.len() > 1) else {
+                group.iter().for_each(&mut visit);
+                continue;
+            };
+            group.iter_mut().for_each(|item| item.digit = self.digit(item, depth));
+            group.sort_by_key(|item| item.digit);
+            for run in group.chunk_by(|a, b| a.digit == b.digit).rev() {
+                let goes_on = usize::from(run[0].digit as u8) > DIGIT;
+                groups.push((end - run.len()..end, goes_on.then_some(depth + DIGIT)));
+                end -= run.len();
+            }
+        }
+    }
 }
 
 impl DirectoryBuilder {
     /// Adds the next record.
     pub fn push(&mut self, head: &Head, key: &[u8]) {
-        self.places.push(self.keys.len()..self.keys.len() + key.len());
-        self.keys.extend_from_slice(key);
         let Head { create, version, lease, .. } = *head;
-        self.rows.push(Row { at: self.rows.len() as u32, create, version, lease });
+        let (row, records) = (Row { at: self.items.len() as u32, create, version, lease }, &mut self.records.0);
+        self.items.push(Item { digit: 0, start: records.len() as u32, len: key.len() as u32 });
+        records.extend_from_slice(key);
+        records.extend_from_slice(row.words().map(i64::to_le_bytes).as_flattened());
     }
 
-    fn key(&self, at: u32) -> &[u8] {
-        &self.keys[self.places[at as usize].clone()]
-    }
-
-    /// The positions of the records, ordered by key and then by position. Keys have long common prefixes, which a sort by
-    /// comparison would read again and again; this one reads each byte once.
-    fn order(&self) -> impl Iterator<Item = u32> {
-        let mut order: Vec<(u64, u32)> = self.rows.iter().map(|row| (0, row.at)).collect();
-        // Groups of keys that are equal up to a depth.
-        let mut groups = vec![(0..order.len(), 0)];
-        while let Some((range, depth)) = groups.pop() {
-            let (mut start, group) = (range.start, &mut order[range]);
-            if group.len() <= FEW {
-                group.sort_by(|a, b| self.key(a.1)[depth..].cmp(&self.key(b.1)[depth..]));
-                continue;
-            }
-            group.iter_mut().for_each(|item| item.0 = digit(&self.key(item.1)[depth..]));
-            group.sort_by_key(|item| item.0);
-            for run in group.chunk_by(|a, b| a.0 == b.0) {
-                if run.len() > 1 && usize::from(run[0].0 as u8) > DIGIT {
-                    groups.push((start..start + run.len(), depth + DIGIT));
-                }
-                start += run.len();
-            }
+    /// The directory of segment `id`; empty if there are gigabytes of keys, whose offsets would not fit.
+    pub fn finish(self, id: u64) -> Vec<u8> {
+        let Self { records, mut items } = self;
+        if records.0.len() > 1 << 30 {
+            return Vec::new();
         }
-        order.into_iter().map(|(_, at)| at)
-    }
-
-    /// The directory of segment `id`; empty if it would exceed 4 GiB.
-    pub fn finish(&self, id: u64) -> Vec<u8> {
         let (mut out, mut starts) = (MAGIC.to_vec(), Vec::new());
-        let (mut before, mut full): (Option<(&[u8], Row)>, usize) = (None, 0);
-        for at in self.order() {
-            let (key, row) = (self.key(at), self.rows[at as usize]);
+        let (mut before, mut full) = (None, 0);
+        records.sort(&mut items, |item| {
+            let entry = (records.key(item), records.row(item));
             if out.len() >= full {
                 starts.push(out.len());
                 out.extend_from_slice(&[0; 4]);
-                (before, full) = (None, out.len() + key.len() + BLOCK);
+                (before, full) = (None, out.len() + entry.0.len() + BLOCK);
             }
-            put_entry(&mut out, key, row, before);
-            before = Some((key, row));
-        }
-        if u32::try_from(out.len() + 4 * starts.len() + 4).is_err() {
-            return Vec::new();
-        }
+            put_entry(&mut out, entry, before.replace(entry));
+        });
         for (number, start) in starts.iter().copied().enumerate() {
             let end = starts.get(number + 1).copied().unwrap_or(out.len());
             let crc = checksum(id, number, starts.len(), &out[start + 4..end]);
@@ -104,31 +154,24 @@ impl DirectoryBuilder {
     }
 }
 
-/// The next bytes of a key as a number of the same order. Its lowest byte counts them, and is one more if others follow.
-fn digit(rest: &[u8]) -> u64 {
-    let mut bytes = [0; DIGIT + 1];
-    match rest.first_chunk() {
-        Some(first) => bytes = *first,
-        None => bytes[..rest.len()].copy_from_slice(rest),
-    }
-    bytes[DIGIT] = rest.len().min(DIGIT + 1) as u8;
-    u64::from_be_bytes(bytes)
-}
+/// A key, and the words of its row.
+type Entry<'k> = (&'k [u8], [i64; 4]);
 
-fn put_entry(out: &mut Vec<u8>, key: &[u8], row: Row, before: Option<(&[u8], Row)>) {
+fn put_entry(out: &mut Vec<u8>, (key, row): Entry<'_>, before: Option<Entry<'_>>) {
     let (last_key, last) = before.unwrap_or_default();
-    if before.is_some() && key == last_key {
+    let words = last_key.as_chunks::<8>().0.iter().zip(key.as_chunks::<8>().0);
+    let whole = 8 * words.take_while(|(a, b)| a == b).count();
+    let shared = whole + last_key[whole..].iter().zip(&key[whole..]).take_while(|(a, b)| a == b).count();
+    if before.is_some() && shared == key.len() && shared == last_key.len() {
         out.push(0);
     } else {
-        let shared = last_key.iter().zip(key).take_while(|(a, b)| a == b).count();
         put_varint(out, shared as u64 + 1);
         put_varint(out, (key.len() - shared) as u64);
         out.extend_from_slice(&key[shared..]);
     }
-    put_signed(out, i64::from(row.at) - i64::from(last.at));
-    put_signed(out, row.create.wrapping_sub(last.create));
-    put_signed(out, row.version.wrapping_sub(last.version));
-    put_signed(out, row.lease.wrapping_sub(last.lease));
+    for (word, last) in row.into_iter().zip(last) {
+        put_signed(out, word.wrapping_sub(last));
+    }
 }
 
 /// The checksum of a block also covers its place, so that the table of blocks needs none.

@@ -31,6 +31,8 @@
 //! remains readable, and its files remain on disk. It finds the records of a few keys in the key directories of the sealed
 //! segments.
 //!
+//! Dead records that are kept as history may be compressed. Reading one of those returns a copy.
+//!
 //! Stored data may be damaged later. [`Reader::verify`] checks all sealed records, and [`Log::mend`] rewrites a segment with
 //! payloads obtained from another member.
 
@@ -42,6 +44,8 @@ mod bits;
 mod branch;
 mod choose;
 mod codec;
+mod compress;
+mod compressed;
 mod directory;
 mod durability;
 mod error;

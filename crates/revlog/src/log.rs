@@ -12,6 +12,7 @@ use dolmen_types::{Index, Revision, Term};
 use crate::active::Active;
 use crate::backfill::Backfill;
 use crate::bits::Bits;
+use crate::choose::Marked;
 use crate::durability::Durability;
 use crate::frame::{self, Kind, Stamp};
 use crate::garbage::{Garbage, Marks};
@@ -183,6 +184,8 @@ pub(crate) struct ReclaimState {
     pub pass: bool,
     /// Whether the disk was full, so that the rewrite with the smallest result comes first.
     pub tight: bool,
+    /// The state in which no segment was worth rewriting, if no task has begun since.
+    pub idle_at: Option<Marked>,
     /// Records to mend; see [`Log::mend`].
     pub mends: BTreeMap<Revision, Option<Bytes>>,
     pub purges: Purges,

@@ -125,7 +125,7 @@ impl KeyRecords {
             Stage::Return { segment, mut found } => {
                 let Some(Reverse((Row { at, create, version, lease }, key))) = found.pop() else { return Ok(None) };
                 let slot = segment.slots().get(at as usize).expect("the position is one of the slots");
-                let (rev, tombstone, len) = (slot.rev(), slot.tombstone(), slot.len);
+                let (rev, tombstone, len) = (slot.rev(), slot.tombstone(), segment.payload_len(at as usize, &slot));
                 self.ready.push_back(RecordMeta { rev, tombstone, create, version, lease, key, len });
                 // Finding a packed slot takes longer than reading a head.
                 self.pauses = 2;

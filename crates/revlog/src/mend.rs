@@ -66,8 +66,14 @@ impl Reader {
     pub fn damaged_beside(&self, rev: Revision) -> Vec<Revision> {
         let state = self.published.state();
         let Some(segment) = state.sealed_at(rev).filter(|segment| segment.last() >= rev) else { return Vec::new() };
-        let damaged = segment.slots().iter(0).filter(|slot| segment.record(slot).is_err());
-        damaged.take(MAX_DAMAGED).map(|slot| slot.rev()).collect()
+        let damaged = |is_compressed: bool| {
+            let slots = segment.slots().iter(0).filter(move |slot| slot.is_compressed() == is_compressed);
+            slots.filter(|slot| segment.record(slot).is_err()).take(MAX_DAMAGED).map(|slot| slot.rev())
+        };
+        // The many victims of a damaged dictionary must not hide a live record.
+        let mut damaged: Vec<_> = damaged(false).chain(damaged(true)).collect();
+        damaged.sort_unstable();
+        damaged
     }
 
     /// The metadata of a sealed record according to its segment's footer, and the CRC-32C of its original payload (`None` in
@@ -84,7 +90,8 @@ impl Log {
     /// a dead record, which is then left out. This drops the history before the last compaction, because an incomplete
     /// history could show a deleted key. Also `None` for an intact record, if only the footer of its segment is damaged.
     ///
-    /// A segment stays unchanged if another of its records is damaged, or if one of the payloads is not the original one.
+    /// A segment stays unchanged if another of its records is damaged, unless that is dead and follows one that is left out,
+    /// or if one of the payloads is not the original one.
     pub fn mend(&mut self, records: impl IntoIterator<Item = (Revision, Option<Bytes>)>) {
         self.reclaim.mends.extend(records);
     }

@@ -20,6 +20,8 @@ pub struct Options {
     /// Whether the log drops the oldest history at that size by itself. If not, the caller keeps it within the size, with
     /// [`crate::Log::thin_history`] and [`crate::Log::drop_oldest_history`].
     pub trims_history: bool,
+    /// Whether history is compressed once it takes an eighth of `history_bytes`, which counts bytes as they are stored.
+    pub compress_history: bool,
     /// Maximum size of the file `spare`, which is given up when the disk is full; a small store reserves less. 0 disables
     /// it.
     pub spare_bytes: u64,
@@ -37,6 +39,7 @@ impl Default for Options {
             garbage_percent: 15,
             history_bytes: 0,
             trims_history: true,
+            compress_history: true,
             spare_bytes: 16 << 20,
         }
     }

@@ -12,7 +12,7 @@ use crate::Error;
 use crate::active::{self, Active};
 use crate::bits::Bits;
 use crate::lookup::KeyRecords;
-use crate::record::{RecordMeta, Slot, is_at_hand};
+use crate::record::{RecordMeta, Slot};
 use crate::segment::{FooterEntries, Segment};
 
 /// The segments at one moment, in revision order.
@@ -46,7 +46,7 @@ impl State {
     fn get_sealed(&self, rev: Revision, may_wait: bool) -> Result<Option<Bytes>, Error> {
         let Some(segment) = self.sealed_at(rev) else { return Ok(None) };
         let Some((_, slot)) = segment.find(rev) else { return Ok(None) };
-        if !may_wait && !is_at_hand(&segment.map, &slot) {
+        if !may_wait && !segment.is_at_hand(&slot) {
             return Err(Error::Cold(rev));
         }
         segment.payload(&slot).map(Some)
@@ -194,7 +194,7 @@ pub struct Sizes {
     pub total_bytes: u64,
     /// Bytes of records that are not dead.
     pub live_bytes: u64,
-    /// Bytes of dead records that are kept as history.
+    /// Bytes of dead records that are kept as history, as they are stored: after compression.
     pub history_bytes: u64,
     /// See [`crate::Log::history_floor`].
     pub history_floor: i64,
@@ -211,7 +211,8 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Returns the payload of a revision without copying it; `None` if the revision never existed, or is dead and reclaimed.
+    /// Returns the payload of a revision, without copying it unless it is compressed history; `None` if the revision never
+    /// existed, or is dead and reclaimed.
     ///
     /// # Errors
     /// [`Error::Record`] if the record does not match its checksum.
@@ -479,8 +480,10 @@ impl Iterator for Metas {
     type Item = Entry;
 
     fn next(&mut self) -> Option<Entry> {
-        let (_, slot, _) = self.cursor.next()?;
-        Some(Entry { rev: slot.rev(), tombstone: slot.tombstone(), len: slot.len })
+        let (stage, slot, _) = self.cursor.next()?;
+        let at = self.cursor.at? - self.cursor.chunk.len() - 1;
+        let len = self.cursor.view.state.sealed.get(stage).map_or(slot.len, |segment| segment.payload_len(at, &slot));
+        Some(Entry { rev: slot.rev(), tombstone: slot.tombstone(), len })
     }
 }
 

@@ -8,6 +8,8 @@ use dolmen_types::{KeyRange, Revision};
 
 use crate::Error;
 use crate::bits::Bits;
+use crate::compress::Compression;
+use crate::compressed::Encoder;
 use crate::manifest::SegmentEntry;
 use crate::record::{Head, NewRecord, Slot, put_record};
 use crate::segment::{Segment, SegmentWriter};
@@ -46,11 +48,17 @@ pub(crate) struct Task {
     pub added: Vec<NewRecord>,
     /// Approximate number of bytes to keep.
     pub kept: u64,
+    pub compression: Compression,
     pub progress: Progress,
 }
 
 #[derive(Default)]
 pub(crate) struct Progress {
+    has_begun: bool,
+    /// Set if dead records are compressed.
+    encoder: Option<Encoder>,
+    /// Whether compressed records are written plain, and may so fill several segments.
+    expands: bool,
     source: usize,
     /// The slots of the current source, while it is being processed.
     slots: Option<Vec<Slot>>,
@@ -81,7 +89,7 @@ pub(crate) enum Outcome {
     /// The MANIFEST now names the outputs instead of the sources. Usually there is one output; there is none if nothing was
     /// kept, and there may be several if records were added.
     Swapped { generation: u64, sources: Vec<u64>, outputs: Vec<Output>, history_floor: i64, has_hole: bool },
-    /// There was nothing to purge, so nothing changed.
+    /// There was nothing to purge, or nothing to gain by compression, so nothing changed.
     Clean { generation: u64 },
     /// A snapshot was installed in the meantime; nothing changed.
     Superseded,
@@ -91,6 +99,8 @@ pub(crate) enum Outcome {
 
 /// The cost of skipping a dead record, relative to the bytes of copied ones, when a slice is measured.
 const SKIP_COST: u64 = 16;
+/// The additional cost of a byte that is compressed or decompressed.
+const ZSTD_COST: u64 = 2;
 
 impl Task {
     /// Processes one slice. Errors are fatal, except for those in [`Outcome::Abandoned`].
@@ -98,11 +108,18 @@ impl Task {
         if self.store.current.lock().generation != self.generation {
             return Ok(Outcome::Superseded);
         }
-        if let Some(purged) = &self.purged
-            && (self.progress.source, self.progress.record) == (0, 0)
-            && !self.sources.iter().any(|source| source.holds_dead(purged))
-        {
-            return Ok(Outcome::Clean { generation: self.generation });
+        if !std::mem::replace(&mut self.progress.has_begun, true) {
+            if self.purged.as_ref().is_some_and(|purged| !self.sources.iter().any(|source| source.holds_dead(purged))) {
+                return Ok(Outcome::Clean { generation: self.generation });
+            }
+            self.progress.encoder = self.encoder()?;
+            if self.progress.encoder.is_some() {
+                return Ok(Outcome::Paused(Box::new(self)));
+            }
+            if self.compression == Compression::Try {
+                return Ok(self.give_up_compression());
+            }
+            self.progress.expands = self.compression == Compression::Keep;
         }
         let mut budget = self.store.options.reclaim_slice_bytes.max(1);
         while let Some(source) = self.sources.get(self.progress.source) {
@@ -137,7 +154,9 @@ impl Task {
                 Ok(found) => found,
                 Err(error) => {
                     let mend = self.mends.get(&slot.rev());
-                    if mend.is_some_and(Option::is_none) && source.dead.contains(at) {
+                    // The history goes with the first one. A damaged dictionary costs more records than one mend names.
+                    let is_lost = mend.map_or(self.progress.has_hole, Option::is_none);
+                    if is_lost && source.dead.contains(at) {
                         self.progress.has_hole = true;
                         continue;
                     }
@@ -148,11 +167,13 @@ impl Task {
                     mended
                 }
             };
-            let is_purged = |(keys, to): &(KeyRange, i64)| slot.main <= *to && keys.contains(&record[head.key_range()]);
-            if source.dead.contains(at) && self.purged.as_ref().is_some_and(is_purged) {
+            let is_dead = source.dead.contains(at);
+            if slot.is_compressed() || is_dead && self.progress.encoder.is_some() {
+                budget = budget.saturating_sub(ZSTD_COST * head.len as u64);
+            }
+            if is_dead && self.is_purged(&head, &record) {
                 continue;
             }
-            let is_dead = source.dead.contains(at);
             if let Err(error) = self.copy(&head, &record, is_dead) {
                 return self.give_up_if_full(error);
             }
@@ -170,23 +191,38 @@ impl Task {
         self.swap()
     }
 
+    /// Whether a record is to be purged, if it is dead.
+    pub fn is_purged(&self, head: &Head, record: &[u8]) -> bool {
+        self.purged.as_ref().is_some_and(|(keys, to)| head.rev.main <= *to && keys.contains(&record[head.key_range()]))
+    }
+
     fn copy(&mut self, head: &Head, record: &[u8], is_dead: bool) -> Result<(), Error> {
         if self.progress.writer.is_none() {
-            self.progress.writer = Some(self.begin_output()?);
+            let mut writer = self.begin_output()?;
+            self.progress.encoder.iter().for_each(|encoder| writer.begin_with(encoder.dictionary()));
+            self.progress.writer = Some(writer);
         }
         if is_dead {
             self.progress.out_dead.insert(self.progress.copied);
         }
         self.progress.copied += 1;
-        self.progress.writer.as_mut().map_or(Ok(()), |writer| writer.push(head, record))
+        let compresses = is_dead && self.may_compress(head.rev.main, head.flags, head.len);
+        let encoder = self.progress.encoder.as_mut().filter(|_| compresses);
+        let compressed = encoder.and_then(|encoder| encoder.compress(head, record));
+        self.progress.writer.as_mut().map_or(Ok(()), |writer| writer.push_as(head, record, compressed.as_deref()))?;
+        if self.progress.expands { self.end_full_output() } else { Ok(()) }
     }
 
-    /// Writes a record that no source has. Only this can make a rewrite need more than one segment.
+    /// Writes a record that no source has. The rewrite may then need more than one segment.
     fn add(&mut self, record: &NewRecord) -> Result<(), Error> {
         let mut bytes = Vec::with_capacity(record.payload.len() + record.key.len() + 64);
         put_record(&mut bytes, record, 0);
         let head = Head::parse(&bytes).expect("a record just encoded decodes");
         self.copy(&head, &bytes, true)?;
+        self.end_full_output()
+    }
+
+    fn end_full_output(&mut self) -> Result<(), Error> {
         let is_full = |writer: &SegmentWriter| writer.len() >= self.store.options.segment_bytes;
         if self.progress.writer.as_ref().is_some_and(is_full) { self.end_output() } else { Ok(()) }
     }
@@ -195,6 +231,10 @@ impl Task {
         if let Some(writer) = self.progress.writer.take() {
             self.kept = self.kept.saturating_sub(writer.len());
             let output = Arc::new(writer.finish()?);
+            if output.is_compressed() {
+                let dead = self.progress.out_dead.iter().filter_map(|at| output.slots().get(at));
+                output.set_tried(dead.map(|slot| slot.weight()).sum());
+            }
             self.progress.outputs.push((output, std::mem::take(&mut self.progress.out_dead)));
             self.progress.copied = 0;
         }
@@ -203,11 +243,19 @@ impl Task {
 
     /// Abandons the task if the disk is full, which only costs the incomplete output; any other error is fatal.
     fn give_up_if_full(&self, error: Error) -> Result<Outcome, Error> {
-        if is_full(&error) {
-            Ok(Outcome::Abandoned { generation: self.generation, error, source: None })
-        } else {
+        if !is_full(&error) {
             Err(error)
+        } else if self.compression == Compression::Try {
+            Ok(self.give_up_compression())
+        } else {
+            Ok(Outcome::Abandoned { generation: self.generation, error, source: None })
         }
+    }
+
+    /// Ends a task that nothing depends on. Unlike an abandoned one, it costs no history.
+    fn give_up_compression(&self) -> Outcome {
+        self.sources.iter().for_each(Source::give_up_compression);
+        Outcome::Clean { generation: self.generation }
     }
 
     /// Reserves all the space at once; on a full disk, giving up the spare file makes room for it.
@@ -219,7 +267,9 @@ impl Task {
             SegmentWriter::create(&*self.store.disk, &self.store.dir, id, self.kept + self.kept / 16, trash)
         };
         match create() {
-            Err(error) if is_full(&error) && self.store.give_up_spare()? => create(),
+            Err(error) if is_full(&error) && self.compression != Compression::Try && self.store.give_up_spare()? => {
+                create()
+            }
             result => result,
         }
     }
@@ -229,6 +279,12 @@ impl Task {
             return self.give_up_if_full(error);
         }
         let outputs = &self.progress.outputs;
+        let written: u64 = outputs.iter().map(|(output, _)| output.len()).sum();
+        if self.compression == Compression::Try
+            && written >= self.sources.iter().map(|source| source.segment.len()).sum()
+        {
+            return Ok(self.give_up_compression());
+        }
         if !outputs.is_empty() {
             self.store.sync_dir()?;
         }

@@ -50,6 +50,8 @@ pub struct Batch {
 pub(crate) const TOMBSTONE: u8 = 1;
 /// The payload begins with the key as protobuf field 1, so the key is not stored again after the payload.
 pub(crate) const KEY_INSIDE: u8 = 2;
+/// The payload is stored as a zstd frame. Only footers and slots have this flag.
+pub(crate) const COMPRESSED: u8 = 4;
 const KNOWN_FLAGS: u8 = TOMBSTONE | KEY_INSIDE;
 
 /// Maximum size of a record's payload and key together.
@@ -62,7 +64,7 @@ pub(crate) struct Slot {
     pub sub: u32,
     /// Offset of the record's first byte in the file.
     pub offset: u32,
-    /// Length of the payload in bytes.
+    /// Length of the payload in bytes, as it is stored.
     pub len: u32,
     /// Number of bytes before the payload.
     pub head: u8,
@@ -80,6 +82,11 @@ impl Slot {
     /// Whether the record is a tombstone.
     pub fn tombstone(&self) -> bool {
         self.flags & TOMBSTONE != 0
+    }
+
+    /// Whether the payload is compressed.
+    pub fn is_compressed(&self) -> bool {
+        self.flags & COMPRESSED != 0
     }
 
     /// Length of the whole record, given the bytes from its beginning on; `None` if its head is invalid.
@@ -113,6 +120,11 @@ pub(crate) struct Head {
 impl Head {
     /// Parses the head at the start of `bytes`; `None` if it is invalid. Does not verify the checksum.
     pub fn parse(bytes: &[u8]) -> Option<Self> {
+        Self::parse_alone(bytes).filter(|head| head.total() <= bytes.len())
+    }
+
+    /// Like [`Self::parse`], but the rest of the record does not have to follow.
+    pub fn parse_alone(bytes: &[u8]) -> Option<Self> {
         let mut get = Get::new(bytes, 4);
         let flags = get.u8()?;
         let main = i64::try_from(get.varint()?).ok()?;
@@ -125,7 +137,7 @@ impl Head {
         }
         let rev = Revision { main, sub: i64::from(sub) };
         let out = Self { flags, rev, create, version, lease, key_len, len, head: get.at };
-        (out.total() <= bytes.len() && out.key_range().end <= out.total()).then_some(out)
+        (out.key_range().end <= out.total()).then_some(out)
     }
 
     /// Size of the whole record.

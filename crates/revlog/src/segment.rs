@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use dolmen_env::{Disk, DiskFile, Mapping, OpenMode};
@@ -11,15 +11,21 @@ use dolmen_types::Revision;
 use dolmen_types::varint::put_varint;
 
 use crate::Error;
+use crate::bits::Bits;
 use crate::codec::{Get, put_signed};
+use crate::compressed::{DICTIONARY_MAGIC, MAX_PAYLOAD, decompress};
 use crate::directory::{Directory, DirectoryBuilder};
 use crate::manifest::SegmentEntry;
-use crate::record::{Head, KEY_INSIDE, NewRecord, RecordMeta, Slot, TOMBSTONE, checks, put_record};
+use crate::record::{
+    COMPRESSED, Head, KEY_INSIDE, NewRecord, RecordMeta, Slot, TOMBSTONE, checks, is_at_hand, put_record,
+};
 use crate::slots::Slots;
 use crate::store::Trash;
 
-/// The version of new files. Files of version 1 can be read.
-pub(crate) const VERSION: u32 = 2;
+/// The version of new files without compression. Files of version 1 can be read.
+const PLAIN: u32 = 2;
+/// The latest version: that of files with a dictionary and compressed records.
+pub(crate) const VERSION: u32 = 3;
 pub(crate) const FILE_HEADER: usize = 32;
 pub(crate) const TRAILER: usize = 40;
 /// Offsets inside a file are 32 bits wide.
@@ -56,10 +62,15 @@ pub(crate) fn file_id(name: &str) -> Option<u64> {
         .then(|| u64::from_str_radix(hex, 16).ok())?
 }
 
+/// The header of a file without compression.
 pub(crate) fn file_header(id: u64, content: Content) -> [u8; FILE_HEADER] {
+    header_of(PLAIN, id, content)
+}
+
+fn header_of(version: u32, id: u64, content: Content) -> [u8; FILE_HEADER] {
     let mut out = [0; FILE_HEADER];
     out[..8].copy_from_slice(&FILE_MAGIC);
-    out[8..12].copy_from_slice(&VERSION.to_le_bytes());
+    out[8..12].copy_from_slice(&version.to_le_bytes());
     out[12..16].copy_from_slice(&(content as u32).to_le_bytes());
     out[16..24].copy_from_slice(&id.to_le_bytes());
     let crc = crc32c::crc32c(&out[..28]);
@@ -103,18 +114,25 @@ pub(crate) struct FooterBuilder {
     last_main: i64,
     key: Vec<u8>,
     directory: DirectoryBuilder,
+    /// The lengths of the plain payloads, if the file has a dictionary.
+    lens: Option<Vec<u32>>,
 }
 
 impl FooterBuilder {
     /// Adds a record; `record` begins with its bytes, and `head` is its decoded head.
     pub fn push(&mut self, head: &Head, record: &[u8], offset: u32) {
-        let out = &mut self.entries;
-        out.push(head.flags);
+        self.push_as(head, record, head.slot(offset));
+    }
+
+    /// Adds a record, given in its plain form, that is stored as `slot` says.
+    fn push_as(&mut self, head: &Head, record: &[u8], slot: Slot) {
+        let (out, offset) = (&mut self.entries, slot.offset);
+        out.push(slot.flags);
         put_varint(out, (head.rev.main - self.last_main) as u64);
         put_varint(out, head.rev.sub as u64);
         put_varint(out, u64::from(offset - self.end));
         out.push(head.head as u8);
-        put_varint(out, head.len as u64);
+        put_varint(out, slot.len.into());
         put_signed(out, head.rev.main.wrapping_sub(head.create));
         put_signed(out, head.version);
         put_signed(out, head.lease);
@@ -125,12 +143,15 @@ impl FooterBuilder {
         put_varint(out, (key.len() - shared) as u64);
         out.extend_from_slice(&key[shared..]);
         out.extend_from_slice(&crc32c::crc32c(payload).to_le_bytes());
+        if slot.is_compressed() {
+            put_varint(out, head.len as u64);
+        }
+        self.lens.iter_mut().for_each(|lens| lens.push(head.len as u32));
         self.key.truncate(shared);
         self.key.extend_from_slice(&key[shared..]);
         self.directory.push(head, key);
         self.last_main = head.rev.main;
-        self.end = offset + head.total() as u32;
-        let slot = head.slot(offset);
+        self.end = offset + (head.total() - head.len) as u32 + slot.len;
         self.record_bytes += slot.weight();
         self.slots.push(slot);
     }
@@ -141,10 +162,10 @@ impl FooterBuilder {
     }
 
     /// Returns the key directory, the footer and the trailer, to be written at `offset`.
-    pub fn finish(self, id: u64, offset: u64) -> (Vec<u8>, FooterParts) {
+    pub fn finish(mut self, id: u64, offset: u64) -> (Vec<u8>, FooterParts) {
         let first = self.slots.first().map(Slot::rev).unwrap_or_default();
         let last = self.slots.last().map(Slot::rev).unwrap_or_default();
-        let mut directory = self.directory.finish(id);
+        let mut directory = std::mem::take(&mut self.directory).finish(id);
         let directory_len = directory.len();
         let offset = offset + directory_len as u64;
         let mut out = Vec::with_capacity(self.len());
@@ -166,22 +187,37 @@ impl FooterBuilder {
         out.extend_from_slice(&offset.to_le_bytes());
         out.extend_from_slice(&(len as u64).to_le_bytes());
         out.extend_from_slice(&crc.to_le_bytes());
-        out.extend_from_slice(&VERSION.to_le_bytes());
+        let version = if self.lens.is_some() { VERSION } else { PLAIN };
+        out.extend_from_slice(&version.to_le_bytes());
         out.extend_from_slice(&(directory_len as u32).to_le_bytes());
         let trailer_crc = crc32c::crc32c(&out[len..]);
         out.extend_from_slice(&trailer_crc.to_le_bytes());
         out.extend_from_slice(&TRAILER_MAGIC);
         let footer = offset as usize..offset as usize + len;
+        let lens: Arc<[u32]> = self.lens.unwrap_or_default().into();
+        let saved_bytes = saved(&self.slots, &lens);
         let (slots, record_bytes) = (Slots::new(self.slots), self.record_bytes);
         directory.append(&mut out);
-        (directory, FooterParts { slots, record_bytes, directory_len, footer, footer_crc: crc, version: VERSION })
+        (
+            directory,
+            FooterParts { slots, lens, record_bytes, saved_bytes, directory_len, footer, footer_crc: crc, version },
+        )
     }
+}
+
+/// The bytes that compression has saved.
+fn saved(slots: &[Slot], lens: &[u32]) -> u64 {
+    slots.iter().zip(lens).map(|(slot, len)| u64::from(len.saturating_sub(slot.len))).sum()
 }
 
 /// The content of a footer without the keys.
 pub(crate) struct FooterParts {
     pub slots: Slots,
+    /// The length of each record's plain payload; empty before version 3.
+    pub lens: Arc<[u32]>,
+    /// The sum of the records' weights, and how much more it would be without compression.
     pub record_bytes: u64,
+    pub saved_bytes: u64,
     /// Bytes of the key directory, which ends where the footer begins; 0 if there is none.
     pub directory_len: usize,
     /// Position of the footer in the file, without the trailer.
@@ -196,6 +232,8 @@ pub(crate) struct Segment {
     pub path: PathBuf,
     pub map: Mapping,
     pub parts: FooterParts,
+    /// Whether compressed records are alive again, because the store is a branch that ends before they were superseded.
+    pub has_revived: bool,
     /// Shared with other representations of the same segment.
     pub held: Arc<Held>,
 }
@@ -206,13 +244,16 @@ pub(crate) struct Held {
     trash: Arc<Trash>,
     /// Set when the MANIFEST no longer names the file: it is then removed when the last reference to this value is dropped.
     obsolete: AtomicBool,
+    /// See [`Segment::tried`].
+    tried: AtomicU64,
 }
 
 impl Segment {
     /// A segment from the parts of its footer and the mapping of its file.
     pub fn new(id: u64, path: PathBuf, map: Mapping, parts: FooterParts, trash: Arc<Trash>) -> Self {
-        let held = Arc::new(Held { path: path.clone(), trash, obsolete: AtomicBool::new(false) });
-        Self { id, path, map, parts, held }
+        let held =
+            Arc::new(Held { path: path.clone(), trash, obsolete: AtomicBool::new(false), tried: AtomicU64::new(0) });
+        Self { id, path, map, parts, has_revived: false, held }
     }
 
     /// Opens a sealed file and checks header, trailer and footer, but no record.
@@ -238,7 +279,44 @@ impl Segment {
         }
         let mut segment = Self::new(id, path, map, parts, trash);
         segment.keep(usize::try_from(records).unwrap_or(usize::MAX));
+        if segment.is_compressed() {
+            let dead = Bits::from_words(entry.dead.clone());
+            let compressed = || segment.slots().iter(0).enumerate().filter(|(_, slot)| slot.is_compressed());
+            segment.set_tried(compressed().map(|(_, slot)| slot.weight()).sum());
+            let has_revived = compressed().any(|(at, _)| !dead.contains(at));
+            segment.has_revived = has_revived;
+        }
         Ok(segment)
+    }
+
+    /// Whether the file has a dictionary, so that records may be compressed.
+    pub fn is_compressed(&self) -> bool {
+        self.parts.version == VERSION
+    }
+
+    /// The weight of the dead records that are compressed, or that are known not to be worth it.
+    pub fn tried(&self) -> u64 {
+        self.held.tried.load(Ordering::Relaxed)
+    }
+
+    /// See [`Self::tried`].
+    pub fn set_tried(&self, weight: u64) {
+        self.held.tried.store(weight, Ordering::Relaxed);
+    }
+
+    /// The length of the plain payload of the record at a position.
+    pub fn payload_len(&self, at: usize, slot: &Slot) -> u32 {
+        self.parts.lens.get(at).copied().unwrap_or(slot.len)
+    }
+
+    /// The place of the dictionary: between the header and the first record.
+    fn dictionary(&self) -> Range<usize> {
+        FILE_HEADER..self.slots().get(0).map_or(FILE_HEADER, |first| first.offset as usize)
+    }
+
+    /// Whether a record can be read without waiting for the disk.
+    pub fn is_at_hand(&self, slot: &Slot) -> bool {
+        is_at_hand(&self.map, slot) && (!slot.is_compressed() || self.map.is_at_hand(self.dictionary()))
     }
 
     /// The slots of all records.
@@ -249,8 +327,16 @@ impl Segment {
     /// The same segment with a third of the memory per record, at the cost of half a microsecond more to find one: for
     /// records that are rarely read.
     pub fn thin(&self) -> Self {
-        let parts = FooterParts { slots: self.slots().thin(), footer: self.parts.footer.clone(), ..self.parts };
-        Self { id: self.id, path: self.path.clone(), map: self.map.clone(), parts, held: Arc::clone(&self.held) }
+        let (lens, footer) = (Arc::clone(&self.parts.lens), self.parts.footer.clone());
+        let parts = FooterParts { slots: self.slots().thin(), lens, footer, ..self.parts };
+        Self {
+            id: self.id,
+            path: self.path.clone(),
+            map: self.map.clone(),
+            parts,
+            has_revived: self.has_revived,
+            held: Arc::clone(&self.held),
+        }
     }
 
     /// Size of the file in bytes.
@@ -273,8 +359,11 @@ impl Segment {
         self.slots().lower_bound(rev).filter(|(_, slot)| slot.rev() == rev)
     }
 
-    /// The whole record at a slot, after verifying its checksum and revision.
+    /// The whole record at a slot in its plain form, after verifying its checksum and revision.
     pub fn record(&self, slot: &Slot) -> Result<(Head, Bytes), Error> {
+        if slot.is_compressed() {
+            return self.decompressed(slot).ok_or_else(|| self.bad_record(slot));
+        }
         let start = slot.offset as usize;
         let (head, end) = self.checked(slot).ok_or_else(|| self.bad_record(slot))?;
         Ok((head, self.map.slice(start..end)))
@@ -282,6 +371,9 @@ impl Segment {
 
     /// The payload of the record at a slot, after verifying its checksum and revision.
     pub fn payload(&self, slot: &Slot) -> Result<Bytes, Error> {
+        if slot.is_compressed() {
+            return self.record(slot).map(|(head, record)| record.slice(head.head..));
+        }
         let start = slot.offset as usize + usize::from(slot.head);
         self.checked(slot).ok_or_else(|| self.bad_record(slot))?;
         Ok(self.map.slice(start..start + slot.len as usize))
@@ -294,6 +386,15 @@ impl Segment {
         let total = head.total();
         let good = head.rev == slot.rev() && head.slot(slot.offset) == *slot && checks(bytes.get(..total)?);
         good.then_some((head, start + total))
+    }
+
+    fn decompressed(&self, slot: &Slot) -> Option<(Head, Bytes)> {
+        let start = slot.offset as usize;
+        let stored = self.map.get(start..start + slot.weight() as usize)?;
+        let dictionary = self.map.get(self.dictionary()).filter(|bytes| bytes.starts_with(&DICTIONARY_MAGIC))?;
+        let record = decompress(stored, dictionary)?;
+        let head = Head::parse(&record)?;
+        (head.rev == slot.rev() && head.flags == KEY_INSIDE && checks(&record)).then_some((head, record))
     }
 
     fn bad_record(&self, slot: &Slot) -> Error {
@@ -428,7 +529,7 @@ fn read_footer(path: &Path, map: &Bytes, id: u64) -> Result<FooterParts, Error> 
         return Err(bad());
     }
     let mut slots: Vec<Slot> = Vec::with_capacity(count as usize);
-    let mut record_bytes = 0;
+    let (mut record_bytes, mut lens) = (0, Vec::new());
     let mut entries = FooterEntries::new(footer, version, usize::MAX);
     while let Some(slot) = entries.next_slot().map_err(|()| bad())? {
         if slots.last().is_some_and(|last| last.rev() >= slot.rev()) || entries.place.end as usize > start {
@@ -436,12 +537,14 @@ fn read_footer(path: &Path, map: &Bytes, id: u64) -> Result<FooterParts, Error> 
         }
         record_bytes += slot.weight();
         slots.push(slot);
+        lens.extend((version == VERSION).then_some(entries.len));
     }
     if slots.len() as u64 != count {
         return Err(bad());
     }
-    let (slots, footer) = (Slots::new(slots), start..trailer_at);
-    Ok(FooterParts { slots, record_bytes, directory_len, footer, footer_crc, version })
+    let saved_bytes = saved(&slots, &lens);
+    let (slots, lens, footer) = (Slots::new(slots), lens.into(), start..trailer_at);
+    Ok(FooterParts { slots, lens, record_bytes, saved_bytes, directory_len, footer, footer_crc, version })
 }
 
 fn fixed(version: u32) -> usize {
@@ -464,7 +567,9 @@ struct Entry<'f> {
     rest: (i64, i64, i64),
     /// The length of the prefix shared with the previous key, and the remaining bytes.
     key: (usize, &'f [u8]),
+    /// Checksum and length of the plain payload.
     crc: Option<u32>,
+    len: u32,
 }
 
 impl Place {
@@ -482,11 +587,18 @@ impl Place {
         let suffix = usize::try_from(get.varint()?).ok()?;
         let suffix = get.bytes(suffix)?;
         let crc = if version == 1 { None } else { Some(get.u32()?) };
+        let plain = if flags & COMPRESSED == 0 {
+            len
+        } else {
+            let is_valid =
+                |plain: &u64| version == VERSION && flags == COMPRESSED | KEY_INSIDE && *plain <= MAX_PAYLOAD as u64;
+            get.varint().filter(is_valid)? as u32
+        };
         let behind = if flags & KEY_INSIDE == 0 { shared.checked_add(suffix.len())? as u64 } else { 0 };
         let end = offset.checked_add(u64::from(head) + u64::from(len))?.checked_add(behind)?;
         *self = Self { at: u32::try_from(get.at).ok()?, end: u32::try_from(end).ok()?, main };
         let slot = Slot { main, sub, offset: u32::try_from(offset).ok()?, len, head, flags };
-        Some(Entry { slot, rest, key: (shared, suffix), crc })
+        Some(Entry { slot, rest, key: (shared, suffix), crc, len: plain })
     }
 }
 
@@ -497,6 +609,7 @@ pub(crate) struct FooterEntries {
     key: Vec<u8>,
     rest: (i64, i64, i64),
     crc: Option<u32>,
+    len: u32,
     version: u32,
     /// Number of remaining entries.
     left: usize,
@@ -505,7 +618,7 @@ pub(crate) struct FooterEntries {
 impl FooterEntries {
     fn new(footer: Bytes, version: u32, count: usize) -> Self {
         let place = Place { at: fixed(version) as u32, end: 0, main: 0 };
-        Self { footer, place, key: Vec::new(), rest: (0, 0, 0), crc: None, version, left: count }
+        Self { footer, place, key: Vec::new(), rest: (0, 0, 0), crc: None, len: 0, version, left: count }
     }
 
     /// Advances to the next entry, and returns its slot; `None` at the end.
@@ -515,10 +628,10 @@ impl FooterEntries {
         }
         self.left -= 1;
         let entry = self.place.step(&self.footer, self.version).filter(|entry| entry.key.0 <= self.key.len());
-        let Entry { slot, rest, key: (shared, suffix), crc } = entry.ok_or(())?;
+        let Entry { slot, rest, key: (shared, suffix), crc, len } = entry.ok_or(())?;
         self.key.truncate(shared);
         self.key.extend_from_slice(suffix);
-        (self.rest, self.crc) = (rest, crc);
+        (self.rest, self.crc, self.len) = (rest, crc, len);
         Ok(Some(slot))
     }
 
@@ -537,7 +650,7 @@ impl FooterEntries {
             version,
             lease,
             key: Bytes::copy_from_slice(&self.key),
-            len: slot.len,
+            len: self.len,
         }
     }
 }
@@ -578,11 +691,27 @@ impl SegmentWriter {
         self.written + self.buffer.len() as u64 + self.footer.len() as u64
     }
 
+    /// Makes the file one of version 3, with this dictionary. It must still be empty.
+    pub fn begin_with(&mut self, dictionary: &[u8]) {
+        assert_eq!(self.written + self.buffer.len() as u64, FILE_HEADER as u64, "the dictionary comes first");
+        self.buffer = [&header_of(VERSION, self.id, Content::Records), dictionary].concat();
+        self.footer.lens = Some(Vec::new());
+    }
+
     /// Appends an encoded record.
     pub fn push(&mut self, head: &Head, record: &[u8]) -> Result<(), Error> {
+        self.push_as(head, record, None)
+    }
+
+    /// Appends an encoded record, or in its place the form that was compressed with this file's dictionary.
+    pub fn push_as(&mut self, head: &Head, record: &[u8], compressed: Option<&[u8]>) -> Result<(), Error> {
         let offset = self.written + self.buffer.len() as u64;
-        self.footer.push(head, record, u32::try_from(offset).expect("callers end a file long before 4 GiB"));
-        self.buffer.extend_from_slice(record);
+        let mut slot = head.slot(u32::try_from(offset).expect("callers end a file long before 4 GiB"));
+        if let Some(compressed) = compressed {
+            (slot.flags, slot.len) = (slot.flags | COMPRESSED, (compressed.len() - head.head) as u32);
+        }
+        self.footer.push_as(head, record, slot);
+        self.buffer.extend_from_slice(compressed.unwrap_or(record));
         if self.buffer.len() >= WRITE_BYTES { self.flush() } else { Ok(()) }
     }
 

@@ -3,7 +3,7 @@
 
 mod common;
 
-use common::{World, small};
+use common::{World, compressed_files, small};
 use dolmen_env::{Fault, PowerLoss, Rng, SimDisk};
 use dolmen_revlog::{Error, Hint, Options};
 
@@ -75,10 +75,31 @@ fn every_crash_point_of_a_few_histories() {
 }
 
 #[test]
+fn every_crash_point_of_a_few_histories_that_are_compressed() {
+    let options = Options { segment_bytes: 1000, history_bytes: 4000, compress_history: true, ..small() };
+    let compresses = |seed: &u64| {
+        let mut world = World::new(SimDisk::new(*seed), *seed, options.clone());
+        let has_compressed = |_: &usize| {
+            world.step().unwrap();
+            !compressed_files(&world.disk).is_empty()
+        };
+        (0..STEPS).filter(has_compressed).count() > STEPS / 4
+    };
+    let seeds: Vec<_> = (1..500).filter(compresses).take(3).collect();
+    assert_eq!(seeds.len(), 3);
+    for seed in seeds {
+        for k in 0..calls(seed, &options) {
+            let shape = PowerLoss::ALL[((k + seed) % 5) as usize];
+            context(seed, k, shape, || crash(seed, k, shape, &options));
+        }
+    }
+}
+
+#[test]
 fn sampled_crash_points_of_many_histories() {
     let mut rng = Rng::new(99);
     for seed in 100..400 {
-        let mut options = small();
+        let mut options = Options { compress_history: true, ..small() };
         options.history_bytes = [0, 0, 500, 3000][rng.below(4) as usize];
         options.spare_bytes = [0, 2000][rng.below(2) as usize];
         options.segment_bytes = [600, 2000, 9000][rng.below(3) as usize];

@@ -8,7 +8,7 @@ use dolmen_env::{Disk, Mono, OpenMode, Rng, SimDisk};
 use dolmen_mvcc::Store;
 use dolmen_proto::mvccpb::KeyValue;
 use dolmen_revlog::{Batch, Hint, Log, NewRecord, Options};
-use dolmen_types::{Index, Revision, Term};
+use dolmen_types::{Index, KeyRange, Revision, Term};
 use prost::Message;
 
 use crate::mutate::mutate;
@@ -21,7 +21,8 @@ pub struct Segment {
 }
 
 fn options() -> Options {
-    Options { segment_bytes: 3000, sync_bytes: 1500, part_bytes: 150, spare_bytes: 0, ..Options::default() }
+    let small = Options { segment_bytes: 3000, sync_bytes: 1500, part_bytes: 150, ..Options::default() };
+    Options { spare_bytes: 0, history_bytes: 8000, ..small }
 }
 
 impl Segment {
@@ -36,6 +37,14 @@ impl Segment {
                 log.finish_job(job.run().expect("a healthy disk"));
             }
         }
+        // The older segments become compressed history.
+        log.append(Batch { index: Index::new(60), term: Term::new(1), compact: Some(30), ..Batch::default() });
+        log.mark_dead(&(2..20).flat_map(|main| (0..3).map(move |sub| Revision::new(main, sub))).collect::<Vec<_>>());
+        for second in 1..20 {
+            while let Some(job) = log.next_job(Mono::from_millis(second * 1000), Hint::Sync) {
+                log.finish_job(job.run().expect("a healthy disk"));
+            }
+        }
         drop(log);
         let names = shared.read_dir(Path::new(DIR)).expect("a simulated disk");
         let files = names.into_iter().filter(|name| name == "MANIFEST" || name.ends_with(".seg"));
@@ -44,7 +53,9 @@ impl Segment {
             let bytes = shared.read(&path).expect("a simulated disk");
             (path, bytes)
         };
-        Self { files: files.map(read).collect() }
+        let files: Vec<_> = files.map(read).collect();
+        assert!(files.iter().any(|(_, bytes)| bytes.starts_with(b"DOLMENSG\x03")), "a segment is compressed");
+        Self { files }
     }
 }
 
@@ -86,8 +97,12 @@ impl Target for Segment {
         let reader = log.reader();
         let mut good = true;
         for main in 2..60 {
-            good &= reader.get(Revision::new(main, 0)).is_ok();
+            match reader.get(Revision::new(main, 0)) {
+                Ok(payload) => assert!(payload.is_none_or(|payload| payload == put(main, 0).payload), "{main}"),
+                Err(_) => good = false,
+            }
         }
+        good &= reader.view().records_of(&KeyRange::Single("key7".into()), 0, 60).all(|step| step.is_ok());
         good &= Store::open(log, recovered).is_ok();
         if good { Reached::Accepted } else { Reached::Refused }
     }

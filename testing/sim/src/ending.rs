@@ -110,6 +110,7 @@ impl World {
         }
         for node in 0..self.plan.nodes {
             self.compare_all(node)?;
+            self.compare_history(node)?;
         }
         self.phase = Phase::Over;
         Ok(())

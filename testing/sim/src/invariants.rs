@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use dolmen_env::Mono;
+use dolmen_env::{Disk as _, Mono};
 use dolmen_mvcc::RangeOptions;
 use dolmen_node::Input;
 use dolmen_raft::Storage as _;
-use dolmen_types::{Index, KeyRange, MemberId, error_chain};
+use dolmen_types::{Index, KeyRange, MemberId, Revision, error_chain};
 
 use crate::roster::Roles;
 use crate::world::World;
@@ -176,6 +176,29 @@ impl World {
             Err(error) => return Err(format!("n{node} cannot hash its store: {}", error_chain(&error))),
         }
         self.stats.compared += 1;
+        Ok(())
+    }
+
+    /// Checks that the compacted values which an undamaged member still has, compressed or not, are those that were written.
+    pub(crate) fn compare_history(&mut self, node: usize) -> Result<(), String> {
+        let member = &self.members[node];
+        let Some(running) = member.running.as_ref().filter(|_| !member.hit) else { return Ok(()) };
+        let reader = running.node.machine().store().reader();
+        for main in 2..=self.model.compact_revision() {
+            for (sub, change) in self.model.changes(main).iter().enumerate() {
+                let payload = reader.payload(Revision::new(main, sub as i64));
+                let payload =
+                    payload.map_err(|error| format!("n{node} cannot read its past: {}", error_chain(&error)))?;
+                if let Some((payload, kv)) = payload.zip(change.kv.as_ref())
+                    && payload != prost::Message::encode_to_vec(kv)
+                {
+                    return Err(format!("n{node} holds {payload:?} at revision {main}.{sub}, the log says {kv:?}"));
+                }
+            }
+        }
+        let is_compressed = |bytes: &Vec<u8>| bytes.starts_with(b"DOLMENSG\x03");
+        let files = member.files().into_iter().filter_map(|file| member.disk.read(&file).ok());
+        self.stats.compressed += files.filter(is_compressed).count() as u64;
         Ok(())
     }
 

@@ -117,6 +117,8 @@ pub struct Stats {
     pub log_reads: u64,
     /// Number of comparisons of a whole store.
     pub compared: u64,
+    /// Number of compressed segments whose records were compared at the end of a run.
+    pub compressed: u64,
     /// Number of members in which a bit was flipped.
     pub rotten: u64,
     /// Number of damaged records that decided an entry, and were repaired.
@@ -155,6 +157,7 @@ impl AddAssign<&Self> for Stats {
         self.snapshots += other.snapshots;
         self.log_reads += other.log_reads;
         self.compared += other.compared;
+        self.compressed += other.compressed;
         self.rotten += other.rotten;
         self.mended += other.mended;
         self.refused += other.refused;

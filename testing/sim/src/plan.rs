@@ -195,6 +195,7 @@ impl Plan {
             garbage_percent: rng.range(2, 50),
             history_bytes: history,
             trims_history: true,
+            compress_history: true,
             spare_bytes: spare,
         };
         let lease = dolmen_lease::Config {

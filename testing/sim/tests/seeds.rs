@@ -12,6 +12,7 @@ fn fifty_seeds_keep_every_promise() {
         assert!(report.failure.is_none(), "{}", report.text(&options));
         total += &report.stats;
         if seed >= 49 && total.learner_writes.min(total.learner_reads).min(total.learner_events) > 0 {
+            assert!(total.compressed > 0, "no run has compressed its history");
             return;
         }
     }

@@ -218,6 +218,7 @@ pub fn small_options() -> Options {
         garbage_percent: 1,
         history_bytes: 0,
         trims_history: true,
+        compress_history: true,
         spare_bytes: 0,
     }
 }

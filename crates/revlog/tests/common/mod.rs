@@ -30,6 +30,7 @@ pub fn small() -> Options {
         garbage_percent: 15,
         history_bytes: 0,
         trims_history: true,
+        compress_history: false,
         spare_bytes: 2000,
     }
 }
@@ -106,6 +107,12 @@ pub fn check_lookup(view: &View, keys: &KeyRange, from: i64, to: i64) -> (usize,
     let steps: Vec<_> = view.records_of(keys, from, to).map(Result::unwrap).collect();
     assert!(steps.iter().flatten().eq(&expected), "{keys:?} in {from}..={to}");
     (expected.len(), steps.len())
+}
+
+/// The segments of version 3.
+pub fn compressed_files(disk: &SimDisk) -> Vec<PathBuf> {
+    let names = disk.read_dir(&dir()).unwrap().into_iter().filter(|name| name.ends_with(".seg"));
+    names.map(|name| dir().join(name)).filter(|path| disk.read(path).unwrap().get(8) == Some(&3)).collect()
 }
 
 /// What the store should be after one batch.

@@ -1,0 +1,169 @@
+//! Compresses history: chooses a segment, builds its dictionary, and finds out whether rewriting it is worth the cost.
+//!
+//! The rewrite itself is a [`Task`] like any other. A dictionary consists of samples of the records in its segment, so every
+//! rewrite builds a new one: what is dropped or purged must not live on in a dictionary.
+
+use std::collections::BTreeMap;
+
+use crate::Error;
+use crate::compressed::{Encoder, MAX_PAYLOAD};
+use crate::log::Log;
+use crate::reader::State;
+use crate::reclaim::{Source, Task};
+use crate::record::{COMPRESSED, KEY_INSIDE, Slot};
+use crate::segment::Segment;
+
+/// A history below this share of its limit is left alone.
+const SMALL_SHARE: u64 = 8;
+/// A segment is only rewritten to save at least this share of its records' bytes.
+const GAIN_SHARE: u64 = 5;
+/// A dictionary has this share of the bytes to compress, up to a limit.
+const DICTIONARY_SHARE: u64 = 32;
+const DICTIONARY_BYTES: u64 = 128 << 10;
+/// Longer payloads gain little from a dictionary, and would fill it.
+const SAMPLE_BYTES: u64 = 32 << 10;
+/// Number of bytes that are compressed on trial.
+const TRIAL_BYTES: u64 = 256 << 10;
+/// Compression must not be what fills a disk: so many times the size of its source must be free.
+const ROOM: u64 = 4;
+
+/// What a rewrite does with the dead records that it keeps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Compression {
+    Off,
+    /// Compresses them, because a source is compressed.
+    Keep,
+    /// Compresses them, and has no other purpose: it ends without a change if that does not pay.
+    Try,
+}
+
+impl Log {
+    /// Position of the next segment to rewrite for the sake of compression. The newest history comes first, because it stays
+    /// longest.
+    pub(crate) fn next_to_compress(&self, state: &State) -> Option<usize> {
+        let (options, total) = (&self.store.options, self.garbage.total());
+        let is_large = options.compress_history
+            && options.history_bytes > 0
+            && total.dead - total.gone >= options.history_bytes / SMALL_SHARE;
+        state.sealed.iter().rposition(|segment| {
+            (segment.has_revived || is_large && self.is_mostly_plain_history(segment))
+                && !self.published.is_damaged(segment.id)
+        })
+    }
+
+    /// Whether records that died since the last attempt make up half of a segment. So the live ones must halve between two
+    /// attempts, and a segment that does not shrink is not tried again.
+    fn is_mostly_plain_history(&self, segment: &Segment) -> bool {
+        let Some(sum) = self.garbage.of(segment.id).map(|marks| marks.sum()) else { return false };
+        let untried = (sum.dead - sum.gone).saturating_sub(segment.tried());
+        untried > 0 && untried * 2 >= sum.records - sum.gone
+    }
+
+    pub(crate) fn begin_compress(&mut self) -> Option<Task> {
+        let state = self.published.state();
+        let at = self.next_to_compress(&state)?;
+        let compression = if state.sealed[at].has_revived { Compression::Keep } else { Compression::Try };
+        Some(Task { compression, ..self.rewrite(&state.sealed, at..at + 1, BTreeMap::new()) })
+    }
+}
+
+/// A record that may be compressed.
+#[derive(Clone, Copy)]
+struct Candidate<'t> {
+    segment: &'t Segment,
+    slot: Slot,
+    /// Length of the plain payload.
+    len: u64,
+}
+
+impl Source {
+    /// The weight of the records at the positions that are `wanted`.
+    fn weight(&self, wanted: impl Fn(usize) -> bool) -> u64 {
+        self.segment.slots().iter(0).enumerate().filter(|(at, _)| wanted(*at)).map(|(_, slot)| slot.weight()).sum()
+    }
+
+    /// Notes that compressing the records that are dead so far is not to be tried again before the next start.
+    pub fn give_up_compression(&self) {
+        self.segment.set_tried(self.weight(|at| self.dead.contains(at)));
+    }
+}
+
+impl Task {
+    /// Whether a dead record with these flags and this plain payload may be compressed. Watchers may still ask for those of
+    /// the compact revision.
+    pub fn may_compress(&self, main: i64, flags: u8, len: usize) -> bool {
+        main < self.superseded && flags & !COMPRESSED == KEY_INSIDE && len <= MAX_PAYLOAD
+    }
+
+    fn candidates(&self) -> impl Iterator<Item = Candidate<'_>> {
+        self.sources.iter().flat_map(move |Source { segment, gone, dead }| {
+            segment.slots().iter(0).enumerate().filter_map(move |(at, slot)| {
+                let len = segment.payload_len(at, &slot);
+                let is_history = dead.contains(at) && !gone.contains(at);
+                let candidate = Candidate { segment, slot, len: len.into() };
+                (is_history && self.may_compress(slot.main, slot.flags, len as usize)).then_some(candidate)
+            })
+        })
+    }
+
+    /// The encoder for the output, if it is to be compressed.
+    pub fn encoder(&self) -> Result<Option<Encoder>, Error> {
+        // Added records may need several outputs, and a dictionary must not have samples of another segment's records.
+        if self.compression == Compression::Off || !self.added.is_empty() || self.candidates().next().is_none() {
+            return Ok(None);
+        }
+        let (dir, is_optional) = (&self.store.dir, self.compression == Compression::Try);
+        if is_optional
+            && self.store.disk.free_bytes(dir).map_err(Error::io(dir, "ask for free space"))? < self.kept * ROOM
+        {
+            return Ok(None);
+        }
+        let short = || self.candidates().filter(|candidate| candidate.len <= SAMPLE_BYTES);
+        let wanted = (bytes(short()) / DICTIONARY_SHARE).min(DICTIONARY_BYTES);
+        let (chosen, mut samples) = (spread(short, wanted, wanted), Vec::new());
+        for Candidate { segment, slot, len } in &chosen {
+            // A damaged record is dealt with when it is copied.
+            let Ok((head, record)) = segment.record(slot) else { continue };
+            if !self.is_purged(&head, &record) {
+                samples.extend(record[head.head..].iter().take(wanted.min(*len) as usize));
+            }
+        }
+        let Some(mut encoder) = Encoder::new(&samples) else { return Ok(None) };
+        Ok((!is_optional || self.pays(&mut encoder, &chosen)).then_some(encoder))
+    }
+
+    /// Whether compression saves enough, judging by some plain records that are not in the dictionary.
+    fn pays(&self, encoder: &mut Encoder, in_dictionary: &[Candidate<'_>]) -> bool {
+        let is_new = |slot: &Slot| {
+            !slot.is_compressed() && in_dictionary.binary_search_by_key(&slot.rev(), |other| other.slot.rev()).is_err()
+        };
+        let plain = || self.candidates().filter(|candidate| is_new(&candidate.slot));
+        let (mut tried, mut saved) = (0, 0);
+        for Candidate { segment, slot, len } in spread(plain, TRIAL_BYTES, SAMPLE_BYTES) {
+            let start = slot.offset as usize + usize::from(slot.head);
+            let piece = &segment.map[start..start + len.min(SAMPLE_BYTES) as usize];
+            tried += piece.len() as u64;
+            saved += encoder.frame(piece).map_or(0, |frame| piece.len() - frame.len()) as u64;
+        }
+        let gain = (bytes(plain()) * saved / tried.max(1)).saturating_sub(encoder.dictionary().len() as u64);
+        let kept: u64 = self.sources.iter().map(|source| source.weight(|at| !source.gone.contains(at))).sum();
+        gain * GAIN_SHARE >= kept
+    }
+}
+
+fn bytes<'t>(candidates: impl Iterator<Item = Candidate<'t>>) -> u64 {
+    candidates.map(|candidate| candidate.len).sum()
+}
+
+/// Chooses candidates at even distances, so that their first `piece` bytes add up to about `wanted`.
+fn spread<'t, I: Iterator<Item = Candidate<'t>>>(all: impl Fn() -> I, wanted: u64, piece: u64) -> Vec<Candidate<'t>> {
+    let total = bytes(all());
+    let (mut passed, mut taken) = (0, 0);
+    let is_due = |candidate: &Candidate<'_>| {
+        let is_due = taken * total <= passed * wanted;
+        passed += candidate.len;
+        taken += if is_due { candidate.len.min(piece).max(1) } else { 0 };
+        is_due
+    };
+    all().filter(is_due).collect()
+}
