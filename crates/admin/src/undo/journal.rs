@@ -19,7 +19,8 @@ use dolmen_client::{Client, Code, Delete, Error, Is, Put, compare, pb, text};
 use dolmen_proto::mvccpb::KeyValue;
 use jiff::Timestamp;
 
-use super::layout::NAMESPACES;
+use super::history::{Filter, Past};
+use super::layout::{Layout, NAMESPACES};
 use super::object::Object;
 use super::plan::{Plan, Planned, Step};
 use super::request::{Restore, Target, UndoRequest};
@@ -251,6 +252,7 @@ impl Run {
         written.retain(|key, revision| *revision != 0 || !plan.recreated.contains(key));
         plan.steps.retain(|(key, ..)| !written.contains_key(key));
         self.done = written.len() as u64;
+        plan.needs.deleted = deleted_meanwhile(client, plan, &written).await?;
         Ok(written)
     }
 
@@ -267,16 +269,29 @@ impl Run {
     ) -> Result<Applied, UndoError> {
         let mut left = Applied::default();
         // Of this call only: what controllers created while the run was interrupted may hold data by now.
-        let (steps, mut first_write) = self.delete_recreated(client, plan).await?;
+        let (steps, mut first_write) = self.delete_recreated(client, plan, &mut left).await?;
+        progress(left.changed.len() as u64);
         // Reversed, so that the next batch is the last element.
         let mut waiting: Vec<&[Planned]> = batches(plan, &steps).collect();
         waiting.reverse();
         let mut pauses = plan.pauses.clone();
         while let Some(batch) = waiting.pop() {
-            // Deferred steps come last, so the first of a batch speaks for the rest.
-            if plan.withholds(&batch[0], left.changed.iter().chain(left.refused.iter().map(|(key, _)| key))) {
-                left.changed.extend(batch.iter().map(|step| step.0.clone()));
-                progress(batch.len() as u64);
+            if let Some(at) = batch.iter().position(|step| plan.withholds(step, left.skipped())) {
+                // The steps before it keep their turn.
+                let (first, rest) = batch.split_at(at.max(1));
+                waiting.extend((!rest.is_empty()).then_some(rest));
+                if at == 0 {
+                    left.withheld.insert(first[0].0.clone());
+                    left.changed.push(first[0].0.clone());
+                    progress(1);
+                    // Its pause is for the steps after it too.
+                    if let (Some(pause), Some(next)) = (pauses.remove(&first[0].0), waiting.last()) {
+                        let longest = pauses.entry(next[0].0.clone()).or_default();
+                        *longest = pause.max(*longest);
+                    }
+                } else {
+                    waiting.push(first);
+                }
                 continue;
             }
             if let Some(pause) = pauses.remove(&batch[0].0) {
@@ -327,13 +342,29 @@ impl Run {
     }
 
     /// Deletes the objects that the plan recreates, and returns its steps as they are after that, with the revision of the
-    /// first deletion.
+    /// first deletion. The steps of objects that must not be deleted any more are skipped.
     async fn delete_recreated(
         &mut self,
         client: &Client,
         plan: &Plan,
+        left: &mut Applied,
     ) -> Result<(Vec<Planned>, Option<i64>), UndoError> {
-        let (mut steps, mut first) = (plan.steps.clone(), None);
+        let (mut steps, mut first, mut kept) = (plan.steps.clone(), None, BTreeSet::new());
+        // All are read before the first is deleted, which makes controllers write the others. Owners come first.
+        for step in &steps {
+            if !plan.recreated.contains(&step.0) {
+                continue;
+            }
+            let found = client.get(step.0.clone()).await.map_err(UndoError::Read)?;
+            if plan.withholds(step, kept.iter()) {
+                left.withheld.insert(step.0.clone());
+            } else if found.kvs.first().is_none_or(|current| plan.may_delete(step, current)) {
+                continue;
+            }
+            kept.insert(step.0.clone());
+        }
+        steps.retain(|(key, ..)| !kept.contains(key));
+        left.changed.extend(kept);
         let mut recreated: Vec<_> = steps.iter_mut().filter(|(key, ..)| plan.recreated.contains(key)).collect();
         // No controller can create an object in a namespace that is gone.
         recreated.sort_by_key(|(key, ..)| plan.layout.name(key).is_none_or(|name| name.resource != NAMESPACES));
@@ -432,6 +463,43 @@ impl Run {
     }
 }
 
+/// The objects that others have deleted since the plan was made, or since the run wrote them. Only a step that needs another
+/// object has a use for them.
+pub(super) async fn deleted_meanwhile(
+    past: &impl Past,
+    plan: &Plan,
+    written: &BTreeMap<Bytes, i64>,
+) -> Result<BTreeSet<Bytes>, UndoError> {
+    let roots: BTreeSet<&[u8]> = plan.needs.keys().filter_map(|key| Some(plan.layout.name(key)?.root)).collect();
+    let mut deleted = BTreeSet::new();
+    for (key, range_end) in roots.into_iter().flat_map(|root| Layout::of(&String::from_utf8_lossy(root)).ranges()) {
+        let from = Some(Moment { revision: plan.seen, time: 0 });
+        let request = ChangesRequest { key, range_end, from, to: None, keys_only: true };
+        let read = past.each_filtered_change(request, Filter { deletions_only: true, ..Filter::default() }, |change| {
+            let kv = change.kv.unwrap_or_default();
+            let since = written.get(&kv.key).copied().unwrap_or(plan.seen);
+            let counts = plan.layout.name(&kv.key).is_some_and(|name| !name.may_be_routine());
+            if change.deleted && since != 0 && kv.mod_revision > since && counts {
+                deleted.insert(Bytes::copy_from_slice(&kv.key));
+            }
+        });
+        match read.await {
+            // The plan has warned that nothing is checked.
+            Err(UndoError::History(error)) if error.code() == Code::PermissionDenied => {}
+            outcome => outcome?,
+        }
+    }
+    // These are still to be written, or will count as skipped.
+    for (key, ..) in plan
+        .steps
+        .iter()
+        .filter(|(key, revision, step)| *step == Step::Delete || *revision == 0 || plan.recreated.contains(key))
+    {
+        deleted.remove(key);
+    }
+    Ok(deleted)
+}
+
 async fn is_absent(client: &Client, key: &Bytes) -> Result<bool, UndoError> {
     Ok(client.get(key.clone()).keys_only(true).await.map_err(UndoError::Read)?.kvs.is_empty())
 }
@@ -445,10 +513,18 @@ pub struct Applied {
     pub replaced: Vec<Bytes>,
     /// Keys of a cancelled deletion that were written although they had changed since the plan was made.
     pub overwritten: Vec<Bytes>,
-    /// Keys that had been changed in the meantime, and the deferred ones after any other was skipped.
+    /// Keys that had been changed in the meantime, and those that were withheld.
     pub changed: Vec<Bytes>,
+    /// Keys that were not written because of another key, which may be their owner or claim.
+    pub withheld: BTreeSet<Bytes>,
     /// Keys that are too large even for a transaction of their own.
     pub refused: Vec<(Bytes, Error)>,
+}
+
+impl Applied {
+    fn skipped(&self) -> impl Iterator<Item = &Bytes> + Clone {
+        self.changed.iter().chain(self.refused.iter().map(|(key, _)| key))
+    }
 }
 
 /// What a transaction writes to the journal.

@@ -1,5 +1,7 @@
 //! The fields of a Kubernetes object that decide whether and when it is restored.
 
+use std::ops::Range;
+
 use dolmen_proto::mvccpb::KeyValue;
 use serde_json::Value;
 
@@ -40,10 +42,13 @@ pub enum Address {
     NodePort(u64),
 }
 
-/// A stored object. If it is encrypted, all other fields are empty.
+/// A stored object. If it is encrypted, only its revisions are known.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Object {
     pub encrypted: bool,
+    /// The revisions at which its key was created and last written.
+    pub created: i64,
+    pub written: i64,
     pub uid: String,
     /// Its deletion has begun: if it were restored, it would be deleted again.
     pub terminating: bool,
@@ -72,17 +77,20 @@ pub struct Object {
     pub accounts: Vec<String>,
     /// Of a PersistentVolume: its disk is deleted with its claim.
     pub deletes_disk: bool,
+    /// Of a StatefulSet that deletes claims when it is scaled down: the ordinals of its replicas.
+    pub keeps_claims_of: Option<Range<u64>>,
 }
 
 impl Object {
     /// `None` if the key or the value is not that of an object.
     pub fn read(layout: &Layout, kv: &KeyValue) -> Option<Object> {
         let name = layout.name(&kv.key)?;
-        match decode(&kv.value) {
+        let object = match decode(&kv.value) {
             Decoded::Object(json) => json["metadata"].is_object().then(|| Object::of(name.resource, &json)),
             Decoded::Encrypted(_) => Some(Object { encrypted: true, ..Object::default() }),
             Decoded::Unknown => None,
-        }
+        };
+        Some(Object { created: kv.create_revision, written: kv.mod_revision, ..object? })
     }
 
     /// Whether a key holds an object whose deletion is known to have begun.
@@ -149,6 +157,10 @@ impl Object {
                 let ends = |condition: &Value| matches!(condition["type"].as_str(), Some("Complete" | "Failed"));
                 let finished = items(&json["status"]["conditions"]).any(ends);
                 object.expires = finished && !spec["ttlSecondsAfterFinished"].is_null();
+            }
+            "statefulsets" if spec["persistentVolumeClaimRetentionPolicy"]["whenScaled"] == "Delete" => {
+                let first = spec["ordinals"]["start"].as_u64().unwrap_or(0);
+                object.keeps_claims_of = Some(first..first.saturating_add(spec["replicas"].as_u64().unwrap_or(1)));
             }
             SERVICES => {
                 object.addresses = addresses(spec);

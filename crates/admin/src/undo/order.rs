@@ -44,7 +44,7 @@ const ENCRYPTED_PAUSE: (Duration, Duration) = (Duration::from_millis(200), Durat
 const USED: &[&str] =
     &["storageclasses", CLAIMS, "serviceaccounts", "secrets", "configmaps", "limitranges", "resourcequotas"];
 /// Resources that rarely own anything, and may get an owner after their creation.
-const ADOPTED: &[&str] =
+pub(super) const ADOPTED: &[&str] =
     &[CLAIMS, "secrets", "configmaps", "pods", "replicasets", "controllerrevisions", "endpointslices", ENDPOINTS];
 
 /// The parts of a run, in their order.
@@ -125,7 +125,7 @@ impl Node<'_> {
 
 /// The keys of the candidates that wait until their controller has seen the revert of their owner.
 pub(super) fn deferred(layout: &Layout, candidates: &Candidates) -> BTreeSet<Bytes> {
-    let is_update = |it: &Candidate| !it.delete && it.revision != 0 && it.displaced.is_none();
+    let is_update = |it: &Candidate| !it.delete && it.revision != 0 && !it.displaces;
     let reverted = candidates.iter().filter(|(_, it)| is_update(it));
     let owners = Owners::new(layout, reverted.filter_map(|(key, it)| Some((&key[..], it.object.as_ref()?))));
     let waits = |(key, candidate): &(&Bytes, &Candidate)| {

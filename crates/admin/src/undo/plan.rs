@@ -27,7 +27,7 @@ use super::deletions::{self, Deletion};
 use super::history::{Lookup, Past};
 use super::layout::{CLAIMS, ENDPOINTS, Layout, NAMESPACES, Name, SERVICES};
 use super::object::Object;
-use super::review::{self, Cluster, Warning};
+use super::review::{self, Cluster, Needs, Warning};
 use super::scope::Scope;
 use super::{UndoError, history, order};
 use crate::kubernetes::Encryption;
@@ -54,8 +54,10 @@ pub(super) struct Candidate {
     pub revision: i64,
     /// `kv` as an object of Kubernetes.
     pub object: Option<Object>,
-    /// The current object, if the step deletes it or writes a new one in its place.
-    pub displaced: Option<Object>,
+    /// The object that has the key now.
+    pub current: Option<Object>,
+    /// The step deletes that object, or writes another one in its place.
+    pub displaces: bool,
     /// The current object is marked for deletion.
     pub marked: bool,
 }
@@ -65,7 +67,13 @@ impl Candidate {
     /// would neither collect the dependents of the current object, nor forget what they know about it.
     pub fn is_recreated(&self, name: &Name) -> bool {
         // Others may hide that they own a claim, whose disk would be erased.
-        !self.delete && self.displaced.as_ref().is_some_and(|current| !current.encrypted || name.owns_no_claim())
+        let is_safe = |current: &Object| !current.encrypted || name.owns_no_claim();
+        !self.delete && self.displaces && self.current.as_ref().is_some_and(is_safe)
+    }
+
+    /// Whether the step writes an object that does not exist without it.
+    pub fn brings_back(&self) -> bool {
+        !self.delete && (self.revision == 0 || self.displaces)
     }
 }
 
@@ -94,8 +102,12 @@ pub struct Plan {
     pub unwanted: BTreeSet<Bytes>,
     /// The objects that an unfinished deletion of their namespace or CRD has not reached.
     pub survivors: BTreeSet<Bytes>,
-    /// Keys that are not as asked: those whose values were thinned out, and for a revert all that the run wrote and that no
-    /// step reverts.
+    /// The owners and claims without which steps must not be made.
+    pub needs: Needs,
+    /// No step is made over a later change, as in a run of version 1.
+    pub keeps_later_changes: bool,
+    /// Keys that are not as asked: those whose values were thinned out, those whose steps could make Kubernetes delete
+    /// something, and for a revert all that the run wrote and that no step reverts.
     pub not_reverted: BTreeSet<Bytes>,
     /// For a revert: why it must not be started.
     pub obstacle: Option<Obstacle>,
@@ -237,13 +249,22 @@ impl Plan {
     /// deletion, and to the revert of an owner.
     pub(super) fn overwrites(&self, (key, _, step): &Planned) -> bool {
         let is_generated = || self.layout.name(key).is_some_and(|name| name.is_routine());
-        *step != Step::Delete && self.is_in_cancelled_deletion(key) || self.deferred.contains(key) && is_generated()
+        let is_cancelled = *step != Step::Delete && self.is_in_cancelled_deletion(key);
+        !self.keeps_later_changes && (is_cancelled || self.deferred.contains(key) && is_generated())
     }
 
-    /// Whether the step must not be made after those of the keys `skipped` were not: it waits for the revert of its owner,
-    /// which may be one of them.
-    pub(super) fn withholds<'a>(&self, (key, ..): &Planned, mut skipped: impl Iterator<Item = &'a Bytes>) -> bool {
-        self.deferred.contains(key) && skipped.any(|key| !self.deferred.contains(key))
+    /// Whether the step must not be made after those of the keys `skipped` were not: it needs one of them, or it waits for
+    /// the revert of its owner, which may be one of them.
+    pub(super) fn withholds<'a>(&self, (key, ..): &Planned, skipped: impl Iterator<Item = &'a Bytes> + Clone) -> bool {
+        self.deferred.contains(key) && skipped.clone().any(|key| !self.deferred.contains(key))
+            || self.needs.is_unmet(&self.layout, key, skipped)
+    }
+
+    /// Whether the current object of a step that recreates it may be deleted. Since the plan was made, it may have been
+    /// marked for deletion, but not edited or replaced.
+    pub(super) fn may_delete(&self, step: &Planned, current: &KeyValue) -> bool {
+        let is_going = || self.overwrites(step) || Object::is_terminating(&self.layout, current);
+        current.mod_revision == step.1 || current.create_revision <= self.seen && is_going()
     }
 
     fn keys_with(&self, wanted: fn(&Warning) -> bool) -> BTreeSet<&Bytes> {
@@ -492,8 +513,8 @@ impl<'a> Comparison<'a> {
             }
             let needs_reset = is_stalled && name.is_some_and(|name| name.expects_pods());
             let current = now.as_ref().and_then(|now| Object::read(&scope.layout, now));
-            let displaced = current.filter(|current| needs_reset || !is_same(current));
-            let candidate = |kv| Candidate { kv, delete, revision, object, displaced, marked };
+            let displaces = current.as_ref().is_some_and(|current| needs_reset || !is_same(current));
+            let candidate = |kv| Candidate { kv, delete, revision, object, current, displaces, marked };
             self.candidates.extend(then.or(now).map(|kv| (key, candidate(kv))));
         }
     }
@@ -538,7 +559,7 @@ impl<'a> Comparison<'a> {
             plan.survivors.remove(key);
             plan.not_reverted.remove(key);
             let Some(name) = scope.layout.name(key).filter(|_| candidate.object.is_some()) else { continue };
-            if candidate.is_recreated(&name) {
+            if candidate.is_recreated(&name) && !scope.continues_version_1 {
                 plan.recreated.insert(key.clone());
             }
             if !candidate.delete {
@@ -547,7 +568,8 @@ impl<'a> Comparison<'a> {
                 plan.unwanted.insert(key.clone());
             }
         }
-        if !scope.is_version_1 {
+        plan.keeps_later_changes = scope.continues_version_1;
+        if !scope.is_version_1 && !scope.continues_version_1 {
             plan.deferred = order::deferred(&scope.layout, &candidates);
         }
         (plan.steps, plan.pauses) = order::steps(&scope.layout, &candidates, &plan.deferred);

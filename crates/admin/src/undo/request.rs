@@ -167,6 +167,9 @@ impl UndoRequest {
 
     async fn compare(&self, client: &Client, saved: Option<(i64, Keys)>, seen: i64) -> Result<Plan, UndoError> {
         let mut scope = self.scope();
+        // The run that is being continued has the id `seen`.
+        scope.continues_version_1 =
+            seen != 0 && matches!(Run::find(client, seen).await?.request, StoredRequest::Command(_));
         let at = match *self {
             Self::Restore(Restore { source: Source::History(at), .. }) => match at {
                 Point::Revision(revision) => Moment { revision, time: 0 },
@@ -181,12 +184,7 @@ impl UndoRequest {
                 if let StoredRequest::Typed(request) = &run.request {
                     scope.layout = request.scope().layout;
                 }
-                // The run that is being continued has the id `seen`.
-                scope.is_version_1 = Run::list(client)
-                    .await?
-                    .iter()
-                    .flatten()
-                    .any(|run| [id, seen].contains(&run.id) && matches!(run.request, StoredRequest::Command(_)));
+                scope.is_version_1 = scope.continues_version_1 || matches!(run.request, StoredRequest::Command(_));
                 let written = run.written(client).await?;
                 let (Some((first, _)), Some((last, _))) = (written.first_key_value(), written.last_key_value()) else {
                     return Err(UndoError::NothingWritten(id));

@@ -3,10 +3,14 @@
 //! Undo writes to the store directly, so nothing that the API server checks is checked. An object is left out only if a
 //! controller recreates it or if writing it would break something else. Whatever else may keep an object from being as
 //! it was becomes a [`Warning`].
+//!
+//! No step is made that could make Kubernetes delete a claim with a disk, or an object that stays. That is judged by the
+//! current objects and their current owners, and what encryption hides is taken for the worst.
 
 mod cluster;
 mod dependents;
 mod disks;
+mod needs;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,6 +18,9 @@ use bytes::Bytes;
 
 pub(super) use self::cluster::Cluster;
 use self::cluster::Deleted;
+use self::dependents::Current;
+use self::needs::Differences;
+pub use self::needs::Needs;
 use super::layout::{BINDINGS, CLAIMS, CRDS, ENDPOINTS, Layout, NAMESPACES, NODES, Name, SERVICES, VOLUMES};
 use super::object::{self, Address, Object, Owner};
 use super::plan::{Candidate, Candidates, Plan};
@@ -22,6 +29,9 @@ use crate::kubernetes::Encryption;
 
 /// The longest chain of owners that is followed. References may form a cycle.
 const MAX_OWNERS: usize = 8;
+
+/// The resources that runs with a record of version 1 skip altogether.
+const VOLATILE_IN_VERSION_1: &[&str] = &["endpointslices", "events", "leases", "pods", "replicasets", ENDPOINTS];
 
 /// Why objects may not end up as they were. Fields of type `Bytes` are keys.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,7 +59,7 @@ pub enum Warning {
     LeftBehind,
     /// They were written after the deletion began, and come back without that change.
     Rewritten,
-    /// Claims that are left as they are, with their volumes and owners, because removing them could erase a disk.
+    /// Claims that are left as they are, with their volumes, owners and StatefulSets, because a disk could be erased.
     DiskAtRisk,
     /// PersistentVolumes that are left out, because their disks would be erased for lack of their claims.
     ClaimGone,
@@ -69,6 +79,8 @@ pub enum Warning {
     NamespaceNotEmpty,
     /// They are not deleted, because Kubernetes would delete objects with them that the plan keeps.
     OwnerInUse,
+    /// They are left as they are, because their old versions have, or may have, owners that are not restored.
+    NeedsOwner,
     /// Their owners and references cannot be read.
     Encrypted,
     /// The values do not say which key of this provider encrypted them, so it may be one that is gone.
@@ -208,6 +220,10 @@ fn objects<'a>(layout: &'a Layout, candidates: &'a Candidates) -> impl Iterator<
 /// Removes the candidates that must not be written, and adds the reasons and all warnings to the plan.
 pub(super) fn review(scope: &Scope, cluster: &Cluster, candidates: &mut Candidates, plan: &mut Plan) {
     let layout = &scope.layout;
+    let differences = Differences::new(scope, candidates, plan);
+    if scope.continues_version_1 {
+        leave_out_unapproved(scope, candidates, plan);
+    }
     if !scope.force {
         leave_out_unreadable(cluster, candidates, plan);
     }
@@ -218,22 +234,66 @@ pub(super) fn review(scope: &Scope, cluster: &Cluster, candidates: &mut Candidat
     // What one check keeps may need what another one has let go.
     loop {
         let before = candidates.len();
-        disks::protect(layout, cluster, candidates, plan);
-        dependents::protect(scope, cluster, candidates, plan);
+        protect(layout, cluster, &differences, candidates, plan);
         let harmful = harmful(&Outcome::new(layout, cluster, candidates), cluster, candidates, plan);
         candidates.retain(|key, _| !harmful.contains(key));
         if candidates.len() == before {
             break;
         }
     }
+    let outcome = Outcome::new(layout, cluster, candidates);
+    plan.needs = Needs::new(&outcome, candidates);
     if cluster.forbidden {
         return objects(layout, candidates).for_each(|(key, ..)| plan.warn(Warning::Unchecked, key));
     }
-    let outcome = Outcome::new(layout, cluster, candidates);
     warn_of_dependencies(&outcome, cluster, candidates, plan);
     warn_of_dependents(&outcome, cluster, candidates, plan);
     warn_of_node_ports(layout, candidates, plan);
     warn_of_encryption(&outcome, cluster, candidates, plan);
+}
+
+/// Leaves out the steps that could make Kubernetes delete something. The run is incomplete without them.
+fn protect(
+    layout: &Layout,
+    cluster: &Cluster,
+    differences: &Differences,
+    candidates: &mut Candidates,
+    plan: &mut Plan,
+) {
+    let mut skip = |candidates: &mut Candidates, key: Bytes, warning| {
+        candidates.remove(&key);
+        plan.warn(warning, &key);
+        plan.not_reverted.insert(key);
+    };
+    for key in disks::bound_claims(layout, cluster, differences, candidates) {
+        skip(candidates, key, Warning::DiskAtRisk);
+    }
+    for key in disks::claimed_volumes(layout, cluster, candidates) {
+        skip(candidates, key, Warning::DiskAtRisk);
+    }
+    let in_use = Current::new(layout, cluster, candidates).owners_in_use();
+    for key in in_use {
+        skip(candidates, key, Warning::OwnerInUse);
+    }
+    let unmet = needs::unmet(&Outcome::new(layout, cluster, candidates), cluster, differences, candidates);
+    for key in unmet {
+        let is_volume = layout.name(&key).is_some_and(|name| name.resource == VOLUMES);
+        skip(candidates, key, if is_volume { Warning::ClaimGone } else { Warning::NeedsOwner });
+    }
+}
+
+/// Leaves the existing objects alone that the plan of a run of version 1 left alone: nobody has approved changing them.
+fn leave_out_unapproved(scope: &Scope, candidates: &mut Candidates, plan: &mut Plan) {
+    candidates.retain(|key, candidate| {
+        let Some(name) = scope.layout.name(key).filter(|_| candidate.revision != 0) else { return true };
+        if !scope.with_volatile && VOLATILE_IN_VERSION_1.contains(&name.resource) {
+            plan.leave_to_controller(name.resource);
+            return false;
+        }
+        let is_approved = scope.exact || candidate.current.as_ref().is_some_and(|current| current.terminating);
+        plan.changed.extend((!is_approved).then(|| key.clone()));
+        is_approved
+    });
 }
 
 /// One value that the API server cannot decrypt breaks every list of its resource.

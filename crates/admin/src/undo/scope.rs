@@ -27,6 +27,8 @@ pub struct Scope {
     /// With `untouched`: the run, or its revert, has a record of version 1. Every write since counts as a change, and the
     /// revert is never refused.
     pub is_version_1: bool,
+    /// The plan is for the rest of a run of version 1, so it changes no more than that run would have.
+    pub continues_version_1: bool,
     /// Include keys that were changed or created since.
     pub exact: bool,
     pub with_leased: bool,

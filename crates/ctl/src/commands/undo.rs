@@ -421,8 +421,6 @@ fn resume(call: &Call, id: i64) -> Result<(), Failure> {
         let has_objects = plan.steps.iter().any(|(key, ..)| plan.layout.name(key).is_some());
         let has_grown = matches!(request, UndoRequest::Revert(_)) && plan.steps.len() as u64 > run.keys;
         if matches!(run.request, StoredRequest::Command(_)) && is_from_history && has_objects && !has_grown {
-            // The plan that was approved does not write over later changes.
-            plan.deferred.clear();
             note(format!("run {id} was started by an older release, and continues with this plan:"));
             complain(undo::plan::text(&request, &plan, &[]));
             run.keys = plan.steps.len() as u64;

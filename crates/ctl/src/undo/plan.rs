@@ -291,9 +291,9 @@ pub fn explain(request: &UndoRequest, plan: &Plan, warning: &Warning) -> (&'stat
         Warning::DiskAtRisk => (
             "disk_at_risk",
             format!(
-                "these claims, or their volumes or owners, are skipped, because Kubernetes may erase the disk of a claim that \
-                 is deleted or replaced. Set the volume's reclaim policy to Retain, stop the claim's pods, delete the claim \
-                 with kubectl, and run `{again}`."
+                "these claims, or their volumes, StatefulSets or possible owners, are skipped, because Kubernetes may erase the \
+                 disk of a claim that is deleted, replaced or scaled away. Change them with kubectl. Or set the volume's \
+                 reclaim policy to Retain, stop the claim's pods, delete the claim with kubectl, and run `{again}`."
             ),
         ),
         Warning::ClaimGone => (
@@ -359,9 +359,19 @@ pub fn explain(request: &UndoRequest, plan: &Plan, warning: &Warning) -> (&'stat
         ),
         Warning::OwnerInUse => (
             "owner_in_use",
-            "these objects are kept, because they own others that the plan keeps and that Kubernetes would delete with \
-             them. Use `kubectl delete`, with --cascade=orphan to keep what they own."
-                .to_owned(),
+            format!(
+                "these objects are kept, because they own others that stay, or may own encrypted ones, and Kubernetes would \
+                 delete those with them. Use `kubectl delete`, with --cascade=orphan to keep what they own, and run `{again}`."
+            ),
+        ),
+        Warning::NeedsOwner => (
+            "needs_owner",
+            format!(
+                "these objects are left as they are, because Kubernetes would delete their old versions: those have, or may \
+                 have, owners that are not restored. Restore them together with their owners, as `--exact --namespace` does, \
+                 or edit them with kubectl (`get KEY --at rev:{} --decode` shows one that is not encrypted).",
+                plan.at.revision
+            ),
         ),
         Warning::Encrypted => (
             "encrypted",

@@ -118,12 +118,15 @@ impl Report<'_> {
         );
         for (key, _, step) in self.plan.steps.iter().filter(|(key, ..)| changed.contains(key)) {
             let what = if *step == Step::Delete { "deleted" } else { "restored" };
-            let why = if self.plan.deferred.contains(key) {
-                "it has changed, or a key was skipped that may be its owner"
+            let why = if self.applied.withheld.contains(key) {
+                "a key that may be its owner or claim was skipped or deleted"
             } else {
                 "another client wrote it first"
             };
             notes.add(format!("not {what}, because {why}: {}", escape::name(key)));
+        }
+        if !self.applied.withheld.is_empty() {
+            notes.add(format!("hint: `{}` plans the rest anew", repeat_command(self.request, self.plan.at.revision)));
         }
         for (key, error) in refused {
             notes.add(format!("not restored: {} ({error})", escape::name(key)));

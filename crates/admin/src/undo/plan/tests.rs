@@ -1,5 +1,7 @@
 //! Plans from two states that are given as JSON, through comparison, review and order.
 
+mod losses;
+
 use serde_json::{Value, json};
 
 use super::*;
@@ -341,7 +343,7 @@ fn a_bound_claim_is_removed_only_if_its_disk_is_retained() {
     assert!(steps(&plan(&exact(), &edited, &now("Delete"))).contains(CLAIM));
     let hidden = plan(&exact(), &Keys::new(), &keys(&[(VOLUME, encrypted("")), (CLAIM, encrypted(""))]));
     assert_eq!(warned(&hidden, &Warning::DiskAtRisk), [CLAIM, VOLUME]);
-    let with_set = |uid| keys(&[(VOLUME, encrypted("")), (CLAIM, encrypted("")), ("~statefulsets/a/set", object(uid))]);
+    let with_set = |uid| keys(&[(VOLUME, encrypted("")), ("~statefulsets/a/set", object(uid)), (CLAIM, encrypted(""))]);
     assert_eq!(
         warned(&plan(&exact(), &with_set("old"), &with_set("new")), &Warning::DiskAtRisk),
         ["~statefulsets/a/set"]
@@ -448,7 +450,7 @@ fn a_crd_keeps_only_the_deleted_objects_of_other_resources_in_memory() {
         ("~secrets/a/marked", marked("4")),
     ]);
     let scope = Scope { crd: Some("widgets.x.org".into()), ..everything() };
-    let (_, then, now) = at_once(states(&past, &scope, Moment { revision: 4, time: 0 }, 0));
+    let (Earlier { keys: then, .. }, now) = at_once(states(&past, &scope, Moment { revision: 4, time: 0 }, 0));
     let held: Vec<String> = then.keys().chain(now.keys.keys()).map(|key| short(key)).collect();
     assert_eq!(held, ["~secrets/a/gone", "~secrets/a/marked", "~secrets/a/marked"]);
 }
@@ -698,7 +700,7 @@ fn a_revert_takes_what_controllers_have_written_only_if_it_keeps_no_object() {
     let (owner, secret) = ("~x.org/widgets/a/w", "~secrets/a/s");
     let run = [(owner, object("w")), (secret, encrypted("1"))];
     let found = revert(&after_run(&run, &[(owner, ready(object("w"))), (secret, encrypted("2"))]), 2..=3);
-    assert_eq!(found.obstacle, Some(Obstacle::KeptObjects(full(&[secret]))));
+    assert_eq!(found.obstacle, Some(Obstacle::Owners(full(&[owner]))));
 
     let set = owned("set", "Deployment", "web");
     let (run, scaled) = ([(DEPLOYMENT, object("web")), (SET, set.clone())], (SET, with(set, "spec", json!(2))));

@@ -50,8 +50,10 @@ pub(in crate::undo) struct Cluster {
     pub forbidden: bool,
     /// The names of the objects to decode.
     wanted: BTreeSet<Vec<u8>>,
-    /// A candidate removes an object, so all claims, volumes and StatefulSets are decoded, and whatever has an owner.
+    /// All claims and volumes are decoded, and the StatefulSets with their pods.
     wants_disks: bool,
+    /// A candidate may make Kubernetes delete other objects, so whatever has an owner, or may have one, is decoded too.
+    wants_owners: bool,
 }
 
 impl Cluster {
@@ -128,8 +130,10 @@ impl Cluster {
             want(object.claim_name.as_bytes());
             object.references.iter().for_each(|(_, target)| want(target.as_bytes()));
         }
-        let wants_disks = candidates.values().any(|candidate| candidate.displaced.is_some());
-        Cluster { wanted, wants_disks, deleted, ..Cluster::default() }
+        let all = || super::objects(layout, candidates);
+        let wants_owners = all().any(|(_, name, it, _)| it.displaces || it.revision != 0 && name.crd_key().is_some());
+        let wants_disks = wants_owners || all().any(|(_, name, ..)| name.resource == "statefulsets");
+        Cluster { wanted, wants_disks, wants_owners, deleted, ..Cluster::default() }
     }
 
     async fn read_range(
@@ -159,11 +163,13 @@ impl Cluster {
         self.encryptions.extend(Encryption::of(&kv.value));
         // Events expire by themselves.
         let Some(name) = layout.name(&kv.key).filter(|name| name.resource != "events") else { return };
-        let is_disk = self.wants_disks && matches!(name.resource, CLAIMS | VOLUMES | "statefulsets");
+        let is_replica = name.resource == "pods" && name.possible_controller().is_some();
+        let is_disk = self.wants_disks && (is_replica || matches!(name.resource, CLAIMS | VOLUMES | "statefulsets"));
         let is_wanted = is_disk || name.resource == SERVICES || self.wanted.contains(name.name);
-        let object = (is_wanted || self.wants_disks).then(|| Object::read(layout, kv)).flatten();
+        let object = (is_wanted || self.wants_owners).then(|| Object::read(layout, kv)).flatten();
+        let object = object.filter(|it| is_wanted || it.encrypted || !it.owners.is_empty());
         // A copy, so that the rest of the response is freed.
-        self.objects.insert(Bytes::copy_from_slice(&kv.key), object.filter(|it| is_wanted || !it.owners.is_empty()));
+        self.objects.insert(Bytes::copy_from_slice(&kv.key), object);
     }
 
     /// Whether an object is being deleted, or may have been deleted since the moment to restore.

@@ -1,35 +1,100 @@
-//! Leaves out the deletions that would make the garbage collector delete an object which the plan keeps.
+//! Finds the owners that objects have now, and the steps that would remove the owner of an object that stays.
+//!
+//! The garbage collector acts on current references, whatever the plan writes later. An encrypted object hides them, so it
+//! counts as owned by every object that [`may_own`] it and that existed when it could last have got an owner.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Cluster, Owners, Warning};
-use crate::undo::plan::{Candidate, Candidates, Plan};
-use crate::undo::scope::Scope;
+use bytes::Bytes;
 
-/// Keeps the owners, direct or not, of every object that is outside the plan and that no controller has generated.
-pub(super) fn protect(scope: &Scope, cluster: &Cluster, candidates: &mut Candidates, plan: &mut Plan) {
-    let layout = &scope.layout;
-    // `--exact` replaces an object's successor together with what that owns, and its plan says so.
-    let removes =
-        |candidate: &Candidate| candidate.delete || scope.untouched.is_some() && candidate.displaced.is_some();
-    let decoded = || cluster.objects.iter().filter_map(|(key, object)| Some((&key[..], object.as_ref()?)));
-    let displaced = candidates.iter().filter_map(|(key, it)| Some((&key[..], it.displaced.as_ref()?)));
-    let owners = Owners::new(layout, decoded().chain(displaced));
-    let kept = decoded().filter(|(key, object)| {
-        let is_own = layout.name(key).is_some_and(|name| !object.is_generated(&name));
-        is_own && !object.terminating && !candidates.contains_key(*key)
-    });
-    let (mut waiting, mut needed): (Vec<&[u8]>, _) = (kept.map(|(key, _)| key).collect(), BTreeSet::new());
-    while let Some(key) = waiting.pop() {
-        let (Some(name), Some(Some(object))) = (layout.name(key), cluster.objects.get(key)) else { continue };
-        let found = object.owners.iter().filter_map(|owner| owners.find(&name, owner));
-        waiting.extend(found.filter(|owner| needed.insert(owner.to_vec())));
+use super::{Cluster, Owners};
+use crate::undo::layout::{CLAIMS, ENDPOINTS, Layout, Name, VOLUMES};
+use crate::undo::object::Object;
+use crate::undo::order::ADOPTED;
+use crate::undo::plan::Candidates;
+
+/// Whether Kubernetes may delete an object for lack of another one, as far as their keys tell. A volume needs its claim.
+pub(super) fn may_own(owner: &Name, dependent: &Name) -> bool {
+    match (owner.resource, dependent.resource) {
+        (CLAIMS, resource) => resource == VOLUMES,
+        ("controllerrevisions" | "endpointslices" | "events" | "leases" | ENDPOINTS, _) => false,
+        _ if owner.namespace_key().is_none() => owner.crd_key().is_some(),
+        _ if owner.owns_no_claim() || owner.namespace_key() != dependent.namespace_key() => false,
+        (resource, of_dependent) => of_dependent == CLAIMS || !ADOPTED.contains(&resource),
     }
-    candidates.retain(|key, candidate| {
-        let is_in_use = removes(candidate) && needed.contains(&key[..]);
-        if is_in_use {
-            plan.warn(Warning::OwnerInUse, key);
+}
+
+/// The encrypted objects of one resource in one namespace.
+struct Hidden<'a> {
+    name: Name<'a>,
+    last_created: i64,
+    last_written: i64,
+}
+
+impl Hidden<'_> {
+    fn may_belong_to(&self, name: &Name, owner: &Object) -> bool {
+        let may_be_adopted = ADOPTED.contains(&self.name.resource) || name.crd_key().is_some();
+        may_own(name, &self.name) && owner.created <= if may_be_adopted { self.last_written } else { self.last_created }
+    }
+}
+
+/// The objects as they are before the run.
+pub(super) struct Current<'a> {
+    pub objects: BTreeMap<&'a [u8], (Name<'a>, &'a Object)>,
+    candidates: &'a Candidates,
+    owners: Owners<'a>,
+}
+
+impl<'a> Current<'a> {
+    pub fn new(layout: &Layout, cluster: &'a Cluster, candidates: &'a Candidates) -> Self {
+        let all = cluster.objects.iter().chain(candidates.iter().map(|(key, it)| (key, &it.current)));
+        let objects: BTreeMap<_, _> =
+            all.filter_map(|(key, object)| Some((&key[..], (layout.name(key)?, object.as_ref()?)))).collect();
+        let owners = Owners::new(layout, objects.iter().map(|(key, (_, object))| (*key, *object)));
+        Current { objects, candidates, owners }
+    }
+
+    /// Whether the run deletes the object, or writes another one in its place.
+    pub fn is_removed(&self, key: &[u8]) -> bool {
+        self.candidates.get(key).is_some_and(|candidate| candidate.displaces)
+    }
+
+    /// Whether the object is meant to outlast the run, and no controller would make it again.
+    pub fn stays(&self, key: &[u8]) -> bool {
+        self.objects.get(key).is_some_and(|(name, object)| {
+            let is_generated = object.is_generated(name) || object.encrypted && name.may_be_routine();
+            !is_generated && !object.terminating && !self.is_removed(key)
+        })
+    }
+
+    /// The candidates that own one of these objects, directly or not, or may do so.
+    pub fn owners_of(&self, mut waiting: Vec<&'a [u8]>) -> impl Iterator<Item = &'a Bytes> {
+        let (mut found, mut hidden) = (BTreeSet::new(), BTreeMap::<_, BTreeMap<&str, Hidden>>::new());
+        while let Some(key) = waiting.pop() {
+            let Some(&(name, object)) = self.objects.get(key) else { continue };
+            if object.encrypted {
+                let group = hidden.entry(name.namespace).or_default().entry(name.resource);
+                let group = group.or_insert(Hidden { name, last_created: 0, last_written: 0 });
+                group.last_created = group.last_created.max(object.created);
+                group.last_written = group.last_written.max(object.written);
+            }
+            let owners = object.owners.iter().filter_map(|owner| self.owners.find(&name, owner));
+            waiting.extend(owners.filter(|owner| found.insert(*owner)));
         }
-        !is_in_use
-    });
+        let may_own_hidden = move |&(name, object): &(Name<'a>, &'a Object)| {
+            let owns = |groups: &BTreeMap<&str, Hidden>| groups.values().any(|it| it.may_belong_to(&name, object));
+            match name.namespace {
+                Some(_) => hidden.get(&name.namespace).is_some_and(owns),
+                None => hidden.values().any(owns),
+            }
+        };
+        let is_owner = move |key: &[u8]| found.contains(key) || self.objects.get(key).is_some_and(&may_own_hidden);
+        self.candidates.keys().filter(move |key| is_owner(key))
+    }
+
+    /// The candidates that remove an owner of an object that stays.
+    pub fn owners_in_use(&self) -> Vec<Bytes> {
+        let staying = self.objects.keys().copied().filter(|key| self.stays(key)).collect();
+        self.owners_of(staying).filter(|key| self.is_removed(key)).cloned().collect()
+    }
 }

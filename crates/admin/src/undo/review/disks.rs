@@ -1,34 +1,26 @@
-//! Leaves out the steps that could make Kubernetes erase a disk.
+//! Finds the steps that could make Kubernetes delete a claim, and thus erase a disk.
 //!
 //! Unless its reclaim policy is `Retain`, a volume is erased as soon as no claim has the uid that it is bound to.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::{Cluster, Outcome, Warning, objects};
+use super::dependents::Current;
+use super::needs::Differences;
+use super::{Cluster, objects};
 use crate::undo::layout::{CLAIMS, Layout, Name, VOLUMES};
 use crate::undo::object::Object;
-use crate::undo::plan::{Candidates, Plan};
+use crate::undo::plan::{Candidate, Candidates};
 
-pub(super) fn protect(layout: &Layout, cluster: &Cluster, candidates: &mut Candidates, plan: &mut Plan) {
-    for key in bound_claims(layout, cluster, candidates) {
-        plan.warn(Warning::DiskAtRisk, &key);
-        candidates.remove(&key);
-    }
-    for key in claimed_volumes(layout, cluster, candidates) {
-        plan.warn(Warning::DiskAtRisk, &key);
-        candidates.remove(&key);
-    }
-    for key in unclaimed_volumes(&Outcome::new(layout, cluster, candidates), candidates) {
-        plan.warn(Warning::ClaimGone, &key);
-        candidates.remove(&key);
-    }
-}
-
-/// The candidates that remove a claim whose volume may be erased, or one of its owners, or that change the volume of
-/// such a claim.
-fn bound_claims(layout: &Layout, cluster: &Cluster, candidates: &Candidates) -> BTreeSet<Bytes> {
+/// The candidates that remove a claim whose volume may be erased, or one of its owners, that change the volume of such a
+/// claim, or that make a controller give it up.
+pub(super) fn bound_claims(
+    layout: &Layout,
+    cluster: &Cluster,
+    differences: &Differences,
+    candidates: &Candidates,
+) -> BTreeSet<Bytes> {
     let keeps_disk = |object: &Option<Object>| object.as_ref().is_some_and(|volume| volume.keeps_disk);
     let is_at_risk = |volume: &Bytes| match cluster.objects.get(volume) {
         None => cluster.forbidden,
@@ -36,47 +28,73 @@ fn bound_claims(layout: &Layout, cluster: &Cluster, candidates: &Candidates) -> 
     };
     let is_volume = |key: &&Bytes| layout.name(key).is_some_and(|name| name.resource == VOLUMES);
     let volumes: Vec<&Bytes> = cluster.objects.keys().filter(is_volume).collect();
-    // What remains of the current objects if the displaced ones are kept.
-    let mut current: BTreeMap<&Bytes, &Object> =
-        cluster.objects.iter().filter_map(|(key, it)| Some((key, it.as_ref()?))).collect();
-    for (key, candidate) in candidates {
-        current.extend(candidate.displaced.as_ref().or(candidate.object.as_ref()).map(|object| (key, object)));
-    }
-    let is_displaced = |key: &Bytes| candidates.get(key).is_some_and(|candidate| candidate.displaced.is_some());
-    let (mut kept, mut owners, mut is_hidden) = (BTreeSet::new(), Vec::new(), false);
-    // The namespaces with a claim at risk whose owners cannot be read.
-    let mut hiding = BTreeSet::new();
-    for (&key, &claim) in &current {
-        let Some(name) = layout.name(key).filter(|name| name.resource == CLAIMS) else { continue };
+    let current = Current::new(layout, cluster, candidates);
+    let (mut kept, mut bound, mut outgrown, mut is_hidden) = (BTreeSet::new(), Vec::new(), Vec::new(), false);
+    for (&key, &(name, claim)) in current.objects.iter().filter(|(_, (name, _))| name.resource == CLAIMS) {
         let volume = volume_of(&name, claim).filter(is_at_risk);
         if volume.is_some() || claim.encrypted && (cluster.forbidden || !volumes.is_empty()) {
-            owners.extend(&claim.owners);
-            hiding.extend(name.namespace.filter(|_| claim.encrypted));
-            if is_displaced(key) {
-                kept.extend(volume.into_iter().chain([key.clone()]));
+            bound.push(key);
+            if current.is_removed(key) {
+                kept.extend(volume.into_iter().chain([Bytes::copy_from_slice(key)]));
                 is_hidden |= claim.encrypted;
             }
+        } else if !current.stays(key) {
+            continue;
+        }
+        let is_new = differences.is_new(key, claim);
+        outgrown.extend(is_new.then_some(key));
+        for replica in Replica::of(&name) {
+            let is_dropped = |set: &Candidate| replica.is_dropped_by(set, cluster, differences.at, is_new);
+            let is_dropped = candidates.get(&replica.set).is_some_and(is_dropped);
+            let set = current.objects.get_key_value(&replica.set[..]).map(|(key, _)| *key);
+            outgrown.extend(set.filter(|_| is_new || is_dropped));
+            kept.extend(is_dropped.then_some(replica.set));
         }
     }
     // An encrypted claim may be bound to any volume.
     kept.extend(volumes.into_iter().filter(|_| is_hidden).cloned());
-    let may_own = |name: Name| !name.owns_no_claim() && name.namespace.is_some_and(|name| hiding.contains(name));
-    let readable = candidates.iter().filter(|(_, it)| it.displaced.as_ref().is_some_and(|current| !current.encrypted));
-    kept.extend(readable.map(|(key, _)| key).filter(|key| layout.name(key).is_some_and(may_own)).cloned());
-    // The garbage collector deletes a claim with its owner.
-    let mut by_uid: BTreeMap<_, _> = current.into_iter().map(|(key, object)| (&object.uid, (key, object))).collect();
-    while let Some(owner) = owners.pop() {
-        if let Some((key, object)) = by_uid.remove(&owner.uid) {
-            kept.extend(is_displaced(key).then(|| key.clone()));
-            owners.extend(&object.owners);
-        }
-    }
+    kept.extend(current.owners_of(bound).filter(|key| current.is_removed(key)).cloned());
+    // An operator may delete the claims for which the old version of its resource has no use.
+    let is_custom = |key: &&Bytes| layout.name(key).is_some_and(|name| name.crd_key().is_some());
+    kept.extend(current.owners_of(outgrown).filter(is_custom).cloned());
     kept.retain(|key| candidates.contains_key(key));
     kept
 }
 
+/// The replica of a StatefulSet that a claim may be for. Only its name, `TEMPLATE-SET-ORDINAL`, ties it to the set.
+struct Replica {
+    set: Bytes,
+    pod: Bytes,
+    ordinal: u64,
+}
+
+impl Replica {
+    fn of(claim: &Name) -> Vec<Replica> {
+        let replica = |pod: &str| {
+            let (set, ordinal) = pod.rsplit_once('-')?;
+            let (set, pod) = (claim.sibling("statefulsets", set.as_bytes()), claim.sibling("pods", pod.as_bytes()));
+            Some(Replica { set, pod, ordinal: ordinal.parse().ok()? })
+        };
+        let name = String::from_utf8_lossy(claim.name);
+        name.match_indices('-').filter_map(|(at, _)| replica(&name[at + 1..])).collect()
+    }
+
+    /// Whether writing the set as it was at revision `at` may scale the replica away, together with its claim.
+    fn is_dropped_by(&self, set: &Candidate, cluster: &Cluster, at: i64, has_new_claim: bool) -> bool {
+        let (Some(old), false) = (&set.object, set.delete) else { return false };
+        let pod = cluster.objects.get(&self.pod);
+        let is_running = pod.is_some() || has_new_claim && set.current.is_some();
+        if !old.encrypted {
+            return is_running && old.keeps_claims_of.as_ref().is_some_and(|kept| !kept.contains(&self.ordinal));
+        }
+        let has_first_pod = pod.and_then(Option::as_ref).is_some_and(|pod| pod.created > at)
+            && cluster.deleted.as_ref().is_some_and(|deleted| !deleted.contains(&self.pod));
+        is_running && (has_new_claim || has_first_pod)
+    }
+}
+
 /// The candidates that delete a volume although a claim remains that is, or may be, bound to it.
-fn claimed_volumes(layout: &Layout, cluster: &Cluster, candidates: &Candidates) -> Vec<Bytes> {
+pub(super) fn claimed_volumes(layout: &Layout, cluster: &Cluster, candidates: &Candidates) -> Vec<Bytes> {
     let kept = cluster.objects.iter().filter(|(key, _)| !candidates.contains_key(*key));
     let written = candidates.iter().filter(|(_, it)| !it.delete).map(|(key, it)| (key, &it.object));
     let (mut named, mut hidden) = (BTreeSet::new(), BTreeSet::new());
@@ -101,16 +119,4 @@ fn claimed_volumes(layout: &Layout, cluster: &Cluster, candidates: &Candidates) 
 
 fn volume_of(name: &Name, claim: &Object) -> Option<Bytes> {
     Some(name.global(VOLUMES, claim.volume()?.as_bytes()))
-}
-
-/// The candidates that write a volume which would be erased at once, because its claim is missing.
-fn unclaimed_volumes(outcome: &Outcome, candidates: &Candidates) -> Vec<Bytes> {
-    let is_unclaimed = |name: &Name, volume: &Object| {
-        let claim = outcome.get(&name.global(CLAIMS, volume.claim_name.as_bytes()));
-        !volume.claim.is_empty() && claim.is_none_or(|claim| !claim.encrypted && claim.uid != volume.claim)
-    };
-    objects(outcome.layout, candidates)
-        .filter(|(_, name, candidate, volume)| !candidate.delete && !volume.keeps_disk && is_unclaimed(name, volume))
-        .map(|(key, ..)| key.clone())
-        .collect()
 }

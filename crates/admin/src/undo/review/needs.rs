@@ -1,0 +1,176 @@
+//! Keeps a step from writing over a live object, or writing a volume, without the owner or claim that the old value names:
+//! Kubernetes would delete the object, or erase the disk.
+//!
+//! The plan leaves out such a step if it does not restore what the step needs. The run withholds it if that has been
+//! skipped or deleted since.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::dependents::may_own;
+use super::{Cluster, Outcome, objects};
+use crate::undo::layout::{CLAIMS, Layout, Name, VOLUMES};
+use crate::undo::object::Object;
+use crate::undo::plan::{Candidate, Candidates, Plan};
+use crate::undo::scope::Scope;
+
+/// What the old value of a key refers to.
+#[derive(Debug)]
+enum Need {
+    Keys(Vec<Bytes>),
+    /// It is encrypted: any object that may own it.
+    Hidden,
+    /// An object that will not exist.
+    Missing,
+}
+
+impl Need {
+    fn of(outcome: &Outcome, name: &Name, candidate: &Candidate, old: &Object) -> Option<Need> {
+        let live = candidate.current.as_ref().filter(|_| !candidate.marked);
+        let is_volume = name.resource == VOLUMES;
+        if candidate.delete || live.is_none() && !is_volume {
+            return None;
+        }
+        if old.encrypted {
+            return (!name.may_be_routine()).then_some(Need::Hidden);
+        }
+        let mut keys = Vec::new();
+        if is_volume && !old.keeps_disk && !old.claim.is_empty() {
+            let key = name.global(CLAIMS, old.claim_name.as_bytes());
+            if outcome.get(&key).is_none_or(|claim| !claim.encrypted && claim.uid != old.claim) {
+                return Some(Need::Missing);
+            }
+            keys.push(key);
+        }
+        // An owner that it has now is enough to keep it.
+        if live.is_some_and(|now| !now.owners.iter().any(|now| old.owners.iter().any(|old| old.uid == now.uid))) {
+            for owner in &old.owners {
+                let Some(key) = outcome.owners.find(name, owner) else { return Some(Need::Missing) };
+                keys.push(Bytes::copy_from_slice(key));
+            }
+        }
+        (!keys.is_empty()).then_some(Need::Keys(keys))
+    }
+}
+
+/// What the comparison of the two states showed, before any candidate was left out.
+pub(super) struct Differences<'a> {
+    scope: &'a Scope,
+    /// The revision to restore.
+    pub at: i64,
+    /// The keys whose old objects are gone.
+    lost: BTreeSet<Bytes>,
+    /// The keys whose current objects are not the old ones.
+    new: BTreeSet<Bytes>,
+}
+
+impl<'a> Differences<'a> {
+    pub fn new(scope: &'a Scope, candidates: &Candidates, plan: &Plan) -> Self {
+        let keys = |wanted: fn(&Candidate) -> bool| {
+            candidates.iter().filter(move |(_, it)| wanted(it)).map(|(key, _)| key.clone())
+        };
+        let lost = keys(Candidate::brings_back).chain(plan.terminating.keys().cloned()).collect();
+        Differences { scope, at: plan.at.revision, lost, new: keys(|it| it.displaces).collect() }
+    }
+
+    /// Whether any difference of the key has become a candidate.
+    fn covers(&self, key: &[u8]) -> bool {
+        self.scope.exact && self.scope.untouched.is_none() && self.scope.names(key)
+    }
+
+    /// Whether a current object may not have existed at the moment to restore. An undo may have created its key again.
+    pub fn is_new(&self, key: &[u8], object: &Object) -> bool {
+        if self.covers(key) { self.new.contains(key) } else { object.created > self.at }
+    }
+}
+
+/// Keys whose old objects will be missing.
+struct Absent<'a> {
+    keys: BTreeSet<&'a Bytes>,
+    /// One name of each resource in each namespace.
+    kinds: Vec<Name<'a>>,
+}
+
+impl<'a> Absent<'a> {
+    fn new(layout: &Layout, keys: impl Iterator<Item = &'a Bytes>) -> Self {
+        let keys: BTreeSet<&Bytes> = keys.collect();
+        let names = keys.iter().copied().filter_map(|key| layout.name(key)).filter(|name| !name.may_be_routine());
+        let kinds: BTreeMap<_, _> = names.map(|name| ((name.namespace, name.resource), name)).collect();
+        Absent { keys, kinds: kinds.into_values().collect() }
+    }
+
+    fn may_own(&self, dependent: &Name) -> bool {
+        self.kinds.iter().any(|owner| may_own(owner, dependent))
+    }
+}
+
+/// The candidates whose needs the plan does not meet.
+pub(super) fn unmet(
+    outcome: &Outcome,
+    cluster: &Cluster,
+    differences: &Differences,
+    candidates: &Candidates,
+) -> Vec<Bytes> {
+    let is_left = |key: &&Bytes| !candidates.contains_key(*key);
+    let skipped = Absent::new(outcome.layout, differences.lost.iter().filter(is_left));
+    // Outside the comparison, it is not known whether a deleted object existed then, or whether it is back.
+    let deleted = cluster.deleted.iter().flatten().filter(is_left);
+    let deleted = Absent::new(outcome.layout, deleted.filter(|key| !differences.covers(key)));
+    let is_blind = cluster.deleted.is_none() && differences.scope.namespace.is_none();
+    let is_unmet = |name: &Name, candidate: &Candidate, old: &Object| {
+        // Any other object can be restored from the history if it is deleted after all.
+        let has_disk = matches!(name.resource, CLAIMS | VOLUMES) && candidate.current.is_some();
+        let is_doubtful = |key: &Bytes| {
+            outcome.get(key).is_some_and(|it| it.encrypted)
+                && (skipped.keys.contains(key) || has_disk && deleted.keys.contains(key))
+        };
+        Need::of(outcome, name, candidate, old).is_some_and(|need| match need {
+            Need::Keys(keys) => keys.iter().any(is_doubtful),
+            Need::Hidden => skipped.may_own(name) || has_disk && (is_blind || deleted.may_own(name)),
+            Need::Missing => true,
+        })
+    };
+    let found = objects(outcome.layout, candidates).filter(|(_, name, it, old)| is_unmet(name, it, old));
+    found.map(|(key, ..)| key.clone()).collect()
+}
+
+/// What the steps of a plan need from each other and from the cluster.
+#[derive(Debug, Default)]
+pub struct Needs {
+    by_key: BTreeMap<Bytes, Need>,
+    /// The keys whose old objects exist only once their steps are made.
+    returning: BTreeSet<Bytes>,
+    /// The objects that were deleted while the run was interrupted.
+    pub(in crate::undo) deleted: BTreeSet<Bytes>,
+}
+
+impl Needs {
+    pub(super) fn new(outcome: &Outcome, candidates: &Candidates) -> Self {
+        let all = || objects(outcome.layout, candidates);
+        let needs = all().filter_map(|(key, name, it, old)| Some((key.clone(), Need::of(outcome, &name, it, old)?)));
+        let returning = all().filter(|(_, _, it, _)| it.brings_back()).map(|(key, ..)| key.clone()).collect();
+        Needs { by_key: needs.collect(), returning, deleted: BTreeSet::new() }
+    }
+
+    /// The keys of the steps that need another object.
+    pub(in crate::undo) fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.by_key.keys()
+    }
+
+    /// Whether the step of `key` may lack what it needs, after those of the keys `skipped` were not made.
+    pub(in crate::undo) fn is_unmet<'a>(
+        &self,
+        layout: &Layout,
+        key: &Bytes,
+        skipped: impl Iterator<Item = &'a Bytes>,
+    ) -> bool {
+        let (Some(need), Some(name)) = (self.by_key.get(key), layout.name(key)) else { return false };
+        let is_needed = |absent: &Bytes| match need {
+            Need::Keys(keys) => keys.contains(absent),
+            Need::Hidden => layout.name(absent).is_some_and(|it| !it.may_be_routine() && may_own(&it, &name)),
+            Need::Missing => true,
+        };
+        self.deleted.iter().any(is_needed) || skipped.filter(|key| self.returning.contains(*key)).any(is_needed)
+    }
+}
