@@ -83,7 +83,12 @@ pub const STAGES: &[Stage] = &[
         needs: &[Need::Go, Need::Program("python3", "install Python 3 with venv and pip")],
         run: || suite("buckets"),
     },
-    Stage { name: "kubernetes", what: "a real API server on three members", needs: GO, run: || suite("kubernetes") },
+    Stage {
+        name: "kubernetes",
+        what: "a real API server on three members, a proxy and a read replica",
+        needs: GO,
+        run: || suite("kubernetes"),
+    },
     Stage {
         name: "controllers",
         what: "undo under Kubernetes' controllers, plain and encrypted",

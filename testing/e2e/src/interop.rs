@@ -144,13 +144,18 @@ fn run_program(scratch: &Scratch, command: &mut Command, tests: bool) -> Result 
     ended.ok(command)
 }
 
-/// Uses a namespace of a real API server: deletes and restores it, reads it, and changes it while members restart.
+/// Uses a namespace of a real API server: deletes and restores it, reads it, and changes it while members restart. The API
+/// server calls the members, then a proxy, then a read replica.
 fn kubernetes(server: &Path) -> Result {
     go::build(&[GoBinary::KubeApiserver, GoBinary::Kubernetes])?;
-    let scratch = Scratch::new("kubernetes")?;
-    let mut scenario = Command::new(GoBinary::Kubernetes.path());
-    scenario.arg("--server").arg(server).arg("--apiserver").arg(GoBinary::KubeApiserver.path());
-    run_program(&scratch, &mut scenario, false)
+    for (through, objects) in [("members", "2000"), ("proxy", "500"), ("replica", "500")] {
+        println!("--- through: {through}");
+        let scratch = Scratch::new("kubernetes")?;
+        let mut scenario = Command::new(GoBinary::Kubernetes.path());
+        scenario.arg("--server").arg(server).arg("--apiserver").arg(GoBinary::KubeApiserver.path());
+        run_program(&scratch, scenario.args(["--through", through, "--objects", objects]), false)?;
+    }
+    Ok(())
 }
 
 /// Runs our tests with the Go client against one member and three, and those of bbolt files. `bolt`: the example

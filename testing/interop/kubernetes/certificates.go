@@ -16,7 +16,7 @@ import (
 )
 
 // certificates are the files of an authority made for one run, and of what it has signed: one certificate for members, the API
-// server and its clients. The key also signs tokens of service accounts.
+// server and its clients. It has no common name, so that a proxy may show it too. The key also signs tokens of service accounts.
 type certificates struct {
 	authority, certificate, key string
 	client                      *tls.Config
@@ -39,7 +39,7 @@ func makeCertificates(dir string) (*certificates, error) {
 	}
 	leaf := &x509.Certificate{
 		SerialNumber: big.NewInt(2),
-		Subject:      pkix.Name{CommonName: "kube-apiserver"},
+		Subject:      pkix.Name{Organization: []string{"test"}},
 		NotBefore:    authority.NotBefore,
 		NotAfter:     authority.NotAfter,
 		KeyUsage:     x509.KeyUsageDigitalSignature,

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -32,6 +31,10 @@ type cluster struct {
 	config    *rest.Config
 	client    dynamic.Interface
 	etcdctl   []string
+	// front is the proxy or read replica that the API server calls, if any.
+	front *process
+	// metrics are the pages that count its calls.
+	metrics []string
 
 	watches *watchers
 	// expected is what the namespace holds.
@@ -40,7 +43,7 @@ type cluster struct {
 	deletedAt string
 }
 
-func startCluster(server, apiserver, dir string) (*cluster, error) {
+func startCluster(server, apiserver, dir, through string) (_ *cluster, err error) {
 	certs, err := makeCertificates(dir)
 	if err != nil {
 		return nil, err
@@ -54,13 +57,24 @@ func startCluster(server, apiserver, dir string) (*cluster, error) {
 		return nil, err
 	}
 	c := &cluster{}
+	defer func() {
+		if err != nil {
+			c.stop()
+		}
+	}()
 	var endpoints []string
 	if c.members, endpoints, err = members(etcd, dir, certs, 3); err != nil {
 		return nil, err
 	}
 	servers := strings.Join(endpoints, ",")
 	c.etcdctl = []string{etcdctl, "--endpoints=" + servers, "--cacert=" + certs.authority, "--cert=" + certs.certificate, "--key=" + certs.key}
-	if c.apiserver, err = prepareAPIServer(apiserver, dir, servers, certs); err != nil {
+	if err = startAll(c.members...); err != nil {
+		return nil, err
+	}
+	if endpoints, err = c.startFront(through, etcd, dir, endpoints, certs); err != nil {
+		return nil, err
+	}
+	if c.apiserver, err = prepareAPIServer(apiserver, dir, strings.Join(endpoints, ","), certs); err != nil {
 		return nil, err
 	}
 	c.config = &rest.Config{
@@ -72,20 +86,7 @@ func startCluster(server, apiserver, dir string) (*cluster, error) {
 	if c.client, err = dynamic.NewForConfig(c.config); err != nil {
 		return nil, err
 	}
-	for _, group := range [][]*process{c.members, {c.apiserver}} {
-		for _, p := range group {
-			err = errors.Join(err, p.start())
-		}
-		for _, p := range group {
-			if err == nil {
-				err = p.waitReady()
-			}
-		}
-	}
-	if err != nil {
-		c.stop()
-	}
-	return c, err
+	return c, startAll(c.apiserver)
 }
 
 func prepareAPIServer(binary, dir, servers string, certs *certificates) (*process, error) {
@@ -140,7 +141,7 @@ func (c *cluster) runControllers(ctx context.Context) error {
 }
 
 func (c *cluster) stop() {
-	for _, p := range append([]*process{c.apiserver}, c.members...) {
+	for _, p := range append([]*process{c.apiserver, c.front}, c.members...) {
 		if err := p.stop(); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 		}

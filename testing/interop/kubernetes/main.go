@@ -1,6 +1,6 @@
 // Command kubernetes tries a store under a real API server, as the store of a cluster that somebody works with.
 //
-//	kubernetes --server PATH --apiserver PATH [--objects 2000] [--restarts 3] [--undo=false]
+//	kubernetes --server PATH --apiserver PATH [--objects 2000] [--restarts 3] [--undo=false] [--through members|proxy|replica]
 //
 // Three members, mutual TLS, and one API server that is never restarted; the controllers that end a namespace are
 // Kubernetes' own. None of this may fail:
@@ -8,9 +8,11 @@
 //   - A namespace with many kinds of objects is deleted, and the API server has compacted what it held. `etcdctl undo` brings it
 //     back: every object with its uid and all it said, seen by the watches that have been there from the beginning.
 //   - Lists come in pages and at earlier revisions, until these are compacted; what has a lease ends by itself.
+//   - The API server reads with RangeStream.
 //   - The members are restarted in turn, under load: no request fails, no watch ends or misses anything.
 //
-// It prints a line for each step, and exits 1 when one does not hold. --undo=false is for servers that cannot undo.
+// It prints a line for each step, and exits 1 when one does not hold. --undo=false is for servers that cannot undo. With --through,
+// the API server's only endpoint is a gRPC proxy or a read replica. --range-stream=false is for API servers before 1.37.
 package main
 
 import (
@@ -32,6 +34,8 @@ func main() {
 	objects := flag.Int("objects", 2000, "objects in the namespace")
 	restarts := flag.Int("restarts", 3, "restarts, of the members in turn")
 	undo := flag.Bool("undo", true, "bring the namespace back with etcdctl undo; otherwise it is filled anew")
+	through := flag.String("through", "members", "what the API server calls: members, proxy or replica")
+	streams := flag.Bool("range-stream", true, "require calls of RangeStream")
 	flag.Parse()
 	if *server == "" || *apiserver == "" {
 		flag.Usage()
@@ -39,13 +43,13 @@ func main() {
 	}
 	ctx, cancel := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer cancel()
-	if err := run(ctx, *server, *apiserver, *keep, *objects, *restarts, *undo); err != nil {
+	if err := run(ctx, *server, *apiserver, *keep, *through, *objects, *restarts, *undo, *streams); err != nil {
 		fmt.Fprintln(os.Stderr, "kubernetes:", err)
 		os.Exit(1)
 	}
 }
 
-func run(ctx context.Context, server, apiserver, dir string, objects, restarts int, undo bool) error {
+func run(ctx context.Context, server, apiserver, dir, through string, objects, restarts int, undo, streams bool) error {
 	if dir == "" {
 		temporary, err := os.MkdirTemp("", "kubernetes")
 		if err != nil {
@@ -54,7 +58,7 @@ func run(ctx context.Context, server, apiserver, dir string, objects, restarts i
 		defer os.RemoveAll(temporary)
 		dir = temporary
 	}
-	c, err := startCluster(server, apiserver, dir)
+	c, err := startCluster(server, apiserver, dir, through)
 	if err != nil {
 		return err
 	}
@@ -71,6 +75,13 @@ func run(ctx context.Context, server, apiserver, dir string, objects, restarts i
 	}{
 		{"fill a namespace", func(ctx context.Context) (string, error) { return c.fill(ctx, objects) }},
 		{"lists and leases", c.lists},
+		// Before any tool reads keys, and before restarts reset the counters.
+		{"streamed lists", func(ctx context.Context) (string, error) {
+			if !streams {
+				return "not checked", nil
+			}
+			return c.streamed(ctx)
+		}},
 		{"delete the namespace", c.deleteNamespace},
 		{"bring it back", func(ctx context.Context) (string, error) {
 			if undo {

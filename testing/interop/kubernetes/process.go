@@ -17,7 +17,7 @@ import (
 
 const patience = time.Minute
 
-// process is a server of this run: a member of the store, or the API server.
+// process is a server of this run: a member of the store, a proxy, or the API server.
 type process struct {
 	name    string
 	command []string
@@ -46,24 +46,42 @@ func members(server, dir string, certs *certificates, count int) ([]*process, []
 	}
 	for i, client := range endpoints {
 		name, peer, _ := strings.Cut(initial[i], "=")
-		all = append(all, &process{
-			name: name, tls: certs.client, ready: client + "/health", log: filepath.Join(dir, name+".log"),
-			command: []string{
-				server, "--name=" + name, "--data-dir=" + filepath.Join(dir, name+".etcd"),
-				"--listen-client-urls=" + client, "--advertise-client-urls=" + client,
-				"--listen-peer-urls=" + peer, "--initial-advertise-peer-urls=" + peer,
-				"--initial-cluster=" + strings.Join(initial, ","),
-				"--cert-file=" + certs.certificate, "--key-file=" + certs.key,
-				"--client-cert-auth", "--trusted-ca-file=" + certs.authority,
-				"--peer-cert-file=" + certs.certificate, "--peer-key-file=" + certs.key,
-				"--peer-client-cert-auth", "--peer-trusted-ca-file=" + certs.authority,
-			},
-		})
+		all = append(all, member(server, dir, name, client, peer, initial, certs))
 	}
 	return all, endpoints, nil
 }
 
-// start runs the process and waits until it serves.
+func member(server, dir, name, client, peer string, initial []string, certs *certificates) *process {
+	return &process{
+		name: name, tls: certs.client, ready: client + "/health", log: filepath.Join(dir, name+".log"),
+		command: []string{
+			server, "--name=" + name, "--data-dir=" + filepath.Join(dir, name+".etcd"),
+			"--listen-client-urls=" + client, "--advertise-client-urls=" + client,
+			"--listen-peer-urls=" + peer, "--initial-advertise-peer-urls=" + peer,
+			"--initial-cluster=" + strings.Join(initial, ","),
+			"--cert-file=" + certs.certificate, "--key-file=" + certs.key,
+			"--client-cert-auth", "--trusted-ca-file=" + certs.authority,
+			"--peer-cert-file=" + certs.certificate, "--peer-key-file=" + certs.key,
+			"--peer-client-cert-auth", "--peer-trusted-ca-file=" + certs.authority,
+		},
+	}
+}
+
+// startAll runs the processes and waits until they serve.
+func startAll(group ...*process) error {
+	var err error
+	for _, p := range group {
+		err = errors.Join(err, p.start())
+	}
+	for _, p := range group {
+		if err == nil {
+			err = p.waitReady()
+		}
+	}
+	return err
+}
+
+// start runs the process.
 func (p *process) start() error {
 	log, err := os.OpenFile(p.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
@@ -111,7 +129,7 @@ func (p *process) waitReady() error {
 
 // stop asks the process to end, as a service manager does, and kills it when that takes too long.
 func (p *process) stop() error {
-	if p.running == nil || p.ended() {
+	if p == nil || p.done == nil || p.ended() {
 		return nil
 	}
 	if err := p.running.Process.Signal(syscall.SIGTERM); err != nil {
