@@ -16,6 +16,8 @@
 //!   there is no majority                 all members report CORRUPT
 //! ```
 //!
+//! A majority is one of the voters. Learners are compared, but do not count.
+//!
 //! This service writes nothing: no log entry, no cluster alarm, and it does not replace any member's data.
 
 use std::time::{Duration, Instant};
@@ -173,16 +175,17 @@ async fn compare_chains(services: &Services) -> [(Subject, Option<Outcome>); 2] 
     let theirs: Vec<_> =
         services.ask_others(CHAIN_PATH).await.into_iter().map(|(id, reply)| (id, points(reply))).collect();
     // Read after the others have responded: this member has most likely applied what they had by then.
-    let own = services.node.chain();
+    let (own, voters) = (services.node.chain(), Voters::of(services));
     let hashes = |own: &ChainPoint, theirs: &PeerPoint| (theirs.from == own.from).then_some(theirs.value);
     [
-        (Subject::Entries, compare_points(&own, &theirs, |own| own.value, hashes)),
-        (Subject::Revisions, compare_points(&own, &theirs, |own| own.revision, |_, theirs| theirs.revision)),
+        (Subject::Entries, compare_points(&voters, &own, &theirs, |own| own.value, hashes)),
+        (Subject::Revisions, compare_points(&voters, &own, &theirs, |own| own.revision, |_, theirs| theirs.revision)),
     ]
 }
 
 /// Compares one value at the newest index at which most other members have it. `peer_value` gets two points of the same index.
 fn compare_points<T: Copy + Eq>(
+    voters: &Voters,
     own: &[ChainPoint],
     theirs: &[(MemberId, Vec<PeerPoint>)],
     own_value: impl Fn(&ChainPoint) -> T,
@@ -195,7 +198,7 @@ fn compare_points<T: Copy + Eq>(
         theirs.iter().filter_map(vote).collect()
     };
     let (point, votes) = own.iter().map(|point| (point, votes(point))).rev().max_by_key(|(_, votes)| votes.len())?;
-    judge(theirs.len() + 1, own_value(point), &votes)
+    judge(voters, own_value(point), &votes)
 }
 
 /// The comparison of `HashKV`.
@@ -243,7 +246,7 @@ impl Hashes {
             .into_iter()
             .filter_map(|(id, answer)| answer.ok().filter(same).map(|theirs| (id, theirs.hash)))
             .collect();
-        let outcome = judge(others + 1, own.hash, &votes)?;
+        let outcome = judge(&Voters::of(services), own.hash, &votes)?;
         if outcome.differs() && !self.differed {
             // The pause is minutes for a large store, in which a member that is wrong would go on serving.
             self.due = now;
@@ -264,20 +267,38 @@ async fn hash(services: &Services, revision: i64) -> (Option<HashKv>, Duration) 
     (hash, begin.elapsed() * (services.others().len() as u32 + 1))
 }
 
-/// Interprets the hashes of other members (`votes`) in a cluster of `members`; `None` if there are none.
-fn judge<T: Copy + Eq>(members: usize, own: T, votes: &[(MemberId, T)]) -> Option<Outcome> {
+/// The members that make a majority.
+struct Voters {
+    others: Vec<MemberId>,
+    includes_own: bool,
+}
+
+impl Voters {
+    fn of(services: &Services) -> Self {
+        let (members, own) = (services.node.members(), services.node.status().member_id);
+        let voters = members.members.iter().filter(|(_, member)| !member.is_learner).map(|(id, _)| *id);
+        let (own, others): (Vec<_>, _) = voters.partition(|id| *id == own);
+        Self { others, includes_own: !own.is_empty() }
+    }
+}
+
+/// Interprets the hashes of other members (`votes`); `None` if there are none.
+fn judge<T: Copy + Eq>(voters: &Voters, own: T, votes: &[(MemberId, T)]) -> Option<Outcome> {
     if votes.is_empty() {
         return None;
     }
-    let ids = |value: T| votes.iter().filter(|vote| vote.1 == value).map(|vote| vote.0).collect::<Vec<_>>();
+    let with = |value: T| {
+        votes.iter().filter(|vote| vote.1 == value && voters.others.contains(&vote.0)).map(|vote| vote.0).collect::<Vec<_>>()
+    };
     let differing: Vec<(MemberId, T)> = votes.iter().copied().filter(|vote| vote.1 != own).collect();
-    let majority = |count: usize| count > members / 2;
+    let own_vote = usize::from(voters.includes_own);
+    let majority = |count: usize| count > (voters.others.len() + own_vote) / 2;
     Some(if differing.is_empty() {
         Outcome::Same(votes.len())
-    } else if majority(1 + ids(own).len()) {
+    } else if majority(own_vote + with(own).len()) {
         Outcome::Others(differing.into_iter().map(|vote| vote.0).collect())
-    } else if let Some((_, value)) = differing.iter().find(|(_, value)| majority(ids(*value).len())) {
-        Outcome::Outvoted(ids(*value))
+    } else if let Some((_, value)) = differing.iter().find(|(_, value)| majority(with(*value).len())) {
+        Outcome::Outvoted(with(*value))
     } else {
         Outcome::Split(differing.into_iter().map(|vote| vote.0).collect())
     })
@@ -315,7 +336,20 @@ mod tests {
     /// Interprets votes given as pairs of id and hash.
     fn judged(members: usize, own: u32, votes: &[(u64, u32)]) -> Option<Outcome> {
         let votes: Vec<_> = votes.iter().filter_map(|(id, vote)| Some((MemberId::new(*id)?, *vote))).collect();
-        judge(members, own, &votes)
+        judge(&voters(members), own, &votes)
+    }
+
+    /// This member and those with ids from 2 on.
+    fn voters(members: usize) -> Voters {
+        Voters { others: (2..=members as u64).filter_map(MemberId::new).collect(), includes_own: true }
+    }
+
+    #[test]
+    fn learners_are_judged_but_do_not_count() {
+        assert_eq!(judged(3, 8, &[(2, 7), (3, 7), (8, 8), (9, 8)]), Some(Outcome::Outvoted(named([2, 3]))));
+        assert_eq!(judged(1, 7, &[(8, 8), (9, 8)]), Some(Outcome::Others(named([8, 9]))));
+        let as_learner = Voters { includes_own: false, ..voters(2) };
+        assert_eq!(judge(&as_learner, 8, &[(named([2])[0], 7)]), Some(Outcome::Outvoted(named([2]))));
     }
 
     #[test]
