@@ -21,6 +21,8 @@ use tokio::sync::mpsc;
 use crate::error::Error;
 
 const PREFIX_LEN: usize = 5;
+/// The buffer of a longer message is not used again.
+const KEPT_BUFFER: usize = 64 << 10;
 
 /// Encodes a message with its prefix.
 ///
@@ -189,7 +191,12 @@ impl Frames {
             return Ok(None);
         }
         self.buffer.advance(PREFIX_LEN);
-        Ok(Some(self.buffer.split_to(len).freeze()))
+        let message = self.buffer.split_to(len).freeze();
+        // Otherwise an idle stream would keep the allocation of its largest message.
+        if len > KEPT_BUFFER {
+            self.buffer = BytesMut::from(&self.buffer[..]);
+        }
+        Ok(Some(message))
     }
 }
 

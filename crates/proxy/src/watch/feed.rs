@@ -76,8 +76,10 @@ async fn run(watches: Arc<Watches>, opening: Opening, progress_wanted: Arc<Notif
         Err(error) if !is_transient(&error, opening.failures) => watches.with(|hub| hub.failed(opening.feed, &error)),
         _ if wants_leader && is_unreachable => watches.with(|hub| hub.failed(opening.feed, &NO_LEADER)),
         ended => {
+            // An outage must not use up the attempts for lack of memory, which is likely when everybody catches up after it.
+            let most = if ended == Err(IN_FLIGHT_EXHAUSTED) { MEMORY_FAILURES } else { DOUBLINGS };
             tracing::debug!(error = ended.err().map(tracing::field::display), "lost an upstream watcher");
-            watches.with(|hub| hub.lost(opening.feed));
+            watches.with(|hub| hub.lost(opening.feed, most));
         }
     }
 }

@@ -378,11 +378,11 @@ impl Hub {
         self.remove_feed(id);
     }
 
-    /// The call of a feed has ended, and another endpoint may take it.
-    pub fn lost(&mut self, id: FeedId) {
+    /// The call of a feed has ended, and another endpoint may take it. Its failures are counted up to `most`.
+    pub fn lost(&mut self, id: FeedId, most: u32) {
         self.withdraw(id);
         if let Some(feed) = self.feeds.get_mut(&id) {
-            feed.failures = feed.failures.saturating_add(1);
+            feed.failures = feed.failures.saturating_add(1).min(most);
             self.open_feed(id);
         }
     }

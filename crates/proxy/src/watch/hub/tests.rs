@@ -173,7 +173,7 @@ impl World {
             }
             27..29 => self.hub.cancel(at, self.rng.below(12) as i64),
             29..33 => self.hub.request_progress(at),
-            33 if self.calls.contains_key(&feed) => self.hub.lost(feed),
+            33 if self.calls.contains_key(&feed) => self.hub.lost(feed, u32::MAX),
             34 => self.compacted = self.compacted.max(self.applied.iter().min().unwrap() - 10),
             35..100 => self.send(feed),
             100..165 => self.receive(feed),
