@@ -219,6 +219,11 @@ impl Capture {
         log.chain(tail)
     }
 
+    /// Main revision and length on the disk of the logged records in main revisions `from..=to`.
+    pub(crate) fn stored(&self, from: i64, to: i64) -> impl Iterator<Item = (i64, u64)> + use<> {
+        self.view.metas(Revision::new(from, 0), to).map(|entry| (entry.rev.main, entry.stored.into()))
+    }
+
     /// Like [`Capture::records`], for deletions only. Puts are skipped in memory, at a few nanoseconds each.
     pub(crate) fn tombstones(
         &self,

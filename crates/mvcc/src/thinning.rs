@@ -128,7 +128,7 @@ impl Reader {
     pub fn thinning(&self, to: i64, spared_bytes: u64) -> Thinning {
         let read = self.read();
         let (complete, compact) = (self.complete_floor(), read.compact_revision().unwrap_or(0));
-        let sizes = || read.capture.metas(complete, compact).map(|(rev, _, len)| (rev.main, len as u64));
+        let sizes = || read.capture.stored(complete, compact);
         let mut newer: u64 = sizes().map(|(_, len)| len).sum();
         let older = sizes().take_while(|(_, len)| {
             newer -= len;

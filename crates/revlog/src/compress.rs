@@ -44,7 +44,7 @@ impl Log {
         let (options, total) = (&self.store.options, self.garbage.total());
         let is_large = options.compress_history
             && options.history_bytes > 0
-            && total.dead - total.gone >= options.history_bytes / SMALL_SHARE;
+            && total.dead - total.gone >= self.history.room() / SMALL_SHARE;
         state.sealed.iter().rposition(|segment| {
             (segment.has_revived || is_large && self.is_mostly_plain_history(segment))
                 && !self.published.is_damaged(segment.id)

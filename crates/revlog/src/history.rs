@@ -122,6 +122,11 @@ impl History {
         self.limit = (u128::from(self.most) * u128::from(thousandths.min(1000)) / 1000) as u64;
     }
 
+    /// The configured size in bytes, as far as the disk has room for it.
+    pub fn room(&self) -> u64 {
+        self.limit
+    }
+
     /// Whether the disk lacks the room for the configured size.
     pub fn is_limited(&self) -> bool {
         self.limit < self.most

@@ -70,6 +70,8 @@ pub struct Log {
     /// The previous file, until a job has sealed it.
     pub(crate) sealing: Option<Growing>,
     sealed_bytes: u64,
+    /// See [`Sizes::history_overhead`].
+    history_overhead: u64,
     pub(crate) garbage: Garbage,
     /// Records marked as dead before the compact revision that covers them was appended.
     early: Vec<Revision>,
@@ -213,11 +215,6 @@ impl Log {
         let last_compaction = tip.last_compaction;
         let mut garbage = Garbage::new(opened.sealed.iter().map(unmarked));
         garbage.insert(tip.active.id, Marks::new(tip.record_bytes, Bits::default(), 0));
-        let mut died = Vec::new();
-        for (segment, entry) in opened.sealed.iter().zip(&opened.manifest.segments) {
-            let dead = Bits::from_words(entry.dead.clone());
-            died.extend(dead.iter().filter_map(|at| segment.slots().get(at)).map(|slot| slot.rev()));
-        }
         let state = State { sealed: opened.sealed, sealing: None, active: Arc::clone(&tip.active) };
         let end = tip.tail.written;
         let floor = opened.manifest.history_floor.or(tip.compact).unwrap_or(0);
@@ -236,6 +233,7 @@ impl Log {
             active: Growing::new(tip.active, Some(tip.tail), end),
             sealing: None,
             sealed_bytes: 0,
+            history_overhead: 0,
             garbage,
             early: Vec::new(),
             history,
@@ -248,12 +246,12 @@ impl Log {
             jobs: Jobs { seen_end: end, ..Jobs::default() },
             rubbish: Rubbish::default(),
         };
-        log.measure();
-        for rev in died {
-            log.mark(rev);
+        for (segment, entry) in log.published.state().sealed.iter().zip(opened.manifest.segments) {
+            let dead = Bits::from_words(entry.dead);
+            dead.iter().filter_map(|at| segment.slots().get(at)).for_each(|slot| log.mark(slot.rev()));
         }
         let recovered = Recovered { last_compaction, ..log.recovered() };
-        log.publish_sizes();
+        log.measure();
         Ok((log, recovered))
     }
 
@@ -698,7 +696,13 @@ impl Log {
     /// Updates the sizes of the files, after segments were added or removed.
     fn measure(&mut self) {
         (self.near_dead, self.near_gone, self.may_thin) = (Near::default(), Near::default(), true);
-        self.sealed_bytes = self.published.state().sealed.iter().map(|segment| segment.len()).sum();
+        let sealed = &self.published.state().sealed;
+        self.sealed_bytes = sealed.iter().map(|segment| segment.len()).sum();
+        let overhead = |segment: &Arc<Segment>| {
+            let kept = self.garbage.of(segment.id).map_or(0, |marks| marks.dead().count() - marks.gone().count());
+            segment.len().saturating_sub(segment.parts.record_bytes) * kept as u64 / segment.slots().len().max(1) as u64
+        };
+        self.history_overhead = sealed.iter().map(overhead).sum();
         self.publish_sizes();
     }
 
@@ -709,6 +713,7 @@ impl Log {
             total_bytes: self.sealed_bytes + sealing + self.active.end,
             live_bytes: sum.records - sum.dead,
             history_bytes: sum.dead - sum.gone,
+            history_overhead: self.history_overhead,
             history_floor: self.history.floor(),
             thinned_to: self.thinned_to(),
             history_dropped: self.history.dropped(),

@@ -98,6 +98,7 @@ pub(crate) struct Published {
     total_bytes: AtomicU64,
     live_bytes: AtomicU64,
     history_bytes: AtomicU64,
+    history_overhead: AtomicU64,
     history_floor: AtomicI64,
     thinned_to: AtomicI64,
     history_dropped: AtomicU64,
@@ -115,6 +116,7 @@ impl Published {
             total_bytes: AtomicU64::new(0),
             live_bytes: AtomicU64::new(0),
             history_bytes: AtomicU64::new(0),
+            history_overhead: AtomicU64::new(0),
             history_floor: AtomicI64::new(0),
             thinned_to: AtomicI64::new(0),
             history_dropped: AtomicU64::new(0),
@@ -161,6 +163,7 @@ impl Published {
         self.total_bytes.store(sizes.total_bytes, Ordering::Relaxed);
         self.live_bytes.store(sizes.live_bytes, Ordering::Relaxed);
         self.history_bytes.store(sizes.history_bytes, Ordering::Relaxed);
+        self.history_overhead.store(sizes.history_overhead, Ordering::Relaxed);
         self.thinned_to.store(sizes.thinned_to, Ordering::Relaxed);
         // A reader that sees the lower floor of a backfill also sees how far that history is thinned.
         self.history_floor.store(sizes.history_floor, Ordering::Release);
@@ -180,6 +183,7 @@ impl Published {
             total_bytes: self.total_bytes.load(Ordering::Relaxed),
             live_bytes: self.live_bytes.load(Ordering::Relaxed),
             history_bytes: self.history_bytes.load(Ordering::Relaxed),
+            history_overhead: self.history_overhead.load(Ordering::Relaxed),
             history_floor: self.history_floor.load(Ordering::Acquire),
             thinned_to: self.thinned_to.load(Ordering::Relaxed),
             history_dropped: self.history_dropped.load(Ordering::Relaxed),
@@ -196,6 +200,8 @@ pub struct Sizes {
     pub live_bytes: u64,
     /// Bytes of dead records that are kept as history, as they are stored: after compression.
     pub history_bytes: u64,
+    /// Their share of footers, key directories and dictionaries, as of the last change to the set of files.
+    pub history_overhead: u64,
     /// See [`crate::Log::history_floor`].
     pub history_floor: i64,
     /// See [`crate::Log::thinned_to`].
@@ -287,6 +293,8 @@ pub struct Entry {
     pub tombstone: bool,
     /// Length of the payload in bytes.
     pub len: u32,
+    /// Its length on the disk, which is less if it is compressed.
+    pub stored: u32,
 }
 
 impl View {
@@ -483,7 +491,7 @@ impl Iterator for Metas {
         let (stage, slot, _) = self.cursor.next()?;
         let at = self.cursor.at? - self.cursor.chunk.len() - 1;
         let len = self.cursor.view.state.sealed.get(stage).map_or(slot.len, |segment| segment.payload_len(at, &slot));
-        Some(Entry { rev: slot.rev(), tombstone: slot.tombstone(), len })
+        Some(Entry { rev: slot.rev(), tombstone: slot.tombstone(), len, stored: slot.len })
     }
 }
 

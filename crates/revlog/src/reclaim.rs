@@ -154,8 +154,10 @@ impl Task {
                 Ok(found) => found,
                 Err(error) => {
                     let mend = self.mends.get(&slot.rev());
-                    // The history goes with the first one. A damaged dictionary costs more records than one mend names.
-                    let is_lost = mend.map_or(self.progress.has_hole, Option::is_none);
+                    // The history goes with the first one. A damaged dictionary costs more records than one mend names, and
+                    // those that it names may all be garbage.
+                    let has_loss = || self.progress.has_hole || self.mends.values().any(Option::is_none);
+                    let is_lost = mend.map_or_else(has_loss, Option::is_none);
                     if is_lost && source.dead.contains(at) {
                         self.progress.has_hole = true;
                         continue;

@@ -304,6 +304,22 @@ fn a_damaged_dictionary_costs_the_history_and_no_live_record() {
 }
 
 #[test]
+fn a_damaged_dictionary_is_mended_even_if_the_records_that_are_named_are_garbage() {
+    let (disk, log) = compressed();
+    drop(log);
+    disk.flip_bit(&find(&disk, &record(75).payload).unwrap().0, 32 * 8).unwrap();
+    let mut log = open(&disk, options());
+    log.mark_dead(&dead_of(record, COMPACT));
+    let lost = log.reader().damaged_beside(rev(2));
+    log.thin_history(
+        &lost.iter().map(|rev| dolmen_revlog::Thinned { rev: *rev, by: rev.main + 1 }).collect::<Vec<_>>(),
+    );
+    log.mend(lost.into_iter().map(|rev| (rev, None)));
+    finish(&mut log);
+    assert_eq!((log.history_floor(), log.reader().damaged().len()), (COMPACT, 0));
+}
+
+#[test]
 fn a_directory_of_version_3_opens() {
     let (sample, disk) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/v3"), SimDisk::new(1));
     disk.create_dir_all(&dir()).unwrap();

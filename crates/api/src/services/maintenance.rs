@@ -38,7 +38,7 @@ pub const MAX_SNAPSHOTS: usize = 32;
 
 /// Bytes occupied by the store without history: the equivalent of etcd's database size.
 pub fn db_size(sizes: &dolmen_revlog::Sizes) -> u64 {
-    sizes.total_bytes.saturating_sub(sizes.history_bytes).max(sizes.live_bytes)
+    sizes.total_bytes.saturating_sub(sizes.history_bytes + sizes.history_overhead).max(sizes.live_bytes)
 }
 
 const LAGS: &str =

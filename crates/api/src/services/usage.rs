@@ -68,7 +68,7 @@ pub async fn usage(call: &Call, message: Bytes) -> Result<Answer, Status> {
         disk_bytes: sizes.total_bytes as i64,
         live_bytes: sizes.live_bytes as i64,
         superseded_bytes: tally.superseded_part(sizes.live_bytes) as i64,
-        history_bytes: sizes.history_bytes as i64,
+        history_bytes: (sizes.history_bytes + sizes.history_overhead) as i64,
         log_bytes: local.node().metrics().wal_disk.get() as i64,
         quota_bytes: quota(local.config().quota_bytes),
         keys: tally.keys,

@@ -288,7 +288,11 @@ fn judge<T: Copy + Eq>(voters: &Voters, own: T, votes: &[(MemberId, T)]) -> Opti
         return None;
     }
     let with = |value: T| {
-        votes.iter().filter(|vote| vote.1 == value && voters.others.contains(&vote.0)).map(|vote| vote.0).collect::<Vec<_>>()
+        votes
+            .iter()
+            .filter(|vote| vote.1 == value && voters.others.contains(&vote.0))
+            .map(|vote| vote.0)
+            .collect::<Vec<_>>()
     };
     let differing: Vec<(MemberId, T)> = votes.iter().copied().filter(|vote| vote.1 != own).collect();
     let own_vote = usize::from(voters.includes_own);

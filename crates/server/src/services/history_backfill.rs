@@ -23,6 +23,7 @@ use tokio::sync::{Mutex, Semaphore};
 use tokio::time::{sleep, timeout};
 
 use super::Services;
+use super::history_size::{COMPRESSING, fits_within};
 use crate::peers::requests::{self, Other};
 
 /// Interval for checking whether there is something to copy.
@@ -52,7 +53,7 @@ struct Copied {
 
 /// Copies missing history until the member stops. `copying` is locked meanwhile, because a copy fails if the oldest
 /// history is dropped.
-pub async fn run(services: Services, copying: Arc<Mutex<()>>) {
+pub async fn run(services: Services, limit: u64, copying: Arc<Mutex<()>>) {
     let ordering = copying.lock().await;
     if services.node.reader().sizes().history_bytes > 0
         && let Ok(deaths) = deaths(&services, services.node.reader().history_floor()).await
@@ -75,7 +76,7 @@ pub async fn run(services: Services, copying: Arc<Mutex<()>>) {
         tracing::info!(from, revision = reaches, "copying the history of another member");
         let copied = {
             let _copying = copying.lock().await;
-            copy(&services, &source, floor).await
+            copy(&services, &source, floor, limit).await
         };
         match copied {
             Ok(floor) => tracing::info!(from, revision = floor, "copied the history of another member"),
@@ -113,9 +114,9 @@ fn oldest(page: &PastPage) -> i64 {
 
 /// Adds the part of `source`'s history before `floor` to the store. Returns the first revision of the resulting
 /// history.
-async fn copy(services: &Services, source: &Other, floor: i64) -> Result<i64, String> {
+async fn copy(services: &Services, source: &Other, floor: i64, limit: u64) -> Result<i64, String> {
     services.node.backfill(Backfill::Begin);
-    let fetched = fetch(services, source, floor).await;
+    let fetched = fetch(services, source, floor, limit).await;
     let reaches = fetched.as_ref().ok().map(|copied| copied.floor);
     let deaths = deaths(services, reaches.unwrap_or(floor)).await?;
     let (error, Copied { thinned_to, times, purges, .. }) = match fetched {
@@ -140,11 +141,11 @@ async fn deaths(services: &Services, floor: i64) -> Result<Deaths, String> {
     found.map_err(|error| error_chain(&error))
 }
 
-async fn fetch(services: &Services, source: &Other, to: i64) -> Result<Copied, String> {
+async fn fetch(services: &Services, source: &Other, to: i64, limit: u64) -> Result<Copied, String> {
     let reader = services.node.reader();
     let (mut came, _) = reader.backfill();
     let (mut copied, mut batch, mut bytes) = (Copied::default(), Vec::new(), 0);
-    let mut next = Some(Revision::default());
+    let (mut next, mut fits) = (Some(Revision::default()), true);
     while let Some(from) = next {
         let path = HistoryQuery { from, to }.path();
         let page = ask(services, &source.1, &path).await?.ok_or("it has become a Go member")?;
@@ -166,6 +167,8 @@ async fn fetch(services: &Services, source: &Other, to: i64) -> Result<Copied, S
             services.node.backfill(Backfill::Records(std::mem::take(&mut batch)));
             bytes = 0;
             written(&reader, came).await?;
+            // Records arrive uncompressed. As long as compression can keep them within the limit, wait for it.
+            fits = fits && fits_within(&services.node, limit, COMPRESSING).await;
         }
         if services.node.disk_room() != DiskRoom::Enough {
             return Err("the disk is nearly full".into());

@@ -1,12 +1,13 @@
 //! Keeps the history within `--history-max-bytes`: thins out the keys that change most, and only then drops the oldest.
 //!
-//! Nothing goes while the history fits. When a compaction takes it over the limit, its records are on the disk already, so
-//! the seconds that a round takes cost no more space. A round reads the heads of all records, and frees at least an eighth
-//! of the limit so that it is rare. Only a disk that is nearly full makes the store drop history without waiting for one.
+//! Nothing goes while the history fits, or will once it is compressed. When a compaction takes it over the limit, its records
+//! are on the disk already, so waiting for that and for a round costs little more space. A round reads the heads of all
+//! records, and frees at least an eighth of the limit so that it is rare. Only a disk that is nearly full makes the store drop
+//! history without waiting for one.
 
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dolmen_mvcc::{RangeError, Thinning};
 use dolmen_node::{Handle, Shrink};
@@ -20,6 +21,10 @@ use super::backup::Backups;
 
 /// Interval for comparing the size with the limit.
 const INTERVAL: Duration = Duration::from_millis(500);
+/// How long compression may take to get the history within its limit.
+pub const COMPRESSING: Duration = Duration::from_secs(60);
+/// A history that has not shrunk for this long is not being compressed; a segment takes about half of it.
+const STALLED: Duration = Duration::from_secs(4);
 /// Time limit for the node to mark a batch of records.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -38,13 +43,12 @@ pub async fn run(node: Handle, limit: u64, backups: Option<Arc<Backups>>, copyin
     loop {
         tokio::time::sleep(INTERVAL).await;
         let _not_copying = copying.lock().await;
-        let size = node.reader().sizes().history_bytes;
-        // On a nearly full disk the store drops history at once, so stay below that size.
-        let limit = match node.history_room() {
-            room @ ..1000 => limit / 1000 * room / 8 * DROPPED_TO,
-            _ => limit,
+        // On a nearly full disk the store drops history at once, so stay below that size, and do not wait.
+        let (limit, patience) = match node.history_room() {
+            room @ ..1000 => (limit / 1000 * room / 8 * DROPPED_TO, Duration::ZERO),
+            _ => (limit, COMPRESSING),
         };
-        if size <= limit {
+        if fits_within(&node, limit, patience).await {
             continue;
         }
         // The archive continues within its last revision.
@@ -52,12 +56,32 @@ pub async fn run(node: Handle, limit: u64, backups: Option<Arc<Backups>>, copyin
             Some(backups) => archive::archived(backups).await - 1,
             None => i64::MAX,
         };
-        let mut round = Round { node: node.clone(), eighth: limit / 8, size };
+        let mut round = Round { node: node.clone(), eighth: limit / 8, size: size(&node), thinned: 0 };
         let ended = tokio::task::spawn_blocking(move || round.run(to)).await;
         if ended.is_err() {
             return;
         }
     }
+}
+
+fn size(node: &Handle) -> u64 {
+    node.reader().sizes().history_bytes
+}
+
+/// Whether the history is within the limit, or compression gets it there in time. Gives up when it has stopped shrinking,
+/// or has grown by a quarter of the limit.
+pub async fn fits_within(node: &Handle, limit: u64, patience: Duration) -> bool {
+    let begin = Instant::now();
+    let (mut last, mut shrank) = (size(node), begin);
+    let most = last + limit / 4;
+    while (limit + 1..most).contains(&last) && begin.elapsed() < patience && shrank.elapsed() < STALLED {
+        tokio::time::sleep(INTERVAL).await;
+        let before = std::mem::replace(&mut last, size(node));
+        if last < before {
+            shrank = Instant::now();
+        }
+    }
+    last <= limit
 }
 
 struct Round {
@@ -66,25 +90,24 @@ struct Round {
     eighth: u64,
     /// What is left of the history that the round began with, in bytes. What arrives meanwhile waits for the next round.
     size: u64,
+    /// Bytes that were thinned out.
+    thinned: u64,
 }
 
 impl Round {
     fn run(&mut self, to: i64) {
-        let before = self.size;
         match self.thin(to) {
             Ok(true) => {}
             Ok(false) => return,
             Err(error) => tracing::warn!(error = error_chain(&error), "cannot thin out the history"),
         }
-        if self.size < before {
-            let (bytes, complete_from) = (before - self.size, self.node.reader().complete_floor());
+        if self.thinned > 0 {
+            let (bytes, complete_from) = (self.thinned, self.node.reader().complete_floor());
             tracing::info!(bytes, complete_from, "thinned out old versions of the keys that change most");
         }
-        if let Some(excess) = self.size.checked_sub(DROPPED_TO * self.eighth).filter(|excess| *excess > 0) {
-            // Compression, or the previous round's request, may have made it smaller meanwhile.
-            let now = self.node.reader().sizes().history_bytes.saturating_sub(DROPPED_TO * self.eighth);
-            self.node.shrink_history(Shrink::DropOldest(excess.min(now)));
-        }
+        // Compression, or the previous round's request, may have made it smaller meanwhile.
+        let excess = self.size.min(size(&self.node)).saturating_sub(DROPPED_TO * self.eighth);
+        self.node.shrink_history(Shrink::DropOldest(excess));
     }
 
     /// Returns false if the node does not respond.
@@ -109,7 +132,8 @@ impl Round {
                 let (tell, told) = sync_channel(1);
                 self.node.shrink_history(Shrink::Thin(chosen, tell));
                 let Ok(freed) = told.recv_timeout(TIMEOUT) else { return Ok(false) };
-                self.size = self.size.saturating_sub(freed);
+                self.size = self.size.saturating_sub(freed).min(size(&self.node));
+                self.thinned += freed;
             }
         }
         Ok(true)

@@ -84,7 +84,7 @@ pub fn start(
     tokio::spawn(newcomers::keep(services.clone()));
     if !config.history_keep.is_zero() {
         let (copying, limit) = (Arc::<tokio::sync::Mutex<()>>::default(), machine_config(config).log.history_bytes);
-        tokio::spawn(history_backfill::run(services.clone(), copying.clone()));
+        tokio::spawn(history_backfill::run(services.clone(), limit, copying.clone()));
         tokio::spawn(history_size::run(services.node.clone(), limit, backups.clone(), copying));
     }
     tokio::spawn(repair::keep(services.clone(), damage.clone()));
