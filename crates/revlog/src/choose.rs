@@ -47,6 +47,11 @@ impl Log {
         Some(Work::Reclaim(task))
     }
 
+    /// When a rewrite that has paused may continue. Unlike [`Log::next_due`], this costs nothing.
+    pub fn next_slice(&self) -> Option<Mono> {
+        self.reclaim.parked.as_ref().map(|_| self.reclaim.not_before)
+    }
+
     /// Whether a segment should be rewritten.
     pub(crate) fn has_candidate(&self) -> bool {
         let state = self.published.state();

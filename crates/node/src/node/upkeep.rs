@@ -35,6 +35,8 @@ pub(super) struct Upkeep {
     reclaim: bool,
     /// When pruning continues; `None` if there is nothing to prune.
     prune_at: Option<Mono>,
+    /// When the store's budget allows the next slice of a rewrite.
+    slice_at: Option<Mono>,
     /// Since when the log has been writing without a pause.
     log_busy_since: Option<Mono>,
     /// Since when the store has kept this member from accepting or applying entries, and the newest entry at that time.
@@ -96,7 +98,7 @@ impl Upkeep {
 
     /// When the next step is due.
     pub(super) fn wake_at(&self) -> Option<Mono> {
-        self.prune_at
+        self.prune_at.into_iter().chain(self.slice_at).min()
     }
 
     /// Requests a pass of space reclaim.
@@ -141,6 +143,7 @@ impl Node {
     /// Hands out the store's pending writes and clean-up work.
     fn keep_store(&mut self) {
         self.machine.store_mut().log().limit_history(self.cx.shared.history_room());
+        self.upkeep.slice_at = None;
         let may_store = self.upkeep.may_store(self.cx.now, self.log.is_idle());
         let hint = if self.ending.wants_flush() || self.wants_to_cut() {
             Hint::Sync
@@ -154,6 +157,7 @@ impl Node {
         while let Some(job) = self.machine.store_mut().log().next_job(self.cx.now, hint) {
             self.cx.effects.store.push(job);
         }
+        self.upkeep.slice_at = self.machine.store_mut().log().next_slice().filter(|at| *at > self.cx.now);
     }
 
     /// Does a bounded part of the watchers' work, and requests the next slice of history for those that are far behind.
