@@ -69,7 +69,4 @@ pub struct Tls {
     pub server_name: Option<String>,
     /// Accepts any certificate. The connection is encrypted, but the server is not authenticated.
     pub skip_verify: bool,
-    /// Refuses a `cert_file` with a common name, whenever it is read. For a client that calls on behalf of others, whom the
-    /// cluster would take for the user of that name.
-    pub anonymous: bool,
 }

@@ -43,12 +43,12 @@ impl Forwarder {
     /// Connections are made later. `ping_idle`: also pings connections without a call.
     ///
     /// # Errors
-    /// No endpoint; an unusable TLS file.
+    /// No endpoint; an unusable TLS file; a certificate with a common name.
     pub fn new(config: Config, ping_idle: bool) -> Result<Forwarder, Error> {
         if config.endpoints.is_empty() {
             return Err(Error::client("etcdclient: no available endpoints"));
         }
-        let tls = SharedTls::new(config.tls.clone());
+        let tls = SharedTls::anonymous(config.tls.clone());
         tls.check()?;
         let settings = Settings { ping_idle, is_shared: true, ..Settings::of(&config) };
         Ok(Self::with(config, settings, tls))

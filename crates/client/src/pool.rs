@@ -60,13 +60,20 @@ enum Slot {
 #[derive(Clone)]
 pub(crate) struct SharedTls {
     tls: Option<Tls>,
+    is_anonymous: bool,
     built: Arc<OnceLock<Result<Live<ClientConfig>, Error>>>,
 }
 
 impl SharedTls {
     /// Wraps a configuration; no file is read yet.
     pub fn new(tls: Option<Tls>) -> SharedTls {
-        SharedTls { tls, built: Arc::new(OnceLock::new()) }
+        SharedTls { tls, is_anonymous: false, built: Arc::new(OnceLock::new()) }
+    }
+
+    /// For calls on behalf of others, whom the cluster would take for the user that a certificate names: refuses one with a
+    /// common name.
+    pub fn anonymous(tls: Option<Tls>) -> SharedTls {
+        SharedTls { is_anonymous: true, ..SharedTls::new(tls) }
     }
 
     /// Reads the configured files at once, so that an invalid one is reported early.
@@ -79,7 +86,7 @@ impl SharedTls {
     }
 
     fn config(&self) -> Result<Arc<ClientConfig>, Error> {
-        let built = self.built.get_or_init(|| live_config(&self.tls.clone().unwrap_or_default()));
+        let built = self.built.get_or_init(|| live_config(&self.tls.clone().unwrap_or_default(), self.is_anonymous));
         built.as_ref().map(Live::current).map_err(Clone::clone)
     }
 

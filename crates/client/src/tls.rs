@@ -19,8 +19,11 @@ use crate::error::{ConnectionReason, Error};
 /// # Errors
 /// A file cannot be read or contains no certificate or key; worded as in Go.
 pub(crate) fn client_config(tls: &Tls) -> Result<ClientConfig, Error> {
+    config_with(tls, identity(tls)?)
+}
+
+fn config_with(tls: &Tls, identity: Option<Identity>) -> Result<ClientConfig, Error> {
     let provider = Arc::new(dolmen_tls::provider());
-    let identity = identity(tls)?;
     let verifier: Arc<dyn ServerCertVerifier> = if tls.skip_verify {
         Arc::new(AnyServer::new(&provider))
     } else {
@@ -39,14 +42,21 @@ pub(crate) fn client_config(tls: &Tls) -> Result<ClientConfig, Error> {
     Ok(config)
 }
 
-/// As [`client_config`], but rebuilt for new connections after a file has changed.
+/// As [`client_config`], but rebuilt for new connections after a file has changed. `is_anonymous`: a certificate with a
+/// common name is refused, whenever it is read.
 ///
 /// # Errors
 /// As [`client_config`].
-pub(crate) fn live_config(tls: &Tls) -> Result<Live<ClientConfig>, Error> {
+pub(crate) fn live_config(tls: &Tls, is_anonymous: bool) -> Result<Live<ClientConfig>, Error> {
     let files = [&tls.ca_file, &tls.cert_file, &tls.key_file].into_iter().flatten().cloned().collect();
     let tls = tls.clone();
-    Live::new("TLS", files, move || client_config(&tls))
+    Live::new("TLS", files, move || {
+        let identity = identity(&tls)?;
+        if let (true, Some(Identity(pair)), Some(file)) = (is_anonymous, &identity, &tls.cert_file) {
+            check_anonymous(&pair.cert, file)?;
+        }
+        config_with(&tls, identity)
+    })
 }
 
 /// Reads the files of `tls` without building a configuration.
@@ -90,9 +100,6 @@ fn identity(tls: &Tls) -> Result<Option<Identity>, Error> {
     };
     let (cert_pem, key_pem) = (Pem::parse(&read(cert)?), Pem::parse(&read(key)?));
     let chain = cert_pem.certificates().map_err(|error| Error::client(error.to_string()))?;
-    if tls.anonymous {
-        check_anonymous(&chain, cert)?;
-    }
     let key = key_pem.private_key().map_err(|error| Error::client(error.to_string()))?;
     let key = load_key(&key).map_err(|why| Error::client(format!("tls: failed to parse private key: {why}")))?;
     let pair = CertifiedKey::new(chain, key);

@@ -28,6 +28,8 @@ async fn connections(record: Record) -> Result<(), Error> {
     let mut tls = Tls::default();
     let _: [&mut Option<PathBuf>; 3] = [&mut tls.ca_file, &mut tls.cert_file, &mut tls.key_file];
     let _: (&Option<String>, bool) = (&tls.server_name, tls.skip_verify);
+    // A new field would break such a literal.
+    let _ = Tls { ca_file: None, cert_file: None, key_file: None, server_name: None, skip_verify: false };
     tls.check()?;
     let _: tokio_rustls::client::TlsStream<tokio::net::TcpStream> = tls.connect("host:443").await?;
     let _: tokio::net::TcpStream = dolmen_client::connect("host:80").await?;

@@ -309,7 +309,6 @@ impl Secure {
             key_file: path(key),
             server_name: (!server_name.is_empty()).then(|| server_name.clone()),
             skip_verify: self.insecure_skip_verify,
-            anonymous: false,
         };
         tls.check().map_err(Failure::bad_args)?;
         Ok(Some(tls))

@@ -176,7 +176,7 @@ async fn upstream(call: &Call) -> Result<dolmen_client::Config, String> {
         tracing::warn!("--insecure-skip-tls-verify is set: the proxy accepts any certificate of a member");
     }
     if skip_verify || ca_file.is_some() || cert_file.is_some() || key_file.is_some() {
-        config.tls = Some(Tls { ca_file, cert_file, key_file, server_name: None, skip_verify, anonymous: true });
+        config.tls = Some(Tls { ca_file, cert_file, key_file, server_name: None, skip_verify });
     }
     Ok(config)
 }

@@ -84,7 +84,6 @@ fn tls(values: &Values) -> Option<Tls> {
         key_file: path("discovery-key"),
         server_name: None,
         skip_verify: values.boolean("discovery-insecure-skip-tls-verify"),
-        anonymous: false,
     };
     let asked = tls.skip_verify || tls.ca_file.is_some() || tls.cert_file.is_some() || tls.key_file.is_some();
     (asked || !values.boolean("discovery-insecure-transport")).then_some(tls)
