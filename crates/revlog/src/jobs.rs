@@ -121,7 +121,9 @@ pub(crate) struct Tail {
     pub reserved: u64,
 }
 
-const COALESCE: usize = 1 << 20;
+/// Number of bytes that are written and synced at a time. A sync of the raft log waits for whatever the disk is writing, so
+/// this bounds how long the store delays callers.
+const PIECE: usize = 1 << 20;
 /// Number of bytes on disk that are also kept in memory before the file is mapped again.
 const SETTLE: u64 = 1 << 20;
 /// How far ahead of the writes space is reserved.
@@ -129,21 +131,18 @@ const STEP_MIN: u64 = 256 << 10;
 const STEP_MAX: u64 = 4 << 20;
 
 impl Tail {
-    /// Appends frames without syncing.
+    /// Appends frames in pieces, and syncs all but the last.
     fn write(&mut self, store: &Store, frames: &[Bytes]) -> Result<(), Error> {
         let total: usize = frames.iter().map(Bytes::len).sum();
         self.reserve(store, self.written + total as u64)?;
-        let mut buffer = Vec::with_capacity(total.min(COALESCE));
-        for frame in frames {
-            if !buffer.is_empty() && buffer.len() + frame.len() > COALESCE {
+        let mut buffer = Vec::with_capacity(total.min(PIECE));
+        for part in frames.iter().flat_map(|frame| frame.chunks(PIECE)) {
+            if buffer.len() + part.len() > PIECE {
                 self.put(&buffer)?;
+                self.sync()?;
                 buffer.clear();
             }
-            if frame.len() > COALESCE {
-                self.put(frame)?;
-            } else {
-                buffer.extend_from_slice(frame);
-            }
+            buffer.extend_from_slice(part);
         }
         if buffer.is_empty() { Ok(()) } else { self.put(&buffer) }
     }

@@ -662,14 +662,12 @@ pub(crate) struct SegmentWriter {
     file: Box<dyn DiskFile>,
     buffer: Vec<u8>,
     written: u64,
-    unsynced: u64,
     footer: FooterBuilder,
     trash: Arc<Trash>,
     finished: bool,
 }
 
 const WRITE_BYTES: usize = 1 << 20;
-const SYNC_BYTES: u64 = 4 << 20;
 
 impl SegmentWriter {
     /// Creates a file. Reserves `reserve` bytes on the disk, so that a full disk is noticed before anything is written; the
@@ -679,7 +677,7 @@ impl SegmentWriter {
         let file = disk.open(&path, OpenMode::Truncate).map_err(Error::io(&path, "create"))?;
         let footer = FooterBuilder::default();
         let buffer = file_header(id, Content::Records).to_vec();
-        let out = Self { id, path, file, buffer, written: 0, unsynced: 0, footer, trash, finished: false };
+        let out = Self { id, path, file, buffer, written: 0, footer, trash, finished: false };
         if reserve > 0 {
             out.file.allocate(reserve).map_err(Error::io(&out.path, "reserve space"))?;
         }
@@ -718,12 +716,11 @@ impl SegmentWriter {
     fn flush(&mut self) -> Result<(), Error> {
         self.file.write_all_at(&self.buffer, self.written).map_err(Error::io(&self.path, "write"))?;
         self.written += self.buffer.len() as u64;
-        self.unsynced += self.buffer.len() as u64;
+        let is_full = self.buffer.len() >= WRITE_BYTES;
         self.buffer.clear();
         // Sync often, so that syncs of the log never have to wait for many megabytes.
-        if self.unsynced >= SYNC_BYTES {
+        if is_full {
             self.file.sync_data().map_err(Error::io(&self.path, "sync"))?;
-            self.unsynced = 0;
         }
         Ok(())
     }

@@ -346,7 +346,7 @@ fn write_file(dir: &Path, index: u64, receiver: mpsc::Receiver<Part>) -> io::Res
 
 /// Limit for unsynced bytes. If all of them were written at the end, they would delay every sync of the log, and those of
 /// other members on the same disk.
-const UNSYNCED: u64 = 4 << 20;
+const UNSYNCED: u64 = 1 << 20;
 
 fn fill(path: &Path, mut receiver: mpsc::Receiver<Part>) -> io::Result<u64> {
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
