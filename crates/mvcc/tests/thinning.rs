@@ -21,14 +21,16 @@ struct World {
     store: Store,
     model: Model,
     now: u64,
+    compresses: bool,
 }
 
-fn open(disk: &SimDisk) -> Store {
+fn open(disk: &SimDisk, compress_history: bool) -> Store {
     let options = Options {
         segment_bytes: 16_000,
         reclaim_bytes_per_second: 1 << 40,
         history_bytes: 1 << 20,
         trims_history: false,
+        compress_history,
         spare_bytes: 0,
         ..Options::default()
     };
@@ -44,7 +46,8 @@ fn all() -> PastFilter {
 impl World {
     fn new(seed: u64) -> Self {
         let disk = SimDisk::new(seed);
-        Self { store: open(&disk), disk, model: Model::new(), now: 0 }
+        let compresses = seed.is_multiple_of(2);
+        Self { store: open(&disk, compresses), disk, model: Model::new(), now: 0, compresses }
     }
 
     fn change(&mut self, key: &str, len: Option<usize>) {
@@ -98,12 +101,12 @@ impl World {
     }
 
     fn restart(self) -> Self {
-        let Self { disk, store, model, now } = self;
+        let Self { disk, store, model, now, compresses } = self;
         drop(store);
-        let mut store = open(&disk);
+        let mut store = open(&disk, compresses);
         let deaths = store.reader().deaths(store.reader().history_floor()).expect("readable");
         store.log().order_history(deaths);
-        Self { disk, store, model, now }
+        Self { disk, store, model, now, compresses }
     }
 }
 
@@ -286,7 +289,7 @@ fn a_stored_sample_opens_with_its_gaps() {
     }
     let mut model = Model::from([("quiet".into(), vec![(2, Some(5)), (3, None)])]);
     model.insert("busy".into(), (4..204).map(|revision| (revision, Some(100))).collect());
-    let reader = open(&disk).reader();
+    let reader = open(&disk, false).reader();
     assert_eq!((reader.history_floor(), reader.revision()), (1, 203));
     assert!((1..=203).map(|at| check(&reader, &model, at, 203)).sum::<usize>() > 100);
 }

@@ -127,9 +127,9 @@ impl History {
         self.limit
     }
 
-    /// Whether the disk lacks the room for the configured size.
-    pub fn is_limited(&self) -> bool {
-        self.limit < self.most
+    /// Whether the disk has room for less than a quarter of the configured size, so that nothing can wait for the caller.
+    pub fn is_urgent(&self) -> bool {
+        self.limit < self.most / 4
     }
 
     /// Has the oldest records of this size dropped.
@@ -177,7 +177,7 @@ impl History {
 
     /// Whether [`Self::pop`] would drop a record.
     pub fn is_over(&self, bytes: u64) -> bool {
-        let is_too_large = bytes > self.limit && (self.trims || self.is_limited());
+        let is_too_large = bytes > self.limit && (self.trims || self.is_urgent());
         self.groups.front().is_some_and(|group| is_too_large || self.to_drop > 0 || group.compact <= self.forgotten)
     }
 
@@ -319,13 +319,13 @@ mod tests {
         assert_eq!(all(&mut history), []);
         history.drop_oldest(WEIGHT + 1);
         assert_eq!((all(&mut history), history.dropped()), (vec![1, 2], 40));
-        history.limit(999);
-        assert_eq!(all(&mut history), [3, 4, 5]);
-        history.limit(1000);
         history.drop_oldest(1 << 30);
-        assert_eq!(all(&mut history), [6]);
+        assert_eq!(all(&mut history), [3, 4, 5, 6]);
         history.push(70, Revision::new(7, 0));
+        history.limit(250);
         assert_eq!(all(&mut history), [], "the request ended with the history");
+        history.limit(200);
+        assert_eq!(all(&mut history), [7]);
     }
 
     #[test]

@@ -18,7 +18,8 @@ pub struct Options {
     /// Bytes of dead records that are kept as history; the most recently superseded ones are kept.
     pub history_bytes: u64,
     /// Whether the log drops the oldest history at that size by itself. If not, the caller keeps it within the size, with
-    /// [`crate::Log::thin_history`] and [`crate::Log::drop_oldest_history`].
+    /// [`crate::Log::thin_history`] and [`crate::Log::drop_oldest_history`], until [`crate::Log::limit_history`] leaves less
+    /// than a quarter.
     pub trims_history: bool,
     /// Whether history is compressed once it takes an eighth of `history_bytes`, which counts bytes as they are stored.
     pub compress_history: bool,

@@ -100,7 +100,7 @@ impl Log {
     /// newer records.
     fn counted_history(&self) -> u64 {
         let sum = self.garbage.total();
-        if self.backfill.is_some() && !self.history.is_limited() { 0 } else { sum.dead - sum.gone }
+        if self.backfill.is_some() && !self.history.is_urgent() { 0 } else { sum.dead - sum.gone }
     }
 }
 

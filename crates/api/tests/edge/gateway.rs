@@ -130,7 +130,8 @@ async fn dolmens_calls_have_routes_with_the_permissions_of_grpc() {
     let member = TestMember::start();
     crate::users::with_users(&Client::connect(member.address).await).await;
     for info in dolmen_api::METHODS.iter().filter(|info| info.service.starts_with("dolmen.v1.")) {
-        let (_, text) = post(&member, info.routes[0], r#"{"key":"Zm9v"}"#).await;
+        let (_, text) =
+            post(&member, info.routes[0], r#"{"key":"Zm9v","range":{"key":"Zm9v"},"changes":{"key":"Zm9v"}}"#).await;
         assert!(text.contains("user name is empty"), "{}: {text}", info.path);
     }
 }

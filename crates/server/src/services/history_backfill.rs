@@ -23,7 +23,7 @@ use tokio::sync::{Mutex, Semaphore};
 use tokio::time::{sleep, timeout};
 
 use super::Services;
-use super::history_size::{COMPRESSING, fits_within};
+use super::history_size::fits_soon;
 use crate::peers::requests::{self, Other};
 
 /// Interval for checking whether there is something to copy.
@@ -168,7 +168,7 @@ async fn fetch(services: &Services, source: &Other, to: i64, limit: u64) -> Resu
             bytes = 0;
             written(&reader, came).await?;
             // Records arrive uncompressed. As long as compression can keep them within the limit, wait for it.
-            fits = fits && fits_within(&services.node, limit, COMPRESSING).await;
+            fits = fits && fits_soon(&services.node, limit).await;
         }
         if services.node.disk_room() != DiskRoom::Enough {
             return Err("the disk is nearly full".into());

@@ -22,7 +22,7 @@ use super::backup::Backups;
 /// Interval for comparing the size with the limit.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// How long compression may take to get the history within its limit.
-pub const COMPRESSING: Duration = Duration::from_secs(60);
+const COMPRESSING: Duration = Duration::from_secs(60);
 /// A history that has not shrunk for this long is not being compressed; a segment takes about half of it.
 const STALLED: Duration = Duration::from_secs(4);
 /// Time limit for the node to mark a batch of records.
@@ -43,12 +43,8 @@ pub async fn run(node: Handle, limit: u64, backups: Option<Arc<Backups>>, copyin
     loop {
         tokio::time::sleep(INTERVAL).await;
         let _not_copying = copying.lock().await;
-        // On a nearly full disk the store drops history at once, so stay below that size, and do not wait.
-        let (limit, patience) = match node.history_room() {
-            room @ ..1000 => (limit / 1000 * room / 8 * DROPPED_TO, Duration::ZERO),
-            _ => (limit, COMPRESSING),
-        };
-        if fits_within(&node, limit, patience).await {
+        let limit = (u128::from(limit) * u128::from(node.history_room().min(1000)) / 1000) as u64;
+        if fits_soon(&node, limit).await {
             continue;
         }
         // The archive continues within its last revision.
@@ -70,11 +66,11 @@ fn size(node: &Handle) -> u64 {
 
 /// Whether the history is within the limit, or compression gets it there in time. Gives up when it has stopped shrinking,
 /// or has grown by a quarter of the limit.
-pub async fn fits_within(node: &Handle, limit: u64, patience: Duration) -> bool {
+pub async fn fits_soon(node: &Handle, limit: u64) -> bool {
     let begin = Instant::now();
     let (mut last, mut shrank) = (size(node), begin);
-    let most = last + limit / 4;
-    while (limit + 1..most).contains(&last) && begin.elapsed() < patience && shrank.elapsed() < STALLED {
+    let most = last.saturating_add(limit / 4);
+    while last > limit && last <= most && begin.elapsed() < COMPRESSING && shrank.elapsed() < STALLED {
         tokio::time::sleep(INTERVAL).await;
         let before = std::mem::replace(&mut last, size(node));
         if last < before {

@@ -55,7 +55,7 @@ async fn both_sides_use_tls_and_metrics_have_a_port_of_their_own() {
     ];
     let proxy = Proxy::start(&endpoint, &flags.each_ref().map(String::as_str));
     let [ca_file, cert_file, key_file] =
-        ["ca.crt", "server.crt", "server.key.insecure"].map(|file| Some(dir.path().join(file)));
+        ["ca.crt", "nameless.crt", "nameless.key.insecure"].map(|file| Some(dir.path().join(file)));
     let anonymous = Tls { ca_file, ..Tls::default() };
     let config = |tls| Config { tls, ..Config::new([&proxy.address]) };
     let certified = config(Some(Tls { cert_file, key_file, ..anonymous.clone() }));
