@@ -1,9 +1,10 @@
 //! `get`: reads a key or a range.
 
 use dolmen_admin::undo::history::each_key;
-use dolmen_cli::{Call, Command, Failure, Flag, escape, golang};
+use dolmen_cli::{Call, Command, Failure, Flag, escape, golang, note};
 use dolmen_client::{Get, SortOrder, SortTarget};
 use dolmen_proto::etcdserverpb as pb;
+use dolmen_types::KeyRange;
 use jiff::ZonedDateTime;
 
 use crate::connect::{self, Limit, Link};
@@ -69,14 +70,15 @@ fn run_at(call: &Call, request: Get) -> Result<(), Failure> {
     connect::run(call, Limit::IfGiven, async |link| {
         let printer = if call.boolean("print-value-only") { link.printer.with_value_only() } else { link.printer };
         check_count(call, printer.format())?;
-        let (client, _) = past::history_source(&link).await?;
+        let (client, coverage) = past::history_source(&link).await?;
         let pb::RangeRequest { key, range_end, limit, keys_only, count_only, .. } = request.into_message();
         let limit = match usize::try_from(limit) {
             _ if count_only => 0,
             Ok(limit) if limit > 0 => limit,
             _ => usize::MAX,
         };
-        let (mut kvs, mut count) = (Vec::new(), 0);
+        let (mut kvs, mut count, keys) = (Vec::new(), 0, KeyRange::parse(key.clone(), range_end.clone()));
+        let wanted = key.clone();
         let at = each_key(&client, (key, range_end), at, |mut kv| {
             count += 1;
             if kvs.len() < limit {
@@ -88,6 +90,12 @@ fn run_at(call: &Call, request: Get) -> Result<(), Failure> {
         })
         .await
         .map_err(undo::failure)?;
+        for purge in coverage.purges.into_iter().filter(|purge| purge.revision > at.revision) {
+            let (first, purged) = (escape::name(&purge.key), KeyRange::parse(purge.key.clone(), purge.range_end));
+            if keys.contains(&purge.key) || purged.contains(&wanted) {
+                note(format!("warning: keys may be missing, because the history of {first} was purged"));
+            }
+        }
         let header = Some(pb::ResponseHeader { revision: at.revision, ..pb::ResponseHeader::default() });
         let more = !count_only && (kvs.len() as i64) < count;
         print(call, &printer, &pb::RangeResponse { header, more, kvs, count })
