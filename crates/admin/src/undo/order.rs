@@ -199,7 +199,9 @@ fn by_phase(nodes: &[Node], candidates: &Candidates) -> Vec<usize> {
             Phase::Plain => 0,
             // Dependents first, or the garbage collector would begin a deletion that nobody can finish.
             Phase::Delete if namespace.is_some_and(|namespace| namespace.delete) => -kv.create_revision,
-            // Owners first, or they would replace their dependents.
+            // If the garbage collector got to these first, a revert of the run would not bring their data back.
+            Phase::Delete if matches!(node.resource(), CLAIMS | "secrets" | "configmaps") => 0,
+            // Otherwise owners first, or they would replace their dependents.
             Phase::Delete => kv.create_revision,
             Phase::Related if ADOPTED.contains(&node.resource()) => 2 * kv.mod_revision + 1,
             Phase::Related => 2 * kv.create_revision,

@@ -260,8 +260,10 @@ fn protect(
     candidates: &mut Candidates,
     plan: &mut Plan,
 ) {
+    let mut skipped = BTreeSet::new();
     let mut skip = |candidates: &mut Candidates, key: Bytes, warning| {
         candidates.remove(&key);
+        skipped.insert(key.clone());
         plan.warn(warning, &key);
         plan.not_reverted.insert(key);
     };
@@ -280,6 +282,17 @@ fn protect(
         let is_volume = layout.name(&key).is_some_and(|name| name.resource == VOLUMES);
         skip(candidates, key, if is_volume { Warning::ClaimGone } else { Warning::NeedsOwner });
     }
+    // An object that stays as it is keeps what its controller has generated for it.
+    candidates.retain(|key, candidate| {
+        let Some(name) = layout.name(key).filter(|name| name.is_routine() && candidate.revision != 0) else {
+            return true;
+        };
+        let follows = name.named_after().into_iter().flatten().any(|owner| skipped.contains(&owner));
+        if follows {
+            plan.leave_to_controller(name.resource);
+        }
+        !follows
+    });
 }
 
 /// Leaves the existing objects alone that the plan of a run of version 1 left alone: nobody has approved changing them.

@@ -292,8 +292,10 @@ pub fn explain(request: &UndoRequest, plan: &Plan, warning: &Warning) -> (&'stat
             "disk_at_risk",
             format!(
                 "these claims, or their volumes, StatefulSets or possible owners, are skipped, because Kubernetes may erase the \
-                 disk of a claim that is deleted, replaced or scaled away. Change them with kubectl. Or set the volume's \
-                 reclaim policy to Retain, stop the claim's pods, delete the claim with kubectl, and run `{again}`."
+                 disk of a claim that is deleted, replaced or scaled away. Change them with kubectl. If the claims are the \
+                 old ones and only their StatefulSet is new, delete that with --cascade=orphan, and run `{again}`. To have a \
+                 claim removed or replaced, make sure that its volume's reclaim policy is Retain, stop its pods, delete it with \
+                 kubectl, and run the same."
             ),
         ),
         Warning::ClaimGone => (
@@ -368,7 +370,7 @@ pub fn explain(request: &UndoRequest, plan: &Plan, warning: &Warning) -> (&'stat
             "needs_owner",
             format!(
                 "these objects are left as they are, because Kubernetes would delete their old versions: those have, or may \
-                 have, owners that are not restored. Restore them together with their owners, as `--exact --namespace` does, \
+                 have, owners that are not restored, because they are out of scope or skipped too. Restore those with them, \
                  or edit them with kubectl (`get KEY --at rev:{} --decode` shows one that is not encrypted).",
                 plan.at.revision
             ),

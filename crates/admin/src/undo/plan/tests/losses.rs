@@ -67,6 +67,22 @@ fn scaled_up(when_scaled: &str) -> Changes {
 }
 
 #[test]
+fn a_skipped_owner_keeps_its_generated_objects() {
+    let revision = ("~controllerrevisions/a/db-8458df9679", owned("r", "StatefulSet", "db"));
+    let changes =
+        [(VOLUME, volume("Delete")), (DB, object("db")), revision, (DATA, bound(owned("0", "StatefulSet", "db")))];
+    for past in each_encryption(&changes) {
+        assert_eq!(result(&namespace(), &past, 1), skips(&[DATA, DB]));
+    }
+}
+
+#[test]
+fn what_holds_data_is_deleted_before_the_garbage_collector_can_take_it() {
+    let changes = [(VOLUME, volume("Retain")), (DB, object("db")), (DATA, bound(owned("0", "StatefulSet", "db")))];
+    assert_eq!(result(&namespace(), &recorded(&changes), 1).0, format!("-{DATA} -{DB}"));
+}
+
+#[test]
 fn a_new_owner_of_a_bound_claim_is_kept() {
     let changes = [(VOLUME, volume("Delete")), (DB, object("db")), (DATA, bound(owned("0", "StatefulSet", "db")))];
     for past in each_encryption(&changes) {
