@@ -95,8 +95,8 @@ impl Node {
     }
 
     pub(super) fn answer_reads(&mut self) {
-        // A Go member that is the only voter answers before it has committed in its term, with an index from before its restart.
-        // Only learners ask such a member.
+        // A Go member that is the only voter answers before it has committed in its term, with an index from before its
+        // restart. Only learners ask such a member.
         if self.machine.applied_term() < self.raft_status().term && self.is_learner() {
             return;
         }
