@@ -1,7 +1,7 @@
 //! Doctor on etcd, and `--migration`.
 
 use super::cluster::NO_BACKUPS;
-use super::{Ctl, PATIENCE, Suite, ensure, fill_quota, put, text};
+use super::{Ctl, PATIENCE, Suite, ensure, fill_quota, post, put, text};
 use crate::member::Cluster;
 use crate::run::{self, Result};
 use crate::wait;
@@ -25,6 +25,8 @@ pub fn faults(suite: &Suite) -> Result {
     fill_quota(address, |number| (number % 3).to_string())?;
     suite.bash(&format!("{} --physical", text(ctl.report()?.find("fail space.compaction")?, "command")))?;
     ["0", "1", "2"].iter().try_for_each(|key| ctl.run(&["del", key]).map(drop))?;
+    // etcd counts pages as free two commits after it has freed them, and quick deletions share a commit. A hash forces one.
+    (0..2).try_for_each(|_| post(address, "/v3/maintenance/hash", &serde_json::json!({})).map(drop))?;
     suite.fault_with_command("etcd is fragmented", &ctl, "fail space.fragmentation", "fragmented");
     drop(member);
 
