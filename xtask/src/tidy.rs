@@ -106,6 +106,7 @@ const CRATES: &[Crate] = &[
             "cli",
             "client",
             "proxy",
+            "admin",
             "ctl",
             "datadir",
             "utl",

@@ -6,12 +6,14 @@
 
 mod cbor;
 mod compression;
+mod deletion;
 mod encryption;
 mod protobuf;
 mod schema;
 
 use serde_json::Value;
 
+pub use self::deletion::is_terminating;
 pub use self::encryption::Encryption;
 
 /// Maximum nesting of protobuf messages and of CBOR. It is also the limit of `serde_json`.

@@ -6,7 +6,7 @@ use dolmen_proto::mvccpb::KeyValue;
 use serde_json::Value;
 
 use super::layout::{BINDINGS, CLAIMS, Layout, NODES, Name, SERVICES, VOLUMES};
-use crate::kubernetes::{Decoded, decode};
+use crate::kubernetes::{Decoded, decode, is_terminating};
 
 /// The cluster-scoped resources that objects refer to by name: the referring resource, the field, and the resource
 /// referred to.
@@ -95,7 +95,7 @@ impl Object {
 
     /// Whether a key holds an object whose deletion is known to have begun.
     pub fn is_terminating(layout: &Layout, kv: &KeyValue) -> bool {
-        Object::read(layout, kv).is_some_and(|object| object.terminating)
+        layout.name(&kv.key).is_some() && is_terminating(&kv.value)
     }
 
     /// Whether both have owners of the same kinds and names: the same controller created them for the same purpose.

@@ -9,11 +9,10 @@ use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 use std::time::{Duration, Instant};
 
+use dolmen_admin::kubernetes::is_terminating;
 use dolmen_mvcc::{RangeError, Thinning};
 use dolmen_node::{Handle, Shrink};
 use dolmen_types::error_chain;
-use prost::Message;
-use serde_json::Value;
 use tokio::sync::Mutex;
 
 use super::archive;
@@ -43,7 +42,6 @@ pub async fn run(node: Handle, limit: u64, backups: Option<Arc<Backups>>, copyin
     loop {
         tokio::time::sleep(INTERVAL).await;
         let _not_copying = copying.lock().await;
-        let limit = (u128::from(limit) * u128::from(node.history_room().min(1000)) / 1000) as u64;
         if fits_soon(&node, limit).await {
             continue;
         }
@@ -52,7 +50,7 @@ pub async fn run(node: Handle, limit: u64, backups: Option<Arc<Backups>>, copyin
             Some(backups) => archive::archived(backups).await - 1,
             None => i64::MAX,
         };
-        let mut round = Round { node: node.clone(), eighth: limit / 8, size: size(&node), thinned: 0 };
+        let mut round = Round { node: node.clone(), eighth: room(&node, limit) / 8, size: size(&node), thinned: 0 };
         let ended = tokio::task::spawn_blocking(move || round.run(to)).await;
         if ended.is_err() {
             return;
@@ -64,10 +62,15 @@ fn size(node: &Handle) -> u64 {
     node.reader().sizes().history_bytes
 }
 
-/// Whether the history is within the limit, or compression gets it there in time. Gives up when it has stopped shrinking,
-/// or has grown by a quarter of the limit.
+/// As much of the configured limit as the disk has room for.
+fn room(node: &Handle, limit: u64) -> u64 {
+    (u128::from(limit) * u128::from(node.history_room().min(1000)) / 1000) as u64
+}
+
+/// Whether the history is within the limit and the disk's room, or compression gets it there in time. Gives up when it has
+/// stopped shrinking, or has grown by a quarter of the limit.
 pub async fn fits_soon(node: &Handle, limit: u64) -> bool {
-    let begin = Instant::now();
+    let (begin, limit) = (Instant::now(), room(node, limit));
     let (mut last, mut shrank) = (size(node), begin);
     let most = last.saturating_add(limit / 4);
     while last > limit && last <= most && begin.elapsed() < COMPRESSING && shrank.elapsed() < STALLED {
@@ -110,6 +113,7 @@ impl Round {
     fn thin(&mut self, to: i64) -> Result<bool, RangeError> {
         let mut thinning = self.node.reader().thinning(to, SPARED * self.eighth);
         while !thinning.count()? {}
+        // Undo needs the version from before the mark, however often the object has changed since.
         thinning.spare(is_terminating);
         while self.size > ENOUGH * self.eighth && thinning.next_rank() {
             if !self.thin_rank(&mut thinning)? {
@@ -133,47 +137,5 @@ impl Round {
             }
         }
         Ok(true)
-    }
-}
-
-/// Whether a value is an object of Kubernetes, in protobuf or JSON, that is marked for deletion. Undo needs its version from
-/// before the mark, however often it has changed since.
-fn is_terminating(value: &[u8]) -> bool {
-    #[derive(Message)]
-    struct Envelope {
-        #[prost(message, tag = "2")]
-        object: Option<Object>,
-    }
-    #[derive(Message)]
-    struct Object {
-        #[prost(message, tag = "1")]
-        metadata: Option<Metadata>,
-    }
-    #[derive(Message)]
-    struct Metadata {
-        #[prost(message, tag = "9")]
-        deletion_timestamp: Option<()>,
-    }
-    match value.strip_prefix(b"k8s\0") {
-        Some(envelope) => {
-            Envelope::decode(envelope).ok().and_then(|it| it.object?.metadata?.deletion_timestamp).is_some()
-        }
-        None => serde_json::from_slice(value).is_ok_and(|it: Value| it["metadata"]["deletionTimestamp"].is_string()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_deletion_mark_is_found_in_protobuf_and_json() {
-        // The envelope's type, then an object whose metadata has a name, and in the first case a time in field 9.
-        assert!(is_terminating(b"k8s\0\x0a\x00\x12\x09\x0a\x07\x0a\x01a\x4a\x02\x08\x05"));
-        assert!(!is_terminating(b"k8s\0\x0a\x00\x12\x05\x0a\x03\x0a\x01a"));
-        assert!(is_terminating(br#"{"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}"#));
-        for other in [&br#"{"metadata": {"deletionTimestamp": null}}"#[..], b"7", b"k8s:enc:aescbc:v1:key1:", b""] {
-            assert!(!is_terminating(other));
-        }
     }
 }
