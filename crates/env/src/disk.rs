@@ -104,6 +104,12 @@ pub trait DiskFile: Send + Sync {
     fn copy_from(&self, source: &dyn DiskFile, offset: u64, len: u64) -> io::Result<()> {
         copy_through(self, source, offset, len)
     }
+    /// Frees a part of the space of a removed file that is open for writing, and pauses so that other files can be synced.
+    /// Call it until it returns false; dropping the file then frees the rest. It leaves a file alone that has another name,
+    /// or is open or mapped through another handle. This handle must never have been mapped.
+    fn free_part(&self) -> bool {
+        false
+    }
     /// The file's descriptor, if it has one.
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {
         None

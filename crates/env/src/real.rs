@@ -170,6 +170,11 @@ impl DiskFile for RealFile {
         Ok(())
     }
 
+    fn free_part(&self) -> bool {
+        // An error loses nothing: the content is no longer needed.
+        crate::freeing::free_part(&self.file).unwrap_or(false)
+    }
+
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {
         Some(self.file.as_fd())
     }
@@ -185,8 +190,9 @@ impl DiskFile for RealFile {
         let len = usize::try_from(len).map_err(|_| io::Error::from(io::ErrorKind::OutOfMemory))?;
         // SAFETY: a mapping is sound as long as the file below it is neither changed nor truncated. Only final bytes
         // are mapped: no code writes to a segment after it is sealed, or to the written and synced part of a growing
-        // one, and an unlink does not affect the mapped inode. Another process could only violate this by writing into
-        // the data directory, which has mode 0700 and is locked; see docs/internals/adr/0001-mmap-sealed-segments.md.
+        // one, and `free_part` leaves an inode alone that another handle has mapped. Another process could only
+        // violate this by writing into the data directory, which has mode 0700 and is locked; see
+        // docs/internals/adr/0001-mmap-sealed-segments.md.
         #[allow(unsafe_code)]
         let map = patiently(|| unsafe { memmap2::MmapOptions::new().len(len).map(&self.file) })?;
         Ok(Mapping::of_file(Bytes::from_owner(map)))

@@ -3,22 +3,23 @@
 
 use std::cell::Cell;
 use std::collections::VecDeque;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use dolmen_env::{Disk, DiskLock, Memory, Mono, OpenMode, RealClock, Rests};
+use dolmen_env::{Disk, DiskLock, Memory, Mono, RealClock, Rests};
 use dolmen_machine::InstallJob;
 use dolmen_mvcc::CompactionHash;
 use dolmen_revlog::Job;
 use dolmen_types::error_chain;
-use dolmen_wal::{Append, Released, Wal};
+use dolmen_wal::{Append, Wal};
 
+use crate::disk_room::DiskRoom;
 use crate::history::HistoryJob;
 use crate::node::{Done, Effects, Input, LogJob, Node, Patience, RecordJob, StopReason, WalJob};
 use crate::peers::{PeerReceiver, PeerSender};
+use crate::removals::{Gone, free_files};
 use crate::request::Sink;
 use crate::shared::{Handle, Shared, SlowApply};
 use crate::start::Started;
@@ -53,17 +54,6 @@ enum StoreWork {
     Job(Job),
     Install(Box<InstallJob>),
 }
-
-/// Objects that are no longer needed and slow to free.
-enum Gone {
-    Segment(Released),
-    /// The file of a received snapshot.
-    Snapshot(PathBuf),
-}
-
-/// Number of bytes of a file that are freed at a time. A file system that discards freed blocks does so within the next sync
-/// of any file: after freeing a whole snapshot at once, the log waited for a tenth of a second.
-const FREED_AT_ONCE: u64 = 16 << 20;
 
 /// Records to read from the store, which may be on disk.
 enum StoreRead {
@@ -134,16 +124,9 @@ pub fn spawn(
     let spawn_named = |name: &str| std::thread::Builder::new().name(name.to_owned());
     let (to_node, broken) = (shared.clone(), failed.clone());
     let (released, closing) = channel();
-    let close_thread = spawn_named("close").spawn(move || {
-        for gone in closing {
-            match gone {
-                Gone::Segment(segment) => drop(segment),
-                // If this fails, the file is removed at the next start.
-                Gone::Snapshot(path) => drop(remove_by_parts(&*disk, &path)),
-            }
-        }
-    })?;
-    let to_close = released.clone();
+    let state = shared.clone();
+    let close_thread = spawn_named("close").spawn(move || free_files(&closing, &*disk, || has_room(&state)))?;
+    let (to_close, removed) = (released.clone(), released.clone());
     let to_peers = peers.clone();
     let wal_thread = spawn_named("wal").spawn(move || {
         IS_URGENT.set(true);
@@ -153,7 +136,7 @@ pub fn spawn(
     })?;
     let to_node = shared.clone();
     let store_thread = spawn_named("store").spawn(move || {
-        if let Err(error) = keep_store(&store_queue, &to_node, memory) {
+        if let Err(error) = keep_store(&store_queue, &to_node, &removed, memory) {
             fail(&failed, &to_node, "writing the store", &error);
         }
     })?;
@@ -187,7 +170,7 @@ pub fn spawn(
     let thread = spawn_named("node").spawn(move || {
         IS_URGENT.set(true);
         let result = driver.run();
-        // These threads end when the loop has dropped its ends of their queues; the last one ends after the WAL thread.
+        // These threads end when the loop has dropped its ends of their queues; the last one ends after the first two.
         for thread in [wal_thread, store_thread, hash_thread, history_thread, log_thread, close_thread] {
             if thread.join().is_err() {
                 return Err(DiskFailure { what: "a disk thread", error: "it panicked; see the log above".into() });
@@ -332,20 +315,8 @@ impl Driver {
     }
 }
 
-/// Removes a large file, and frees its space in parts.
-fn remove_by_parts(disk: &dyn Disk, path: &Path) -> std::io::Result<()> {
-    let file = disk.open(path, OpenMode::ReadWrite)?;
-    disk.remove_file(path)?;
-    let mut len = file.len()?;
-    while len > FREED_AT_ONCE {
-        len -= FREED_AT_ONCE;
-        file.set_len(len)?;
-        file.sync_data()?;
-    }
-    Ok(())
-}
-
 fn make_hashes(queue: &Receiver<HashWork>, shared: &Shared, memory: Memory) {
+    dolmen_env::lower_priority();
     while let Ok((id, job)) = queue.recv() {
         // An installed snapshot makes the compaction obsolete, and a damaged store is detected by the next read.
         let _hash = job.run();
@@ -460,7 +431,17 @@ pub fn append_all(wal: &mut Wal, jobs: &[WalJob]) -> Result<(), dolmen_wal::WalE
     }))
 }
 
-fn keep_store(queue: &Receiver<StoreWork>, shared: &Shared, memory: Memory) -> Result<(), dolmen_revlog::Error> {
+/// Whether the space of removed files can wait.
+fn has_room(shared: &Shared) -> bool {
+    shared.disk_room() == DiskRoom::Enough
+}
+
+fn keep_store(
+    queue: &Receiver<StoreWork>,
+    shared: &Shared,
+    removed: &Sender<Gone>,
+    memory: Memory,
+) -> Result<(), dolmen_revlog::Error> {
     loop {
         let work = match queue.recv_timeout(STORE_IDLE) {
             Err(RecvTimeoutError::Timeout) => {
@@ -472,7 +453,12 @@ fn keep_store(queue: &Receiver<StoreWork>, shared: &Shared, memory: Memory) -> R
         match work {
             Some(StoreWork::Job(job)) => {
                 let begin = RealClock::mono();
-                let done = job.run()?;
+                let done = job.run_with(|file| {
+                    // Otherwise the next job may need the space.
+                    if has_room(shared) {
+                        let _lives = removed.send(Gone::Store(file));
+                    }
+                })?;
                 shared.metrics.store_sync.observe(RealClock::mono().since(begin));
                 shared.inbox.push(Input::StoreDone(done));
             }

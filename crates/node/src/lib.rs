@@ -27,6 +27,7 @@ pub mod metrics;
 pub mod node;
 pub mod peers;
 mod reads;
+mod removals;
 pub mod request;
 pub mod shared;
 pub mod start;

@@ -16,6 +16,9 @@ use crate::record::Head;
 use crate::segment::{Content, FILE_HEADER, FooterBuilder, Segment, file_header};
 use crate::store::{Store, unlink};
 
+/// Number of removed files that a job keeps open for [`Job::run_with`]. Further ones are freed as they are removed.
+const MAX_HANDLES: usize = 4;
+
 /// The kind of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum JobKind {
@@ -75,17 +78,29 @@ impl Job {
     /// All errors are fatal: the state of the disk is then unknown, and nothing may be retried before [`crate::Log::open`]
     /// has read it again. A full disk only causes an error after the spare file has been given up.
     pub fn run(self) -> Result<JobDone, Error> {
+        self.run_with(drop)
+    }
+
+    /// Like [`Job::run`], but passes the handles of removed files to `free`. Their space stays in use until they are dropped.
+    ///
+    /// # Errors
+    /// As [`Job::run`].
+    pub fn run_with(self, mut free: impl FnMut(Box<dyn DiskFile>)) -> Result<JobDone, Error> {
         Ok(JobDone(match self.0 {
             Work::Write(job) => Done::Write(job.run()?),
             Work::Seal(job) => Done::Seal(Box::new(job.run()?)),
             Work::Reclaim(task) => Done::Reclaim(Box::new(task.run()?)),
             Work::Unlink(store, segments, discarded) => {
                 drop((segments, discarded));
-                for file in store.trash.take() {
-                    unlink(&*store.disk, &[file])?;
+                for (count, path) in store.trash.take().into_iter().enumerate() {
+                    let file = (count < MAX_HANDLES).then(|| store.disk.open(&path, OpenMode::ReadWrite));
+                    unlink(&*store.disk, &[path])?;
                     // The disk may reclaim freed space within the next sync. The log must not have to wait for all of it at
                     // once.
                     store.sync_dir()?;
+                    if let Some(Ok(file)) = file {
+                        free(file);
+                    }
                 }
                 Done::Unlink
             }

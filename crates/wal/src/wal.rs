@@ -103,11 +103,18 @@ struct Segment {
     lock: Option<DiskLock>,
 }
 
-/// The last open handle of a deleted segment. Dropping it makes the file system free the space, which may take a tenth
+/// The last open handles of a deleted segment. Dropping them makes the file system free the space, which may take a tenth
 /// of a second: do it on a thread that does not delay others.
 pub struct Released {
     _lock: Option<DiskLock>,
-    _file: Option<Box<dyn DiskFile>>,
+    file: Option<Box<dyn DiskFile>>,
+}
+
+impl Released {
+    /// The file, for [`DiskFile::free_part`]; `None` if it could not be opened.
+    pub fn into_file(self) -> Option<Box<dyn DiskFile>> {
+        self.file
+    }
 }
 
 /// A segment whose space is allocated, but which has no final name yet.
@@ -568,17 +575,13 @@ impl Wal {
         let Some(oldest) = self.segments.front() else { return Ok(None) };
         let path = oldest.name.path(&self.dir);
         // Without an open descriptor, removing the name would free the space at once.
-        let file = if oldest.lock.is_some() {
-            None
-        } else {
-            Some(self.disk.open(&path, OpenMode::Read).context("open", &path)?)
-        };
+        let file = self.disk.open(&path, OpenMode::ReadWrite).ok();
         self.disk.remove_file(&path).context("remove", &path)?;
         // One by one and oldest first; otherwise a crash could restore some of them with a gap in between.
         self.disk.sync_dir(&self.dir).context("sync", &self.dir)?;
         self.released -= 1;
         let lock = self.segments.pop_front().and_then(|segment| segment.lock);
-        Ok(Some(Released { _lock: lock, _file: file }))
+        Ok(Some(Released { _lock: lock, file }))
     }
 
     /// Syncs, and records that everything is durable. Dropping the log without this is equivalent to a crash.

@@ -71,9 +71,14 @@ impl Helpers {
         let names = names.chain((0..DISK_THREADS).map(|index| (format!("disk-{index}"), &helpers.disk)));
         for (name, queue) in names.chain([("hashes".to_owned(), &helpers.hashes)]) {
             let queue = queue.clone();
+            let hashes = Arc::ptr_eq(&queue, &helpers.hashes);
             std::thread::Builder::new().name(name).spawn(move || {
-                // Applies to this thread only. If it is not permitted, helpers run at normal priority.
-                let _as_others = rustix::process::setpriority_process(None, NICE);
+                if hashes {
+                    dolmen_env::lower_priority();
+                } else {
+                    // Applies to this thread only. If it is not permitted, helpers run at normal priority.
+                    let _as_others = rustix::process::setpriority_process(None, NICE);
+                }
                 queue.run();
             })?;
         }

@@ -28,7 +28,7 @@ use dolmen_mvcc::HashKv;
 use dolmen_node::{Agreement, ChainPoint, Handle};
 use dolmen_transport::ext::{CHAIN_PATH, ChainReport, PeerPoint};
 use dolmen_types::{Index, MemberId};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use super::Services;
 use crate::peers::requests::Word;
@@ -262,7 +262,13 @@ impl Hashes {
 async fn hash(services: &Services, revision: i64) -> (Option<HashKv>, Duration) {
     let (_turn, reader) = (services.heavy_turn().await, services.node.reader());
     let begin = Instant::now();
-    let hash = tokio::task::spawn_blocking(move || reader.hash_kv(revision)).await.ok().and_then(Result::ok);
+    let (tell, told) = oneshot::channel();
+    // A thread of the runtime's pool could not get its priority back. Without a thread, this round has no result.
+    let _started = std::thread::Builder::new().name("compare".into()).spawn(move || {
+        dolmen_env::lower_priority();
+        let _unheard = tell.send(reader.hash_kv(revision));
+    });
+    let hash = told.await.ok().and_then(Result::ok);
     // Each member asks all the others, so each makes as many hashes as there are members, one after the other.
     (hash, begin.elapsed() * (services.others().len() as u32 + 1))
 }

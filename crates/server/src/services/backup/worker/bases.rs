@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dolmen_backup::{Base, Catalog, Error, Origin, Repository};
-use dolmen_env::RealClock;
+use dolmen_env::{RealClock, lower_priority};
 use dolmen_node::RaftSink as _;
 use dolmen_types::error_chain;
 
-use super::{Pinned, RepositoryWorker, WorkerError, is_on_disk_of, lower_priority, on_prompt_thread, on_thread};
+use super::{Pinned, RepositoryWorker, WorkerError, is_on_disk_of, on_prompt_thread, on_thread};
 use crate::version;
 
 /// How long a base waits for a pruning to end, and the pause between two attempts.

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use dolmen_api::Mailbox;
 use dolmen_backup::{Base, Catalog, Drill, Error, Finding, Live, Policy, Repository};
-use dolmen_env::RealClock;
+use dolmen_env::{RealClock, lower_priority};
 use dolmen_machine::Timeline;
 use dolmen_mvcc::{RangeOptions, SnapshotSource};
 use dolmen_node::{Agreement, Handle, Reply, Request};
@@ -35,8 +35,6 @@ const FIRST_SAMPLE_MS: u64 = 3_600_000;
 /// milliseconds of a founding, and within two seconds for a member that began with a snapshot.
 const TIMELINE_TIMEOUT: Duration = Duration::from_secs(3);
 const TIMELINE_POLL: Duration = Duration::from_millis(20);
-/// What the thread gives way to others by, as `nice` counts.
-const NICE: i32 = 10;
 
 /// A repository and its state.
 pub(in crate::services) struct RepositoryWorker {
@@ -334,12 +332,6 @@ impl RepositoryWorker {
 fn is_on_disk_of(url: &str, data_dir: &Path) -> bool {
     let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
     dolmen_backup::folder(url).and_then(device).is_some_and(|of| Some(of) == device(data_dir))
-}
-
-/// Lets the current thread give way to others.
-fn lower_priority() {
-    // On Linux this applies to single threads. If it is refused, the work runs at normal priority.
-    let _refused = rustix::process::setpriority_process(None, NICE);
 }
 
 /// Runs work on a new thread with low priority. Dropping the future does not stop it.
