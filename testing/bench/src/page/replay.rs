@@ -44,7 +44,8 @@ const METHOD: &str = "\n### How the replay works\n\n\
     * **The search** goes in steps of about 1.4. Probes of 14 s find the region; runs of 75 s with two compactions \
     decide. Of several searches, the median is shown. The faster etcd counts, so 3.7 may be tried only above 3.6.\n\
     * **Costs:** `server` is the CPU time of all members, including that for reads and watches. Memory is the peak \
-    anonymous memory of a member in the second half of a run. Disk is what one member writes.\n";
+    anonymous memory of a member in the second half of a run. Disk is what Linux counts as written by one member. That \
+    is an upper bound: it counts a whole large page of its cache for each small sync, which can be ten times too much.\n";
 
 impl Page {
     pub(super) fn replay(&mut self, results: &Results) {
