@@ -4,6 +4,7 @@
 //! `grpc-status`, in the trailers or in headers without a body, is not 0.
 
 use std::fmt;
+use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use h2::client::SendRequest;
@@ -44,6 +45,15 @@ impl From<h2::Error> for Failure {
     fn from(error: h2::Error) -> Self {
         Self::Transport(error.to_string())
     }
+}
+
+/// Waits at most `limit` for a call.
+///
+/// # Errors
+/// That of the call, or it takes longer.
+pub async fn within<T>(limit: Duration, call: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    let late = |_| Failure::Transport(format!("no response within {limit:?}"));
+    tokio::time::timeout(limit, call).await.map_err(late)?
 }
 
 /// Encodes a message with its prefix.
@@ -98,6 +108,10 @@ impl Connection {
             let _ended = connection.await;
         });
         Ok(Self { send, address: address.to_owned(), token: None })
+    }
+
+    pub fn address(&self) -> &str {
+        &self.address
     }
 
     /// Sends `token` with all methods prepared from now on.

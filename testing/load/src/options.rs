@@ -127,7 +127,7 @@ impl Options {
                 value.ok_or_else(|| format!("{name} needs a value"))
             };
             match name {
-                "--endpoints" => options.endpoints = value()?.split(',').map(str::to_owned).collect(),
+                "--endpoints" => options.endpoints = addresses(value()?)?,
                 "--clients" => options.clients = number(name, value()?)?,
                 "--conns" => options.connections = number(name, value()?)?,
                 "--total" => options.total = number(name, value()?)?,
@@ -180,7 +180,20 @@ impl Options {
 /// # Errors
 /// It is not a `T`.
 pub fn number<T: std::str::FromStr>(name: &str, value: &str) -> Result<T, String> {
-    value.parse().map_err(|_| format!("{name}: {value:?} does not fit"))
+    value.parse().map_err(|_| format!("{name}: {value:?} does not fit; give a plain number, without a unit"))
+}
+
+/// Parses the value of `--endpoints` into `host:port` each.
+///
+/// # Errors
+/// One is a URL, but not of plain HTTP.
+pub fn addresses(value: &str) -> Result<Vec<String>, String> {
+    let address = |endpoint: &str| match endpoint.split_once("://") {
+        None => Ok(endpoint.to_owned()),
+        Some(("http", address)) => Ok(address.trim_end_matches('/').to_owned()),
+        Some(_) => Err(format!("--endpoints: {endpoint:?} is not supported; give HOST:PORT of a member without TLS")),
+    };
+    value.split(',').map(address).collect()
 }
 
 #[cfg(test)]
@@ -196,6 +209,12 @@ mod tests {
         let options = parse("put --endpoints a:1,b:2 --clients=1000 --total 5").expect("options");
         assert_eq!((options.endpoints.len(), options.clients, options.connections), (2, 1000, 100));
         assert_eq!((options.total, options.keys, options.name()), (5, 5, "put"));
+    }
+
+    #[test]
+    fn an_endpoint_may_be_a_url_without_tls() {
+        assert_eq!(addresses("a:1,http://b:2/"), Ok(vec!["a:1".to_owned(), "b:2".to_owned()]));
+        assert!(addresses("a:1,https://b:2").is_err_and(|why| why.contains("without TLS")));
     }
 
     #[test]

@@ -6,8 +6,8 @@ use std::task::Poll;
 
 use super::api_server::{ApiServer, EVENTS, EVENTS_PER_LEASE, LEASES, NODES, PODS, Resource};
 use super::objects::{Object, Objects, Stage};
-use super::txn;
-use crate::grpc::Failure;
+use super::{HUNG, txn};
+use crate::grpc::{Failure, within};
 
 /// Puts in a transaction: within etcd's default limits of 128 operations and 1.5 MiB.
 const BATCH: u64 = 100;
@@ -39,12 +39,12 @@ pub async fn all(server: &ApiServer, objects: &Objects) -> Result<Filled, Failur
     let (count, mut event_leases) = (objects.past_events().div_ceil(EVENTS_PER_LEASE), Vec::new());
     for nth in 1..=count {
         let ttl = FIRST_EXPIRY_SECONDS + objects.event_life_seconds * nth as f64 / count as f64;
-        event_leases.push(server.resources[EVENTS].grant(ttl).await?);
+        event_leases.push(within(HUNG, server.resources[EVENTS].grant(ttl)).await?);
     }
     Fill { leases: &event_leases, ..of(EVENTS) }
         .write(objects.past_events(), |event| objects.past_event(event))
         .await?;
-    let revision = server.resources[PODS].get(server.resources[PODS].prefix.clone()).await?.revision;
+    let revision = within(HUNG, server.resources[PODS].get(server.resources[PODS].prefix.clone())).await?.revision;
     Ok(Filled { pods, nodes, leases, revision })
 }
 
@@ -75,7 +75,8 @@ impl Fill<'_> {
                 let first = next.replace(next.get() + self.batch);
                 let end = count.min(first + self.batch);
                 let lease = self.leases.get((first / EVENTS_PER_LEASE) as usize).copied().unwrap_or(0);
-                let revision = self.resource.txn(txn::fill((first..end).map(&object), lease)).await?;
+                let request = txn::fill((first..end).map(&object), lease);
+                let revision = within(HUNG, self.resource.txn(request)).await?;
                 revisions.borrow_mut()[first as usize..end as usize].fill(revision);
             }
             Ok(())

@@ -29,6 +29,7 @@
 mod api_server;
 mod control;
 mod fill;
+mod guard;
 mod objects;
 mod options;
 mod rates;
@@ -50,7 +51,6 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, sleep_until, timeout};
 
-use api_server::ApiServer;
 use control::Control;
 use objects::Objects;
 pub use options::USAGE;
@@ -60,6 +60,8 @@ use schedule::{Schedule, WARM_UP};
 use tally::Tally;
 use traffic::Traffic;
 use verdict::Bar;
+
+use crate::grpc::{self, Failure};
 
 /// Most steps under way. At the limit the next step waits, and the wait counts as its latency.
 const MAX_STEPS: u32 = 20_000;
@@ -75,7 +77,7 @@ const CHECK: Duration = Duration::from_millis(50);
 /// Runs the replay that the arguments describe, and returns its report. A run that misses a bar is not an error.
 ///
 /// # Errors
-/// An argument is invalid, or the store cannot be reached, filled or watched.
+/// An argument is invalid, or the store has been used, or cannot be reached, filled or watched.
 pub async fn run(arguments: &[String]) -> Result<Value, String> {
     let options = Options::parse(arguments)?;
     let rates = match options.mode {
@@ -84,12 +86,8 @@ pub async fn run(arguments: &[String]) -> Result<Value, String> {
     };
     let epoch = SystemTime::UNIX_EPOCH.elapsed().map_err(|error| error.to_string())?.as_secs();
     let mut objects = Objects::new(&rates, options.share, epoch, options.encrypted);
-    let mut servers = Vec::new();
-    for endpoint in options.endpoints.iter().cycle().take(rates.api_servers) {
-        servers.push(ApiServer::connect(endpoint).await.map_err(|failure| failure.to_string())?);
-    }
+    let mut servers = guard::connect(&options, rates.api_servers).await?;
     let begin = Instant::now();
-    let unfilled = |failure| format!("filling the store: {failure}");
     if let Mode::Pods(bytes) = options.mode {
         objects.set_pod_bytes(bytes);
         fill::pods(&servers[0], &objects).await.map_err(unfilled)?;
@@ -102,7 +100,7 @@ pub async fn run(arguments: &[String]) -> Result<Value, String> {
     let tally = Rc::new(Tally::new(if paced { servers.len() } else { 0 }));
     if paced {
         for (number, server) in servers.iter_mut().enumerate() {
-            let opened = server.watch(filled.revision, number.is_multiple_of(2), &tally).await;
+            let opened = grpc::within(HUNG, server.watch(filled.revision, number.is_multiple_of(2), &tally)).await;
             opened.map_err(|failure| format!("a watch: {failure}"))?;
         }
     }
@@ -121,6 +119,15 @@ pub async fn run(arguments: &[String]) -> Result<Value, String> {
     report["passed"] = json!(missed.is_none());
     report["missed_bar"] = json!(missed.map(Bar::name));
     Ok(report)
+}
+
+fn unfilled(failure: Failure) -> String {
+    match &failure {
+        Failure::Status(_, text) if text.contains("space exceeded") => {
+            format!("filling the store: {failure}. Start a new cluster with a larger --quota-backend-bytes")
+        }
+        _ => format!("filling the store: {failure}"),
+    }
 }
 
 /// Sends the traffic and waits for its end. Returns the bar that ended the run early, if one did.

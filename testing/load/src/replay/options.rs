@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use super::schedule::WARM_UP;
-use crate::options::number;
+use crate::options::{addresses, number};
 
 /// The help text, also printed after an invalid command line.
 pub const USAGE: &str = "usage: dolmen-load replay --endpoints HOST:PORT[,HOST:PORT...] [FLAGS]
 
-Sends the storage traffic of a Kubernetes cluster, and judges the responses. It writes below /registry/ and compacts:
-give it a fresh store, never one that is in use. The exit code is 0 whether the run passes or not.
+Sends the storage traffic of a Kubernetes cluster, and judges the responses. It writes below /registry/ and compacts,
+so it refuses a store that has been used. The exit code is 0 whether the run passes or not.
 
 flags:
   --nodes N           size of the cluster (5000)
@@ -22,6 +22,7 @@ flags:
   --idle              only node leases and node status, without watches, as fast as the store takes them;
                       seconds are simulated
   --fill-pods GB      only write so many gigabytes of running pods, one in each transaction
+  --force             run on a store that has been used, though not by a replay: that would fail
   --controlled        print `ready` after filling the store, and obey standard input: a line starts the run, a second
                       line marks the start of a disturbance, and its end stops the run
 ";
@@ -51,6 +52,7 @@ pub struct Options {
     pub keep_going: bool,
     pub relist_at: Option<Duration>,
     pub controlled: bool,
+    pub force: bool,
 }
 
 impl Options {
@@ -61,7 +63,7 @@ impl Options {
     pub fn parse(arguments: &[String]) -> Result<Self, String> {
         let (mut endpoints, mut modes, mut nodes, mut seconds) = (Vec::new(), Vec::new(), 5_000, 75);
         let (mut share, mut compact_every, mut relist_at) = (None, None, None);
-        let (mut encrypted, mut keep_going, mut controlled) = (false, false, false);
+        let (mut encrypted, mut keep_going, mut controlled, mut force) = (false, false, false, false);
         let mut arguments = arguments.iter();
         while let Some(flag) = arguments.next() {
             let (name, inline) =
@@ -71,7 +73,7 @@ impl Options {
                 value.ok_or_else(|| format!("{name} needs a value"))
             };
             match name {
-                "--endpoints" => endpoints = value()?.split(',').map(str::to_owned).collect(),
+                "--endpoints" => endpoints = addresses(value()?)?,
                 "--nodes" => nodes = number(name, value()?)?,
                 "--seconds" => seconds = number(name, value()?)?,
                 "--objects" => share = Some(number(name, value()?)?),
@@ -82,6 +84,7 @@ impl Options {
                 "--idle" => modes.push(Mode::Idle),
                 "--fill-pods" => modes.push(Mode::Pods((number::<f64>(name, value()?)? * 1e9) as u64)),
                 "--controlled" => controlled = true,
+                "--force" => force = true,
                 other => return Err(format!("unknown flag {other}\n\n{USAGE}")),
             }
         }
@@ -115,6 +118,7 @@ impl Options {
             keep_going,
             relist_at,
             controlled,
+            force,
         })
     }
 }

@@ -44,7 +44,7 @@ impl Watch {
         }
         tokio::task::spawn_local(async move {
             let Err(failure) = read(responses, &progress, &tally).await;
-            tally.cancelled(&failure);
+            tally.cancelled(&format_args!("{}: {failure}", connection.address()));
         });
         Ok(Self { requests: RefCell::new(requests), reached })
     }
