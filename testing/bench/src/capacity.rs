@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::big::{AFTERMATH, etcdctl, impact};
 use super::results::Figures;
-use super::{Bench, backup};
+use super::{Bench, backup, disk};
 use crate::member::{self, Cluster, disk_mib};
 use crate::run::{self, Result};
 
@@ -24,6 +24,8 @@ pub const KEY: &str = "capacity/";
 const TIMEOUT: Duration = Duration::from_secs(3_600);
 /// With less free space than this, the new member is stopped: a full disk would stop the other one too.
 const RESERVE_MIB: f64 = 1_536.0;
+/// What Dolmen logs when it refuses a snapshot before the disk is full. The leader would send it again and again.
+const NO_ROOM: &str = "the disk has no room for it";
 /// Interval at which long steps are checked.
 const LOOK: Duration = Duration::from_millis(100);
 
@@ -54,9 +56,14 @@ pub fn measure(bench: &Bench, side: usize) -> Result<Figures> {
     run::remove(&away)?;
     let (flag, bytes) = quota.split_once('=').unwrap_or_default();
     cluster.set_flag(0, flag, bytes);
+    cluster.set_flag(0, "--log-level", "warn");
     cluster.set_timeout(TIMEOUT);
     figures.insert("restored_start_s".into(), cluster.restart()?.as_secs_f64());
     has_all_pods(cluster.client(0), &figures)?;
+    if side == 0 {
+        // Dolmen keeps the restored files beside the store that it has built from them.
+        run::remove(&cluster.data(0).join("member.etcd"))?;
+    }
     join(bench, &mut cluster, &mut figures)?;
     Ok(figures)
 }
@@ -107,13 +114,13 @@ fn save(bench: &Bench, side: usize, cluster: &mut Cluster, away: &Path, figures:
 fn join(bench: &Bench, cluster: &mut Cluster, figures: &mut Figures) -> Result {
     rustix::fs::sync();
     let (learner, begin) = (cluster.add_learner()?, Instant::now());
-    let (mut disk, mut memory) = (0.0f64, 0.0f64);
+    let (mut taken, mut memory) = (0.0f64, 0.0f64);
     // A health check may take seconds, in which the disk could fill up.
     let check = |address: String| std::thread::spawn(move || member::healthy(&address));
     let mut health = check(cluster.client(learner).to_owned());
     loop {
         std::thread::sleep(LOOK);
-        disk = disk.max(disk_mib(cluster.data(learner)));
+        taken = taken.max(disk_mib(cluster.data(learner)));
         memory = memory.max(cluster.anonymous_mib());
         if health.is_finished() {
             if health.join().unwrap_or(false) {
@@ -121,8 +128,8 @@ fn join(bench: &Bench, cluster: &mut Cluster, figures: &mut Figures) -> Result {
             }
             health = check(cluster.client(learner).to_owned());
         }
-        if free_mib(&bench.scratch.dir)? < RESERVE_MIB {
-            run::skip("capacity, a new member", &format!("the disk is full after it has taken {disk:.0} MiB"));
+        if disk::free_mib(&bench.scratch.dir)? < RESERVE_MIB || cluster.said(learner).contains(NO_ROOM) {
+            run::skip("capacity, a new member", &format!("the disk is full after it has taken {taken:.0} MiB"));
             return Ok(());
         }
         if !cluster.runs(learner) || begin.elapsed() > TIMEOUT {
@@ -130,7 +137,7 @@ fn join(bench: &Bench, cluster: &mut Cluster, figures: &mut Figures) -> Result {
         }
     }
     figures.insert("join_s".into(), begin.elapsed().as_secs_f64());
-    figures.insert("join_disk_mib".into(), disk);
+    figures.insert("join_disk_mib".into(), taken);
     figures.insert("join_anonymous_mib".into(), memory);
     has_all_pods(cluster.client(learner), figures)
 }
@@ -144,9 +151,4 @@ fn has_all_pods(endpoint: &str, figures: &Figures) -> Result {
     } else {
         Err(format!("{endpoint} lacks some of {} pods: {said}", figures["pods"]))
     }
-}
-
-fn free_mib(dir: &Path) -> Result<f64> {
-    let disk = rustix::fs::statvfs(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
-    Ok(disk.f_bavail as f64 * disk.f_frsize as f64 / f64::from(1 << 20))
 }

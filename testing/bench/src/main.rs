@@ -20,6 +20,7 @@ mod backup;
 mod big;
 mod capacity;
 mod console;
+mod disk;
 mod gotool;
 mod history;
 mod lean;

@@ -270,11 +270,6 @@ impl Cluster {
         self.ids().map(|id| cpu(&format!("/proc/{id}/stat"), 11)).sum()
     }
 
-    /// Bytes that the running members have written to disk, or to pages that will go there.
-    pub fn written_bytes(&self) -> f64 {
-        self.ids().map(|id| proc_number(id, "io", "write_bytes:")).sum()
-    }
-
     /// Anonymous memory of the largest member, in MiB; mapped files do not count.
     pub fn anonymous_mib(&self) -> f64 {
         self.ids().map(|id| proc_number(id, "status", "RssAnon:") / 1024.0).fold(0.0, f64::max)

@@ -38,14 +38,17 @@ const METHOD: &str = "\n### How the replay works\n\n\
     nodes there are 150,000, 500,000 and 900,000 pods; 100, 300 and 500 pod lifecycles a second, each of six puts, a \
     deletion and four events; and 500, 2,500 and 5,000 gets a second. These are linear in between, and proportional \
     below. There is a revision read with a progress request for every ten gets, and a paged list of a namespace for every \
-    100 lifecycles. Three to six API servers have 60 watches each, every second one without `prev_kv`.\n\
-    * **Left out:** conflicts, TLS, and the network. All pods have one shape, so they compress better than real ones.\n\
+    100 lifecycles. Three to six API servers have 60 watches each, every second one without `prev_kv`, \
+    which kube-apiserver 1.37 always asks for.\n\
+    * **Left out:** conflicts, TLS, the network, and the list of all objects with which each API server verifies its cache \
+    about every six minutes. Lists use pages, where 1.37 uses `RangeStream` if the store has it. All pods have one shape, so \
+    they compress better than real ones.\n\
     * **Scaled down:** the store holds a tenth of the objects, and is compacted every 30 s instead of every 300 s.\n\
     * **The search** goes in steps of about 1.4. Probes of 14 s find the region; runs of 75 s with two compactions \
     decide. Of several searches, the median is shown. The faster etcd counts, so 3.7 may be tried only above 3.6.\n\
     * **Costs:** `server` is the CPU time of all members, including that for reads and watches. Memory is the peak \
-    anonymous memory of a member in the second half of a run. Disk is what Linux counts as written by one member. That \
-    is an upper bound: it counts a whole large page of its cache for each small sync, which can be ten times too much.\n";
+    anonymous memory of a member in the second half of a run. Disk is all that was written to the block device, \
+    divided by the number of members.\n";
 
 impl Page {
     pub(super) fn replay(&mut self, results: &Results) {

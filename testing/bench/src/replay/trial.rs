@@ -14,7 +14,7 @@ use crate::go::GoBinary;
 use crate::member::Cluster;
 use crate::results::Figures;
 use crate::run::{self, Result};
-use crate::{Bench, QUOTA};
+use crate::{Bench, QUOTA, disk};
 
 /// The generator measures nothing in its first seconds.
 const WARM_UP_SECONDS: u64 = 4;
@@ -75,19 +75,25 @@ impl Trial {
     fn costs(&self, bench: &Bench, flags: &[String]) -> Result<Figures> {
         let cluster = self.cluster(bench, &[])?;
         let mut generator = self.generator(bench, &cluster.endpoints(), self.length(bench), flags)?;
-        let (begin, cpu_us, disk_bytes) = (Instant::now(), cluster.cpu_us(), cluster.written_bytes());
+        let written = || disk::written_bytes(cluster.data(0));
+        let (begin, cpu_us, written_before) = (Instant::now(), cluster.cpu_us(), written());
         generator.say("start")?;
         let mut memory = Vec::new();
         while generator.runs() {
             memory.push(cluster.anonymous_mib());
             sleep(LOOK);
         }
-        let (cpu_us, disk_bytes) = (cluster.cpu_us() - cpu_us, cluster.written_bytes() - disk_bytes);
+        let (cpu_us, elapsed) = (cluster.cpu_us() - cpu_us, begin.elapsed());
+        // What a server has left in the page cache counts, too.
+        rustix::fs::sync();
+        let written_after = written();
         let mut figures = generator.report()?;
         let writes = figures["writes"].max(1.0);
         figures.insert("server_us".into(), cpu_us / writes);
-        figures.insert("server_cores".into(), cpu_us / begin.elapsed().as_micros() as f64);
-        figures.insert("disk_kib".into(), disk_bytes / 1024.0 / writes / self.members as f64);
+        figures.insert("server_cores".into(), cpu_us / elapsed.as_micros() as f64);
+        if let (Some(before), Some(after)) = (written_before, written_after) {
+            figures.insert("disk_kib".into(), (after - before) / 1024.0 / writes / self.members as f64);
+        }
         // In the first half, a server may still hold the large transactions that filled it.
         figures.insert("anonymous_mib".into(), memory[memory.len() / 2..].iter().copied().fold(0.0, f64::max));
         Ok(figures)

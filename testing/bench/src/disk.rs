@@ -1,0 +1,50 @@
+//! What Linux says about the disk that holds a folder.
+
+use std::path::Path;
+
+use rustix::fs::{major, minor};
+
+use crate::run::Result;
+
+/// The unit of a block device's statistics, whatever the size of its sectors.
+const SECTOR_BYTES: f64 = 512.0;
+
+/// # Errors
+/// The folder cannot be reached.
+pub fn free_mib(dir: &Path) -> Result<f64> {
+    let disk = rustix::fs::statvfs(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
+    Ok(disk.f_bavail as f64 * disk.f_frsize as f64 / f64::from(1 << 20))
+}
+
+/// Bytes that all processes have written to the disk; `None` if the file system names no block device, like tmpfs,
+/// overlayfs and Btrfs.
+///
+/// A process's own `write_bytes` can be ten times too high: it counts a whole large folio for each small sync.
+pub fn written_bytes(dir: &Path) -> Option<f64> {
+    let device = rustix::fs::stat(dir).ok()?.st_dev;
+    let statistics =
+        std::fs::read_to_string(format!("/sys/dev/block/{}:{}/stat", major(device), minor(device))).ok()?;
+    written_in(&statistics)
+}
+
+/// Reads "write sectors", the seventh field of a block device's `stat`.
+fn written_in(statistics: &str) -> Option<f64> {
+    Some(statistics.split_whitespace().nth(6)?.parse::<f64>().ok()? * SECTOR_BYTES)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn written_sectors_are_counted_and_discarded_ones_are_not() {
+        let statistics = "  101  102  103  104  201  202  4000  204  0  301  302  401  402  9000  404  501  502\n";
+        assert_eq!(written_in(statistics), Some(2_048_000.0));
+        assert_eq!(written_in("101 102"), None);
+    }
+
+    #[test]
+    fn a_file_system_without_a_device_has_no_figure() {
+        assert_eq!(written_bytes(Path::new("/proc")), None);
+    }
+}
