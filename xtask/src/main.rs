@@ -81,6 +81,9 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                             (--nodes: where searches start, and the load of the other pieces); takes the flags of `bench`
   bench capacity [--gigabytes X]
                             memory, restart, backup, restore and a new member with so many pods; needs thrice that on disk
+  bench compare --baseline PATH
+                            the parts of `bench` but the replay, with another build of Dolmen in etcd's place;
+                            prints a table, and leaves the page alone
 ";
 
 /// Runs a command of `testing/e2e`.

@@ -1,7 +1,8 @@
 //! `cargo xtask bench`: Dolmen compared with Go etcd 3.6.18, which is faster than 3.7; `bench tools`: their tools;
 //! `bench history`: Dolmen with history compared with Dolmen without; `bench backup`: backups compared with etcd's
 //! snapshots; `bench console`: the console on a large store; `bench replay`: only the replay of Kubernetes' traffic, with
-//! which the default run begins; `bench capacity`: a store of many gigabytes.
+//! which the default run begins; `bench capacity`: a store of many gigabytes; `bench compare`: Dolmen compared with
+//! another build of it.
 //!
 //! A *part* is one workload, measured with one client and a number of members ([`parts`]). A *round* of it measures
 //! both servers one after the other, each on a fresh cluster with the same flags on the same disk; the order
@@ -19,6 +20,7 @@
 mod backup;
 mod big;
 mod capacity;
+mod compare;
 mod console;
 mod disk;
 mod gotool;
@@ -63,6 +65,8 @@ struct Request {
     gigabytes: f64,
     server: Option<PathBuf>,
     load: Option<PathBuf>,
+    /// For `compare`: the build of Dolmen that takes etcd's place.
+    baseline: Option<PathBuf>,
     /// The Cargo profile with which `server` and `load` were built.
     profile: Option<String>,
     commit: Option<String>,
@@ -96,6 +100,7 @@ enum Subject {
     Console,
     Replay,
     Capacity,
+    Compare,
 }
 
 impl Subject {
@@ -104,6 +109,7 @@ impl Subject {
         match self {
             Subject::Servers => &[GoBinary::Etcd36, GoBinary::Etcd37, GoBinary::Etcdctl, GoBinary::Benchmark],
             Subject::Replay => &[GoBinary::Etcd36, GoBinary::Etcd37],
+            Subject::Compare => &[GoBinary::Etcdctl, GoBinary::Benchmark],
             Subject::Tools => {
                 &[GoBinary::Etcd36, GoBinary::Etcdctl, GoBinary::Benchmark, GoBinary::Etcd37, GoBinary::Etcdutl]
             }
@@ -140,6 +146,7 @@ fn bench(arguments: &[String]) -> Result {
         Some((first, rest)) if first == "console" => (Subject::Console, rest),
         Some((first, rest)) if first == "replay" => (Subject::Replay, rest),
         Some((first, rest)) if first == "capacity" => (Subject::Capacity, rest),
+        Some((first, rest)) if first == "compare" => (Subject::Compare, rest),
         _ => (Subject::Servers, arguments),
     };
     let request = parse(arguments, subject)?;
@@ -152,11 +159,15 @@ fn bench(arguments: &[String]) -> Result {
     let load = request.load.clone().map_or_else(|| run::release("dolmen-load"), Ok)?;
     let scratch = Scratch::new("bench")?;
     let commit = request.commit.clone().map_or_else(commit, Ok)?;
-    let other = if subject == Subject::History { server.clone() } else { GoBinary::Etcd36.path() };
+    let (other, results) = match &request.baseline {
+        Some(baseline) => (baseline.clone(), Results::default()),
+        None if subject == Subject::History => (server.clone(), Results::default()),
+        None => (GoBinary::Etcd36.path(), Results::read()?),
+    };
     let mut bench = Bench {
         servers: [place(&scratch, &server, "dolmen")?, place(&scratch, &other, "etcd36")?],
         tool: server,
-        results: Results::read()?,
+        results,
         request,
         scratch,
         load,
@@ -166,6 +177,7 @@ fn bench(arguments: &[String]) -> Result {
         Subject::Servers => bench.servers()?,
         Subject::Tools => tools::run(&mut bench)?,
         Subject::History => return history::run(&bench),
+        Subject::Compare => return compare::run(&mut bench),
         Subject::Console => return console::run(&bench),
         Subject::Backup => bench.rounds(backup::KEY, backup::measure)?,
         Subject::Replay => {
@@ -200,6 +212,7 @@ fn parse(arguments: &[String], subject: Subject) -> Result<Request> {
         gigabytes: 2.0,
         server: None,
         load: None,
+        baseline: None,
         profile: None,
         commit: None,
         page: false,
@@ -219,6 +232,7 @@ fn parse(arguments: &[String], subject: Subject) -> Result<Request> {
             "--profile" => request.profile = Some(arguments.value(name)?.to_owned()),
             "--server" => request.server = Some(PathBuf::from(arguments.value(name)?)),
             "--load" => request.load = Some(PathBuf::from(arguments.value(name)?)),
+            "--baseline" => request.baseline = Some(PathBuf::from(arguments.value(name)?)),
             "--commit" => request.commit = Some(arguments.value(name)?.to_owned()),
             "--page" => request.page = true,
             other => return Err(format!("unknown argument {other}")),
@@ -226,6 +240,9 @@ fn parse(arguments: &[String], subject: Subject) -> Result<Request> {
     }
     if request.rounds == 0 || request.members.iter().any(|n| !matches!(n, 1 | 3)) || request.keys < 1_000 {
         return Err("--rounds is 1 or more, --members is 1 or 3, --keys is 1000 or more".into());
+    }
+    if request.baseline.is_some() != (subject == Subject::Compare) {
+        return Err("`bench compare` and --baseline PATH, the other build of Dolmen, go together".into());
     }
     if request.profile.is_some() && request.server.is_none() && request.load.is_none() {
         return Err(
@@ -239,6 +256,7 @@ fn parse(arguments: &[String], subject: Subject) -> Result<Request> {
 fn known(request: &Request, subject: Subject) -> Result {
     let names: Vec<&str> = match subject {
         Subject::Servers => WORK.iter().map(|work| work.name).chain(big::NAMES).chain(["replay"]).collect(),
+        Subject::Compare => WORK.iter().map(|work| work.name).chain(big::NAMES).collect(),
         Subject::Replay => replay::pieces(),
         Subject::Tools => tools::PARTS.iter().map(|part| part.name).collect(),
         Subject::Console => console::PARTS.into(),
@@ -276,6 +294,11 @@ impl Bench {
         if self.request.wanted("replay") && self.request.clients.contains(&Client::Lean) {
             replay::run(self, &replay::pieces())?;
         }
+        self.parts()
+    }
+
+    /// Measures the workloads and the large stores.
+    fn parts(&mut self) -> Result {
         for members in self.request.members.clone() {
             for client in self.request.clients.clone() {
                 for work in WORK.iter().filter(|work| client == Client::Lean || work.tool.is_some()) {
@@ -300,16 +323,17 @@ impl Bench {
 
     /// Measures both sides as often as requested, alternating which goes first, and stores the results.
     fn rounds(&mut self, key: &str, mut measure: impl FnMut(&Self, usize) -> Result<Figures>) -> Result {
+        let names = if self.request.baseline.is_some() { compare::NAMES } else { NAMES };
         for _ in 0..self.request.rounds {
             let nth = self.results.rounds(key, &self.commit);
             let order = if nth.is_multiple_of(2) { [0, 1] } else { [1, 0] };
             let mut round = [Figures::new(), Figures::new()];
             for side in order {
-                let outcome = measure(self, side).map_err(|why| format!("{key}, {}: {why}", NAMES[side]));
+                let outcome = measure(self, side).map_err(|why| format!("{key}, {}: {why}", names[side]));
                 // Always kill the servers and remove their data.
                 self.scratch.clear();
                 round[side] = outcome?;
-                println!("{key:22} round {} {:12}{}", nth + 1, NAMES[side], results::shown(&round[side]));
+                println!("{key:22} round {} {:12}{}", nth + 1, names[side], results::shown(&round[side]));
                 run::flush();
             }
             self.record(key, round)?;
@@ -317,10 +341,10 @@ impl Bench {
         Ok(())
     }
 
-    /// Adds a round to the results, and writes them.
+    /// Adds a round to the results, and writes them if they are against etcd.
     fn record(&mut self, key: &str, round: Round) -> Result {
         self.results.add(key, &self.commit, &self.request.build(), round);
-        self.results.write()
+        if self.request.baseline.is_some() { Ok(()) } else { self.results.write() }
     }
 
     /// The data folder of a cluster.

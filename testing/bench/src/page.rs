@@ -81,7 +81,7 @@ fn miss(what: &str, part: &Part, threshold: &Threshold) -> Option<String> {
 }
 
 /// Formats a number with as many digits as matter.
-fn number(value: f64) -> String {
+pub fn number(value: f64) -> String {
     match value.abs() {
         a if a >= 1_000.0 => {
             let digits = format!("{value:.0}");

@@ -286,7 +286,7 @@ pub const WORK: &[Work] = &[
 pub fn measure(bench: &Bench, side: usize, work: &Work, members: usize, client: Client) -> Result<Figures> {
     let repository = format!("--backup-repo={}", bench.scratch.tmp().join("backups").display());
     let flags: &[&str] = match work.setting {
-        Setting::Archived if side == 0 => &[QUOTA, &repository, "--backup-rpo=1s"],
+        Setting::Archived if side == 0 || bench.request.baseline.is_some() => &[QUOTA, &repository, "--backup-rpo=1s"],
         // The cost of logins is not measured, so it is kept minimal.
         Setting::Secured => &[QUOTA, "--bcrypt-cost=4"],
         Setting::Plain | Setting::Archived => &[QUOTA],

@@ -10,6 +10,7 @@ pub const USAGE: &str = "usage: dolmen-load replay --endpoints HOST:PORT[,HOST:P
 
 Sends the storage traffic of a Kubernetes cluster, and judges the responses. It writes below /registry/ and compacts,
 so it refuses a store that has been used. The exit code is 0 whether the run passes or not.
+Three to six API servers, depending on --nodes, take the endpoints in turn; further endpoints are not used.
 
 flags:
   --nodes N           size of the cluster (5000)
