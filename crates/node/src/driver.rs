@@ -15,7 +15,6 @@ use dolmen_revlog::Job;
 use dolmen_types::error_chain;
 use dolmen_wal::{Append, Wal};
 
-use crate::disk_room::DiskRoom;
 use crate::history::HistoryJob;
 use crate::node::{Done, Effects, Input, LogJob, Node, Patience, RecordJob, StopReason, WalJob};
 use crate::peers::{PeerReceiver, PeerSender};
@@ -431,9 +430,9 @@ pub fn append_all(wal: &mut Wal, jobs: &[WalJob]) -> Result<(), dolmen_wal::WalE
     }))
 }
 
-/// Whether the space of removed files can wait.
+/// Whether the space of removed files can wait: not once history has to give up some of its own.
 fn has_room(shared: &Shared) -> bool {
-    shared.disk_room() == DiskRoom::Enough
+    shared.history_room() >= 1000
 }
 
 fn keep_store(

@@ -17,7 +17,9 @@ use crate::segment::{Content, FILE_HEADER, FooterBuilder, Segment, file_header};
 use crate::store::{Store, unlink};
 
 /// Number of removed files that a job keeps open for [`Job::run_with`]. Further ones are freed as they are removed.
-const MAX_HANDLES: usize = 4;
+///
+/// A snapshot releases at once all segments that were rewritten while it ran. So many hold at least half the default quota.
+const MAX_HANDLES: usize = 32;
 
 /// The kind of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

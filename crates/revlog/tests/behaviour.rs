@@ -218,6 +218,29 @@ fn a_view_keeps_its_records_and_files() {
 }
 
 #[test]
+fn the_caller_frees_the_files_that_a_view_has_kept() {
+    let disk = SimDisk::new(1);
+    let mut log = open(&disk, small());
+    for main in 2..300 {
+        log.append(batch(main as u64, vec![put(main, 0, "k", &[main as u8; 100])]));
+        settle(&mut log, Mono(0), Hint::Normal);
+    }
+    let view = log.reader().view();
+    log.append(Batch { index: Index::new(300), compact: Some(299), ..Batch::default() });
+    log.mark_dead(&(2..299).map(rev).collect::<Vec<_>>());
+    sync(&mut log, Mono(0));
+    settle(&mut log, Mono(1 << 40), Hint::Reclaim);
+    settle(&mut log, Mono(1 << 41), Hint::Sync);
+    let files = || disk.read_dir(&dir()).unwrap().len();
+    let (before, mut handles) = (files(), 0);
+    drop(view);
+    while let Some(job) = log.next_job(Mono(1 << 42), Hint::Normal) {
+        log.finish_job(job.run_with(|_| handles += 1).unwrap());
+    }
+    assert!(handles > 10 && handles == before - files(), "{handles} of {}", before - files());
+}
+
+#[test]
 fn history_keeps_what_died_last() {
     let disk = SimDisk::new(1);
     let options = Options { history_bytes: 2000, ..small() };
