@@ -104,6 +104,8 @@ pub struct Shared {
     lags: AtomicBool,
     /// See [`Shared::leads_alone`].
     alone: AtomicBool,
+    /// See [`Shared::expects_leader`].
+    expects_leader: AtomicBool,
     /// See [`Handle::much_waits`].
     much_waits: AtomicBool,
     published: AtomicBool,
@@ -157,6 +159,7 @@ impl Shared {
             read_replica,
             lags: AtomicBool::new(false),
             alone: AtomicBool::new(false),
+            expects_leader: AtomicBool::new(false),
             much_waits: AtomicBool::new(false),
             published: AtomicBool::new(false),
             next_id: AtomicU64::new(first_id(member_id, incarnation)),
@@ -204,6 +207,15 @@ impl Shared {
     /// this one has applied a change of the members and told them. This is false from that turn on.
     pub fn leads_alone(&self) -> bool {
         self.alone.load(Ordering::Acquire)
+    }
+
+    /// Whether this member has a leader, or is replacing one that has died and that etcd would still count on.
+    pub fn expects_leader(&self) -> bool {
+        self.expects_leader.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_expects_leader(&self, expects: bool) {
+        self.expects_leader.store(expects, Ordering::Release);
     }
 
     pub(crate) fn set_leads_alone(&self, alone: bool) {
@@ -474,6 +486,11 @@ impl Handle {
     /// Whether this member receives new writes: it has a leader, room for what the leader sends, and does not lag.
     pub fn follows(&self) -> bool {
         self.status().leader.is_some() && !self.is_left_behind() && !self.lags()
+    }
+
+    /// Like [`Handle::follows`], but also true during a quick election; see [`Shared::expects_leader`].
+    pub fn follows_soon(&self) -> bool {
+        self.shared.expects_leader() && !self.is_left_behind() && !self.lags()
     }
 
     /// See [`Shared::lags`].

@@ -89,7 +89,8 @@ impl Call {
         };
         local.stats.client_version(version, method.info().is_stream());
         let caller = Caller::read(headers);
-        if caller.wants_leader && !local.node().follows() {
+        // The clients of a leader that has died arrive during the election, and a refusal would end their watches.
+        if caller.wants_leader && !local.node().follows_soon() {
             return Err(status::NO_LEADER);
         }
         Ok(Self { local, method, deadline, encoding, caller, transport })

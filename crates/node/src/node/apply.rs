@@ -288,6 +288,7 @@ impl Node {
         let status = self.raft_status();
         let knows_all = self.leads() && self.machine.applied_term() == status.term;
         self.cx.shared.set_leads_alone(knows_all && self.is_only_voter() && !self.ending.is_here());
+        self.cx.shared.set_expects_leader(self.leadership.expects_leader(&self.cx));
         self.cx.shared.set_status(
             self.leadership.leader(),
             status.term,

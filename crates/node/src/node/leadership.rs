@@ -97,6 +97,11 @@ impl Leadership {
         self.leader
     }
 
+    /// See [`crate::Shared::expects_leader`].
+    pub(super) fn expects_leader(&self, cx: &Context) -> bool {
+        self.leader.is_some() || self.hint.is_some() && self.was_heard(cx.now, cx.config.election_nanos())
+    }
+
     pub(super) fn since(&self) -> Mono {
         self.since
     }

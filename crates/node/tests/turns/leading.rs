@@ -177,6 +177,23 @@ fn a_leader_whose_process_has_died_is_followed_without_a_timeout() {
 }
 
 #[test]
+fn a_leader_is_expected_throughout_a_quick_election_but_not_without_a_quorum() {
+    let mut group = Group::new();
+    let old = group.elect(&[1, 2, 3]);
+    let all_expect = |group: &Group| group.members.values().all(|member| member.node.shared().expects_leader());
+    show_death(&mut group, old);
+    assert_eq!(group.leader(), None);
+    for _ in 0..50 {
+        assert!(all_expect(&group));
+        pass(&mut group, 1);
+    }
+    let new = group.leader().expect("a leader");
+    show_death(&mut group, new);
+    pass(&mut group, ELECTION_TICKS as u64);
+    assert!(!all_expect(&group));
+}
+
+#[test]
 fn a_leader_that_others_hear_is_not_deposed_by_a_hint() {
     let mut group = Group::new();
     let leader = group.elect(&[1, 2, 3]);
