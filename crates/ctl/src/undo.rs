@@ -40,6 +40,11 @@ pub fn failure(error: UndoError) -> Failure {
             first.before,
             Suggestion::here("etcdctl history status")
         )),
+        UndoError::ThinnedRun(id) => Failure::error(&error).hint(format!(
+            "nothing was changed. Instead of --revert, `{}` reverts a key together with its later changes, and also takes \
+             --prefix, or --namespace instead of KEY. Instead of --continue, start a new run",
+            plan::undo_command(&UndoRequest::Revert(*id), *id, b"KEY", true)
+        )),
         UndoError::NoSuchRun(_) => Failure::error(&error).hint(list_hint()),
         UndoError::PartialRevert { id, obstacle } => Failure::error(&error).hint(instead_of_revert(*id, obstacle)),
         UndoError::ConcurrentStart

@@ -50,17 +50,20 @@ pub async fn each_change(
     Past::each_change(client, request, visit).await
 }
 
-/// Like [`each_change`], but fails if changes were thinned out.
+/// Like [`each_change`], but returns whether those were all: none was thinned out.
 pub(super) async fn every_change(
     client: &Client,
     request: history::ChangesRequest,
     mut visit: impl FnMut(history::Change),
-) -> Result<(), UndoError> {
-    let mut pages = client.history_changes(request).await.map_err(UndoError::History)?;
+) -> Result<bool, UndoError> {
+    let mut pages = changes(client, request, Filter::default()).await.map_err(UndoError::History)?;
+    let mut is_complete = true;
     while let Some(page) = pages.next().await {
-        page.map_err(UndoError::History)?.changes.into_iter().for_each(&mut visit);
+        let page = page.map_err(UndoError::History)?;
+        is_complete &= page.gaps.is_empty();
+        page.changes.into_iter().for_each(&mut visit);
     }
-    Ok(())
+    Ok(is_complete)
 }
 
 /// The changes of a range with the gaps between them, from a member of any release.

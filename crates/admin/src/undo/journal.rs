@@ -220,12 +220,12 @@ impl Run {
     /// The keys written by the run, with their revisions afterwards; 0: deleted.
     ///
     /// # Errors
-    /// The complete history does not reach back far enough; no permission to read all keys.
+    /// The history does not reach back far enough, or may have lost one of the writes; no permission to read all keys.
     pub async fn written(&self, client: &Client) -> Result<BTreeMap<Bytes, i64>, UndoError> {
         let from = Some(Moment { revision: self.id, time: 0 });
         let of_run = ChangesRequest { key: self.key(), from, keys_only: true, ..ChangesRequest::default() };
         let mut revisions = BTreeSet::new();
-        history::every_change(client, of_run, |change| {
+        let has_all_revisions = history::every_change(client, of_run, |change| {
             revisions.insert(change.kv.unwrap_or_default().mod_revision);
         })
         .await?;
@@ -233,14 +233,21 @@ impl Run {
         let all = Bytes::from_static(&[0]);
         let of_all = ChangesRequest { key: all.clone(), range_end: all, from, to, keys_only: true };
         let mut written = BTreeMap::new();
-        history::every_change(client, of_all, |change| {
+        let has_all_changes = history::every_change(client, of_all, |change| {
             let kv = change.kv.unwrap_or_default();
             if revisions.contains(&kv.mod_revision) && !kv.key.starts_with(PREFIX) {
                 written.insert(kv.key, if change.deleted { 0 } else { kv.mod_revision });
             }
         })
         .await?;
-        Ok(written)
+        // A run writes only the keys of its plan, so gaps are those of others if all of these were found. A run of version 1
+        // may have had two plans.
+        let has_all_keys = matches!(self.request, StoredRequest::Typed(_)) && written.len() as u64 == self.keys;
+        if has_all_revisions && (has_all_changes || has_all_keys) {
+            Ok(written)
+        } else {
+            Err(UndoError::ThinnedRun(self.id))
+        }
     }
 
     /// Takes the steps that the run has already made out of its plan, and returns [`Run::written`].

@@ -42,6 +42,8 @@ pub enum UndoError {
     /// `first`: the gap of the first of these keys.
     #[error("the history no longer has the value of {keys} of these keys at revision {revision}")]
     Thinned { revision: i64, keys: usize, first: dolmen_client::history::Gap },
+    #[error("cannot tell which keys run {0} wrote: the history of that time has been thinned out")]
+    ThinnedRun(i64),
     #[error("run {0} has not written any keys")]
     NothingWritten(i64),
     #[error("run {id} cannot be reverted as a whole: {obstacle}")]

@@ -34,10 +34,14 @@ const HEADINGS: [&str; 6] = ["endpoint", "since revision", "since", "now", "hist
 
 fn status(call: &Call) -> Result<(), Failure> {
     connect::run(call, Limit::Command, async |link| {
-        let (mut found, mut failed) = (Vec::new(), None);
+        let (mut found, mut failed, mut learner) = (Vec::new(), None, None);
         for HistorySource { endpoint, coverage, .. } in past::history_sources(&link).await? {
             match coverage {
                 Ok(coverage) => found.push((endpoint, coverage)),
+                Err(error) if error.is(text::NOT_SUPPORTED_FOR_LEARNER) => {
+                    note(format!("({endpoint} is a learner, which shows its history once it is promoted)"));
+                    learner = Some(error);
+                }
                 Err(error) => {
                     note(format!("Failed to get the history of endpoint {endpoint} ({error})"));
                     failed = Some(error);
@@ -45,7 +49,7 @@ fn status(call: &Call) -> Result<(), Failure> {
             }
         }
         if found.is_empty()
-            && let Some(error) = &failed
+            && let Some(error) = failed.as_ref().or(learner.as_ref())
         {
             return Err(past::refused(error));
         }

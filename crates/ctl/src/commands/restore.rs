@@ -1,10 +1,11 @@
 //! `restore points`: shows when keys were changed and deleted, to find the moment to restore.
 
+use dolmen_admin::undo::history::beginning;
 use dolmen_admin::undo::layout::Layout;
 use dolmen_admin::undo::points::{self, Point};
 use dolmen_cli::json::{self, Object};
-use dolmen_cli::{Args, Call, Command, Failure, Flag, ValueKind, escape};
-use dolmen_client::history::Moment;
+use dolmen_cli::{Args, Call, Command, Failure, Flag, ValueKind, escape, note};
+use dolmen_client::history::{CoverageResponse, Moment};
 use jiff::ZonedDateTime;
 
 use super::undo::ETCD_PREFIX;
@@ -87,15 +88,30 @@ fn run(call: &Call) -> Result<(), Failure> {
             Format::Json => object,
             _ => return Err(link.printer.unsupported()),
         };
-        let (client, _) = past::history_source(&link).await?;
+        let (client, coverage) = past::history_source(&link).await?;
         let points = points::between(&client, &layout, from, to).await.map_err(undo::failure)?;
         let mut shown: String = points.iter().map(lines).collect();
         if link.printer.format() == Format::Simple {
             let head = if shown.is_empty() { "Nothing was changed.\n" } else { HEAD };
             shown.insert_str(0, head);
         }
-        write_stdout(shown.as_bytes())
+        write_stdout(shown.as_bytes())?;
+        omissions(&coverage, from).for_each(note);
+        Ok(())
     })
+}
+
+/// Says what the history lacks of a period that begins at the time `from`.
+fn omissions(coverage: &CoverageResponse, from: i64) -> impl Iterator<Item = String> {
+    let before = move |moment: Moment, what: &str| {
+        let time = past::shown(moment.time);
+        let time = if time.is_empty() { time } else { format!(", {time}") };
+        let is_reached = moment.revision > 1 && (from < moment.time || moment.time == 0);
+        is_reached.then(|| format!("(before revision {}{time}, {what})", moment.revision))
+    };
+    let complete = coverage.thinned_from.and(coverage.first);
+    let thinned = complete.and_then(|first| before(first, "keys that changed often had more puts than are counted"));
+    before(beginning(coverage), "there is no history, so no changes are shown").into_iter().chain(thinned)
 }
 
 const HEAD: &str = "TIME                 REVISION       PUTS  DELETES  MOST CHANGED\n";

@@ -50,6 +50,8 @@ async fn a_replica_serves_like_a_follower_until_it_is_cut_off() {
     }
     let report = ctl(&voters[0], &["doctor"]);
     assert!(report.contains("plain is still a learner") && !report.contains("replica is still"), "{report}");
+    let status = ctl(&voters[0], &["history", "status"]);
+    assert!(status.contains("is a learner") && !status.contains("Error"), "{status}");
 
     let config = Config::new([replica.client[0].address.to_string()]);
     let client = Client::connect(config.clone()).await.expect("a client").with_timeout(Some(PATIENCE));

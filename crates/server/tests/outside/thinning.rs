@@ -21,6 +21,19 @@ fn run(words: &[&str]) -> (i32, String) {
     (output.status.code().expect("it exits"), String::from_utf8_lossy(&printed).into_owned())
 }
 
+#[track_caller]
+fn says((code, printed): (i32, String), wanted: i32, text: &str) {
+    assert!(code == wanted && printed.contains(text), "{code}: {printed}");
+}
+
+/// Makes a plan, and applies it.
+fn apply(endpoint: &str, words: &[&str]) -> (i32, String) {
+    let words = [&["ctl", "--endpoints", endpoint], words].concat();
+    let (_, plan) = run(&words);
+    let hash = plan.split("--plan-hash ").nth(1).and_then(|rest| rest.split(' ').next());
+    run(&[&words[..], &["--apply", "--plan-hash", hash.unwrap_or_else(|| panic!("no plan: {plan}"))]].concat())
+}
+
 async fn connect(cluster: &Cluster, at: usize) -> Client {
     let endpoint = cluster.endpoint(at);
     Client::connect(Config::new([endpoint.clone()])).await.expect("a client").at(&endpoint)
@@ -79,18 +92,12 @@ async fn a_deletion_outlasts_the_churn_and_thinned_values_are_named() {
         assert!(begin.elapsed() < PATIENCE);
     }
 
-    let apply = |words: &[&str]| {
-        let (_, plan) = ctl(words);
-        let hash = plan.split("--plan-hash ").nth(1).and_then(|rest| rest.split(' ').next());
-        ctl(&[words, &["--apply", "--plan-hash", hash.unwrap_or_else(|| panic!("no plan: {plan}"))]].concat())
-    };
+    let apply = |words: &[&str]| apply(&endpoint, words);
     assert_eq!(apply(&["undo", "/app/config"]).0, 0);
     assert_eq!(ctl(&["get", "/app/config", "--print-value-only"]), (0, "precious\n".into()));
 
-    let says = |(code, printed): (i32, String), wanted: i32, text: &str| {
-        assert!(code == wanted && printed.contains(text), "{code}: {printed}");
-    };
     says(ctl(&["history", "/busy/1"]), 0, "were thinned out");
+    says(ctl(&["restore", "points"]), 0, "more puts than are counted");
     says(ctl(&["get", "/busy/1", "--at", "rev:40"]), 1, "The nearest ones of /busy/1");
     says(ctl(&["get", "/busy/1", "--at", &format!("rev:{}", last - 5), "--keys-only"]), 0, "/busy/1");
     says(ctl(&["undo", "--exact", "/busy/1", "--at", "rev:40"]), 3, "not reverted: /busy/1");
@@ -113,6 +120,27 @@ async fn a_deletion_outlasts_the_churn_and_thinned_values_are_named() {
 }
 
 #[tokio::test]
+async fn a_run_is_reverted_unless_one_of_its_writes_may_be_thinned_out() {
+    let cluster = Cluster::new(&[FLAG]);
+    let (client, endpoint) = (connect(&cluster, 0).await, cluster.endpoint(0));
+    let id_of = |(_, printed): (i32, String)| {
+        let id = printed.split("--revert ").nth(1).and_then(|rest| rest.split(|c: char| !c.is_ascii_digit()).next());
+        id.unwrap_or_else(|| panic!("no run: {printed}")).to_owned()
+    };
+    let earlier = format!("rev:{}", churn(&client).await - 1);
+    cluster.ctl(&["put", "/app/config", "precious"]);
+    cluster.ctl(&["del", "/app/config"]);
+    let of_quiet_key = id_of(apply(&endpoint, &["undo", "/app/config"]));
+    let of_busy_key = id_of(apply(&endpoint, &["undo", "--exact", "/busy/1", "--at", &earlier]));
+    let last = churn(&client).await;
+    coverage_when(&client, |it| it.history_bytes <= LIMIT && it.first.is_some_and(|it| it.revision > last - 200)).await;
+
+    says(run(&["ctl", "--endpoints", &endpoint, "undo", "--revert", &of_busy_key]), 1, "cannot tell which keys");
+    assert_eq!(apply(&endpoint, &["undo", "--revert", &of_quiet_key]).0, 0);
+    assert_eq!(cluster.ctl(&["get", "/app/config"]), "");
+}
+
+#[tokio::test]
 async fn nothing_is_thinned_that_a_repository_lacks() {
     let scratch = tempfile::tempdir().expect("a directory");
     // The archive has its first turn long after the test.
@@ -124,6 +152,8 @@ async fn nothing_is_thinned_that_a_repository_lacks() {
     churn(&client).await;
     let coverage = coverage_when(&client, |it| it.history_bytes <= LIMIT).await;
     assert!(coverage.thinned_from.is_none() && coverage.first.expect("a moment").revision > 100, "{coverage:?}");
+
+    says(run(&["ctl", "--endpoints", &cluster.endpoint(0), "restore", "points"]), 0, "there is no history");
 
     // A value that was written before the history begins is part of it.
     cluster.ctl(&["put", "secret", "new"]);
