@@ -74,7 +74,7 @@ pub struct Cluster {
     pub now: i64,
     /// How suggested commands begin.
     pub ctl: Suggestion,
-    /// Why no client can be made from the configuration.
+    /// Why the configuration cannot be used to examine members.
     pub unusable: Option<String>,
     /// The certificates of this client and its authorities, with their files.
     pub own_certificates: Vec<(String, Certificate)>,
@@ -114,6 +114,12 @@ impl Contact {
     /// Whether it accepts connections, and then says nothing.
     pub fn is_silent(&self) -> bool {
         matches!(self.failure(), Some((Step::Tls | Step::Http2, ConnectionReason::Timeout)))
+    }
+
+    /// Whether a `grpc-proxy` answers here. It lists itself in place of the members, without an id.
+    pub fn is_proxy(&self) -> bool {
+        let list = self.identity.as_ref().and_then(|identity| identity.list.as_ref().ok());
+        list.is_some_and(|list| list.members.iter().any(|member| member.id == 0))
     }
 
     /// The id of the member that answers here.

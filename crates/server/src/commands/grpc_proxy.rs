@@ -124,10 +124,16 @@ async fn run(call: &Call) -> Result<(), String> {
         keepalive_timeout: duration(call, "grpc-keepalive-timeout"),
         log_calls: call.boolean("experimental-enable-grpc-logging"),
     };
+    let endpoints = config.upstream.endpoints.join(",");
     let proxy = Proxy::new(config).map_err(|error| error.to_string())?;
     let listeners = listeners(call)?;
     let mut signals = Signals::take()?;
-    tracing::info!(address = call.text("listen-addr"), "started gRPC proxy");
+    tracing::info!(
+        address = call.text("listen-addr"),
+        endpoints,
+        namespace = call.text("namespace"),
+        "started gRPC proxy"
+    );
     systemd::notify("READY=1");
     let signal = proxy.serve(listeners, signals.next()).await;
     tracing::info!("stopped gRPC proxy");

@@ -21,7 +21,7 @@ const LONG: &str = "\
 Dolmen is etcd v3 in one binary: the server, the command-line client, and the offline tools.
 
 With flags but no command, dolmen runs the server, like `dolmen serve`. For the flags of each program, run dolmen serve --help,
-dolmen ctl --help, dolmen utl --help, dolmen defrag --help.";
+dolmen ctl --help, dolmen utl --help, dolmen defrag --help. For etcd's proxies, run dolmen grpc-proxy --help, dolmen gateway --help.";
 
 static ROOT: Command = Command {
     usage: "dolmen",

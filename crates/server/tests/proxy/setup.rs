@@ -33,6 +33,17 @@ fn refusal(endpoints: &str, flags: &[&str]) -> String {
     proxy.process.log()
 }
 
+#[test]
+fn doctor_does_not_take_a_proxy_for_a_member() {
+    let (cluster, _dir) = members(1, &[]);
+    let proxy = Proxy::start(&cluster.endpoints(), &["--namespace=shop/"]);
+    let output =
+        std::process::Command::new(DOLMEN).args(["ctl", "--endpoints", &proxy.address, "doctor"]).output().unwrap();
+    let report = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.code() == Some(1) && report.contains("gRPC proxy") && !report.contains("quorum"), "{report}");
+    assert!(proxy.process.log().contains("shop/"), "the log names the namespace");
+}
+
 #[tokio::test]
 async fn both_sides_use_tls_and_metrics_have_a_port_of_their_own() {
     let dir = tempfile::tempdir().unwrap();

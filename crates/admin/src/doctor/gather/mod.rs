@@ -137,6 +137,10 @@ pub async fn cluster(config: &Config, options: &Options) -> Cluster {
     // The last round keeps a share of the time, however slow the others are.
     let early = Session { config, anonymous, authorized, trusts_advertised: options.cluster, end: end - STEP };
     cluster.named = all(probes.into_iter().map(|contact| early.clone().identify(contact)).collect()).await;
+    if let Some(proxy) = cluster.named.iter().find(|contact| contact.is_proxy()) {
+        let why = format!("{} is a gRPC proxy, which hides the members: name them instead", proxy.url);
+        return Cluster { unusable: Some(why), named: Vec::new(), ..cluster };
+    }
     cluster.listed = member_list(&cluster);
     cluster.advertised = advertised(&early, &cluster).await;
 
