@@ -8,7 +8,7 @@ use dolmen_client::{Client, Code, Config, Put};
 use dolmen_env::Rng;
 
 use crate::replaced::Cluster;
-use crate::server::PATIENCE;
+use crate::server::{PATIENCE, wait_for};
 
 const LIMIT: i64 = 2_000_000;
 const FLAG: &str = "--history-max-bytes=2000000";
@@ -132,10 +132,11 @@ async fn a_run_is_reverted_unless_one_of_its_writes_may_be_thinned_out() {
     cluster.ctl(&["del", "/app/config"]);
     let of_quiet_key = id_of(apply(&endpoint, &["undo", "/app/config"]));
     let of_busy_key = id_of(apply(&endpoint, &["undo", "--exact", "/busy/1", "--at", &earlier]));
-    let last = churn(&client).await;
-    coverage_when(&client, |it| it.history_bytes <= LIMIT && it.first.is_some_and(|it| it.revision > last - 200)).await;
+    churn(&client).await;
 
-    says(run(&["ctl", "--endpoints", &endpoint, "undo", "--revert", &of_busy_key]), 1, "cannot tell which keys");
+    // Thinned versions can be read until their segment is rewritten.
+    let revert = || Some(run(&["ctl", "--endpoints", &endpoint, "undo", "--revert", &of_busy_key]));
+    says(wait_for("the gap", || revert().filter(|(code, _)| *code == 1)), 1, "cannot tell which keys");
     assert_eq!(apply(&endpoint, &["undo", "--revert", &of_quiet_key]).0, 0);
     assert_eq!(cluster.ctl(&["get", "/app/config"]), "");
 }
