@@ -222,7 +222,8 @@ describe("on three members of Dolmen", () => {
     await state.cluster.ctl("compaction", (await state.cluster.delete("/past/old")).header.revision);
     const now = await state.cluster.put("/past/new", "second");
     await open("keys?prefix=/past/");
-    await see(now, "header");
+    // The history begins at revision 1.
+    await page.locator(`input[type="range"][max="${now - 1}"]`).waitFor();
     await page.getByRole("slider").press("ArrowLeft");
     await page.getByRole("slider").press("ArrowLeft");
     await page.locator("table").getByText("old").click();
