@@ -49,6 +49,15 @@ impl Endpoint {
         Endpoint { text: text.to_owned(), address, authority, tls }
     }
 
+    /// Whether the address has a form that can be dialed.
+    pub fn is_valid(&self) -> bool {
+        match &self.address {
+            Address::Tcp(address) => split_host_port(address)
+                .is_ok_and(|(host, port)| !host.contains(char::is_whitespace) && port.parse::<u16>().is_ok()),
+            Address::Unix(path) => !path.as_os_str().is_empty(),
+        }
+    }
+
     /// The name to verify in a certificate.
     pub fn host(&self) -> &str {
         match split_host_port(&self.authority) {

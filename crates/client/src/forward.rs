@@ -12,6 +12,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::call::{Lost, add_transport_headers, send};
 use crate::config::Config;
 use crate::dial::{Connection, SHARED_STREAM_WINDOW, Settings};
+use crate::endpoint::Endpoint;
 use crate::error::{Error, text};
 use crate::page::{Page, get_page_with};
 use crate::pool::{Pool, SharedTls, lot};
@@ -43,10 +44,15 @@ impl Forwarder {
     /// Connections are made later. `ping_idle`: also pings connections without a call.
     ///
     /// # Errors
-    /// No endpoint; an unusable TLS file; a certificate with a common name.
+    /// No endpoint, or an invalid one; an unusable TLS file; a certificate with a common name.
     pub fn new(config: Config, ping_idle: bool) -> Result<Forwarder, Error> {
         if config.endpoints.is_empty() {
             return Err(Error::client("etcdclient: no available endpoints"));
+        }
+        if let Some(invalid) = config.endpoints.iter().find(|text| !Endpoint::parse(text, false).is_valid()) {
+            return Err(Error::client(format!(
+                "invalid endpoint {invalid:?}: use HOST:PORT, http://HOST:PORT, https://HOST:PORT or unix://PATH"
+            )));
         }
         let tls = SharedTls::anonymous(config.tls.clone());
         tls.check()?;

@@ -190,6 +190,9 @@ impl Pool {
         let pool = Arc::clone(self);
         tokio::spawn(async move {
             let result = pool.connect(&pool.endpoints[at]).await;
+            if pool.settings.is_shared {
+                log_change(&pool.endpoints[at].text, pause > FIRST_PAUSE, result.as_ref().err());
+            }
             let mut state = pool.lock();
             match result {
                 Ok(connection) => {
@@ -220,6 +223,15 @@ impl Pool {
     fn lock(&self) -> MutexGuard<'_, State> {
         // The data is consistent even if a holder panicked.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Logs the first of several failed dials, and the success after them. The callers of a proxy do not see these.
+fn log_change(endpoint: &str, has_failed_before: bool, error: Option<&ConnectionError>) {
+    match (has_failed_before, error) {
+        (false, Some(error)) => tracing::warn!(endpoint, error = error.text, "cannot connect to an endpoint"),
+        (true, None) => tracing::info!(endpoint, "connected to an endpoint that was unreachable"),
+        (false, None) | (true, Some(_)) => {}
     }
 }
 

@@ -54,7 +54,7 @@ impl Proxy {
     /// Makes a proxy that has no connections yet.
     ///
     /// # Errors
-    /// No endpoint; an unusable TLS file.
+    /// No endpoint, or an invalid one; an unusable TLS file.
     pub fn new(config: Config) -> Result<Arc<Self>, dolmen_client::Error> {
         let forwarder = Forwarder::new(config.upstream.clone(), config.ping_idle)?;
         let budget = Budget::new(Budget::default_limit().min(MAX_BUDGET));

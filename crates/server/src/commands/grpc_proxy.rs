@@ -108,6 +108,9 @@ async fn run(call: &Call) -> Result<(), String> {
     if call.boolean("enable-pprof") {
         tracing::warn!("--enable-pprof has no effect: the proxy serves no profiles");
     }
+    if call.changed("namespace") && call.text_bytes("namespace").is_empty() {
+        tracing::warn!("--namespace is empty: clients can reach all keys");
+    }
     let config = Config {
         registration: registration(call)?,
         upstream: upstream(call).await?,
@@ -167,7 +170,8 @@ async fn upstream(call: &Call) -> Result<dolmen_client::Config, String> {
     let discovered = tcp_gateway::found(call, call.text("cacert")).await?;
     let mut config = dolmen_client::Config::new(discovered.iter().map(Record::endpoint));
     if config.endpoints.is_empty() {
-        config.endpoints = call.list("endpoints");
+        let listed = call.list("endpoints");
+        config.endpoints = listed.iter().map(|it| it.trim().to_owned()).filter(|it| !it.is_empty()).collect();
     }
     let limit = |flag, default| usize::try_from(call.int(flag)).ok().filter(|bytes| *bytes > 0).unwrap_or(default);
     config.max_request_bytes = limit("max-send-bytes", config.max_request_bytes);

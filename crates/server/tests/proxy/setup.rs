@@ -45,6 +45,25 @@ fn doctor_does_not_take_a_proxy_for_a_member() {
 }
 
 #[tokio::test]
+async fn the_log_names_an_empty_namespace_and_each_outage_of_an_endpoint_once() {
+    let (mut cluster, _dir) = members(1, &[]);
+    let proxy = Proxy::start(&format!(" {},", cluster.endpoints()), &["--namespace="]);
+    let logged = |text: &str| proxy.process.log().matches(text).count();
+    assert_eq!(logged("--namespace is empty"), 1);
+    let through = client(&proxy.address).await;
+    through.put("k", "v").await.unwrap();
+
+    cluster.kill();
+    let health = || member::get(&proxy.address, "/health");
+    until("the warning", async || health().is_some() && logged("cannot connect to an endpoint") > 0).await;
+    // This waits for a second, in which the endpoint is dialed again.
+    health();
+    cluster.restart().unwrap();
+    until("a read", async || through.get("k").await.is_ok()).await;
+    assert_eq!([logged("cannot connect to an endpoint"), logged("that was unreachable")], [1, 1]);
+}
+
+#[tokio::test]
 async fn both_sides_use_tls_and_metrics_have_a_port_of_their_own() {
     let dir = tempfile::tempdir().unwrap();
     certificates(dir.path());
@@ -141,6 +160,10 @@ async fn flags_that_cannot_be_honoured_are_refused_and_a_loop_is_reported() {
         ("--tls-min-version=TLS1.1", "unexpected TLS version"),
         ("--metrics-addr=https://127.0.0.1:0", "needs a certificate"),
         ("--key-file=missing", "must both be present"),
+        ("--endpoints=htp://127.0.0.1:1", "invalid endpoint \"htp://127.0.0.1:1\""),
+        ("--endpoints=http://127.0.0.1", "invalid endpoint"),
+        ("--endpoints=http:// 127.0.0.1:1", "invalid endpoint"),
+        ("--endpoints=127.0.0.1:123456", "invalid endpoint"),
     ] {
         let log = refusal("SELF", &[flag]);
         assert!(log.contains(why), "{flag}: {log}");
