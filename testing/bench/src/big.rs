@@ -112,15 +112,12 @@ fn store(bench: &Bench, side: usize) -> Result<Figures> {
         &["defrag"],
         &["snapshot", "save", &here],
     ];
-    for (step, command) in STEPS.into_iter().zip(commands) {
-        let outcome =
-            impact(&mut figures, step, bench, &cluster, || run::text(&mut etcdctl(&endpoints, command)).map(|_| ()));
-        if step == "snapshot" {
-            // Always free the memory; the file may not exist.
-            let _absent = std::fs::remove_file(&away);
-        }
-        outcome?;
-    }
+    let outcome = STEPS.into_iter().zip(commands).try_for_each(|(step, command)| {
+        impact(&mut figures, step, bench, &cluster, || run::text(&mut etcdctl(&endpoints, command)).map(|_| ()))
+    });
+    // Not between the steps: a virtual machine may give freed memory back to its host, which stalls the disk.
+    let _absent = std::fs::remove_file(&away);
+    outcome?;
     for (name, of) in [("slowest_ms", "max_ms"), ("failed_puts", "failed")] {
         let all = STEPS.iter().take(OWN_STEPS).filter_map(|step| figures.get(&format!("{step}_{of}")));
         let worst = all.copied().fold(0.0, f64::max);

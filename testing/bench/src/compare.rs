@@ -3,7 +3,7 @@
 //! Two benchmark pages cannot show a regression, since the ratios to etcd move with the machine.
 
 use super::Bench;
-use super::page::number;
+use super::page::{number, ratio};
 use super::results::{Part, Results};
 use crate::run::Result;
 
@@ -13,9 +13,12 @@ pub const NAMES: [&str; 2] = ["Dolmen", "baseline"];
 /// Measures the workloads and the large stores, and prints a table. The stored results and the page stay as they are.
 ///
 /// # Errors
-/// A server or a client fails.
+/// A server or a client fails; nothing was selected.
 pub fn run(bench: &mut Bench) -> Result {
     bench.parts()?;
+    if bench.results.below("").next().is_none() {
+        return Err("no part matches --only, --members and --client together; the large stores have one member".into());
+    }
     print!("\n{}", table(&bench.results));
     Ok(())
 }
@@ -24,8 +27,7 @@ fn table(results: &Results) -> String {
     let mut text = format!("| part | figure | {} | ratio of the medians |\n|---|---|---|---|---|\n", NAMES.join(" | "));
     for (key, part) in results.below("") {
         for figure in part.rounds.iter().take(1).flat_map(|round| round[0].keys()) {
-            let medians = part.median(0, figure).zip(part.median(1, figure)).filter(|(_, baseline)| *baseline > 0.0);
-            let ratio = medians.map(|(ours, baseline)| format!("{:.2}", ours / baseline)).unwrap_or_default();
+            let ratio = ratio(part, figure);
             let [ours, baseline] = [0, 1].map(|side| spread(part, side, figure).unwrap_or_default());
             text += &format!("| {key} | {figure} | {ours} | {baseline} | {ratio} |\n");
         }

@@ -244,6 +244,9 @@ fn parse(arguments: &[String], subject: Subject) -> Result<Request> {
     if request.baseline.is_some() != (subject == Subject::Compare) {
         return Err("`bench compare` and --baseline PATH, the other build of Dolmen, go together".into());
     }
+    if request.page && subject == Subject::Compare {
+        return Err("`bench compare` writes no page: leave out --page".into());
+    }
     if request.profile.is_some() && request.server.is_none() && request.load.is_none() {
         return Err(
             "--profile says how the programs of --server and --load were built; give at least one of them".into()

@@ -388,7 +388,8 @@ impl Page {
     }
 }
 
-fn ratio(part: &Part, figure: &str) -> String {
+/// The ratio of the two medians; empty if there is none.
+pub fn ratio(part: &Part, figure: &str) -> String {
     match (part.median(0, figure), part.median(1, figure)) {
         (Some(ours), Some(theirs)) if theirs > 0.0 => format!("{:.2}", ours / theirs),
         _ => String::new(),
