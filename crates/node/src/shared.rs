@@ -485,12 +485,16 @@ impl Handle {
 
     /// Whether this member receives new writes: it has a leader, room for what the leader sends, and does not lag.
     pub fn follows(&self) -> bool {
-        self.status().leader.is_some() && !self.is_left_behind() && !self.lags()
+        self.status().leader.is_some() && self.keeps_up()
     }
 
     /// Like [`Handle::follows`], but also true during a quick election; see [`Shared::expects_leader`].
     pub fn follows_soon(&self) -> bool {
-        self.shared.expects_leader() && !self.is_left_behind() && !self.lags()
+        self.shared.expects_leader() && self.keeps_up()
+    }
+
+    fn keeps_up(&self) -> bool {
+        !self.is_left_behind() && !self.lags()
     }
 
     /// See [`Shared::lags`].
