@@ -23,6 +23,12 @@ pub fn moment(flag: &str, word: &str, now: &ZonedDateTime) -> Result<history::Mo
     })
 }
 
+/// `revision 7, 2026-12-20 14:10:03`; without the time if it is unknown.
+pub fn revision_and_time(history::Moment { revision, time }: history::Moment) -> String {
+    let time = shown(time);
+    if time.is_empty() { format!("revision {revision}") } else { format!("revision {revision}, {time}") }
+}
+
 /// Asks all members how far back their histories reach: [`sources::history_sources`].
 pub async fn history_sources(link: &Link) -> Result<Vec<sources::HistorySource>, Failure> {
     sources::history_sources(&link.client, link.options.command_timeout).await.map_err(undo::failure)

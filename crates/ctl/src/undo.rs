@@ -41,9 +41,8 @@ pub fn failure(error: UndoError) -> Failure {
             Suggestion::here("etcdctl history status")
         )),
         UndoError::ThinnedRun(id) => Failure::error(&error).hint(format!(
-            "nothing was changed. Instead of --revert, `{}` reverts a key together with its later changes, and also takes \
-             --prefix, or --namespace instead of KEY. Instead of --continue, start a new run",
-            plan::undo_command(&UndoRequest::Revert(*id), *id, b"KEY", true)
+            "nothing was changed. Instead of --revert, {}. Instead of --continue, start a new run",
+            revert_by_key(*id)
         )),
         UndoError::NoSuchRun(_) => Failure::error(&error).hint(list_hint()),
         UndoError::PartialRevert { id, obstacle } => Failure::error(&error).hint(instead_of_revert(*id, obstacle)),
@@ -76,18 +75,22 @@ pub fn instead_of_revert(id: i64, obstacle: &Obstacle) -> String {
             let commands: Vec<String> = containers.iter().map(delete).collect();
             format!("nothing was changed; to delete it again with all its objects, run {}", commands.join(" and "))
         }
-        Obstacle::HiddenChanges(keys) | Obstacle::KeptObjects(keys) => format!(
-            "nothing was changed; `{}` reverts a key together with its later changes, and also takes --prefix, or \
-             --namespace instead of KEY. Kept: {}",
-            plan::undo_command(&UndoRequest::Revert(id), id, b"KEY", true),
-            named(keys)
-        ),
+        Obstacle::HiddenChanges(keys) | Obstacle::KeptObjects(keys) => {
+            format!("nothing was changed; {}. Kept: {}", revert_by_key(id), named(keys))
+        }
         Obstacle::Owners(keys) => format!(
             "nothing was changed; use kubectl to delete the owners together with all that they own, or with \
              --cascade=orphan to keep that, and revert again. Owners: {}",
             named(keys)
         ),
     }
+}
+
+fn revert_by_key(id: i64) -> String {
+    format!(
+        "`{}` reverts a key together with its later changes, and also takes --prefix, or --namespace instead of KEY",
+        plan::undo_command(&UndoRequest::Revert(id), id, b"KEY", true)
+    )
 }
 
 /// The hint for finding a run.

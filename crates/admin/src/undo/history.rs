@@ -50,22 +50,6 @@ pub async fn each_change(
     Past::each_change(client, request, visit).await
 }
 
-/// Like [`each_change`], but returns whether those were all: none was thinned out.
-pub(super) async fn every_change(
-    client: &Client,
-    request: history::ChangesRequest,
-    mut visit: impl FnMut(history::Change),
-) -> Result<bool, UndoError> {
-    let mut pages = changes(client, request, Filter::default()).await.map_err(UndoError::History)?;
-    let mut is_complete = true;
-    while let Some(page) = pages.next().await {
-        let page = page.map_err(UndoError::History)?;
-        is_complete &= page.gaps.is_empty();
-        page.changes.into_iter().for_each(&mut visit);
-    }
-    Ok(is_complete)
-}
-
 /// The changes of a range with the gaps between them, from a member of any release.
 ///
 /// # Errors
@@ -93,13 +77,13 @@ pub(super) trait Past {
         visit: impl FnMut(KeyValue),
     ) -> Result<(history::Moment, Vec<history::Gap>), UndoError>;
 
-    /// Like [`each_change`], with a filter.
+    /// Like [`each_change`], with a filter. Returns whether those were all: none was thinned out.
     async fn each_filtered_change(
         &self,
         request: history::ChangesRequest,
         filter: Filter,
         visit: impl FnMut(history::Change),
-    ) -> Result<(), UndoError>;
+    ) -> Result<bool, UndoError>;
 
     /// See [`each_key`].
     async fn each_key(
@@ -118,7 +102,7 @@ pub(super) trait Past {
         request: history::ChangesRequest,
         visit: impl FnMut(history::Change),
     ) -> Result<(), UndoError> {
-        self.each_filtered_change(request, Filter::default(), visit).await
+        self.each_filtered_change(request, Filter::default(), visit).await.map(drop)
     }
 
     /// The revision and time of a moment. `key`: any that the user may read.
@@ -193,12 +177,15 @@ impl Past for Client {
         request: history::ChangesRequest,
         filter: Filter,
         mut visit: impl FnMut(history::Change),
-    ) -> Result<(), UndoError> {
+    ) -> Result<bool, UndoError> {
         let mut pages = changes(self, request, filter).await.map_err(UndoError::History)?;
+        let mut is_complete = true;
         while let Some(page) = pages.next().await {
-            page.map_err(UndoError::History)?.changes.into_iter().for_each(&mut visit);
+            let page = page.map_err(UndoError::History)?;
+            is_complete &= page.gaps.is_empty();
+            page.changes.into_iter().for_each(&mut visit);
         }
-        Ok(())
+        Ok(is_complete)
     }
 }
 

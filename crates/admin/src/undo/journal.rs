@@ -19,12 +19,12 @@ use dolmen_client::{Client, Code, Delete, Error, Is, Put, compare, pb, text};
 use dolmen_proto::mvccpb::KeyValue;
 use jiff::Timestamp;
 
+use super::UndoError;
 use super::history::{Filter, Past};
 use super::layout::{Layout, NAMESPACES};
 use super::object::Object;
 use super::plan::{Plan, Planned, Step};
 use super::request::{Restore, Target, UndoRequest};
-use super::{UndoError, history};
 
 /// The prefix of the keys of all runs; followed by the revision at which the plan was made, in decimal.
 pub const PREFIX: &[u8] = b"dolmen/undo/";
@@ -103,6 +103,8 @@ pub struct Run {
     pub done: u64,
     /// Number of keys that were skipped because they had been changed in the meantime.
     pub kept: u64,
+    /// Number of keys for which the plan has no step, although they are not as asked: [`Plan::not_reverted`].
+    pub not_reverted: u64,
     pub ended: bool,
     /// The revision at which this process last saw or wrote the run's key, to detect concurrent writes.
     pub revision: i64,
@@ -153,6 +155,7 @@ impl Run {
             time,
             user,
             keys: plan.steps.len() as u64,
+            not_reverted: plan.not_reverted.len() as u64,
             ..Run::default()
         };
         let txn = client.txn().when([unchanged(run.key(), 0)]).then([Put::new(run.key(), run.value())]);
@@ -178,6 +181,9 @@ impl Run {
             "kept": self.kept,
             "ended": self.ended,
         });
+        if self.not_reverted > 0 {
+            value["not_reverted"] = self.not_reverted.into();
+        }
         match &self.request {
             StoredRequest::Typed(request) => {
                 value["version"] = version_for(request).into();
@@ -212,6 +218,7 @@ impl Run {
             keys: value["keys"].as_u64()?,
             done: value["done"].as_u64()?,
             kept: value["kept"].as_u64()?,
+            not_reverted: value["not_reverted"].as_u64().unwrap_or(0),
             ended: value["ended"].as_bool()?,
             revision: 0,
         }))
@@ -225,21 +232,23 @@ impl Run {
         let from = Some(Moment { revision: self.id, time: 0 });
         let of_run = ChangesRequest { key: self.key(), from, keys_only: true, ..ChangesRequest::default() };
         let mut revisions = BTreeSet::new();
-        let has_all_revisions = history::every_change(client, of_run, |change| {
-            revisions.insert(change.kv.unwrap_or_default().mod_revision);
-        })
-        .await?;
+        let has_all_revisions = client
+            .each_filtered_change(of_run, Filter::default(), |change| {
+                revisions.insert(change.kv.unwrap_or_default().mod_revision);
+            })
+            .await?;
         let to = revisions.last().map(|last| Moment { revision: *last, time: 0 });
         let all = Bytes::from_static(&[0]);
         let of_all = ChangesRequest { key: all.clone(), range_end: all, from, to, keys_only: true };
         let mut written = BTreeMap::new();
-        let has_all_changes = history::every_change(client, of_all, |change| {
-            let kv = change.kv.unwrap_or_default();
-            if revisions.contains(&kv.mod_revision) && !kv.key.starts_with(PREFIX) {
-                written.insert(kv.key, if change.deleted { 0 } else { kv.mod_revision });
-            }
-        })
-        .await?;
+        let has_all_changes = client
+            .each_filtered_change(of_all, Filter::default(), |change| {
+                let kv = change.kv.unwrap_or_default();
+                if revisions.contains(&kv.mod_revision) && !kv.key.starts_with(PREFIX) {
+                    written.insert(kv.key, if change.deleted { 0 } else { kv.mod_revision });
+                }
+            })
+            .await?;
         // A run writes only the keys of its plan, so gaps are those of others if all of these were found. A run of version 1
         // may have had two plans.
         let has_all_keys = matches!(self.request, StoredRequest::Typed(_)) && written.len() as u64 == self.keys;
@@ -493,7 +502,8 @@ pub(super) async fn deleted_meanwhile(
         match read.await {
             // The plan has warned that nothing is checked.
             Err(UndoError::History(error)) if error.code() == Code::PermissionDenied => {}
-            outcome => outcome?,
+            Err(error) => return Err(error),
+            Ok(_) => {}
         }
     }
     // These are still to be written, or will count as skipped.

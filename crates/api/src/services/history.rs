@@ -284,7 +284,9 @@ fn revision_of(local: &Local, moment: Moment) -> Result<Option<i64>, Status> {
     if revision > 0 || time <= 0 {
         return Ok((revision > 0).then_some(revision));
     }
-    match local.node().times().revision_at(time as u64) {
+    // Times are known for longer than the history is kept.
+    let floor = local.node().reader().history_floor();
+    match local.node().times().revision_at(time as u64).filter(|revision| *revision >= floor) {
         Some(revision) => Ok(Some(revision.min(local.node().revision()))),
         None => Err(too_early(local)),
     }

@@ -102,9 +102,7 @@ async fn show(link: &Link, request: ChangesRequest) -> Result<(), Failure> {
         note(format!("(no changes{more})"));
     }
     if all && first.revision > 1 && link.printer.format() == Format::Simple {
-        let since = past::shown(first.time);
-        let since = if since.is_empty() { String::new() } else { format!(", {since}") };
-        note(format!("(the server's history begins at revision {}{since})", first.revision));
+        note(format!("(the server's history begins at {})", past::revision_and_time(first)));
     }
     Ok(())
 }

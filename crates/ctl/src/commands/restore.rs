@@ -91,12 +91,17 @@ fn run(call: &Call) -> Result<(), Failure> {
         let (client, coverage) = past::history_source(&link).await?;
         let points = points::between(&client, &layout, from, to).await.map_err(undo::failure)?;
         let mut shown: String = points.iter().map(lines).collect();
+        let omissions: Vec<String> = omissions(&coverage, from).collect();
         if link.printer.format() == Format::Simple {
-            let head = if shown.is_empty() { "Nothing was changed.\n" } else { HEAD };
+            let head = match (shown.is_empty(), omissions.is_empty()) {
+                (false, _) => HEAD,
+                (true, true) => "Nothing was changed.\n",
+                (true, false) => "No changes are recorded for this period.\n",
+            };
             shown.insert_str(0, head);
         }
         write_stdout(shown.as_bytes())?;
-        omissions(&coverage, from).for_each(note);
+        omissions.into_iter().for_each(note);
         Ok(())
     })
 }
@@ -104,10 +109,8 @@ fn run(call: &Call) -> Result<(), Failure> {
 /// Says what the history lacks of a period that begins at the time `from`.
 fn omissions(coverage: &CoverageResponse, from: i64) -> impl Iterator<Item = String> {
     let before = move |moment: Moment, what: &str| {
-        let time = past::shown(moment.time);
-        let time = if time.is_empty() { time } else { format!(", {time}") };
         let is_reached = moment.revision > 1 && (from < moment.time || moment.time == 0);
-        is_reached.then(|| format!("(before revision {}{time}, {what})", moment.revision))
+        is_reached.then(|| format!("(before {}, {what})", past::revision_and_time(moment)))
     };
     let complete = coverage.thinned_from.and(coverage.first);
     let thinned = complete.and_then(|first| before(first, "keys that changed often had more puts than are counted"));

@@ -102,6 +102,7 @@ async fn a_deletion_outlasts_the_churn_and_thinned_values_are_named() {
     says(ctl(&["get", "/busy/1", "--at", &format!("rev:{}", last - 5), "--keys-only"]), 0, "/busy/1");
     says(ctl(&["undo", "--exact", "/busy/1", "--at", "rev:40"]), 3, "not reverted: /busy/1");
     says(apply(&["rewind", "--at", "rev:40"]), 3, "thinned out of the history");
+    says(ctl(&["undo", "list"]), 0, &format!("1 of {} keys", BUSY + 1));
     assert_eq!(
         ctl(&["get", "--prefix", "/busy/", "--count-only", "-w", "fields"]).1.lines().last(),
         Some("\"Count\" : 20")
@@ -150,11 +151,16 @@ async fn nothing_is_thinned_that_a_repository_lacks() {
     let client = connect(&cluster, 0).await;
     cluster.ctl(&["backup", "now"]);
     cluster.ctl(&["put", "secret", "old"]);
+    // Changes have times to the second.
+    let dropped = format!("--around={}", jiff::Timestamp::now());
+    tokio::time::sleep(Duration::from_secs(3)).await;
     churn(&client).await;
     let coverage = coverage_when(&client, |it| it.history_bytes <= LIMIT).await;
     assert!(coverage.thinned_from.is_none() && coverage.first.expect("a moment").revision > 100, "{coverage:?}");
 
     says(run(&["ctl", "--endpoints", &cluster.endpoint(0), "restore", "points"]), 0, "there is no history");
+    let before = ["ctl", "--endpoints", &cluster.endpoint(0), "restore", "points", &dropped, "--within=1s"];
+    says(run(&before), 1, "before the history of this member");
 
     // A value that was written before the history begins is part of it.
     cluster.ctl(&["put", "secret", "new"]);

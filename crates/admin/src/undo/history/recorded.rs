@@ -74,23 +74,28 @@ impl Past for Recorded {
         request: ChangesRequest,
         filter: Filter,
         mut visit: impl FnMut(Change),
-    ) -> Result<(), UndoError> {
+    ) -> Result<bool, UndoError> {
         let range = KeyRange::parse(request.key, request.range_end);
         let first = request.from.map_or(self.floor, |from| from.revision);
         let revisions = first..=request.to.map_or(i64::MAX, |to| to.revision);
+        let mut is_complete = true;
         for mut change in self.changes.iter().cloned() {
             let kv = change.kv.get_or_insert_default();
             if request.keys_only {
                 kv.value.clear();
             }
-            let is_there = revisions.contains(&kv.mod_revision) && !self.thinned.contains(&kv.mod_revision);
             let is_wanted =
                 range.contains(&kv.key) && contains(&kv.key, &filter) && (change.deleted || !filter.deletions_only);
-            if is_there && is_wanted {
+            if !is_wanted || !revisions.contains(&kv.mod_revision) {
+                continue;
+            }
+            if self.thinned.contains(&kv.mod_revision) {
+                is_complete = false;
+            } else {
                 visit(change);
             }
         }
-        Ok(())
+        Ok(is_complete)
     }
 }
 

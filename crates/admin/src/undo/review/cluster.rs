@@ -157,6 +157,7 @@ impl Cluster {
             }
         })
         .await
+        .map(drop)
     }
 
     pub fn add(&mut self, layout: &Layout, kv: &KeyValue) {
