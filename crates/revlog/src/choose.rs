@@ -22,9 +22,9 @@ const ALWAYS_PERCENT: u64 = 50;
 /// A growing segment that is mostly garbage is sealed early after this time without appends, in nanoseconds.
 const QUIET: u64 = 2_000_000_000;
 
-/// The bytes of dead records, of those that may be dropped, and the number of sealed segments. Without a task, a segment only
-/// becomes worth rewriting when one of them changes.
-pub(crate) type Marked = (u64, u64, usize);
+/// The bytes of dead records, of those that may be dropped, the number of sealed segments, and whether all replaced ones are
+/// released. Without a task, a segment only becomes worth rewriting when one of them changes.
+pub(crate) type Marked = (u64, u64, usize, bool);
 
 impl Log {
     pub(crate) fn reclaim_job(&mut self, now: Mono) -> Option<Work> {
@@ -66,7 +66,7 @@ impl Log {
     }
 
     fn marked(&self, state: &State) -> Marked {
-        (self.garbage.total().dead, self.garbage.total().gone, state.sealed.len())
+        (self.garbage.total().dead, self.garbage.total().gone, state.sealed.len(), self.rubbish.retired.is_empty())
     }
 
     /// Whether the segments need not be looked at again. There may be thousands, and the writer asks in every turn.

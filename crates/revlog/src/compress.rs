@@ -15,6 +15,8 @@ use crate::segment::Segment;
 
 /// A history below this share of its limit is left alone.
 const SMALL_SHARE: u64 = 8;
+/// The same while a reader, such as a snapshot, keeps replaced segments. Until it ends, a rewrite only takes space and CPU.
+const SMALL_SHARE_WHILE_READ: u64 = 2;
 /// A segment is only rewritten to save at least this share of its records' bytes.
 const GAIN_SHARE: u64 = 5;
 /// A dictionary has this share of the bytes to compress, up to a limit.
@@ -42,9 +44,10 @@ impl Log {
     /// longest.
     pub(crate) fn next_to_compress(&self, state: &State) -> Option<usize> {
         let (options, total) = (&self.store.options, self.garbage.total());
+        let share = if self.rubbish.retired.is_empty() { SMALL_SHARE } else { SMALL_SHARE_WHILE_READ };
         let is_large = options.compress_history
             && options.history_bytes > 0
-            && total.dead - total.gone >= self.history.room() / SMALL_SHARE;
+            && total.dead - total.gone >= self.history.room() / share;
         state.sealed.iter().rposition(|segment| {
             (segment.has_revived || is_large && self.is_mostly_plain_history(segment))
                 && !self.published.is_damaged(segment.id)

@@ -142,6 +142,21 @@ fn the_newest_history_comes_first_and_a_small_one_is_left_alone() {
 }
 
 #[test]
+fn compression_waits_for_a_reader_unless_the_history_nears_its_limit() {
+    let plain = compacted(options(), record).1.sizes().history_bytes;
+    for (history_bytes, while_read) in [(plain * 3, 1), (plain + plain / 8, 2)] {
+        let (disk, mut log) = compacted(Options { history_bytes, ..options() }, record);
+        let view = log.reader().view();
+        finish(&mut log);
+        assert_eq!((compressed_files(&disk).len(), log.next_due()), (while_read, None));
+        drop(view);
+        finish(&mut log);
+        assert_eq!(compressed_files(&disk).len(), 2);
+        assert_has(&log, 2..=LAST);
+    }
+}
+
+#[test]
 fn what_does_not_shrink_is_not_written_again_even_after_a_start() {
     let (disk, mut log) = compacted(options(), encrypted);
     for _ in 0..2 {
