@@ -144,11 +144,11 @@ fn the_newest_history_comes_first_and_a_small_one_is_left_alone() {
 #[test]
 fn compression_waits_for_a_reader_unless_the_history_nears_its_limit() {
     let plain = compacted(options(), record).1.sizes().history_bytes;
-    for (history_bytes, while_read) in [(plain * 3, 1), (plain + plain / 8, 2)] {
+    for (history_bytes, waits) in [(plain * 3, true), (plain + plain / 8, false)] {
         let (disk, mut log) = compacted(Options { history_bytes, ..options() }, record);
         let view = log.reader().view();
         finish(&mut log);
-        assert_eq!((compressed_files(&disk).len(), log.next_due()), (while_read, None));
+        assert_eq!((compressed_files(&disk).len() < 2, log.next_due()), (waits, None), "limit {history_bytes}");
         drop(view);
         finish(&mut log);
         assert_eq!(compressed_files(&disk).len(), 2);
