@@ -111,6 +111,11 @@ pub struct Run {
 }
 
 impl Run {
+    /// Number of keys that were asked for: those of the plan, and those that it left out.
+    pub fn total(&self) -> u64 {
+        self.keys + self.not_reverted
+    }
+
     /// Lists all runs, oldest first. Runs of an unknown version come last, as errors.
     ///
     /// # Errors

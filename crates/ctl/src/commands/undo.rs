@@ -453,7 +453,7 @@ fn list(call: &Call) -> Result<(), Failure> {
 
 /// `9670131    2026-12-20 14:10:03  61 of 61 keys          by root, ada  undo --namespace=shop --at=rev:9670130`
 fn text(run: &Run) -> String {
-    let keys = format!("{} of {} keys", run.done, run.keys + run.not_reverted);
+    let keys = format!("{} of {} keys", run.done, run.total());
     let left = if run.ended { String::new() } else { format!("  (not ended: {})", undo::continue_command(run.id)) };
     // Who continued their own run is named once.
     let mut users: Vec<&str> = std::iter::once(&run.user).chain(&run.continued_by).map(String::as_str).collect();

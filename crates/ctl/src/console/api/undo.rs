@@ -169,7 +169,7 @@ pub async fn runs(session: &Session) -> Outcome {
             "id": run.id.to_string(),
             "time": run.time,
             "user": run.user,
-            "keys": run.keys + run.not_reverted,
+            "keys": run.total(),
             "done": run.done,
             "command": shell::join(&command_of(&run)),
             "resume": (!run.ended).then(|| continue_command(run.id).to_string()),
