@@ -67,7 +67,21 @@ fn run(call: &Call) -> Result<(), Failure> {
         to: moment("until")?,
         keys_only: !call.boolean("values"),
     };
+    if request.from.zip(request.to).is_some_and(|(from, to)| is_reversed(from, to)) {
+        return Err(Failure::bad_args("--since is later than --until")
+            .hint("swap them, or add the day: a time of day alone is its most recent occurrence"));
+    }
     connect::run(call, Limit::IfGiven, async |link| show(&link, request).await)
+}
+
+/// Whether a period of two times or two revisions ends before it begins. `rev:N+1` to `rev:N` is merely empty: a script
+/// that follows the changes asks for it when there are none.
+fn is_reversed(from: Moment, to: Moment) -> bool {
+    match (from.revision, to.revision) {
+        (0, 0) => from.time > to.time,
+        (0, _) | (_, 0) => false,
+        (first, last) => first - 1 > last,
+    }
 }
 
 async fn show(link: &Link, request: ChangesRequest) -> Result<(), Failure> {
@@ -78,6 +92,12 @@ async fn show(link: &Link, request: ChangesRequest) -> Result<(), Failure> {
     };
     let (client, coverage) = past::history_source(link).await?;
     let first = history::beginning(&coverage);
+    // The server refuses such a time, but answers such a revision with no changes.
+    if let Some(to) = request.to.filter(|to| (1..first.revision).contains(&to.revision)) {
+        let begins = past::revision_and_time(first);
+        let text = format!("revision {} is before the server's history, which begins at {begins}", to.revision);
+        return Err(Failure::error(text).hint("a backup may have the older changes"));
+    }
     let (one_key, mut is_empty) = (request.range_end.is_empty(), true);
     let (all, values) =
         (request.from.is_none_or(|from| from.revision == 0 && from.time < first.time), !request.keys_only);

@@ -161,6 +161,11 @@ async fn nothing_is_thinned_that_a_repository_lacks() {
     says(run(&["ctl", "--endpoints", &cluster.endpoint(0), "restore", "points"]), 0, "there is no history");
     let before = ["ctl", "--endpoints", &cluster.endpoint(0), "restore", "points", &dropped, "--within=1s"];
     says(run(&before), 1, "before the history of this member");
+    let until = |last: i64| {
+        run(&["ctl", "--endpoints", &cluster.endpoint(0), "history", "secret", &format!("--until=rev:{last}")])
+    };
+    says(until(2), 1, "revision 2 is before the server's history, which begins at revision ");
+    says(until(coverage.last.expect("a moment").revision), 0, "(no changes");
 
     // A value that was written before the history begins is part of it.
     cluster.ctl(&["put", "secret", "new"]);

@@ -625,6 +625,25 @@ fn dolmen(words: &[&str]) -> (Option<i32>, String, String) {
 }
 
 #[test]
+fn history_refuses_a_period_that_ends_before_it_begins() {
+    let server = Server::start();
+    let endpoint = server.client[0].address.to_string();
+    assert_eq!(dolmen(&["ctl", "--endpoints", &endpoint, "put", "k", "v"]).0, Some(0));
+    let history =
+        |since, until| dolmen(&["ctl", "--endpoints", &endpoint, "history", "k", "--since", since, "--until", until]);
+    for (since, until) in [("-10m", "-1h"), ("rev:4", "rev:2")] {
+        let (code, _, errors) = history(since, until);
+        assert!(code == Some(128) && errors.contains("--since is later than --until"), "{since}: {errors}");
+    }
+    for (since, until, changes) in
+        [("rev:2", "rev:2", 1), ("rev:2", "rev:1", 0), ("-1h", "rev:2", 1), ("rev:2", "2999-01-01", 1)]
+    {
+        let (code, shown, errors) = history(since, until);
+        assert_eq!((code, shown.lines().count()), (Some(0), changes), "{since} to {until}: {errors}");
+    }
+}
+
+#[test]
 fn every_command_says_which_time_it_understood_and_refuses_an_ambiguous_one() {
     let server = Server::start();
     let scratch = tempfile::tempdir().expect("a directory");
