@@ -40,6 +40,8 @@ fn run(world: &World, others: Option<&Path>) -> Result<String> {
         (0..2).for_each(|member| cluster.set_program_of(member, program));
     }
     cluster.restart()?;
+    // A linearizable read, after which member 1 knows that member 2 has started. Otherwise it could not refuse it.
+    cluster.wait_one(1)?;
     // Member 1 misses what the other two acknowledge.
     cluster.stop_one(1);
     put(world, &cluster)?;
