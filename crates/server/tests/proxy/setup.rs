@@ -60,6 +60,7 @@ async fn the_log_names_an_empty_namespace_and_each_outage_of_an_endpoint_once() 
     health();
     cluster.restart().unwrap();
     until("a read", async || through.get("k").await.is_ok()).await;
+    until("the recovery", async || logged("that was unreachable") > 0).await;
     assert_eq!([logged("cannot connect to an endpoint"), logged("that was unreachable")], [1, 1]);
 }
 
