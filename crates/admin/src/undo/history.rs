@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use dolmen_client::{Client, Code, Error, Streaming, history, prefix_end};
 use dolmen_proto::mvccpb::KeyValue;
+use dolmen_types::marks::MARK_MILLIS;
 
 use super::UndoError;
 
@@ -20,6 +21,12 @@ pub struct Filter {
 /// The moment at which a member's history begins, including its thinned part.
 pub fn beginning(coverage: &history::CoverageResponse) -> history::Moment {
     coverage.thinned_from.or(coverage.first).unwrap_or_default()
+}
+
+/// Whether a change was certainly made before `time`. Asked for the changes since a time, a member begins with the
+/// revision that was current then, however old it is.
+pub fn is_before(change: &history::Change, time: i64) -> bool {
+    change.time > 0 && time.saturating_sub(change.time) >= MARK_MILLIS as i64
 }
 
 /// Calls `visit` for every key of a range (start, end) as it was at a moment, in the order of keys, and returns that

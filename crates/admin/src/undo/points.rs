@@ -78,7 +78,7 @@ pub async fn between(client: &Client, layout: &Layout, from: i64, to: i64) -> Re
         *point.groups.entry(deletions::group(layout, key)).or_default() += 1;
     };
     history::each_change(client, request, |change| {
-        if !finder.add(&change) {
+        if !history::is_before(&change, from) && !finder.add(&change) {
             let kv = change.kv.unwrap_or_default();
             count(&kv.key, kv.mod_revision, change.time, change.deleted);
         }

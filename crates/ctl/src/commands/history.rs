@@ -69,13 +69,12 @@ fn run(call: &Call) -> Result<(), Failure> {
     };
     if request.from.zip(request.to).is_some_and(|(from, to)| is_reversed(from, to)) {
         return Err(Failure::bad_args("--since is later than --until")
-            .hint("swap them, or add the day: a time of day alone is its most recent occurrence"));
+            .hint("give the earlier moment as --since; a time of day without a date is its most recent occurrence"));
     }
     connect::run(call, Limit::IfGiven, async |link| show(&link, request).await)
 }
 
-/// Whether a period of two times or two revisions ends before it begins. `rev:N+1` to `rev:N` is merely empty: a script
-/// that follows the changes asks for it when there are none.
+/// Whether a period of two times or two revisions ends before it begins. `rev:N+1` to `rev:N` is merely empty.
 fn is_reversed(from: Moment, to: Moment) -> bool {
     match (from.revision, to.revision) {
         (0, 0) => from.time > to.time,
@@ -101,11 +100,13 @@ async fn show(link: &Link, request: ChangesRequest) -> Result<(), Failure> {
     let (one_key, mut is_empty) = (request.range_end.is_empty(), true);
     let (all, values) =
         (request.from.is_none_or(|from| from.revision == 0 && from.time < first.time), !request.keys_only);
+    let since = request.from.unwrap_or_default().time;
     let mut pages =
         history::changes(&client, request, Filter::default()).await.map_err(|error| past::refused(&error))?;
     let (mut named, mut gaps) = (Vec::new(), 0);
     while let Some(page) = pages.next().await {
-        let page = page.map_err(|error| past::refused(&error))?;
+        let mut page = page.map_err(|error| past::refused(&error))?;
+        page.changes.retain(|change| !history::is_before(change, since));
         is_empty &= page.changes.is_empty() && page.gaps.is_empty();
         gaps += page.gaps.len();
         named.extend(page.gaps.iter().take(NAMED_GAPS - named.len()).map(thinned));
@@ -121,7 +122,7 @@ async fn show(link: &Link, request: ChangesRequest) -> Result<(), Failure> {
         let more = if one_key { "; --prefix takes in all keys that begin so" } else { "" };
         note(format!("(no changes{more})"));
     }
-    if all && first.revision > 1 && link.printer.format() == Format::Simple {
+    if all && first.revision > 1 {
         note(format!("(the server's history begins at {})", past::revision_and_time(first)));
     }
     Ok(())

@@ -51,6 +51,10 @@ async fn churn(client: &Client) -> i64 {
     revision
 }
 
+fn is_cut_to_the_limit(coverage: &CoverageResponse) -> bool {
+    coverage.history_bytes <= LIMIT && coverage.first.is_some_and(|first| first.revision > 100)
+}
+
 async fn coverage_when(client: &Client, is_wanted: impl Fn(&CoverageResponse) -> bool) -> CoverageResponse {
     let begin = Instant::now();
     loop {
@@ -70,9 +74,12 @@ async fn a_deletion_outlasts_the_churn_and_thinned_values_are_named() {
     cluster.ctl(&["put", "/app/config", "precious"]);
     cluster.ctl(&["del", "/app/config"]);
     let last = churn(&client).await;
-    let coverage = coverage_when(&client, |it| it.history_bytes <= LIMIT).await;
+    let coverage = coverage_when(&client, is_cut_to_the_limit).await;
     let first = coverage.thinned_from.expect("a thinned part").revision;
-    assert!(first <= 2 && coverage.first.expect("a moment").revision > 100, "{coverage:?}");
+    assert!(first <= 2, "{coverage:?}");
+    // Thinned versions can be read, and copied, until their segment is rewritten.
+    let past = || Some(run(&["ctl", "--endpoints", &cluster.endpoint(0), "get", "/busy/1", "--at", "rev:40"]));
+    wait_for("the gap", || past().filter(|(_, printed)| printed.contains("The nearest ones")));
 
     // The history of a new member is all that is asked from here on.
     cluster.join("m1");
@@ -145,7 +152,7 @@ async fn a_run_is_reverted_unless_one_of_its_writes_may_be_thinned_out() {
 #[tokio::test]
 async fn nothing_is_thinned_that_a_repository_lacks() {
     let scratch = tempfile::tempdir().expect("a directory");
-    // The archive has its first turn long after the test.
+    // The archive has a turn at once, and the next one long after the test.
     let repository = format!("--backup-repo={}", scratch.path().join("backups").display());
     let cluster = Cluster::new(&[FLAG, &repository, "--backup-rpo=30m"]);
     let client = connect(&cluster, 0).await;
@@ -155,8 +162,8 @@ async fn nothing_is_thinned_that_a_repository_lacks() {
     let dropped = format!("--around={}", jiff::Timestamp::now());
     tokio::time::sleep(Duration::from_secs(3)).await;
     churn(&client).await;
-    let coverage = coverage_when(&client, |it| it.history_bytes <= LIMIT).await;
-    assert!(coverage.thinned_from.is_none() && coverage.first.expect("a moment").revision > 100, "{coverage:?}");
+    let coverage = coverage_when(&client, is_cut_to_the_limit).await;
+    assert!(coverage.thinned_from.is_none(), "{coverage:?}");
 
     says(run(&["ctl", "--endpoints", &cluster.endpoint(0), "restore", "points"]), 0, "there is no history");
     let before = ["ctl", "--endpoints", &cluster.endpoint(0), "restore", "points", &dropped, "--within=1s"];
@@ -164,6 +171,7 @@ async fn nothing_is_thinned_that_a_repository_lacks() {
     let until = |last: i64| {
         run(&["ctl", "--endpoints", &cluster.endpoint(0), "history", "secret", &format!("--until=rev:{last}")])
     };
+    says(run(&["ctl", "--endpoints", &cluster.endpoint(0), "history", "secret", "-w", "json"]), 0, "history begins at");
     says(until(2), 1, "revision 2 is before the server's history, which begins at revision ");
     says(until(coverage.last.expect("a moment").revision), 0, "(no changes");
 

@@ -644,6 +644,28 @@ fn history_refuses_a_period_that_ends_before_it_begins() {
 }
 
 #[test]
+fn a_period_leaves_out_the_last_change_before_it() {
+    let server = Server::start();
+    let endpoint = server.client[0].address.to_string();
+    let lines = |words: &[&str]| {
+        let (code, shown, errors) = dolmen(&[&["ctl", "--endpoints", &endpoint, "-w", "json"], words].concat());
+        assert_eq!(code, Some(0), "{words:?}: {errors}");
+        shown.lines().count()
+    };
+    lines(&["put", "k", "old"]);
+    lines(&["del", "k"]);
+    // Changes have times to the second.
+    std::thread::sleep(std::time::Duration::from_millis(1200));
+    let start = jiff::Timestamp::now();
+    let (since, around) = (start.to_string(), (start + jiff::SignedDuration::from_hours(1)).to_string());
+    let changes = || lines(&["history", "k", "--since", &since]);
+    let points = || lines(&["restore", "points", "--around", &around, "--within=1h"]);
+    assert_eq!((changes(), points()), (0, 0));
+    lines(&["put", "k", "new"]);
+    assert_eq!((changes(), points()), (1, 1));
+}
+
+#[test]
 fn every_command_says_which_time_it_understood_and_refuses_an_ambiguous_one() {
     let server = Server::start();
     let scratch = tempfile::tempdir().expect("a directory");
