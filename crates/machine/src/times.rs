@@ -76,8 +76,10 @@ impl Times {
         let first = rows.values().next().and_then(|row| row.first()).copied().unwrap_or((i64::MAX, u64::MAX));
         let (mut earlier, mut before) = (BTreeMap::new(), Mark::default());
         for mark in moments.iter().map(|moment| (moment.revision, moment.time.max(0) as u64)) {
+            // Left out, its revisions would get the time of the previous mark, however old that is.
+            let mark = if mark.1 < first.1 { mark } else { (mark.0, 0) };
             let goes_on = mark.1 > before.1 || mark.1 == 0 && !earlier.is_empty();
-            if mark.0 > before.0 && goes_on && mark.0 < first.0 && mark.1 < first.1 {
+            if mark.0 > before.0 && goes_on && mark.0 < first.0 {
                 add(&mut earlier, mark);
                 before = (mark.0, before.1.max(mark.1));
             }
@@ -287,6 +289,21 @@ mod tests {
             assert_eq!(world.times.time_of(at), others.times.time_of(at), "{at}");
         }
         assert_eq!((world.times.between(0, i64::MAX).len(), world.clock.last), (150, 1_149_000));
+    }
+
+    #[test]
+    fn a_copied_time_that_is_not_before_the_first_own_one_becomes_unknown() {
+        let (mut others, mut world) = (World::default(), World::default());
+        others.note(10, 1_000_000);
+        others.note(20, 5_000_010);
+        // The first write after a snapshot, by a proposer whose clock is a little behind.
+        world.note(21, 5_000_005);
+        let mut ops = Vec::new();
+        world.times.precede(&others.times.between(0, i64::MAX), &mut ops);
+        ops.into_iter().for_each(|op| world.tables.apply(op));
+        world.restart();
+        assert_eq!([19, 20, 21].map(|revision| world.times.time_of(revision)), [1_000_000, 0, 5_000_005]);
+        assert_eq!(world.times.revision_at(3_000_000), Some(19));
     }
 
     #[test]
