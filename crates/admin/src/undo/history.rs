@@ -23,8 +23,8 @@ pub fn beginning(coverage: &history::CoverageResponse) -> history::Moment {
     coverage.thinned_from.or(coverage.first).unwrap_or_default()
 }
 
-/// Whether a change was certainly made before `time`. Asked for the changes since a time, a member begins with the
-/// revision that was current then, however old it is.
+/// Whether a change was made before `time`, by its proposer's clock. Asked for the changes since a time, a member
+/// begins with the revision that was current then, however old it is.
 pub fn is_before(change: &history::Change, time: i64) -> bool {
     change.time > 0 && time.saturating_sub(change.time) >= MARK_MILLIS as i64
 }
