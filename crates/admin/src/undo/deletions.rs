@@ -25,7 +25,7 @@ use super::{UndoError, history};
 
 // Times in milliseconds. The history has them to the second.
 /// The longest pause within a deletion.
-const PAUSE: i64 = 5_000;
+pub(super) const PAUSE: i64 = 5_000;
 /// The longest wait for finalizers after which a removal is still a step of the deletion that marked the object.
 const FINALIZING: i64 = 600_000;
 
@@ -44,6 +44,8 @@ pub struct Deletion {
     pub is_container: bool,
     /// Number of keys by [`group`].
     pub groups: BTreeMap<Bytes, usize>,
+    /// The revision of its last removal; `i64::MAX` while a namespace or CRD of it is not yet removed.
+    pub(super) last: i64,
     /// The namespace that it is confined to.
     pub(super) namespace: Option<Bytes>,
     /// Keys that may have been changed after it began, other than by a deletion mark. An undo loses those changes.
@@ -88,6 +90,7 @@ impl Deletion {
             (self.subject, self.is_container) = (next.subject, true);
         }
         self.keys += next.keys;
+        self.last = self.last.max(next.last);
         self.containers.extend(next.containers);
         self.steps.extend(next.steps);
         for (group, count) in next.groups {
@@ -191,11 +194,12 @@ impl<'a> Finder<'a> {
         self.layout.name(key)?.namespace.filter(|_| self.by_namespace).map(Bytes::copy_from_slice)
     }
 
-    fn begin(&self, key: &Bytes, first: Stamp) -> Part {
+    fn begin(&self, key: &Bytes, first: Stamp, last: i64) -> Part {
         let parents = self.layout.name(key).into_iter().flat_map(|name| [name.namespace_key(), name.crd_key()]);
         let deletion = Deletion {
             before: first.revision - 1,
             time: first.time,
+            last,
             subject: key.clone(),
             namespace: self.namespace(key),
             steps: [(first.revision, first.time)].into(),
@@ -206,7 +210,7 @@ impl<'a> Finder<'a> {
     }
 
     fn part_of_container(&self, Marked { key, mark, removed, filled }: Marked) -> Part {
-        let mut part = self.begin(&key, mark);
+        let mut part = self.begin(&key, mark, removed);
         (part.deletion.is_container, part.deletion.containers, part.complete) = (true, vec![(key, removed)], filled);
         part
     }
@@ -218,7 +222,7 @@ impl<'a> Finder<'a> {
         let name = self.layout.name(key).filter(|_| removals.len() == 1);
         let mark = name.and_then(|name| removals[0].mark(&name));
         let first = mark.unwrap_or(*removed);
-        let mut part = self.begin(key, first);
+        let mut part = self.begin(key, first, removed.revision);
         if removed.time - first.time <= FINALIZING {
             part.deletion.steps.insert(removed.revision, removed.time);
         }

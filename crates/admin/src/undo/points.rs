@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use dolmen_client::Client;
 use dolmen_client::history::{ChangesRequest, Moment};
+use dolmen_types::marks::MARK_MILLIS;
 
-use super::deletions::{self, Deletion, Finder};
+use super::deletions::{self, Deletion, Finder, Found};
+use super::history::Past;
 use super::layout::{Layout, NAMESPACES, Name};
 use super::request::Target;
 use super::{UndoError, history};
@@ -14,6 +16,8 @@ use super::{UndoError, history};
 /// Number of keys from which a deletion counts as a mass deletion.
 const MANY: usize = 20;
 const MINUTE: i64 = 60_000;
+/// How much is read before a period at first, for the beginnings of its deletions. Twice a pod's default grace period.
+const MARGIN: i64 = MINUTE;
 
 /// One deletion, or the other changes of a minute.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -60,37 +64,69 @@ impl Point {
     }
 }
 
-/// The points between two times, in the order of their revisions.
+/// The points between two times, in the order of their revisions. A deletion that began earlier and reaches into the
+/// period is shown from its beginning.
 ///
 /// # Errors
 /// No permission to read all keys; a connection error.
 pub async fn between(client: &Client, layout: &Layout, from: i64, to: i64) -> Result<Vec<Point>, UndoError> {
+    find(client, layout, from, to).await
+}
+
+async fn find(past: &impl Past, layout: &Layout, from: i64, to: i64) -> Result<Vec<Point>, UndoError> {
+    let mut margin = MARGIN;
+    loop {
+        let start = from.saturating_sub(margin).max(1);
+        let (mut points, deletions) = read(past, layout, start, from, to).await?;
+        let may_be_cut = |deletion: &Deletion| deletion.time.abs_diff(start) <= deletions::PAUSE as u64 + MARK_MILLIS;
+        if start == 1 || !deletions.iter().any(may_be_cut) {
+            points.extend(of_deletions(deletions));
+            points.sort_by_key(|point| point.revision);
+            return Ok(points);
+        }
+        margin = margin.saturating_mul(4);
+    }
+}
+
+/// Reads the changes from `start` on. Returns the minutes of the period, and the deletions that reach into it.
+async fn read(
+    past: &impl Past,
+    layout: &Layout,
+    start: i64,
+    from: i64,
+    to: i64,
+) -> Result<(Vec<Point>, Vec<Deletion>), UndoError> {
     let moment = |time: i64| Some(Moment { revision: 0, time: time.max(1) });
     let all = Bytes::from_static(&[0]);
     let request =
-        ChangesRequest { key: all.clone(), range_end: all, from: moment(from), to: moment(to), keys_only: true };
+        ChangesRequest { key: all.clone(), range_end: all, from: moment(start), to: moment(to), keys_only: true };
     let (mut finder, mut minutes) = (Finder::new(layout), BTreeMap::<i64, Point>::new());
     finder.by_namespace = true;
-    let mut count = |key: &[u8], revision: i64, time: i64, deleted: bool| {
+    let count = |minutes: &mut BTreeMap<i64, Point>, key: &[u8], revision: i64, time: i64, deleted: bool| {
         let point = minutes.entry(time / MINUTE).or_insert_with(|| Point { time, revision, ..Point::default() });
         (point.revision, point.time) = (point.revision, point.time).min((revision, time));
         *(if deleted { &mut point.deletes } else { &mut point.puts }) += 1;
         *point.groups.entry(deletions::group(layout, key)).or_default() += 1;
     };
-    history::each_change(client, request, |change| {
-        if !history::is_before(&change, from) && !finder.add(&change) {
-            let kv = change.kv.unwrap_or_default();
-            count(&kv.key, kv.mod_revision, change.time, change.deleted);
+    let mut before_period = 0;
+    past.each_change(request, |change| {
+        let is_removal = !history::is_before(&change, start) && finder.add(&change);
+        let Some(kv) = &change.kv else { return };
+        if history::is_before(&change, from) {
+            before_period = kv.mod_revision;
+            // Changes without a time that came earlier are before the period too.
+            minutes.clear();
+        } else if !is_removal {
+            count(&mut minutes, &kv.key, kv.mod_revision, change.time, change.deleted);
         }
     })
     .await?;
-    let found = finder.finish(client).await?;
-    for (key, revision, time) in found.routine {
-        count(&key, revision, time, true);
+    let Found { mut deletions, routine } = finder.finish(past).await?;
+    for (key, revision, time) in routine.into_iter().filter(|(_, revision, _)| *revision > before_period) {
+        count(&mut minutes, &key, revision, time, true);
     }
-    let mut points: Vec<Point> = minutes.into_values().chain(of_deletions(found.deletions)).collect();
-    points.sort_by_key(|point| point.revision);
-    Ok(points)
+    deletions.retain(|deletion| deletion.last > before_period);
+    Ok((minutes.into_values().collect(), deletions))
 }
 
 /// Small deletions in the same folders within a minute share a point, so that a busy queue does not hide the others.
@@ -120,6 +156,37 @@ fn of_deletions(deletions: Vec<Deletion>) -> impl Iterator<Item = Point> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::undo::history::recorded::{Recorded, at_once};
+
+    /// For each point between two seconds: the revision before it if it is a deletion, its puts and its deletes.
+    fn points(past: &Recorded, from: i64, to: i64) -> Vec<(Option<i64>, usize, usize)> {
+        let points = at_once(find(past, &Layout::default(), from * 1000, to * 1000));
+        points.iter().map(|point| (point.before, point.puts, point.deletes)).collect()
+    }
+
+    #[test]
+    fn a_deletion_that_reaches_into_the_period_is_shown_from_its_beginning() {
+        let mut past = Recorded::default();
+        (0..200).for_each(|key| past.write(100, &format!("/m/{key}"), Some("v".into()), 0));
+        // Ten minutes, from second 10,000 to 10,597.
+        (0..200).for_each(|key| past.write(10_000 + key * 3, &format!("/m/{key}"), None, 0));
+        for from in [9_000, 10_010, 10_300, 10_597] {
+            assert_eq!(points(&past, from, 11_000), [(Some(200), 0, 200)], "{from}");
+        }
+        assert_eq!(points(&past, 10_598, 11_000), []);
+    }
+
+    #[test]
+    fn what_ended_before_the_period_is_left_out() {
+        let mut past = Recorded::default();
+        past.write(1_000, "/a", Some("v".into()), 0);
+        past.write(0, "/without-a-time", Some("v".into()), 0);
+        past.write(1_010, "/a", None, 0);
+        past.write(1_020, "/leased", Some("v".into()), 7);
+        past.write(1_040, "/leased", None, 0);
+        past.write(1_041, "/b", Some("v".into()), 0);
+        assert_eq!(points(&past, 1_030, 1_050), [(None, 1, 1)]);
+    }
 
     #[test]
     fn the_target_covers_the_deletion() {

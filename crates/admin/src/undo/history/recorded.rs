@@ -33,6 +33,11 @@ impl Recorded {
         self.changes.push(Change { kv: Some(kv), deleted, time: second * 1000, value_size: 0 });
     }
 
+    fn revision_at(&self, Moment { revision, time }: Moment) -> i64 {
+        let made = self.changes.iter().rposition(|change| (1..=time).contains(&change.time));
+        made.map_or(revision, |at| at as i64 + 1)
+    }
+
     fn state(&self, revision: i64) -> BTreeMap<Bytes, KeyValue> {
         let mut keys = BTreeMap::new();
         for change in self.changes.iter().take(revision as usize) {
@@ -76,8 +81,8 @@ impl Past for Recorded {
         mut visit: impl FnMut(Change),
     ) -> Result<bool, UndoError> {
         let range = KeyRange::parse(request.key, request.range_end);
-        let first = request.from.map_or(self.floor, |from| from.revision);
-        let revisions = first..=request.to.map_or(i64::MAX, |to| to.revision);
+        let first = request.from.map_or(self.floor, |from| self.revision_at(from));
+        let revisions = first..=request.to.map_or(i64::MAX, |to| self.revision_at(to));
         let mut is_complete = true;
         for mut change in self.changes.iter().cloned() {
             let kv = change.kv.get_or_insert_default();
