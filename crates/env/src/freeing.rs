@@ -77,8 +77,16 @@ mod tests {
         stays("it is mapped");
         drop(mapping);
 
-        let lengths: Vec<u64> = std::iter::from_fn(|| file.free_part().then(|| file.len().unwrap())).collect();
         let expected = if has_known_leases(&File::open(&dir).unwrap()) { &[2 * PART, PART][..] } else { &[] };
+        // Another test's child process holds the reader's descriptor until it executes its program.
+        let (begin, mut lengths) = (Instant::now(), Vec::new());
+        loop {
+            lengths.extend(std::iter::from_fn(|| file.free_part().then(|| file.len().unwrap())));
+            if lengths.len() >= expected.len() || begin.elapsed() > Duration::from_secs(10) {
+                break;
+            }
+            std::thread::sleep(Duration::from_millis(10));
+        }
         assert_eq!(lengths, expected);
         RealDisk.remove_dir_all(&dir).unwrap();
     }
