@@ -129,7 +129,7 @@ fn first_marked(versions: &[Version]) -> Option<Stamp> {
 /// Collects deletions from changes, which need no values.
 pub(super) struct Finder<'a> {
     layout: &'a Layout,
-    /// Deletions in different namespaces are told apart.
+    /// Deletions in different namespaces are told apart, and one in a folder goes on past those in other folders.
     pub by_namespace: bool,
     /// Objects that controllers delete routinely count, and keys with a lease.
     pub with_routine: bool,
@@ -187,7 +187,7 @@ impl<'a> Finder<'a> {
         }
         parts.extend(revisions.values().map(|removals| self.part_of_revision(removals)));
         let routine = routine.into_iter().map(|it| (it.key, it.removed.revision, it.removed.time)).collect();
-        Ok(Found { deletions: merge(parts), routine })
+        Ok(Found { deletions: merge(parts, self.by_namespace), routine })
     }
 
     fn namespace(&self, key: &[u8]) -> Option<Bytes> {
@@ -245,21 +245,29 @@ impl<'a> Finder<'a> {
     }
 }
 
-fn merge(mut parts: Vec<Part>) -> Vec<Deletion> {
+fn merge(mut parts: Vec<Part>, by_group: bool) -> Vec<Deletion> {
     parts.sort_by_key(|part| part.deletion.before);
     let (mut deletions, mut open) = (Vec::<Deletion>::new(), BTreeMap::<Option<Bytes>, usize>::new());
+    let mut last_in_group = BTreeMap::<Bytes, usize>::new();
     for mut part in parts {
-        match open.get(&part.deletion.namespace).map(|at| &mut deletions[*at]) {
-            Some(last) if last.contains(&part) => {
+        let groups: Vec<Bytes> = part.deletion.groups.keys().filter(|_| by_group).cloned().collect();
+        let latest = open.get(&part.deletion.namespace).copied();
+        let earlier = groups.iter().filter_map(|group| last_in_group.get(group).copied());
+        let containing = latest.filter(|at| deletions[*at].contains(&part));
+        let continued = || earlier.chain(latest).find(|at| deletions[*at].continues_with(&part));
+        let joined = containing.or_else(continued);
+        last_in_group.extend(groups.into_iter().map(|group| (group, joined.unwrap_or(deletions.len()))));
+        match joined.map(|at| &mut deletions[at]) {
+            Some(last) if containing.is_some() => {
                 part.deletion.steps.retain(|_, time| *time - last.time <= FINALIZING);
                 last.join(part.deletion);
             }
-            Some(last) if last.continues_with(&part) => {
+            Some(last) => {
                 let before = last.before;
                 last.rewritten.extend(part.written.into_iter().filter(|(_, at)| *at > before).map(|(key, _)| key));
                 last.join(part.deletion);
             }
-            _ => {
+            None => {
                 open.insert(part.deletion.namespace.clone(), deletions.len());
                 deletions.push(part.deletion);
             }

@@ -177,6 +177,23 @@ mod tests {
     }
 
     #[test]
+    fn a_queue_in_another_folder_does_not_split_a_deletion() {
+        let mut past = Recorded::default();
+        (0..100).for_each(|key| past.write(100, &format!("/m/{key}"), Some("v".into()), 0));
+        for key in 0..100 {
+            past.write(10_000 + key, &format!("/m/{key}"), None, 0);
+            past.write(10_000 + key, &format!("/queue/{key}"), Some("v".into()), 0);
+            past.write(10_000 + key, &format!("/queue/{key}"), None, 0);
+        }
+        for from in [9_000, 10_050, 10_095] {
+            let found = at_once(find(&past, &Layout::default(), from * 1000, 11_000_000));
+            let of_folder = found.iter().filter(|point| point.groups.contains_key(&b"/m/"[..]));
+            let of_folder: Vec<_> = of_folder.map(|point| (point.before, point.deletes)).collect();
+            assert_eq!(of_folder, [(Some(100), 100)], "{from}");
+        }
+    }
+
+    #[test]
     fn what_ended_before_the_period_is_left_out() {
         let mut past = Recorded::default();
         past.write(1_000, "/a", Some("v".into()), 0);
