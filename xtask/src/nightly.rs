@@ -124,7 +124,7 @@ fn suite(name: &str) -> Result {
 
 /// The profile is optimized, and quicker to build than a release.
 fn backup_model() -> Result {
-    let mut cargo = run::cargo(["test", "--profile=ci", "-p", "dolmen-backup", "--test", "model"]);
+    let mut cargo = run::cargo(["test", "--profile=ci", "-p", "dolmen-backup", "--test", "integration", "model::"]);
     run::run(cargo.env("DOLMEN_MODEL_SEEDS", "20000"))
 }
 

@@ -3,6 +3,7 @@
 //! One test, in a process of its own: `tracing` caches for all threads whether a log statement is enabled, so a test on
 //! another thread that reaches the statement first would disable it for this one.
 
+#[path = "integration/common/mod.rs"]
 mod common;
 
 use std::sync::{Arc, Mutex};

@@ -11,7 +11,7 @@ use crate::mutate::mutate;
 use crate::{Reached, Target};
 
 /// Its folder `plain` is a repository with bases, chunks and archive segments.
-const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../crates/server/tests/released/samples.tar.gz");
+const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../crates/server/tests/outside/released/samples.tar.gz");
 
 pub struct Backup {
     folder: tempfile::TempDir,

@@ -9,6 +9,7 @@
 
 mod backup_timelines;
 mod backups;
+mod compat;
 mod floods;
 mod folders;
 mod handshakes;
@@ -20,12 +21,15 @@ mod messages;
 mod modes;
 mod peer_reads;
 mod pods;
+mod proxy;
+mod released;
 mod replaced;
 mod replicas;
 mod rescue;
 mod server;
 mod signals;
 mod slips;
+mod starts;
 mod statefulset;
 mod thinning;
 mod timelines;

@@ -1,0 +1,12 @@
+//! The integration tests of `dolmen-backup`.
+
+mod bad;
+mod common;
+
+mod archive;
+mod cloud;
+mod encrypted;
+mod model;
+mod repository;
+mod s3;
+mod sites;

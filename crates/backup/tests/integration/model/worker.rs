@@ -1,0 +1,116 @@
+//! The calls that a member's backup and archive services make, in their order, without their threads and timers.
+
+use dolmen_backup::{Archive, Base, Catalog, Error, Live, Origin, Policy, Repository};
+use dolmen_machine::TableChanges;
+
+use super::bugs::Bug;
+use super::cluster::Cluster;
+
+/// What a member keeps in memory between turns.
+#[derive(Default)]
+pub struct Worker {
+    archive: Option<Archive>,
+}
+
+/// One piece of work on a repository.
+pub struct Turn<'t> {
+    pub cluster: &'t Cluster,
+    pub url: &'t str,
+    pub policy: &'t Policy,
+    pub now_ms: u64,
+    /// The raft index of its newest base.
+    pub base_index: u64,
+    pub bug: Option<Bug>,
+}
+
+pub enum Job {
+    /// A turn of the archive, and a base if that is due or needed.
+    Poll,
+    /// The last turn of the archive before a stop.
+    Flush,
+    Base {
+        label: String,
+    },
+}
+
+#[derive(Default)]
+pub struct Done {
+    /// Whether the archive has reached the cluster's state.
+    pub has_archived: bool,
+    pub has_written: bool,
+    pub base: Option<Base>,
+    pub has_pruned: bool,
+}
+
+impl Worker {
+    pub fn work(&mut self, turn: &Turn<'_>, job: Job) -> Result<Done, Error> {
+        let Turn { cluster: Cluster { id, machine, .. }, url, policy, now_ms, bug, .. } = *turn;
+        let repository = Repository::open_or_create(&Repository::url_for(url, id)?, id)?;
+        let (known, _) = repository.catalog()?;
+        let (source, nothing) = (machine.snapshot_source().expect("readable"), TableChanges::default());
+        let live = Live {
+            source: &source,
+            timeline: machine.timeline(),
+            table_changes: Some(if bug == Some(Bug::TableChangesAreDropped) {
+                &nothing
+            } else {
+                machine.table_changes()
+            }),
+            keys: Some(machine.store().keys()),
+            has_purged: false,
+        };
+        let mut done = match self.archive(turn, &job, &repository, &known, &live) {
+            Ok(has_written) => Done { has_archived: true, has_written, ..Done::default() },
+            Err(Error::NeedsBase { .. }) => Done::default(),
+            Err(error) => return Err(error),
+        };
+        let label = match job {
+            Job::Base { label } => label,
+            Job::Poll if !done.has_archived || is_base_due(turn, &repository, &known, &live)? => String::new(),
+            Job::Poll | Job::Flush => return Ok(done),
+        };
+        let generation = repository.generation_for(&known, &live)?;
+        let origin = Origin { member: "m1".into(), version: "3.7.3".into(), label, time_ms: now_ms, generation };
+        let mut draft = repository.write(&source, &origin, &|_| ())?;
+        draft.describe(&live);
+        let base = draft.publish()?;
+        if policy.may_prune(known.of_generation(generation).newest().map(|before| before.time_ms), now_ms) {
+            match repository.prune_generation(generation, &policy.retention, now_ms, Some(&base.id)) {
+                // A member logs this, and goes on.
+                Err(error) if error.is_damage() => {}
+                pruned => done.has_pruned = pruned.map(|_| true)?,
+            }
+        }
+        Ok(Done { has_written: true, base: Some(base), ..done })
+    }
+
+    /// Returns whether a new state was written.
+    fn archive(
+        &mut self,
+        turn: &Turn<'_>,
+        job: &Job,
+        repository: &Repository,
+        known: &Catalog,
+        live: &Live<'_>,
+    ) -> Result<bool, Error> {
+        let mut archive = match self.archive.take().filter(|archive| archive.is_intact(known)) {
+            Some(archive) => archive,
+            None => Archive::open(repository, known, live)?,
+        };
+        if matches!(job, Job::Flush) {
+            archive.before_stop();
+        }
+        let times = turn.cluster.machine.times();
+        let written = archive.write(repository, live, &|revision| times.time_of(revision), turn.now_ms)?;
+        self.archive = Some(archive);
+        // A new writer repeats the tables, even if the newest base has that very state.
+        Ok(written.segments > 0 && turn.base_index < turn.cluster.machine.applied().get())
+    }
+}
+
+fn is_base_due(turn: &Turn<'_>, repository: &Repository, known: &Catalog, live: &Live<'_>) -> Result<bool, Error> {
+    let generation = repository.continued_generation(known, live)?;
+    let own = known.bases().iter().filter(|base| Some(base.generation) == generation);
+    let newest_ms = own.map(|base| base.time_ms).min_by_key(|time_ms| time_ms.abs_diff(turn.now_ms));
+    Ok(turn.policy.is_base_due(newest_ms, turn.now_ms, true))
+}

@@ -1,0 +1,7 @@
+//! The integration tests of `dolmen-bolt`.
+
+mod common;
+
+mod by_hand;
+mod damage;
+mod round_trip;

@@ -1,0 +1,9 @@
+//! The integration tests of `dolmen-client`.
+
+mod common;
+
+mod calls;
+mod elections;
+mod released;
+mod tls;
+mod watches;

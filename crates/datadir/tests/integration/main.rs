@@ -1,0 +1,6 @@
+//! The integration tests of `dolmen-datadir`.
+
+mod common;
+
+mod damage;
+mod disk;

@@ -1,0 +1,149 @@
+//! The first start of a member, cut off by a power loss at every call to its disk: the next start always gives a member
+//! that leads, however much of the first one is there.
+
+use crate::common;
+
+use std::path::Path;
+use std::sync::Arc;
+
+use common::{TICK, found};
+use dolmen_env::{Disk, Fault, Mono, PowerLoss, SimDisk};
+use dolmen_node::driver::append_all;
+use dolmen_node::{Bootstrap, Input, StartError, Started};
+
+fn start(disk: &SimDisk, founders: u64) -> Result<Started, StartError> {
+    begin(disk, founders, found(founders))
+}
+
+fn begin(disk: &SimDisk, founders: u64, bootstrap: Bootstrap) -> Result<Started, StartError> {
+    let log =
+        dolmen_revlog::Options { spare_bytes: 0, segment_bytes: 1 << 16, sync_interval: TICK, ..Default::default() };
+    let (options, config) = (common::options(bootstrap, log, 4096), common::config(1, founders));
+    dolmen_node::start(Arc::new(disk.clone()), &options, config, Mono(0))
+}
+
+/// Ticks a started member until it has done what its log tells it; the members its configuration then has.
+fn members_after(started: Started, what: &str) -> usize {
+    let Started { mut node, mut wal, lock: _lock } = started;
+    let mut now = 0;
+    for _ in 0..50 {
+        now += TICK;
+        node.step(Mono(now), Input::Tick { unix_millis: now / 1_000_000 });
+        loop {
+            let effects = node.advance(Mono(now));
+            assert!(effects.stopped.is_none(), "{what}: {:?}", effects.stopped);
+            if effects.wal.is_empty() && effects.store.is_empty() {
+                break;
+            }
+            append_all(&mut wal, &effects.wal).expect("the disk is well again");
+            wal.sync().expect("the disk is well again");
+            for job in effects.wal {
+                node.step(Mono(now), Input::WalDone(job));
+            }
+            for job in effects.store {
+                node.step(Mono(now), Input::StoreDone(job.run().expect("the disk is well again")));
+            }
+        }
+    }
+    let members = node.machine().membership().members.len();
+    assert!(members > 1 || node.raft().is_leader(), "{what}: a lone member leads");
+    members
+}
+
+#[test]
+fn a_first_start_cut_off_anywhere_is_begun_again() {
+    for founders in [1, 3] {
+        let whole = SimDisk::new(0);
+        drop(start(&whole, founders).expect("starts"));
+        let calls = whole.calls();
+        assert!(calls > 20, "there is something to cut off");
+        for cut in 0..calls {
+            for shape in PowerLoss::ALL {
+                let what = format!("{founders} founders, cut off after {cut} of {calls} calls, {shape:?}");
+                let disk = SimDisk::new(cut);
+                disk.inject(Fault::CrashAfter { calls: cut });
+                assert!(start(&disk, founders).is_err(), "{what}: the cut is not felt");
+                disk.power_loss(shape);
+                let again = start(&disk, founders).unwrap_or_else(|error| panic!("{what}: {error}"));
+                assert_eq!(members_after(again, &what), founders as usize, "{what}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_first_start_that_was_for_others_is_not_continued() {
+    let whole = SimDisk::new(0);
+    drop(start(&whole, 3).expect("starts"));
+    let mut refused = 0;
+    for cut in 0..whole.calls() {
+        for shape in PowerLoss::ALL {
+            let what = format!("cut off after {cut} calls, {shape:?}");
+            let disk = SimDisk::new(cut);
+            disk.inject(Fault::CrashAfter { calls: cut });
+            assert!(start(&disk, 3).is_err(), "{what}: the cut is not felt");
+            disk.power_loss(shape);
+            match start(&disk, 5) {
+                // Nothing was there yet, or everything.
+                Ok(started) => assert!([3, 5].contains(&members_after(started, &what)), "{what}"),
+                Err(StartError::Unfinished { .. }) => refused += 1,
+                Err(error) => panic!("{what}: {error}"),
+            }
+        }
+    }
+    assert!(refused > 0, "none was cut off in between");
+}
+
+/// Cut off anywhere, the member is one of three as before, or the only one as soon as it is started again, also without the
+/// flag: half of the changes never count.
+#[test]
+fn a_member_that_is_made_the_only_one_is_that_or_what_it_was() {
+    for applied in [false, true] {
+        let before = SimDisk::new(7);
+        let started = start(&before, 3).expect("starts");
+        if applied {
+            assert_eq!(members_after(started, "before"), 3);
+        } else {
+            drop(started);
+        }
+        let whole = before.fork(0);
+        assert_eq!(members_after(begin(&whole, 3, Bootstrap::Alone).expect("starts"), "not cut off"), 1);
+        assert_eq!(members_after(begin(&whole, 3, Bootstrap::Alone).expect("starts"), "once more"), 1);
+        assert_eq!(members_after(start(&whole, 3).expect("starts"), "without the flag"), 1);
+        let mut outcomes = [0, 0];
+        for cut in 0.. {
+            let mut cut_off = false;
+            for shape in PowerLoss::ALL {
+                let what = format!("cut off after {cut} calls, {shape:?}, applied {applied}");
+                let disk = before.fork(cut);
+                disk.inject(Fault::CrashAfter { calls: cut });
+                cut_off |= begin(&disk, 3, Bootstrap::Alone).is_err();
+                disk.power_loss(shape);
+                let twice = disk.fork(cut);
+                let members = members_after(start(&disk, 3).unwrap_or_else(|error| panic!("{what}: {error}")), &what);
+                assert!([1, 3].contains(&members), "{what}: {members} members");
+                outcomes[usize::from(members == 1)] += 1;
+                let again = begin(&twice, 3, Bootstrap::Alone).unwrap_or_else(|error| panic!("{what}: {error}"));
+                assert_eq!(members_after(again, &what), 1, "{what}");
+            }
+            if !cut_off {
+                break;
+            }
+        }
+        assert!(outcomes.iter().all(|count| *count > 0), "{outcomes:?}");
+    }
+}
+
+/// A store that has applied something, and no log at all: whoever is configured now, its votes are not known.
+#[test]
+fn a_store_without_its_log_is_refused() {
+    let disk = SimDisk::new(0);
+    assert_eq!(members_after(start(&disk, 1).expect("starts"), "a first start"), 1);
+    disk.remove_dir_all(Path::new("/data/member/wal")).expect("there is a log");
+    for slot in ["acked-0", "acked-1"] {
+        let _absent = disk.remove_file(&Path::new("/data/member").join(slot));
+    }
+    for founders in [1, 3] {
+        assert!(matches!(start(&disk, founders), Err(StartError::MissingLog { .. })), "{founders} founders");
+    }
+}

@@ -1,0 +1,348 @@
+//! A snapshot from the leader, installed by a member that had led an older term: cut off by a power loss at every call to
+//! the disk, and again while it starts. Store and log agree on terms afterwards, not just on indexes.
+
+use crate::common;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use common::{TICK, found};
+use dolmen_bolt::BoltWriter;
+use dolmen_env::{Disk, DiskLock, Fault, Mono, OpenMode, PowerLoss, Rng, SimDisk};
+use dolmen_node::driver::append_all;
+use dolmen_node::{DiskRoom, Input, Node, StartError, Started};
+use dolmen_proto::etcdserverpb::{CompactionRequest, InternalRaftRequest, PutRequest};
+use dolmen_proto::raftpb::{Entry, Message, MessageType, Snapshot, SnapshotMetadata};
+use dolmen_raft::Storage as _;
+use dolmen_types::{Index, LogPosition, Term};
+use dolmen_wal::Wal;
+use prost::Message as _;
+
+/// Founders' entries: one a member, of term 1.
+const FOUNDED: u64 = 3;
+/// The snapshot is of this index, of [`TERM`].
+const INDEX: u64 = 8;
+const TERM: u64 = 5;
+
+struct Turned {
+    node: Node,
+    wal: Wal,
+    _lock: DiskLock,
+}
+
+fn start(id: u64, disk: &SimDisk) -> Result<Turned, StartError> {
+    start_with_history(id, disk, 0)
+}
+
+fn start_with_history(id: u64, disk: &SimDisk, history_bytes: u64) -> Result<Turned, StartError> {
+    let log = dolmen_revlog::Options {
+        spare_bytes: 0,
+        segment_bytes: 1 << 16,
+        sync_interval: 1,
+        history_bytes,
+        ..Default::default()
+    };
+    let (options, config) = (common::options(found(FOUNDED), log, 2048), common::config(id, FOUNDED));
+    let Started { node, wal, lock } = dolmen_node::start(Arc::new(disk.clone()), &options, config, Mono(0))?;
+    Ok(Turned { node, wal, _lock: lock })
+}
+
+impl Turned {
+    /// Hands in one input and works until nothing is left to do; an error is the end of the process.
+    fn turn(&mut self, input: Input) -> Result<(), String> {
+        self.node.step(Mono(TICK), input);
+        loop {
+            let effects = self.node.advance(Mono(TICK));
+            if let Some(reason) = effects.stopped {
+                return Err(format!("{reason:?}"));
+            }
+            let idle = effects.wal.is_empty() && effects.store.is_empty() && effects.install.is_none();
+            if idle && !effects.busy {
+                return Ok(());
+            }
+            append_all(&mut self.wal, &effects.wal).map_err(|error| error.to_string())?;
+            self.wal.sync().map_err(|error| error.to_string())?;
+            for job in effects.wal {
+                self.node.step(Mono(TICK), Input::WalDone(job));
+            }
+            for job in effects.store {
+                let done = job.run().map_err(|error| error.to_string())?;
+                self.node.step(Mono(TICK), Input::StoreDone(done));
+            }
+            if let Some(job) = effects.install {
+                self.node.step(Mono(TICK), Input::Installed(job.run()));
+            }
+        }
+    }
+
+    /// Index and term of the last entry, and the index that is applied.
+    fn stands_at(&self) -> (u64, u64, u64) {
+        let storage = self.node.raft().storage();
+        let last = storage.last_index();
+        (last.get(), storage.term(last).expect("the last entry").get(), self.node.machine().applied().get())
+    }
+}
+
+/// An append from member 3, the leader of `term`: `count` puts behind index `after` of term `after_term`.
+fn puts(to: u64, term: u64, after: (u64, u64), count: u64, commit: u64) -> Input {
+    let put = |index| {
+        let put = PutRequest { key: "k".into(), value: vec![index as u8; 100].into(), ..PutRequest::default() };
+        InternalRaftRequest { put: Some(put), ..InternalRaftRequest::default() }
+    };
+    append(to, term, after, (after.0 + 1..=after.0 + count).map(put).collect(), commit)
+}
+
+/// Entries of a leader.
+fn append(to: u64, term: u64, after: (u64, u64), requests: Vec<InternalRaftRequest>, commit: u64) -> Input {
+    let entry = |(index, request): (u64, InternalRaftRequest)| Entry {
+        term,
+        index,
+        data: request.encode_to_vec().into(),
+        ..Entry::default()
+    };
+    Input::Peer(Message {
+        r#type: MessageType::MsgApp as i32,
+        from: 3,
+        to,
+        term,
+        index: after.0,
+        log_term: after.1,
+        entries: (after.0 + 1..).zip(requests).map(entry).collect(),
+        commit,
+        ..Message::default()
+    })
+}
+
+/// The database and the message of a member that stands at the snapshot's index.
+fn snapshot() -> (Vec<u8>, Message) {
+    let mut donor = start(2, &SimDisk::new(1)).expect("starts");
+    donor.turn(puts(2, TERM, (FOUNDED, 1), INDEX - FOUNDED, INDEX)).expect("a good disk");
+    let machine = donor.node.machine();
+    let position = machine.position();
+    assert_eq!((position.index.get(), position.term.get()), (INDEX, TERM));
+    let source = machine.snapshot_source().expect("healthy");
+    let plan = dolmen_bolt::PagePlan::new(&source).expect("healthy");
+    let bytes = BoltWriter::new(Vec::new()).write(&plan, &source).expect("in memory");
+    let metadata = SnapshotMetadata { conf_state: Some(position.conf_state), index: INDEX, term: TERM };
+    let message = Message {
+        r#type: MessageType::MsgSnap as i32,
+        from: 3,
+        to: 1,
+        term: TERM,
+        snapshot: Some(Snapshot { data: machine.snapshot_message_data(), metadata: Some(metadata) }),
+        chain: Some(machine.snapshot_chain()),
+        ..Message::default()
+    };
+    (bytes, message)
+}
+
+/// A member with a tail of so many entries of term 2 that nobody has committed.
+fn with_tail(tail: u64) -> SimDisk {
+    let disk = SimDisk::new(tail);
+    let mut member = start(1, &disk).expect("starts");
+    member.turn(puts(1, 2, (FOUNDED, 1), tail, FOUNDED)).expect("a good disk");
+    assert_eq!(member.stands_at(), (FOUNDED + tail, 2, FOUNDED));
+    disk
+}
+
+fn save(disk: &SimDisk, bytes: &[u8]) -> PathBuf {
+    let path = Path::new("/data/member/snap").join(format!("{INDEX:016x}.snap.db"));
+    let file = disk.open(&path, OpenMode::Truncate).expect("a good disk");
+    file.write_all_at(bytes, 0).expect("a good disk");
+    file.sync_data().expect("a good disk");
+    disk.sync_dir(Path::new("/data/member/snap")).expect("a good disk");
+    path
+}
+
+#[test]
+fn an_installation_cut_off_anywhere_leaves_store_and_log_of_one_history() {
+    let (bytes, message) = snapshot();
+    let mut rng = Rng::new(1);
+    // Shorter than the snapshot, as long, and longer.
+    for tail in [2, INDEX - FOUNDED, 40] {
+        let before = with_tail(tail);
+        let mut outcomes = [0, 0];
+        for cut in 0.. {
+            let disk = before.fork(cut);
+            let mut member = start(1, &disk).expect("starts");
+            let db = save(&disk, &bytes);
+            disk.inject(Fault::CrashAfter { calls: cut });
+            let whole = member.turn(Input::PeerSnapshot(message.clone(), db)).is_ok() && !disk.crashed();
+            drop(member);
+            for shape in PowerLoss::ALL {
+                let what = format!("tail of {tail}, cut off after {cut} calls, {shape:?}");
+                let disk = disk.fork(cut);
+                disk.power_loss(shape);
+                // And once more, while it starts from there.
+                disk.inject(Fault::CrashAfter { calls: rng.below(60) });
+                let _cut_off = start(1, &disk);
+                disk.power_loss(*rng.pick(&PowerLoss::ALL));
+                let mut member = start(1, &disk).unwrap_or_else(|error| panic!("{what}: {error}"));
+                let installed = member.node.machine().applied() >= Index::new(INDEX);
+                outcomes[usize::from(installed)] += 1;
+                if !installed {
+                    assert!(!whole, "{what}: it is forgotten");
+                    let (last, term, applied) = member.stands_at();
+                    assert_eq!((last, term), (FOUNDED + tail, 2), "{what}");
+                    assert!(applied <= FOUNDED, "{what}: the tail was never committed");
+                    continue;
+                }
+                assert_eq!(member.stands_at(), (INDEX, TERM, INDEX), "{what}");
+                let chain = member.node.machine().snapshot_chain();
+                assert_eq!((Some(chain), chain.from), (message.chain, 0), "{what}: the running hash came with it");
+                let state = member.node.raft().storage().hard_state();
+                assert_eq!((state.term, state.commit), (TERM, INDEX), "{what}");
+                member.turn(puts(1, TERM, (INDEX, TERM), 2, INDEX)).unwrap_or_else(|error| panic!("{what}: {error}"));
+                drop(member);
+                disk.power_loss(PowerLoss::LoseAll);
+                let member = start(1, &disk).unwrap_or_else(|error| panic!("{what}, and once more: {error}"));
+                assert_eq!(member.stands_at(), (INDEX + 2, TERM, INDEX), "{what}, and once more");
+            }
+            if whole {
+                break;
+            }
+        }
+        assert!(outcomes.iter().all(|count| *count > 20), "{outcomes:?}");
+    }
+}
+
+/// A disk that runs low as a snapshot is installed has the log cut at once: not at an entry that the log on disk still has
+/// beside it, of a term that lost.
+#[test]
+fn a_disk_that_runs_low_behind_an_installation_leaves_the_log_to_the_snapshot() {
+    let (bytes, message) = snapshot();
+    let disk = with_tail(40);
+    let mut member = start(1, &disk).expect("starts");
+    let db = save(&disk, &bytes);
+    member.node.step(Mono(TICK), Input::PeerSnapshot(message, db));
+    let installed = member.node.advance(Mono(TICK)).install.expect("it is installed").run();
+    member.node.shared().set_disk_room(DiskRoom::Low, 0);
+    member.turn(Input::Installed(installed)).expect("a good disk");
+    assert_eq!(member.stands_at(), (INDEX, TERM, INDEX));
+    member.turn(puts(1, TERM, (INDEX, TERM), 2, INDEX + 2)).expect("a good disk");
+    assert_eq!(member.stands_at(), (INDEX + 2, TERM, INDEX + 2), "it follows");
+}
+
+/// The store may hold more than the log knows to be committed. A mark that is made of that at once, as the disk runs low, has
+/// to count after the next power loss: the log before it is gone.
+#[test]
+fn a_mark_made_right_after_a_start_counts() {
+    let disk = SimDisk::new(1);
+    let mut member = start(1, &disk).expect("starts");
+    member.turn(puts(1, TERM, (FOUNDED, 1), 5, FOUNDED)).expect("a good disk");
+    member.turn(puts(1, TERM, (FOUNDED + 5, TERM), 0, FOUNDED + 5)).expect("a good disk");
+    for later in 2..10 {
+        let effects = member.node.advance(Mono(later * TICK));
+        for job in effects.store {
+            member.node.step(Mono(later * TICK), Input::StoreDone(job.run().expect("a good disk")));
+        }
+    }
+    drop(member);
+    disk.power_loss(PowerLoss::LoseAll);
+    let mut member = start(1, &disk).expect("starts");
+    assert_eq!(member.stands_at(), (FOUNDED + 5, TERM, FOUNDED + 5));
+    member.node.shared().set_disk_room(DiskRoom::Low, 0);
+    member.turn(Input::Tick { unix_millis: 0 }).expect("a good disk");
+    drop(member);
+    disk.power_loss(PowerLoss::LoseAll);
+    let marks = Wal::snapshots(&disk, Path::new("/data/member/wal")).expect("a good log");
+    assert_eq!(marks.last().map(|mark| mark.index), Some(FOUNDED + 5));
+}
+
+/// Whoever copies a large file to the disk for a moment does not lose the history of a day.
+#[test]
+fn a_disk_that_fills_up_costs_the_oldest_history_first() {
+    const MOST: u64 = 1 << 20;
+    let mut member = start_with_history(1, &SimDisk::new(1), MOST).expect("starts");
+    let mut last = FOUNDED;
+    for _ in 0..10 {
+        member.turn(puts(1, TERM, (last, if last == FOUNDED { 1 } else { TERM }), 20, last + 20)).expect("a good disk");
+        let revision = member.node.machine().store().revision();
+        let compaction = Some(CompactionRequest { revision, ..CompactionRequest::default() });
+        let compaction = vec![InternalRaftRequest { compaction, ..InternalRaftRequest::default() }];
+        member.turn(append(1, TERM, (last + 20, TERM), compaction, last + 21)).expect("a good disk");
+        last += 21;
+    }
+    let past = |member: &Turned| {
+        let sizes = member.node.machine().store().reader().sizes();
+        (sizes.history_bytes, sizes.history_floor, sizes.history_dropped)
+    };
+    let (whole, floor, dropped) = past(&member);
+    assert!(whole > 0 && floor <= 1 && dropped == 0, "{whole} bytes from revision {floor} on");
+    member.node.shared().set_history_room(whole / 2 * 1000 / MOST);
+    member.turn(Input::Tick { unix_millis: 0 }).expect("a good disk");
+    let (left, floor, dropped) = past(&member);
+    assert!(left > whole / 3 && left <= whole / 2 && floor > 1, "{left} of {whole} bytes from revision {floor} on");
+    assert_eq!(dropped, whole - left);
+    member.node.shared().set_disk_room(DiskRoom::Low, 0);
+    member.turn(Input::Tick { unix_millis: 0 }).expect("a good disk");
+    assert_eq!((past(&member).0, past(&member).2), (0, whole), "the past is worth less than the present");
+}
+
+/// An installation takes as long as the store is large. The others may need this member's vote for a leader meanwhile.
+#[test]
+fn a_member_votes_while_it_installs() {
+    let (bytes, message) = snapshot();
+    let disk = with_tail(2);
+    let mut member = start(1, &disk).expect("starts");
+    let db = save(&disk, &bytes);
+    member.node.step(Mono(TICK), Input::PeerSnapshot(message, db));
+    let install = member.node.advance(Mono(TICK)).install.expect("it is installed");
+    let mut sent = Vec::new();
+    let mut now = Mono(TICK);
+    let mut exchange = |member: &mut Turned, input: Input| {
+        now.0 += TICK;
+        member.node.step(now, input);
+        for _ in 0..3 {
+            let effects = member.node.advance(now);
+            append_all(&mut member.wal, &effects.wal).expect("a good disk");
+            member.wal.sync().expect("a good disk");
+            effects.wal.into_iter().for_each(|job| member.node.step(now, Input::WalDone(job)));
+            sent.extend(effects.messages);
+        }
+    };
+    // Nobody votes against a leader that was heard just now.
+    (0..common::ELECTION_TICKS).for_each(|_| exchange(&mut member, Input::Tick { unix_millis: 0 }));
+    for kind in [MessageType::MsgPreVote, MessageType::MsgVote] {
+        let (from, to, term) = (2, 1, TERM + 1);
+        let ask = Message { r#type: kind as i32, from, to, term, index: INDEX, log_term: TERM, ..Message::default() };
+        exchange(&mut member, Input::Peer(ask));
+    }
+    let votes = [MessageType::MsgPreVoteResp, MessageType::MsgVoteResp].map(|kind| kind as i32);
+    let said: Vec<_> = sent.iter().filter(|it| votes.contains(&it.r#type)).map(|it| (it.r#type, it.reject)).collect();
+    assert_eq!(said, votes.map(|kind| (kind, false)));
+    drop(member);
+    // It stands by its vote, whatever became of the installation.
+    let cut_off = disk.fork(1);
+    cut_off.power_loss(PowerLoss::LoseAll);
+    let member = start(1, &cut_off).expect("starts");
+    let state = member.node.raft().storage().hard_state();
+    let (last, term, _) = member.stands_at();
+    assert_eq!((state.term, state.vote, last, term), (TERM + 1, 2, FOUNDED + 2, 2));
+    drop(install);
+}
+
+/// A log that has committed another entry where the store stands: no installation leaves that.
+#[test]
+fn a_store_and_a_log_of_two_histories_are_refused() {
+    let disk = with_tail(2);
+    let mut member = start(1, &disk).expect("starts");
+    member.turn(puts(1, 2, (FOUNDED + 2, 2), 10, FOUNDED + 12)).expect("a good disk");
+    member.wal.close().expect("a good disk");
+    let donor = SimDisk::new(1);
+    let mut other = start(2, &donor).expect("starts");
+    other.turn(puts(2, TERM, (FOUNDED, 1), INDEX - FOUNDED, INDEX)).expect("a good disk");
+    other.turn(Input::Stop { transfer: false }).expect_err("stopped, with a durable store");
+    drop(other);
+    let store = Path::new("/data/member/store");
+    disk.kill();
+    donor.kill();
+    disk.remove_dir_all(store).expect("there is one");
+    disk.create_dir_all(store).expect("a good disk");
+    for name in donor.read_dir(store).expect("there is one") {
+        disk.write_atomic(&store.join(&name), &donor.read(&store.join(&name)).expect("a file")).expect("a good disk");
+    }
+    let refused = start(1, &disk).map(drop).expect_err("the log has committed term 2 there");
+    let StartError::Disagree { applied, in_log, .. } = refused else { panic!("{refused}") };
+    assert_eq!((applied, in_log), (LogPosition::new(INDEX, TERM), Term::new(2)));
+}

@@ -1,0 +1,8 @@
+//! The integration tests of `dolmen-node`.
+
+mod common;
+
+mod bootstrap;
+mod driver;
+mod install;
+mod turns;

@@ -1,0 +1,317 @@
+//! The node turned by hand: three members on simulated disks, every message and answer in the test's hands.
+
+use crate::common;
+mod damage;
+mod entries;
+mod leading;
+mod leases;
+mod members;
+mod replicas;
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::path::Path;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use common::{ELECTION_TICKS, TICK, found, id_of};
+use dolmen_env::{Disk, Mono, SimDisk};
+use dolmen_mvcc::{RangeError, RangeOptions};
+use dolmen_node::driver::append_all;
+use dolmen_node::{
+    Bootstrap, Config, DiskRoom, Input, Layout, Node, ProposeKind, Reply, ReplyAddress, Request, RequestError,
+    Response, Started, StopReason, Submission,
+};
+use dolmen_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use dolmen_proto::etcdserverpb::request_op::Request as Op;
+use dolmen_proto::etcdserverpb::{
+    CompactionRequest, Compare, DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest, PutRequest, RangeRequest,
+    RequestHeader, RequestOp, TxnRequest,
+};
+use dolmen_proto::raftpb::{
+    ConfChange, ConfChangeType, Entry, EntryType, Message, MessageType, Snapshot, SnapshotMetadata,
+};
+use dolmen_raft::Storage as _;
+use dolmen_types::{KeyRange, LeaseId, Revision, Term};
+use dolmen_wal::Wal;
+use dolmen_watch::{CreateRequest, Limits, Outbox, StreamId};
+use prost::Message as _;
+
+fn lease(id: i64) -> LeaseId {
+    LeaseId::new(id).expect("not 0")
+}
+
+struct Turned {
+    node: Node,
+    wal: Wal,
+}
+
+impl Turned {
+    fn start(id: u64, disk: &SimDisk, now: u64) -> Self {
+        Self::with(id, disk, now, &|_| {})
+    }
+
+    fn with(id: u64, disk: &SimDisk, now: u64, settings: &dyn Fn(&mut Config)) -> Self {
+        Self::begin(id, disk, now, found(3), settings)
+    }
+
+    fn begin(id: u64, disk: &SimDisk, now: u64, bootstrap: Bootstrap, settings: &dyn Fn(&mut Config)) -> Self {
+        let log = dolmen_revlog::Options { segment_bytes: 4096, sync_interval: 1, ..Default::default() };
+        let options = common::options(bootstrap, log, 1 << 16);
+        let mut config = Config { priority_request: true, incarnation: 1 + now, ..common::config(id, 3) };
+        settings(&mut config);
+        let started = dolmen_node::start(Arc::new(disk.clone()), &options, config, Mono(now)).unwrap();
+        let Started { node, wal, lock: _ } = started;
+        Self { node, wal }
+    }
+}
+
+struct Group {
+    now: u64,
+    disks: BTreeMap<u64, SimDisk>,
+    members: BTreeMap<u64, Turned>,
+    /// Why those stopped that are gone by themselves.
+    stopped: BTreeMap<u64, StopReason>,
+    replies: BTreeMap<u64, Reply>,
+    next_slot: u64,
+    /// Snapshots that were sent, all of them lost.
+    snapshots: usize,
+    /// Members whose log's disk hangs, and what they have given it.
+    hanging: BTreeMap<u64, Vec<dolmen_node::WalJob>>,
+    /// The same of members whose store's disk hangs.
+    hanging_stores: BTreeMap<u64, Vec<dolmen_revlog::Job>>,
+    /// Messages for which this holds are lost.
+    lose: Box<dyn Fn(&Message) -> bool>,
+}
+
+impl Group {
+    fn new() -> Self {
+        Self::with(&|_| {})
+    }
+
+    fn with(settings: &dyn Fn(&mut Config)) -> Self {
+        let disks = BTreeMap::from([1, 2, 3].map(|id| (id, SimDisk::new(id))));
+        let members = disks.iter().map(|(id, disk)| (*id, Turned::with(*id, disk, 0, settings))).collect();
+        Self {
+            now: 0,
+            disks,
+            members,
+            stopped: BTreeMap::new(),
+            replies: BTreeMap::new(),
+            next_slot: 0,
+            snapshots: 0,
+            hanging: BTreeMap::new(),
+            hanging_stores: BTreeMap::new(),
+            lose: Box::new(|_| false),
+        }
+    }
+
+    /// Ticks the named members, then lets everybody work until nothing is left to do.
+    fn tick(&mut self, ids: &[u64]) {
+        self.now += TICK;
+        for id in ids {
+            if let Some(member) = self.members.get_mut(id) {
+                member.node.step(Mono(self.now), Input::Tick { unix_millis: self.now / 1_000_000 });
+            }
+        }
+        self.settle();
+    }
+
+    fn settle(&mut self) {
+        while self.turn() {}
+    }
+
+    /// Lets so much time pass that followers hear what is committed, even if nothing else is.
+    fn pause(&mut self) {
+        self.now += 2_000_000;
+        self.settle();
+    }
+
+    /// Lets everybody work once, and delivers; whether there is more to do.
+    fn turn(&mut self) -> bool {
+        let mut sent = VecDeque::new();
+        let mut idle = true;
+        for (id, member) in &mut self.members {
+            let effects = member.node.advance(Mono(self.now));
+            let mut jobs = effects.wal;
+            if let Some(held) = self.hanging.get_mut(id) {
+                held.append(&mut jobs);
+            }
+            let mut store = effects.store;
+            if let Some(held) = self.hanging_stores.get_mut(id) {
+                held.append(&mut store);
+            }
+            idle &= effects.messages.is_empty() && jobs.is_empty() && store.is_empty() && !effects.busy;
+            idle &= effects.log_reads.is_empty();
+            self.snapshots += effects.snapshots.len();
+            if let Some(job) = effects.history {
+                idle = false;
+                member.node.step(Mono(self.now), Input::Scanned(job.run()));
+            }
+            if let Some(job) = effects.record {
+                idle = false;
+                member.node.step(Mono(self.now), Input::RecordRead(job.run()));
+            }
+            for job in effects.log_reads {
+                member.node.step(Mono(self.now), Input::LogRead(job.run()));
+            }
+            sent.extend(effects.messages);
+            append_all(&mut member.wal, &jobs).unwrap();
+            member.wal.sync().unwrap();
+            for job in jobs {
+                member.node.step(Mono(self.now), Input::WalDone(job));
+            }
+            for job in store {
+                let done = job.run().unwrap();
+                member.node.step(Mono(self.now), Input::StoreDone(done));
+            }
+            self.replies.extend(effects.replies.into_values().flatten());
+            if let Some(reason) = effects.stopped {
+                self.stopped.insert(*id, reason);
+            }
+        }
+        self.members.retain(|id, _| !self.stopped.contains_key(id));
+        for message in sent {
+            if !(self.lose)(&message)
+                && let Some(member) = self.members.get_mut(&message.to)
+            {
+                member.node.step(Mono(self.now), Input::Peer(message));
+            }
+        }
+        !idle
+    }
+
+    /// The disk of a member's log hangs until it is well again.
+    fn hang(&mut self, id: u64) {
+        self.hanging.insert(id, Vec::new());
+    }
+
+    fn recover(&mut self, id: u64) {
+        let jobs = self.hanging.remove(&id).unwrap();
+        let member = self.members.get_mut(&id).unwrap();
+        append_all(&mut member.wal, &jobs).unwrap();
+        member.wal.sync().unwrap();
+        for job in jobs {
+            member.node.step(Mono(self.now), Input::WalDone(job));
+        }
+        self.settle();
+    }
+
+    /// Of those that run, who leads.
+    fn leader(&self) -> Option<u64> {
+        self.members.iter().find(|(_, member)| member.node.raft().is_leader()).map(|(id, _)| *id)
+    }
+
+    /// Ticks until somebody leads.
+    fn elect(&mut self, ids: &[u64]) -> u64 {
+        for _ in 0..10 * ELECTION_TICKS {
+            self.tick(ids);
+            if let Some(leader) = self.leader() {
+                return leader;
+            }
+        }
+        panic!("nobody leads");
+    }
+
+    /// Hands a request in; the slot its answer will come to.
+    fn submit(&mut self, id: u64, request: Request) -> u64 {
+        let slot = self.hand_in(id, request);
+        self.settle();
+        slot
+    }
+
+    fn hand_in(&mut self, id: u64, request: Request) -> u64 {
+        self.next_slot += 1;
+        let completion = ReplyAddress { runtime: 0, slot: self.next_slot };
+        let submission = Submission { request, completion, since: Mono(self.now) };
+        self.members.get_mut(&id).unwrap().node.step(Mono(self.now), Input::Submit(submission));
+        self.next_slot
+    }
+
+    fn put(&mut self, at: u64, key: &str, value: &str) -> u64 {
+        let put = PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..PutRequest::default() };
+        self.propose(at, InternalRaftRequest { put: Some(put), ..InternalRaftRequest::default() })
+    }
+
+    /// A member's answer to a serializable read of a key, as the edge gives it beside the node.
+    fn get(&self, at: u64, key: &str) -> Result<Vec<Bytes>, RangeError> {
+        let key = KeyRange::Single(key.to_owned().into());
+        self.members[&at].node.machine().store().reader().range(&key, &RangeOptions::default()).map(|found| found.kvs)
+    }
+
+    /// The process of a member starts anew over a store in which the values of some keys have rotted, in sealed segments that
+    /// it has no reason to read. It leads then.
+    fn rot(&mut self, id: u64, keys: &[&str]) {
+        for n in 0..40 {
+            self.put(id, "other", &format!("{n} {}", "x".repeat(200)));
+        }
+        for _ in 0..3 {
+            self.tick(&[1, 2, 3]);
+        }
+        let disk = self.disks[&id].clone();
+        self.members.remove(&id);
+        let dir = Layout::new(Path::new("/data"), None).store();
+        let names = disk.read_dir(&dir).unwrap();
+        for key in keys {
+            let value = value(key);
+            let place = |name: &String| {
+                let bytes = disk.read(&dir.join(name)).unwrap();
+                bytes.windows(value.len()).position(|window| window == value.as_bytes())
+            };
+            let (name, at) = names.iter().find_map(|name| Some((name, place(name)?))).expect("the value is in a file");
+            disk.flip_bit(&dir.join(name), at as u64 * 8).unwrap();
+        }
+        self.members.insert(id, Turned::start(id, &disk, self.now));
+        for _ in 0..3 * ELECTION_TICKS {
+            self.tick(&[1, 2, 3]);
+        }
+        let leads = self.leader().unwrap();
+        if leads != id {
+            self.submit(leads, Request::MoveLeader { target: id_of(id) });
+            for _ in 0..3 {
+                self.tick(&[1, 2, 3]);
+            }
+        }
+        assert_eq!(self.leader(), Some(id));
+    }
+
+    fn watch(&mut self, at: u64, create: CreateRequest) -> Arc<Outbox> {
+        self.next_slot += 1;
+        let (stream, outbox) = (StreamId(self.next_slot), Arc::new(Outbox::new(0, self.next_slot, Limits::default())));
+        self.submit(at, Request::WatchOpen { stream, outbox: outbox.clone() });
+        self.submit(at, Request::WatchCreate { stream, create });
+        outbox
+    }
+
+    /// Says in `at`'s name that its store could not be read while a snapshot was made.
+    fn damage(&mut self, at: u64) {
+        let what = String::from("the record of revision 5.0 does not match");
+        self.members.get_mut(&at).unwrap().node.step(Mono(self.now), Input::StoreDamaged(what));
+    }
+
+    fn propose(&mut self, at: u64, request: InternalRaftRequest) -> u64 {
+        let proposal = self.proposal(at, request);
+        self.submit(at, proposal)
+    }
+
+    fn proposal(&self, at: u64, request: InternalRaftRequest) -> Request {
+        let id = self.members[&at].node.shared().next_id();
+        let header = Some(RequestHeader { id, ..RequestHeader::default() });
+        let data = InternalRaftRequest { header, ..request }.encode_to_vec().into();
+        Request::Propose { id, data, kind: ProposeKind::Normal }
+    }
+}
+
+/// A value that is in no other record.
+fn value(key: &str) -> String {
+    format!("what {key} holds, and nobody else")
+}
+
+fn all_are_dolmens(group: &mut Group) {
+    for member in group.members.values_mut() {
+        for id in [1, 2, 3] {
+            member.node.step(Mono(group.now), Input::PeerIsDolmen(id_of(id), true));
+        }
+    }
+}

@@ -1,0 +1,7 @@
+//! The integration tests of `dolmen-raft`.
+
+mod support;
+
+mod behaviour;
+mod random;
+mod scripts;

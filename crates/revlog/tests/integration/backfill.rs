@@ -1,0 +1,199 @@
+//! A store that began with a snapshot gets back what others still have of the past, or is as it was.
+
+use crate::common;
+
+use std::sync::Arc;
+
+use common::{batch, dead, dir, live, put, small, tombstone};
+use dolmen_env::{Fault, Mono, PowerLoss, Rng, SimDisk};
+use dolmen_revlog::{Batch, Deaths, Error, Log, NewRecord, Options, Tables};
+use dolmen_types::{Index, Revision, Term};
+
+/// The snapshot is compacted up to here, and the others can tell everything from `FLOOR` on.
+const COMPACT: i64 = 300;
+const FLOOR: i64 = 40;
+
+fn options() -> Options {
+    Options { history_bytes: 1 << 20, ..small() }
+}
+
+/// Everything that ever was, and what of it was superseded by which revision.
+struct Past {
+    records: Vec<NewRecord>,
+    dead: Vec<Revision>,
+}
+
+impl Past {
+    fn new(seed: u64) -> Self {
+        let mut rng = Rng::new(seed);
+        let record = |main: i64| {
+            let key = format!("key/{}", rng.below(20));
+            match rng.below(5) {
+                0 => tombstone(main, 0, &key),
+                _ => put(main, 0, &key, &vec![main as u8; rng.below(100) as usize]),
+            }
+        };
+        let records: Vec<_> = (2..=COMPACT + 5).map(record).collect();
+        let heads = records.iter().map(|record| (record.rev, record.tombstone, record.key.clone()));
+        let mut dead = dead(heads, COMPACT);
+        dead.sort();
+        Self { records, dead }
+    }
+
+    fn is_dead(&self, record: &NewRecord) -> bool {
+        self.dead.binary_search(&record.rev).is_ok()
+    }
+
+    /// Puts a store in place that has what a snapshot holds.
+    fn install(&self, log: &mut Log) -> Result<(), Error> {
+        let mut builder = log.replace();
+        for record in self.records.iter().filter(|record| !self.is_dead(record)) {
+            builder.push(record.clone())?;
+        }
+        let replacement = builder.finish(Tables::default(), Index::new(1000), Term::new(1), Some(COMPACT))?;
+        log.install(replacement).map(drop)
+    }
+
+    /// Brings everything that the store lacks, some records at a time, while it goes on.
+    fn bring(&self, log: &mut Log, some: usize) -> Result<bool, Error> {
+        log.begin_backfill();
+        let missing: Vec<_> = self.records.iter().filter(|record| self.is_dead(record)).cloned().collect();
+        let begun = log.reader().backfill().0;
+        for (n, records) in missing.chunks(some).enumerate() {
+            log.backfill(records.iter().rev().cloned().collect());
+            let main = log.last_revision().map_or(0, |last| last.main) + 1;
+            log.append(batch(log.index().get() + 1, vec![put(main, 0, "new", b"x")]));
+            live(log, Mono(n as u64), Mono::from_millis(60_000))?;
+            assert_eq!(log.reader().backfill(), (begun + (n * some + records.len()) as u64, 0));
+        }
+        let mut deaths = Deaths::new(FLOOR, COMPACT);
+        for record in &missing {
+            let later = self.records.iter().find(|later| later.rev > record.rev && later.key == record.key);
+            let by = if record.tombstone { record.rev.main } else { later.expect("superseded").rev.main };
+            deaths.push(Some(by), record.rev);
+        }
+        let is_whole = log.end_backfill(deaths, Some(FLOOR), 0);
+        log.append(batch(log.index().get(), Vec::new()));
+        live(log, Mono(0), Mono::from_millis(120_000))?;
+        Ok(is_whole)
+    }
+
+    /// Whether a store has all of it, or else only what it had.
+    fn is_in(&self, log: &Log) -> bool {
+        let view = log.reader().view();
+        let there: Vec<_> = view.scan(Revision::default(), COMPACT).map(Result::unwrap).collect();
+        assert!(there.is_sorted_by(|a, b| a.0 < b.0));
+        for (rev, _, payload) in &there {
+            let at = self.records.binary_search_by_key(rev, |record| record.rev).expect("a record that never was");
+            assert_eq!(self.records[at].payload, *payload);
+        }
+        let has = |record: &NewRecord| there.binary_search_by_key(&record.rev, |(rev, ..)| *rev).is_ok();
+        for record in self.records.iter().filter(|record| record.rev.main <= COMPACT && !self.is_dead(record)) {
+            assert!(has(record), "{:?} is alive, and lost", record.rev);
+        }
+        let is_back = log.history_floor() == FLOOR;
+        assert!(is_back || log.history_floor() >= COMPACT, "{}", log.history_floor());
+        assert!(!is_back || self.records.iter().filter(|record| record.rev.main <= COMPACT).all(has));
+        is_back
+    }
+}
+
+fn open(disk: &SimDisk) -> Result<(Log, usize), Error> {
+    let (log, recovered) = Log::open(Arc::new(disk.clone()), &dir(), options())?;
+    Ok((log, recovered.records.map(Result::unwrap).count()))
+}
+
+#[test]
+fn the_past_of_others_is_there_and_stays() {
+    for (seed, some) in [(1, 7), (2, 60), (3, 1000)] {
+        let (disk, past) = (SimDisk::new(seed), Past::new(seed));
+        let mut log = open(&disk).unwrap().0;
+        past.install(&mut log).unwrap();
+        assert!(!past.is_in(&log));
+        assert!(past.bring(&mut log, some).unwrap());
+        assert!(past.is_in(&log));
+        let alive = past.records.len() - past.dead.len();
+        let added = log.last_revision().unwrap().main - (COMPACT + 5);
+        drop(log);
+        // Nobody takes the dead for the living.
+        let (log, records) = open(&disk).unwrap();
+        assert!(past.is_in(&log));
+        assert_eq!(records as i64, alive as i64 + added);
+    }
+}
+
+#[test]
+fn what_died_first_goes_first_and_the_floor_follows() {
+    let (disk, past) = (SimDisk::new(5), Past::new(5));
+    let mut log = open(&disk).unwrap().0;
+    past.install(&mut log).unwrap();
+    assert!(past.bring(&mut log, 100).unwrap());
+    let before = log.sizes().history_bytes;
+    log.forget_history(200);
+    live(&mut log, Mono(0), Mono::from_millis(1 << 20)).unwrap();
+    assert!((190..=200).contains(&log.history_floor()), "{}", log.history_floor());
+    assert!(log.sizes().history_bytes < before * 2 / 3 && log.sizes().history_bytes > 0);
+}
+
+#[test]
+fn what_is_not_whole_lowers_no_floor() {
+    let (disk, past) = (SimDisk::new(6), Past::new(6));
+    let mut log = open(&disk).unwrap().0;
+    past.install(&mut log).unwrap();
+    log.begin_backfill();
+    log.backfill(past.records.iter().rev().filter(|record| past.is_dead(record)).cloned().collect());
+    assert!(!log.end_backfill(Deaths::new(FLOOR, COMPACT), Some(FLOOR), 0), "nothing is written yet");
+    log.begin_backfill();
+    past.install(&mut log).unwrap();
+    assert!(!log.end_backfill(Deaths::new(FLOOR, COMPACT), Some(FLOOR), 0), "this is another store");
+    // What was superseded since has gone meanwhile.
+    log.begin_backfill();
+    log.append(Batch { index: Index::new(1001), compact: Some(COMPACT + 5), ..Batch::default() });
+    log.mark_dead(&[past.records.iter().find(|record| !past.is_dead(record)).unwrap().rev]);
+    log.forget_history(COMPACT + 5);
+    live(&mut log, Mono(0), Mono::from_millis(60_000)).unwrap();
+    assert!(!log.end_backfill(Deaths::new(FLOOR, COMPACT), Some(FLOOR), 0));
+    assert_eq!(log.history_floor(), COMPACT + 5);
+}
+
+#[test]
+fn a_crash_anywhere_leaves_all_of_it_or_nothing() {
+    let run = |disk: &SimDisk, past: &Past| {
+        let mut log = open(disk)?.0;
+        if log.index() == Index::ZERO {
+            past.install(&mut log)?;
+        }
+        let is_whole = past.bring(&mut log, 60)?;
+        for main in COMPACT + 100..COMPACT + 120 {
+            log.append(batch(log.index().get() + 1, vec![put(main, 0, "later", &[1; 300])]));
+            live(&mut log, Mono(0), Mono::from_millis(200_000))?;
+        }
+        Ok::<_, Error>(is_whole)
+    };
+    let (mut whole, mut partial) = (0, 0);
+    for seed in 1..4 {
+        let past = Past::new(seed);
+        let disk = SimDisk::new(seed);
+        assert!(run(&disk, &past).unwrap());
+        for k in 0..disk.calls() {
+            let (disk, shape) = (SimDisk::new(seed ^ k << 8), PowerLoss::ALL[(k % 5) as usize]);
+            disk.inject(Fault::CrashAfter { calls: k });
+            if run(&disk, &past).is_ok() {
+                continue;
+            }
+            disk.power_loss(shape);
+            let log = open(&disk).unwrap_or_else(|error| panic!("seed {seed} call {k} {shape:?}: {error}")).0;
+            if log.index() == Index::ZERO {
+                continue;
+            }
+            let is_back = past.is_in(&log);
+            *(if is_back { &mut whole } else { &mut partial }) += 1;
+            drop(log);
+            if !is_back {
+                assert!(run(&disk, &past).unwrap(), "seed {seed} call {k}: a second attempt");
+                assert!(past.is_in(&open(&disk).unwrap().0));
+            }
+        }
+    }
+    assert!(whole > 10 && partial > 100, "{whole} and {partial}");
+}

@@ -1,0 +1,100 @@
+//! Finding the records of some keys.
+
+use crate::common;
+
+use std::sync::Arc;
+
+use common::{batch, check_lookup, dir, put, settle, small, sync, tombstone};
+use dolmen_env::{Disk, Mono, Rng, SimDisk};
+use dolmen_revlog::{Hint, Log, Options};
+use dolmen_types::{KeyRange, Revision};
+
+const LAST: i64 = 12_000;
+
+fn open(disk: &SimDisk) -> Log {
+    let options = Options { segment_bytes: 200_000, part_bytes: 1 << 20, ..small() };
+    Log::open(Arc::new(disk.clone()), &dir(), options).unwrap().0
+}
+
+/// Several sealed segments in which `rare` changes ten times, `hot` in every other revision, and 1,000 other keys at random.
+fn store() -> (SimDisk, Log) {
+    let (disk, mut rng) = (SimDisk::new(1), Rng::new(1));
+    let mut log = open(&disk);
+    for first in (1..=LAST).step_by(100) {
+        let mut records = Vec::new();
+        for main in first..first + 100 {
+            let key = if main % 1200 == 7 { "rare".to_owned() } else { format!("other/{:03}", rng.below(1000)) };
+            records.push(if main % 5 == 0 { tombstone(main, 0, &key) } else { put(main, 0, &key, b"value") });
+            records.extend((main % 2 == 0).then(|| put(main, 1, "hot", b"value")));
+        }
+        log.append(batch(first as u64, records));
+        sync(&mut log, Mono(0));
+    }
+    (disk, log)
+}
+
+fn rare() -> KeyRange {
+    KeyRange::Single("rare".into())
+}
+
+fn last_sealed(log: &Log) -> i64 {
+    (0..LAST / 100)
+        .rev()
+        .map(|batch| batch * 100)
+        .find(|main| log.reader().described(Revision::new(*main, 0)).is_some())
+        .unwrap()
+}
+
+#[test]
+fn a_lookup_finds_what_reading_everything_finds() {
+    let (view, mut rng) = (store().1.reader().view(), Rng::new(2));
+    let range = |start: &'static str, end: &'static str| KeyRange::parse(start.into(), end.into());
+    let ranges = [("rare", ""), ("hot", ""), ("none", ""), ("other/01", "other/03"), ("other/", "other0"), ("z", "a")];
+    for (start, end) in ranges.into_iter().chain([("", "\0"), ("other/99", "\0"), ("", "a")]) {
+        let from = rng.below(LAST as u64) as i64;
+        for (from, to) in [(0, i64::MAX), (from, from), (from, from + 4000), (from, from - 1), (LAST - 50, LAST)] {
+            check_lookup(&view, &range(start, end), from, to);
+        }
+    }
+}
+
+#[test]
+fn the_steps_of_a_lookup_follow_the_answer() {
+    let (_, log) = store();
+    let (view, to) = (log.reader().view(), last_sealed(&log));
+    let (found, steps) = check_lookup(&view, &rare(), 0, to);
+    assert!(found >= 7 && steps * 10 < view.records(0, to).count(), "{found} records in {steps} steps");
+}
+
+#[test]
+fn a_damaged_directory_costs_only_time_and_is_rebuilt() {
+    let (disk, log) = store();
+    let to = last_sealed(&log);
+    let (_, intact) = check_lookup(&log.reader().view(), &rare(), 0, to);
+    drop(log);
+    let path = dir().join(disk.read_dir(&dir()).unwrap().into_iter().find(|name| name.ends_with(".seg")).unwrap());
+    let bytes = disk.read(&path).unwrap();
+    let footer = bytes.windows(8).position(|part| part == b"DOLMENFT").unwrap();
+    // The key of the lookup, and the number of blocks.
+    for at in [bytes[..footer].windows(4).rposition(|part| part == b"rare").unwrap(), footer - 4] {
+        let disk = disk.fork(0);
+        disk.flip_bit(&path, at as u64 * 8).unwrap();
+        let mut log = open(&disk);
+        assert!(check_lookup(&log.reader().view(), &rare(), 0, to).1 > intact * 2);
+        let damaged = log.reader().verify(Revision::default(), u64::MAX).damaged;
+        assert!(damaged.len() == 1 && damaged[0].footer, "{damaged:?}");
+        log.mend([(damaged[0].revision, None)]);
+        settle(&mut log, Mono(1 << 40), Hint::Normal);
+        assert!(log.reader().verify(Revision::default(), u64::MAX).damaged.is_empty());
+        assert_eq!(check_lookup(&log.reader().view(), &rare(), 0, to).1, intact);
+    }
+}
+
+#[test]
+fn a_segment_that_was_cut_shows_no_later_record() {
+    let (disk, log) = store();
+    log.end_at(1300, &[]).unwrap();
+    let mut log = open(&disk);
+    log.append(batch(LAST as u64, vec![put(1301, 0, "rare", b"again")]));
+    assert_eq!(check_lookup(&log.reader().view(), &rare(), 0, i64::MAX).0, 3);
+}

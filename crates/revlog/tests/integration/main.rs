@@ -1,0 +1,11 @@
+//! The integration tests of `dolmen-revlog`.
+
+mod common;
+
+mod backfill;
+mod behaviour;
+mod compress;
+mod crash;
+mod damage;
+mod format;
+mod lookup;

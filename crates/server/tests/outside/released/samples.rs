@@ -1,0 +1,136 @@
+//! Opens the samples and checks their contents. `make-samples.sh` shows how they were made.
+
+use super::sample::{IDENTITY, Sample, said};
+
+/// The last revision of the samples, and the `HashKV` that the release reported for it.
+const REVISION: i64 = 120;
+const HASH: u64 = 3_020_254_393;
+const LEASE: &str = "30a3a2aeedb1dc07";
+
+/// The ids of the undo runs.
+const FINISHED: i64 = 9;
+const INTERRUPTED: i64 = 113;
+
+fn member() -> Sample {
+    let mut sample = Sample::unpack();
+    sample.start("--data-dir=data");
+    sample
+}
+
+fn value(sample: &Sample, arguments: &str) -> String {
+    sample.text(&format!("ctl get {arguments} --print-value-only"))
+}
+
+/// Checks the current keys, the lease and the users.
+fn check_contents(sample: &Sample) {
+    assert_eq!(sample.text("ctl get /app/ --prefix"), "/app/archived\nlate\n/app/config\nv2\n/app/leased\nheld");
+    assert_eq!(value(sample, "/finished"), "restored");
+    assert_eq!(value(sample, "/bulk/ --prefix").lines().count(), 12);
+
+    let lease = sample.text(&format!("ctl lease timetolive {LEASE} --keys"));
+    assert!(
+        lease.contains("granted with TTL(900000000s)") && lease.contains("attached keys([/app/leased])"),
+        "{lease}"
+    );
+
+    assert_eq!(sample.text("ctl user list"), "reader\nroot");
+    assert_eq!(said(&sample.run_as("reader:password", "ctl get /app/config --print-value-only")), "v2\n");
+    for (user, line, error) in [
+        ("reader:password", "ctl get /private", "permission denied"),
+        ("reader:password", "ctl put /app/config v3", "permission denied"),
+        ("reader:wrong", "ctl get /app/config", "authentication failed"),
+    ] {
+        let said = said(&sample.run_as(user, line));
+        assert!(said.contains(error), "{user}: {line}: {said}");
+    }
+}
+
+#[test]
+fn the_data_directory_opens_and_takes_writes() {
+    let mut sample = member();
+    let found = &sample.json("ctl endpoint hashkv")[0][0]["HashKV"];
+    assert_eq!((&found["header"]["revision"], &found["hash"]), (&REVISION.into(), &HASH.into()));
+    check_contents(&sample);
+    sample.text("ctl put /new value");
+    sample.kill();
+    sample.start("--data-dir=data");
+    assert_eq!(value(&sample, "/new"), "value");
+    check_contents(&sample);
+}
+
+/// `make-sealed-sample.sh` shows how this sample was made.
+#[test]
+fn a_sealed_segment_opens() {
+    let mut sample = Sample::from_archive("sealed.tar.gz");
+    let segment = std::fs::read(sample.path("sealed/member/store/0000000000000003.seg")).expect("a segment");
+    assert!(segment.ends_with(b"DOLMENED"), "the sample's segment is not sealed");
+    sample.start("--data-dir=sealed");
+    let found = &sample.json("ctl endpoint hashkv")[0][0]["HashKV"];
+    assert_eq!((&found["header"]["revision"], &found["hash"]), (&64.into(), &1_125_551_611.into()));
+    let expected: Vec<String> = (11..39).map(|number| format!("new {number}")).collect();
+    assert_eq!(value(&sample, "/sealed/ --prefix"), format!("newest\n{}", expected.join("\n")));
+    assert_eq!(value(&sample, "/sealed/39 --rev=61"), "new 39");
+    assert_eq!(value(&sample, "/active"), "value");
+}
+
+#[test]
+fn the_history_has_the_compacted_values() {
+    let sample = member();
+    assert!(said(&sample.run_as("root:root", "ctl get /app/config --rev=2")).contains("has been compacted"));
+    assert_eq!(value(&sample, "/app/config --at=rev:2"), "v1");
+    let changes = sample.json("ctl history /app/deleted");
+    let changes: Vec<_> = changes.iter().map(|it| (it["revision"].as_i64(), it["deleted"].as_bool())).collect();
+    assert_eq!(changes, [(Some(4), Some(false)), (Some(5), Some(true))]);
+    sample.undo("/app/deleted --at=rev:4");
+    assert_eq!(value(&sample, "/app/deleted"), "gone");
+}
+
+#[test]
+fn an_interrupted_undo_run_continues() {
+    let sample = member();
+    let progress = || {
+        let runs = sample.json("ctl undo list");
+        let run = runs.iter().find(|run| run["id"] == INTERRUPTED).expect("the run is listed");
+        (run["done"].as_u64(), run["keys"].as_u64(), run["ended"].as_bool())
+    };
+    assert_eq!(progress(), (Some(12), Some(100), Some(false)));
+    sample.text(&format!("ctl undo --continue={INTERRUPTED}"));
+    assert_eq!(progress(), (Some(100), Some(100), Some(true)));
+    let expected: Vec<String> = (100..200).map(|number| format!("/bulk/{number}\nvalue {number}")).collect();
+    assert_eq!(sample.text("ctl get /bulk/ --prefix"), expected.join("\n"));
+}
+
+#[test]
+fn undo_runs_revert() {
+    let sample = member();
+    sample.undo(&format!("--revert={FINISHED}"));
+    sample.undo(&format!("--revert={INTERRUPTED}"));
+    assert_eq!((value(&sample, "/finished"), value(&sample, "/bulk/ --prefix")), (String::new(), String::new()));
+}
+
+/// Verifies a repository, and restores an earlier state and the latest one, which is in the archive.
+fn check_repository(flags: &str) {
+    let mut sample = Sample::unpack();
+    let backup = format!("utl backup {flags}");
+    sample.text(&format!("{backup} verify --all"));
+
+    sample.text(&format!("{backup} restore --to-rev=112 --data-dir=earlier {IDENTITY}"));
+    sample.start("--data-dir=earlier");
+    assert_eq!(value(&sample, "/bulk/ --prefix").lines().count(), 100);
+    assert_eq!(value(&sample, "/app/archived"), "");
+    sample.kill();
+
+    sample.text(&format!("{backup} restore latest --data-dir=latest {IDENTITY}"));
+    sample.start("--data-dir=latest");
+    check_contents(&sample);
+}
+
+#[test]
+fn the_plain_repository_restores() {
+    check_repository("--repo=/proc/self/cwd/plain");
+}
+
+#[test]
+fn the_encrypted_repository_restores() {
+    check_repository("--repo=/proc/self/cwd/encrypted --identity=age.key");
+}

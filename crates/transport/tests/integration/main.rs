@@ -1,0 +1,9 @@
+//! The integration tests of `dolmen-transport`.
+
+mod common;
+
+mod exchange;
+mod hostile;
+mod leases;
+mod snapshots;
+mod tls;

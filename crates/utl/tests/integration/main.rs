@@ -1,0 +1,6 @@
+//! The integration tests of `dolmen-utl`.
+
+mod common;
+
+mod hashkv;
+mod status;

@@ -1,0 +1,8 @@
+//! The integration tests of `dolmen-wal`.
+
+mod common;
+
+mod crash;
+mod damage;
+mod etcd;
+mod log;

@@ -1,0 +1,8 @@
+//! The integration tests of `dolmen-watch`.
+
+mod common;
+
+mod bounds;
+mod golden;
+mod model;
+mod sharing;
