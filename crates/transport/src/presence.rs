@@ -51,6 +51,10 @@ impl Presence {
         self.state.lock().dolmen.replace(dolmen) != Some(dolmen)
     }
 
+    pub(crate) fn stream_count(&self) -> usize {
+        self.state.lock().open
+    }
+
     pub(crate) fn streams(&self) -> Streams {
         let state = self.state.lock();
         Streams { sending: state.open > state.receiving, receiving: state.receiving > 0 }

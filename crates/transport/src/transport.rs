@@ -112,6 +112,11 @@ impl Transport {
         peer.map(|peer| peer.presence.streams()).unwrap_or_default()
     }
 
+    /// The number of open streams with a member: two in each direction when all are connected.
+    pub fn stream_count(&self, id: MemberId) -> usize {
+        self.shared.get().and_then(|shared| shared.peer(id)).map_or(0, |peer| peer.presence.stream_count())
+    }
+
     fn report_unreachable(&self, id: MemberId) {
         if let Some(shared) = self.shared.get() {
             shared.sink.unreachable(id);

@@ -9,7 +9,7 @@ use dolmen_proto::etcdserverpb::watch_request::RequestUnion;
 use dolmen_proto::etcdserverpb::*;
 use prost::Message;
 
-use crate::client::{Client, Failed, framed};
+use crate::client::{Client, Failed, framed, http1};
 use crate::member::TestMember;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -247,11 +247,18 @@ async fn failed_logins_are_slowed_and_the_right_one_is_not() {
     assert!(begin.elapsed() >= Duration::from_millis(1550), "{:?}", begin.elapsed());
     // The same user, from the same address, while others go on trying.
     let (one, other) = (wrong(client.clone()), wrong(client.clone()));
+    let right = async {
+        // A correct login clears the failures, so a wrong password that is checked after it has no delay.
+        while !http1(member.address, "GET", "/metrics", &[]).await.2.contains("dolmen_auth_failed_logins_total 8\n") {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        token(&client, "alice").await
+    };
     tokio::select! {
         biased;
         _ = one => panic!("a wrong password was answered first"),
         _ = other => panic!("a wrong password was answered first"),
-        token = token(&client, "alice") => assert!(!token.is_empty()),
+        token = right => assert!(!token.is_empty()),
     }
 }
 
@@ -261,8 +268,8 @@ async fn ten_thousand_logins_at_once_keep_nobody_out() {
     let client = Client::connect(member.address).await;
     with_users(&client).await;
     let root = token(&client, "root").await;
-    // Long enough to compare that they pile up.
-    let hashed_password = dolmen_auth::hash_password("secret", 8).unwrap();
+    // Comparing 500 of these takes minutes of processor time, so the queue outlasts any delay of root's two calls.
+    let hashed_password = dolmen_auth::hash_password("secret", 12).unwrap();
     let change = AuthUserChangePasswordRequest { name: "alice".into(), hashed_password, ..Default::default() };
     let path = "/etcdserverpb.Auth/UserChangePassword";
     client.unary_with::<AuthUserChangePasswordResponse>(path, &[("token", &root)], &change).await.unwrap();

@@ -185,9 +185,9 @@ pub fn connect(a: &Member, b: &Member) {
 
 /// Waits until a message of either kind arrives both ways by stream.
 pub fn settle(a: &Member, b: &Member) {
-    wait("both are connected", || a.is_active(b.id) && b.is_active(a.id));
-    // Both streams are dialled at the same time, and again within 100 ms when one came too early.
-    std::thread::sleep(Duration::from_millis(400));
+    let is_connected =
+        |from: &Member, to: &Member| from.is_active(to.id) && from.transport.stream_count(id_of(to.id)) == 4;
+    wait("all streams are open", || is_connected(a, b) && is_connected(b, a));
 }
 
 pub fn wait(what: &str, mut done: impl FnMut() -> bool) {
