@@ -1,31 +1,74 @@
 //! Ports for servers that have yet to start.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::collections::VecDeque;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::ops::Range;
+use std::sync::{Mutex, PoisonError};
 
 use crate::run::Result;
 
 /// The ports are below the system's ephemeral ones, so that no other program is assigned one before the server listens.
 const FIRST: u16 = 10_000;
-const COUNT: u32 = 20_000;
+const BLOCKS: u32 = 200;
+const BLOCK_SIZE: u16 = 100;
+/// A process that needs more blocks gives up its oldest.
+const MAX_RESERVED: usize = 50;
 
-/// Finds ports that are free at the moment, and that no other caller in this process gets.
+/// Hands out ports from blocks that no other process uses, so a port stays free while its server is down.
+///
+/// A UDP socket on a block's first port reserves the block. The system closes it however the process ends.
+struct Allocator {
+    reserved: VecDeque<UdpSocket>,
+    unused: Range<u16>,
+    blocks_tried: u32,
+}
+
+impl Allocator {
+    const fn new() -> Self {
+        Self { reserved: VecDeque::new(), unused: 0..0, blocks_tried: 0 }
+    }
+
+    fn next_port(&mut self) -> Option<u16> {
+        for _ in 0..=BLOCKS {
+            if let Some(port) = self.unused.find(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok()) {
+                return Some(port);
+            }
+            self.blocks_tried += 1;
+            let first = FIRST + ((std::process::id() + self.blocks_tried) % BLOCKS) as u16 * BLOCK_SIZE;
+            if let Ok(socket) = UdpSocket::bind((Ipv4Addr::LOCALHOST, first)) {
+                self.reserved.push_front(socket);
+                self.reserved.truncate(MAX_RESERVED);
+                self.unused = first + 1..first + BLOCK_SIZE;
+            }
+        }
+        None
+    }
+}
+
+/// Finds ports that are free at the moment, and that no other caller gets, in this process or another.
 ///
 /// # Errors
 /// There are not enough.
 pub fn free_ports(count: usize) -> Result<Vec<u16>> {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    // Several processes may search at once, so each starts at a different port.
-    let start = std::process::id().wrapping_mul(101);
-    let candidates =
-        (0..COUNT).map(|_| FIRST + (start.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)) % COUNT) as u16);
-    let found: Vec<u16> =
-        candidates.filter(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok()).take(count).collect();
-    if found.len() == count { Ok(found) } else { Err("no free port".to_owned()) }
+    static ALLOCATOR: Mutex<Allocator> = Mutex::new(Allocator::new());
+    let mut allocator = ALLOCATOR.lock().unwrap_or_else(PoisonError::into_inner);
+    (0..count).map(|_| allocator.next_port().ok_or_else(|| "no free port".to_owned())).collect()
 }
 
 /// Like [`free_ports`], as loopback addresses. Panics if there are not enough.
 pub fn free<const N: usize>() -> [SocketAddr; N] {
     let ports = free_ports(N).expect("free ports");
     std::array::from_fn(|at| SocketAddr::from((Ipv4Addr::LOCALHOST, ports[at])))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn allocators_that_start_at_the_same_block_share_no_port() {
+        let mut allocators = [Allocator::new(), Allocator::new()];
+        let ports = (0..500).map(|turn| allocators[turn % 2].next_port().expect("a port"));
+        assert_eq!(ports.collect::<std::collections::BTreeSet<_>>().len(), 500);
+    }
 }
