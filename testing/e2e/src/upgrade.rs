@@ -1,4 +1,5 @@
 //! `cargo xtask upgrade`: replaces the members of a cluster under load by this server one by one, keeping their data.
+//! If they began as Dolmen, it then rolls them back in the same way.
 //! No acknowledged write may be lost, in the mixed cluster or afterwards.
 
 use std::path::{Path, PathBuf};

@@ -14,6 +14,8 @@
 // With --from the members begin as that server, and each is the other one from its first restart on. Puts that fail while an old
 // server is still a member are counted, and not held against the new one; what was acknowledged, and every event, has to be there.
 //
+// If the old server is Dolmen, three more restarts take the upgrade back, on the data that the new server has written.
+//
 // If the old server is etcd, leadership is moved away from it before it stops, as the migration guide says. Otherwise etcd closes
 // its streams and starts an election at the same moment, and watches that require a leader are refused when they reconnect.
 //
@@ -52,6 +54,8 @@ const (
 type options struct {
 	// upgrade is the server that members become, if they begin as another.
 	upgrade string
+	// rollback is the server that they become again at the end, if any.
+	rollback string
 	// fromEtcd says that they begin as etcd.
 	fromEtcd                        bool
 	restarts, puts, watches, leases int
@@ -82,6 +86,9 @@ func main() {
 		// Only a Go program has build information.
 		_, err := buildinfo.ReadFile(*from)
 		o.fromEtcd = err == nil
+		if !o.fromEtcd {
+			o.rollback = *from
+		}
 	}
 	if err := run(first, strings.Fields(*extra), *keep, o); err != nil {
 		fmt.Fprintln(os.Stderr, "rolling:", err)
@@ -126,7 +133,11 @@ func run(server string, flags []string, dir string, o options) error {
 
 	time.Sleep(o.settle)
 	var gaps []time.Duration
-	for i := range o.restarts {
+	servers := slices.Repeat([]string{o.upgrade}, o.restarts)
+	if o.rollback != "" {
+		servers = append(servers, slices.Repeat([]string{o.rollback}, members)...)
+	}
+	for i, next := range servers {
 		if i < members && o.fromEtcd {
 			if err := c.Members[i].HandOver(c.Members[(i+members-1)%members], patience); err != nil {
 				return fmt.Errorf("moving leadership before restart %d: %w", i+1, err)
@@ -135,7 +146,11 @@ func run(server string, flags []string, dir string, o options) error {
 		if i == members {
 			hasOldMember.Store(false)
 		}
-		gap, err := restart(c.Members[i%members], l, o)
+		if i == o.restarts {
+			fmt.Println("rolling back to", next)
+			hasOldMember.Store(true)
+		}
+		gap, err := restart(c.Members[i%members], next, l, o)
 		if err != nil {
 			return fmt.Errorf("restart %d: %w", i+1, err)
 		}
@@ -153,7 +168,7 @@ func run(server string, flags []string, dir string, o options) error {
 	median, worst := gaps[len(gaps)/2], gaps[len(gaps)-1]
 	acknowledged, failed := l.Counts()
 	fmt.Printf("rolling: %d restarts, %d puts, %d failed, %d watches, %d leases, %d faults; longest time without a write: median %d ms, worst %d ms\n",
-		o.restarts, acknowledged, failed, len(watchers), len(leases), len(faults), median.Milliseconds(), worst.Milliseconds())
+		len(gaps), acknowledged, failed, len(watchers), len(leases), len(faults), median.Milliseconds(), worst.Milliseconds())
 	switch {
 	case acknowledged == 0:
 		return errors.New("nothing was acknowledged at all")
@@ -166,8 +181,8 @@ func run(server string, flags []string, dir string, o options) error {
 }
 
 // restart stops a member and starts it again, and returns the longest time without a write from the one to the end of the
-// pause that follows the other.
-func restart(m *cluster.Member, l *ledger.Ledger, o options) (time.Duration, error) {
+// pause that follows the other. The member becomes the given server, unless that is empty.
+func restart(m *cluster.Member, server string, l *ledger.Ledger, o options) (time.Duration, error) {
 	_, before := l.Counts()
 	leader := m.Leads()
 	begin := time.Now()
@@ -175,8 +190,8 @@ func restart(m *cluster.Member, l *ledger.Ledger, o options) (time.Duration, err
 		return 0, err
 	}
 	stopped := time.Now()
-	if o.upgrade != "" {
-		if err := m.Install(o.upgrade); err != nil {
+	if server != "" {
+		if err := m.Install(server); err != nil {
 			return 0, err
 		}
 	}
