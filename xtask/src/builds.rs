@@ -14,9 +14,11 @@ const PROFILE: &str = "ci";
 /// Packages whose tests wait for sockets and processes rather than compute: optimizing them costs more than it saves.
 const UNOPTIMIZED: &[&str] = &[
     "dolmen",
+    "dolmen-admin",
     "dolmen-bench",
     "dolmen-cli",
     "dolmen-client",
+    "dolmen-ctl",
     "dolmen-e2e",
     "dolmen-harness",
     "dolmen-load",
@@ -39,7 +41,19 @@ pub fn cargo(subcommand: &str) -> Command {
 
 /// `cargo test` for the whole workspace, with further arguments.
 pub fn test(arguments: &[&str]) -> Result {
-    let mut cargo = cargo("test");
+    let mut cargo = for_tests(cargo("test"))?;
+    // The settings would fill a screen.
+    run::run(cargo.args(arguments)).map_err(|_| format!("`cargo test {}` failed", arguments.join(" ")))
+}
+
+/// `cargo nextest run` on the build of [`test`].
+pub fn nextest() -> Result<Command> {
+    let mut cargo = run::cargo(["nextest", "run", "--cargo-profile", PROFILE]);
+    cargo.env("CARGO_INCREMENTAL", "0");
+    for_tests(cargo)
+}
+
+fn for_tests(mut cargo: Command) -> Result<Command> {
     cargo.args(["--workspace", "--no-fail-fast"]);
     // A profile can override all dependencies at once, but the workspace's packages only by name. Overriding the
     // dependencies instead would also optimize build scripts and procedural macros, which takes minutes.
@@ -51,8 +65,7 @@ pub fn test(arguments: &[&str]) -> Result {
     }
     // The profiler's tests look up frames by file and line.
     cargo.arg(format!("--config=profile.{PROFILE}.package.dolmen.debug=\"line-tables-only\""));
-    // The settings would fill a screen.
-    run::run(cargo.args(arguments)).map_err(|_| format!("`cargo test {}` failed", arguments.join(" ")))
+    Ok(cargo)
 }
 
 /// The names of the workspace's packages.

@@ -10,6 +10,7 @@ use crate::lint;
 use crate::plan::{self, BUILD, Need, Stage};
 use crate::reference;
 use crate::run::{self, Result};
+use crate::runner;
 
 /// Number of seeds that every run simulates, always the same ones.
 const FIXED_SEEDS: &str = "300";
@@ -18,6 +19,10 @@ const FRESH_SEEDS: u64 = 300;
 
 const BUILD_AND_GO: &[Need] = &[Need::Build, Need::Go];
 
+/// Stages that only compute. They use the processor time that the stages after them leave; those that stage slow disks
+/// or judge how long an election takes come before them.
+pub const BACKGROUND: &[&str] = &["clippy", "features", "sim", "vet"];
+
 pub const STAGES: &[Stage] = &[
     Stage {
         name: "shellcheck",
@@ -25,7 +30,6 @@ pub const STAGES: &[Stage] = &[
         needs: &[Need::Program("shellcheck", "install the package shellcheck")],
         run: lint::shell,
     },
-    Stage { name: "vet", what: "lint Go files", needs: &[Need::Go], run: lint::go },
     Stage {
         name: "web",
         what: "format, lint and type-check the console's pages",
@@ -45,22 +49,16 @@ pub const STAGES: &[Stage] = &[
         run: chart::check,
     },
     Stage {
-        name: "clippy",
-        what: "lint all Rust, including tests and examples",
-        needs: &[Need::Program("cargo-clippy", "run `rustup component add clippy`")],
-        run: clippy,
-    },
-    Stage {
-        name: "features",
-        what: "the server compiles without the features that tests turn on in its dependencies",
+        name: "process-tests",
+        what: "the Rust tests that start servers, except the few in `test`",
         needs: &[],
-        run: || run::run(builds::cargo("check").args(["-q", "-p", "dolmen"])),
+        run: runner::slow,
     },
     Stage {
         name: "go-tests",
         what: "the Rust tests that need Go, such as etcd's raft scripts",
         needs: &[Need::Go],
-        run: || builds::test(&["-q", "--tests", "--", "--ignored"]),
+        run: runner::needing_go,
     },
     Stage {
         name: BUILD,
@@ -73,12 +71,6 @@ pub const STAGES: &[Stage] = &[
         what: "the generated pages of flags, commands and metrics are current",
         needs: &[Need::Build],
         run: || reference::check(&program("dolmen")),
-    },
-    Stage {
-        name: "sim",
-        what: "the simulator: fixed seeds and seeds of the day",
-        needs: &[Need::Build],
-        run: simulate,
     },
     Stage {
         name: "kill9",
@@ -105,16 +97,35 @@ pub const STAGES: &[Stage] = &[
         run: || hostile(&["--only", "growing-into-go"]),
     },
     Stage {
-        name: "interop",
-        what: "etcd's client, tools and test suites, and the commands of the manual",
-        needs: BUILD_AND_GO,
-        run: || e2e(&["interop", "--quick"], &[("--server", "dolmen"), ("--bolt", "bolt")]),
+        name: "clippy",
+        what: "lint all Rust, including tests and examples",
+        needs: &[Need::Program("cargo-clippy", "run `rustup component add clippy`")],
+        run: clippy,
     },
+    Stage {
+        name: "features",
+        what: "the server compiles without the features that tests turn on in its dependencies",
+        needs: &[],
+        run: || run::run(builds::cargo("check").args(["-q", "-p", "dolmen"])),
+    },
+    Stage {
+        name: "sim",
+        what: "the simulator: fixed seeds and seeds of the day",
+        needs: &[Need::Build],
+        run: simulate,
+    },
+    Stage { name: "vet", what: "lint Go files", needs: &[Need::Go], run: lint::go },
     Stage {
         name: "controllers",
         what: "undo of a namespace under Kubernetes' controllers",
         needs: &[Need::Build],
         run: || e2e(&["controllers", "--only", "plain"], &[("--server", "dolmen")]),
+    },
+    Stage {
+        name: "interop",
+        what: "etcd's client, tools and test suites, and the commands of the manual",
+        needs: BUILD_AND_GO,
+        run: || e2e(&["interop", "--quick"], &[("--server", "dolmen"), ("--bolt", "bolt")]),
     },
     Stage {
         name: "disasters",

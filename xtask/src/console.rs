@@ -51,6 +51,9 @@ pub fn test(server: &Path) -> Result {
     println!("{text}{}", String::from_utf8_lossy(&output.stderr));
     let total = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.parse().ok()).unwrap_or(0);
     run::count(total("# pass "), total("# fail ") + total("# cancelled "));
+    for (test, why) in text.lines().filter_map(|line| line.split_once(" - ")?.1.split_once(" # SKIP")) {
+        run::skip(test, why.trim());
+    }
     if output.status.success() && total("# pass ") > 0 { Ok(()) } else { Err("the console's tests failed".into()) }
 }
 

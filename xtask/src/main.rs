@@ -21,6 +21,7 @@ mod monitoring;
 mod nightly;
 mod plan;
 mod reference;
+mod runner;
 mod sim;
 mod test;
 mod tidy;
@@ -31,9 +32,10 @@ use dolmen_harness::{go, member, run, wait};
 
 const USAGE: &str = "usage: cargo xtask COMMAND
 
-  test [STAGE...]           format, tidy and the Rust tests; needs only Rust and a C compiler
+  test [STAGE...]           format, tidy and the quick Rust tests; needs only Rust and a C compiler
   ci [STAGE...]             what CI runs after `test`: linters, the simulator, process scenarios, etcd's suites; needs Go
-  nightly [STAGE...]        what takes too long for CI; each of these three prints its stages with --list
+  nightly [STAGE...]        what takes too long for CI; each of these three prints its stages with --list,
+                            and leaves out the stage `build` with --no-build
   tidy                      crate arrows, leftovers, line width, links in documents
   codegen [--check]         generate code from the .proto files and Kubernetes' types, or compare
   reference [--check] [--server PATH]
@@ -62,7 +64,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   recovery [--only SCENARIO] [--from COMMIT|BINARY] [--server PATH]
                             disasters with backups on SeaweedFS (needs weed); with --from, repositories of an earlier build
   upgrade --from COMMIT|BINARY [--server PATH]
-                            a rolling upgrade under load from an earlier build, or from etcd; needs Go
+                            a rolling upgrade under load from an earlier build and back, or from etcd; needs Go
   backup [--quick] [--server PATH]
                             ten minutes of backups under writes and leader changes, and what can be restored of them
   dist [--quick|--packages|--images|--layers] [--binary FILE] [--repository NAME] [--out DIR]
@@ -99,9 +101,9 @@ fn main() -> ExitCode {
         return ExitCode::from(2);
     };
     let outcome = match command.as_str() {
-        "test" => return plan::run(command, test::STAGES, rest),
-        "ci" => return plan::run(command, ci::STAGES, rest),
-        "nightly" => return plan::run(command, nightly::STAGES, rest),
+        "test" => return plan::run(command, test::STAGES, &[], rest),
+        "ci" => return plan::run(command, ci::STAGES, ci::BACKGROUND, rest),
+        "nightly" => return plan::run(command, nightly::STAGES, &[], rest),
         "tidy" => tidy::run(rest),
         "codegen" => codegen::run(rest),
         "reference" => reference::run(rest),

@@ -3,7 +3,7 @@
 //! A failed stage does not end the run, so that one run shows all failures. A stage that cannot run here is reported as
 //! skipped, with the reason.
 
-use std::process::{Command, ExitCode};
+use std::process::{Command, ExitCode, Output};
 use std::time::Instant;
 
 use crate::go;
@@ -11,6 +11,12 @@ use crate::run::{self, Result, Tally};
 
 /// The name of the stage that [`Need::Build`] refers to.
 pub const BUILD: &str = "build";
+
+/// Uses what an earlier run has built.
+const NO_BUILD: &str = "--no-build";
+
+/// The line between the output of the stages and their results. `.ci/run` looks for it too.
+const SUMMARY: &str = "\n=== summary\n";
 
 /// One step of a plan.
 pub struct Stage {
@@ -49,31 +55,88 @@ impl Need {
 
 /// Runs the stages that `arguments` name, or all of them, and ends with a summary whose last line is
 /// `N passed, N failed, N skipped`. `--list` prints the stages.
-pub fn run(command: &str, stages: &[Stage], arguments: &[String]) -> ExitCode {
+///
+/// The stages named in `background` run one after the other at the lowest priority, beside the other stages that follow
+/// the first of them. Their output comes last.
+pub fn run(command: &str, stages: &[Stage], background: &[&str], arguments: &[String]) -> ExitCode {
     if arguments == ["--list"] {
         stages.iter().for_each(|stage| println!("{:14} {}", stage.name, stage.what));
         return ExitCode::SUCCESS;
     }
-    let selected = match select(stages, arguments) {
+    let names: Vec<String> = arguments.iter().filter(|argument| *argument != NO_BUILD).cloned().collect();
+    let built = names.len() < arguments.len();
+    let mut selected = match select(stages, &names) {
         Ok(selected) => selected,
         Err(why) => {
             eprintln!("xtask {command}: {why}");
             return ExitCode::from(2);
         }
     };
+    selected.retain(|stage| !built || stage.name != BUILD);
     let begin = Instant::now();
-    let (mut summary, mut built) = (String::new(), false);
-    for stage in selected {
-        let (before, begin) = (Tally::now(), Instant::now());
-        let (succeeded, note) = run_stage(stage, built);
-        built |= succeeded && stage.name == BUILD;
-        let (seconds, tally) = (begin.elapsed().as_secs_f64(), Tally::now().since(before));
-        summary.push_str(&format!("{:14} {seconds:6.0} s  {tally}{note}\n", stage.name));
+    let mut progress = Progress { summary: String::new(), built };
+    let is_background = |stage: &&Stage| background.contains(&stage.name);
+    let (first, rest) = selected.split_at(selected.iter().position(is_background).unwrap_or(selected.len()));
+    progress.run(first);
+    let (background, foreground): (Vec<_>, Vec<_>) = rest.iter().copied().partition(is_background);
+    if foreground.is_empty() || !progress.built {
+        progress.run(rest);
+    } else {
+        std::thread::scope(|scope| {
+            let child = scope.spawn(|| run_in_child(command, &background));
+            progress.run(&foreground);
+            progress.add_child(child.join().expect("the thread only waits"));
+        });
     }
     let total = Tally::now();
-    println!("\n{summary}\nxtask {command} took {:.0} s\n{total}", begin.elapsed().as_secs_f64());
+    println!("{SUMMARY}{}\nxtask {command} took {:.0} s\n{total}", progress.summary, begin.elapsed().as_secs_f64());
     run::flush();
     if total.failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+struct Progress {
+    /// A line for each stage that has ended.
+    summary: String,
+    built: bool,
+}
+
+impl Progress {
+    fn run(&mut self, stages: &[&Stage]) {
+        for stage in stages {
+            let (before, begin) = (Tally::now(), Instant::now());
+            let (succeeded, note) = run_stage(stage, self.built);
+            self.built |= succeeded && stage.name == BUILD;
+            let (seconds, tally) = (begin.elapsed().as_secs_f64(), Tally::now().since(before));
+            self.summary.push_str(&format!("{:14} {seconds:6.0} s  {tally}{note}\n", stage.name));
+        }
+    }
+
+    /// Prints and counts the result of [`run_in_child`].
+    fn add_child(&mut self, output: Result<Output>) {
+        let text = output.map_or_else(|why| why, |it| String::from_utf8_lossy(&[it.stderr, it.stdout].concat()).into());
+        let crashed =
+            (text.as_str(), "FAILED: the stages ended without a result", Tally { failed: 1, ..Tally::default() });
+        let (log, summary, tally) = split_output(&text).unwrap_or(crashed);
+        print!("{log}");
+        self.summary.extend(summary.lines().map(|line| format!("{line}  (in the background)\n")));
+        tally.record();
+    }
+}
+
+/// Runs stages in another process, which has its own priority, output and counts.
+fn run_in_child(command: &str, stages: &[&Stage]) -> Result<Output> {
+    let xtask = std::env::current_exe().map_err(|error| format!("cannot find this program: {error}"))?;
+    let names = stages.iter().map(|stage| stage.name);
+    run::output(Command::new("nice").args(["-n", "19"]).arg(xtask).args([command, NO_BUILD]).args(names))
+}
+
+/// Splits what [`run()`] prints into the stages' output, their lines of the summary, and the total.
+fn split_output(text: &str) -> Option<(&str, &str, Tally)> {
+    let (log, rest) = text.rsplit_once(SUMMARY)?;
+    let (summary, end) = rest.rsplit_once("\n\n")?;
+    let numbers: Vec<u64> = end.lines().last()?.split(' ').filter_map(|word| word.parse().ok()).collect();
+    let [passed, failed, skipped] = numbers.try_into().ok()?;
+    Some((log, summary, Tally { passed, failed, skipped }))
 }
 
 /// The named stages in the order of the plan, with the build if one of them needs it; all stages if none is named.
@@ -138,6 +201,14 @@ mod tests {
         assert_eq!(selected(&["lint"]), Ok(vec!["lint"]));
         assert_eq!(selected(&["suite"]), Ok(vec![BUILD, "suite"]));
         assert_eq!(selected(&["suit"]), Err("unknown stage \"suit\": expected lint, build, suite".into()));
+    }
+
+    #[test]
+    fn only_the_complete_output_of_a_child_has_a_result() {
+        let total = Tally { passed: 3, failed: 1, skipped: 2 };
+        let begin = format!("log\n{SUMMARY}lint\nsuite\n\nxtask ci took 7 s\n");
+        assert_eq!(split_output(&format!("{begin}{total}\n")), Some(("log\n", "lint\nsuite", total)));
+        assert_eq!((split_output(&begin), split_output("log")), (None, None));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use crate::plan::{self, BUILD, Need, Stage};
 use crate::run::{self, Result};
-use crate::{builds, tidy};
+use crate::{builds, runner, tidy};
 
 pub const STAGES: &[Stage] = &[
     Stage {
@@ -15,9 +15,9 @@ pub const STAGES: &[Stage] = &[
     Stage { name: BUILD, what: "compile the tests", needs: &[], run: || builds::test(&["-q", "--tests", "--no-run"]) },
     Stage {
         name: "tests",
-        what: "unit, script and process tests, short simulator runs, compatibility with releases",
+        what: "unit, script and model tests, short simulator runs, server starts, compatibility with releases",
         needs: &[Need::Build],
-        run: || builds::test(&["--tests"]),
+        run: runner::quick,
     },
     Stage {
         name: "doctests",

@@ -277,8 +277,11 @@ impl Suite<'_> {
             lines.push_str(&format!("{outcome:?} {path}\n"));
             match expected.judge(path, *outcome) {
                 Ok(()) if *outcome == Outcome::Pass => tally.passed += 1,
+                Ok(()) if *outcome == Outcome::Skip => {
+                    run::skip(&format!("tests/{} {path}", self.package), "etcd's suite skips it");
+                }
                 // An expected failure proves as little as a test that the suite skips.
-                Ok(()) => tally.skipped += 1,
+                Ok(()) => run::skip(&format!("expected failure of {path}"), &format!("see {}", self.list)),
                 Err(why) => faults.push(format!("{path}: {why}")),
             }
         }

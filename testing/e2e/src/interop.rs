@@ -10,7 +10,7 @@ use crate::go::{self, GoBinary};
 use crate::import;
 use crate::metrics;
 use crate::operations;
-use crate::run::{self, Arguments, Result, Scratch, Tally, stage};
+use crate::run::{self, Arguments, Result, Scratch, stage};
 use crate::scripts;
 
 /// Known differences between 3.6 and 3.7; `differential --list` explains them.
@@ -120,24 +120,22 @@ pub fn run(arguments: &[String]) -> Result {
 }
 
 /// Runs a Go program whose result is its exit code, with its temporary files and servers in `scratch`.
-fn run_program(scratch: &Scratch, command: &mut Command, tests: bool) -> Result {
-    let mut last = String::new();
+///
+/// `tests`: the program is a Go test, whose functions are counted; the text tells this run from its other runs.
+fn run_program(scratch: &Scratch, command: &mut Command, tests: Option<&str>) -> Result {
     let ended = run::watch(scratch.home(command), None, &mut |line| {
         println!("{line}");
-        let word = line.trim_start();
-        if tests && !line.starts_with(' ') {
-            let [passed, failed, skipped] = ["--- PASS", "--- FAIL", "--- SKIP"].map(|it| word.starts_with(it).into());
-            Tally { passed, failed, skipped }.record();
-        }
-        if !word.is_empty() {
-            last = line.to_owned();
+        let Some(variant) = tests else { return };
+        run::count(line.starts_with("--- PASS").into(), line.starts_with("--- FAIL").into());
+        if let Some((name, _)) = line.trim_start().strip_prefix("--- SKIP: ").and_then(|rest| rest.split_once(' ')) {
+            run::skip(&format!("{name} {variant}"), "the test's output has the reason");
         }
     })?;
     let left = scratch.sweep();
     if left > 0 {
         println!("{left} processes were left over");
     }
-    if !tests {
+    if tests.is_none() {
         let good = u64::from(ended.code == Some(0));
         run::count(good, 1 - good);
     }
@@ -153,7 +151,7 @@ fn kubernetes(server: &Path) -> Result {
         let scratch = Scratch::new("kubernetes")?;
         let mut scenario = Command::new(GoBinary::Kubernetes.path());
         scenario.arg("--server").arg(server).arg("--apiserver").arg(GoBinary::KubeApiserver.path());
-        run_program(&scratch, scenario.args(["--through", through, "--objects", objects]), false)?;
+        run_program(&scratch, scenario.args(["--through", through, "--objects", objects]), None)?;
     }
     Ok(())
 }
@@ -170,14 +168,14 @@ fn client(server: &Path, bolt: Option<&Path>) -> Result {
         }
     };
     let scratch = Scratch::new("client")?;
-    for members in ["1", "3"] {
+    for (members, variant) in [("1", "with one member"), ("3", "with three members")] {
         println!("--- members: {members}");
         let mut tests = Command::new(GoBinary::InteropTest.path());
         tests.current_dir(run::root().join("testing/interop")).arg("-test.v").arg("-test.timeout=15m");
         tests.env("DOLMEN_SERVER", server).env("DOLMEN_MEMBERS", members);
         tests.env("DOLMEN_BOLT_TOOL", &bolt);
         tests.env("DOLMEN_ETCDUTL", GoBinary::Etcdutl.path());
-        run_program(&scratch, &mut tests, true)?;
+        run_program(&scratch, &mut tests, Some(variant))?;
     }
     Ok(())
 }
@@ -189,7 +187,7 @@ fn gateway(server: &Path, quick: bool) -> Result {
     let damaged = if quick { "2000" } else { "50000" };
     let mut command = Command::new(GoBinary::Gateway.path());
     command.arg("--a").arg(GoBinary::Etcd37.path()).arg("--b").arg(server).args(["--damaged", damaged]);
-    run_program(&scratch, &mut command, false)
+    run_program(&scratch, &mut command, None)
 }
 
 /// Sends requests in unusual protobuf encodings to clusters of Dolmen and Go members, and compares the members' states.
@@ -200,7 +198,7 @@ fn encodings(server: &Path, quick: bool) -> Result {
     let mut command = Command::new(GoBinary::Encodings.path());
     command.arg("--server").arg(server).args(["--requests", if quick { "250" } else { "5000" }]);
     command.arg("--etcd36").arg(GoBinary::Etcd3616.path()).arg("--etcd37").arg(GoBinary::Etcd37.path());
-    run_program(&scratch, &mut command, false)
+    run_program(&scratch, &mut command, None)
 }
 
 /// Presents the same certificates and keys to the ports and the etcdctl of Dolmen and etcd.
@@ -210,7 +208,7 @@ fn certificates(server: &Path) -> Result {
     let mut command = Command::new(GoBinary::Certificates.path());
     command.arg("--server").arg(server);
     command.arg("--etcd").arg(GoBinary::Etcd37.path()).arg("--etcdctl").arg(GoBinary::Etcdctl.path());
-    run_program(&scratch, &mut command, false)
+    run_program(&scratch, &mut command, None)
 }
 
 /// Sends the same random requests to Dolmen and the last release of etcd, and compares the responses.
@@ -225,7 +223,7 @@ fn differential(server: &Path, quick: bool) -> Result {
         command.args(["--ops", &operations.to_string(), "--seed", &seed.to_string(), "--allow", KNOWN_DIFFERENCES]);
         // Dolmen would lift the alarms that the requests raise for members that do not exist, sooner or later.
         command.env("ETCD_AUTO_DISARM", "false");
-        run_program(&scratch, &mut command, false)?;
+        run_program(&scratch, &mut command, None)?;
         scratch.clear();
     }
     Ok(())
@@ -243,7 +241,7 @@ fn kill9(server: &Path, quick: bool) -> Result {
         let mut command = Command::new(GoBinary::Kill9.path());
         command.arg("--server").arg(server).args(["--members", members, "--rounds", rounds, "--victim", victim]);
         command.args(more.split_whitespace());
-        run_program(&scratch, &mut command, false)?;
+        run_program(&scratch, &mut command, None)?;
         scratch.clear();
     }
     Ok(())

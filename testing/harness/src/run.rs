@@ -101,7 +101,7 @@ pub fn count(passed: u64, failed: u64) {
     Tally { passed, failed, skipped: 0 }.record();
 }
 
-/// Reports and counts a check that could not run.
+/// Reports and counts a check that could not run. `.ci/run` looks up `what` in `.ci/skips.txt`.
 pub fn skip(what: &str, why: &str) {
     println!("{what}: SKIPPED: {why}");
     Tally { skipped: 1, ..Tally::default() }.record();
@@ -172,7 +172,7 @@ pub fn run(command: &mut Command) -> Result {
 
 /// What a test writes to stderr, before its reason, if it finds that it cannot run. The test runner has no way to skip
 /// a test that has started, and reports it as passed.
-const SKIP_MARKER: &str = "SKIPPED TEST: ";
+pub const SKIP_MARKER: &str = "SKIPPED TEST: ";
 
 /// The results in the output of Cargo's test runner.
 #[derive(Default)]

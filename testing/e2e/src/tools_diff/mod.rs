@@ -12,7 +12,7 @@
 //!
 //! The table consists of `offline` (help, mistakes, completion), `environment`, `concurrency`, `mirrors`, `kv`, `txn`,
 //! `lease`, `watch`, `cluster`, `auth`, `utl`, `defrag`. etcd-defrag is in no module that this repository pins, so the
-//! original has to be given with `--defrag PATH`; without it, its lines are counted as skipped.
+//! original has to be given with `--defrag PATH`; without it, its lines are skipped.
 
 mod auth;
 mod cluster;
@@ -151,12 +151,9 @@ pub fn run(arguments: &[String]) -> Result {
         println!("\n{fault}");
     }
     let Tally { lines, equal, kept, not_compared, faults } = &tally;
-    let skipped = not_compared.values().sum::<usize>() as u64;
-    run::Tally { passed: (equal + kept) as u64, failed: faults.len() as u64, skipped }.record();
+    run::count((equal + kept) as u64, faults.len() as u64);
     for (tool, count) in not_compared {
-        println!(
-            "{tool}: SKIPPED, {count} command lines: there is no program to compare with; see --defrag and --tools"
-        );
+        run::skip(tool, &format!("{count} command lines have no program to compare with; see --defrag and --tools"));
     }
     println!(
         "tools-diff: {lines} command lines, {equal} equal, {kept} kept on purpose, {} unlisted, in {:.0} s",
