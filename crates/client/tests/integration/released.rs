@@ -1,4 +1,4 @@
-//! The public items of the released `dolmen-client` (61d79d9), used as a program would use them. If this file no longer
+//! The public items of the released `dolmen-client` (up to 0.1.0c), used as a program would use them. If this file no longer
 //! compiles, neither does such a program: keep the old item, as an alias if need be. Only ever add to this file.
 //!
 //! The messages' fields are listed in `crates/server/tests/outside/released`.
@@ -12,15 +12,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use dolmen_client::discovery::{self, Record};
 use dolmen_client::{
-    Client, Code, Config, ConnectionError, ConnectionReason, DEFAULT_SESSION_TTL, Delete, Election, Error, Get, Is,
-    KeepAlive, KeyValueRef, KeyValues, LOCK_RELEASED, LOCKED, Mutex, NO_LEADER, NOT_LEADER, Observer, Put, Request,
-    SESSION_EXPIRED, Session, SortOrder, SortTarget, Streaming, Tls, Txn, Watch, WatchError, WatchHandle, Watcher,
-    authpb, compare, history, mvccpb, pb, prefix_end, text,
+    Certificate, Client, Code, Config, ConnectionError, ConnectionReason, DEFAULT_SESSION_TTL, Delete, Election, Error,
+    Forwarder, Get, Is, KeepAlive, KeyValueRef, KeyValues, LOCK_RELEASED, LOCKED, Mutex, NO_LEADER, NOT_LEADER,
+    Observer, Page, Probe, Put, Request, Requests, SESSION_EXPIRED, Session, SortOrder, SortTarget, Step, StepFailure,
+    Streaming, Tls, Txn, Watch, WatchError, WatchHandle, Watcher, authpb, compare, history, mvccpb, pb, prefix_end,
+    text,
 };
 
 // The functions are compiled, not called.
 const _: () = {
     let _ = (connections, keys, leases, watches, cluster, users, extensions, concurrency, errors, traits);
+    let _ = (inspection, forwarding, probing);
 };
 
 async fn connections(record: Record) -> Result<(), Error> {
@@ -212,6 +214,44 @@ fn traits() {
     let _ = (shared::<Client>, shared::<Config>, shared::<Tls>, shared::<WatchHandle>, shared::<Record>);
     let _ = (error::<Error>, error::<ConnectionError>, error::<WatchError>);
     let _ = (value::<Code>, value::<ConnectionReason>, value::<KeyValueRef<'static>>, shown::<Code>);
+}
+
+async fn inspection(client: Client) -> Result<(), Error> {
+    let _: history::ChildrenResponse = client.inspect_children(history::ChildrenRequest::default()).await?;
+    let _: history::ActivityResponse = client.inspect_activity(history::ActivityRequest::default()).await?;
+    let _: history::RecentResponse = client.inspect_recent(history::RecentRequest::default()).await?;
+    let _: history::DescribeResponse = client.inspect_describe().await?;
+    let _: Streaming<history::SearchResponse> = client.inspect_search(history::SearchRequest::default()).await?;
+    let _: Streaming<history::RangeAtResponse> =
+        client.history_query_keys(history::QueryKeysRequest::default()).await?;
+    let _: Streaming<history::ChangesResponse> =
+        client.history_query_changes(history::QueryChangesRequest::default()).await?;
+    Ok(())
+}
+
+async fn forwarding(config: Config, headers: http::HeaderMap, error: Error) -> Result<(), Error> {
+    let forwarder: Forwarder = Forwarder::new(config, true)?.at(vec![String::new()]);
+    let _: (&[String], usize, Code) = (forwarder.endpoints(), Forwarder::WINDOW, error.sent_code());
+    let mut responses: Streaming<()> =
+        forwarder.call("/path", &headers, Some(tokio::time::Instant::now()), b"").await?;
+    let _: (Option<usize>, Option<Bytes>) = (responses.next_len().await?, responses.next_encoded().await?);
+    let _: Vec<u8> = forwarder.page("/path", &headers).await?;
+    let (requests, _): (Requests<pb::WatchRequest>, Streaming<pb::WatchResponse>) =
+        forwarder.duplex("/path", &headers, None).await?;
+    requests.send(&pb::WatchRequest::default())
+}
+
+async fn probing(tls: Tls) -> Result<(), Error> {
+    let _: Vec<(&std::path::Path, Certificate)> = tls.certificates();
+    let Page { status, date, body } = dolmen_client::get_page("host:2379", Some(&tls), "/path", 1_usize).await?;
+    let _: (u16, Option<String>, Vec<u8>) = (status, date, body);
+    let Probe { tls, certificates, asks_for_certificate, failure } =
+        dolmen_client::probe("host:2379", Some(&tls), Duration::ZERO).await;
+    let _: (bool, Vec<Certificate>, bool) = (tls, certificates, asks_for_certificate);
+    let _: Option<ConnectionError> = failure.map(|StepFailure { step, error }| match step {
+        Step::Resolve | Step::Connect | Step::Tls | Step::Http2 => error,
+    });
+    Ok(())
 }
 
 #[test]

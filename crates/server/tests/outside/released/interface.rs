@@ -19,15 +19,23 @@ const UNKNOWN: &str = "never-existed";
 /// Makes a server refuse its configuration after reading it, and before it opens a port or a file.
 const INVALID_ELECTION_TIMEOUT: u64 = 1;
 
-/// The entries `KIND SUBJECT: NAME...` of one kind. An indented line continues the one before it.
+/// The entries `KIND SUBJECT: NAME...` of one kind, merged by subject. An indented line continues the one before it.
 fn entries(kind: &str) -> Vec<(String, Vec<String>)> {
     let joined = INTERFACE.replace("\n    ", " ");
-    let entries = joined.lines().filter_map(|line| {
-        let (head, names) = line.split_once(": ").or_else(|| Some((line.strip_suffix(':')?, "")))?;
+    let mut entries: Vec<(String, Vec<String>)> = Vec::new();
+    for (head, names) in
+        joined.lines().filter_map(|line| line.split_once(": ").or_else(|| Some((line.strip_suffix(':')?, ""))))
+    {
         let (found, subject) = head.split_once(' ').unwrap_or((head, ""));
-        (found == kind).then(|| (subject.to_owned(), names.split_whitespace().map(str::to_owned).collect()))
-    });
-    let entries: Vec<_> = entries.collect();
+        if found != kind {
+            continue;
+        }
+        let names = names.split_whitespace().map(str::to_owned);
+        match entries.iter_mut().find(|(known, _)| known == subject) {
+            Some((_, earlier)) => earlier.extend(names),
+            None => entries.push((subject.to_owned(), names.collect())),
+        }
+    }
     assert!(!entries.is_empty(), "interface.txt has no entry of kind {kind}");
     entries
 }
@@ -177,6 +185,10 @@ fn json_fields() {
         let sample = if line.starts_with("ctl ") { &running } else { &stopped };
         let values = match line.strip_prefix("ctl undo ").and_then(|rest| rest.strip_suffix(" --apply")) {
             Some(arguments) => sample.undo(arguments),
+            // Its exit code depends on the machine, such as on how full the disk is.
+            None if line == "ctl doctor" => {
+                vec![serde_json::from_slice(&sample.run_as("root:root", "ctl doctor -w json").stdout).expect("JSON")]
+            }
             None => sample.json(line),
         };
         let mut paths = BTreeSet::new();

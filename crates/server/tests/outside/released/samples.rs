@@ -2,17 +2,28 @@
 
 use super::sample::{IDENTITY, Sample, said};
 
-/// The last revision of the samples, and the `HashKV` that the release reported for it.
+/// The samples of one release.
+struct Release {
+    archive: &'static str,
+    /// The `HashKV` that the release reported for [`REVISION`].
+    hash: u64,
+    lease: &'static str,
+}
+
+const RELEASES: &[Release] = &[
+    Release { archive: "samples.tar.gz", hash: 3_020_254_393, lease: "30a3a2aeedb1dc07" },
+    Release { archive: "samples-0.1.0c.tar.gz", hash: 1_952_382_921, lease: "30a3a2bc3f6f5408" },
+];
+
+/// The last revision of the samples.
 const REVISION: i64 = 120;
-const HASH: u64 = 3_020_254_393;
-const LEASE: &str = "30a3a2aeedb1dc07";
 
 /// The ids of the undo runs.
 const FINISHED: i64 = 9;
 const INTERRUPTED: i64 = 113;
 
-fn member() -> Sample {
-    let mut sample = Sample::unpack();
+fn member(release: &Release) -> Sample {
+    let mut sample = Sample::from_archive(release.archive);
     sample.start("--data-dir=data");
     sample
 }
@@ -22,12 +33,12 @@ fn value(sample: &Sample, arguments: &str) -> String {
 }
 
 /// Checks the current keys, the lease and the users.
-fn check_contents(sample: &Sample) {
+fn check_contents(sample: &Sample, release: &Release) {
     assert_eq!(sample.text("ctl get /app/ --prefix"), "/app/archived\nlate\n/app/config\nv2\n/app/leased\nheld");
     assert_eq!(value(sample, "/finished"), "restored");
     assert_eq!(value(sample, "/bulk/ --prefix").lines().count(), 12);
 
-    let lease = sample.text(&format!("ctl lease timetolive {LEASE} --keys"));
+    let lease = sample.text(&format!("ctl lease timetolive {} --keys", release.lease));
     assert!(
         lease.contains("granted with TTL(900000000s)") && lease.contains("attached keys([/app/leased])"),
         "{lease}"
@@ -47,15 +58,17 @@ fn check_contents(sample: &Sample) {
 
 #[test]
 fn the_data_directory_opens_and_takes_writes() {
-    let mut sample = member();
-    let found = &sample.json("ctl endpoint hashkv")[0][0]["HashKV"];
-    assert_eq!((&found["header"]["revision"], &found["hash"]), (&REVISION.into(), &HASH.into()));
-    check_contents(&sample);
-    sample.text("ctl put /new value");
-    sample.kill();
-    sample.start("--data-dir=data");
-    assert_eq!(value(&sample, "/new"), "value");
-    check_contents(&sample);
+    for release in RELEASES {
+        let mut sample = member(release);
+        let found = &sample.json("ctl endpoint hashkv")[0][0]["HashKV"];
+        assert_eq!((&found["header"]["revision"], &found["hash"]), (&REVISION.into(), &release.hash.into()));
+        check_contents(&sample, release);
+        sample.text("ctl put /new value");
+        sample.kill();
+        sample.start("--data-dir=data");
+        assert_eq!(value(&sample, "/new"), "value");
+        check_contents(&sample, release);
+    }
 }
 
 /// `make-sealed-sample.sh` shows how this sample was made.
@@ -75,42 +88,48 @@ fn a_sealed_segment_opens() {
 
 #[test]
 fn the_history_has_the_compacted_values() {
-    let sample = member();
-    assert!(said(&sample.run_as("root:root", "ctl get /app/config --rev=2")).contains("has been compacted"));
-    assert_eq!(value(&sample, "/app/config --at=rev:2"), "v1");
-    let changes = sample.json("ctl history /app/deleted");
-    let changes: Vec<_> = changes.iter().map(|it| (it["revision"].as_i64(), it["deleted"].as_bool())).collect();
-    assert_eq!(changes, [(Some(4), Some(false)), (Some(5), Some(true))]);
-    sample.undo("/app/deleted --at=rev:4");
-    assert_eq!(value(&sample, "/app/deleted"), "gone");
+    for release in RELEASES {
+        let sample = member(release);
+        assert!(said(&sample.run_as("root:root", "ctl get /app/config --rev=2")).contains("has been compacted"));
+        assert_eq!(value(&sample, "/app/config --at=rev:2"), "v1");
+        let changes = sample.json("ctl history /app/deleted");
+        let changes: Vec<_> = changes.iter().map(|it| (it["revision"].as_i64(), it["deleted"].as_bool())).collect();
+        assert_eq!(changes, [(Some(4), Some(false)), (Some(5), Some(true))]);
+        sample.undo("/app/deleted --at=rev:4");
+        assert_eq!(value(&sample, "/app/deleted"), "gone");
+    }
 }
 
 #[test]
 fn an_interrupted_undo_run_continues() {
-    let sample = member();
-    let progress = || {
-        let runs = sample.json("ctl undo list");
-        let run = runs.iter().find(|run| run["id"] == INTERRUPTED).expect("the run is listed");
-        (run["done"].as_u64(), run["keys"].as_u64(), run["ended"].as_bool())
-    };
-    assert_eq!(progress(), (Some(12), Some(100), Some(false)));
-    sample.text(&format!("ctl undo --continue={INTERRUPTED}"));
-    assert_eq!(progress(), (Some(100), Some(100), Some(true)));
-    let expected: Vec<String> = (100..200).map(|number| format!("/bulk/{number}\nvalue {number}")).collect();
-    assert_eq!(sample.text("ctl get /bulk/ --prefix"), expected.join("\n"));
+    for release in RELEASES {
+        let sample = member(release);
+        let progress = || {
+            let runs = sample.json("ctl undo list");
+            let run = runs.iter().find(|run| run["id"] == INTERRUPTED).expect("the run is listed");
+            (run["done"].as_u64(), run["keys"].as_u64(), run["ended"].as_bool())
+        };
+        assert_eq!(progress(), (Some(12), Some(100), Some(false)));
+        sample.text(&format!("ctl undo --continue={INTERRUPTED}"));
+        assert_eq!(progress(), (Some(100), Some(100), Some(true)));
+        let expected: Vec<String> = (100..200).map(|number| format!("/bulk/{number}\nvalue {number}")).collect();
+        assert_eq!(sample.text("ctl get /bulk/ --prefix"), expected.join("\n"));
+    }
 }
 
 #[test]
 fn undo_runs_revert() {
-    let sample = member();
-    sample.undo(&format!("--revert={FINISHED}"));
-    sample.undo(&format!("--revert={INTERRUPTED}"));
-    assert_eq!((value(&sample, "/finished"), value(&sample, "/bulk/ --prefix")), (String::new(), String::new()));
+    for release in RELEASES {
+        let sample = member(release);
+        sample.undo(&format!("--revert={FINISHED}"));
+        sample.undo(&format!("--revert={INTERRUPTED}"));
+        assert_eq!((value(&sample, "/finished"), value(&sample, "/bulk/ --prefix")), (String::new(), String::new()));
+    }
 }
 
 /// Verifies a repository, and restores an earlier state and the latest one, which is in the archive.
-fn check_repository(flags: &str) {
-    let mut sample = Sample::unpack();
+fn check_repository(release: &Release, flags: &str) {
+    let mut sample = Sample::from_archive(release.archive);
     let backup = format!("utl backup {flags}");
     sample.text(&format!("{backup} verify --all"));
 
@@ -122,15 +141,19 @@ fn check_repository(flags: &str) {
 
     sample.text(&format!("{backup} restore latest --data-dir=latest {IDENTITY}"));
     sample.start("--data-dir=latest");
-    check_contents(&sample);
+    check_contents(&sample, release);
 }
 
 #[test]
 fn the_plain_repository_restores() {
-    check_repository("--repo=/proc/self/cwd/plain");
+    for release in RELEASES {
+        check_repository(release, "--repo=/proc/self/cwd/plain");
+    }
 }
 
 #[test]
 fn the_encrypted_repository_restores() {
-    check_repository("--repo=/proc/self/cwd/encrypted --identity=age.key");
+    for release in RELEASES {
+        check_repository(release, "--repo=/proc/self/cwd/encrypted --identity=age.key");
+    }
 }
