@@ -42,7 +42,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                             generate the pages of flags, commands and metrics, and deploy/monitoring; or compare
   chart [--check]           test the Helm chart, and write deploy/kubernetes/dolmen.yaml from it, or compare; needs helm
   interop [--quick] [--suite client|files|import|differential|gateway|kill9|common|mixed|e2e|tools|scripts|
-                             operations|metrics|encodings|certificates|buckets|kubernetes]
+                             operations|metrics|encodings|certificates|buckets|kubernetes|robustness]
           [--run FUNCTION] [--server PATH] [--bolt PATH] [--control]
                             etcd's own programs, client and tests against this server (or another), and against these tools
                             (--control: etcd's own tools); needs Go
@@ -53,6 +53,8 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                             or format them; needs Node.js, chromium, openssl and Go
   sim [ARGUMENTS]           the simulator, in release; arguments are its own
   crash [--quick]           power loss and kill -9
+  power-loss [--rounds N] [--server PATH]
+                            three members on ext4 and XFS lose power under writes; needs root and xfsprogs
   hostile [--only SCENARIO] [--quick] [--list] [--server PATH] [--load PATH]
                             scenarios by real processes: members that lose what they held, peers that mean harm
   doctor [--only GROUP,...] [--server PATH] [--etcd PATH]
@@ -114,9 +116,8 @@ fn main() -> ExitCode {
         "backup" => run::delegate("dolmen-e2e", &[&["hostile", "--only", "archive"].map(str::to_owned), rest].concat()),
         "dist" => dist::run(rest),
         "fuzz" => fuzz::run(rest),
-        "interop" | "controllers" | "doctor" | "hostile" | "kube" | "recovery" | "tools-diff" | "upgrade" => {
-            run::delegate("dolmen-e2e", &arguments)
-        }
+        "interop" | "controllers" | "doctor" | "hostile" | "kube" | "power-loss" | "recovery" | "tools-diff"
+        | "upgrade" => run::delegate("dolmen-e2e", &arguments),
         "bench" => run::delegate("dolmen-bench", rest),
         "-h" | "--help" | "help" => {
             print!("{USAGE}");

@@ -8,7 +8,9 @@ use crate::run::{self, Result};
 use crate::{chart, codegen, dist, e2e, fuzz, sim};
 
 /// The commit of the last release.
-const RELEASE: &str = "61d79d9";
+const RELEASE: &str = "2d2da586";
+/// The commit of the last release whose backups have no timelines.
+const BEFORE_TIMELINES: &str = "61d79d9";
 
 const GO: &[Need] = &[Need::Go];
 
@@ -57,17 +59,17 @@ pub const STAGES: &[Stage] = &[
     Stage { name: "backup-model", what: "the model test of backups with 20,000 seeds", needs: &[], run: backup_model },
     Stage {
         name: "upgrade",
-        what: "a rolling upgrade under load from the last release",
-        needs: &[Need::Go, Need::Other(has_release)],
+        what: "a rolling upgrade under load from the last release, and back",
+        needs: &[Need::Go, Need::Other(|| has_commit(RELEASE))],
         run: || e2e(&["upgrade", "--from", RELEASE]),
     },
     Stage {
         name: "recovery",
-        what: "disasters, and backup repositories shared with the last release",
-        needs: &[Need::Other(has_release)],
-        run: || e2e(&["recovery", "--from", RELEASE]),
+        what: "disasters, and backup repositories shared with a release that has no timelines",
+        needs: &[Need::Other(|| has_commit(BEFORE_TIMELINES))],
+        run: || e2e(&["recovery", "--from", BEFORE_TIMELINES]),
     },
-    Stage { name: "upgrade-etcd", what: "the same from etcd 3.6", needs: GO, run: upgrade_from_etcd },
+    Stage { name: "upgrade-etcd", what: "a rolling upgrade from etcd 3.6", needs: GO, run: upgrade_from_etcd },
     Stage { name: "hostile", what: "all process scenarios, with latency limits", needs: GO, run: || e2e(&["hostile"]) },
     Stage {
         name: "interop",
@@ -75,6 +77,13 @@ pub const STAGES: &[Stage] = &[
         needs: GO,
         run: || plan::all(SHORTENED.map(suite)),
     },
+    Stage {
+        name: "power-loss",
+        what: "three members on ext4 and XFS lose power",
+        needs: &[],
+        run: || e2e(&["power-loss"]),
+    },
+    Stage { name: "robustness", what: "etcd's tests/robustness", needs: GO, run: || suite("robustness") },
     Stage { name: "mixed", what: "etcd's tests/common on mixed clusters", needs: GO, run: || suite("mixed") },
     Stage { name: "e2e", what: "etcd's tests/e2e", needs: GO, run: || suite("e2e") },
     Stage {
@@ -128,9 +137,9 @@ fn backup_model() -> Result {
     run::run(cargo.env("DOLMEN_MODEL_SEEDS", "20000"))
 }
 
-fn has_release() -> Result {
-    let found = run::text(Command::new("git").args(["cat-file", "-e", RELEASE]).current_dir(run::root()));
-    found.map(drop).map_err(|_| format!("commit {RELEASE} is missing: use a Git clone with its history"))
+fn has_commit(commit: &str) -> Result {
+    let found = run::text(Command::new("git").args(["cat-file", "-e", commit]).current_dir(run::root()));
+    found.map(drop).map_err(|_| format!("commit {commit} is missing: use a Git clone with its history"))
 }
 
 fn upgrade_from_etcd() -> Result {

@@ -10,6 +10,7 @@ use crate::go::{self, GoBinary};
 use crate::import;
 use crate::metrics;
 use crate::operations;
+use crate::robustness;
 use crate::run::{self, Arguments, Result, Scratch, stage};
 use crate::scripts;
 
@@ -36,6 +37,7 @@ enum Suite {
     Metrics,
     Buckets,
     Kubernetes,
+    Robustness,
 }
 
 const SUITES: &[(&str, Suite)] = &[
@@ -56,6 +58,7 @@ const SUITES: &[(&str, Suite)] = &[
     ("metrics", Suite::Metrics),
     ("buckets", Suite::Buckets),
     ("kubernetes", Suite::Kubernetes),
+    ("robustness", Suite::Robustness),
 ];
 
 /// Runs `cargo xtask interop` with the given arguments.
@@ -91,7 +94,7 @@ pub fn run(arguments: &[String]) -> Result {
         // Mixed clusters and etcd's e2e tests take too long for the quick form, and kills have a separate command.
         // Kubernetes takes a quarter of an hour to build.
         let left_out = *suite == Suite::Kubernetes
-            || quick && matches!(suite, Suite::Mixed | Suite::E2e | Suite::Kill9 | Suite::Buckets);
+            || quick && matches!(suite, Suite::Mixed | Suite::E2e | Suite::Kill9 | Suite::Buckets | Suite::Robustness);
         if only.map_or(left_out, |only| only != *suite) {
             continue;
         }
@@ -112,6 +115,7 @@ pub fn run(arguments: &[String]) -> Result {
             Suite::Operations => operations::run(&server, quick),
             Suite::Metrics => metrics::run(&server),
             Suite::Buckets => buckets::run(&server),
+            Suite::Robustness => robustness::run(&server, functions.as_deref()),
             Suite::Kubernetes => kubernetes(&server),
         });
         failures.extend(outcome.err());

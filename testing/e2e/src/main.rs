@@ -3,11 +3,12 @@
 //!
 //! | command | module |
 //! |---|---|
-//! | `interop` | [`interop`] has its suites, most of them a module: [`buckets`], [`etcd_suites`], [`formats`], [`import`], [`metrics`], [`operations`], [`scripts`] |
+//! | `interop` | [`interop`] has its suites, most of them a module: [`buckets`], [`etcd_suites`], [`formats`], [`import`], [`metrics`], [`operations`], [`robustness`], [`scripts`] |
 //! | `controllers` | [`controllers`] |
 //! | `doctor` | [`doctor`], one module below it a group of faults |
 //! | `hostile` | [`hostile`], one module below it a scenario |
 //! | `kube` | [`kube`] |
+//! | `power-loss` | [`power_loss`] |
 //! | `recovery` | [`recovery`] |
 //! | `tools-diff` | [`tools_diff`], one module below it a part of its table |
 //! | `upgrade` | [`upgrade`] |
@@ -28,7 +29,9 @@ mod interop;
 mod kube;
 mod metrics;
 mod operations;
+mod power_loss;
 mod recovery;
+mod robustness;
 mod scripts;
 mod tools_diff;
 mod upgrade;
@@ -46,11 +49,12 @@ fn main() -> ExitCode {
         "doctor" => doctor::run(rest),
         "hostile" => hostile::run(rest),
         "kube" => kube::run(rest),
+        "power-loss" => power_loss::run(rest),
         "recovery" => recovery::run(rest),
         "tools-diff" => tools_diff::run(rest),
         "upgrade" => upgrade::run(rest),
         other => Err(format!(
-            "no command {other:?}: interop, controllers, doctor, hostile, kube, recovery, tools-diff, upgrade"
+            "no command {other:?}: interop, controllers, doctor, hostile, kube, power-loss, recovery, tools-diff, upgrade"
         )),
     };
     run::conclude(command, outcome)

@@ -2,7 +2,7 @@
 //!
 //! [`disasters`] uses a real S3 server. The scenarios in [`releases`] share a repository with an earlier release.
 
-mod client;
+pub mod client;
 mod deployment;
 mod disasters;
 mod history;

@@ -107,7 +107,7 @@ pub fn text(value: &Value) -> String {
 }
 
 /// The gateway writes numbers as text, and leaves 0 out.
-fn number(value: &Value) -> i64 {
+pub fn number(value: &Value) -> i64 {
     text(value).parse().unwrap_or(0)
 }
 

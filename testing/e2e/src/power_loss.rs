@@ -1,0 +1,229 @@
+//! `cargo xtask power-loss`: three members on real file systems lose power under writes, and keep every acknowledged one.
+//!
+//! Each member has ext4 or XFS in an image file. Shutting such a file system down without flushing its journal discards
+//! all that has not reached the device. Sectors that a drive tears or reorders are left to the simulated disk.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Mutex;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::time::Duration;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use serde_json::json;
+
+use crate::member::{self, Cluster};
+use crate::recovery::client::{Client, items, number, text};
+use crate::run::{self, Arguments, Result, Scratch};
+use crate::wait;
+
+const PATIENCE: Duration = Duration::from_secs(90);
+const IMAGE_BYTES: u64 = 2 << 30;
+/// Acknowledged writes between two faults.
+const WRITES: usize = 300;
+/// The members that lose power at once, round by round.
+const VICTIMS: [&[usize]; 6] = [&[0, 1, 2], &[0], &[1, 2], &[0, 1, 2], &[2], &[0, 1]];
+/// Small limits, so that snapshots are sent and history is reclaimed.
+const FLAGS: &[&str] = &["--snapshot-count=200", "--snapshot-catchup-entries=50", "--history-max-bytes=4MiB"];
+
+/// Runs `cargo xtask power-loss` with the given arguments.
+pub fn run(arguments: &[String]) -> Result {
+    let (mut rounds, mut server) = (24, None);
+    let mut arguments = Arguments::new(arguments);
+    while let Some(name) = arguments.next_name() {
+        match name {
+            "--rounds" => rounds = arguments.parsed::<std::num::NonZeroUsize>(name)?.get(),
+            "--server" => server = Some(PathBuf::from(arguments.value(name)?)),
+            other => return Err(format!("unknown argument {other}")),
+        }
+    }
+    if !rustix::process::geteuid().is_root() || run::text(Command::new("xfs_io").arg("-V")).is_err() {
+        run::skip("power-loss", "it needs root, and the package xfsprogs");
+        return Ok(());
+    }
+    let server = server.map_or_else(|| run::release("dolmen"), Ok)?;
+    let mut errors = Vec::new();
+    for kind in ["ext4", "xfs"] {
+        let outcome = run::stage(kind, || {
+            control(&server, kind)?;
+            let (mut site, ledger) = (Site::start(&server, kind)?, Ledger::default());
+            VICTIMS.iter().cycle().take(rounds).try_for_each(|victims| {
+                site.cut_under_load(victims, &ledger)?;
+                site.check(&ledger)?;
+                println!("members {victims:?} lost power; all have the {} acknowledged writes", ledger.count());
+                Ok(())
+            })
+        });
+        run::count(u64::from(outcome.is_ok()), u64::from(outcome.is_err()));
+        errors.extend(outcome.err());
+    }
+    if errors.is_empty() { Ok(()) } else { Err(errors.join("\n")) }
+}
+
+/// Shows that the test can fail: members that do not sync must not pass it.
+fn control(server: &Path, kind: &str) -> Result {
+    let (mut site, ledger) = (Site::start(server, kind)?, Ledger::default());
+    site.cluster.stop();
+    (0..3).for_each(|member| site.cluster.set_flag(member, "--unsafe-no-fsync", "true"));
+    site.cluster.restart()?;
+    site.cut_under_load(&[0, 1, 2], &ledger)?;
+    let why = site.check(&ledger).err().ok_or("members that do not sync lost nothing, so the test proves nothing")?;
+    println!("with --unsafe-no-fsync, as expected: {}", why.lines().next().unwrap_or_default());
+    Ok(())
+}
+
+/// The fields are dropped in this order.
+struct Site {
+    cluster: Cluster,
+    volumes: Vec<Volume>,
+    _scratch: Scratch,
+}
+
+impl Site {
+    fn start(server: &Path, kind: &str) -> Result<Self> {
+        let scratch = Scratch::new("power-loss")?;
+        let program = scratch.dir.join("etcd");
+        run::place(server, &program)?;
+        let cluster = Cluster::prepare(&program, &member::free_ports(9)?, &scratch.dir, FLAGS, None)?;
+        let volumes = (0..3).map(|member| Volume::create(cluster.data(member), kind)).collect::<Result<_>>()?;
+        let mut site = Self { cluster, volumes, _scratch: scratch };
+        site.cluster.restart()?;
+        Ok(site)
+    }
+
+    fn clients(&self) -> [Client; 3] {
+        std::array::from_fn(|member| Client::anonymous(self.cluster.client(member)))
+    }
+
+    /// Cuts the power of `victims` while clients write to all members, and mounts their volumes again.
+    fn cut_under_load(&mut self, victims: &[usize], ledger: &Ledger) -> Result {
+        let (clients, stop) = (self.clients(), &AtomicBool::new(false));
+        std::thread::scope(|scope| {
+            for client in clients.iter().chain(&clients) {
+                scope.spawn(move || ledger.write_until(client, stop));
+            }
+            let cut = ledger.wait_for_writes().and_then(|()| self.cut(victims));
+            // A majority goes on, so that the victim needs a snapshot.
+            let outcome = cut.and_then(|()| if victims.len() == 1 { ledger.wait_for_writes() } else { Ok(()) });
+            stop.store(true, Relaxed);
+            outcome
+        })?;
+        victims.iter().map(|victim| &self.volumes[*victim]).try_for_each(|it| it.unmount().and_then(|()| it.mount()))
+    }
+
+    fn cut(&mut self, victims: &[usize]) -> Result {
+        if let Some(dead) = (0..3).find(|member| !self.cluster.runs(*member)) {
+            return Err(format!("member {dead} has exited: {}", self.cluster.said(dead)));
+        }
+        std::thread::scope(|scope| {
+            let volumes = victims.iter().map(|victim| &self.volumes[*victim]);
+            let threads: Vec<_> = volumes.map(|volume| scope.spawn(|| volume.shut_down())).collect();
+            threads.into_iter().try_for_each(|thread| thread.join().expect("it does not panic"))
+        })?;
+        // Not earlier: a killed process completes the sync that it has begun.
+        victims.iter().for_each(|victim| self.cluster.kill_one(*victim));
+        Ok(())
+    }
+
+    /// Starts the stopped members, compares all with the ledger and with each other, and compacts.
+    fn check(&mut self, ledger: &Ledger) -> Result {
+        self.cluster.restart()?;
+        let acknowledged = ledger.acknowledged.lock().expect("no writer panics");
+        let revision = json!({"revision": acknowledged.values().max()});
+        let range = json!({"key": BASE64_STANDARD.encode("write/"), "range_end": BASE64_STANDARD.encode("write0")});
+        let (clients, mut hashes) = (self.clients(), Vec::new());
+        for (member, client) in clients.iter().enumerate() {
+            let answer = wait::until(PATIENCE, || client.call("kv/range", &range))?;
+            let stored: BTreeMap<_, _> =
+                items(&answer["kvs"]).map(|pair| (text(&pair["key"]), number(&pair["mod_revision"]))).collect();
+            let lost = acknowledged.iter().filter(|(key, revision)| stored.get(*key) != Some(revision)).count();
+            if lost > 0 {
+                return Err(format!("member {member} lacks {lost} of {} acknowledged writes", acknowledged.len()));
+            }
+            hashes.push(wait::until(PATIENCE, || client.call("maintenance/hashkv", &revision))?["hash"].take());
+        }
+        if hashes.iter().any(|hash| !hash.is_number() || *hash != hashes[0]) {
+            return Err(format!("the members' hashes differ: {hashes:?}"));
+        }
+        clients[0].call("kv/compaction", &revision).map(drop)
+    }
+}
+
+#[derive(Default)]
+struct Ledger {
+    attempts: AtomicUsize,
+    /// Revisions by key, in base64.
+    acknowledged: Mutex<BTreeMap<String, i64>>,
+}
+
+impl Ledger {
+    fn count(&self) -> usize {
+        self.acknowledged.lock().expect("no writer panics").len()
+    }
+
+    /// Each transaction adds a key that stays, and replaces one of 50 large values.
+    fn write_until(&self, client: &Client, stop: &AtomicBool) {
+        while !stop.load(Relaxed) {
+            let attempt = self.attempts.fetch_add(1, Relaxed);
+            let value = format!("{attempt:010}").repeat(attempt % 16 * 200);
+            let [key, large, value] = [format!("write/{attempt}"), format!("large/{}", attempt % 50), value]
+                .map(|text| BASE64_STANDARD.encode(text));
+            let puts = json!([{"request_put": {"key": key}}, {"request_put": {"key": large, "value": value}}]);
+            let Ok(answer) = client.call("kv/txn", &json!({"success": puts})) else {
+                std::thread::sleep(Duration::from_millis(50));
+                continue;
+            };
+            self.acknowledged.lock().expect("no writer panics").insert(key, number(&answer["header"]["revision"]));
+        }
+    }
+
+    fn wait_for_writes(&self) -> Result {
+        let goal = self.count() + WRITES;
+        wait::until(PATIENCE, || if self.count() >= goal { Ok(()) } else { Err("too few writes succeed".into()) })
+    }
+}
+
+/// A file system in an image file.
+struct Volume {
+    image: PathBuf,
+    at: PathBuf,
+}
+
+impl Volume {
+    fn create(at: &Path, kind: &str) -> Result<Self> {
+        run::make_dir(at)?;
+        let volume = Self { image: at.with_extension("img"), at: at.to_owned() };
+        let created = std::fs::File::create(&volume.image).and_then(|file| file.set_len(IMAGE_BYTES));
+        created.map_err(|error| format!("{}: {error}", volume.image.display()))?;
+        run::text(Command::new(format!("mkfs.{kind}")).arg("-q").arg(&volume.image))?;
+        volume.mount().map(|()| volume)
+    }
+
+    fn mount(&self) -> Result {
+        run::text(Command::new("mount").args(["-o", "loop"]).arg(&self.image).arg(&self.at)).map(drop)
+    }
+
+    fn unmount(&self) -> Result {
+        run::text(Command::new("umount").arg(&self.at)).map(drop)
+    }
+
+    fn shut_down(&self) -> Result {
+        let device = |path: &Path| path.metadata().map(|it| it.dev()).map_err(|error| error.to_string());
+        // The command would otherwise stop the file system that holds the checkout.
+        if device(&self.at)? == device(&self.at.join(".."))? {
+            return Err(format!("{} is not mounted", self.at.display()));
+        }
+        // ext4 implements the same ioctl as XFS.
+        run::text(Command::new("xfs_io").args(["-x", "-c", "shutdown"]).arg(&self.at)).map(drop)
+    }
+}
+
+impl Drop for Volume {
+    fn drop(&mut self) {
+        let _not_mounted = self.unmount();
+    }
+}

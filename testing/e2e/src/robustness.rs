@@ -1,0 +1,106 @@
+//! etcd's robustness suite: traffic during a fault, then its checks of linearizability and of the guarantees of watches.
+//!
+//! Most of its faults need gofail, which only a Go server has. A patched copy of the suite runs those that do not.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use crate::go::{self, GoBinary};
+use crate::run::{self, Result, Scratch};
+
+const MODULE: &str = "go.etcd.io/etcd/tests/v3";
+
+/// The suite gives its linearizability checker five minutes.
+const LIMIT: Duration = Duration::from_secs(480);
+
+const TRAFFIC: [&str; 4] =
+    ["EtcdHighTraffic", "EtcdTrafficDeleteLeases", "KubernetesHighTraffic", "KubernetesLowTraffic"];
+
+/// The number of members, and a variable of the suite's package `failpoint`.
+const FAULTS: [(usize, &str); 6] = [
+    (1, "KillFailpoint"),
+    (3, "KillFailpoint"),
+    (3, "BlackholePeerNetwork"),
+    (3, "DelayPeerNetwork"),
+    (3, "DropPeerNetwork"),
+    (3, "MemberReplace"),
+];
+
+/// A file of the suite, a text in it, and its replacement.
+const PATCHES: [(&str, &str, &str); 3] = [
+    ("scenarios/scenarios.go", "WithGoFailEnabled(true)", "WithGoFailEnabled(false)"),
+    ("failpoint/failpoint.go", "range allFailpoints", "range selected()"),
+    // Its reader of the log panics on a listing of alarms, which changes nothing. One carries Dolmen's timeline.
+    (
+        "report/wal.go",
+        "case raftReq.ClusterVersionSet != nil",
+        "case raftReq.Alarm != nil && raftReq.Alarm.Action == 0, raftReq.ClusterVersionSet != nil",
+    ),
+];
+
+/// What the suite logs when its checks have run and passed.
+const VERDICTS: [&str; 3] = ["Linearization success", "Watch validation success", "Serializable validation success"];
+
+/// Runs every kind of traffic with every fault, or the rounds whose names contain `only`.
+pub fn run(server: &Path, only: Option<&str>) -> Result {
+    let rounds = TRAFFIC.iter().flat_map(|it| FAULTS.map(|(size, fault)| (format!("{it}/ClusterOfSize{size}"), fault)));
+    let rounds: Vec<_> =
+        rounds.filter(|(test, fault)| only.is_none_or(|part| format!("{test}/{fault}").contains(part))).collect();
+    if rounds.is_empty() {
+        return Err("no such round: a name looks like EtcdHighTraffic/ClusterOfSize3/KillFailpoint".into());
+    }
+    let scratch = Scratch::new("robustness")?;
+    let suite = build(&scratch.dir)?;
+    run::place(server, &scratch.dir.join("etcd"))?;
+    run::place(&GoBinary::Etcdctl.build()?, &scratch.dir.join("etcdctl"))?;
+    let mut errors = Vec::new();
+    for (test, fault) in rounds {
+        let outcome = run::stage(&format!("{test}/{fault}"), || round(&suite, &scratch, &test, fault));
+        run::count(u64::from(outcome.is_ok()), u64::from(outcome.is_err()));
+        errors.extend(outcome.err());
+    }
+    if errors.is_empty() { Ok(()) } else { Err(errors.join("\n")) }
+}
+
+/// Builds the patched suite in `dir`, with the versions that `testing/interop` pins, and returns its path.
+fn build(dir: &Path) -> Result<PathBuf> {
+    run::copy_tree(&go::module_dir(MODULE)?, &dir.join("tests"))?;
+    let sources = dir.join("tests/robustness");
+    for (file, old, new) in PATCHES {
+        let text = run::read(&sources.join(file))?;
+        if !text.contains(old) {
+            return Err(format!("the suite has changed: {file} no longer has {old:?}"));
+        }
+        run::write(&sources.join(file), &text.replace(old, new))?;
+    }
+    let cases = FAULTS.map(|(_, it)| format!("if os.Getenv(\"FAULT\") == {it:?} {{ return []Failpoint{{{it}}} }}\n"));
+    let selected = format!("func selected() []Failpoint {{\n{}return nil\n}}", cases.concat());
+    run::write(&sources.join("failpoint/selected.go"), &format!("package failpoint\nimport \"os\"\n{selected}\n"))?;
+    for name in ["go.mod", "go.sum"] {
+        run::write(&dir.join(name), &run::read(&run::root().join("testing/interop").join(name))?)?;
+    }
+    run::run(go::command(dir).args(["mod", "edit", &format!("-replace={MODULE}=./tests")]))?;
+    run::run(go::command(dir).args(["test", "-c", "-vet=off", &format!("{MODULE}/robustness")]))?;
+    Ok(dir.join("robustness.test"))
+}
+
+fn round(suite: &Path, scratch: &Scratch, test: &str, fault: &str) -> Result {
+    let reports = run::target().join("xtask/robustness-reports");
+    run::make_dir(&reports)?;
+    let mut command = Command::new(suite);
+    command.current_dir(scratch.dir.join("tests/robustness")).env("FAULT", fault).env("RESULTS_DIR", &reports);
+    command.args(["-test.v", &format!("-test.run=TestRobustnessExploratory/{test}"), "--bin-dir"]).arg(&scratch.dir);
+    let mut output = String::new();
+    let ended = run::watch(scratch.home(&mut command), Some(LIMIT), &mut |line| output.extend([line, "\n"]))?;
+    scratch.clear();
+    let missing = VERDICTS.iter().find(|verdict| !output.contains(**verdict));
+    let why = match (missing, ended.code) {
+        (None, Some(0)) => return Ok(()),
+        (Some(verdict), _) => format!("the suite did not report {verdict:?}"),
+        (None, _) => "the history is valid, but another check failed, such as that of the request rate".to_owned(),
+    };
+    let log = reports.join(format!("{}-{fault}.log", test.replace('/', "-")));
+    run::write(&log, &output)?;
+    Err(format!("{why}; see {}", log.display()))
+}
