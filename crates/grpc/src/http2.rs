@@ -25,7 +25,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
-use dolmen_http2::{Error, Event, Head, Limits, Output, SEND_AT_ONCE, Session, StreamId};
+use dolmen_http2::{Error, Event, Head, Limits, Output, ProtocolError, SEND_AT_ONCE, Session, StreamId};
 use dolmen_net::{OpenStream, Seat};
 use http::header::CONTENT_LENGTH;
 use http::request::Parts;
@@ -38,6 +38,7 @@ use tokio::time::{Instant, Sleep};
 use crate::body::{Body, Inbox, Next, RequestBody, StreamBody};
 use crate::frame;
 use crate::poll_on_wake::poll_on_wake;
+use crate::protocol_log;
 use crate::service::{Mode, Service, Settings};
 use crate::status::Status;
 
@@ -424,6 +425,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin, H: Service> Connection<'a, S, H> {
                 output.clear();
                 let made = self.session.send(output);
                 made.map_err(|error| self.close(error, cx))?;
+                if let Some(error) = self.session.take_protocol_error() {
+                    protocol_log::log(self.handler.remote, &error);
+                }
                 let is_all = output.remaining() < SEND_AT_ONCE;
                 if !self.poll_write(cx, output)? {
                     self.unsent = output.take_unread();
@@ -474,6 +478,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin, H: Service> Connection<'a, S, H> {
         if error.is_flood() {
             let remote = self.handler.remote.map(tracing::field::display);
             tracing::warn!(remote, "closed a client connection that flooded the server with HTTP/2 frames");
+        } else {
+            protocol_log::log(self.handler.remote, &ProtocolError::Connection(error.to_string()));
         }
         self.unsent.copy(&error.farewell());
         if let Ok(true) = self.write_unsent(cx) {
@@ -649,12 +655,17 @@ fn parts(head: &Head) -> Option<Parts> {
     let mut request = Request::new(());
     *request.method_mut() = Method::from_bytes(head.get(":method")?).ok()?;
     let mut uri = Uri::builder().path_and_query(head.get(":path")?);
-    if let (Some(scheme), Some(authority)) = (head.get(":scheme"), head.get(":authority")) {
+    let scheme = head.get(":scheme")?;
+    if let Some(authority) = head.get(":authority") {
         uri = uri.scheme(scheme).authority(authority);
     }
     *request.uri_mut() = uri.build().ok()?;
     for (name, value) in head.iter().filter(|(name, _)| !name.starts_with(b":")) {
         let name = HeaderName::from_bytes(name).ok()?;
+        // Go tolerates these headers of HTTP/1 in gRPC calls only.
+        if matches!(name.as_str(), "keep-alive" | "proxy-connection" | "transfer-encoding" | "upgrade") {
+            return None;
+        }
         request.headers_mut().append(name, HeaderValue::from_bytes(value).ok()?);
     }
     Some(request.into_parts().0)

@@ -23,6 +23,7 @@ mod http2;
 pub mod listener;
 pub mod page;
 mod poll_on_wake;
+mod protocol_log;
 mod service;
 pub mod sniff;
 mod status;

@@ -1,7 +1,8 @@
 //! The server side of one HTTP/2 connection, without I/O: bytes and responses in, requests and bytes out.
 //!
-//! nghttp2 implements the protocol: frames, header compression, flow control, stream states and the checks of RFC 9113. This
+//! nghttp2 implements the protocol: frames, header compression, flow control and stream states. This
 //! crate wraps it and confines its unsafe code: a C session, a dozen callbacks, and the memory they share.
+//! Request headers are checked in `validate`; a malformed request ends only its own stream.
 //!
 //! ```text
 //! receive(bytes) ──> events: Request, Data, Room, Closed, Pong
@@ -31,11 +32,12 @@ mod memory;
 mod output;
 mod session;
 mod streams;
+mod validate;
 
 pub use flood::FRAME_BUDGET;
 pub use head::Head;
 pub use output::Output;
-pub use session::{CONTINUATIONS, Error, Event, Limits, SEND_AT_ONCE, Session, SessionStatus};
+pub use session::{CONTINUATIONS, Error, Event, Limits, ProtocolError, SEND_AT_ONCE, Session, SessionStatus};
 pub use streams::{Field, StreamId, Trailers};
 
 /// The first bytes that every client sends.

@@ -17,6 +17,7 @@ use crate::head::Head;
 use crate::memory;
 use crate::output::Output;
 use crate::streams::{Field, Stream, StreamId, Streams, Trailers};
+use crate::validate;
 
 /// [`Session::send`] returns after about this many bytes.
 pub const SEND_AT_ONCE: usize = 64 << 10;
@@ -84,6 +85,15 @@ impl std::fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
+/// A violation of the protocol that the session has answered by itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ProtocolError {
+    /// One stream was reset, or its request refused.
+    Stream(Cow<'static, str>),
+    /// The session is [over](SessionStatus::Over).
+    Connection(String),
+}
+
 /// A result of a call to the session. [Accepted](Session::accept) streams are identified by their tags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
@@ -119,6 +129,7 @@ struct State {
     budget: FrameBudget,
     /// Bytes of responses sent so far, without their fields.
     sent: u64,
+    protocol_error: Option<ProtocolError>,
 }
 
 /// The server side of one connection; see the crate documentation.
@@ -141,6 +152,7 @@ impl Session {
             header_bytes: limits.header_bytes as usize,
             budget: FrameBudget::new(Instant::now()),
             sent: 0,
+            protocol_error: None,
         });
         let state = NonNull::from(Box::leak(state));
         let raw = new_raw(state);
@@ -199,6 +211,12 @@ impl Session {
     /// Moves new events to the end of `events`.
     pub fn events(&mut self, events: &mut Vec<Event>) {
         events.append(&mut self.state().events);
+    }
+
+    /// Takes the error that ended the connection, or else the first of a stream since the last call. Call it after
+    /// [`Session::send`].
+    pub fn take_protocol_error(&mut self) -> Option<ProtocolError> {
+        self.state().protocol_error.take()
     }
 
     /// Takes the head of a request, and its body if that is already complete; `None` when its stream is closed.
@@ -412,6 +430,8 @@ fn new_raw(state: NonNull<State>) -> NonNull<sys::nghttp2_session> {
         sys::nghttp2_session_callbacks_set_send_callback2(callbacks, Some(on_send));
         sys::nghttp2_session_callbacks_set_send_data_callback(callbacks, Some(on_send_data));
         sys::nghttp2_option_set_no_auto_window_update(option, 1);
+        // `validate` replaces these checks.
+        sys::nghttp2_option_set_no_http_messaging(option, 1);
         sys::nghttp2_option_set_max_outbound_ack(option, UNSENT_ACKS);
         sys::nghttp2_option_set_max_settings(option, SETTINGS);
         sys::nghttp2_option_set_max_continuations(option, CONTINUATIONS);
@@ -497,9 +517,13 @@ unsafe extern "C" fn on_frame(
         sys::NGHTTP2_HEADERS if unsafe { (*frame).headers.cat } == sys::NGHTTP2_HCAT_REQUEST => {
             let head = std::mem::take(&mut state.receiving);
             let too_large = head.list_size() > state.header_bytes;
+            if !too_large && let Err(reason) = validate::request(&head) {
+                return reset_malformed(session, state, id, reason);
+            }
             let head = Some(head).filter(|_| !too_large);
             state.streams.insert(id, Stream { head, ended: ends, ..Stream::default() });
             if too_large {
+                state.protocol_error.get_or_insert(ProtocolError::Stream("the headers are too large".into()));
                 // SAFETY: frames may be submitted in a callback; the call itself runs no callbacks.
                 let session = unsafe { NonNull::new_unchecked(session) };
                 submit_response(session, id, &[nv(b":status", b"431", 0)], false);
@@ -507,6 +531,7 @@ unsafe extern "C" fn on_frame(
                 state.events.push(Event::Request(id));
             }
         }
+        sys::NGHTTP2_HEADERS if !ends => return reset_malformed(session, state, id, "trailers do not end the stream"),
         sys::NGHTTP2_HEADERS | sys::NGHTTP2_DATA => {
             if !ends && header.length == 0 && !state.budget.spend(Instant::now) {
                 return TOO_MUCH;
@@ -531,6 +556,14 @@ unsafe extern "C" fn on_frame(
         _ => {}
     }
     0
+}
+
+/// Resets a stream from within a callback, and returns the callback's result. nghttp2 discards the rest of the request.
+fn reset_malformed(session: *mut sys::nghttp2_session, state: &mut State, id: StreamId, reason: &'static str) -> c_int {
+    state.protocol_error.get_or_insert(ProtocolError::Stream(reason.into()));
+    // SAFETY: frames may be submitted in a callback; the call itself runs no callbacks.
+    unsafe { sys::nghttp2_submit_rst_stream(session, NO_FLAGS, id, sys::NGHTTP2_PROTOCOL_ERROR) };
+    if state.budget.spend(Instant::now) { 0 } else { TOO_MUCH }
 }
 
 unsafe extern "C" fn on_data(
@@ -571,7 +604,14 @@ unsafe extern "C" fn on_close(session: *mut sys::nghttp2_session, id: StreamId, 
     if is_wasted && !state.budget.spend(Instant::now) { TOO_MUCH } else { 0 }
 }
 
-/// Once a response is complete, the rest of its request is no longer needed.
+/// The name of an HTTP/2 error code; `None` for `NO_ERROR`.
+fn error_name(code: u32) -> Option<Cow<'static, str>> {
+    // SAFETY: the function accepts any number and returns a static, terminated string.
+    let name = || unsafe { std::ffi::CStr::from_ptr(sys::nghttp2_http2_strerror(code)) }.to_string_lossy();
+    (code != sys::NGHTTP2_NO_ERROR).then(name)
+}
+
+/// Records the errors that nghttp2 sends. Once a response is complete, the rest of its request is no longer needed.
 unsafe extern "C" fn on_sent(
     session: *mut sys::nghttp2_session,
     frame: *const sys::nghttp2_frame,
@@ -579,6 +619,24 @@ unsafe extern "C" fn on_sent(
 ) -> c_int {
     // SAFETY: every frame has a header; see `state`.
     let (state, header) = unsafe { (state(user), (*frame).hd) };
+    match header.type_.into() {
+        sys::NGHTTP2_GOAWAY => {
+            // SAFETY: a GOAWAY frame, according to its header; it has the length of its data.
+            let (code, detail) = unsafe {
+                let goaway = (*frame).goaway;
+                (goaway.error_code, bytes(goaway.opaque_data, goaway.opaque_data_len))
+            };
+            if let Some(name) = error_name(code) {
+                let text = if detail.is_empty() { name.into() } else { format!("{name}: {}", detail.escape_ascii()) };
+                state.protocol_error = Some(ProtocolError::Connection(text));
+            }
+        }
+        sys::NGHTTP2_RST_STREAM if state.protocol_error.is_none() => {
+            // SAFETY: a RST_STREAM frame, according to its header.
+            state.protocol_error = error_name(unsafe { (*frame).rst_stream.error_code }).map(ProtocolError::Stream);
+        }
+        _ => {}
+    }
     let ends = header.flags & sys::NGHTTP2_FLAG_END_STREAM as u8 != 0
         && matches!(header.type_.into(), sys::NGHTTP2_HEADERS | sys::NGHTTP2_DATA);
     if ends && state.streams.get(&header.stream_id).is_some_and(|stream| !stream.ended) {

@@ -1,7 +1,9 @@
 //! A session against a client made of frames: what it does for honest ones, and what others cannot make it do.
 
 use bytes::{Buf as _, Bytes};
-use dolmen_http2::{Event, FRAME_BUDGET, Field, Limits, Output, PREFACE, Session, SessionStatus, StreamId};
+use dolmen_http2::{
+    Event, FRAME_BUDGET, Field, Limits, Output, PREFACE, ProtocolError, Session, SessionStatus, StreamId,
+};
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -310,6 +312,67 @@ fn a_stop_is_announced_and_open_calls_are_finished() {
         server.frames();
     }
     assert_eq!(server.session.status(), SessionStatus::Over);
+}
+
+/// A POST request with further fields, and a body.
+fn post(stream: u32, fields: &[(&str, &str)], body: &[u8]) -> Vec<u8> {
+    let fields = [(":method", "POST"), (":path", "/a/b")].iter().chain(fields);
+    let head: Vec<u8> = fields.flat_map(|(name, value)| field(name, value, false)).collect();
+    [frame(HEADERS, END_HEADERS, stream, &head), frame(DATA, END_STREAM, stream, body)].concat()
+}
+
+#[test]
+fn requests_that_gos_grpc_server_accepts_are_accepted() {
+    let authorities = ["#initially=[http://a:2379;http://b:2379]", "/run/etcd.sock", "me@a", "a b", "\u{e4}", ""];
+    let others = [("te", "gzip"), ("keep-alive", "5"), ("content-length", "99"), ("user-agent", " x "), ("host", "/")];
+    let authorities = authorities.map(|authority| vec![(":scheme", "http"), (":authority", authority)]);
+    for fields in authorities.into_iter().chain(others.map(|other| vec![(":authority", "x"), other])) {
+        let mut server = Server::new();
+        server.receive(&post(1, &fields, b"ask"));
+        assert_eq!((server.events(), server.frames()), (vec![Event::Request(1)], vec![]), "{fields:?}");
+        assert_eq!(server.session.take_request(1).unwrap().1.unwrap(), "ask"[..]);
+        assert_eq!(server.session.take_protocol_error(), None);
+    }
+}
+
+#[test]
+fn a_malformed_request_is_reported_and_ends_only_its_stream() {
+    let (authority, host) = ((":authority", "x"), ("host", "x"));
+    for (fields, reason) in [
+        ([authority, ("token", "a\r\nb")], "a header value contains a control character"),
+        ([authority, ("Token", "a")], "a header name is not a lower-case token"),
+        ([authority, ("", "a")], "a header name is not a lower-case token"),
+        ([authority, (":status", "200")], "unknown pseudo-header"),
+        ([authority, (":path", "/c")], "duplicate pseudo-header"),
+        ([authority, ("connection", "close")], "HTTP/2 forbids the connection header"),
+        ([host, authority], "a pseudo-header follows a regular header"),
+        ([host, host], "duplicate host header"),
+        ([(":scheme", "http"), ("te", "trailers")], "missing :authority"),
+    ] {
+        let mut server = Server::new();
+        server.receive(&[post(1, &fields, b"ask"), open(3)].concat());
+        assert_eq!(server.events(), [Event::Request(3)], "{reason}");
+        assert_eq!(server.frames(), [Frame { kind: RST_STREAM, flags: 0, stream: 1, payload: vec![0, 0, 0, 1] }]);
+        assert_eq!(server.session.take_protocol_error(), Some(ProtocolError::Stream(reason.into())));
+    }
+}
+
+#[test]
+fn malformed_requests_return_their_window_and_count_as_resets() {
+    let mut server = Server::new();
+    // Together, the bodies exceed the connection's window.
+    assert_eq!(server.drown((0..300).map(|n| post(2 * n + 1, &[], &[0; 16_384]))), None);
+    assert_eq!(server.session.status(), SessionStatus::Open);
+    let flood = (300..30 * FRAME_BUDGET.0).map(|n| post(2 * n + 1, &[], b"x"));
+    assert_eq!(server.drown(flood), Some(ENHANCE_YOUR_CALM));
+}
+
+#[test]
+fn trailers_must_end_their_stream() {
+    let mut server = Server::new();
+    server.receive(&[open(1), frame(HEADERS, END_HEADERS, 1, &field("a", "b", false))].concat());
+    assert_eq!(server.frames()[0].kind, RST_STREAM);
+    assert_eq!(server.session.open_streams(), 0);
 }
 
 /// CVE-2023-44487, CVE-2023-26964.

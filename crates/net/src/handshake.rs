@@ -17,14 +17,12 @@ use tracing::field::debug;
 
 use crate::expiry::{Expires, Expiry};
 use crate::files::Trusting;
+use crate::log_limit::LogLimit;
 use crate::san;
 use crate::tls::Port;
 
 /// Time limit of a TLS handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum number of log lines per second about rejected connections of one port; the next line contains the number of
-/// omitted ones.
-const LINES_A_SECOND: u32 = 20;
 
 /// The listening side of TLS on one port.
 #[derive(Clone, Debug)]
@@ -37,7 +35,7 @@ pub struct ServerTls {
     check_client_san: bool,
     /// Do not offer HTTP/2.
     http1_alone: bool,
-    complaints: Arc<Mutex<Complaints>>,
+    complaints: Arc<Mutex<LogLimit>>,
 }
 
 impl ServerTls {
@@ -165,44 +163,5 @@ fn words(error: &io::Error) -> String {
         Some(error) => dolmen_tls::handshake_text(error, ""),
         None if error.kind() == io::ErrorKind::UnexpectedEof => "EOF".to_owned(),
         None => error.to_string(),
-    }
-}
-
-/// Counts the lines written and omitted in the current second.
-#[derive(Debug, Default)]
-struct Complaints {
-    second: Option<Instant>,
-    written: u32,
-    left_out: u64,
-}
-
-impl Complaints {
-    /// Number of lines omitted before this one; `None` when this one must be omitted, too.
-    fn next(&mut self, now: Instant) -> Option<u64> {
-        if self.second.is_none_or(|began| now.duration_since(began) >= Duration::from_secs(1)) {
-            self.second = Some(now);
-            self.written = 0;
-        }
-        if self.written == LINES_A_SECOND {
-            self.left_out += 1;
-            return None;
-        }
-        self.written += 1;
-        Some(std::mem::take(&mut self.left_out))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_flood_of_rejections_does_not_flood_the_log() {
-        let mut complaints = Complaints::default();
-        let begin = Instant::now();
-        let written = (0..1000).filter_map(|_| complaints.next(begin)).count();
-        assert_eq!(written, LINES_A_SECOND as usize);
-        assert_eq!(complaints.next(begin + Duration::from_secs(1)), Some(980), "the next line tells of the others");
-        assert_eq!(complaints.next(begin + Duration::from_secs(1)), Some(0));
     }
 }

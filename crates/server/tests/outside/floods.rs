@@ -95,6 +95,18 @@ fn floods_are_ended_or_borne() {
 }
 
 #[test]
+fn protocol_errors_are_logged_with_their_cause() {
+    let server = Server::start();
+    let malformed = [call(RANGE), header("connection", "close", false)].concat();
+    let mut wire = server.client[0].connect();
+    wire.greet();
+    wire.send(&frame(HEADERS, END_HEADERS, 1, &malformed)).expect("it listens");
+    server.wait_until_it_says("HTTP/2 forbids the connection header");
+    wire.send(&frame(DATA, 0, 0, b"x")).expect("the connection is still open");
+    server.wait_until_it_says("PROTOCOL_ERROR: DATA: stream_id == 0");
+}
+
+#[test]
 fn heads_without_an_end_are_cut_off() {
     let mut server = Server::start();
     server.is_well();
