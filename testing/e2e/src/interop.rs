@@ -9,6 +9,7 @@ use crate::formats;
 use crate::go::{self, GoBinary};
 use crate::import;
 use crate::metrics;
+use crate::old_clients;
 use crate::operations;
 use crate::robustness;
 use crate::run::{self, Arguments, Result, Scratch, stage};
@@ -21,6 +22,7 @@ const KNOWN_DIFFERENCES: &str =
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Suite {
     Client,
+    OldClients,
     Common,
     Mixed,
     E2e,
@@ -42,6 +44,7 @@ enum Suite {
 
 const SUITES: &[(&str, Suite)] = &[
     ("client", Suite::Client),
+    ("old-clients", Suite::OldClients),
     ("files", Suite::Files),
     ("import", Suite::Import),
     ("differential", Suite::Differential),
@@ -100,6 +103,7 @@ pub fn run(arguments: &[String]) -> Result {
         }
         let outcome = stage(&format!("interop {name}"), || match suite {
             Suite::Client => client(&server, bolt.as_deref()),
+            Suite::OldClients => old_clients::run(&server),
             Suite::Files => formats::run(&server),
             Suite::Import => import::run(&server, if quick { import::QUICK } else { 50 }, functions.as_deref()),
             Suite::Differential => differential(&server, quick),

@@ -28,6 +28,7 @@ mod import;
 mod interop;
 mod kube;
 mod metrics;
+mod old_clients;
 mod operations;
 mod power_loss;
 mod recovery;

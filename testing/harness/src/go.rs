@@ -44,6 +44,10 @@ pub enum GoBinary {
     E2eTest,
     /// Dolmen's tests with the Go client.
     InteropTest,
+    /// Makes calls with the Go client 3.4.
+    Client34,
+    /// Makes calls with the Go client 3.5.0.
+    Client350,
     Differential,
     /// Sends the same requests to two JSON gateways.
     Gateway,
@@ -80,6 +84,8 @@ impl GoBinary {
             }
             GoBinary::E2eTest => ("e2e.test", "", &["test", "-c", "-tags", "e2e"], "go.etcd.io/etcd/tests/v3/e2e"),
             GoBinary::InteropTest => ("interop.test", "", &["test", "-c"], "."),
+            GoBinary::Client34 => ("client-3.4", "client34", BUILD, "."),
+            GoBinary::Client350 => ("client-3.5.0", "client350", BUILD, "."),
             GoBinary::Differential => ("differential", "", BUILD, "./cmd/differential"),
             GoBinary::Gateway => ("gateway", "", BUILD, "./cmd/gateway"),
             GoBinary::Encodings => ("encodings", "", BUILD, "./cmd/encodings"),

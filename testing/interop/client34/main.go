@@ -1,0 +1,1 @@
+../client350/main.go
