@@ -5,20 +5,19 @@
 //! failed, and the outcome of a write would be needlessly unknown.
 
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use dolmen_types::url::split_host_port;
+use dolmen_dial::{Dialer, Error as DialError, Route, os_text};
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::UnixStream;
 use tokio::sync::oneshot;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -87,6 +86,9 @@ pub(crate) struct Security {
     pub server_name: Option<String>,
 }
 
+/// Opens all TCP connections of clients.
+pub(crate) const DIALER: Dialer = Dialer::new(Route::ProxyFirst);
+
 /// Start of the error text for a failed connection attempt.
 const DIALING: &str = "transport: Error while dialing";
 
@@ -115,7 +117,7 @@ async fn connect(endpoint: &Endpoint, security: Option<Security>, settings: Sett
     let dialing = |Failure(reason, text)| Failure(reason, format!("{DIALING}: {text}"));
     match &endpoint.address {
         Address::Tcp(address) => {
-            let stream = connect_tcp(address).await.map_err(dialing)?;
+            let stream = DIALER.connect(address).await.map_err(|error| dialing(error.into()))?;
             let addresses =
                 stream.local_addr().and_then(|local| Ok((local.to_string(), stream.peer_addr()?.to_string())));
             let addresses = addresses.ok();
@@ -129,48 +131,20 @@ async fn connect(endpoint: &Endpoint, security: Option<Security>, settings: Sett
     }
 }
 
-/// Connects to `host:port`; without a host, to localhost.
-pub(crate) async fn connect_tcp(address: &str) -> Result<TcpStream, Failure> {
-    connect_any(&resolve(address).await?).await
-}
-
-/// The addresses of `host:port`; at least one.
-pub(crate) async fn resolve(address: &str) -> Result<Vec<SocketAddr>, Failure> {
-    let plain = |reason, text: String| Failure(reason, format!("dial tcp: {text}"));
-    let (host, port) = split_host_port(address)
-        .map_err(|what| plain(ConnectionReason::Configuration, format!("address {address}: {what}")))?;
-    let port: u16 =
-        port.parse().map_err(|_| plain(ConnectionReason::Configuration, format!("lookup tcp/{port}: unknown port")))?;
-    let found: Vec<SocketAddr> = if host.is_empty() {
-        vec![(Ipv4Addr::LOCALHOST, port).into(), (Ipv6Addr::LOCALHOST, port).into()]
-    } else {
-        tokio::net::lookup_host((host, port)).await.map_or_else(|_| Vec::new(), Iterator::collect)
-    };
-    if found.is_empty() {
-        return Err(plain(ConnectionReason::UnknownHost, format!("lookup {host}: no such host")));
+impl From<DialError> for Failure {
+    fn from(error: DialError) -> Self {
+        let reason = match &error {
+            DialError::Connect { cause, .. } => return Failure(reason(cause), error.to_string()),
+            DialError::Lookup { .. } => ConnectionReason::UnknownHost,
+            DialError::Address { .. } | DialError::Port { .. } | DialError::Family => ConnectionReason::Configuration,
+        };
+        Failure(reason, format!("dial tcp: {error}"))
     }
-    Ok(found)
 }
 
 pub(crate) async fn connect_unix(path: &Path) -> Result<UnixStream, Failure> {
     let failed = |error| Failure(reason(&error), format!("dial unix {}: connect: {}", path.display(), os_text(&error)));
     UnixStream::connect(path).await.map_err(failed)
-}
-
-/// Connects to the first address that accepts.
-pub(crate) async fn connect_any(found: &[SocketAddr]) -> Result<TcpStream, Failure> {
-    let mut last = Failure(ConnectionReason::UnknownHost, "dial tcp: missing address".to_owned());
-    for one in found {
-        match TcpStream::connect(one).await {
-            Ok(stream) => {
-                // If the option cannot be set, the connection is merely slower.
-                let _ = stream.set_nodelay(true);
-                return Ok(stream);
-            }
-            Err(error) => last = Failure(reason(&error), format!("dial tcp {one}: connect: {}", os_text(&error))),
-        }
-    }
-    Err(last)
 }
 
 fn reason(error: &io::Error) -> ConnectionReason {
@@ -352,16 +326,5 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Greeted<S> {
 
     fn is_write_vectored(&self) -> bool {
         self.stream.is_write_vectored()
-    }
-}
-
-/// An operating system error as Go prints it: `connection refused`, not `Connection refused (os error 111)`.
-pub(crate) fn os_text(error: &io::Error) -> String {
-    let text = error.to_string();
-    let text = text.split(" (os error").next().unwrap_or(&text);
-    let mut letters = text.chars();
-    match letters.next() {
-        Some(first) if error.raw_os_error().is_some() => first.to_lowercase().chain(letters).collect(),
-        _ => text.to_owned(),
     }
 }

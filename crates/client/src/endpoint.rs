@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use dolmen_types::url::{Parts, Scheme, split_host_port};
+use dolmen_types::url::{Parts, Scheme, decode_zone, split_host_port, without_zone};
 
 /// Where and how to connect.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -40,7 +40,7 @@ impl Endpoint {
             Some(Parts { address, .. }) => {
                 // In a URL, the host follows the user name.
                 let host = address.rsplit_once('@').map_or(address, |(_, host)| host);
-                (Address::Tcp(host.to_owned()), host)
+                (Address::Tcp(decode_zone(host)), host)
             }
             None => (Address::Tcp(text.to_owned()), text.split_once("://").map_or(text, |(_, rest)| rest)),
         };
@@ -61,7 +61,7 @@ impl Endpoint {
     /// The name to verify in a certificate.
     pub fn host(&self) -> &str {
         match split_host_port(&self.authority) {
-            Ok((host, _)) => host,
+            Ok((host, _)) => without_zone(host),
             Err(_) => &self.authority,
         }
     }
@@ -103,6 +103,14 @@ mod tests {
             let endpoint = Endpoint::parse(text, given);
             let expected = Endpoint { text: text.to_owned(), address, authority: authority.to_owned(), tls };
             assert_eq!(endpoint, expected);
+        }
+    }
+
+    #[test]
+    fn a_zone_is_dialed_but_not_verified() {
+        for text in ["https://[fe80::1%25eth0]:1", "[fe80::1%eth0]:1"] {
+            let endpoint = Endpoint::parse(text, true);
+            assert_eq!((endpoint.host(), &endpoint.address), ("fe80::1", &Address::Tcp("[fe80::1%eth0]:1".into())));
         }
     }
 

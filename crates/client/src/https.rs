@@ -3,14 +3,16 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use dolmen_dial::os_text;
 use dolmen_tls::{Certificate, Pem};
+use dolmen_types::url::without_zone;
 use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::config::Tls;
-use crate::dial::{connect_tcp, os_text};
+use crate::dial::{DIALER, Failure};
 use crate::error::Error;
 use crate::tls;
 
@@ -19,7 +21,7 @@ use crate::tls;
 /// # Errors
 /// The connection cannot be made; worded as in Go.
 pub async fn connect(address: &str) -> Result<TcpStream, Error> {
-    connect_tcp(address).await.map_err(|failure| Error::client(failure.1))
+    DIALER.connect(address).await.map_err(|error| Error::client(Failure::from(error).1))
 }
 
 impl Tls {
@@ -51,7 +53,7 @@ impl Tls {
         config.alpn_protocols.clear();
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let host = host.trim_start_matches('[').trim_end_matches(']');
-        let host = if host.is_empty() { "localhost" } else { host };
+        let host = if host.is_empty() { "localhost" } else { without_zone(host) };
         let name = self.server_name.as_deref().unwrap_or(host).to_owned();
         let name = ServerName::try_from(name).map_err(|error| Error::client(error.to_string()))?;
         let stream = connect(address).await?;

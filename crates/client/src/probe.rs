@@ -90,9 +90,7 @@ impl Progress {
     ) -> Result<Box<dyn Stream>, Failure> {
         let mut stream: Box<dyn Stream> = match &endpoint.address {
             Address::Tcp(address) => {
-                let found = dial::resolve(address).await?;
-                self.step = Step::Connect;
-                Box::new(dial::connect_any(&found).await?)
+                Box::new(dial::DIALER.connect_observed(address, || self.step = Step::Connect).await?)
             }
             Address::Unix(path) => {
                 self.step = Step::Connect;

@@ -294,7 +294,7 @@ pub(crate) fn transport_error(error: &hyper::Error) -> Error {
             return Error::status(code, format!("stream terminated by RST_STREAM with error code: {name}"));
         }
         if let Some(error) = cause.get_io().filter(|error| error.raw_os_error().is_some()) {
-            let text = format!("error reading from server: read: {}", crate::dial::os_text(error));
+            let text = format!("error reading from server: read: {}", dolmen_dial::os_text(error));
             return Error::status(Code::Unavailable, text);
         }
     }

@@ -1,5 +1,5 @@
 //! Prints failed attempts that are retried on stderr, in the format of Go's client, because scripts and people look for
-//! it.
+//! it. Also prints the dialer's warnings, such as that of a failing proxy.
 
 use dolmen_cli::zap::{Field as Shown, Level, Logger};
 use tracing::field::{Field, Visit};
@@ -12,14 +12,22 @@ pub fn show() {
     let _ = tracing::subscriber::set_global_default(Warnings);
 }
 
+const DIALER: &str = "dolmen_dial";
+
 struct Warnings;
 
 impl Subscriber for Warnings {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        metadata.is_event() && metadata.target().starts_with("dolmen_client")
+        metadata.is_event() && ["dolmen_client", DIALER].iter().any(|name| metadata.target().starts_with(name))
     }
 
     fn event(&self, event: &Event<'_>) {
+        if event.metadata().target().starts_with(DIALER) {
+            let mut texts = Texts::default();
+            event.record(&mut texts);
+            let fields: Vec<_> = texts.fields.iter().map(|(name, value)| (*name, Shown::text(value))).collect();
+            return Logger::json().log(Level::Warn, DIALER, &texts.message, &fields);
+        }
         let mut attempt = Attempt::default();
         event.record(&mut attempt);
         // etcd does not have these calls, so nothing depends on the format, and the command reports the error itself.
@@ -45,6 +53,26 @@ impl Subscriber for Warnings {
     fn record_follows_from(&self, _: &Id, _: &Id) {}
     fn enter(&self, _: &Id) {}
     fn exit(&self, _: &Id) {}
+}
+
+/// The message and the fields of any event.
+#[derive(Default)]
+struct Texts {
+    message: String,
+    fields: Vec<(&'static str, String)>,
+}
+
+impl Visit for Texts {
+    fn record_str(&mut self, field: &Field, value: &str) {
+        match field.name() {
+            "message" => value.clone_into(&mut self.message),
+            name => self.fields.push((name, value.to_owned())),
+        }
+    }
+
+    fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
+        self.record_str(field, &format!("{value:?}"));
+    }
 }
 
 /// The client's description of a failed attempt.

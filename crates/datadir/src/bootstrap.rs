@@ -2,8 +2,9 @@
 //! error texts.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::ToSocketAddrs;
 
+use dolmen_dial::resolve_blocking;
+use dolmen_dial::urls::{RESOLVE_TIMEOUT, compare_within};
 use dolmen_machine::Member;
 use dolmen_node::{cluster_id, member_id};
 use dolmen_types::url::{UrlError, normalize_peer_urls};
@@ -90,35 +91,10 @@ fn check_advertised(name: &str, advertised: &[String], own: &[String]) -> Result
 
 /// Whether the URLs are equal as written, or after resolving their hosts. The error has Go's text.
 fn urls_equal(a: &[String], b: &[String]) -> Result<(), String> {
-    if a == b {
-        return Ok(());
-    }
-    if a.len() != b.len() {
-        let list = |urls: &[String]| urls.iter().map(|url| format!("{url:?}")).collect::<Vec<_>>().join(" ");
-        return Err(format!("len([{}]) != len([{}])", list(a), list(b)));
-    }
-    let mut resolved = [Vec::new(), Vec::new()];
-    for (urls, resolved) in [a, b].into_iter().zip(&mut resolved) {
-        for url in urls {
-            resolved.push(resolve(url)?);
-        }
-        resolved.sort();
-    }
-    match resolved[0].iter().zip(&resolved[1]).find(|(a, b)| a != b) {
-        Some((a, b)) => Err(format!("resolved urls: {a:?} != {b:?}")),
-        None => Ok(()),
-    }
-}
-
-fn resolve(url: &str) -> Result<String, String> {
-    let Some((scheme @ ("http" | "https"), address)) = url.split_once("://") else { return Ok(url.to_owned()) };
-    if address.starts_with("localhost:") {
-        return Ok(url.to_owned());
-    }
-    let failed = |what: String| format!("failed to resolve {url:?} ({what})");
-    let mut found = address.to_socket_addrs().map_err(|error| failed(error.to_string()))?;
-    let found = found.next().ok_or_else(|| failed("no such host".into()))?;
-    Ok(format!("{scheme}://{found}"))
+    // etcdutl does not resolve localhost.
+    let resolver =
+        |address: &str| if address.starts_with("localhost:") { Ok(Vec::new()) } else { resolve_blocking(address) };
+    compare_within(RESOLVE_TIMEOUT, a, b, &resolver).map_err(|mismatch| mismatch.to_string())
 }
 
 #[cfg(test)]

@@ -1,19 +1,19 @@
 //! Sockets: connecting, write timeouts, and reading bodies on demand.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
+use dolmen_dial::Route;
 use dolmen_net::{ClientTls, HANDSHAKE_TIMEOUT, Stream};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpSocket, TcpStream, UnixStream, lookup_host};
-use tokio::task::JoinSet;
+use tokio::net::UnixStream;
 use tokio::time::{Sleep, sleep, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -146,45 +146,9 @@ impl Dialer {
         if url.unix {
             return Ok(Stream::Unix(UnixStream::connect(&url.address).await?));
         }
-        let local = self.local_addr;
-        let addresses = lookup_host(&url.address).await?;
-        let usable = addresses.filter(|address| local.is_none_or(|local| local.is_ipv4() == address.is_ipv4()));
-        let attempts: Vec<_> = usable.map(|address| connect_from(local, address)).collect();
-        let delay = ATTEMPT_DELAY.min(self.timeout.div_f64(attempts.len().max(1) as f64));
-        let stream = first_connected(attempts, delay).await?;
-        stream.set_nodelay(true)?;
-        Ok(Stream::Tcp(stream))
-    }
-}
-
-/// How long an address may stay silent before the next one is tried as well (RFC 8305).
-const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
-
-async fn connect_from(local: Option<IpAddr>, address: SocketAddr) -> io::Result<TcpStream> {
-    let Some(local) = local else { return TcpStream::connect(address).await };
-    let socket = if local.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    socket.bind((local, 0).into())?;
-    socket.connect(address).await
-}
-
-/// The first attempt that succeeds. The next one starts when one has failed, or after `delay`; earlier ones continue.
-async fn first_connected<T: Send + 'static>(
-    attempts: Vec<impl Future<Output = io::Result<T>> + Send + 'static>,
-    delay: Duration,
-) -> io::Result<T> {
-    let mut last = io::Error::new(io::ErrorKind::NotFound, "the host has no address");
-    let (mut waiting, mut running) = (attempts.into_iter(), JoinSet::new());
-    loop {
-        if let Some(attempt) = waiting.next() {
-            running.spawn(attempt);
-        }
-        let Ok(finished) = timeout(delay, running.join_next()).await else { continue };
-        match finished {
-            Some(Ok(Ok(connected))) => return Ok(connected),
-            Some(Ok(Err(error))) => last = error,
-            Some(Err(error)) => last = io::Error::other(error),
-            None => return Err(last),
-        }
+        let route = Route::DirectFirst { tls: url.tls };
+        let dialer = dolmen_dial::Dialer { route, source: self.local_addr, window: self.timeout };
+        Ok(Stream::Tcp(dialer.connect(&url.address).await?))
     }
 }
 
@@ -273,27 +237,5 @@ impl ByteSource for BodyReader {
             self.current = more;
         }
         Ok(gathered.freeze())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// `None`: it never answers.
-    async fn attempt(outcome: Option<Result<u8, io::ErrorKind>>) -> io::Result<u8> {
-        match outcome {
-            Some(outcome) => Ok(outcome?),
-            None => std::future::pending().await,
-        }
-    }
-
-    #[tokio::test]
-    async fn a_silent_address_does_not_hide_the_others() {
-        let (refused, delay) = (io::ErrorKind::ConnectionRefused, Duration::from_millis(1));
-        let attempts = [None, Some(Err(refused)), None, Some(Ok(4))].map(attempt);
-        assert_eq!(first_connected(Vec::from(attempts), delay).await.unwrap(), 4);
-        let attempts = vec![attempt(Some(Err(refused))), attempt(Some(Err(refused)))];
-        assert_eq!(first_connected(attempts, delay).await.unwrap_err().kind(), refused);
     }
 }

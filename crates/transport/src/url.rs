@@ -1,6 +1,6 @@
 //! Peer URLs, and the choice between several URLs of a peer.
 
-use dolmen_types::url::{Url, UrlError, split_host_port};
+use dolmen_types::url::{Url, UrlError, decode_zone, split_host_port, without_zone};
 use parking_lot::Mutex;
 
 /// An address to which to connect: `http`, `https`, `unix` or `unixs`.
@@ -10,7 +10,7 @@ pub struct PeerUrl {
     pub unix: bool,
     /// `host:port`, or the path of a socket.
     pub address: String,
-    /// The host without port and brackets, which the certificate must match.
+    /// The host without port, brackets and zone, which the certificate must match.
     pub host: String,
     text: String,
 }
@@ -22,6 +22,7 @@ impl PeerUrl {
     /// Describes the problem with the URL.
     pub fn parse(text: &str) -> Result<Self, UrlError> {
         let Url { scheme, address } = Url::parse(text)?;
+        let address = if scheme.is_unix() { address } else { decode_zone(&address) };
         let unusable = || UrlError::HostPort { url: text.into() };
         let host = if scheme.is_unix() {
             address.split([':', '/']).next().filter(|_| !address.is_empty()).ok_or_else(unusable)?
@@ -29,7 +30,7 @@ impl PeerUrl {
             // The address goes into a `Host` header.
             let printable = address.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'@');
             let (host, _) = split_host_port(&address).map_err(|_| unusable())?;
-            Some(host).filter(|host| printable && !host.is_empty()).ok_or_else(unusable)?
+            Some(without_zone(host)).filter(|host| printable && !host.is_empty()).ok_or_else(unusable)?
         };
         Ok(Self { tls: scheme.is_tls(), unix: scheme.is_unix(), host: host.into(), address, text: text.into() })
     }
@@ -94,6 +95,8 @@ mod tests {
         let url = PeerUrl::parse("http://m1.example:2380/").expect("parses");
         assert_eq!((url.tls, url.host.as_str(), url.address.as_str()), (false, "m1.example", "m1.example:2380"));
         assert_eq!(PeerUrl::parse("unix://localhost:12").expect("parses").address, "localhost:12");
+        let url = PeerUrl::parse("https://[fe80::1%25eth0]:2380").expect("parses");
+        assert_eq!((url.host.as_str(), url.address.as_str()), ("fe80::1", "[fe80::1%eth0]:2380"));
         // etcd reports URLs as they were configured.
         assert!(PeerUrl::parse("HTTPS://a:1").expect("parses").tls);
         for bad in ["", "m1:2380", "ftp://a:1", "http://a", "http://:1", "http://a:x", "http://a:1/b", "http://::1:2"] {

@@ -83,6 +83,19 @@ pub fn split_host_port(address: &str) -> Result<(&str, &str), AddressError> {
     if host.contains(':') { Err(AddressError::TooManyColons) } else { Ok((host, port)) }
 }
 
+/// The `host:port` of a URL as a resolver expects it. A URL escapes the `%` before an IPv6 zone: `[fe80::1%25eth0]:2379`.
+pub fn decode_zone(address: &str) -> String {
+    match address.split_once("%25") {
+        Some((ip, zone)) if ip.starts_with('[') && !zone.starts_with(']') => format!("{ip}%{zone}"),
+        _ => address.to_owned(),
+    }
+}
+
+/// A host without its IPv6 zone, as a certificate names it.
+pub fn without_zone(host: &str) -> &str {
+    host.split_once('%').map_or(host, |(ip, _)| ip)
+}
+
 /// Why a text is not `host:port`, with Go's messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AddressError {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use dolmen_dial::Proxies;
 use dolmen_tls::{Allowed, Pem, ServerVerifier, Trust, handshake_text};
 use dolmen_types::error_chain;
 use http::uri::Scheme;
@@ -20,8 +21,6 @@ use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 use tower_service::Service;
-
-use super::proxy::Proxies;
 
 /// Time limit for opening a connection, including the tunnel and the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);

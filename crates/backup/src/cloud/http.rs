@@ -7,6 +7,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::{Bytes, BytesMut};
+use dolmen_dial::Proxies;
 use dolmen_types::error_chain;
 use http::StatusCode;
 use http::header::{AUTHORIZATION, PROXY_AUTHORIZATION};
@@ -20,7 +21,6 @@ use object_store::client::{
 };
 
 use super::connect::{Connector, with_timeout};
-use super::proxy::Proxies;
 use super::settings::Environment;
 use crate::redact::HIDDEN;
 
@@ -58,7 +58,8 @@ pub(super) struct ClientFactory {
 impl ClientFactory {
     /// Clients trust the certificates in `ca_file`, or those of the system, and use the proxies that the environment names.
     pub(super) fn new(ca_file: Option<&Path>, environment: &Environment) -> Result<Self, String> {
-        Ok(Self { connector: Connector::new(ca_file, Proxies::new(environment)?)?, timeout: TIMEOUT, hooks: None })
+        let proxies = Proxies::new(|name| environment.get(name))?;
+        Ok(Self { connector: Connector::new(ca_file, proxies)?, timeout: TIMEOUT, hooks: None })
     }
 
     pub(super) fn with_hooks(self, hooks: Arc<dyn WriteHooks>) -> Self {

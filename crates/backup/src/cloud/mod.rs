@@ -7,7 +7,6 @@ mod connect;
 mod gcs;
 mod http;
 mod last_resort;
-mod proxy;
 mod s3;
 mod settings;
 

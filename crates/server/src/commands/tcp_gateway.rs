@@ -2,7 +2,7 @@
 //! the members in turn; a member that does not respond is skipped until it does again.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, ToSocketAddrs as _};
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -11,8 +11,10 @@ use std::time::Duration;
 use dolmen_cli::golang::io_text;
 use dolmen_cli::{Args, Call, Command, Failure, Flag, Tool};
 use dolmen_client::discovery::{self, Record};
+use dolmen_dial::{Dialer, Route};
 use dolmen_env::{RealClock, Rng};
 use dolmen_net::{HANDSHAKE_TIMEOUT, Listener, Room, Shares, TlsInfo, bind_tcp, keep_alive, raise_descriptors};
+use dolmen_types::url::decode_zone;
 use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
@@ -169,10 +171,10 @@ async fn dial(remotes: &Mutex<Remotes>, delay: Duration) -> Option<TcpStream> {
 }
 
 async fn connect(address: &str) -> Result<TcpStream, String> {
-    let connected = tokio::time::timeout(DIAL_TIMEOUT, TcpStream::connect(address)).await;
+    let connected = tokio::time::timeout(DIAL_TIMEOUT, Dialer::new(Route::Direct).connect(address)).await;
     let stream = connected.map_err(|_| "dial timed out".to_owned())?.map_err(|error| error.to_string())?;
-    // These only fail on a connection that is already broken, which will be noticed anyway.
-    let _gone = stream.set_nodelay(true).and_then(|()| keep_alive(&stream));
+    // This only fails on a connection that is already broken, which will be noticed anyway.
+    let _gone = keep_alive(&stream);
     Ok(stream)
 }
 
@@ -250,7 +252,7 @@ fn shown(records: &[Record]) -> Vec<String> {
 
 /// Parses an endpoint with or without scheme and path.
 fn record(endpoint: &str) -> Result<Record, String> {
-    let address = endpoint.split_once("://").map_or(endpoint, |(_, address)| address);
+    let address = endpoint.split_once("://").map_or(endpoint.to_owned(), |(_, address)| decode_zone(address));
     let address = address.split('/').next().unwrap_or_default();
     let (target, port) = split(address).ok_or_else(|| format!("error parsing endpoint {address:?}"))?;
     Ok(Record { scheme: "http", target: target.to_owned(), port, priority: 0, weight: 0 })
@@ -269,9 +271,13 @@ fn host(target: &str) -> String {
 
 /// Refuses endpoints that would forward connections to the gateway itself.
 fn check_no_loop(records: &[Record], listen: &str, listen_host: &str, port: u16) -> Result<(), String> {
-    let resolve = |host: &str, what: &str| -> Result<BTreeSet<IpAddr>, String> {
-        let found = (host.trim_end_matches('.'), port).to_socket_addrs();
-        Ok(found.map_err(|_| format!("failed to resolve {what} host: {host}"))?.map(|address| address.ip()).collect())
+    let resolve = |name: &str, what: &str| -> Result<BTreeSet<IpAddr>, String> {
+        let found = dolmen_dial::resolve_blocking(&format!("{}:{port}", host(name)));
+        Ok(found
+            .map_err(|_| format!("failed to resolve {what} host: {name}"))?
+            .iter()
+            .map(|address| address.ip())
+            .collect())
     };
     let own = resolve(listen_host, "listen")?;
     let listens_everywhere = own.iter().any(IpAddr::is_unspecified);

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dolmen_api::SignedTokens;
+use dolmen_dial::urls::{RESOLVE_TIMEOUT, compare_within};
 use dolmen_net::{TlsInfo, TlsVersion};
 use dolmen_types::url::Url;
 
@@ -454,6 +455,7 @@ pub fn parse_initial_cluster(text: &str) -> Result<BTreeMap<String, Vec<String>>
 }
 
 /// Checks that the initial cluster lists this member with the URLs that it advertises. Only needed at a first start.
+/// Blocks for up to [`RESOLVE_TIMEOUT`] while a name does not resolve.
 ///
 /// # Errors
 /// etcd's message.
@@ -461,14 +463,14 @@ pub fn check_own_urls(config: &Config) -> Result<(), String> {
     let configured = own_urls(config)?;
     let mut advertised: Vec<String> = config.advertise_peer.iter().map(ToString::to_string).collect();
     advertised.sort();
-    if *configured == advertised || same_place(configured, &advertised) {
+    let Err(why) = compare_within(RESOLVE_TIMEOUT, &advertised, configured, &dolmen_dial::resolve_blocking) else {
         return Ok(());
-    }
+    };
     let all = advertised.join(",");
     for url in configured {
         if !advertised.contains(url) {
             return Err(format!(
-                "--initial-cluster has {}={url} but missing from --initial-advertise-peer-urls={all}",
+                "--initial-cluster has {}={url} but missing from --initial-advertise-peer-urls={all} ({why})",
                 config.name
             ));
         }
@@ -488,24 +490,6 @@ pub fn check_own_urls(config: &Config) -> Result<(), String> {
 pub fn own_urls(config: &Config) -> Result<&Vec<String>, String> {
     let missing = || format!("couldn't find local name {:?} in the initial cluster configuration", config.name);
     config.initial_cluster.get(&config.name).ok_or_else(missing)
-}
-
-/// Whether two lists of URLs have the same addresses after name resolution.
-pub fn same_place(some: &[String], others: &[String]) -> bool {
-    some.len() == others.len() && resolved(some) == resolved(others)
-}
-
-fn resolved(urls: &[String]) -> BTreeSet<String> {
-    use std::net::ToSocketAddrs;
-    let mut all = BTreeSet::new();
-    for url in urls {
-        let Some((scheme, address)) = url.split_once("://") else { continue };
-        match address.to_socket_addrs().ok().and_then(|mut found| found.next()) {
-            Some(found) => all.insert(format!("{scheme}://{found}")),
-            None => all.insert(url.clone()),
-        };
-    }
-    all
 }
 
 fn optional_path(values: &Values, flag: &str) -> Option<PathBuf> {

@@ -7,7 +7,7 @@ use dolmen_datadir::{ImportOptions, Imported, Level, Report};
 use dolmen_env::Disk;
 use dolmen_machine::Member;
 use dolmen_net::ClientTls;
-use dolmen_node::first_start::{self, Answer, Configured, Newcomer, Past, Refusal, Roster, Verdict};
+use dolmen_node::first_start::{self, Answer, Newcomer, Past, Refusal, Roster, Verdict};
 use dolmen_node::{Bootstrap, Layout, PeerAddress, cluster_id, member_id};
 use dolmen_transport::ext::{self, FIRST_REVISION, JOINING, MemberReport};
 use dolmen_transport::{Lobby, PeerClient};
@@ -15,9 +15,10 @@ use dolmen_types::{MemberId, error_chain, hex_id};
 
 use super::force_new_cluster;
 use super::messages::refused;
+use super::names::{JoinCheck, check_own_urls};
 use super::poll::{Asked, Founding, PAUSE, ask, ask_all, founder_report, given, reports};
 use super::restore_tokens::Restored;
-use crate::config::{Config, check_own_urls, machine_config, own_urls, same_place};
+use crate::config::{Config, machine_config, own_urls};
 use crate::peers::DIAL_TIMEOUT;
 use crate::process::failure::Failure;
 use crate::services::cluster_version;
@@ -97,7 +98,7 @@ pub async fn identify(
         if config.existing {
             return join(config, lobby, &client).await;
         }
-        check_own_urls(config)?;
+        check_own_urls(config).await?;
         return found(config, lobby, &client).await;
     }
     tracing::info!(member_dir = %layout.member.display(), "server has already been initialized");
@@ -316,9 +317,10 @@ async fn join(config: &Config, lobby: &Lobby, client: &PeerClient) -> Result<Ide
                 .into(),
         );
     }
+    let check = JoinCheck::default();
     let decide = |answers: &[Answer]| {
         let all = first_start::urls_by_member(&config.initial_cluster, answers);
-        first_start::may_join(&Configured { own, all: &all, same: &same_place }, answers)
+        check.decide(own, &all, answers, &dolmen_dial::resolve_blocking)
     };
     let joining = ask(config, client, asked, None, decide).await?;
     let others: Vec<&Member> = joining.members.iter().filter(|member| member.id != joining.id).collect();

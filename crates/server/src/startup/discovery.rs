@@ -7,13 +7,13 @@
 //! ```
 
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use dolmen_client::discovery::{self, Record};
 use dolmen_client::{Client, Config as ClientConfig, Error, Watch};
 use dolmen_node::member_id;
-use dolmen_types::url::Url;
+use dolmen_types::url::{Url, decode_zone};
 
 use crate::config::discovery::{Discovery, Registry};
 use crate::config::{Config, parse_initial_cluster};
@@ -98,21 +98,21 @@ fn members_of(
 ) -> Result<Vec<String>, String> {
     let mut own = BTreeMap::new();
     for url in advertised {
-        own.insert(resolve(&url.address)?, url);
+        own.extend(resolve(&url.address)?.into_iter().map(|address| (address, url)));
     }
     let (mut parts, mut unnamed, mut fault) = (Vec::new(), 0, None);
     for record in records {
         // Entries in a hosts file have no trailing dot.
         let target = record.target.trim_end_matches('.');
-        let address = match resolve(&format!("{target}:{}", record.port)) {
-            Ok(address) => address,
+        let addresses = match resolve(&format!("{target}:{}", record.port)) {
+            Ok(addresses) => addresses,
             Err(error) => {
                 fault = Some(error);
                 continue;
             }
         };
         let url = format!("{scheme}://{target}:{}", record.port);
-        match own.get(&address) {
+        match addresses.iter().find_map(|address| own.get(address)) {
             Some(expected) if !expected.to_string().starts_with(&format!("{scheme}://")) => {
                 fault = Some(format!(
                     "bootstrap at {url} from DNS for {service} has scheme mismatch with expected peer {expected}"
@@ -131,9 +131,8 @@ fn members_of(
     }
 }
 
-fn resolve(address: &str) -> Result<SocketAddr, String> {
-    let mut found = address.to_socket_addrs().map_err(|error| format!("lookup {address}: {error}"))?;
-    found.next().ok_or_else(|| format!("lookup {address}: no such host"))
+fn resolve(address: &str) -> Result<Vec<SocketAddr>, String> {
+    dolmen_dial::resolve_blocking(&decode_zone(address)).map_err(|error| error.to_string())
 }
 
 // ---- registry ----

@@ -5,6 +5,7 @@ pub mod data_dir;
 mod discovery;
 mod force_new_cluster;
 mod messages;
+mod names;
 mod poll;
 pub mod restore;
 mod restore_tokens;

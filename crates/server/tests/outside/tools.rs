@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt as _;
@@ -33,6 +34,45 @@ impl Server {
 fn told(output: Output) -> (Option<i32>, String, String) {
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
     (output.status.code(), text(&output.stdout), text(&output.stderr))
+}
+
+#[test]
+fn etcdctl_connects_through_https_proxy_and_reports_its_refusal() {
+    let server = Server::start();
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let (proxy, member) = (listener.local_addr().expect("an address"), server.client[0].address);
+    // Loopback is never proxied, but is not recognised in this short form. Nothing listens on these ports.
+    let [allowed, denied] = crate::ports::free().map(|address| format!("127.1:{}", address.port()));
+    let expected = format!("CONNECT {allowed} HTTP/1.1");
+    std::thread::spawn(move || {
+        for mut client in listener.incoming().flatten() {
+            let lines = BufReader::new(&client).lines().map_while(Result::ok);
+            let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+            if !head.contains(&expected) {
+                let _gone = client.write_all(b"HTTP/1.1 403 Forbidden\r\n\r\n");
+                continue;
+            }
+            client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").expect("the client waits");
+            let member = TcpStream::connect(member).expect("the member listens");
+            for ends in [[&client, &member], [&member, &client]] {
+                let [mut from, mut to] = ends.map(|end| end.try_clone().expect("a socket"));
+                std::thread::spawn(move || std::io::copy(&mut from, &mut to));
+            }
+        }
+    });
+    let put = |endpoint: &str| {
+        let mut command = dolmen(&["ctl", "--endpoints", endpoint, "--dial-timeout=60s", "--command-timeout=60s"]);
+        command.args(["put", "a", "b"]).env_clear().env("HTTPS_PROXY", format!("http://me:secret@{proxy}"));
+        command
+    };
+    assert_eq!(told(put(&allowed).output().expect("it starts")), (Some(0), "OK\n".into(), String::new()));
+
+    let mut child = put(&denied).stderr(Stdio::piped()).spawn().expect("it starts");
+    let mut warning = String::new();
+    BufReader::new(child.stderr.take().expect("piped")).read_line(&mut warning).expect("text");
+    child.kill().expect("our child");
+    child.wait().expect("our child");
+    assert!(warning.contains("403 Forbidden") && !warning.contains("secret"), "{warning}");
 }
 
 /// Both ends of a stream; the tool's, the second one, says "not now" where others wait.

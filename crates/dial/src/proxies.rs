@@ -5,13 +5,12 @@ use std::net::IpAddr;
 use http::Uri;
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 
-use super::settings::Environment;
-
 /// Addresses that hand out the credentials of an instance or container, besides IPv4's link-local ones.
 const METADATA_V6: [&str; 2] = ["[fd00:ec2::254]", "[fd00:ec2::23]"];
 
+/// The proxies that the environment names.
 #[derive(Debug)]
-pub(super) struct Proxies {
+pub struct Proxies {
     matcher: Matcher,
     /// The entries of `no_proxy`. The matcher ignores those with a port, and applies `*` to names only.
     exceptions: Vec<String>,
@@ -22,8 +21,8 @@ impl Proxies {
     ///
     /// # Errors
     /// A variable is not the URL of a proxy.
-    pub(super) fn new(environment: &Environment) -> Result<Self, String> {
-        let variable = |name: &str| environment.first(&[name, &name.to_ascii_uppercase()]).unwrap_or_default().trim();
+    pub fn new<'a>(get: impl Fn(&str) -> Option<&'a str>) -> Result<Self, String> {
+        let variable = |name: &str| get(name).or_else(|| get(&name.to_ascii_uppercase())).unwrap_or_default().trim();
         let proxy = |name: &str| {
             let url = variable(name);
             // The library would take a part of such a password for the host, which errors show.
@@ -45,7 +44,7 @@ impl Proxies {
     }
 
     /// The proxy for a URL; `None` to connect directly.
-    pub(super) fn for_uri(&self, uri: &Uri) -> Option<Intercept> {
+    pub fn for_uri(&self, uri: &Uri) -> Option<Intercept> {
         let authority = uri.authority()?;
         let is_excepted = |entry: &String| entry == "*" || entry.eq_ignore_ascii_case(authority.as_str());
         if self.exceptions.iter().any(is_excepted) || is_metadata(authority.host()) {
@@ -54,6 +53,30 @@ impl Proxies {
         // A proxy on another machine cannot reach this one's loopback addresses.
         self.matcher.intercept(uri).filter(|proxy| !is_loopback(uri) || is_loopback(proxy.uri()))
     }
+}
+
+/// The proxy for a member at `host:port`. As in Go, a variable in upper case overrides the one in lower case, and this
+/// machine is never reached through a proxy.
+///
+/// # Errors
+/// The scheme's variable is not the URL of a proxy.
+pub(crate) fn for_member(
+    scheme: &str,
+    address: &str,
+    get: impl Fn(&str) -> Option<String>,
+) -> Result<Option<Intercept>, String> {
+    let Ok(uri) = Uri::builder().scheme(scheme).authority(address).path_and_query("/").build() else { return Ok(None) };
+    // A zone names an interface of this machine.
+    let is_local = is_loopback(&uri) || matches!(uri.host(), Some("" | "0.0.0.0" | "[::]")) || address.contains('%');
+    if is_local || uri.port().is_none() {
+        return Ok(None);
+    }
+    let variables = [format!("{scheme}_proxy"), "no_proxy".to_owned()].map(|name| {
+        let value = get(&name.to_ascii_uppercase()).filter(|value| !value.is_empty()).or_else(|| get(&name));
+        (name, value)
+    });
+    let proxies = Proxies::new(|wanted| variables.iter().find(|(name, _)| name == wanted)?.1.as_deref())?;
+    Ok(proxies.for_uri(&uri))
 }
 
 /// Credentials must not pass through a proxy, which would also get those of its own machine.
@@ -69,6 +92,30 @@ fn is_loopback(uri: &Uri) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The last value of a variable in `NAME=VALUE NAME=VALUE`.
+    fn get<'a>(variables: &'a str, name: &str) -> Option<&'a str> {
+        variables.rsplit(' ').find_map(|variable| variable.strip_prefix(name)?.strip_prefix('='))
+    }
+
+    #[test]
+    fn members_are_reached_by_the_rules_of_go() {
+        for (more, scheme, address, expected) in [
+            ("", "https", "m.test:1", Some("localhost")),
+            ("", "http", "m.test:1", None),
+            ("HTTPS_PROXY=", "https", "m.test:1", Some("lower.test")),
+            ("HTTP_PROXY=ftp://unused.test", "https", "m.test:1", Some("localhost")),
+            ("no_proxy=.test", "https", "m.test:1", None),
+            ("", "https", "127.0.0.2:1", None),
+            ("", "https", ":1", None),
+            ("", "https", "[fe80::1%eth0]:1", None),
+            ("", "https", "m.test:1\r\nHeader: x", None),
+        ] {
+            let variables = format!("HTTPS_PROXY=localhost:2 https_proxy=lower.test:3 {more}");
+            let proxy = for_member(scheme, address, |name| get(&variables, name).map(String::from)).expect("valid");
+            assert_eq!(proxy.as_ref().and_then(|proxy| proxy.uri().host()), expected, "{more} {address}");
+        }
+    }
 
     /// Only compares texts: nothing is resolved or connected to.
     #[test]
@@ -88,15 +135,14 @@ mod tests {
             ("http_proxy=localhost:4", "http://127.0.0.1:9000", Some("localhost")),
         ] {
             let variables = format!("{both} {more}");
-            let environment = variables.split(' ').filter_map(|variable| variable.split_once('=')).collect();
-            let proxy = Proxies::new(&environment).expect("valid").for_uri(&Uri::from_static(url));
+            let proxy = Proxies::new(|name| get(&variables, name)).expect("valid").for_uri(&Uri::from_static(url));
             assert_eq!(proxy.as_ref().and_then(|proxy| proxy.uri().host()), expected, "{more} {url}");
         }
         for url in ["http://me:p@secret@proxy.test:1", "http://me:secret/x@proxy.test"] {
-            let error = Proxies::new(&[("https_proxy", url)].into_iter().collect()).expect_err(url);
+            let error = Proxies::new(|name| (name == "https_proxy").then_some(url)).expect_err(url);
             assert!(error.contains("percent-encode") && !error.contains("secret"), "{error}");
         }
-        let error = Proxies::new(&[("HTTPS_PROXY", "ftp://me:secret@x")].into_iter().collect()).expect_err("no proxy");
+        let error = Proxies::new(|name| get("HTTPS_PROXY=ftp://me:secret@x", name)).expect_err("no proxy");
         assert!(error.contains("invalid https_proxy") && !error.contains("secret"), "{error}");
     }
 }

@@ -1,0 +1,26 @@
+//! Outgoing TCP connections of members, tools and proxies.
+//!
+//! * `resolve`: from `host:port` to addresses, by the system's resolver. Nothing is cached.
+//! * `direct`: connects to the first of several addresses that answers.
+//! * `proxies`: reads the proxy variables; `tunnel`: connects through an HTTP proxy.
+//! * `dialer`: chooses between the two routes.
+//! * [`urls`]: compares URLs by their addresses, for a first start.
+//!
+//! TLS and time limits are the caller's.
+
+#![forbid(unsafe_code)]
+// This crate is at the edge: it uses the real clock.
+#![allow(clippy::disallowed_methods)]
+
+mod dialer;
+mod direct;
+mod error;
+mod proxies;
+mod resolve;
+mod tunnel;
+pub mod urls;
+
+pub use dialer::{Dialer, Route};
+pub use error::{Error, os_text};
+pub use proxies::Proxies;
+pub use resolve::{resolve, resolve_blocking};
