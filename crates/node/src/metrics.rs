@@ -290,11 +290,11 @@ metrics! {
     scrub_bytes: Counter = Counter::default(), counter "dolmen_scrub_bytes_total",
         "Bytes of the store read to see whether they are still as written.";
     scrub_percent: Gauge = Gauge::default(), gauge "dolmen_scrub_progress_percent",
-        "How far the present pass over the store has come.";
+        "Progress of the current scrub of the store.";
     scrub_passes: Counter = Counter::default(), counter "dolmen_scrub_passes_total",
-        "Passes over the whole store that ended.";
+        "Completed scrubs of the whole store.";
     scrub_finished: Gauge = Gauge::default(), gauge "dolmen_scrub_last_pass_timestamp_seconds",
-        "When the last pass over the whole store ended.";
+        "When the last scrub of the whole store ended.";
     store_sync: Histogram = Histogram::new(MILLI, 14), counter "etcd_disk_backend_commit_duration_seconds",
         "Latency of a write and sync of the store.";
 }

@@ -141,7 +141,7 @@ fn store(page: &mut Page, server: &Server) {
     page.single(
         "dolmen_store_history_dropped_bytes_total",
         Counter,
-        "Bytes of them that were dropped before --history-keep was over, for lack of room.",
+        "Bytes of history dropped before --history-keep was over, for lack of room.",
         sizes.history_dropped as f64,
     );
     let ranges: u64 = server.stats.iter().flat_map(|stats| &stats.ranges).map(|ranges| ranges.count()).sum();
@@ -233,7 +233,12 @@ fn edge(page: &mut Page, server: &Server) {
     let used = server.budget.used() as f64;
     page.single("dolmen_in_flight_bytes", Gauge, "Bytes that requests and answers in flight hold.", used);
     let refused = server.budget.refused() as f64;
-    page.single("dolmen_in_flight_refused_total", Counter, "Refusals because they held too much.", refused);
+    page.single(
+        "dolmen_in_flight_refused_total",
+        Counter,
+        "Requests refused because --max-in-flight-bytes was reached.",
+        refused,
+    );
     let name = "etcd_server_client_requests_total";
     page.family(name, Counter, "Requests per client version.");
     let mut versions = std::collections::BTreeMap::<Box<str>, [u64; 2]>::new();

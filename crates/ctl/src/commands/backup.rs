@@ -52,7 +52,7 @@ static LIST: Command = Command {
 static NOW: Command = Command {
     usage: "now",
     short: "Create a base backup now, and wait until it is verified",
-    flags: &[REPO, Flag::text("label", "", "Label for the backup, which is then kept until `backup release`")],
+    flags: &[REPO, Flag::text("label", "", "Label for the backup, which is then kept until 'backup release'")],
     args: Args::None,
     run: Some(now),
     ..Command::NEW

@@ -331,9 +331,12 @@ pub fn families(backups: Arc<Backups>) -> ExtraMetrics {
         ("dolmen_archive_written_bytes_total", Type::Counter, "Bytes that this member has archived.", |state| {
             state.written_bytes as f64
         }),
-        ("dolmen_archive_failures_total", Type::Counter, "Attempts of this member that failed.", |state| {
-            state.failures as f64
-        }),
+        (
+            "dolmen_archive_failures_total",
+            Type::Counter,
+            "Failed attempts of this member to archive changes.",
+            |state| state.failures as f64,
+        ),
     ];
     Box::new(move |page: &mut Page| {
         for (name, kind, help, value) in FAMILIES {

@@ -39,7 +39,7 @@ pub async fn keep(secrets: Secrets) {
 pub fn families(secrets: Secrets) -> ExtraMetrics {
     Box::new(move |page| {
         let name = "dolmen_tls_expiry_timestamp_seconds";
-        page.family(name, Type::Gauge, "When a file that TLS rests on expires, in seconds since 1970.");
+        page.family(name, Type::Gauge, "When a certificate or revocation list expires, in seconds since 1970.");
         for (port, Expiry { kind, file, not_after }) in secrets.expiries() {
             let file = file.display().to_string();
             page.sample(name, &[("Port", port), ("Kind", kind), ("File", &file)], not_after as f64);

@@ -190,7 +190,7 @@ pub fn families(backups: Arc<Backups>) -> ExtraMetrics {
             "When the newest backup that is known of was begun, in seconds since 1970; 0: there is none.",
             |state| state.newest.as_ref().map_or(0.0, |base| (base.time_ms / 1000) as f64),
         ),
-        ("dolmen_backup_last_revision", Type::Gauge, "The revision that it holds.", |state| {
+        ("dolmen_backup_last_revision", Type::Gauge, "The revision of the newest backup.", |state| {
             state.newest.as_ref().map_or(0.0, |base| base.revision as f64)
         }),
         ("dolmen_backup_failures_total", Type::Counter, "Backups that this member could not make.", |state| {
@@ -206,13 +206,13 @@ pub fn families(backups: Arc<Backups>) -> ExtraMetrics {
         (
             "dolmen_backup_drill_last_success_timestamp_seconds",
             Type::Gauge,
-            "When a backup was last restored and started, and equal, in seconds since 1970; 0: never.",
+            "When a drill last restored and verified a backup, in seconds since 1970; 0: never.",
             |state| state.drill.map_or(0.0, |drill| (drill.time_ms / 1000) as f64),
         ),
         (
             "dolmen_backup_drill_duration_seconds",
             Type::Gauge,
-            "What that took: how long coming back from this repository takes.",
+            "Duration of the last successful drill: the time to recover from this repository.",
             |state| state.drill.map_or(0.0, |drill| drill.took_ms as f64 / 1000.0),
         ),
         ("dolmen_backup_drill_failed", Type::Gauge, "Whether the last drill of this member failed.", |state| {
@@ -221,12 +221,15 @@ pub fn families(backups: Arc<Backups>) -> ExtraMetrics {
         (
             "dolmen_backup_verify_last_timestamp_seconds",
             Type::Gauge,
-            "When this member last read backups again, in seconds since 1970; 0: not since it started.",
+            "When this member last verified stored backups, in seconds since 1970; 0: not since it started.",
             |state| (state.verified_ms / 1000) as f64,
         ),
-        ("dolmen_backup_verify_failed", Type::Gauge, "Whether it found any of them damaged or missing.", |state| {
-            flag(!state.damage().is_empty())
-        }),
+        (
+            "dolmen_backup_verify_failed",
+            Type::Gauge,
+            "Whether the last verification found a backup damaged or missing.",
+            |state| flag(!state.damage().is_empty()),
+        ),
         (
             "dolmen_backup_timeline_conflict",
             Type::Gauge,
