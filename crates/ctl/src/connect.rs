@@ -121,9 +121,7 @@ impl Options {
             }
         }
         // Commands that etcdctl does not have need not log like it.
-        if !call.is_hidden() {
-            warnings::show();
-        }
+        warnings::show(!call.is_hidden());
         let endpoints = endpoints(call).await?;
         let mut secure = Secure::read(call)?;
         if !call.boolean("insecure-discovery") {

@@ -6,19 +6,22 @@ use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
-/// Enables the warnings for the whole process.
-pub fn show() {
+/// Enables the warnings for the whole process; those of retried calls only if `retries`.
+pub fn show(retries: bool) {
     // This only fails if they are already enabled.
-    let _ = tracing::subscriber::set_global_default(Warnings);
+    let _ = tracing::subscriber::set_global_default(Warnings { retries });
 }
 
 const DIALER: &str = "dolmen_dial";
 
-struct Warnings;
+struct Warnings {
+    retries: bool,
+}
 
 impl Subscriber for Warnings {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        metadata.is_event() && ["dolmen_client", DIALER].iter().any(|name| metadata.target().starts_with(name))
+        let target = metadata.target();
+        metadata.is_event() && (target.starts_with(DIALER) || self.retries && target.starts_with("dolmen_client"))
     }
 
     fn event(&self, event: &Event<'_>) {

@@ -111,7 +111,7 @@ pub(super) struct Members<'a> {
 impl<'a> Members<'a> {
     /// Also enables the warnings about retried calls.
     pub fn new(settings: &'a Settings, printer: Printer) -> Self {
-        warnings::show();
+        warnings::show(true);
         Self { settings, printer }
     }
 
