@@ -114,13 +114,13 @@ fn snapshots(
 ) {
     let name = |what: &str| format!("etcd_network_snapshot_{direction}_{what}");
     type Value = fn(&SnapshotCounts) -> f64;
-    let families: [(String, Type, Value); 3] = [
-        (name("success"), Type::Counter, |counts| counts.success.load(Relaxed) as f64),
-        (name("failures"), Type::Counter, |counts| counts.failures.load(Relaxed) as f64),
-        (name("inflights_total"), Type::Gauge, |counts| counts.inflight.load(Relaxed) as f64),
+    let families: [(String, Type, &str, Value); 3] = [
+        (name("success"), Type::Counter, "Successful", |counts| counts.success.load(Relaxed) as f64),
+        (name("failures"), Type::Counter, "Failed", |counts| counts.failures.load(Relaxed) as f64),
+        (name("inflights_total"), Type::Gauge, "Running", |counts| counts.inflight.load(Relaxed) as f64),
     ];
-    for (name, kind, value) in families {
-        page.family(&name, kind, "Snapshots on their way between peers");
+    for (name, kind, state, value) in families {
+        page.family(&name, kind, &format!("{state} attempts to {direction} a snapshot."));
         for peer in peers {
             page.sample(&name, &[(label, &peer.id.to_string())], value(counts(peer)));
         }
