@@ -233,13 +233,13 @@ impl Site {
             Standing::Latest | Standing::Practice | Standing::Removed => None,
             Standing::SetAside if own.is_practice => None,
             Standing::Disputed => Some(format!(
-                "timeline conflict: a restore of latest is refused, because it could mean: {}. This cluster writes {id}. If it is \
-                 the one to keep, run `{choose}`",
+                "backup timeline conflict: a restore of latest is refused, because it could mean: {}. This cluster writes {id}. \
+                 If it is the one to keep, run `{choose}`",
                 listed()
             )),
             Standing::Replaced | Standing::SetAside | Standing::Empty => Some(format!(
-                "timeline conflict: latest does not mean this cluster's timeline {id} ({}), but {}. To get that data, restore it. \
-                 Otherwise give this cluster another --backup-repo, or make it the latest with `{choose}`",
+                "backup timeline conflict: latest does not mean this cluster's timeline {id} ({}), but {}. To get that data, \
+                 restore it. Otherwise give this cluster another --backup-repo, or make it the latest with `{choose}`",
                 own.standing.name(),
                 listed()
             )),
