@@ -1040,6 +1040,195 @@ data:
         "colorMode": "value",
         "graphMode": "none"
        }
+      },
+      {
+       "id": 24,
+       "type": "row",
+       "title": "Backups",
+       "collapsed": false,
+       "gridPos": {
+        "x": 0,
+        "y": 45,
+        "w": 24,
+        "h": 1
+       },
+       "panels": []
+      },
+      {
+       "id": 25,
+       "type": "stat",
+       "title": "Age of the newest backup",
+       "datasource": {
+        "type": "prometheus",
+        "uid": "${datasource}"
+       },
+       "gridPos": {
+        "x": 0,
+        "y": 46,
+        "w": 6,
+        "h": 7
+       },
+       "fieldConfig": {
+        "defaults": {
+         "unit": "s",
+         "min": 0,
+         "noValue": "No backup"
+        },
+        "overrides": []
+       },
+       "targets": [
+        {
+         "refId": "A",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "expr": "time() - max by (repository) (dolmen_backup_last_success_timestamp_seconds{job=\"$cluster\"} > 0)",
+         "legendFormat": "{{repository}}",
+         "instant": true
+        }
+       ],
+       "options": {
+        "reduceOptions": {
+         "calcs": [
+          "lastNotNull"
+         ]
+        },
+        "colorMode": "none",
+        "graphMode": "none"
+       }
+      },
+      {
+       "id": 26,
+       "type": "stat",
+       "title": "Archive lag",
+       "datasource": {
+        "type": "prometheus",
+        "uid": "${datasource}"
+       },
+       "gridPos": {
+        "x": 6,
+        "y": 46,
+        "w": 6,
+        "h": 7
+       },
+       "fieldConfig": {
+        "defaults": {
+         "unit": "s",
+         "min": 0,
+         "noValue": "No archive"
+        },
+        "overrides": []
+       },
+       "targets": [
+        {
+         "refId": "A",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "expr": "max by (repository) (dolmen_archive_lag_seconds{job=\"$cluster\"})",
+         "legendFormat": "{{repository}}",
+         "instant": true
+        }
+       ],
+       "options": {
+        "reduceOptions": {
+         "calcs": [
+          "lastNotNull"
+         ]
+        },
+        "colorMode": "none",
+        "graphMode": "none"
+       }
+      },
+      {
+       "id": 27,
+       "type": "stat",
+       "title": "Failed backups in a day",
+       "datasource": {
+        "type": "prometheus",
+        "uid": "${datasource}"
+       },
+       "gridPos": {
+        "x": 12,
+        "y": 46,
+        "w": 6,
+        "h": 7
+       },
+       "fieldConfig": {
+        "defaults": {
+         "unit": "short",
+         "min": 0,
+         "noValue": "No repository"
+        },
+        "overrides": []
+       },
+       "targets": [
+        {
+         "refId": "A",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "expr": "sum by (repository) (increase(dolmen_backup_failures_total{job=\"$cluster\"}[1d]))",
+         "legendFormat": "{{repository}}",
+         "instant": true
+        }
+       ],
+       "options": {
+        "reduceOptions": {
+         "calcs": [
+          "lastNotNull"
+         ]
+        },
+        "colorMode": "none",
+        "graphMode": "none"
+       }
+      },
+      {
+       "id": 28,
+       "type": "stat",
+       "title": "Time since the last drill",
+       "datasource": {
+        "type": "prometheus",
+        "uid": "${datasource}"
+       },
+       "gridPos": {
+        "x": 18,
+        "y": 46,
+        "w": 6,
+        "h": 7
+       },
+       "fieldConfig": {
+        "defaults": {
+         "unit": "s",
+         "min": 0,
+         "noValue": "No drill"
+        },
+        "overrides": []
+       },
+       "targets": [
+        {
+         "refId": "A",
+         "datasource": {
+          "type": "prometheus",
+          "uid": "${datasource}"
+         },
+         "expr": "time() - max by (repository) (dolmen_backup_drill_last_success_timestamp_seconds{job=\"$cluster\"} > 0)",
+         "legendFormat": "{{repository}}",
+         "instant": true
+        }
+       ],
+       "options": {
+        "reduceOptions": {
+         "calcs": [
+          "lastNotNull"
+         ]
+        },
+        "colorMode": "none",
+        "graphMode": "none"
+       }
       }
      ]
     }

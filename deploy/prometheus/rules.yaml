@@ -190,6 +190,24 @@ groups:
           summary: An etcd cluster has no recent backup.
           description: 'Cluster {{ $labels.job }}: a backup to {{ $labels.repository }} has been due for {{ $value | humanizeDuration }}. `etcdctl backup status` says why.'
 
+      # A member without --backup-repo has no metrics of backups. The second half covers members whose address has changed.
+      - alert: etcdBackupsStopped
+        expr: |
+          (
+            etcd_server_has_leader{job=~".*etcd.*"}
+              and on (job, instance) last_over_time(dolmen_backup_running{job=~".*etcd.*"}[7d])
+              unless on (job, instance) dolmen_backup_running{job=~".*etcd.*"}
+          ) or (
+            etcd_server_has_leader{job=~".*etcd.*"}
+              and on (job) last_over_time(dolmen_backup_running{job=~".*etcd.*"}[7d])
+              unless on (job) dolmen_backup_running{job=~".*etcd.*"}
+          )
+        for: 15m
+        labels: { severity: critical }
+        annotations:
+          summary: An etcd member is no longer configured to make backups.
+          description: 'Cluster {{ $labels.job }}: {{ $labels.instance }} runs without `--backup-repo`, as after a `kubeadm upgrade` without `--patches`. Set it again. This alert ends a week after the flag was removed.'
+
       - alert: etcdBackupOnSameDisk
         expr: min by (job) (dolmen_backup_same_disk{job=~".*etcd.*"}) == 1
         for: 1h
@@ -205,8 +223,9 @@ groups:
           summary: A backup of an etcd cluster could not be restored and started.
           description: 'Cluster {{ $labels.job }}: `etcdctl backup status` says what happened to the drill in {{ $labels.repository }}.'
 
+      # Drills are optional. One that is scheduled and never succeeds raises the alert above.
       - alert: etcdBackupDrillOverdue
-        expr: time() - max without (instance, pod) (dolmen_backup_drill_last_success_timestamp_seconds{job=~".*etcd.*"}) > 14 * 86400
+        expr: time() - max without (instance, pod) (dolmen_backup_drill_last_success_timestamp_seconds{job=~".*etcd.*"} > 0) > 14 * 86400
         for: 1d
         labels: { severity: warning }
         annotations:

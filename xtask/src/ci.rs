@@ -148,7 +148,8 @@ pub const STAGES: &[Stage] = &[
 ];
 
 fn alerts() -> Result {
-    run::run(Command::new("promtool").args(["check", "rules"]).arg(run::root().join("deploy/prometheus/rules.yaml")))
+    run::run(Command::new("promtool").args(["check", "rules"]).arg(run::root().join("deploy/prometheus/rules.yaml")))?;
+    run::run(Command::new("promtool").args(["test", "rules"]).arg(run::root().join("xtask/testdata/alerts.yaml")))
 }
 
 fn clippy() -> Result {

@@ -1,0 +1,33 @@
+# Tests of the alerts, for `promtool test rules`.
+rule_files: [../../deploy/prometheus/rules.yaml]
+evaluation_interval: 1h
+tests:
+  - name: a drill is overdue only where one has been made
+    interval: 1h
+    input_series:
+      - {series: 'dolmen_backup_drill_last_success_timestamp_seconds{job="etcd-default"}', values: 0x340}
+      - {series: 'dolmen_backup_drill_last_success_timestamp_seconds{job="etcd-lapsed"}', values: 1x340}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="etcdBackupDrillOverdue"})
+        eval_time: 14d1h
+        exp_samples: [{labels: '{job="etcd-lapsed"}', value: 1}]
+
+  - name: backups have stopped where running members have lost their repository
+    interval: 1h
+    input_series:
+      - {series: 'etcd_server_has_leader{job="etcd-never", instance="a"}', values: 1x30}
+      - {series: 'etcd_server_has_leader{job="etcd-deleted", instance="a"}', values: 1x5}
+      - {series: 'dolmen_backup_running{job="etcd-deleted", instance="a"}', values: 0x5}
+      - {series: 'etcd_server_has_leader{job="etcd-one", instance="a"}', values: 1x30}
+      - {series: 'etcd_server_has_leader{job="etcd-one", instance="b"}', values: 1x30}
+      - {series: 'etcd_server_has_leader{job="etcd-one", instance="replica"}', values: 1x30}
+      - {series: 'dolmen_backup_running{job="etcd-one", instance="a"}', values: 0x5}
+      - {series: 'dolmen_backup_running{job="etcd-one", instance="b"}', values: 0x30}
+      - {series: 'dolmen_backup_running{job="etcd-moved", instance="old"}', values: 0x5}
+      - {series: 'etcd_server_has_leader{job="etcd-moved", instance="new"}', values: 1x30}
+    promql_expr_test:
+      - expr: count by (job, instance) (ALERTS{alertname="etcdBackupsStopped", alertstate="firing"})
+        eval_time: 10h
+        exp_samples:
+          - {labels: '{job="etcd-one", instance="a"}', value: 1}
+          - {labels: '{job="etcd-moved", instance="new"}', value: 1}
