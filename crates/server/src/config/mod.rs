@@ -56,6 +56,8 @@ pub struct Config {
     pub statefulset: Option<StatefulSet>,
     /// Created, with authentication enabled, before clients are served.
     pub initial_users: Vec<users::User>,
+    pub initial_users_dir: String,
+    pub initial_users_sync: bool,
     pub existing: bool,
     pub force_new_cluster: bool,
     /// Whether other processes may listen on the same ports.
@@ -288,6 +290,8 @@ impl Config {
             discovery,
             statefulset,
             initial_users: users::read(values.text("initial-users"))?,
+            initial_users_dir: values.text("initial-users").to_owned(),
+            initial_users_sync: users::is_synced(values)?,
             client_tls,
             peer_tls,
             auto_tls: values.boolean("auto-tls"),

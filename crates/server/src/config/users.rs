@@ -6,6 +6,8 @@ use std::path::Path;
 
 use dolmen_auth::{MAX_PASSWORD_BYTES, ROOT};
 
+use crate::flags::values::Values;
+
 /// The ending of the file that limits a user to a prefix.
 const PREFIX: &str = ".prefix";
 /// Size limit of a file in bytes.
@@ -35,6 +37,17 @@ pub fn read(dir: &str) -> Result<Vec<User>, String> {
         return Ok(Vec::new());
     }
     read_folder(Path::new(dir)).map_err(|error| format!("--initial-users {dir}: {error}"))
+}
+
+/// Whether `--initial-users-sync` is set.
+///
+/// # Errors
+/// It is, but there is no folder.
+pub fn is_synced(values: &Values) -> Result<bool, String> {
+    match values.boolean("initial-users-sync") {
+        true if values.text("initial-users").is_empty() => Err("--initial-users-sync needs --initial-users".into()),
+        is_set => Ok(is_set),
+    }
 }
 
 fn read_folder(dir: &Path) -> Result<Vec<User>, String> {

@@ -410,6 +410,12 @@ pub const FLAGS: &[Group] = &[
                 "",
                 "Folder with a password file for each user, root among them. If authentication is off, create them and enable it.",
             ),
+            flag(
+                "initial-users-sync",
+                FlagKind::Bool,
+                "false",
+                "Keep applying new users, passwords and prefixes from the folder of --initial-users. Deletes no user.",
+            ),
             flag("bcrypt-cost", FlagKind::Uint, "10", "What hashing a password costs, 4 to 31."),
         ],
     },

@@ -32,7 +32,7 @@ use crate::process::shutdown::{self, Outcome, Signals};
 use crate::process::systemd;
 use crate::services::backup::Backups;
 use crate::services::traces::Traces;
-use crate::services::{self, Services, corruption, initial_users};
+use crate::services::{self, Services, corruption, initial_users, user_sync};
 use crate::startup::bootstrap::{self, Identity};
 use crate::startup::unsynced::Unsynced;
 use crate::startup::{data_dir, restore};
@@ -223,7 +223,10 @@ async fn start(
     };
     let backups = Backups::new(config, &node, &mailbox);
     let rest = (traces.as_ref(), backups.clone());
-    let options = wiring::api_options(config, node.clone(), client.clone(), &transport, rooms, secrets.clone(), rest);
+    let mut options =
+        wiring::api_options(config, node.clone(), client.clone(), &transport, rooms, secrets.clone(), rest);
+    let unapplied_users = user_sync::Unapplied::default();
+    options.extra_metrics.push(unapplied_users.family());
     let edge = dolmen_api::serve(runtimes, Vec::new(), options)
         .map_err(|error| format!("cannot start the client port: {error}"))?;
     let auth = Arc::new(PeerAuth::new(identity.member_id));
@@ -246,6 +249,7 @@ async fn start(
     }
     let services = Services::new(node.clone(), client, auth, mailbox);
     services::start(config, services.clone(), identity.founded, edge.damage(), secrets, backups.clone());
+    user_sync::start(config, services.clone(), unapplied_users);
     let (tell, ended) = oneshot::channel();
     let waiting = std::thread::Builder::new().name("wait".into()).spawn(move || tell.send(running.wait()));
     waiting.map_err(|error| error.to_string())?;

@@ -8,7 +8,7 @@ use dolmen_client::prefix_end;
 use dolmen_proto::authpb::{Permission, permission};
 use dolmen_proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest,
-    AuthUserGrantRoleRequest, InternalRaftRequest,
+    AuthUserGrantRoleRequest, InternalRaftRequest, RequestHeader,
 };
 use dolmen_types::error_chain;
 
@@ -34,39 +34,67 @@ pub async fn enable(services: &Services, users: &[User], bcrypt_cost: u32) {
 }
 
 async fn attempt(services: &Services, users: &[User], bcrypt_cost: u32) -> Result<(), String> {
-    let none = InternalRaftRequest::default;
-    let propose = async |request| services.propose(request).await.map(drop).map_err(|error| error_chain(&error));
-    // Members do this together, so what another one has added in the meantime is no error.
-    let has_user = |name: &str| services.node.auth().roles_of(name).is_ok();
-    let has_role = |name: &str| services.node.auth().permissions_of(name).is_ok();
-    for User { name, password, prefix } in users {
-        if !has_user(name) {
-            let password = password.clone();
-            let hashed = tokio::task::spawn_blocking(move || hash_password(&password, bcrypt_cost)).await;
-            let hashed_password = hashed.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-            let add = AuthUserAddRequest { name: name.clone(), hashed_password, ..AuthUserAddRequest::default() };
-            let added = propose(InternalRaftRequest { auth_user_add: Some(add), ..none() }).await;
-            added.or_else(|error| if has_user(name) { Ok(()) } else { Err(error) })?;
-        }
+    let editor = Editor { services, bcrypt_cost, header: RequestHeader::default() };
+    for user in users {
+        editor.add(user).await?;
         // The role is granted last, so a user with any role is complete, or was set up by hand.
-        if name != ROOT && services.node.auth().roles_of(name).is_ok_and(|roles| !roles.is_empty()) {
-            continue;
+        if user.name == ROOT || services.node.auth().roles_of(&user.name).unwrap_or_default().is_empty() {
+            editor.grant(user).await?;
         }
+    }
+    editor.propose(InternalRaftRequest { auth_enable: Some(AuthEnableRequest {}), ..Default::default() }).await
+}
+
+/// Changes users. Members may do so together, so what another one has added in the meantime is no error.
+pub(super) struct Editor<'a> {
+    pub services: &'a Services,
+    pub bcrypt_cost: u32,
+    /// Names the user that makes the changes.
+    pub header: RequestHeader,
+}
+
+impl Editor<'_> {
+    pub async fn propose(&self, request: InternalRaftRequest) -> Result<(), String> {
+        let request = InternalRaftRequest { header: Some(self.header.clone()), ..request };
+        self.services.propose(request).await.map(drop).map_err(|error| error_chain(&error))
+    }
+
+    pub async fn hash(&self, user: &User) -> Result<String, String> {
+        let (password, cost) = (user.password.clone(), self.bcrypt_cost);
+        let hashed = tokio::task::spawn_blocking(move || hash_password(&password, cost)).await;
+        hashed.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+    }
+
+    /// Creates the user, unless it exists.
+    pub async fn add(&self, user: &User) -> Result<(), String> {
+        let exists = || self.services.node.auth().roles_of(&user.name).is_ok();
+        if exists() {
+            return Ok(());
+        }
+        let hashed_password = self.hash(user).await?;
+        let add = AuthUserAddRequest { name: user.name.clone(), hashed_password, ..AuthUserAddRequest::default() };
+        let added = self.propose(InternalRaftRequest { auth_user_add: Some(add), ..Default::default() }).await;
+        added.or_else(|error| if exists() { Ok(()) } else { Err(error) })
+    }
+
+    /// Gives the user the role of its name, with access to its prefix.
+    pub async fn grant(&self, User { name, prefix, .. }: &User) -> Result<(), String> {
+        let none = InternalRaftRequest::default;
+        let permissions = || self.services.node.auth().permissions_of(name);
         let add = AuthRoleAddRequest { name: name.clone() };
-        let added = propose(InternalRaftRequest { auth_role_add: Some(add), ..none() }).await;
-        added.or_else(|error| if has_role(name) { Ok(()) } else { Err(error) })?;
-        if name != ROOT {
+        let added = self.propose(InternalRaftRequest { auth_role_add: Some(add), ..none() }).await;
+        added.or_else(|error| if permissions().is_ok() { Ok(()) } else { Err(error) })?;
+        if name != ROOT && !permissions().unwrap_or_default().contains(&read_and_write(prefix)) {
             let grant = AuthRoleGrantPermissionRequest { name: name.clone(), perm: Some(read_and_write(prefix)) };
-            propose(InternalRaftRequest { auth_role_grant_permission: Some(grant), ..none() }).await?;
+            self.propose(InternalRaftRequest { auth_role_grant_permission: Some(grant), ..none() }).await?;
         }
         let grant = AuthUserGrantRoleRequest { user: name.clone(), role: name.clone() };
-        propose(InternalRaftRequest { auth_user_grant_role: Some(grant), ..none() }).await?;
+        self.propose(InternalRaftRequest { auth_user_grant_role: Some(grant), ..none() }).await
     }
-    propose(InternalRaftRequest { auth_enable: Some(AuthEnableRequest {}), ..none() }).await
 }
 
 /// The permission for all keys with a prefix, as `etcdctl role grant-permission --prefix` grants it.
-fn read_and_write(prefix: &str) -> Permission {
+pub(super) fn read_and_write(prefix: &str) -> Permission {
     let key = Bytes::copy_from_slice(if prefix.is_empty() { b"\0" } else { prefix.as_bytes() });
     Permission { perm_type: permission::Type::Readwrite as i32, key, range_end: prefix_end(prefix.as_bytes()).into() }
 }

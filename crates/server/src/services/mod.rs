@@ -24,6 +24,7 @@
 //! | [`space`] | every member | watches quota and disk; raises NOSPACE, and lifts it again |
 //! | [`timeline`] | every member | commits the identity of the cluster's history, and reports members of another |
 //! | [`traces`] | every member | sends the spans of traced calls, where the flags ask for it; started by itself, as the edge needs it |
+//! | [`user_sync`] | every member | reports or applies changes in the folder of `--initial-users`; started by itself, too |
 
 pub mod agreement;
 pub mod archive;
@@ -43,6 +44,7 @@ mod slow_applies;
 pub mod space;
 pub mod timeline;
 pub mod traces;
+pub mod user_sync;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -139,7 +141,7 @@ impl Services {
     /// The outcome of the log, or why it is unknown.
     pub async fn propose(&self, request: InternalRaftRequest) -> Result<Response, RequestError> {
         let id = self.node.next_id();
-        let header = Some(RequestHeader { id, ..RequestHeader::default() });
+        let header = Some(RequestHeader { id, ..request.header.clone().unwrap_or_default() });
         let data = InternalRaftRequest { header, time: RealClock::unix_millis(), ..request }.encode_to_vec().into();
         match self.mailbox.call(&self.node, Request::Propose { id, data, kind: ProposeKind::Normal }).await {
             Reply::Applied(result) => result,

@@ -212,3 +212,39 @@ fn clients_are_served_only_with_the_initial_users() {
     assert!(!may(&["--user=app:a", "put", "/app0", "v"]) && may(&["--user=all:b", "put", "/app0", "v"]));
     assert!(!may(&["--user=all:b", "user", "list"]) && may(&["--user=root:r", "user", "list"]));
 }
+
+#[test]
+fn changed_users_are_reported_or_applied() {
+    let mut pods = Pods::new(1);
+    let users = pods.scratch.path().join("users");
+    std::fs::create_dir(&users).expect("a folder");
+    let write = |files: &[(&str, &str)]| {
+        files.iter().for_each(|(file, text)| std::fs::write(users.join(file), text).expect("writes"));
+    };
+    let may = |pods: &Pods, user, key| pods.ctl(0, &["--user", user, "put", key, "v"]).status.success();
+    let doctor_warns = |pods: &Pods| {
+        let report = pods.ctl(0, &["--user=root:r", "doctor", "-w", "json"]).stdout;
+        String::from_utf8_lossy(&report).contains("exposure.initial_users")
+    };
+    write(&[("root", "r"), ("app", "old")]);
+    let flags = [&format!("--initial-users={}", users.display()), "--bcrypt-cost=4", "--log-level=error"];
+    pods.flags = flags.map(String::from).into();
+    pods.start([0]);
+    pods.until("a put", || may(&pods, "app:old", "/other"));
+    assert!(!doctor_warns(&pods));
+
+    write(&[("app", "new"), ("app.prefix", "/app/"), ("reports", "p")]);
+    for text in ["has another password", "has other permissions", "does not exist"] {
+        pods.until_it_says(0, text);
+    }
+    pods.until("a warning of doctor", || doctor_warns(&pods));
+    assert!(!may(&pods, "app:new", "/app/a"));
+
+    pods.process(0).kill();
+    pods.flags.push("--initial-users-sync".into());
+    pods.start([0]);
+    pods.until("the changes", || may(&pods, "reports:p", "/other") && may(&pods, "app:new", "/app/a"));
+    assert!(!may(&pods, "app:old", "/app/a") && !may(&pods, "app:new", "/other") && !doctor_warns(&pods));
+    write(&[("root", "s")]);
+    pods.until("a change without a restart", || may(&pods, "root:s", "/other"));
+}

@@ -63,6 +63,16 @@ pub fn authentication(cluster: &Cluster) -> Option<Verdict> {
     })
 }
 
+pub fn initial_users(cluster: &Cluster) -> Option<Verdict> {
+    let differs = |member: &&Member| member.metric("dolmen_initial_users_unapplied").is_ok_and(|count| count > 0.0);
+    let name = &cluster.members.iter().find(differs)?.name;
+    let summary = format!("Users, passwords or prefixes in --initial-users of {name} are not in effect.");
+    Some(
+        Verdict::warn(summary)
+            .fix("Its log names them. Set --initial-users-sync, or in the Helm chart auth.syncUsers."),
+    )
+}
+
 pub fn peers(cluster: &Cluster) -> Option<Verdict> {
     let well = "Peers on other machines must have a certificate.";
     each(&cluster.members, "whether peers must authenticate", well, |member| {

@@ -71,6 +71,7 @@ const CHECKS: &[(&str, Check)] = &[
     ("exposure.force_new_cluster", exposure::force_new_cluster),
     ("exposure.no_fsync", exposure::no_fsync),
     ("exposure.authentication", exposure::authentication),
+    ("exposure.initial_users", exposure::initial_users),
     ("exposure.plain_text", exposure::plain_text),
     ("exposure.peers", exposure::peers),
     ("exposure.pprof", exposure::pprof),
