@@ -6,6 +6,8 @@ use crate::plan;
 use crate::run::{self, Result};
 
 const CHART: &str = "deploy/helm/dolmen";
+/// Has the chart as its subchart `etcd`, and answers its lookups from `global.installed`.
+const PARENT: &str = "xtask/testdata/application";
 const MANIFEST: &str = "deploy/kubernetes/dolmen.yaml";
 const FLAGS: &str = "crates/server/src/flags/mod.rs";
 const HEADER: &str = "\
@@ -56,6 +58,11 @@ const RENDERINGS: &[(&str, &[&str])] = &[
         "--set backup.claimName=c,backup.interval=1h,restore.enabled=true",
         &["--restore-from=/backups/db-dolmen\"", "--backup-interval=1h"],
     ),
+    (
+        "--set backup.claimName=c,restore.enabled=true,restore.to=rev:42,restore.timeline=ab",
+        &["--restore-from=/backups/db-dolmen?timeline=ab&to=rev:42\""],
+    ),
+    ("--set auth.usersSecret=c,auth.syncUsers=true,replicaCount=1", &["--initial-users-sync\n", "replicas: 1\n"]),
     ("--set restore.enabled=true,restore.url=gs://b/p", &["--restore-from=gs://b/p\"", "!--backup-repo"]),
     (
         "--set monitoring.serviceMonitor=true,monitoring.rules=true,monitoring.dashboard=true,monitoring.labels.release=p",
@@ -100,7 +107,11 @@ const RENDERINGS: &[(&str, &[&str])] = &[
 
 /// Arguments that must be refused, and a word of the error.
 const REFUSED: &[(&str, &str)] = &[
-    ("--set replicaCount=3", "replicaCount"),
+    ("--set replicaCount=3,replicas=5", "replicaCount"),
+    ("--set prefix=/a", "only a parent chart"),
+    ("--set auth.syncUsers=true", "syncUsers"),
+    ("--set restore.to=rev:1", "restore"),
+    ("--set restore.enabled=true,restore.url=s3://b?to=rev:1,restore.to=rev:2", "also in the URL"),
     ("--set tls.client.secret=a", "secret"),
     ("--set replicas=16", "replicas"),
     ("--values deploy/helm/dolmen/values-bitnami.yaml", "replicas"),
@@ -121,6 +132,49 @@ const REFUSED: &[(&str, &str)] = &[
     ("--set fullnameOverride=a-name-of-fifty-three-characters-is-one-too-many-here", "at most 52"),
 ];
 
+/// The end of a Service's selector that has no component.
+const OLD_SELECTOR: &str = "instance: \"db\"\n  ports:";
+
+/// As [`RENDERINGS`], for [`PARENT`].
+const PARENT_RENDERINGS: &[(&str, &[&str])] = &[
+    ("-f xtask/testdata/apisix.yaml", &["cluster.local:2379/routes 20 false", "component: etcd\n  ports:"]),
+    ("-f xtask/testdata/milvus.yaml", &["5 of etcd in cluster.local:2379", "replicas: 5\n", "name: db-etcd-headless"]),
+    ("-f xtask/testdata/mayastor.yaml --set global.storageClass=g", &["local true Delete", "ClassName: \"local\""]),
+    (
+        "--set global.imageRegistry=r.example,global.imagePullSecrets={a,b},etcd.imagePullSecrets[0].name=b \
+         --set global.defaultStorageClass=c,global.compatibility.openshift.adaptSecurityContext=force",
+        &["\"r.example/dolmen/etcd:", r#"[{"name":"b"},{"name":"a"}]"#, "storageClassName: \"c\"", "!runAsUser"],
+    ),
+    ("--set global.imageRegistry=r.example/a,etcd.image.repository=r.example/a/b", &["\"r.example/a/b:"]),
+    (
+        "-f xtask/testdata/bitnami-8.yaml --set etcd.persistence.size=8192Mi,global.storageClass=g",
+        &[OLD_SELECTOR, "!component: etcd\n  ports:", "replicas: 5\n", "!storageClassName"],
+    ),
+    ("-f xtask/testdata/bitnami-8.yaml --set global.installed.StatefulSet=null", &[OLD_SELECTOR]),
+    ("--set etcd.selectComponent=false", &[OLD_SELECTOR]),
+];
+
+/// Values that [`PARENT`] must refuse over an installed release, and a word of the error.
+const PARENT_REFUSED: &[(&str, &str)] = &[
+    ("etcd.autoCompactionMode=revision", "autoCompactionMode"),
+    ("etcd.auth.rbac.create=true", "auth.usersSecret"),
+    ("etcd.auth.rbac.rootPassword=a", "rootPassword"),
+    ("etcd.auth.tls.enabled=true", "tls.client"),
+    ("etcd.persistence.enabled=false", "enabled"),
+    ("etcd.selectComponent=true", "selector cannot change"),
+    ("etcd.persistence.size=9Gi", "data-db-etcd-4 -p"),
+    ("etcd.persistence.storageClass=-", "persistence.storageClass cannot"),
+    ("etcd.persistence.labels.a=b", "persistence.labels cannot"),
+    ("etcd.tls.peer.insecure=false", "peer URLs cannot"),
+    ("etcd.clusterDomain=example.org", "peer URLs cannot"),
+    ("global.installed.StatefulSet.spec.podManagementPolicy=OrderedReady", "podManagementPolicy cannot"),
+    ("global.installed.StatefulSet.spec.volumeClaimTemplates=null", "exactly one claim"),
+    (
+        "global.installed.StatefulSet.spec.template.spec.containers[0].lifecycle.preStop.exec.command={/etcd/prestop.sh}",
+        "removeMemberOnContainerTermination",
+    ),
+];
+
 /// Runs `cargo xtask chart` with the given arguments.
 pub fn run(arguments: &[String]) -> Result {
     match arguments {
@@ -139,8 +193,11 @@ pub fn check_helm() -> Result {
 /// Runs all tests of the chart.
 pub fn check() -> Result {
     let mut outcomes = vec![helm(&format!("lint --strict {CHART}")).map(drop), is_current()];
-    outcomes.extend(RENDERINGS.iter().map(|(arguments, expected)| renders(arguments, expected)));
-    outcomes.extend(REFUSED.iter().map(|(arguments, word)| refuses(arguments, word)));
+    outcomes.extend(RENDERINGS.iter().map(|(arguments, expected)| renders(CHART, arguments, expected)));
+    outcomes.extend(REFUSED.iter().map(|(arguments, word)| refuses(CHART, arguments, word)));
+    outcomes.extend(PARENT_RENDERINGS.iter().map(|(arguments, expected)| renders(PARENT, arguments, expected)));
+    let over_installed = |value| format!("-f xtask/testdata/bitnami-8.yaml --set {value}");
+    outcomes.extend(PARENT_REFUSED.iter().map(|(value, word)| refuses(PARENT, &over_installed(value), word)));
     let failed = outcomes.iter().filter(|outcome| outcome.is_err()).count();
     run::count((outcomes.len() - failed) as u64, failed as u64);
     plan::all(outcomes)
@@ -150,12 +207,12 @@ fn helm(arguments: &str) -> Result<String> {
     run::text(Command::new("helm").args(arguments.split_whitespace()).current_dir(run::root()))
 }
 
-fn template(arguments: &str) -> Result<String> {
-    helm(&format!("template db {CHART} --namespace shop {arguments}"))
+fn template(chart: &str, arguments: &str) -> Result<String> {
+    helm(&format!("template db {chart} --namespace shop {arguments}"))
 }
 
-fn renders(arguments: &str, expected: &[&str]) -> Result {
-    let rendering = template(arguments)?;
+fn renders(chart: &str, arguments: &str, expected: &[&str]) -> Result {
+    let rendering = template(chart, arguments)?;
     let table = run::read(&run::root().join(FLAGS))?;
     let mut flags = rendering.lines().filter_map(|line| {
         let flag = line.trim().strip_prefix("- ")?.trim_matches('"').strip_prefix("--")?;
@@ -171,8 +228,8 @@ fn renders(arguments: &str, expected: &[&str]) -> Result {
     }))
 }
 
-fn refuses(arguments: &str, word: &str) -> Result {
-    match template(arguments) {
+fn refuses(chart: &str, arguments: &str, word: &str) -> Result {
+    match template(chart, arguments) {
         Ok(_) => Err(format!("the chart accepts `{arguments}`")),
         // The error begins with the command line, which has the word too.
         Err(why) if why.split_once("Error: ").is_some_and(|(_, said)| said.contains(word)) => Ok(()),

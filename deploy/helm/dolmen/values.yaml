@@ -1,4 +1,4 @@
-# The number of members. Empty: 3 at the installation, and afterwards as many as `kubectl scale` has set.
+# The number of members. Empty: 3 at the installation, and afterwards as many as `kubectl scale` has set. Alias: replicaCount.
 replicas:
 
 image:
@@ -16,10 +16,14 @@ nameOverride: ""
 fullnameOverride: ""
 clusterDomain: cluster.local
 
+# Whether selectors have the label app.kubernetes.io/component. Empty: as in the installed release, or else true.
+selectComponent:
+
 # The claim of each pod. Kubernetes refuses to change any of this after the installation.
+# docs/guide/kubernetes.md says how to enlarge the volumes.
 persistence:
   size: 8Gi
-  # Empty: the default class. "-": no class.
+  # Empty: global.storageClass, global.defaultStorageClass, or the default class. "-": no class.
   storageClass: ""
   accessModes: [ReadWriteOnce]
   labels: {}
@@ -45,8 +49,10 @@ tls:
 
 auth:
   # A Secret that turns authentication on. Each key is a user and its value the password; `root` is required. A key
-  # USER.prefix limits USER to that prefix. It is read only while authentication is off.
+  # USER.prefix limits USER to that prefix.
   usersSecret: ""
+  # Apply later changes of that Secret, except for deletions. Otherwise they are only reported, in the log and by doctor.
+  syncUsers: false
   # Sign tokens with the private key in this Secret, so that they outlive a member's restart.
   jwt:
     secretName: ""
@@ -76,6 +82,9 @@ restore:
   enabled: false
   # Empty: backup.url, or else backup.claimName.
   url: ""
+  # An earlier state, such as rev:42, base:ID or 2026-12-25T14:03:00Z, and the timeline to look in. Empty: the latest.
+  to: ""
+  timeline: ""
   # A Secret with the secret age key under `identity`. Required with backup.encryptTo.
   identitySecret: ""
 

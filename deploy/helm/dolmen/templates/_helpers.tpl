@@ -13,17 +13,30 @@
 {{- $name -}}
 {{- end }}
 
-{{- define "dolmen.selector" -}}
+{{- define "dolmen.labels" -}}
 app.kubernetes.io/name: {{ .Values.nameOverride | default "dolmen" | quote }}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 app.kubernetes.io/component: etcd
+{{- end }}
+
+{{/* A selector cannot change, and that of Bitnami's chart before version 9 has no component. */}}
+{{- define "dolmen.selector" -}}
+{{- $component := .Values.selectComponent -}}
+{{- if kindIs "invalid" $component -}}
+{{- $installed := include "dolmen.installed" . | fromJson | dig "selector" "matchLabels" dict -}}
+{{- if not $installed -}}
+{{- $installed = include "dolmen.lookup" (list . "v1" "Service" (print (include "dolmen.fullname" .) "-headless")) | fromJson | dig "spec" "selector" dict -}}
+{{- end -}}
+{{- $component = or (empty $installed) (hasKey $installed "app.kubernetes.io/component") -}}
+{{- end -}}
+{{- include "dolmen.labels" . | trimSuffix (ternary "" "\napp.kubernetes.io/component: etcd" $component) -}}
 {{- end }}
 
 {{/* The namespace and the labels of an object. More labels may follow. */}}
 {{- define "dolmen.metadata" -}}
 namespace: {{ .Release.Namespace | quote }}
 labels:
-  {{- include "dolmen.selector" . | nindent 2 }}
+  {{- include "dolmen.labels" . | nindent 2 }}
   app.kubernetes.io/managed-by: {{ .Release.Service }}
   helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end }}
@@ -33,16 +46,44 @@ Every apply writes this number, and a manifest that drops it resets the Stateful
 `kubectl scale`, the default is the present number.
 */}}
 {{- define "dolmen.replicas" -}}
-{{- if kindIs "invalid" .Values.replicas -}}
-{{- lookup "apps/v1" "StatefulSet" .Release.Namespace (include "dolmen.fullname" .) | dig "spec" "replicas" 3 | int -}}
-{{- else -}}
+{{- if not (kindIs "invalid" .Values.replicas) -}}
 {{- int .Values.replicas -}}
+{{- else if hasKey .Values "replicaCount" -}}
+{{- int .Values.replicaCount -}}
+{{- else -}}
+{{- include "dolmen.installed" . | fromJson | dig "replicas" 3 | int -}}
 {{- end -}}
+{{- end }}
+
+{{- define "dolmen.claim" -}}
+{{- with .Values.persistence -}}
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: data
+  {{- range $field, $value := pick . "annotations" "labels" }}
+  {{- if $value }}
+  {{- dict $field $value | toYaml | nindent 2 }}
+  {{- end }}
+  {{- end }}
+spec:
+  accessModes: {{ toJson .accessModes }}
+  {{- with include "dolmen.storageClass" $ }}
+  storageClassName: {{ ternary "" . (eq . "-") | quote }}
+  {{- end }}
+  {{- with .selector }}
+  selector:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+  resources:
+    requests:
+      storage: {{ .size }}
+{{- end }}
 {{- end }}
 
 {{- define "dolmen.image" -}}
 {{- with .Values.image -}}
-{{ .repository }}:{{ .tag | default $.Chart.AppVersion }}{{ with .digest }}@{{ . }}{{ end }}
+{{ include "dolmen.repository" $ }}:{{ .tag | default $.Chart.AppVersion }}{{ with .digest }}@{{ . }}{{ end }}
 {{- end -}}
 {{- end }}
 
@@ -109,6 +150,9 @@ Every apply writes this number, and a manifest that drops it resets the Stateful
 {{- if .Values.auth.usersSecret }}
 - --initial-users=/etc/dolmen/users
 {{- end }}
+{{- if .Values.auth.syncUsers }}
+- --initial-users-sync
+{{- end }}
 {{- with .Values.auth.jwt }}
 {{- if .secretName }}
 - --auth-token=jwt,priv-key=/etc/dolmen/jwt/{{ .key }},sign-method={{ .signMethod }},ttl={{ .ttl }}
@@ -139,6 +183,12 @@ Every apply writes this number, and a manifest that drops it resets the Stateful
 {{- with .Values.restore }}
 {{- if .enabled }}
 {{- $parts := list (.url | default (first $locations)) }}
+{{- range $option, $value := pick . "to" "timeline" }}
+{{- if $value }}
+{{- if regexMatch (printf "[?&]%s=" $option) (first $parts) }}{{ fail (printf "restore.%s is also in the URL: remove one" $option) }}{{ end }}
+{{- $parts = append $parts (print $option "=" $value) }}
+{{- end }}
+{{- end }}
 {{- if .identitySecret }}{{ $parts = append $parts "identity=/etc/dolmen/restore/identity" }}{{ end }}
 - {{ print "--restore-from=" (include "dolmen.withOptions" $parts) | quote }}
 {{- end }}

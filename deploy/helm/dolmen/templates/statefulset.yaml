@@ -18,7 +18,7 @@ spec:
   template:
     metadata:
       labels:
-        {{- include "dolmen.selector" . | nindent 8 }}
+        {{- include "dolmen.labels" . | nindent 8 }}
         {{- with .Values.podLabels }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -34,7 +34,7 @@ spec:
       # A member delays its exit by up to 100 s while the quorum needs it.
       terminationGracePeriodSeconds: 120
       securityContext:
-        {{- toYaml .Values.podSecurityContext | nindent 8 }}
+        {{- include "dolmen.podSecurityContext" . | nindent 8 }}
       affinity:
         {{- with .Values.affinity }}
         {{- toYaml . | nindent 8 }}
@@ -58,7 +58,10 @@ spec:
                     {{- include "dolmen.selector" $ | nindent 20 }}
             {{- end }}
         {{- end }}
-      {{- range $field, $value := pick .Values "imagePullSecrets" "nodeSelector" "priorityClassName" "tolerations" "topologySpreadConstraints" }}
+      {{- with include "dolmen.pullSecrets" . | fromJsonArray }}
+      imagePullSecrets: {{ toJson . }}
+      {{- end }}
+      {{- range $field, $value := pick .Values "nodeSelector" "priorityClassName" "tolerations" "topologySpreadConstraints" }}
       {{- if $value }}
       {{- dict $field $value | toYaml | nindent 6 }}
       {{- end }}
@@ -145,27 +148,5 @@ spec:
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
-  {{- with .Values.persistence }}
   volumeClaimTemplates:
-    - apiVersion: v1
-      kind: PersistentVolumeClaim
-      metadata:
-        name: data
-        {{- range $field, $value := pick . "annotations" "labels" }}
-        {{- if $value }}
-        {{- dict $field $value | toYaml | nindent 8 }}
-        {{- end }}
-        {{- end }}
-      spec:
-        accessModes: {{ toJson .accessModes }}
-        {{- with .storageClass }}
-        storageClassName: {{ ternary "" . (eq . "-") | quote }}
-        {{- end }}
-        {{- with .selector }}
-        selector:
-          {{- toYaml . | nindent 10 }}
-        {{- end }}
-        resources:
-          requests:
-            storage: {{ .size }}
-  {{- end }}
+    - {{ include "dolmen.claim" . | indent 6 | trim }}

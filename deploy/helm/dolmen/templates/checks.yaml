@@ -1,0 +1,4 @@
+{{- include "dolmen.checkParentValues" . }}
+{{- with include "dolmen.forbiddenChanges" . }}
+{{- fail (print "nothing was changed, because the installed release cannot take this upgrade:" .) }}
+{{- end }}
