@@ -155,6 +155,13 @@ spec:
             summary: The quota of an etcd member will be full within three days.
             description: 'Cluster {{ $labels.job }}: {{ $labels.instance }} grows as it did in the last day.'
 
+        - alert: etcdQuotaRestrictsWrites
+          expr: dolmen_quota_restricted_bytes{job=~".*etcd.*"} > 0
+          labels: { severity: critical }
+          annotations:
+            summary: An etcd member refuses writes to the keys that filled its quota.
+            description: 'Cluster {{ $labels.job }}: {{ $labels.prefix }} has filled the quota of {{ $labels.instance }}. Stop its writer, and delete what is not needed.'
+
         - alert: etcdNoSpace
           expr: dolmen_no_space{job=~".*etcd.*"} == 1
           labels: { severity: critical }

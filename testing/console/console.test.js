@@ -387,6 +387,20 @@ describe("on three members of Dolmen", () => {
   });
 });
 
+test("the space page names the keys that filled the quota", async () => {
+  const cluster = await startCluster({ flags: ["--quota-backend-bytes=1000000", "--quota-protection=always"] });
+  await assert.rejects(async () => {
+    for (let at = 0; at < 30; at++) await cluster.put(`/<img>/${at}`, "x".repeat(100_000));
+  }, /space exceeded/);
+  await cluster.put("/other/key", "x".repeat(100_000));
+  const tab = await visit(browser, (await cluster.console()).link);
+  await tab.open("space");
+  await tab.see("/<img>/", ".callout.fail");
+  tab.assertNoErrors();
+  await tab.close();
+  cluster.stop();
+});
+
 describe("on etcd", () => {
   const state = {};
   before(async () => {

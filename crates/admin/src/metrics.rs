@@ -75,6 +75,11 @@ impl Metrics {
         self.series(name).filter(|series| series.has(labels)).map(|series| series.value).reduce(|sum, more| sum + more)
     }
 
+    /// The prefixes and keys that have filled the member's quota and may not grow, with their bytes.
+    pub fn restricted_prefixes(&self) -> Vec<(&str, i64)> {
+        self.series("dolmen_quota_restricted_bytes").map(|one| (one.label("prefix"), one.value as i64)).collect()
+    }
+
     /// The sum of the histograms that have these labels; `None` if there is none. `name` is without `_bucket`.
     pub fn histogram(&self, name: &str, labels: &[(&str, &str)]) -> Option<Histogram> {
         let mut buckets: Vec<(f64, f64)> = self

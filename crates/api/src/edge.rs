@@ -41,6 +41,7 @@ use crate::services::maintenance::MAX_SNAPSHOTS;
 use crate::state::backups::Backups;
 use crate::state::damage::Damage;
 use crate::state::host::Host;
+use crate::state::reserve::Reserve;
 use crate::state::server::{Config, DebugPages, ExtraMetrics, Forwarder, Local, Server};
 use crate::status::{self, Status};
 use crate::telemetry::health::HealthStats;
@@ -104,6 +105,7 @@ pub struct Edge {
     listeners: mpsc::UnboundedSender<Listener>,
     peer: PeerHttp,
     damage: Arc<Damage>,
+    reserve: Arc<Reserve>,
 }
 
 impl Edge {
@@ -116,6 +118,11 @@ impl Edge {
     /// The handlers of the peer port's endpoints outside raft.
     pub fn peer_http(&self) -> PeerHttp {
         self.peer.clone()
+    }
+
+    /// The reserve above the quota, for the quota service.
+    pub fn reserve(&self) -> Arc<Reserve> {
+        self.reserve.clone()
     }
 
     /// The damaged records that reads have found, for the repair service.
@@ -158,6 +165,7 @@ pub fn serve(runtimes: Runtimes, listeners: Vec<Listener>, options: Options) -> 
     let stats: Vec<Arc<Stats>> = runtimes.mailboxes.iter().map(|_| Arc::default()).collect();
     let budget = Budget::new(options.config.max_in_flight_bytes);
     let damage = Arc::<Damage>::default();
+    let reserve = Arc::new(Reserve::new(options.config.quota_protection));
     let server = Arc::new(Server {
         config: options.config,
         node: options.node,
@@ -174,6 +182,7 @@ pub fn serve(runtimes: Runtimes, listeners: Vec<Listener>, options: Options) -> 
         recent: Recent::default(),
         budget,
         damage: damage.clone(),
+        reserve: reserve.clone(),
         snapshots: Arc::new(Semaphore::new(MAX_SNAPSHOTS)),
         leader_lost,
         stopping,
@@ -234,7 +243,7 @@ pub fn serve(runtimes: Runtimes, listeners: Vec<Listener>, options: Options) -> 
         // A page may still be in progress; the process does not wait for it.
         runtime.shutdown_background();
     })?);
-    let edge = Edge { stop, threads, listeners: listener_sender, peer, damage };
+    let edge = Edge { stop, threads, listeners: listener_sender, peer, damage, reserve };
     for listener in listeners {
         edge.listen(listener);
     }

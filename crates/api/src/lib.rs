@@ -13,6 +13,7 @@
 //! services/       the gRPC services; `dispatch` and `handlers` lead to them
 //! request/        what calls have in common: admission, permissions, validation, replication, long reads
 //! state/          the configuration and shared state
+//! reserve/        the decisions about a full quota
 //! codec/, auth/   responses and log entries; password limits and signed tokens
 //! runtime/        the node's replies, helper threads, the pace of scans
 //! telemetry/      counters, spans, Prometheus's format
@@ -41,6 +42,7 @@ mod http;
 mod methods;
 mod recorder;
 mod request;
+pub mod reserve;
 mod runtime;
 mod services;
 mod startup_probe;
@@ -56,13 +58,14 @@ pub use edge::{Edge, Options, Runtimes, give_back, serve};
 pub use http::peer::{PeerHttp, PeerRequest, PeerResponse};
 pub use methods::{Access, Info, Kind, METHODS};
 pub use request::call::{Caller, Transport};
-pub use request::space::quota;
+pub use request::space::{is_voter, quota};
 pub use runtime::completion::Mailbox;
 pub use services::maintenance::db_size;
 pub use startup_probe::StartupProbeServer;
 pub use state::backups::{BackupError, Backups};
 pub use state::damage::Damage;
 pub use state::host::Host;
+pub use state::reserve::{QuotaProtection, Reserve};
 pub use state::server::{BoxFuture, Config, DebugPage, DebugPages, ExtraMetrics, Forwarder, PeerAnswer};
 pub use telemetry::prometheus;
 pub use telemetry::spans::{Span, Tracer};

@@ -158,6 +158,13 @@ export type Usage = Record<
   "keys" | "disk" | "live" | "superseded" | "history" | "log" | "quota" | "fullIn" | "damaged",
   number
 >;
+export interface MemberSpace {
+  id: string;
+  usage?: Usage;
+  /** The prefixes that have filled the quota, with their bytes. */
+  restricted?: [string, number][] | null;
+  problem?: Problem;
+}
 export interface Base extends Moment {
   id: string;
   bytes: number;
@@ -283,7 +290,7 @@ export interface Calls {
   "undo-plan": [Undo, Plan];
   undo: [Undo, { id: Revision; complete: boolean; text: string; notes: string[] }];
   "undo-runs": [None, Run[]];
-  space: [None, { members: { id: string; usage?: Usage; problem?: Problem }[]; command: string }];
+  space: [None, { members: MemberSpace[]; command: string }];
   "space-groups": [
     { by: string; depth: number },
     {

@@ -702,6 +702,12 @@ impl Index {
         leaf.states[place].at(at)
     }
 
+    /// The first change of a key after `rev`.
+    pub(crate) fn after(&self, key: &[u8], rev: Revision) -> Option<Revision> {
+        let (leaf, place) = self.find(key)?;
+        leaf.states[place].after(rev)
+    }
+
     /// The current lease of a key.
     pub(crate) fn lease(&self, key: &[u8]) -> Option<LeaseId> {
         let (leaf, place) = self.find(key)?;

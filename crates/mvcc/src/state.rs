@@ -232,6 +232,16 @@ impl State {
         }
     }
 
+    /// The first change of this key after `rev`.
+    pub(crate) fn after(&self, rev: Revision) -> Option<Revision> {
+        match self {
+            Self::Few { last, prev, .. } => {
+                prev.map(|prev| prev.rev(*last)).into_iter().chain([last.rev()]).find(|change| *change > rev)
+            }
+            Self::Many(many) => many.slots.get(many.position(rev).map_or(0, |at| at + 1)).map(|slot| slot.rev()),
+        }
+    }
+
     /// Whether this key changed at `rev`.
     pub(crate) fn holds(&self, rev: Revision) -> bool {
         match self {
@@ -466,6 +476,16 @@ mod tests {
             state.compact(next.main(), usize::MAX, &mut dead);
             assert_eq!((dead, state.dirty()), (vec![first], false));
         }
+    }
+
+    #[test]
+    fn the_next_change_is_found_in_both_forms() {
+        let after = |state: &State| [1, 2, 4, 6].map(|main| state.after(put(main).rev()).map(|rev| rev.main));
+        let mut state = State::first(put(2), 2, 1);
+        state.put(put(4));
+        assert_eq!(after(&state), [Some(2), Some(4), None, None]);
+        state.tombstone(Slot::new(Revision::new(6, 0), true).expect("in bounds"));
+        assert_eq!(after(&state), [Some(2), Some(4), Some(6), None]);
     }
 
     #[test]

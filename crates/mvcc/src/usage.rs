@@ -63,6 +63,31 @@ impl Usage {
         Ok(false)
     }
 
+    /// Passes all records that are not compacted to `visit`, each with the lowest revision at which a compaction removes
+    /// it; `None` for the current state of a key. No lock is held while `visit` runs.
+    ///
+    /// # Errors
+    /// The store is damaged.
+    pub fn for_each_live(mut self, mut visit: impl FnMut(&RecordMeta, Option<i64>)) -> Result<(), RangeError> {
+        loop {
+            let records = self.records.by_ref().take(HOLD).collect::<Result<Vec<_>, _>>()?;
+            if records.is_empty() {
+                return Ok(());
+            }
+            let standings = self.standings(&records)?;
+            let held = self.read.held()?;
+            let live = records.iter().zip(standings).filter_map(|(record, standing)| match standing {
+                Standing::Compacted => None,
+                Standing::Current => Some((record, None)),
+                Standing::Superseded if record.tombstone => Some((record, Some(record.rev.main + 1))),
+                Standing::Superseded => Some((record, held.index().after(&record.key, record.rev).map(|rev| rev.main))),
+            });
+            let live: Vec<_> = live.collect();
+            drop(held);
+            live.into_iter().for_each(|(record, removed_at)| visit(record, removed_at));
+        }
+    }
+
     fn standings(&self, records: &[RecordMeta]) -> Result<Vec<Standing>, RangeError> {
         let (now, floor) = (self.read.revision(), self.read.capture.floor());
         let held = self.read.held()?;

@@ -152,6 +152,9 @@ pub struct ArchiveReport {
 pub struct SpaceReport {
     /// Whether its disk has space for writes that grow the store.
     pub room: bool,
+    /// Whether it lets the store grow into the reserve above the quota without raising NOSPACE.
+    #[serde(default)]
+    pub reserve: bool,
 }
 
 /// The response at [`CHAIN_PATH`].

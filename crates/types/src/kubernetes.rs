@@ -7,6 +7,9 @@
 //! /registry/<group>/<resource>/<name>
 //! ```
 
+/// The key that an API server writes before each compaction.
+pub const COMPACTION_KEY: &[u8] = b"compact_rev_key";
+
 /// The resource type and namespace of an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ObjectKey<'a> {
@@ -32,6 +35,13 @@ impl<'a> ObjectKey<'a> {
             None => (resource == b"namespaces").then_some(rest),
         };
         Some(Self { resource, namespace })
+    }
+
+    /// Parses a whole key whose first part is the API server's prefix, whatever its name. Also returns that prefix, with
+    /// both slashes.
+    pub fn parse_prefixed(key: &'a [u8]) -> Option<(&'a [u8], Self)> {
+        let (name, rest) = split(key.strip_prefix(b"/")?)?;
+        Some((&key[..name.len() + 2], Self::parse(rest)?))
     }
 }
 

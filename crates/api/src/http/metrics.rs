@@ -32,6 +32,7 @@ pub fn render(server: &Server) -> String {
         handling(&mut page, server);
     }
     durations(&mut page, server);
+    reserve(&mut page, server);
     health(&mut page, server);
     absent(&mut page);
     process(&mut page);
@@ -111,6 +112,26 @@ fn roles(page: &mut Page, [has_leader, is_leader, is_learner]: [bool; 3]) {
         ("etcd_server_is_learner", "Whether this member is a learner. 1 if it is, 0 otherwise.", is_learner),
     ] {
         page.single(name, Type::Gauge, help, flag(value));
+    }
+}
+
+fn reserve(page: &mut Page, server: &Server) {
+    let Server { node, reserve, .. } = server;
+    let is_enabled = server.config.quota_bytes >= 0 && reserve.is_enabled(node);
+    let help = "1 if --quota-protection is in effect on this member.";
+    page.single("dolmen_quota_protection", Type::Gauge, help, flag(is_enabled));
+    let help = "1 if quota protection is in effect, and all members support the reserve above the quota.";
+    page.single("dolmen_quota_reserve_available", Type::Gauge, help, flag(is_enabled && reserve.is_available(node)));
+    let name = "dolmen_quota_restricted_bytes";
+    page.family(name, Type::Gauge, "Size of each prefix or key that has filled the quota and may not grow.");
+    for (number, restriction) in (1..).zip(reserve.restrictions()) {
+        // Metrics need no login, and reading the names of keys does.
+        let prefix = if node.is_auth_enabled() {
+            format!("(hidden {number})")
+        } else {
+            restriction.scope.name().escape_ascii().to_string()
+        };
+        page.sample(name, &[("prefix", &prefix)], restriction.bytes as f64);
     }
 }
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use dolmen_auth::Outcome;
 use dolmen_grpc::Budget;
 use dolmen_machine::Response;
+use dolmen_proto::etcdserverpb::request_op::Request as Op;
 use dolmen_proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, AuthDisableRequest, AuthDisableResponse, AuthEnableRequest, AuthEnableResponse,
     AuthRoleAddRequest, AuthRoleAddResponse, AuthRoleDeleteRequest, AuthRoleDeleteResponse,
@@ -51,6 +52,11 @@ pub trait Logged: Message + Default {
         0
     }
 
+    /// The puts that it may execute.
+    fn puts(&self) -> Vec<&PutRequest> {
+        Vec::new()
+    }
+
     /// Checks the request before it is replicated.
     ///
     /// # Errors
@@ -86,6 +92,9 @@ logged! {
         fn cost(&self) -> u64 {
             validate::put_cost(self)
         }
+        fn puts(&self) -> Vec<&PutRequest> {
+            vec![self]
+        }
         fn check(&self, _: &Call) -> Result<(), Status> {
             validate::put(self)
         }
@@ -104,6 +113,14 @@ logged! {
         }
         fn cost(&self) -> u64 {
             validate::txn_cost(self)
+        }
+        fn puts(&self) -> Vec<&PutRequest> {
+            let puts = self.success.iter().chain(&self.failure).flat_map(|op| match &op.request {
+                Some(Op::RequestPut(put)) => vec![put],
+                Some(Op::RequestTxn(nested)) => nested.puts(),
+                _ => Vec::new(),
+            });
+            puts.collect()
         }
         fn check(&self, call: &Call) -> Result<(), Status> {
             validate::txn(self, call.local.config().max_txn_ops)
@@ -166,7 +183,7 @@ pub async fn propose<R: Logged>(call: &Call, message: Bytes) -> Result<Answer, S
 /// # Errors
 /// The errors of [`space::admit`] and of [`Logged::check`].
 pub async fn admit<R: Logged>(call: &Call, request: &R) -> Result<(), Status> {
-    space::admit(call, request.cost()).await?;
+    space::admit(call, request.cost(), || request.puts()).await?;
     request.check(call)
 }
 

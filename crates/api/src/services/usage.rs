@@ -233,9 +233,7 @@ fn group(by: Grouping, depth: usize, key: &[u8]) -> &[u8] {
     if by == Grouping::Prefix {
         return end(depth).map_or(NONE, |end| &key[..=end]);
     }
-    // The API server's own prefix is the first part, whatever its name.
-    let object = end(1).filter(|_| key.starts_with(b"/")).and_then(|end| ObjectKey::parse(&key[end + 1..]));
-    match object {
+    match ObjectKey::parse_prefixed(key).map(|(_, object)| object) {
         Some(object) if by == Grouping::Resource => object.resource,
         Some(object) => object.namespace.filter(|name| !name.is_empty()).unwrap_or(NONE),
         None => NONE,

@@ -3,4 +3,5 @@
 pub mod backups;
 pub mod damage;
 pub mod host;
+pub mod reserve;
 pub mod server;

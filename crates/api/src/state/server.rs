@@ -29,6 +29,7 @@ use crate::runtime::pace::Pace;
 use crate::state::backups::Backups;
 use crate::state::damage::Damage;
 use crate::state::host::Host;
+use crate::state::reserve::{QuotaProtection, Reserve};
 use crate::status::{self, Code, Status};
 use crate::telemetry::recent::Recent;
 use crate::telemetry::spans::Tracer;
@@ -49,6 +50,8 @@ pub struct Config {
     pub max_learners: u32,
     /// Live bytes beyond which writes are refused; 0 means etcd's 2 GiB, a negative value no limit.
     pub quota_bytes: i64,
+    /// Whether writes may use a reserve above the quota. Unless it is off, the caller must keep [`Reserve`] up to date.
+    pub quota_protection: QuotaProtection,
     /// The store is regularly read through to find damage.
     pub scrubs: bool,
     /// Ranges and read-only transactions that take longer are logged.
@@ -100,6 +103,7 @@ impl Default for Config {
             strict_reconfig_check: true,
             max_learners: 1,
             quota_bytes: 0,
+            quota_protection: QuotaProtection::Never,
             scrubs: true,
             slow_read: Duration::from_millis(100),
             slow_call: Duration::from_millis(300),
@@ -215,6 +219,7 @@ pub struct Server {
     pub recent: Recent,
     pub budget: Arc<Budget>,
     pub damage: Arc<Damage>,
+    pub reserve: Arc<Reserve>,
     /// Has a permit for each snapshot that may be sent concurrently.
     pub snapshots: Arc<Semaphore>,
     /// Incremented when this member has been without a leader for too long; streams that require one watch it.

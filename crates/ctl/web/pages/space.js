@@ -73,6 +73,7 @@ async function memberCards(signal) {
   if (!fullest) return empty("No member answers");
   const [quota, fullIn] = [fullest.usage?.quota ?? fullest.status.quota, fullest.usage?.fullIn];
   const damaged = members.reduce((sum, { usage }) => sum + (usage?.damaged ?? 0), 0);
+  const restricted = new Map(answers.flatMap((answer) => answer.restricted ?? []));
   const first = state.cluster?.history?.first.time;
   return [
     h(
@@ -100,6 +101,12 @@ async function memberCards(signal) {
           fullest.usage && `${size(fullest.usage.history)} of history, outside the quota`,
         ),
     ),
+    restricted.size > 0 &&
+      callout(
+        "fail",
+        prose("These keys have filled the quota and may not grow. Stop their writer, and delete what is not needed."),
+        [...restricted].map(([name, bytes]) => h("p", {}, h("bdi", { class: "mono" }, line(name)), `: ${size(bytes)}`)),
+      ),
     damaged > 0 &&
       callout("fail", prose(`${count(damaged, "damaged record")} waiting for repair. See doctor on the overview.`)),
     card(

@@ -78,6 +78,7 @@ pub struct Config {
     /// Whether `--snapshot-catchup-entries` was set explicitly.
     pub snapshot_beyond: bool,
     pub quota_bytes: i64,
+    pub quota_protection: dolmen_api::QuotaProtection,
     pub max_learners: u32,
     pub read_replica: bool,
     pub strict_reconfig_check: bool,
@@ -305,6 +306,10 @@ impl Config {
             catch_up_entries: values.unsigned("snapshot-catchup-entries"),
             snapshot_beyond: values.is_given("snapshot-catchup-entries"),
             quota_bytes: values.signed("quota-backend-bytes"),
+            quota_protection: values
+                .text("quota-protection")
+                .parse()
+                .map_err(|why| format!("--quota-protection {why}"))?,
             max_learners: values.signed("max-learners").clamp(0, u32::MAX.into()) as u32,
             read_replica: values.boolean("read-replica"),
             strict_reconfig_check: values.boolean("strict-reconfig-check"),

@@ -113,6 +113,12 @@ pub const FLAGS: &[Group] = &[
                 "Entries kept after a snapshot for slow followers.",
             ),
             flag("quota-backend-bytes", FlagKind::Int, "0", "Live bytes above which nothing is written; 0 is 2 GiB."),
+            flag(
+                "quota-protection",
+                FlagKind::Text,
+                "auto",
+                "Compact early and refuse only the keys that fill the quota: always, never, auto (for Kubernetes).",
+            ),
             flag("auto-disarm", FlagKind::Bool, "true", "Lift this member's alarm NOSPACE when there is space again."),
             flag("max-txn-ops", FlagKind::Uint, "128", "Operations in one transaction at most."),
             flag("max-request-bytes", FlagKind::Uint, "1572864", "Bytes of one request at most."),

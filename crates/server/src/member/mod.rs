@@ -232,6 +232,7 @@ async fn start(
     let auth = Arc::new(PeerAuth::new(identity.member_id));
     let peer_port = PeerPort {
         edge: edge.peer_http(),
+        quota_protection: config.quota_protection,
         node: node.clone(),
         auth: auth.clone(),
         client: callbacks,
@@ -248,7 +249,15 @@ async fn start(
         tokio::spawn(tokio::time::timeout(config.election, advance_election(node.clone())));
     }
     let services = Services::new(node.clone(), client, auth, mailbox);
-    services::start(config, services.clone(), identity.founded, edge.damage(), secrets, backups.clone());
+    services::start(
+        config,
+        services.clone(),
+        identity.founded,
+        edge.damage(),
+        edge.reserve(),
+        secrets,
+        backups.clone(),
+    );
     user_sync::start(config, services.clone(), unapplied_users);
     let (tell, ended) = oneshot::channel();
     let waiting = std::thread::Builder::new().name("wait".into()).spawn(move || tell.send(running.wait()));

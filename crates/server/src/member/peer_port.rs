@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dolmen_api::{PeerHttp, PeerRequest};
+use dolmen_api::{PeerHttp, PeerRequest, QuotaProtection};
 use dolmen_machine::Origin;
 use dolmen_node::Handle;
 use dolmen_transport::ext::{self, HistoryQuery, MemberReport, RecordQuery};
@@ -22,6 +22,7 @@ use crate::statefulset::Pod;
 pub struct PeerPort {
     pub edge: PeerHttp,
     pub node: Handle,
+    pub quota_protection: QuotaProtection,
     pub auth: Arc<PeerAuth>,
     /// For calls back. Its connections belong to the transport's runtime, so it must not be shared with another.
     pub client: PeerClient,
@@ -36,7 +37,7 @@ impl PeerPort {
         match request.path.as_str() {
             ext::MEMBER_PATH => json(&self.member_report()),
             ext::BACKUPS_PATH => json(&self.backups.as_ref().map(|backups| backups.reports()).unwrap_or_default()),
-            ext::SPACE_PATH => json(&space::report(&self.node)),
+            ext::SPACE_PATH => json(&space::report(&self.node, self.quota_protection)),
             ext::CHAIN_PATH => json(&agreement::report(&self.node, ext::chain_limit(&request.query))),
             ext::TIMELINE_PATH => json(&timeline::report(&self.node)),
             ext::CONFIRM_PATH if self.auth.confirm(&request.headers) => {

@@ -112,6 +112,7 @@ pub fn api_options(
         extensive_metrics: config.extensive_metrics,
         max_in_flight_bytes: config.max_in_flight_bytes,
         quota_bytes: config.quota_bytes,
+        quota_protection: config.quota_protection,
         scrubs: !config.scrub_interval.is_zero(),
         strict_reconfig_check: config.strict_reconfig_check,
         max_learners: config.max_learners,

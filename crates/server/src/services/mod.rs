@@ -1,6 +1,6 @@
 //! Services: everything a member does on its own initiative while it runs.
 //!
-//! Each one is a module with a loop, and a line in [`start`]. Requests never wait for a service, and only [`backup`] keeps
+//! Each one is a module with a loop, and a line in [`start`]. Requests wait only for [`quota`], and only [`backup`] keeps
 //! state across restarts (`backups.json`). They share the runtime of the main thread: long computations and reads go to
 //! `spawn_blocking`, after [`Services::heavy_turn`].
 //!
@@ -18,6 +18,7 @@
 //! | [`newcomers`] | every member | tells members that wait for their first start what this one knows of them |
 //! | [`history_backfill`] | every member | copies the history of another member where this one has none |
 //! | [`history_size`] | every member | thins out the history, or drops the oldest, when it exceeds its size |
+//! | [`quota`] | every member | compacts a nearly full store early, and finds the keys that fill it |
 //! | [`repair`] | every member | has damaged records of the store replaced by what others have |
 //! | [`scrub`] | every member | reads the whole store, slowly, to find such records |
 //! | [`slow_applies`] | every member | logs what took long to apply |
@@ -38,6 +39,7 @@ mod history_size;
 pub mod initial_users;
 mod marks;
 mod newcomers;
+mod quota;
 pub mod repair;
 mod scrub;
 mod slow_applies;
@@ -49,7 +51,7 @@ pub mod user_sync;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dolmen_api::{Damage, Mailbox};
+use dolmen_api::{Damage, Mailbox, Reserve};
 use dolmen_env::RealClock;
 use dolmen_machine::ConfChangeContext;
 use dolmen_mvcc::HashKv;
@@ -74,6 +76,7 @@ pub fn start(
     services: Services,
     founded: Option<i64>,
     damage: Arc<Damage>,
+    reserve: Arc<Reserve>,
     secrets: Secrets,
     backups: Option<Arc<backup::Backups>>,
 ) {
@@ -92,7 +95,8 @@ pub fn start(
     tokio::spawn(repair::keep(services.clone(), damage.clone()));
     tokio::spawn(scrub::keep(services.clone(), damage, config.scrub_interval));
     tokio::spawn(slow_applies::keep(services.clone(), config.slow_apply));
-    tokio::spawn(space::keep(services.clone(), space::Limits::of(config)));
+    tokio::spawn(space::keep(services.clone(), space::Limits::of(config), reserve.clone()));
+    quota::start(config, &services, reserve);
     tokio::spawn(timeline::run(services.clone(), founded));
     if let Some(backups) = backups {
         backup::start(&backups, &services);

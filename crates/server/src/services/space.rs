@@ -2,7 +2,8 @@
 //!
 //! * The **quota** is on live bytes, which deleting and compacting bring down at once. What reaches it raises the alarm
 //!   NOSPACE, and below 95 % the member lifts its alarm again (`--auto-disarm`). The leader does so for members that are
-//!   removed, and for those that are down once it has room itself.
+//!   removed, and for those that are down once it has room itself. With the reserve of [`super::quota`], the two levels are
+//!   110 % and 108 %. A learner raises no alarm.
 //! * The **disk** may be full of anything. Some of it is held back ([`Disk::reserve`]), so that a member can still delete,
 //!   compact, take space back and write its log. Where the others can do without it, a member that has come to its reserve
 //!   hands leadership over and refuses such requests at its own door only; with little left it takes no entries of the
@@ -14,8 +15,11 @@
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use dolmen_api::reserve::Quota;
+use dolmen_api::{QuotaProtection, Reserve, is_voter};
 use dolmen_node::{DiskRoom, Handle};
 use dolmen_proto::etcdserverpb::alarm_request::AlarmAction;
 use dolmen_proto::etcdserverpb::{AlarmMember, AlarmType};
@@ -62,13 +66,13 @@ impl Limits {
         Self { quota, auto_disarm: config.auto_disarm, dirs }
     }
 
-    fn exceeded(&self, live_bytes: u64) -> bool {
-        self.quota.is_some_and(|quota| live_bytes >= quota)
+    fn exceeded(&self, live_bytes: u64, has_reserve: bool) -> bool {
+        self.quota.is_some_and(|quota| live_bytes >= Quota(quota).alarm_at(has_reserve))
     }
 
     /// Whether there are few enough live bytes to clear an alarm.
-    fn kept(&self, live_bytes: u64) -> bool {
-        self.quota.is_none_or(|quota| live_bytes < quota - quota / 20)
+    fn kept(&self, live_bytes: u64, has_reserve: bool) -> bool {
+        self.quota.is_none_or(|quota| live_bytes < Quota(quota).disarm_below(has_reserve))
     }
 }
 
@@ -164,12 +168,23 @@ impl Growth {
 }
 
 /// Watches for as long as the member runs.
-pub async fn keep(services: Services, limits: Limits) {
+pub async fn keep(services: Services, limits: Limits, reserve: Arc<Reserve>) {
     let (room, lifting) = (DiskRoom::Enough, Lifting::default());
     let began = Instant::now();
     let growth = Growth::default();
-    let mut keeper =
-        Keeper { services, limits, began, room, carried: None, raised: false, lifting, growth, dropped: None };
+    let mut keeper = Keeper {
+        services,
+        limits,
+        reserve,
+        exceeded: false,
+        began,
+        room,
+        carried: None,
+        raised: false,
+        lifting,
+        growth,
+        dropped: None,
+    };
     loop {
         let pause = keeper.turn().await;
         tokio::time::sleep(pause).await;
@@ -179,6 +194,9 @@ pub async fn keep(services: Services, limits: Limits) {
 struct Keeper {
     services: Services,
     limits: Limits,
+    reserve: Arc<Reserve>,
+    /// Whether the live bytes were over the limit at the last check.
+    exceeded: bool,
     began: Instant,
     /// The level of this member's disk, regardless of the others.
     room: DiskRoom,
@@ -264,6 +282,11 @@ impl Keeper {
         carried
     }
 
+    /// Whether the reserve above the quota applies. A store with enough space is not searched for Kubernetes' keys.
+    fn has_reserve(&self, live_bytes: u64) -> bool {
+        !self.limits.kept(live_bytes, false) && self.reserve.is_available(&self.services.node)
+    }
+
     /// Raises this member's alarm NOSPACE when necessary.
     async fn raise_alarm(&mut self, carried: bool) {
         let node = &self.services.node;
@@ -285,7 +308,17 @@ impl Keeper {
             );
         }
         self.raised = raised;
-        if !raised && (self.limits.exceeded(live_bytes) || !carried) {
+        let exceeded = self.limits.exceeded(live_bytes, self.has_reserve(live_bytes));
+        if exceeded && !self.exceeded && !is_voter(node) {
+            tracing::warn!(
+                live_bytes,
+                quota_bytes,
+                remedy = "raise its --quota-backend-bytes before promoting it",
+                "this learner is over its quota: it keeps replicating, but accepts no writes from clients"
+            );
+        }
+        self.exceeded = exceeded;
+        if !raised && (exceeded || !carried) && is_voter(node) {
             self.set_alarm(AlarmAction::Activate, id).await;
         }
     }
@@ -302,7 +335,9 @@ impl Keeper {
         let waiting: Vec<_> =
             present.into_iter().filter(|id| *id == own || leads && node.connected_for(*id).is_none()).collect();
         let live_bytes = node.reader().sizes().live_bytes;
-        let has_room = carried && self.limits.kept(live_bytes);
+        // A learner may still have an alarm from an earlier release.
+        let has_room =
+            node.status().is_learner || carried && self.limits.kept(live_bytes, self.has_reserve(live_bytes));
         if self.lifting.due(self.began.elapsed(), has_room && !waiting.is_empty()) {
             let quota_bytes = self.limits.quota;
             for id in waiting {
@@ -359,13 +394,16 @@ fn log_room(was: DiskRoom, room: DiskRoom, disk: Disk) {
 }
 
 /// The response at [`SPACE_PATH`].
-pub fn report(node: &Handle) -> SpaceReport {
-    SpaceReport { room: node.disk_room() == DiskRoom::Enough }
+pub fn report(node: &Handle, protection: QuotaProtection) -> SpaceReport {
+    SpaceReport {
+        room: node.disk_room() == DiskRoom::Enough,
+        reserve: protection != QuotaProtection::Never || !is_voter(node),
+    }
 }
 
 /// Whether a member has space. Go members do not report it and are assumed to have some.
 fn has_room(word: &Word) -> bool {
-    *word == Word::OfGo || word.decode() == Some(SpaceReport { room: true })
+    *word == Word::OfGo || word.decode().is_some_and(|report: SpaceReport| report.room)
 }
 
 #[cfg(test)]
@@ -445,11 +483,11 @@ mod tests {
     #[test]
     fn an_alarm_goes_below_95_percent_of_the_quota() {
         let limits = |quota| Limits { quota, auto_disarm: true, dirs: Vec::new() };
-        let judge = |live| (limits(Some(1000)).exceeded(live), limits(Some(1000)).kept(live));
+        let judge = |live| (limits(Some(1000)).exceeded(live, false), limits(Some(1000)).kept(live, false));
         assert_eq!(
             [judge(1000), judge(999), judge(950), judge(949)],
             [(true, false), (false, false), (false, false), (false, true)]
         );
-        assert!(limits(None).kept(u64::MAX) && !limits(None).exceeded(u64::MAX));
+        assert!(limits(None).kept(u64::MAX, false) && !limits(None).exceeded(u64::MAX, false));
     }
 }

@@ -22,6 +22,7 @@ mod modes;
 mod peer_reads;
 mod pods;
 mod proxy;
+mod quota;
 mod released;
 mod replaced;
 mod replicas;

@@ -6,6 +6,7 @@ use super::{DAY, age, count, duration, each, fine, percent, size, whole};
 use crate::doctor::observations::{Cluster, Member, Missing, Seen};
 use crate::doctor::report::{Status, Verdict};
 
+const RESERVE_AVAILABLE: &str = "dolmen_quota_reserve_available";
 const HIGH_FILL: f64 = 0.8;
 const FULL_SOON: f64 = 7.0 * DAY;
 /// A member estimates its growth after this many seconds.
@@ -49,6 +50,11 @@ pub fn quota(cluster: &Cluster) -> Option<Verdict> {
         }
         let shown = format!("{used} of {}", size(quota));
         let verdict = match pressure(member)? {
+            Status::Fail
+                if member.metric(RESERVE_AVAILABLE) == Ok(1.0) && member.metric("dolmen_no_space") == Ok(0.0) =>
+            {
+                Verdict::fail(format!("{name} has reached its quota, and uses the reserve above it."))
+            }
             Status::Fail => Verdict::fail(format!("{name} has reached its quota, so writes are refused.")),
             Status::Warn => Verdict::warn(format!("{name} uses {} of its quota.", percent(fill(member)?))),
             _ => return fine(member, shown),
@@ -67,6 +73,38 @@ pub fn quota(cluster: &Cluster) -> Option<Verdict> {
                 .fix("Delete keys and compact, or raise --quota-backend-bytes.")
                 .command(cluster.ctl_at(member, "top"))
         })
+    })
+}
+
+/// The members on which `--quota-protection` is in effect.
+fn protected(cluster: &Cluster) -> impl Iterator<Item = &Member> {
+    cluster.members.iter().filter(|member| member.metric("dolmen_quota_protection") == Ok(1.0))
+}
+
+pub fn restricted(cluster: &Cluster) -> Option<Verdict> {
+    each(protected(cluster), "whether writes are restricted", "No keys are restricted by the quota.", |member| {
+        let restricted = member.metrics.as_ref()?.restricted_prefixes();
+        let Some((first, _)) = restricted.first() else { return fine(member, "none") };
+        let evidence = restricted
+            .iter()
+            .map(|(prefix, bytes)| format!("{}: {} takes {}", member.name, escape::name(prefix), size(*bytes)));
+        Ok(Verdict::fail(format!("Writes to {} are refused, because it has filled the quota.", escape::name(first)))
+            .evidence(evidence)
+            .fix("Stop its writer and delete what is not needed, or raise --quota-backend-bytes. Writes then resume.")
+            .command(cluster.ctl_at(member, "top")))
+    })
+}
+
+pub fn reserve(cluster: &Cluster) -> Option<Verdict> {
+    let well = "A full quota would stop only the keys that filled it.";
+    each(protected(cluster), "whether the quota has a reserve", well, |member| {
+        if member.metric(RESERVE_AVAILABLE)? == 1.0 {
+            return fine(member, "has a reserve");
+        }
+        let lacking = cluster.members.iter().filter(|other| protected(cluster).all(|it| it.id != other.id));
+        Ok(Verdict::warn("A full quota would stop all writes, because not every member supports the reserve.")
+            .evidence(lacking.map(|other| format!("{} reports no quota protection", other.name)))
+            .fix("Run this version of Dolmen on all members, without --quota-protection=never."))
     })
 }
 

@@ -1,8 +1,9 @@
 //! What takes the space of each member, and which keys do.
 
+use dolmen_admin::metrics::{self, Metrics};
 use dolmen_cli::shell::Suggestion;
-use dolmen_client::history::UsageRequest;
 use dolmen_client::history::usage_request::Grouping;
+use dolmen_client::history::{UsageRequest, UsageResponse};
 use dolmen_types::hex_id;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -20,15 +21,20 @@ pub async fn members(session: &Session) -> Outcome {
     let mut asked = JoinSet::new();
     for member in session.members().await?.reached().filter(|member| member.is_dolmen) {
         let (id, client) = (member.header().member_id, member.client.with_timeout(Some(TIMEOUT)));
-        asked.spawn(async move { (id, client.space_usage(UsageRequest::default()).await) });
+        let (endpoint, config) = (member.endpoint.clone(), session.config.clone());
+        asked.spawn(async move {
+            let fetched = tokio::time::timeout(TIMEOUT, metrics::fetch(&endpoint, &config));
+            let (usage, fetched) = tokio::join!(client.space_usage(UsageRequest::default()), fetched);
+            (id, usage, fetched.ok().and_then(Result::ok))
+        });
     }
-    let member = |(id, usage): (u64, Result<dolmen_client::history::UsageResponse, _>)| match usage {
+    let member = |(id, usage, metrics): (u64, Result<UsageResponse, _>, Option<Metrics>)| match usage {
         Err(error) => json!({"id": hex_id(id), "problem": <Problem as From<dolmen_client::Error>>::from(error)}),
         Ok(it) => json!({"id": hex_id(id), "usage": {
             "keys": it.keys, "disk": it.disk_bytes, "live": it.live_bytes, "superseded": it.superseded_bytes,
             "history": it.history_bytes, "log": it.log_bytes, "quota": it.quota_bytes, "fullIn": it.full_in,
             "damaged": it.damaged_records,
-        }}),
+        }, "restricted": metrics.as_ref().map(Metrics::restricted_prefixes)}),
     };
     let members: Value = asked.join_all().await.into_iter().map(member).collect();
     Ok(json!({"members": members, "command": Suggestion::here("etcdctl space --cluster").to_string()}))

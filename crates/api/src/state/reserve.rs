@@ -1,0 +1,175 @@
+//! The state of the reserve above the quota. Writes that reach the quota read it; the server's quota service updates it.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use dolmen_mvcc::{KeyValueRef, RangeOptions, Reader};
+use dolmen_node::Handle;
+use dolmen_types::KeyRange;
+use dolmen_types::kubernetes::COMPACTION_KEY;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::reserve::{self, Kind, Quota, Refusal, Restriction};
+
+/// How long a write waits for a scan. After that, the previous restrictions decide.
+const MAX_WAIT: Duration = Duration::from_secs(2);
+/// Number of top-level folders besides `/registry/` in which Kubernetes is looked for.
+const MAX_FOLDERS: usize = 16;
+
+/// The value of `--quota-protection`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum QuotaProtection {
+    /// On if the store holds Kubernetes' data.
+    Auto,
+    Always,
+    #[default]
+    Never,
+}
+
+impl std::str::FromStr for QuotaProtection {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text {
+            "auto" => Ok(Self::Auto),
+            "always" => Ok(Self::Always),
+            "never" => Ok(Self::Never),
+            _ => Err("must be auto, always or never"),
+        }
+    }
+}
+
+/// The reserve of one member.
+#[derive(Default)]
+pub struct Reserve {
+    protection: QuotaProtection,
+    is_kubernetes: AtomicBool,
+    /// Another member raises NOSPACE at the quota.
+    is_unsupported: AtomicBool,
+    state: Mutex<State>,
+    scan_wanted: Notify,
+    scanned: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    /// `None`: the store has not been scanned since the quota became full.
+    restrictions: Option<Vec<Restriction>>,
+    /// Bytes admitted since the last scan.
+    admitted: u64,
+    /// When a write last reached the quota.
+    reached: Option<Instant>,
+}
+
+impl Reserve {
+    pub(crate) fn new(protection: QuotaProtection) -> Self {
+        Self { protection, ..Self::default() }
+    }
+
+    /// This member's setting.
+    pub fn protection(&self) -> QuotaProtection {
+        self.protection
+    }
+
+    /// Whether the store has held Kubernetes' data since the start.
+    pub fn is_kubernetes(&self, node: &Handle) -> bool {
+        if !self.is_kubernetes.load(Relaxed) && holds_kubernetes(&node.reader()) {
+            self.is_kubernetes.store(true, Relaxed);
+        }
+        self.is_kubernetes.load(Relaxed)
+    }
+
+    /// Whether quota protection is on. That is enough for early compaction.
+    pub fn is_enabled(&self, node: &Handle) -> bool {
+        match self.protection {
+            QuotaProtection::Auto => self.is_kubernetes(node),
+            protection => protection == QuotaProtection::Always,
+        }
+    }
+
+    /// Whether writes may use the reserve: protection is on, and all members support it.
+    pub fn is_available(&self, node: &Handle) -> bool {
+        !self.is_unsupported.load(Relaxed) && self.is_enabled(node)
+    }
+
+    /// Records whether all other members support the reserve.
+    pub fn set_supported(&self, is_supported: bool) {
+        self.is_unsupported.store(!is_supported, Relaxed);
+    }
+
+    /// Whether a write has reached the quota within the last `period`.
+    pub fn was_reached_within(&self, period: Duration) -> bool {
+        self.state.lock().reached.is_some_and(|reached| reached.elapsed() < period)
+    }
+
+    /// Returns when a write waits for [`Reserve::publish`].
+    pub async fn scan_wanted(&self) {
+        self.scan_wanted.notified().await;
+    }
+
+    /// Sets the result of a scan; `None` when the quota is no longer full.
+    pub fn publish(&self, restrictions: Option<Vec<Restriction>>) {
+        let mut state = self.state.lock();
+        (state.restrictions, state.admitted) = (restrictions, 0);
+        self.scanned.notify_waiters();
+    }
+
+    pub(crate) fn restrictions(&self) -> Vec<Restriction> {
+        self.state.lock().restrictions.clone().unwrap_or_default()
+    }
+
+    /// Decides about a write to `keys` that reaches the quota. After each percent of the quota, all but heartbeats wait
+    /// for a scan, so that a fast writer is found before it has used up the reserve.
+    pub(crate) async fn admit(
+        &self,
+        node: &Handle,
+        quota: Quota,
+        keys: &[&Bytes],
+        kind: Kind,
+        cost: u64,
+    ) -> Result<(), Refusal> {
+        let deadline = tokio::time::Instant::now() + MAX_WAIT;
+        let mut may_wait = kind != Kind::Heartbeat;
+        loop {
+            let scanned = self.scanned.notified();
+            {
+                let State { restrictions, admitted, reached } = &mut *self.state.lock();
+                *reached = Some(Instant::now());
+                if !may_wait || restrictions.is_some() && *admitted <= quota.percent(1) {
+                    let restriction =
+                        restrictions.iter_mut().flatten().find(|it| keys.iter().any(|key| it.scope.contains(key)));
+                    reserve::admit(quota, node.live_bytes() + cost, kind, restriction.as_deref())?;
+                    if let Some(restriction) = restriction {
+                        restriction.superseded_bytes += cost;
+                    }
+                    *admitted += cost;
+                    return Ok(());
+                }
+            }
+            self.scan_wanted.notify_one();
+            may_wait = tokio::time::timeout_at(deadline, scanned).await.is_ok();
+        }
+    }
+}
+
+/// Whether an API server has compacted this store, or has created its namespace `kube-system` in it. Reads only the index.
+fn holds_kubernetes(reader: &Reader) -> bool {
+    let first = |range| {
+        let found =
+            reader.range(&range, &RangeOptions { limit: 1, keys_only: true, ..RangeOptions::default() }).ok()?;
+        Some(KeyValueRef::decode(found.kvs.first()?)?.key.to_vec())
+    };
+    let exists = |key: Vec<u8>| first(KeyRange::Single(key.into())).is_some();
+    let mut from = b"/".to_vec();
+    let folders = std::iter::from_fn(|| {
+        let mut key = first(KeyRange::Range(std::mem::take(&mut from).into(), "0".into()))?;
+        key.truncate(key.iter().skip(1).position(|byte| *byte == b'/').map_or(key.len(), |at| at + 1));
+        // `0` follows the slash.
+        from = [&key[..], b"0"].concat();
+        Some(key)
+    });
+    let mut prefixes = [b"/registry".to_vec()].into_iter().chain(folders.take(MAX_FOLDERS));
+    exists(COMPACTION_KEY.to_vec()) || prefixes.any(|prefix| exists([&prefix[..], b"/namespaces/kube-system"].concat()))
+}
