@@ -122,6 +122,12 @@ pub const STAGES: &[Stage] = &[
         run: || e2e(&["controllers", "--only", "plain"], &[("--server", "dolmen")]),
     },
     Stage {
+        name: "runaway",
+        what: "a writer fills the quota under Kubernetes' controllers",
+        needs: &[Need::Build],
+        run: || e2e(&["controllers", "--only", "runaway-creations"], &[("--server", "dolmen")]),
+    },
+    Stage {
         name: "interop",
         what: "etcd's client, tools and test suites, and the commands of the manual",
         needs: BUILD_AND_GO,

@@ -60,7 +60,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   doctor [--only GROUP,...] [--server PATH] [--etcd PATH]
                             stages faults, and checks that `ctl doctor` names each cause first; needs Go
   controllers [--only SCENARIO] [--server PATH]
-                            undo under Kubernetes' controllers; needs kube-apiserver, kube-controller-manager and kubectl
+                            undo and a full quota under Kubernetes; needs kube-apiserver, kube-controller-manager and kubectl
   kube --image REPOSITORY:TAG [--shell-image IMAGE] [--seaweed-image IMAGE] [--only SCENARIO,...]
                             the chart and the images of `dist` on the cluster that KUBECONFIG names; needs helm, kubectl, openssl
   recovery [--only SCENARIO] [--from COMMIT|BINARY] [--server PATH]

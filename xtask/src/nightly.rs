@@ -100,7 +100,7 @@ pub const STAGES: &[Stage] = &[
     },
     Stage {
         name: "controllers",
-        what: "undo under Kubernetes' controllers, plain and encrypted",
+        what: "undo under Kubernetes' controllers, plain and encrypted, and a full quota",
         needs: &[],
         run: || e2e(&["controllers"]),
     },

@@ -1,9 +1,10 @@
-//! `cargo xtask controllers`: undo while Kubernetes' controllers run.
+//! `cargo xtask controllers`: undo while Kubernetes' controllers run, and a [`runaway`] writer beside them.
 //!
-//! Each scenario installs an application, deletes it with `kubectl`, and runs `undo` without `--at`. Two minutes later,
+//! Each undo scenario installs an application, deletes it with `kubectl`, and runs `undo` without `--at`. Two minutes later,
 //! every object must be as it was, unless the plan named it as an exception.
 
 mod plane;
+mod runaway;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,6 +14,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use self::plane::{ControlPlane, PATIENCE, PROGRAMS};
+use self::runaway::RUNAWAYS;
 use crate::run::{self, Arguments, Result, Scratch};
 use crate::wait;
 
@@ -64,6 +66,9 @@ const SCENARIOS: &[Scenario] = &[
     Scenario { name: "stuck-encrypted", progress: Progress::Stuck, ..ENCRYPTED },
 ];
 
+/// Takes the server and a scratch folder.
+type Test = Box<dyn Fn(&Path, &Path) -> Result>;
+
 /// Runs `cargo xtask controllers` with the given arguments.
 pub fn run(arguments: &[String]) -> Result {
     let (mut only, mut server) = (None, None);
@@ -75,23 +80,27 @@ pub fn run(arguments: &[String]) -> Result {
             other => return Err(format!("unknown argument {other}")),
         }
     }
-    let chosen: Vec<_> = SCENARIOS.iter().filter(|scenario| only.is_none_or(|name| name == scenario.name)).collect();
+    let undos = SCENARIOS.iter().map(|it| (it.name, Box::new(|server: &Path, dir: &Path| it.run(server, dir)) as Test));
+    let runaways =
+        RUNAWAYS.iter().map(|it| (it.name, Box::new(|server: &Path, dir: &Path| it.run(server, dir)) as Test));
+    let all: Vec<_> = undos.chain(runaways).collect();
+    let chosen: Vec<_> = all.iter().filter(|(name, _)| only.is_none_or(|only| only == *name)).collect();
     if chosen.is_empty() {
-        let names: Vec<_> = SCENARIOS.iter().map(|scenario| scenario.name).collect();
+        let names: Vec<_> = all.iter().map(|(name, _)| *name).collect();
         return Err(format!("--only takes one of {}", names.join(", ")));
     }
     if let Some((missing, _)) =
         PROGRAMS.iter().find(|(name, version)| run::text(Command::new(name).args(*version)).is_err())
     {
         let why = format!("{missing} is missing: conda-forge has kubernetes-server, kubernetes-client and openssl");
-        chosen.iter().for_each(|scenario| run::skip(scenario.name, &why));
+        chosen.iter().for_each(|(name, _)| run::skip(name, &why));
         return Ok(());
     }
     let server = server.map_or_else(|| run::release("dolmen"), Ok)?;
     let scratch = Scratch::new("controllers")?;
     let mut errors = Vec::new();
-    for scenario in chosen {
-        let outcome = run::stage(scenario.name, || scenario.run(&server, &scratch.dir.join(scenario.name)));
+    for (name, test) in chosen {
+        let outcome = run::stage(name, || test(&server, &scratch.dir.join(name)));
         run::count(u64::from(outcome.is_ok()), u64::from(outcome.is_err()));
         errors.extend(outcome.err());
     }
@@ -100,7 +109,7 @@ pub fn run(arguments: &[String]) -> Result {
 
 impl Scenario {
     fn run(&self, server: &Path, dir: &Path) -> Result {
-        let mut plane = ControlPlane::start(server, dir, self.encrypted)?;
+        let mut plane = ControlPlane::start(server, dir, self.encrypted, &[])?;
         install(&mut plane)?;
         if self.progress == Progress::Stuck {
             plane.kubectl(r#"-n shop patch pod debug -p {"metadata":{"finalizers":["example.org/stuck"]}}"#)?;
@@ -154,7 +163,7 @@ impl Scenario {
 fn install(plane: &mut ControlPlane) -> Result {
     plane.create("default", include_str!("controllers/crd.yaml"))?;
     plane.kubectl("wait --for=condition=Established --timeout=180s crd/databases.example.org")?;
-    plane.start_controllers()?;
+    plane.start_controllers(&["--leader-elect=false"])?;
     // Undo restores an encrypted Secret only if its key is still in use.
     plane.kubectl("create secret generic other --from-literal=a=b")?;
     plane.kubectl("create namespace shop")?;

@@ -35,12 +35,13 @@ pub struct ControlPlane {
 
 impl ControlPlane {
     /// Starts it in `dir`. `encrypted`: the resources to encrypt at rest, as the API server's configuration names them.
-    pub fn start(server: &Path, dir: &Path, encrypted: &[&str]) -> Result<Self> {
+    /// `flags`: for the member.
+    pub fn start(server: &Path, dir: &Path, encrypted: &[&str], flags: &[&str]) -> Result<Self> {
         run::make_dir(dir)?;
         for name in ["etcd", "etcdctl"] {
             run::place(server, &dir.join(name))?;
         }
-        let store = Cluster::start(&dir.join("etcd"), 1, &dir.join("store"), &[])?;
+        let store = Cluster::start(&dir.join("etcd"), 1, &dir.join("store"), flags)?;
         let mut plane = Self { dir: dir.to_owned(), processes: Vec::new(), store };
         let [address] = ports::free();
         plane.write_credentials(&format!("https://{address}"))?;
@@ -70,10 +71,10 @@ impl ControlPlane {
     }
 
     /// Starts the controllers. The garbage collector knows the CRDs that exist by now, and others 30 seconds later.
-    pub fn start_controllers(&mut self) -> Result {
+    pub fn start_controllers(&mut self, flags: &[&str]) -> Result {
         let mut controllers = self.command("kube-controller-manager");
-        controllers.args(["--kubeconfig=kubeconfig", "--leader-elect=false", "--secure-port=0", "--root-ca-file=crt"]);
-        controllers.args(["--service-account-private-key-file=key", "--flex-volume-plugin-dir=flex"]);
+        controllers.args(["--kubeconfig=kubeconfig", "--secure-port=0", "--root-ca-file=crt"]);
+        controllers.args(["--service-account-private-key-file=key", "--flex-volume-plugin-dir=flex"]).args(flags);
         self.spawn(&mut controllers, "controllers.log", "get serviceaccount default")
     }
 
@@ -116,8 +117,18 @@ impl ControlPlane {
 
     /// Creates the objects of a manifest in a namespace.
     pub fn create(&self, namespace: &str, manifest: &str) -> Result {
+        self.submit("create", namespace, manifest)
+    }
+
+    /// The logs of all processes.
+    pub fn logs(&self) -> String {
+        self.processes.iter().map(Process::log).chain([self.store.said(0)]).collect()
+    }
+
+    /// Passes a manifest to a command of `kubectl`, such as `replace`.
+    pub fn submit(&self, verb: &str, namespace: &str, manifest: &str) -> Result {
         run::write(&self.dir.join("manifest.yaml"), manifest)?;
-        self.kubectl(&format!("create -n {namespace} -f manifest.yaml")).map(drop)
+        self.kubectl(&format!("{verb} -n {namespace} -f manifest.yaml")).map(drop)
     }
 
     /// Runs `etcdctl`, which must succeed, and returns its JSON output.
