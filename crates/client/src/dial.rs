@@ -8,6 +8,7 @@ use std::io;
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -49,6 +50,14 @@ pub(crate) struct Connection {
     pub scheme: &'static str,
     pub authority: Arc<str>,
     pub peer: Arc<Peer>,
+    max_streams: Arc<AtomicUsize>,
+}
+
+impl Connection {
+    /// The server's limit of concurrent streams, as of the last call.
+    pub fn max_streams(&self) -> usize {
+        self.max_streams.load(Ordering::Relaxed)
+    }
 }
 
 /// The two ends of a connection.
@@ -224,14 +233,10 @@ pub(crate) async fn speak<S: Stream>(
             .keep_alive_while_idle(settings.ping_idle);
     }
     let preface = |reason, text: String| Failure(reason, format!("error reading server preface: {text}"));
-    let (sender, connection) = builder
+    let (sender, mut connection) = builder
         .handshake(TokioIo::new(stream))
         .await
         .map_err(|error| preface(ConnectionReason::Other, error.to_string()))?;
-    // Its errors are reported by the calls that use it.
-    tokio::spawn(async move {
-        let _ = connection.await;
-    });
     match greeting.await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => {
@@ -240,7 +245,14 @@ pub(crate) async fn speak<S: Stream>(
         }
         Err(_) => return Err(preface(ConnectionReason::Other, "EOF".to_owned())),
     }
-    Ok(Connection { sender, scheme, authority: endpoint.authority.as_str().into(), peer: peer.into() })
+    let max_streams = Arc::new(AtomicUsize::new(connection.current_max_send_streams()));
+    let latest = max_streams.clone();
+    // Its errors are reported by the calls that use it.
+    tokio::spawn(std::future::poll_fn(move |cx| {
+        latest.store(connection.current_max_send_streams(), Ordering::Relaxed);
+        Pin::new(&mut connection).poll(cx)
+    }));
+    Ok(Connection { sender, scheme, authority: endpoint.authority.as_str().into(), peer: peer.into(), max_streams })
 }
 
 /// A stream that reports when the server has started its first frame, SETTINGS, or sent something else instead.

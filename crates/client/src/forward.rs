@@ -1,21 +1,24 @@
 //! Calls on behalf of others, for a proxy: messages, metadata and statuses pass unchanged.
 
+mod balancer;
+mod health;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use dolmen_proto::Code;
 use http::HeaderMap;
 use prost::Message;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout};
 
+use self::balancer::Balancer;
 use crate::call::{Lost, add_transport_headers, send};
 use crate::config::Config;
-use crate::dial::{Connection, SHARED_STREAM_WINDOW, Settings};
+use crate::dial::{SHARED_STREAM_WINDOW, Settings};
 use crate::endpoint::Endpoint;
 use crate::error::{Error, text};
 use crate::page::{Page, get_page_with};
-use crate::pool::{Pool, SharedTls, lot};
+use crate::pool::{SharedTls, lot};
 use crate::streaming::{Requests, Streaming};
 use crate::wire::{Outgoing, begin_frame};
 
@@ -32,7 +35,7 @@ pub struct Forwarder {
     config: Config,
     settings: Settings,
     tls: SharedTls,
-    pool: Arc<Pool>,
+    balancer: Arc<Balancer>,
     /// The endpoint that is asked for pages first, so that they come from the same member while it runs.
     first_for_pages: usize,
 }
@@ -61,13 +64,30 @@ impl Forwarder {
     }
 
     fn with(config: Config, settings: Settings, tls: SharedTls) -> Forwarder {
-        let pool = Pool::new(&config.endpoints, tls.clone(), settings);
-        Forwarder { first_for_pages: lot(config.endpoints.len()), config, settings, tls, pool }
+        let balancer = Balancer::new(&config.endpoints, tls.clone(), settings);
+        Forwarder { first_for_pages: lot(config.endpoints.len()), config, settings, tls, balancer }
     }
 
     /// A forwarder with the same settings, and connections of its own to other endpoints.
     pub fn at(&self, endpoints: Vec<String>) -> Forwarder {
         Self::with(Config { endpoints, ..self.config.clone() }, self.settings, self.tls.clone())
+    }
+
+    /// Starts to check every connection once a second, on the current runtime. From now on, calls avoid unhealthy
+    /// connections. Streams of [`Forwarder::duplex`] end with `Unavailable` when theirs stays unhealthy while another is
+    /// healthy, so that the caller can resume them.
+    pub fn check_health(&self) {
+        self.balancer.monitor();
+    }
+
+    /// Stops the health checks, if they run, and ends the streams that rely on them. Dropping the forwarder does the same.
+    pub fn retire(&self) {
+        self.balancer.retire();
+    }
+
+    /// The number of endpoints that have passed their last health check.
+    pub fn healthy_endpoints(&self) -> usize {
+        self.balancer.healthy_endpoints()
     }
 
     /// The endpoints, as configured.
@@ -91,12 +111,12 @@ impl Forwarder {
         frame.extend_from_slice(request);
         let (frame, give_up) = (frame.freeze(), Instant::now() + PATIENCE);
         loop {
-            let connection = self.pick(give_up).await?;
+            let permit = self.balancer.pick(give_up).await?;
             let body = Outgoing::One(Some(frame.clone()));
-            let not_executed = match send(&connection, path, headers(metadata, deadline), body).await {
+            let not_executed = match send(permit.connection(), path, headers(metadata, deadline), body).await {
                 Ok(response) => {
                     let opened = Box::pin(std::future::ready(Ok(response)));
-                    let mut responses = Streaming::new(self.pool.clone(), opened, self.config.max_recv_bytes, None);
+                    let mut responses = Streaming::new(Arc::new(permit), opened, self.config.max_recv_bytes, None);
                     match responses.next_len().await {
                         Err(error) if error.is(text::NOT_SUPPORTED_FOR_LEARNER) && self.endpoints().len() > 1 => error,
                         begun => return begun.map(|_| responses),
@@ -122,22 +142,13 @@ impl Forwarder {
         metadata: &HeaderMap,
         deadline: Option<Instant>,
     ) -> Result<(Requests<Q>, Streaming<R>), Error> {
-        let connection = self.pick(Instant::now() + PATIENCE).await?;
+        let permit = self.balancer.pick(Instant::now() + PATIENCE).await?;
+        let (connection, draining) = (permit.connection().clone(), permit.draining());
         let ((frames, body), headers) = (mpsc::unbounded_channel(), headers(metadata, deadline));
         let opening =
             async move { send(&connection, path, headers, Outgoing::Many(body)).await.map_err(Lost::into_error) };
-        let responses = Streaming::new(self.pool.clone(), Box::pin(opening), self.config.max_recv_bytes, None);
-        Ok((Requests::new(frames, self.config.max_request_bytes), responses))
-    }
-
-    async fn pick(&self, give_up: Instant) -> Result<Connection, Error> {
-        timeout_at(give_up, self.pool.pick()).await.map_err(|_| {
-            let why = self.pool.last_error().map(|last| format!(": {}: {}", last.endpoint, last.text));
-            Error::status(
-                Code::Unavailable,
-                format!("dolmen: the proxy reaches no endpoint{}", why.unwrap_or_default()),
-            )
-        })
+        let responses = Streaming::new(Arc::new(permit), Box::pin(opening), self.config.max_recv_bytes, None);
+        Ok((Requests::new(frames, self.config.max_request_bytes), responses.until(draining)))
     }
 
     /// Fetches a page over HTTP/1.1 from the first endpoint that has it.
@@ -155,6 +166,12 @@ impl Forwarder {
             };
         }
         Err(last)
+    }
+}
+
+impl Drop for Forwarder {
+    fn drop(&mut self) {
+        self.balancer.retire();
     }
 }
 

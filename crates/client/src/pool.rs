@@ -85,6 +85,23 @@ impl SharedTls {
         if named { self.config().map(|_| ()) } else { Ok(()) }
     }
 
+    /// Parses an endpoint. Without a scheme, it uses TLS if that is configured.
+    pub fn endpoint(&self, text: &str) -> Endpoint {
+        Endpoint::parse(text, self.tls.is_some())
+    }
+
+    /// Dials an endpoint, with TLS if it asks for that.
+    pub async fn connect(&self, endpoint: &Endpoint, settings: Settings) -> Result<Connection, ConnectionError> {
+        let security = match endpoint.tls.then(|| self.security()).transpose() {
+            Ok(security) => security,
+            Err(error) => {
+                let reason = ConnectionReason::Configuration;
+                return Err(ConnectionError { endpoint: endpoint.text.clone(), reason, text: error.to_string() });
+            }
+        };
+        dial(endpoint, security, settings).await
+    }
+
     fn config(&self) -> Result<Arc<ClientConfig>, Error> {
         let built = self.built.get_or_init(|| live_config(&self.tls.clone().unwrap_or_default(), self.is_anonymous));
         built.as_ref().map(Live::current).map_err(Clone::clone)
@@ -106,7 +123,7 @@ pub(crate) fn lot(count: usize) -> usize {
 impl Pool {
     /// Creates a pool without connections. Endpoints are not validated until they are dialed.
     pub fn new(endpoints: &[String], tls: SharedTls, settings: Settings) -> Arc<Pool> {
-        let endpoints: Vec<Endpoint> = endpoints.iter().map(|text| Endpoint::parse(text, tls.tls.is_some())).collect();
+        let endpoints: Vec<Endpoint> = endpoints.iter().map(|text| tls.endpoint(text)).collect();
         let slots = endpoints.iter().map(|_| Slot::Idle).collect();
         let next = lot(endpoints.len());
         let state = Mutex::new(State { slots, next, picks: 0, last_error: None });
@@ -189,10 +206,7 @@ impl Pool {
         state.slots[at] = Slot::Dialing { since: now };
         let pool = Arc::clone(self);
         tokio::spawn(async move {
-            let result = pool.connect(&pool.endpoints[at]).await;
-            if pool.settings.is_shared {
-                log_change(&pool.endpoints[at].text, pause > FIRST_PAUSE, result.as_ref().err());
-            }
+            let result = pool.tls.connect(&pool.endpoints[at], pool.settings).await;
             let mut state = pool.lock();
             match result {
                 Ok(connection) => {
@@ -209,29 +223,9 @@ impl Pool {
         });
     }
 
-    async fn connect(&self, endpoint: &Endpoint) -> Result<Connection, ConnectionError> {
-        let security = match endpoint.tls.then(|| self.tls.security()).transpose() {
-            Ok(security) => security,
-            Err(error) => {
-                let reason = ConnectionReason::Configuration;
-                return Err(ConnectionError { endpoint: endpoint.text.clone(), reason, text: error.to_string() });
-            }
-        };
-        dial(endpoint, security, self.settings).await
-    }
-
     fn lock(&self) -> MutexGuard<'_, State> {
         // The data is consistent even if a holder panicked.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Logs the first of several failed dials, and the success after them. The callers of a proxy do not see these.
-fn log_change(endpoint: &str, has_failed_before: bool, error: Option<&ConnectionError>) {
-    match (has_failed_before, error) {
-        (false, Some(error)) => tracing::warn!(endpoint, error = error.text, "cannot connect to an endpoint"),
-        (true, None) => tracing::info!(endpoint, "connected to an endpoint that was unreachable"),
-        (false, None) | (true, Some(_)) => {}
     }
 }
 

@@ -8,11 +8,10 @@ use bytes::Bytes;
 use dolmen_proto::Code;
 use hyper::body::Incoming;
 use prost::Message;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use crate::error::Error;
-use crate::pool::Pool;
 use crate::wire::{Frames, decode, frame};
 
 /// The pending response headers.
@@ -26,8 +25,10 @@ pub struct Streaming<T> {
     deadline: Option<Instant>,
     /// The first message, if it was fetched to check that the call succeeded.
     first: Option<Bytes>,
-    /// Keeps the connections open.
-    _pool: Arc<Pool>,
+    /// The call fails when this becomes true.
+    draining: Option<watch::Receiver<bool>>,
+    /// Keeps the connection open.
+    _owner: Arc<dyn Send + Sync>,
     message: PhantomData<fn() -> T>,
 }
 
@@ -38,9 +39,19 @@ enum State {
 }
 
 impl<T: Message + Default> Streaming<T> {
-    pub(crate) fn new(pool: Arc<Pool>, opening: Opening, limit: usize, deadline: Option<Instant>) -> Streaming<T> {
+    pub(crate) fn new(
+        owner: Arc<impl Send + Sync + 'static>,
+        opening: Opening,
+        limit: usize,
+        deadline: Option<Instant>,
+    ) -> Streaming<T> {
         let state = State::Opening(opening);
-        Streaming { state, limit, deadline, first: None, _pool: pool, message: PhantomData }
+        Streaming { state, limit, deadline, first: None, draining: None, _owner: owner, message: PhantomData }
+    }
+
+    /// Makes the call fail with `Unavailable` when `draining` becomes true.
+    pub(crate) fn until(self, draining: watch::Receiver<bool>) -> Streaming<T> {
+        Streaming { draining: Some(draining), ..self }
     }
 
     /// The next message; `None` after the last one, and after an error. Cancel-safe: the future may be dropped while
@@ -76,7 +87,7 @@ impl<T: Message + Default> Streaming<T> {
         if let Some(first) = &self.first {
             return Ok(Some(first.len()));
         }
-        let next = by(self.deadline, async {
+        let next = by(self.deadline, self.draining.clone(), async {
             match self.frames().await? {
                 Some(frames) => frames.next_len().await,
                 None => Ok(None),
@@ -87,7 +98,7 @@ impl<T: Message + Default> Streaming<T> {
     }
 
     async fn next_bytes(&mut self) -> Result<Option<Bytes>, Error> {
-        let next = by(self.deadline, async {
+        let next = by(self.deadline, self.draining.clone(), async {
             match self.frames().await? {
                 Some(frames) => frames.next().await,
                 None => Ok(None),
@@ -117,7 +128,21 @@ impl<T: Message + Default> Streaming<T> {
     }
 }
 
-async fn by<U>(deadline: Option<Instant>, work: impl Future<Output = Result<U, Error>>) -> Result<U, Error> {
+async fn by<U>(
+    deadline: Option<Instant>,
+    draining: Option<watch::Receiver<bool>>,
+    work: impl Future<Output = Result<U, Error>>,
+) -> Result<U, Error> {
+    let work = async {
+        let Some(mut draining) = draining else { return work.await };
+        tokio::select! {
+            biased;
+            done = work => done,
+            _ = draining.wait_for(|draining| *draining) => {
+                Err(Error::status(Code::Unavailable, "dolmen: the proxy's endpoint is unhealthy or was replaced"))
+            }
+        }
+    };
     match deadline {
         None => work.await,
         Some(deadline) => tokio::time::timeout_at(deadline, work).await.unwrap_or_else(|_| Err(Error::deadline())),
