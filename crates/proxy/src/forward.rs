@@ -5,18 +5,15 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use dolmen_client::Forwarder;
 use dolmen_grpc::body::Emitter;
-use dolmen_grpc::frame::{self, MessageReader};
+use dolmen_grpc::frame;
 use dolmen_grpc::{Code, Deadline, Status};
 use dolmen_proto::etcdserverpb as pb;
 use http::HeaderMap;
 use prost::Message as _;
 
-use crate::methods::{Keys, LEASE_KEEP_ALIVE, LEASE_REVOKE, LEASE_TIME_TO_LIVE, Method};
+use crate::methods::{Keys, LEASE_REVOKE, LEASE_TIME_TO_LIVE, Method};
 use crate::namespace::decode;
 use crate::upstream::{Upstream, next_held, status};
-
-/// A client's renewals are no longer read while this many are unanswered.
-const MAX_RENEWALS: usize = 128;
 
 const SHARED_LEASE: Status =
     Status::new(Code::PermissionDenied, "dolmen: the lease has keys outside the proxy's namespace");
@@ -64,34 +61,8 @@ impl Call {
         }
     }
 
-    /// Forwards the renewals of leases.
-    pub async fn keep_alive(&self, mut requests: MessageReader, emitter: &Emitter) -> Result<(), Status> {
-        let forwarder = self.upstream.forwarder();
-        let opened = forwarder.duplex::<pb::LeaseKeepAliveRequest, ()>(LEASE_KEEP_ALIVE, &self.metadata, self.deadline);
-        let (renewals, mut responses) = opened.await.map_err(status)?;
-        let (mut renewals, mut unanswered) = (Some(renewals), 0usize);
-        let mut hold = self.upstream.budget.hold();
-        loop {
-            tokio::select! {
-                request = requests.next(), if renewals.is_some() && unanswered < MAX_RENEWALS => {
-                    if let (Some(request), Some(renewals)) = (request?, &renewals) {
-                        // If the stream has ended, its responses say why.
-                        let _ended = renewals.send(&decode(request)?);
-                        unanswered += 1;
-                    } else {
-                        renewals = None;
-                    }
-                }
-                response = next_held(&mut responses, &mut hold, 0) => {
-                    let Some(response) = response? else { return Ok(()) };
-                    unanswered = unanswered.saturating_sub(1);
-                    emitter.send(framed(&response)).await;
-                }
-            }
-        }
-    }
-
-    fn enter(&self, message: Bytes) -> Result<Bytes, Status> {
+    /// Adds the namespace to a request.
+    pub fn enter(&self, message: Bytes) -> Result<Bytes, Status> {
         let namespace = &self.upstream.namespace;
         match self.method.keys {
             Keys::Rewritten { request, .. } if namespace.confines() => request(namespace, message),
@@ -103,7 +74,8 @@ impl Call {
         }
     }
 
-    fn leave(&self, message: Bytes) -> Result<Bytes, Status> {
+    /// Removes the namespace from a response.
+    pub fn leave(&self, message: Bytes) -> Result<Bytes, Status> {
         let namespace = &self.upstream.namespace;
         match self.method.keys {
             Keys::Rewritten { response, .. } if namespace.confines() => response(namespace, message),
@@ -112,7 +84,8 @@ impl Call {
     }
 }
 
-fn framed(message: &[u8]) -> Bytes {
+/// A message with its gRPC prefix.
+pub fn framed(message: &[u8]) -> Bytes {
     let mut framed = BytesMut::with_capacity(frame::PREFIX + message.len());
     frame::put_prefix(&mut framed, message.len());
     framed.extend_from_slice(message);

@@ -3,10 +3,12 @@
 //! ```text
 //! service      connections, and the dispatch of their calls by the table in `methods`
 //!  forward     one call of a client is one call upstream, with its metadata, deadline and cancellation
-//!  watch       watchers with equal requests share one upstream watcher
+//!  watch       watchers with equal requests share one upstream watcher, and those of one user share a call
+//!  resume      lease renewals and observed elections, which move to another member as watches do
 //!  members     the member list that names proxies, and this proxy's registration
 //!  pages       health and metrics
 //!   upstream   the endpoints          namespace   adds and removes the prefix of keys
+//!   retry      which errors a long stream outlives
 //! ```
 //!
 //! The proxy has no identity of its own: the cluster checks every call and every new watcher with the client's token. All
@@ -23,6 +25,8 @@ mod methods;
 mod metrics;
 mod namespace;
 mod pages;
+mod resume;
+mod retry;
 mod service;
 mod upstream;
 mod watch;

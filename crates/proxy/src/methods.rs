@@ -23,6 +23,7 @@ pub enum Kind {
     ServerStream,
     Watch,
     KeepAlive,
+    Observe,
 }
 
 type Rewrite = fn(&Namespace, Bytes) -> Result<Bytes, Status>;
@@ -91,7 +92,11 @@ static METHODS: &[Method] = &[
     unary("/v3electionpb.Election/Campaign", keys::<election::CampaignRequest, election::CampaignResponse>()),
     unary("/v3electionpb.Election/Proclaim", keys_in::<election::ProclaimRequest>()),
     unary("/v3electionpb.Election/Leader", keys::<election::LeaderRequest, election::LeaderResponse>()),
-    stream("/v3electionpb.Election/Observe", keys::<election::LeaderRequest, election::LeaderResponse>()),
+    Method {
+        path: "/v3electionpb.Election/Observe",
+        kind: Kind::Observe,
+        keys: keys::<election::LeaderRequest, election::LeaderResponse>(),
+    },
     unary("/v3electionpb.Election/Resign", keys_in::<election::ResignRequest>()),
     unary("/etcdserverpb.Cluster/MemberAdd", Keys::None),
     unary("/etcdserverpb.Cluster/MemberRemove", Keys::None),

@@ -45,7 +45,7 @@ impl Calls {
     }
 
     /// All metrics in Prometheus's text format.
-    pub fn page(&self, watches: Stats) -> String {
+    pub fn page(&self, watches: Stats, healthy_endpoints: usize) -> String {
         let mut page = String::new();
         let mut family = |name: &str, kind: &str, help: &str, samples: Vec<(String, u64)>| {
             let _ = writeln!(page, "# HELP {name} {help}\n# TYPE {name} {kind}");
@@ -53,9 +53,29 @@ impl Calls {
                 let _ = writeln!(page, "{name}{labels} {value}");
             }
         };
-        let Stats { watchers, upstream_watchers, merged_watchers, merged_events, pauses, queued_bytes } = watches;
+        let Stats {
+            watchers,
+            upstream_streams,
+            upstream_watchers,
+            merged_watchers,
+            merged_events,
+            pauses,
+            queued_bytes,
+        } = watches;
         let unused = "Always 0: the proxy has no cache.";
         for (name, kind, help, value) in [
+            (
+                "dolmen_grpc_proxy_healthy_endpoints",
+                "gauge",
+                "Endpoints that have passed their last health check.",
+                healthy_endpoints as u64,
+            ),
+            (
+                "dolmen_grpc_proxy_upstream_watch_streams",
+                "gauge",
+                "Watch streams that the proxy has to the cluster.",
+                upstream_streams,
+            ),
             (
                 "dolmen_grpc_proxy_upstream_watchers",
                 "gauge",
@@ -100,7 +120,7 @@ fn labels(path: &str) -> String {
     let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
     let kind = match methods::find(path).kind {
         Kind::Unary => "unary",
-        Kind::ServerStream => "server_stream",
+        Kind::ServerStream | Kind::Observe => "server_stream",
         Kind::Watch | Kind::KeepAlive => "bidi_stream",
     };
     format!("grpc_method=\"{method}\",grpc_service=\"{service}\",grpc_type=\"{kind}\"")

@@ -40,7 +40,9 @@ pub async fn page(upstream: &Upstream, watches: &Arc<Watches>, calls: &Calls, re
             tracing::warn!(error, "cannot fetch the metrics of a member");
             page::error(StatusCode::INTERNAL_SERVER_ERROR, "Internal server error")
         }),
-        "/proxy/metrics" => page::page(PROMETHEUS, calls.page(watches.stats())),
+        "/proxy/metrics" => {
+            page::page(PROMETHEUS, calls.page(watches.stats(), upstream.forwarder().healthy_endpoints()))
+        }
         _ => page::error(StatusCode::NOT_FOUND, "404 page not found"),
     }
 }

@@ -22,9 +22,9 @@ use crate::members::Members;
 use crate::methods::{self, Kind, MEMBER_LIST, Method};
 use crate::metrics::Calls;
 use crate::namespace::Namespace;
-use crate::pages;
 use crate::upstream::{DEADLINE_EXCEEDED, Upstream};
 use crate::watch::Watches;
+use crate::{pages, resume};
 
 /// Upper limit of the memory for requests and responses in flight, in bytes: half the window of an upstream connection.
 const MAX_BUDGET: u64 = 1 << 30;
@@ -67,6 +67,7 @@ impl Proxy {
 
     /// Serves until `stop` completes, lets open calls finish, and returns the output of `stop`.
     pub async fn serve<T>(self: Arc<Self>, listeners: Vec<Listener>, stop: impl Future<Output = T>) -> T {
+        self.upstream.forwarder().check_health();
         let (arrivals, arrived) = mpsc::unbounded_channel();
         let mut tasks = JoinSet::new();
         for listener in listeners {
@@ -131,12 +132,13 @@ impl Proxy {
         let served = async {
             match call.method.kind {
                 Kind::Watch => self.watches.open(&call.metadata).serve(requests, emitter).await,
-                Kind::KeepAlive => call.keep_alive(requests, emitter).await,
+                Kind::KeepAlive => resume::keep_alive(call, requests, emitter).await,
+                Kind::Observe => resume::observe(call, requests.only().await.0?, emitter).await,
                 Kind::Unary | Kind::ServerStream => call.stream(requests.only().await.0?, emitter).await,
             }
         };
         // The others may end by themselves in time.
-        let is_endless = matches!(call.method.kind, Kind::Watch | Kind::KeepAlive);
+        let is_endless = matches!(call.method.kind, Kind::Watch | Kind::KeepAlive | Kind::Observe);
         let mut stopping = self.stopping.clone();
         tokio::select! {
             biased;

@@ -66,7 +66,7 @@ impl Upstream {
         }
     }
 
-    /// The current endpoints. Calls keep their connections when these change.
+    /// The current endpoints. When these change, resumable streams move, and other calls keep their connections.
     pub fn forwarder(&self) -> Arc<Forwarder> {
         self.forwarder.lock().clone()
     }
@@ -124,7 +124,9 @@ impl Upstream {
                     let mut forwarder = self.forwarder.lock();
                     if !endpoints.is_empty() && endpoints != forwarder.endpoints() {
                         tracing::info!(?endpoints, "set etcd endpoints by autoSync");
+                        forwarder.retire();
                         *forwarder = Arc::new(forwarder.at(endpoints));
+                        forwarder.check_health();
                     }
                 }
                 Err(error) => tracing::warn!(%error, "cannot read the member list; the endpoints stay as they are"),

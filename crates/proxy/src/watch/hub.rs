@@ -20,10 +20,13 @@ pub struct StreamId(u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FeedId(u64);
 
+/// The metadata that is sent upstream, such as the token.
+pub type Identity = Vec<(HeaderName, HeaderValue)>;
+
 /// What the watchers of a feed have in common.
 #[derive(PartialEq, Eq, Hash)]
 pub struct Query {
-    pub identity: Vec<(HeaderName, HeaderValue)>,
+    pub identity: Identity,
     /// Without a start revision and a watch id.
     pub request: WatchCreateRequest,
 }
@@ -43,14 +46,13 @@ pub struct Opening {
     pub feed: FeedId,
     pub query: Arc<Query>,
     pub start_revision: i64,
-    /// Attempts in a row that were lost before they got anywhere.
-    pub failures: u32,
 }
 
 /// Figures for the metrics.
 #[derive(Clone, Copy, Default)]
 pub struct Stats {
     pub watchers: u64,
+    pub upstream_streams: u64,
     pub upstream_watchers: u64,
     pub merged_watchers: u64,
     pub merged_events: u64,
@@ -101,7 +103,6 @@ struct Feed {
     origin: Option<ResponseHeader>,
     /// It is in [`Hub::shared`].
     is_shared: bool,
-    failures: u32,
 }
 
 /// All streams, watchers and feeds. Calls about a feed or stream that is gone have no effect.
@@ -138,6 +139,11 @@ impl Hub {
             stats.upstream_watchers += u64::from(feed.origin.is_some());
         }
         stats
+    }
+
+    #[cfg(test)]
+    pub fn has_feeds(&self) -> bool {
+        !self.feeds.is_empty() || !self.shared.is_empty()
     }
 
     // ---- clients ----
@@ -378,13 +384,20 @@ impl Hub {
         self.remove_feed(id);
     }
 
-    /// The call of a feed has ended, and another endpoint may take it. Its failures are counted up to `most`.
-    pub fn lost(&mut self, id: FeedId, most: u32) {
+    /// The call of a feed has ended, and another endpoint may take it. `complete`: a revision up to which it has had all
+    /// events. Without that, a compaction would end watchers whose keys have not changed for a while.
+    pub fn lost(&mut self, id: FeedId, complete: Option<i64>) {
         self.withdraw(id);
-        if let Some(feed) = self.feeds.get_mut(&id) {
-            feed.failures = feed.failures.saturating_add(1).min(most);
-            self.open_feed(id);
+        if let (Some(feed), Some(complete)) = (self.feeds.get_mut(&id), complete) {
+            feed.next = feed.next.max(complete.saturating_add(1));
+            for (at, ids) in &feed.watchers {
+                for watch_id in ids {
+                    let watcher = watcher_mut(&mut stream_mut(&mut self.streams, *at).watchers, *watch_id);
+                    watcher.next = watcher.next.max(feed.next);
+                }
+            }
         }
+        self.open_feed(id);
     }
 
     /// The call of a feed has ended with an error that clients have to see. It ends their streams.
@@ -403,8 +416,9 @@ impl Hub {
     /// Notes that a feed is complete up to `revision`.
     fn advance(&mut self, id: FeedId, revision: i64) {
         let Some(feed) = self.feeds.get_mut(&id) else { return };
-        (feed.next, feed.failures) = (feed.next.max(revision.saturating_add(1)), 0);
-        if feed.origin.is_some_and(|origin| revision >= origin.revision) {
+        feed.next = feed.next.max(revision.saturating_add(1));
+        // Nobody could join a feed that starts in the future.
+        if feed.next - 1 == revision && feed.origin.is_some_and(|origin| revision >= origin.revision) {
             self.merge(id);
         }
     }
@@ -474,15 +488,14 @@ impl Hub {
 
     fn add_feed(&mut self, query: Arc<Query>, next: i64, creator: Option<(StreamId, i64)>) -> FeedId {
         self.last_id += 1;
-        let feed =
-            Feed { query, next, watchers: BTreeMap::new(), creator, origin: None, is_shared: false, failures: 0 };
+        let feed = Feed { query, next, watchers: BTreeMap::new(), creator, origin: None, is_shared: false };
         self.feeds.insert(FeedId(self.last_id), feed);
         FeedId(self.last_id)
     }
 
     fn open_feed(&mut self, id: FeedId) {
-        if let Some(Feed { query, next, failures, .. }) = self.feeds.get(&id) {
-            let opening = Opening { feed: id, query: query.clone(), start_revision: *next, failures: *failures };
+        if let Some(Feed { query, next, .. }) = self.feeds.get(&id) {
+            let opening = Opening { feed: id, query: query.clone(), start_revision: *next };
             self.effects.push(Effect::Open(opening));
         }
     }
@@ -561,6 +574,3 @@ fn watcher_mut(watchers: &mut BTreeMap<i64, Watcher>, id: i64) -> &mut Watcher {
 fn progress(header: ResponseHeader, watch_id: i64, revision: i64) -> Response {
     WatchResponse { header: Some(ResponseHeader { revision, ..header }), watch_id, ..Default::default() }.into()
 }
-
-#[cfg(test)]
-mod tests;

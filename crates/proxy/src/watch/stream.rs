@@ -10,12 +10,12 @@ use dolmen_proto::etcdserverpb::watch_create_request::FilterType;
 use dolmen_proto::etcdserverpb::watch_request::RequestUnion;
 use dolmen_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use http::header::AUTHORIZATION;
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderName};
 use prost::Message as _;
 use tokio::sync::Notify;
 
 use super::Watches;
-use super::hub::{Query, StreamId};
+use super::hub::{Identity, Query, StreamId};
 use super::queue::Response;
 use crate::namespace::decode;
 use crate::upstream::VIA;
@@ -30,7 +30,7 @@ const COPIED: usize = 16 << 10;
 pub struct Stream {
     watches: Arc<Watches>,
     id: StreamId,
-    identity: Vec<(HeaderName, HeaderValue)>,
+    identity: Identity,
     wake: Arc<Notify>,
 }
 
@@ -40,7 +40,7 @@ impl Watches {
         let values =
             |name: &'static HeaderName| metadata.get_all(name).iter().map(|value| (name.clone(), value.clone()));
         let (mut state, wake) = (self.state.lock(), Arc::new(Notify::new()));
-        let id = state.hub.open();
+        let id = state.mux.hub.open();
         state.streams.insert(id, wake.clone());
         Stream { watches: self.clone(), id, identity: IDENTITY.iter().flat_map(values).collect(), wake }
     }

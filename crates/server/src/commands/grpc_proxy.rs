@@ -57,7 +57,11 @@ static START: Command = Command {
         Flag::int("max-send-bytes", "1572864", "largest request that is sent to a member"),
         Flag::int("max-recv-bytes", "2147483647", "largest response that is accepted from a member"),
         Flag::uint64("max-concurrent-streams", "4294967295", "open calls on one connection of a client at most"),
-        Flag::duration("dial-keepalive-time", "0s", "idle time after which a member is pinged, 10s at least; 0: never"),
+        Flag::duration(
+            "dial-keepalive-time",
+            "10s",
+            "idle time after which a member is pinged, 10s at least; 0: never",
+        ),
         Flag::duration("dial-keepalive-timeout", "20s", "time limit for a member's answer to a ping"),
         Flag::boolean("permit-without-stream", "also ping members while no call is open"),
         Flag::duration("grpc-keepalive-interval", "2h0m0s", "idle time after which a client is pinged"),

@@ -11,6 +11,10 @@ use super::wire::{PATIENCE, Proxy, Wire, key, range};
 async fn announce(listener: TcpListener, canceled: mpsc::UnboundedSender<String>) {
     let mut connection = h2::server::handshake(listener.accept().await.unwrap().0).await.unwrap();
     while let Some(Ok((request, mut respond))) = connection.accept().await {
+        // Health checks require a leader, and the test's calls do not.
+        if request.headers().contains_key("hasleader") {
+            continue;
+        }
         let head = http::Response::builder().header("content-type", "application/grpc").body(()).unwrap();
         let mut body = respond.send_response(head, false).unwrap();
         // 1.5 GiB.

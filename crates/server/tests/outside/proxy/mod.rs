@@ -3,6 +3,7 @@
 //! `DOLMEN_PROXY_MEMBER` names another program for the members, such as Go's etcd.
 
 mod calls;
+mod failover;
 mod memory;
 mod namespace;
 mod random;

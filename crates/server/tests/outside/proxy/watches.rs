@@ -3,7 +3,7 @@
 use dolmen_client::{Code, authpb, pb, text};
 use dolmen_harness::member;
 
-use super::wire::{Proxy, Stream, Wire, client, key, members, range};
+use super::wire::{PATIENCE, Proxy, Stream, Wire, client, key, members, range};
 
 const UPSTREAM: &str = "dolmen_grpc_proxy_upstream_watchers";
 
@@ -162,4 +162,50 @@ async fn only_watchers_that_require_a_leader_end_when_no_member_is_reachable() {
     cluster.restart().unwrap();
     client(cluster.client(0)).await.put("k", "v").await.unwrap();
     assert_eq!(stays.revisions(1).await, [2]);
+}
+
+#[tokio::test]
+async fn a_low_limit_of_streams_holds_up_neither_watchers_nor_renewals_nor_calls() {
+    let (cluster, _dir) = members(1, &["--max-concurrent-streams=4"]);
+    let proxy = Proxy::start(&cluster.endpoints(), &[]);
+    let (wire, writer) = (Wire::to(&proxy.address), client(&proxy.address).await);
+    writer.put("k", "old").await.unwrap();
+    let mut streams = Vec::new();
+    for n in 0..150 {
+        let request = pb::WatchCreateRequest { range_end: format!("k{n}").into(), start_revision: 1, ..key("k") };
+        streams.push(wire.watching(request).await);
+    }
+    proxy.wait_for_metric("dolmen_grpc_proxy_upstream_watch_streams", 1).await;
+    assert_eq!(proxy.metric(UPSTREAM), 150);
+    let renewal = pb::LeaseKeepAliveRequest { id: writer.lease_grant(600).await.unwrap().id };
+    let mut renewals = Vec::new();
+    for _ in 0..20 {
+        let (requests, mut responses) = wire.open::<_, ()>("/etcdserverpb.Lease/LeaseKeepAlive", &renewal).await;
+        tokio::time::timeout(PATIENCE, responses.next()).await.unwrap().unwrap().unwrap();
+        renewals.push((requests, responses));
+    }
+    writer.put("k", "new").await.unwrap();
+    for stream in &mut streams {
+        assert_eq!(stream.revisions(2).await, [2, 3]);
+    }
+}
+
+#[tokio::test]
+async fn a_watcher_that_starts_in_the_future_or_is_too_large_harms_no_other_client() {
+    let (cluster, _dir) = members(1, &[]);
+    let proxy = Proxy::start(&cluster.endpoints(), &["--max-recv-bytes=10000", "--max-send-bytes=10000"]);
+    let (wire, writer) = (Wire::to(&proxy.address), client(cluster.client(0)).await);
+    let mut future = wire.watching(pb::WatchCreateRequest { start_revision: 4, ..key("k") }).await;
+    let (mut other, mut large) = (wire.watching(key("k")).await, wire.watching(key("large")).await);
+    other.request_progress();
+    assert_eq!(other.next().await.unwrap().watch_id, -1);
+
+    writer.put("large", vec![0; 20_000]).await.unwrap();
+    writer.put("k", "").await.unwrap();
+    assert_eq!(large.next().await.unwrap_err().0, Code::ResourceExhausted);
+    let mut long = wire.watch().await;
+    long.create(pb::WatchCreateRequest { key: vec![1; 20_000].into(), ..Default::default() });
+    assert_eq!(long.next().await.unwrap_err().0, Code::ResourceExhausted);
+    writer.put("k", "").await.unwrap();
+    assert_eq!((other.revisions(2).await, future.revisions(1).await), (vec![3, 4], vec![4]));
 }

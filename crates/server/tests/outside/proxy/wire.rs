@@ -106,6 +106,17 @@ impl Wire {
         Ok(R::decode(responses.next_encoded().await.map_err(status)?.expect("a response")).unwrap())
     }
 
+    /// Opens a stream, and queues its first request.
+    pub async fn open<Q: Message, R: Message + Default>(
+        &self,
+        path: &'static str,
+        request: &Q,
+    ) -> (Requests<Q>, Streaming<R>) {
+        let (requests, responses) = self.forwarder.duplex(path, &self.metadata, None).await.unwrap();
+        requests.send(request).unwrap();
+        (requests, responses)
+    }
+
     pub async fn watch(&self) -> Stream {
         let (requests, responses) =
             self.forwarder.duplex("/etcdserverpb.Watch/Watch", &self.metadata, None).await.unwrap();
