@@ -3,6 +3,8 @@
 //! The members are processes of this binary. When one ends, the others continue, to demonstrate what a cluster is for.
 //! With `--restart` it is started again.
 
+mod stored;
+
 use std::io::Write;
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
@@ -76,6 +78,10 @@ impl Plan {
         (0..self.members).map(|i| self.client_url(i)).collect::<Vec<_>>().join(",")
     }
 
+    fn data_dir(&self, member: u16) -> PathBuf {
+        self.dir.join(format!("m{}", member + 1))
+    }
+
     fn log(&self, member: u16) -> PathBuf {
         self.dir.join(format!("m{}.log", member + 1))
     }
@@ -92,7 +98,7 @@ impl Plan {
     }
 
     fn start(&self, member: u16) -> Result<Child, String> {
-        let dir = self.dir.join(format!("m{}", member + 1));
+        let dir = self.data_dir(member);
         RealDisk.create_dir_all(&self.dir).map_err(|error| format!("cannot create {}: {error}", self.dir.display()))?;
         let path = self.log(member);
         let log = crate::logging::files::append(&path);
@@ -130,6 +136,7 @@ fn in_use(port: u16, base_port: u16) -> String {
 async fn up(plan: &Plan) -> Result<(), Failure> {
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     plan.check_ports()?;
+    stored::check_fits(plan)?;
     let mut members = Members { plan, all: Vec::new() };
     for member in 0..plan.members {
         members.all.push(Process::new(plan.start(member).map_err(Failure::error)?));
@@ -139,6 +146,7 @@ async fn up(plan: &Plan) -> Result<(), Failure> {
         _ = interrupt.recv() => return Ok(()),
         _ = terminate.recv() => return Ok(()),
     }
+    stored::check_one_cluster(plan)?;
     introduce(plan);
     loop {
         tokio::select! {

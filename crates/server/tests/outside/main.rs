@@ -36,6 +36,7 @@ mod thinning;
 mod timelines;
 mod tools;
 mod undo;
+mod up;
 mod values;
 mod wire;
 

@@ -1,0 +1,86 @@
+//! Compares the flags of `dolmen up` with the data of an earlier run.
+//!
+//! A member with data ignores `--initial-cluster`. With other flags than before, new members would found a second cluster
+//! beside it, or it would wait for members that never start.
+
+use std::collections::BTreeSet;
+
+use dolmen_cli::Failure;
+use dolmen_datadir::{ExportError, Member, MemberError, RescueError, survivor};
+use dolmen_env::RealDisk;
+use dolmen_node::Layout;
+
+use super::Plan;
+
+/// The names that `up` gives. Members that the user has added and runs have others.
+const NAMES: [&str; 3] = ["m1", "m2", "m3"];
+const START_ANEW: &str = "for a new, empty cluster, choose another --dir, or delete this one";
+
+/// Refuses a plan with other members or peer ports than the stored cluster has.
+pub(super) fn check_fits(plan: &Plan) -> Result<(), Failure> {
+    check_one_cluster(plan)?;
+    let Some(stored) = stored_members(plan)? else { return Ok(()) };
+    if fits(plan, &stored) {
+        return Ok(());
+    }
+    let mut members: Vec<_> = stored.iter().map(|it| format!("{}={}", it.name, it.peer_urls.join(","))).collect();
+    members.sort();
+    let failure = Failure::error(format!(
+        "{} holds the cluster {}, which does not match {}; nothing was started",
+        plan.dir.display(),
+        members.join(","),
+        flags(plan)
+    ));
+    let again = original_plan(&stored).map(|plan| format!("to start that cluster, use {}", flags(&plan)));
+    Err(again.into_iter().fold(failure, Failure::hint).hint(START_ANEW))
+}
+
+/// Refuses members whose logs belong to different clusters. They may be running.
+pub(super) fn check_one_cluster(plan: &Plan) -> Result<(), Failure> {
+    let identity = |member| dolmen_node::identity(&RealDisk, &Layout::new(&plan.data_dir(member), None)).ok();
+    let clusters: BTreeSet<_> = (0..plan.members).filter_map(identity).map(|it| it.cluster_id).collect();
+    if clusters.len() <= 1 {
+        return Ok(());
+    }
+    let failure = Failure::error(format!("the members in {} belong to different clusters", plan.dir.display()));
+    Err(failure.hint("if m1 was first started alone, --members 1 starts it with its data").hint(START_ANEW))
+}
+
+/// The members according to the first data directory that can be read.
+fn stored_members(plan: &Plan) -> Result<Option<Vec<Member>>, Failure> {
+    for member in 0..NAMES.len() as u16 {
+        match survivor(&plan.data_dir(member), None) {
+            Ok(mut found) => {
+                found.members.retain(|it| !found.is_chosen || it.id == found.member_id);
+                return Ok(Some(found.members));
+            }
+            Err(RescueError::Read(ExportError::Member(locked @ MemberError::Locked { .. }))) => {
+                return Err(Failure::error(locked).hint("for a second cluster, choose another --dir"));
+            }
+            Err(_) if !plan.data_dir(member).exists() => {}
+            // The member's own start imports a restored snapshot, or explains what is wrong.
+            Err(_) => break,
+        }
+    }
+    Ok(None)
+}
+
+fn fits(plan: &Plan, stored: &[Member]) -> bool {
+    if plan.members == 1 {
+        // Nobody dials a sole member's peer port, so it may move.
+        return !stored.iter().any(|it| NAMES[1..].contains(&it.name.as_str()));
+    }
+    (0..plan.members).all(|member| stored.iter().any(|it| it.peer_urls.contains(&plan.peer_url(member))))
+}
+
+/// The plan that starts the stored cluster; `None` if its members were changed by hand.
+fn original_plan(stored: &[Member]) -> Option<Plan> {
+    let url = stored.iter().find(|it| it.name == NAMES[0])?.peer_urls.first()?;
+    let peer_port: u16 = url.rsplit(':').next()?.parse().ok()?;
+    let plan = |members| Plan::new(members, "", i64::from(peer_port) - 1, false).ok();
+    [3, 1].into_iter().filter_map(plan).find(|plan| fits(plan, stored))
+}
+
+fn flags(plan: &Plan) -> String {
+    format!("--members {} --base-port {}", plan.members, plan.base_port)
+}
