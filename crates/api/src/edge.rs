@@ -56,6 +56,9 @@ const BLOCKING_THREADS: usize = 8;
 const PAGE_THREADS: usize = 2;
 /// A completion stores its runtime in 16 bits.
 const MAX_RUNTIMES: usize = 1024;
+/// Maximum number of runtimes, and of helper threads, unless more runtimes are asked for. Each thread has its own heap, and
+/// a container without a CPU limit sees all cores of its machine.
+const DEFAULT_MAX_THREADS: usize = 8;
 
 /// Runtimes that have not been started. Their mailboxes must exist before the node, which is given the sending ends.
 pub struct Runtimes {
@@ -76,9 +79,20 @@ impl Runtimes {
     /// The number of runtimes if `asked` for that many. 0 leaves one core to the node and the log, which every write
     /// waits for (`docs/internals/adr/0010-a-core-for-the-node.md`).
     pub fn count(asked: u64) -> usize {
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        (if asked == 0 { cores - 1 } else { asked as usize }).clamp(1, MAX_RUNTIMES)
+        runtime_count(cores(), asked as usize)
     }
+}
+
+fn cores() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
+fn runtime_count(cores: usize, asked: usize) -> usize {
+    if asked == 0 { (cores - 1).clamp(1, DEFAULT_MAX_THREADS) } else { asked.min(MAX_RUNTIMES) }
+}
+
+fn helper_count(cores: usize, runtimes: usize) -> usize {
+    cores.min(runtimes.max(DEFAULT_MAX_THREADS))
 }
 
 /// Everything [`serve`] needs except the listeners.
@@ -177,7 +191,7 @@ pub fn serve(runtimes: Runtimes, listeners: Vec<Listener>, options: Options) -> 
         debug_pages: options.debug_pages,
         backups: options.backups,
         host: options.host,
-        helpers: Arc::new(Helpers::start()?),
+        helpers: Arc::new(Helpers::start(helper_count(cores(), runtimes.mailboxes.len() - 1), options.memory)?),
         pace: Pace::default(),
         recent: Recent::default(),
         budget,
@@ -350,4 +364,17 @@ impl Service for Local {
 async fn run(local: Arc<Local>, arrivals: mpsc::UnboundedReceiver<Arrival>, probes: Option<ArrivalSender>) {
     tokio::spawn(local.mailbox.pump(local.server.node.clone()));
     listener::serve(local, arrivals, probes).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_machine_gets_more_threads_only_on_request() {
+        for (cores, asked, expected) in [(1, 0, (1, 1)), (4, 0, (3, 4)), (192, 0, (8, 8)), (192, 32, (32, 32))] {
+            let runtimes = runtime_count(cores, asked);
+            assert_eq!((runtimes, helper_count(cores, runtimes)), expected);
+        }
+    }
 }

@@ -16,6 +16,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use dolmen_env::Memory;
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
 
@@ -29,6 +30,9 @@ const MAX_WAITING: usize = 4096;
 const DISK_THREADS: usize = 8;
 /// Lowers the priority of helpers below that of threads that serve short requests.
 const NICE: i32 = 5;
+/// How long an idle thread sleeps before it returns freed memory: at first, and at most. It does so repeatedly, because a
+/// response that it has built is only freed when the client has read it.
+const IDLE: (Duration, Duration) = (Duration::from_nanos(Memory::INTERVAL), Duration::from_secs(30));
 
 /// Runs one slice; returns true when the job is finished.
 type Job = Box<dyn FnMut() -> bool + Send>;
@@ -57,12 +61,12 @@ pub struct Helpers {
 }
 
 impl Helpers {
-    /// Starts one thread per core, at least two; one for hashes, and some for disks.
+    /// Starts `threads` threads, at least two; one for hashes, and some for disks.
     ///
     /// # Errors
     /// The operating system provides no thread.
-    pub fn start() -> io::Result<Self> {
-        let threads = std::thread::available_parallelism().map_or(1, usize::from).max(2);
+    pub fn start(threads: usize, memory: Memory) -> io::Result<Self> {
+        let threads = threads.max(2);
         // Each pool reserves one thread for jobs in turns. Hashes have none, so 2 stands for a single thread.
         let [queue, hashes, disk] = [threads, 2, DISK_THREADS]
             .map(|threads| Arc::new(Queue { waiting: Mutex::default(), arrived: Condvar::new(), threads }));
@@ -79,7 +83,7 @@ impl Helpers {
                     // Applies to this thread only. If it is not permitted, helpers run at normal priority.
                     let _as_others = rustix::process::setpriority_process(None, NICE);
                 }
-                queue.run();
+                queue.run(memory);
             })?;
         }
         Ok(helpers)
@@ -193,9 +197,11 @@ impl Queue {
         self.arrived.notify_all();
     }
 
-    fn run(&self) {
+    fn run(&self, memory: Memory) {
+        let mut next_sleep = IDLE.0;
         let mut waiting = self.waiting.lock();
         while !waiting.stopping {
+            let sleep = std::mem::replace(&mut next_sleep, IDLE.0);
             if waiting.at_whole + 1 < self.threads
                 && let Some(mut job) = waiting.whole.pop_front()
             {
@@ -214,8 +220,11 @@ impl Queue {
                 if !waiting.stopping {
                     waiting.in_turns.extend(unfinished);
                 }
-            } else {
-                self.arrived.wait(&mut waiting);
+            } else if self.arrived.wait_for(&mut waiting, sleep).timed_out() {
+                drop(waiting);
+                memory.give_back();
+                next_sleep = (2 * sleep).min(IDLE.1);
+                waiting = self.waiting.lock();
             }
         }
     }
@@ -230,7 +239,7 @@ mod tests {
 
     #[tokio::test]
     async fn jobs_that_cannot_stop_leave_a_thread_to_the_others() {
-        let helpers = Helpers::start().unwrap();
+        let helpers = Helpers::start(2, Memory::untold()).unwrap();
         let threads = helpers.queue.threads;
         let (free, held) = mpsc::channel::<()>();
         let held = Arc::new(Mutex::new(held));
@@ -257,7 +266,7 @@ mod tests {
 
     #[tokio::test]
     async fn hashes_hold_up_nothing_but_hashes() {
-        let helpers = Helpers::start().unwrap();
+        let helpers = Helpers::start(2, Memory::untold()).unwrap();
         let (free, held) = mpsc::channel::<()>();
         let mut first = Box::pin(helpers.hash(move || held.recv().is_err()));
         let mut second = Box::pin(helpers.hash(|| true));
@@ -269,7 +278,7 @@ mod tests {
 
     #[tokio::test]
     async fn reads_from_a_disk_that_hangs_hold_up_nothing_but_such_reads() {
-        let helpers = Helpers::start().unwrap();
+        let helpers = Helpers::start(2, Memory::untold()).unwrap();
         let (free, held) = mpsc::channel::<()>();
         let held = Arc::new(Mutex::new(held));
         let mut stuck: Vec<_> = (0..=DISK_THREADS)
@@ -289,7 +298,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_job_ends_when_nobody_waits_for_it() {
-        let helpers = Helpers::start().unwrap();
+        let helpers = Helpers::start(2, Memory::untold()).unwrap();
         let (dropped, turns) = (Arc::new(()), Arc::new(AtomicUsize::new(0)));
         let (held, counted) = (dropped.clone(), turns.clone());
         let endless = helpers.in_turns(move || {
@@ -306,7 +315,7 @@ mod tests {
 
     #[tokio::test]
     async fn long_jobs_share_the_threads() {
-        let helpers = Helpers::start().unwrap();
+        let helpers = Helpers::start(2, Memory::untold()).unwrap();
         let busy = |millis: u64| {
             let mut left = millis;
             move || {
@@ -322,6 +331,20 @@ mod tests {
         // Not delayed by eight jobs that would take minutes.
         helpers.in_turns(busy(20)).await.unwrap();
         assert!(polled(long[0].as_mut()).await.is_none());
+    }
+
+    #[tokio::test]
+    async fn a_thread_keeps_returning_memory_after_its_last_job() {
+        static CALLERS: Mutex<Vec<std::thread::ThreadId>> = Mutex::new(Vec::new());
+        let helpers = Helpers::start(2, Memory::new(|| CALLERS.lock().push(std::thread::current().id()))).unwrap();
+        let thread = helpers.whole(|| std::thread::current().id()).await.unwrap();
+        CALLERS.lock().clear();
+        let twice = async {
+            while CALLERS.lock().iter().filter(|caller| **caller == thread).count() < 2 {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), twice).await.unwrap();
     }
 
     /// Polls a future once.

@@ -122,7 +122,12 @@ pub const FLAGS: &[Group] = &[
             flag("auto-disarm", FlagKind::Bool, "true", "Lift this member's alarm NOSPACE when there is space again."),
             flag("max-txn-ops", FlagKind::Uint, "128", "Operations in one transaction at most."),
             flag("max-request-bytes", FlagKind::Uint, "1572864", "Bytes of one request at most."),
-            flag("client-threads", FlagKind::Uint, "0", "Threads that serve clients; 0: one fewer than the cores."),
+            flag(
+                "client-threads",
+                FlagKind::Uint,
+                "0",
+                "Threads that serve clients; 0: one fewer than the cores, at most 8.",
+            ),
             flag(
                 "max-in-flight-bytes",
                 FlagKind::Size,
