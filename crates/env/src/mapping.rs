@@ -1,8 +1,10 @@
 use std::ops::{Deref, Range};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use bytes::Bytes;
+use rustix::fs::{Advice, Mode, OFlags};
 use rustix::time::{ClockId, clock_gettime};
 
 /// The first bytes of a file, as returned by [`crate::DiskFile::map`]. It can tell which of them are readable at once:
@@ -16,8 +18,8 @@ pub struct Mapping {
 
 impl Mapping {
     /// Wraps a whole mapping, which starts at a page boundary.
-    pub(crate) fn of_file(bytes: Bytes) -> Self {
-        let pages = Some(Arc::new(Pages::new(bytes.len())));
+    pub(crate) fn of_file(bytes: Bytes, path: PathBuf) -> Self {
+        let pages = Some(Arc::new(Pages::new(bytes.len(), path)));
         Self { bytes, pages }
     }
 
@@ -30,6 +32,51 @@ impl Mapping {
             resident(&self.bytes[stretch.start..stretch.end.min(self.bytes.len())])
         })
     }
+
+    /// Returns these bytes, after reading from the disk those that are not in memory. `None` if they are out of bounds, or
+    /// if the disk cannot read them: a direct access would then end the process with SIGBUS.
+    pub fn load(&self, range: Range<usize>) -> Option<&[u8]> {
+        let bytes = self.bytes.get(range.clone())?;
+        let Some(pages) = self.pages.as_ref().filter(|_| !self.is_at_hand(range.clone())) else { return Some(bytes) };
+        let from_boundary = &self.bytes[range.start - range.start % pages.size..range.end];
+        let is_readable = || from_boundary.chunks(pages.size).all(fault_in);
+        if is_readable() {
+            return Some(bytes);
+        }
+        self.read_single_pages(&pages.path);
+        is_readable().then_some(bytes)
+    }
+
+    /// Readahead caches up to megabytes as one unit, which one bad sector makes unreadable as a whole. This turns it off and
+    /// drops such units from the cache. If that fails, the sector's neighbours count as damaged too.
+    fn read_single_pages(&self, path: &Path) {
+        // SAFETY: the range is this mapping, and the advice does not change its content.
+        #[allow(unsafe_code)]
+        let _advised =
+            unsafe { libc::madvise(self.bytes.as_ptr().cast_mut().cast(), self.bytes.len(), libc::MADV_RANDOM) };
+        if let Ok(file) = rustix::fs::open(path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()) {
+            let _advised = rustix::fs::fadvise(&file, 0, None, Advice::DontNeed);
+        }
+    }
+
+    /// Like [`Self::load`], for bytes that outlive the borrow.
+    pub fn load_shared(&self, range: Range<usize>) -> Option<Bytes> {
+        self.load(range).map(|bytes| self.bytes.slice_ref(bytes))
+    }
+}
+
+/// Has the kernel access a page, and returns whether it could: a fault inside a system call is `EFAULT`, not a signal.
+///
+/// `MADV_POPULATE_READ` is made for this, but needs Linux 5.14, and `pread` would need an open file for each mapping. A futex
+/// wait without a duration reads one word and has no other effect.
+fn fault_in(page: &[u8]) -> bool {
+    /// Any value is correct. If the page begins with another, the call returns without setting a timer.
+    const RARE_WORD: u32 = 0x5a3c_96e1;
+    let (wait, no_time) = (libc::FUTEX_WAIT | libc::FUTEX_PRIVATE_FLAG, libc::timespec { tv_sec: 0, tv_nsec: 0 });
+    // SAFETY: the kernel only reads the timeout and the first word of the page, and checks both addresses.
+    #[allow(unsafe_code)]
+    let result = unsafe { libc::syscall(libc::SYS_futex, page.as_ptr(), wait, RARE_WORD, &raw const no_time) };
+    result == 0 || std::io::Error::last_os_error().raw_os_error() != Some(libc::EFAULT)
 }
 
 /// A copy in memory.
@@ -55,6 +102,8 @@ const KNOWN_FOR: u32 = 3;
 /// Which pages of a mapping are in memory, as of the last checks.
 #[derive(Debug)]
 struct Pages {
+    /// The name by which the file was opened.
+    path: PathBuf,
     /// Size of a page in bytes.
     size: usize,
     stretches: Box<[Stretch]>,
@@ -69,9 +118,9 @@ struct Stretch {
 }
 
 impl Pages {
-    fn new(len: usize) -> Self {
+    fn new(len: usize, path: PathBuf) -> Self {
         let size = rustix::param::page_size();
-        Self { size, stretches: (0..len.div_ceil(size * STRETCH)).map(|_| Stretch::default()).collect() }
+        Self { path, size, stretches: (0..len.div_ceil(size * STRETCH)).map(|_| Stretch::default()).collect() }
     }
 
     /// `look` asks the system about a stretch, and returns one bit per page, set if it is in memory.
@@ -128,7 +177,7 @@ mod tests {
     #[test]
     fn each_page_counts_and_is_asked_for_once_in_a_while() {
         const BYTES: usize = STRETCH * 10;
-        let pages = Pages { size: 10, stretches: (0..3).map(|_| Stretch::default()).collect() };
+        let pages = Pages { path: PathBuf::new(), size: 10, stretches: (0..3).map(|_| Stretch::default()).collect() };
         let asked = RefCell::new(Vec::new());
         let at_hand = |range: Range<usize>, now, missing: &[usize]| {
             let all = pages.are_at_hand(range, now, |stretch| {
@@ -159,7 +208,7 @@ mod tests {
         file.sync_data().unwrap();
         RealDisk.remove_file(&path).unwrap();
         assert!(file.map(len as u64).unwrap().is_at_hand(0..len));
-        rustix::fs::fadvise(file.descriptor().unwrap(), 0, None, rustix::fs::Advice::DontNeed).unwrap();
+        rustix::fs::fadvise(file.descriptor().unwrap(), 0, None, Advice::DontNeed).unwrap();
         let map = file.map(len as u64).unwrap();
         // A file system in memory keeps all pages.
         let kept = map.is_at_hand(0..len);

@@ -4,7 +4,7 @@ use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use rustix::fs::{FallocateFlags, FlockOperation};
@@ -21,6 +21,7 @@ pub struct RealDisk;
 
 struct RealFile {
     file: File,
+    path: PathBuf,
 }
 
 impl Disk for RealDisk {
@@ -39,7 +40,7 @@ impl Disk for RealDisk {
                 options.write(true).create(true).truncate(true);
             }
         }
-        Ok(Box::new(RealFile { file: patiently(|| options.open(path))? }))
+        Ok(Box::new(RealFile { file: patiently(|| options.open(path))?, path: path.to_owned() }))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -195,7 +196,7 @@ impl DiskFile for RealFile {
         // docs/internals/adr/0001-mmap-sealed-segments.md.
         #[allow(unsafe_code)]
         let map = patiently(|| unsafe { memmap2::MmapOptions::new().len(len).map(&self.file) })?;
-        Ok(Mapping::of_file(Bytes::from_owner(map)))
+        Ok(Mapping::of_file(Bytes::from_owner(map), self.path.clone()))
     }
 }
 

@@ -13,7 +13,7 @@ use parking_lot::RwLock;
 
 use crate::Error;
 use crate::reader::Take;
-use crate::record::{Head, RecordMeta, Slot, checks, is_at_hand};
+use crate::record::{Head, RecordMeta, Slot, checks, is_at_hand, load};
 use crate::slots::search;
 
 /// Number of records in a chunk of the index. Chunks never move, so the cost of an append under the lock depends only on its
@@ -168,6 +168,12 @@ impl Active {
         Error::Record { file: self.path.clone(), offset: u64::from(slot.offset), revision: slot.rev() }
     }
 
+    /// The slots of [`Self::read`], without waiting for the disk.
+    pub fn slots_from(&self, at: usize, limit: usize, max: usize) -> Vec<Slot> {
+        let inner = self.inner.read();
+        (at..).take(max).map_while(|at| inner.slot(at, limit).copied()).collect()
+    }
+
     /// Up to `max` slots from position `at` on, each with its record unless that cannot be read. Stops at position `limit`.
     pub fn read(&self, at: usize, limit: usize, max: usize) -> Vec<(Slot, Option<Bytes>)> {
         let found = {
@@ -250,8 +256,8 @@ impl Found {
 
 /// The place of the whole record, in its frame or the file. Does not verify the checksum.
 fn record<'b>(slot: &Slot, mapped: &'b Mapping, frame: Option<&'b Frame>) -> Option<(&'b Bytes, Range<usize>)> {
-    let (bytes, start) =
-        frame.map_or((&**mapped, slot.offset as usize), |(offset, frame)| (frame, (slot.offset - offset) as usize));
+    let Some((offset, bytes)) = frame else { return Some((&**mapped, load(mapped, slot)?)) };
+    let start = (slot.offset - offset) as usize;
     let end = start + slot.total(bytes.get(start..)?)?;
     (end <= bytes.len()).then_some((bytes, start..end))
 }

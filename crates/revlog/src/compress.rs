@@ -144,7 +144,7 @@ impl Task {
         let (mut tried, mut saved) = (0, 0);
         for Candidate { segment, slot, len } in spread(plain, TRIAL_BYTES, SAMPLE_BYTES) {
             let start = slot.offset as usize + usize::from(slot.head);
-            let piece = &segment.map[start..start + len.min(SAMPLE_BYTES) as usize];
+            let Some(piece) = segment.map.load(start..start + len.min(SAMPLE_BYTES) as usize) else { continue };
             tried += piece.len() as u64;
             saved += encoder.frame(piece).map_or(0, |frame| piece.len() - frame.len()) as u64;
         }

@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use bytes::Bytes;
+use dolmen_env::Mapping;
 use dolmen_types::varint::put_varint;
 
 use crate::codec::{Get, put_signed};
@@ -183,19 +183,25 @@ fn checksum(id: u64, number: usize, blocks: usize, entries: &[u8]) -> u32 {
 /// A directory in a mapped file. Every method returns `None` if it meets damage.
 pub(crate) struct Directory {
     id: u64,
-    bytes: Bytes,
+    file: Mapping,
+    /// Offset of the directory in the file.
+    start: usize,
     blocks: usize,
-    /// Offset of the table of blocks.
+    /// Offset of the table of blocks in the directory.
     table: usize,
 }
 
 impl Directory {
-    /// The directory of segment `id`; `None` also if `bytes` is empty.
-    pub fn new(id: u64, bytes: Bytes) -> Option<Self> {
-        let end = bytes.len().checked_sub(4)?;
-        let blocks = Get::new(&bytes, end).u32().filter(|blocks| *blocks > 0)? as usize;
+    /// The directory of segment `id`, at `place` in its file; `None` also if that is empty.
+    pub fn new(id: u64, file: Mapping, place: Range<usize>) -> Option<Self> {
+        let end = place.len().checked_sub(4)?;
+        let blocks = Get::new(file.load(place.start + end..place.end)?, 0).u32().filter(|blocks| *blocks > 0)? as usize;
         let table = end.checked_sub(blocks.checked_mul(4)?)?;
-        Some(Self { id, bytes, blocks, table })
+        Some(Self { id, file, start: place.start, blocks, table })
+    }
+
+    fn load(&self, range: Range<usize>) -> Option<&[u8]> {
+        self.file.load(self.start + range.start..self.start + range.end)
     }
 
     /// Number of blocks.
@@ -205,15 +211,16 @@ impl Directory {
 
     /// Whether all of it is as it was written.
     pub fn is_intact(&self) -> bool {
-        self.bytes.starts_with(&MAGIC) && (0..self.blocks).all(|number| self.block(number).is_some())
+        self.load(0..MAGIC.len()) == Some(&MAGIC[..]) && (0..self.blocks).all(|number| self.block(number).is_some())
     }
 
     /// The entries of a block, after verifying its checksum.
     fn block(&self, number: usize) -> Option<&[u8]> {
-        let mut table = Get::new(&self.bytes, self.table + 4 * number);
+        let row = self.table + 4 * number;
+        let mut table = Get::new(self.load(row..row + 8)?, 0);
         let start = table.u32()? as usize;
         let end = if number + 1 < self.blocks { table.u32()? as usize } else { self.table };
-        let (crc, entries) = self.bytes.get(start..end)?.split_first_chunk()?;
+        let (crc, entries) = self.load(start..end)?.split_first_chunk()?;
         (u32::from_le_bytes(*crc) == checksum(self.id, number, self.blocks, entries)).then_some(entries)
     }
 
@@ -281,6 +288,11 @@ mod tests {
         (builder.finish(7), entries)
     }
 
+    fn open(id: u64, bytes: Vec<u8>) -> Option<Directory> {
+        let place = 0..bytes.len();
+        Directory::new(id, bytes::Bytes::from(bytes).into(), place)
+    }
+
     fn entries(directory: &Directory, blocks: Range<usize>) -> Option<Vec<(Vec<u8>, Row)>> {
         let mut found = Vec::new();
         for number in blocks {
@@ -292,7 +304,7 @@ mod tests {
     #[test]
     fn entries_come_in_key_order_and_a_search_finds_the_blocks_of_a_key() {
         let (bytes, expected) = directory(5000);
-        let directory = Directory::new(7, bytes.into()).unwrap();
+        let directory = open(7, bytes).unwrap();
         assert!(directory.is_intact() && directory.blocks() > 50);
         assert_eq!(entries(&directory, 0..directory.blocks()).unwrap(), expected);
         for same in expected.chunk_by(|a, b| a.0 == b.0) {
@@ -307,11 +319,11 @@ mod tests {
     #[test]
     fn every_bit_counts() {
         let (bytes, _) = directory(130);
-        assert!(!Directory::new(8, bytes.clone().into()).unwrap().is_intact(), "that of another segment");
+        assert!(!open(8, bytes.clone()).unwrap().is_intact(), "that of another segment");
         for bit in 0..bytes.len() * 8 {
             let mut bad = bytes.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            assert!(Directory::new(7, bad.into()).is_none_or(|directory| !directory.is_intact()), "bit {bit}");
+            assert!(open(7, bad).is_none_or(|directory| !directory.is_intact()), "bit {bit}");
         }
     }
 }

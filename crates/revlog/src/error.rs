@@ -18,10 +18,10 @@ pub enum Error {
     )]
     Corrupt { file: PathBuf, offset: u64, what: String },
 
-    /// A record that does not match its checksum.
+    /// A record that cannot be read or does not match its checksum.
     #[error(
-        "{}: the record of revision {}.{} at byte {offset} does not match its checksum; the member must fetch it again \
-         from a peer, or be removed from its cluster and added with an empty directory",
+        "{}: the record of revision {}.{} at byte {offset} cannot be read or does not match its checksum; the member must \
+         fetch it again from a peer, or be removed from its cluster and added with an empty directory",
         file.display(), revision.main, revision.sub
     )]
     Record { file: PathBuf, offset: u64, revision: Revision },

@@ -12,6 +12,9 @@ use crate::record::RecordMeta;
 /// Maximum number of damaged records that are reported at a time. If a segment has more, verify it again after these are
 /// mended.
 const MAX_DAMAGED: usize = 64;
+/// Maximum number of plain records of a segment that are mended together; with more, it stays damaged. One unreadable page
+/// may hold hundreds.
+const MAX_MENDED: usize = 4096;
 
 /// Damage in a sealed segment.
 #[derive(Debug)]
@@ -66,12 +69,12 @@ impl Reader {
     pub fn damaged_beside(&self, rev: Revision) -> Vec<Revision> {
         let state = self.published.state();
         let Some(segment) = state.sealed_at(rev).filter(|segment| segment.last() >= rev) else { return Vec::new() };
-        let damaged = |is_compressed: bool| {
+        let damaged = |is_compressed: bool, max: usize| {
             let slots = segment.slots().iter(0).filter(move |slot| slot.is_compressed() == is_compressed);
-            slots.filter(|slot| segment.record(slot).is_err()).take(MAX_DAMAGED).map(|slot| slot.rev())
+            slots.filter(|slot| segment.record(slot).is_err()).take(max).map(|slot| slot.rev())
         };
         // The many victims of a damaged dictionary must not hide a live record.
-        let mut damaged: Vec<_> = damaged(false).chain(damaged(true)).collect();
+        let mut damaged: Vec<_> = damaged(false, MAX_MENDED).chain(damaged(true, MAX_DAMAGED)).collect();
         damaged.sort_unstable();
         damaged
     }

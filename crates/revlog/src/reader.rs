@@ -411,8 +411,8 @@ impl Cursor {
         Self { view, from, to_main, stage, at: None, chunk: Vec::new().into_iter() }
     }
 
-    /// The next slot with its stage, and its record if that is in memory.
-    fn next(&mut self) -> Option<(usize, Slot, Option<Bytes>)> {
+    /// The next slot with its stage, and with `with_records` its record if its segment is not sealed.
+    fn next(&mut self, with_records: bool) -> Option<(usize, Slot, Option<Bytes>)> {
         loop {
             if let Some((slot, record)) = self.chunk.next() {
                 if slot.main <= self.to_main {
@@ -424,13 +424,13 @@ impl Cursor {
             if self.stage > self.view.state.sealed.len() + 1 {
                 return None;
             }
-            if !self.refill() {
+            if !self.refill(with_records) {
                 (self.stage, self.at) = (self.stage + 1, None);
             }
         }
     }
 
-    fn refill(&mut self) -> bool {
+    fn refill(&mut self, with_records: bool) -> bool {
         let (at, chunk): (usize, Vec<_>) = if let Some(segment) = self.view.state.sealed.get(self.stage) {
             let slots = segment.slots();
             let begin = || slots.lower_bound(self.from).map_or(usize::MAX, |(at, _)| at);
@@ -439,7 +439,11 @@ impl Cursor {
         } else {
             let Some((growing, limit)) = self.view.growing(self.stage) else { return false };
             let at = self.at.unwrap_or_else(|| growing.lower_bound(self.from, limit));
-            (at, growing.read(at, limit, SCAN_CHUNK))
+            if with_records {
+                (at, growing.read(at, limit, SCAN_CHUNK))
+            } else {
+                (at, growing.slots_from(at, limit, SCAN_CHUNK).into_iter().map(|slot| (slot, None)).collect())
+            }
         };
         self.at = Some(at.saturating_add(chunk.len()));
         self.chunk = chunk.into_iter();
@@ -464,7 +468,7 @@ impl Scan {
     /// The next record whose revision is `wanted`. The payloads of the others are not read.
     pub fn next_wanted(&mut self, mut wanted: impl FnMut(Revision) -> bool) -> Option<<Self as Iterator>::Item> {
         let (stage, slot, record) =
-            std::iter::from_fn(|| self.cursor.next()).find(|(_, slot, _)| wanted(slot.rev()))?;
+            std::iter::from_fn(|| self.cursor.next(true)).find(|(_, slot, _)| wanted(slot.rev()))?;
         let payload = match self.cursor.view.state.sealed.get(stage) {
             Some(segment) => segment.payload(&slot),
             None => {
@@ -488,7 +492,7 @@ impl Iterator for Metas {
     type Item = Entry;
 
     fn next(&mut self) -> Option<Entry> {
-        let (stage, slot, _) = self.cursor.next()?;
+        let (stage, slot, _) = self.cursor.next(false)?;
         let at = self.cursor.at? - self.cursor.chunk.len() - 1;
         let len = self.cursor.view.state.sealed.get(stage).map_or(slot.len, |segment| segment.payload_len(at, &slot));
         Some(Entry { rev: slot.rev(), tombstone: slot.tombstone(), len, stored: slot.len })

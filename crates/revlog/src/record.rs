@@ -186,6 +186,15 @@ pub(crate) fn is_at_hand(map: &Mapping, slot: &Slot) -> bool {
         && slot.total(&map[start..]).is_none_or(|total| start + total == end || map.is_at_hand(end..start + total))
 }
 
+/// Brings a record into memory, and returns its place; `None` if it cannot be read. Does not verify the checksum.
+pub(crate) fn load(map: &Mapping, slot: &Slot) -> Option<std::ops::Range<usize>> {
+    let start = slot.offset as usize;
+    let payload_end = start + slot.weight() as usize;
+    map.load(start..payload_end)?;
+    let end = start + slot.total(&map[start..])?;
+    (end == payload_end || map.load(payload_end..end).is_some()).then_some(start..end)
+}
+
 /// Appends an encoded record to `out`, and returns its slot with an offset relative to `base`. The caller has checked the
 /// sizes.
 pub(crate) fn put_record(out: &mut Vec<u8>, record: &NewRecord, base: u32) -> Slot {

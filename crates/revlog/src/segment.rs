@@ -17,7 +17,7 @@ use crate::compressed::{DICTIONARY_MAGIC, MAX_PAYLOAD, decompress};
 use crate::directory::{Directory, DirectoryBuilder};
 use crate::manifest::SegmentEntry;
 use crate::record::{
-    COMPRESSED, Head, KEY_INSIDE, NewRecord, RecordMeta, Slot, TOMBSTONE, checks, is_at_hand, put_record,
+    COMPRESSED, Head, KEY_INSIDE, NewRecord, RecordMeta, Slot, TOMBSTONE, checks, is_at_hand, load, put_record,
 };
 use crate::slots::Slots;
 use crate::store::Trash;
@@ -380,7 +380,7 @@ impl Segment {
     }
 
     fn checked(&self, slot: &Slot) -> Option<(Head, usize)> {
-        let start = slot.offset as usize;
+        let start = load(&self.map, slot)?.start;
         let bytes = self.map.get(start..self.parts.footer.start)?;
         let head = Head::parse(bytes)?;
         let total = head.total();
@@ -390,8 +390,8 @@ impl Segment {
 
     fn decompressed(&self, slot: &Slot) -> Option<(Head, Bytes)> {
         let start = slot.offset as usize;
-        let stored = self.map.get(start..start + slot.weight() as usize)?;
-        let dictionary = self.map.get(self.dictionary()).filter(|bytes| bytes.starts_with(&DICTIONARY_MAGIC))?;
+        let stored = self.map.load(start..start + slot.weight() as usize)?;
+        let dictionary = self.map.load(self.dictionary()).filter(|bytes| bytes.starts_with(&DICTIONARY_MAGIC))?;
         let record = decompress(stored, dictionary)?;
         let head = Head::parse(&record)?;
         (head.rev == slot.rev() && head.flags == KEY_INSIDE && checks(&record)).then_some((head, record))
@@ -407,9 +407,10 @@ impl Segment {
     /// [`Error::Corrupt`] if the footer is no longer as it was written. The slots, which are in memory, remain valid in any
     /// case.
     pub fn metas(&self) -> Result<FooterEntries, Error> {
-        let footer = self.map.slice(self.parts.footer.clone());
+        let at = self.parts.footer.start as u64;
+        let footer = self.map.load_shared(self.parts.footer.clone());
+        let footer = footer.ok_or_else(|| Error::corrupt(&self.path, at, "the disk cannot read the footer"))?;
         if crc32c::crc32c(&footer) != self.parts.footer_crc {
-            let at = self.parts.footer.start as u64;
             return Err(Error::corrupt(&self.path, at, "the footer does not match its checksum"));
         }
         Ok(FooterEntries::new(footer, self.parts.version, self.slots().len()))
@@ -423,7 +424,7 @@ impl Segment {
     /// The key directory; `None` if there is none, or if its end is damaged.
     pub fn directory(&self) -> Option<Directory> {
         let end = self.parts.footer.start;
-        Directory::new(self.id, self.map.slice(end - self.parts.directory_len..end))
+        Directory::new(self.id, self.map.clone(), end - self.parts.directory_len..end)
     }
 
     /// Checks the footer and the key directory against their checksums.
