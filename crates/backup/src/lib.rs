@@ -95,7 +95,7 @@ pub use encrypt::Identities;
 pub use error::{Error, LastGood};
 pub use export::Exported;
 pub use live::Live;
-pub use location::{folder, place, take_option};
+pub use location::{folder, place, take_option, with_options};
 pub use manifest::Base;
 pub use policy::Policy;
 pub use probe::Ability;

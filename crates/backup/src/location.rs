@@ -83,6 +83,19 @@ fn options(url: &str) -> impl Iterator<Item = (&str, &str)> {
     parts.map(|part| part.split_once('=').unwrap_or((part, "")))
 }
 
+/// Adds an option to a URL, once for each value.
+///
+/// # Errors
+/// A value contains the separator of options.
+pub fn with_options(url: &str, name: &str, values: &[String]) -> Result<String, Error> {
+    values.iter().try_fold(url.to_owned(), |url, value| {
+        if value.contains('&') {
+            return Err(Error::Url { url, why: format!("{name} cannot contain '&'") });
+        }
+        Ok(format!("{url}{}{name}={value}", if url.contains('?') { '&' } else { '?' }))
+    })
+}
+
 /// Removes an option from a URL; returns the rest, and the option's last value.
 pub fn take_option(url: &str, name: &str) -> (String, Option<String>) {
     let (place, query) = split(url);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dolmen_backup::{Repository, Retention, Schedule};
+use dolmen_backup::{Repository, Retention, Schedule, with_options};
 
 /// How long a repository may be out of reach without a gap in the archive, whatever the flags say about history.
 const OUTAGE: Duration = Duration::from_secs(3600);
@@ -23,6 +23,8 @@ pub struct Settings {
 /// The values of the flags.
 #[derive(Clone, Copy, Debug)]
 pub struct Flags<'f> {
+    /// Recipients for all repositories, besides those in their URLs.
+    pub encrypt_to: &'f [String],
     pub interval: Duration,
     /// A cron line; it may be empty, as may the next.
     pub schedule: &'f str,
@@ -36,9 +38,11 @@ impl Settings {
     ///
     /// # Errors
     /// An invalid URL, interval, schedule or retention rule.
-    pub fn parse(urls: Vec<String>, flags: &Flags<'_>) -> Result<Option<Self>, String> {
+    pub fn parse(mut urls: Vec<String>, flags: &Flags<'_>) -> Result<Option<Self>, String> {
         let keep = flags.keep.parse().map_err(|error| format!("--backup-keep: {error}"))?;
-        for url in &urls {
+        for url in &mut urls {
+            *url = with_options(url, "encrypt-to", flags.encrypt_to)
+                .map_err(|error| format!("--backup-encrypt-to: {error}"))?;
             Repository::check_url(url).map_err(|error| format!("--backup-repo: {error}"))?;
         }
         if flags.interval.is_zero() {
@@ -67,6 +71,7 @@ mod tests {
     #[test]
     fn flags_that_cannot_be_are_refused() {
         let good = Flags {
+            encrypt_to: &[],
             interval: Duration::from_secs(3600),
             schedule: "",
             drill_schedule: "",

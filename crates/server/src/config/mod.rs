@@ -255,6 +255,7 @@ impl Config {
         let backup = backup::Settings::parse(
             values.list("backup-repo"),
             &backup::Flags {
+                encrypt_to: &values.list("backup-encrypt-to"),
                 interval: nanos(values.duration("backup-interval")),
                 schedule: values.text("backup-schedule"),
                 drill_schedule: values.text("backup-drill-schedule"),
@@ -639,6 +640,18 @@ mod tests {
         let address = |arguments: &[&str]| config(arguments).expect("fine").local_address();
         assert_eq!(address(&[urls]), None);
         assert_eq!(address(&[urls, "--feature-gates=SetMemberLocalAddr=true"]), Some(IpAddr::from([10, 1, 2, 3])));
+    }
+
+    #[test]
+    fn recipients_in_the_backup_section_apply_to_every_repository() {
+        let key = "age12y3lz5nt3pdvn45jesweqkqgx6zx8249feavunmqucwk75ulh44ql8jz3c";
+        let urls = |value: &str| {
+            let values = crate::flags::file::parse(&format!("backup:\n  repo: [/a, /b]\n  encrypt-to: {value}"))?;
+            Config::new(&values).map(|config| config.backup.expect("two repositories").urls)
+        };
+        assert_eq!(urls(key).expect("fine"), [format!("/a?encrypt-to={key}"), format!("/b?encrypt-to={key}")]);
+        assert_eq!(urls(&format!("[{key}, {key}]")).expect("fine")[1], format!("/b?encrypt-to={key}&encrypt-to={key}"));
+        assert!(urls("age1x").is_err() && urls(&format!("{key}&")).is_err());
     }
 
     #[test]

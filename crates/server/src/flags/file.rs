@@ -97,6 +97,7 @@ const SECTIONS: &[(&str, &str, Keys)] = &[
         "embed.backupConfig",
         &[
             ("repo", "backup-repo"),
+            ("encrypt-to", "backup-encrypt-to"),
             ("interval", "backup-interval"),
             ("schedule", "backup-schedule"),
             ("drill-schedule", "backup-drill-schedule"),

@@ -158,6 +158,12 @@ pub const FLAGS: &[Group] = &[
                 "",
                 "Where backups are kept: /folder, s3://bucket/path, gs://bucket/path or az://container/path; several by commas.",
             ),
+            flag(
+                "backup-encrypt-to",
+                FlagKind::List,
+                "",
+                "Public age keys, or files of them, to which the backups in every repository are encrypted.",
+            ),
             flag("backup-interval", FlagKind::OwnDuration, "6h0m0s", "Between two backups."),
             flag(
                 "backup-schedule",
