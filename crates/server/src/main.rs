@@ -95,7 +95,9 @@ fn server(arguments: Vec<String>) -> ExitCode {
         return refuse(&FlagError::Invalid(error.to_string()));
     }
     let complete = match values.config_file(&environment) {
-        Some(path) => flags::file::read(&path).map(|read| values = read).map_err(FlagError::Invalid),
+        Some(path) => {
+            flags::file::read(&path).map(|read| values.replace_by_file(read, &environment)).map_err(FlagError::Invalid)
+        }
         None => values.add_environment(&environment),
     };
     if let Err(error) = complete {

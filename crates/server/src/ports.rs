@@ -70,10 +70,8 @@ impl Ports {
     pub fn open(config: &Config) -> Result<Self, String> {
         let secrets = secrets(config)?;
         let rooms = Rooms::of_system();
-        if secrets.peer_server.is_none() && !config.peer_tls.is_empty() {
-            tracing::warn!(
-                "scheme is HTTP while key and cert files are present; ignoring key and cert files for peers"
-            );
+        for warning in config.unused_tls_settings() {
+            tracing::warn!(security = true, "{warning}");
         }
         tracing::info!(listen_peer_urls = ?shown(&config.listen_peer), "configuring peer listeners");
         let mut peer = Vec::new();
@@ -201,6 +199,7 @@ fn secrets(config: &Config) -> Result<Secrets, String> {
     let prepare = |info: &TlsInfo, auto: bool, folder: &str, urls: &[Url]| {
         if auto && info.is_empty() && secured(urls) {
             TlsInfo::self_signed(&fixtures.join(folder), &hosts(urls), config.self_signed_years)
+                .map(|own| TlsInfo { min_version: info.min_version, max_version: info.max_version, ..own })
                 .map_err(|error| format!("error creating self-signed {folder} certificates: {}", explained(&error)))
         } else {
             Ok(info.clone())

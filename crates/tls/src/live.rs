@@ -109,7 +109,13 @@ impl<T> Live<T> {
             }
             Err(error) if look.refused.as_ref() != Some(&found) => {
                 let files = &self.paths;
-                tracing::warn!(?files, error, "{} changed and cannot be used; what was read before stays", self.what);
+                tracing::warn!(
+                    security = true,
+                    ?files,
+                    error,
+                    "{} changed and cannot be used; what was read before stays",
+                    self.what
+                );
                 look.refused = Some(found);
             }
             Err(_) => {}

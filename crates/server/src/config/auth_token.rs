@@ -54,7 +54,7 @@ fn signed(mut options: BTreeMap<&str, &str>) -> Result<Arc<SignedTokens>, String
     let method = take("sign-method").unwrap_or_default();
     if !options.is_empty() {
         let keys: Vec<&str> = options.into_keys().collect();
-        tracing::warn!(?keys, "unknown JWT options");
+        tracing::warn!(security = true, ?keys, "unknown JWT options");
     }
     let tokens = SignedTokens::new(method, &public, &private, ttl).map_err(|error| match error {
         KeyError::Method => format!("{INVALID}: unknown sign-method {method:?}"),

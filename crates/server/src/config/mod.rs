@@ -10,6 +10,7 @@ mod machine;
 pub mod restore;
 pub mod review;
 pub mod statefulset;
+mod unused_tls;
 pub mod users;
 
 use std::collections::{BTreeMap, BTreeSet};

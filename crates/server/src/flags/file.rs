@@ -127,10 +127,6 @@ const OWN_SECTIONS: [&str; 2] = ["history", "backup"];
 /// In Dolmen's own durations, a bare number below this means seconds. Larger ones are nanoseconds, as in etcd's keys.
 const SECONDS_BELOW: f64 = 1e8;
 
-/// A key that contains one of these is about who may connect.
-const SECURITY_WORDS: &[&str] =
-    &["allow", "auth", "ca-file", "cert", "cipher", "cors", "crl", "secur", "tls", "whitelist"];
-
 /// Flags that have no key: etcd does not read them from a file.
 const NO_KEY: &[&str] = &[
     "client-crl-file",
@@ -220,15 +216,12 @@ impl Reader {
         self.values.note(severity, format!("configuration file, line {line}: {text}"));
     }
 
-    /// Warns that a key's value is not used.
-    fn dropped(&mut self, key: &str, line: usize, text: &str) {
-        let key = key.to_ascii_lowercase();
-        let guards = SECURITY_WORDS.iter().any(|word| key.contains(word));
-        self.note(if guards { Severity::Security } else { Severity::Warning }, line, text);
-    }
-
     fn overridden(&mut self, key: &str, line: usize, by: usize) {
-        self.dropped(key, line, &format!("{key:?} is ignored, because line {by} overrides it; keep one of them"));
+        self.note(
+            Severity::of_ignored(key),
+            line,
+            &format!("{key:?} is ignored, because line {by} overrides it; keep one of them"),
+        );
     }
 
     /// Reads the section with a dotted path, or the top level. Keys that differ in case all count, as in Go.
@@ -276,7 +269,8 @@ impl Reader {
         if !is_template && entry.value != Value::Null {
             let (whole, advice) = (dotted(path, key), advice.map(|text| format!("; {text}")).unwrap_or_default());
             let text = format!("unknown key {whole:?} is ignored{advice}");
-            self.dropped(&format!("{whole}{advice}"), entry.line, &text);
+            let severity = Severity::of_ignored(&format!("{whole}{advice}")).max(severity_inside(&entry.value));
+            self.note(severity, entry.line, &text);
         }
     }
 
@@ -332,6 +326,13 @@ impl Reader {
             _ => None,
         }
     }
+}
+
+/// How serious it is that the keys below a misspelt section are ignored.
+fn severity_inside(value: &Value) -> Severity {
+    let Value::Map(map) = value else { return Severity::Warning };
+    let inside = map.iter().map(|(key, entry)| Severity::of_ignored(key).max(severity_inside(&entry.value)));
+    inside.max().unwrap_or(Severity::Warning)
 }
 
 fn dotted(path: &str, key: &str) -> String {
@@ -644,6 +645,8 @@ mod tests {
             ("backup:\nrepo: /b".into(), Warning, "line 2: unknown", "\"repo\" in the section \"backup\"?"),
             ("backups: &b {repo: /b}".into(), Warning, "line 1: unknown", "did you mean \"backup\"?"),
             ("experimental-max-learners: 2".into(), Warning, "line 1: unknown", "now called \"max-learners\""),
+            ("backup: {encrypt_to: k}".into(), Security, "line 1: unknown", "did you mean \"encrypt-to\"?"),
+            ("backups: {encrypt-to: k}".into(), Security, "line 1: unknown", "did you mean \"backup\"?"),
             ("client-crl-file: c".into(), Security, "line 1: unknown", "in the section \"ClientTLSInfo\"?"),
             (format!("{tls}:\n  client_cert_auth: true"), Security, "line 2: unknown", "\"client-cert-auth\"?"),
             (format!("{tls}:\n  tls-min-version: TLS1.3"), Security, "line 2: unknown", "at the top level?"),

@@ -29,12 +29,37 @@ pub enum FlagError {
 }
 
 /// How a note about the configuration is logged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
     Info,
     Warning,
-    /// A warning that may concern who can connect. It is logged at every log level.
+    /// A warning that may concern who can connect or read the data. It is logged at every log level.
     Security,
+}
+
+impl Severity {
+    /// How serious it is that a flag, variable or key of this name is ignored.
+    pub fn of_ignored(name: &str) -> Self {
+        const SECURITY_WORDS: &[&str] = &[
+            "allow",
+            "auth",
+            "ca-file",
+            "cert",
+            "cipher",
+            "cors",
+            "crl",
+            "crypt",
+            "identity",
+            "key-file",
+            "password",
+            "secur",
+            "tls",
+            "users",
+            "whitelist",
+        ];
+        let name = name.to_ascii_lowercase().replace('_', "-");
+        if SECURITY_WORDS.iter().any(|word| name.contains(word)) { Self::Security } else { Self::Warning }
+    }
 }
 
 /// The values of all flags, and which of them were set.
@@ -131,6 +156,9 @@ impl Values {
                 let shown = if named.kind() == FlagKind::Bool { "boolean value" } else { "value" };
                 FlagError::Usage(format!("invalid {shown} {value:?} for flag -{name}: {what}"))
             })?;
+            if values.given.get(name).is_some_and(|earlier| *earlier != value) {
+                values.note(Severity::of_ignored(name), format!("--{name} is repeated; only its last value is used"));
+            }
             values.put(name, named, value);
         }
         Ok(values)
@@ -143,6 +171,22 @@ impl Values {
             || environment.iter().find(|(name, _)| name == "ETCD_CONFIG_FILE").map(|(_, value)| value.clone());
         let given = self.given.get("config-file").cloned();
         given.filter(|path| !path.is_empty()).or_else(variable).filter(|path| !path.is_empty())
+    }
+
+    /// Replaces the flags by the values of a configuration file, and notes the security settings that this discards.
+    pub fn replace_by_file(&mut self, file: Self, environment: &[(String, String)]) {
+        let flags = std::mem::replace(self, file).given;
+        let flags = flags.iter().map(|(name, value)| (format!("--{name}"), (*name).to_owned(), value));
+        let variables = environment.iter().filter_map(|(variable, value)| {
+            Some((variable.clone(), variable.strip_prefix("ETCD_")?.to_lowercase().replace('_', "-"), value))
+        });
+        for (written, name, value) in flags.chain(variables) {
+            let is_security = Severity::of_ignored(&name) == Severity::Security || value.contains("encrypt-to=");
+            if is_security && !value.is_empty() && self.text(&name) != value {
+                let note = format!("{written} is ignored, because a configuration file is used; set it there");
+                self.note(Severity::Security, note);
+            }
+        }
     }
 
     /// Reads the environment variables for flags that are not on the command line.
@@ -334,7 +378,11 @@ impl Values {
             );
         }
         for variable in &self.unknown_environment {
-            tracing::warn!(environment_variable = variable, "unrecognized environment variable");
+            if Severity::of_ignored(variable) == Severity::Security {
+                tracing::warn!(security = true, environment_variable = variable, "unrecognized environment variable");
+            } else {
+                tracing::warn!(environment_variable = variable, "unrecognized environment variable");
+            }
         }
         for warning in &self.warnings {
             tracing::warn!("{warning}");
@@ -343,8 +391,8 @@ impl Values {
             let note = dolmen_backup::without_keys(note);
             match severity {
                 Severity::Info => tracing::info!("{note}"),
-                Severity::Security if !tracing::enabled!(tracing::Level::WARN) => tracing::error!("{note}"),
-                Severity::Security | Severity::Warning => tracing::warn!("{note}"),
+                Severity::Security => tracing::warn!(security = true, "{note}"),
+                Severity::Warning => tracing::warn!("{note}"),
             }
         }
         tracing::info!(settings = self.settings(), "settings in force");

@@ -175,11 +175,19 @@ struct Logger {
     outputs: Vec<Arc<LogQueue>>,
 }
 
+impl Logger {
+    /// A line with the field `security` reports a security setting that is not in force. No log level hides it.
+    fn level_of(&self, metadata: &Metadata<'_>) -> Level {
+        let level = *metadata.level();
+        if metadata.fields().field("security").is_some() { level.min(self.level) } else { level }
+    }
+}
+
 impl Subscriber for Logger {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         // Only warnings of libraries matter to an operator.
         let ours = metadata.target().starts_with("dolmen");
-        *metadata.level() <= self.level && (ours || *metadata.level() <= Level::WARN)
+        self.level_of(metadata) <= self.level && (ours || *metadata.level() <= Level::WARN)
     }
 
     fn new_span(&self, _span: &Attributes<'_>) -> Id {
@@ -197,7 +205,7 @@ impl Subscriber for Logger {
         }
         let mut fields = Fields::default();
         event.record(&mut fields);
-        let level = *event.metadata().level();
+        let level = self.level_of(event.metadata());
         let line = (self.format)(level, caller(event.metadata()), fields);
         self.outputs.iter().for_each(|output| output.push(level, line.clone()));
         if !dolmen_node::is_urgent_thread() {

@@ -66,3 +66,16 @@ fn a_log_that_takes_nothing_stops_no_port_and_no_other_log() {
     server.stop();
     assert!(reader.join().expect("no panic") >= logged);
 }
+
+#[test]
+fn the_limits_on_tls_versions_apply_to_auto_tls() {
+    let scratch = tempfile::tempdir().expect("a directory");
+    let mut server = Start { flags: &["--tls-max-version=TLS1.2"], ..Start::on(&scratch.path().join("data")) }.spawn();
+    server.wait_until_ready();
+    for port in [server.client[1], server.peer[1]] {
+        let name = "localhost".try_into().expect("a name");
+        let mut session = rustls::ClientConnection::new(crate::wire::trusting(&[]), name).expect("a session");
+        session.complete_io(&mut TcpStream::connect(port.address).expect("it listens")).expect("a handshake");
+        assert_eq!(session.protocol_version(), Some(rustls::ProtocolVersion::TLSv1_2));
+    }
+}

@@ -102,3 +102,27 @@ fn what_root_does_to_a_data_directory_stays_its_owners() {
         }
     }
 }
+
+#[test]
+fn ignored_security_settings_are_logged_at_every_level() {
+    let scratch = tempfile::tempdir().expect("a directory");
+    let file = scratch.path().join("etcd.yml");
+    for level in ["warn", "error", "fatal"] {
+        // The interval ends the start after the settings are logged.
+        let mut flags = dolmen();
+        flags.args(["serve", "--heartbeat-interval=0", "--log-level", level, "--cors=a", "--cors=b"]);
+        let log = error_of(flags.env("ETCD_CLIENT_CRL", "r").env("ETCD_COLOUR", "red"));
+        assert!(log.contains("--cors is repeated") && log.contains("ETCD_CLIENT_CRL"), "{log}");
+        assert_eq!(log.contains("ETCD_COLOUR"), level == "warn", "{log}");
+
+        let text = format!("heartbeat-interval: 0\nlog-level: {level}\nencrypt-to: k\ncert-file: c");
+        std::fs::write(&file, text).expect("written");
+        let mut beside = dolmen();
+        beside.args(["serve", "--client-cert-auth", "--cert-file=c", "--config-file"]).arg(&file);
+        let log = error_of(beside.env("ETCD_PEER_CRL_FILE", "r"));
+        for text in ["encrypt-to", "--client-cert-auth is ignored", "ETCD_PEER_CRL_FILE is ignored"] {
+            assert!(log.contains(text), "{text}: {log}");
+        }
+        assert!(!log.contains("--cert-file is ignored"), "{log}");
+    }
+}
