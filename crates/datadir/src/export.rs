@@ -51,6 +51,11 @@ pub enum ExportError {
     Wal(#[from] WalError),
     #[error("the store is at index {applied}, but no log begins at or below it")]
     MissingLog { applied: Index },
+    #[error(
+        "the end of the log of {dir:?} is missing, as in a copy of a running member, so it must not vote in its cluster: \
+         make it a single-member cluster with `etcdutl rescue`, start and stop it once, and export it then"
+    )]
+    Incomplete { dir: PathBuf },
     #[error("applying the log")]
     Apply(#[from] FatalError),
     #[error("reading the store")]
@@ -92,9 +97,16 @@ pub fn export_on(
     }
     let config = dolmen_machine::Config::default();
     let mut member = Closed::open(disk, &options.data_dir, options.wal_dir.as_deref(), config)?;
-    let recovered = read_log(&**disk, &member)?;
+    let (recovered, is_incomplete) = read_log(&**disk, &member)?;
     let machine = &mut member.machine;
     apply(machine, &recovered.entries, Index::new(recovered.hard_state.commit))?;
+    if is_incomplete {
+        if machine.membership().members.len() > 1 {
+            return Err(ExportError::Incomplete { dir: options.data_dir.clone() });
+        }
+        let warning = "the end of the log is missing, as in a copy of a running member; exporting without those writes";
+        report.log(Level::Warn, warning, &[]);
+    }
     // Both releases start from 3.6, and a sole member has no peers whose cluster version it must match.
     let membership = machine.membership();
     let is_sole_at_3_7 = membership.members.len() == 1 && membership.cluster_version.as_deref() == Some("3.7.0");
@@ -125,14 +137,15 @@ pub fn export_on(
 /// Number of entries that are applied before the machine forms a batch.
 const RUN: usize = 1000;
 
-/// The log of a member, from where its store is or before.
-pub(crate) fn read_log(disk: &dyn Disk, member: &Closed) -> Result<Recovered, ExportError> {
-    let applied = member.machine.applied();
-    let from = Wal::snapshots(disk, &member.layout.wal)?
-        .into_iter()
-        .rfind(|mark| mark.position().index <= applied)
-        .ok_or(ExportError::MissingLog { applied })?;
-    Ok(Wal::read(disk, &member.layout.wal, from.position())?)
+/// The log of a member, from where its store is or before, and whether its end is missing.
+pub(crate) fn read_log(disk: &dyn Disk, member: &Closed) -> Result<(Recovered, bool), ExportError> {
+    let (dir, applied) = (&member.layout.wal, member.machine.applied());
+    let mut log = Wal::read_ignoring_slots(disk, dir, applied)?.ok_or(ExportError::MissingLog { applied })?;
+    // The store was copied after the log, and holds more.
+    if log.entries.last().is_some_and(|last| last.position().index < applied) {
+        log.entries.clear();
+    }
+    Ok((log, Wal::is_incomplete(disk, dir)?))
 }
 
 /// Applies what is not in the store, up to an index. In memory only: nobody carries out the store's jobs.

@@ -30,6 +30,8 @@ pub struct Survivor {
     pub members: Vec<Member>,
     /// It was told before to go on alone, and has not started since.
     pub is_chosen: bool,
+    /// The end of its log is missing, as in a copy of a running member.
+    pub is_incomplete: bool,
     /// The entries of its log that its store may lack, and whether each holds anything.
     log: Vec<(LogPosition, bool)>,
 }
@@ -60,7 +62,7 @@ pub fn survivor(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Survivor, Res
 pub fn survivor_on(disk: &Arc<dyn Disk>, data_dir: &Path, wal_dir: Option<&Path>) -> Result<Survivor, RescueError> {
     let config = dolmen_machine::Config::default();
     let mut member = Closed::open(disk, data_dir, wal_dir, config).map_err(ExportError::from)?;
-    let log = read_log(&**disk, &member)?;
+    let (log, is_incomplete) = read_log(&**disk, &member)?;
     let (own, applied) = (log.metadata.node_id, member.machine.position());
     let commit = applied.index.max(Index::new(log.hard_state.commit));
     let Some((_, end)) = alone::kept(own, &applied.conf_state, applied.index, commit, &log.entries) else {
@@ -80,6 +82,7 @@ pub fn survivor_on(disk: &Arc<dyn Disk>, data_dir: &Path, wal_dir: Option<&Path>
         timeline: member.machine.timeline().cloned(),
         members: member.machine.membership().members.values().cloned().collect(),
         is_chosen: alone::is_to_go_on(&**disk, &member.layout)?,
+        is_incomplete,
         log: kept,
     })
 }
@@ -142,6 +145,7 @@ mod tests {
             timeline: None,
             members: Vec::new(),
             is_chosen: false,
+            is_incomplete: false,
             log,
         }
     }

@@ -28,6 +28,8 @@ use crate::start::{Layout, StartError, lock};
 const MARKER: &str = "force-new-cluster";
 /// Exists if the last start had the flag.
 const FLAG_USED: &str = "force-new-cluster.used";
+/// Exists beside the marker if the end of the log was given up.
+const INCOMPLETE: &str = "force-new-cluster.incomplete";
 
 /// Has the next start of a stopped member make it the only one. Durable on return.
 ///
@@ -44,6 +46,25 @@ pub fn go_on_from_next_start(disk: &dyn Disk, layout: &Layout) -> Result<(), Sta
 /// The folder cannot be read.
 pub fn is_to_go_on(disk: &dyn Disk, layout: &Layout) -> Result<bool, StartError> {
     Marker::new(disk, layout).is_set()
+}
+
+/// Lets a member that is about to continue alone start from a log whose end is missing, and returns whether it is missing.
+/// The marker is set before the proof of the loss is removed, so the member can never vote in its old cluster again.
+///
+/// # Errors
+/// The member runs, the log has other damage, or the disk fails.
+pub fn accept_incomplete_log(disk: &dyn Disk, layout: &Layout) -> Result<bool, StartError> {
+    let _lock = lock(disk, layout)?;
+    let marker = Marker::new(disk, layout);
+    // A flag that was left in place is no decision to give up writes.
+    let is_left_in_place = marker.flag_used().is_set()? && !marker.is_set()?;
+    if is_left_in_place || !Wal::is_incomplete(disk, &layout.wal)? {
+        return Ok(false);
+    }
+    marker.set()?;
+    marker.incomplete().set()?;
+    Wal::remove_slots(disk, &layout.wal)?;
+    Ok(true)
 }
 
 /// The log of a member behind what its store has applied.
@@ -69,6 +90,11 @@ impl<'a> Marker<'a> {
     /// Marks that the last start had `--force-new-cluster`.
     pub(crate) fn flag_used(&self) -> Self {
         Self { disk: self.disk, dir: self.dir.clone(), name: FLAG_USED }
+    }
+
+    /// Marks that entries were given up, so that even a sole member begins a new timeline.
+    fn incomplete(&self) -> Self {
+        Self { disk: self.disk, dir: self.dir.clone(), name: INCOMPLETE }
     }
 
     /// Sets or removes the marker, durably, unless it is as wanted.
@@ -105,7 +131,7 @@ impl<'a> Marker<'a> {
 }
 
 /// Makes this member the only one. `state`: raft's configuration as of `applied`. `timeline` begins if there are other
-/// members to remove. Does nothing if it is already the only member and its whole log is committed.
+/// members to remove, or if entries were given up. Otherwise, this only commits the whole log.
 ///
 /// # Errors
 /// The member is no longer part of the cluster, the flag was left in place, or the disk fails.
@@ -130,15 +156,16 @@ pub(crate) fn go_on(
         let dir = marker.dir.parent().unwrap_or(&marker.dir).to_owned();
         return Err(StartError::FlagLeftInPlace { dir });
     }
+    let begins_timeline = !changes.is_empty() || marker.incomplete().is_set()?;
     // The removals may be in the log without being committed, if an earlier attempt was interrupted.
-    if !changes.is_empty() || last > commit {
+    if begins_timeline || last > commit {
         marker.update(true)?;
         // Begin a new term, in which this member has voted for itself.
         let term = entries.last().map_or(0, |entry| entry.term).max(hard_state.term) + 1;
         entries.retain(|entry| entry.position().index <= last);
         let from = entries.len();
         // First, so that no crash leaves the removals without it.
-        let begin = (!changes.is_empty()).then(|| timeline.request(Term::new(term)).encode_to_vec());
+        let begin = begins_timeline.then(|| timeline.request(Term::new(term)).encode_to_vec());
         let begin = begin.map(|request| (EntryType::EntryNormal, request));
         let changes = changes.iter().map(|change| (EntryType::EntryConfChange, change.encode_to_vec()));
         for (index, (kind, data)) in (last.next().get()..).zip(begin.into_iter().chain(changes)) {
@@ -148,6 +175,7 @@ pub(crate) fn go_on(
         wal.append(Some(hard_state), &entries[from..])?;
         wal.sync()?;
     }
+    marker.incomplete().update(false)?;
     marker.update(false)
 }
 

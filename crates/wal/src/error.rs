@@ -3,6 +3,9 @@ use std::path::{Path, PathBuf};
 
 use dolmen_types::{Index, Term};
 
+const RESCUE: &str = ". Only the end of the log is missing, as in a copy of a running member: `etcdutl rescue DATA_DIR` \
+                      makes a single-member cluster of the data that is there";
+
 /// Why the log cannot be opened or written. After any of these, this process cannot use the log.
 #[derive(Debug, thiserror::Error)]
 pub enum WalError {
@@ -11,14 +14,16 @@ pub enum WalError {
     #[error("{context}")]
     Io { context: String, source: io::Error },
     /// Durable records are damaged or missing. `index` is the first log index that can no longer be trusted.
+    /// `is_incomplete`: only the slots show the loss, so no more than the end is missing; see [`crate::Wal::is_incomplete`].
     #[error(
         "the log is damaged: {} at offset {offset}: {what}; entries from index {index} on were durable and may have been \
          acknowledged, so this member must not vote or serve from what is left; keep the file for inspection, then remove \
          the member from the cluster and add it again with an empty data directory, or restore its data directory from a \
-         backup if no other member holds the data",
-        file.display()
+         backup if no other member holds the data{}",
+        file.display(),
+        if *is_incomplete { RESCUE } else { "" }
     )]
-    Corrupt { file: PathBuf, offset: u64, index: Index, what: String },
+    Corrupt { file: PathBuf, offset: u64, index: Index, what: String, is_incomplete: bool },
     /// Another process has the log open.
     #[error("{} is locked: another process uses this data directory; stop it first", file.display())]
     Locked { file: PathBuf },

@@ -286,7 +286,7 @@ pub(crate) fn read(
         let (wanted, found) = (acked.term, replay.hard_state.term);
         let what =
             format!("the log stands in term {found}, though it was durable in term {wanted}: it is an older copy");
-        return Err(corrupt(&path, scan.end, replay, &what));
+        return Err(incomplete(&path, scan.end, replay, what));
     }
     let torn = (used as u64).checked_sub(scan.end).filter(|len| *len > 0).map(|len| TornTail {
         file: path,
@@ -422,20 +422,28 @@ fn judge(
     replay: &Replay<'_>,
 ) -> Result<u64, WalError> {
     let path = scan.name.path(dir);
+    let claimed = scan.synced.max(later_claim(bytes, used, scan));
+    let lost = |what: String| {
+        if claimed > scan.end {
+            corrupt(&path, scan.end, replay, &what)
+        } else {
+            incomplete(&path, scan.end, replay, what)
+        }
+    };
     if let Some(acked) = acked
         && acked.seq > scan.name.seq
     {
         let what = format!("segment {:016x} is missing, which was durable up to index {}", acked.seq, acked.index);
-        return Err(corrupt(&path, scan.end, replay, &what));
+        return Err(lost(what));
     }
     if scan.records < HEAD_RECORDS {
         return Err(corrupt(&path, scan.end, replay, scan.stopped.what()));
     }
     let slot = acked.filter(|acked| acked.seq == scan.name.seq).map_or(0, |acked| acked.offset);
-    let synced = scan.synced.max(slot).max(later_claim(bytes, used, scan));
+    let synced = claimed.max(slot);
     if synced > scan.end {
         let what = format!("{}, though the log was durable up to offset {synced}", scan.stopped.what());
-        return Err(corrupt(&path, scan.end, replay, &what));
+        return Err(lost(what));
     }
     // A slot that ends exactly here was written before our first record after etcd's.
     let seq = scan.name.seq;
@@ -489,7 +497,18 @@ fn has_later_pair(bytes: &[u8], used: usize, scan: &Scan, wanted: impl Fn(&Recor
 }
 
 fn corrupt(file: &Path, offset: u64, replay: &Replay<'_>, what: &str) -> WalError {
-    WalError::Corrupt { file: file.to_owned(), offset, index: replay.last.next(), what: what.to_owned() }
+    WalError::Corrupt {
+        file: file.to_owned(),
+        offset,
+        index: replay.last.next(),
+        what: what.to_owned(),
+        is_incomplete: false,
+    }
+}
+
+/// The log ends before the position that a slot records.
+fn incomplete(file: &Path, offset: u64, replay: &Replay<'_>, what: String) -> WalError {
+    WalError::Corrupt { file: file.to_owned(), offset, index: replay.last.next(), what, is_incomplete: true }
 }
 
 /// Reads the log from `from` and checks that its parts are consistent.

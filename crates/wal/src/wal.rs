@@ -296,7 +296,7 @@ impl Wal {
             offset += found.frame_len;
         }
         let what = "no metadata at the head of the segment".to_owned();
-        Err(WalError::Corrupt { file: path, offset, index: name.first, what })
+        Err(WalError::Corrupt { file: path, offset, index: name.first, what, is_incomplete: false })
     }
 
     /// Whether the log contains only a founding, all in the first term, as left by a first start or a restored
@@ -381,6 +381,33 @@ impl Wal {
         let names = names::list(disk, dir).context("list", dir)?;
         let (_, recovered, ..) = recover::recover(disk, dir, &names, &none, newest.position(), OpenMode::Read)?;
         Ok((newest, recovered))
+    }
+
+    /// Whether the log ends before the position that its slots record, as when a running member's files are copied one after
+    /// the other. Votes and acknowledged entries may be missing. After [`Wal::remove_slots`], the rest can be opened.
+    ///
+    /// # Errors
+    /// As [`Wal::snapshots`], for any other fault of the last segment.
+    pub fn is_incomplete(disk: &dyn Disk, dir: &Path) -> Result<bool, WalError> {
+        let names = names::list(disk, dir).context("list", dir)?;
+        let last = &names[names.len().saturating_sub(1)..];
+        let read = |slots| recover::read(disk, dir, last, &slots, &mut Replay::new(None), OpenMode::Read);
+        match read(slots::read(disk, dir)?) {
+            Err(WalError::Corrupt { is_incomplete: true, .. }) => read([None; 2]).map(|_| true),
+            other => other.map(|_| false),
+        }
+    }
+
+    /// Like [`Wal::read`] from the newest snapshot at or below `index`, but also for a log that [`Wal::is_incomplete`].
+    /// `None` without such a snapshot.
+    ///
+    /// # Errors
+    /// As [`Wal::read`].
+    pub fn read_ignoring_slots(disk: &dyn Disk, dir: &Path, index: Index) -> Result<Option<Recovered>, WalError> {
+        let none = [None; 2];
+        let from = Self::snapshots_by(disk, dir, &none)?.iter().map(Snapshot::position).rfind(|at| at.index <= index);
+        let names = names::list(disk, dir).context("list", dir)?;
+        from.map(|from| Ok(recover::recover(disk, dir, &names, &none, from, OpenMode::Read)?.1)).transpose()
     }
 
     /// Reads the log like [`Wal::open`], without locking or changing it: for tools, while no process writes to it.

@@ -111,6 +111,11 @@ pub async fn identify(
             known = founders(config);
         }
         force_new_cluster::check(&client, own, &known, marked).await?;
+        if dolmen_node::alone::accept_incomplete_log(&**disk, layout)? {
+            tracing::warn!(
+                "the end of the log is missing, as in a copy of a running member; continuing without those writes"
+            );
+        }
         tracing::warn!(
             cluster_id = hex_id(own.cluster_id),
             local_member_id = own.member_id.to_string(),

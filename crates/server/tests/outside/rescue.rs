@@ -100,3 +100,51 @@ fn rescue_logs_in_and_names_the_offline_command_when_it_cannot() {
     let errors = String::from_utf8_lossy(&ctl("--user root:pw cluster rescue").stderr).into_owned();
     assert!(errors.contains("etcdutl rescue"), "{errors}");
 }
+
+#[test]
+fn a_copy_of_a_running_member_does_not_vote_but_can_be_rescued() {
+    let copy = |from: &std::path::Path, to: &std::path::Path| {
+        assert!(std::process::Command::new("cp").arg("-rT").args([from, to]).status().expect("cp").success());
+    };
+    for (members, by_flag) in [(1, true), (2, false)] {
+        let scratch = tempfile::tempdir().expect("a directory");
+        let [data, old, exported] = ["data0", "old", "exported"].map(|name| scratch.path().join(name));
+        let ports: Vec<_> = (0..members).map(|_| Port::free()).collect();
+        let mut servers = start_cluster(scratch.path(), &ports, |_| Vec::new());
+        let (endpoint, dir) = (servers[0].client[0].address.to_string(), data.display().to_string());
+        let ctl = |words: &[&str]| json(&[&["ctl", "--endpoints", &endpoint, "-w", "json"], words].concat());
+        let timeline = || dolmen_datadir::survivor(&data, None).expect("readable").timeline.map(|it| it.id);
+        ctl(&["put", "early", "v"]);
+        // The log is copied first, and the other files after a further write.
+        copy(&data.join("member/wal"), &old);
+        ctl(&["put", "late", "v"]);
+        for server in &mut servers {
+            server.stop();
+        }
+        let original = timeline();
+        copy(&old, &data.join("member/wal"));
+
+        let cluster = initial_cluster(&ports);
+        let start = |force: bool| {
+            let flags = ["--name=m0", "--initial-cluster", &cluster, &format!("--force-new-cluster={force}")];
+            Start { flags: &flags, ports: Some(ports[0]), ..Start::on(&data) }.spawn()
+        };
+        let found = json(&["utl", "rescue", &dir, "-w", "json"]);
+        assert_eq!(found["members"][0]["incomplete"], true, "{found}");
+        let export = tool(&["utl", "export", "--data-dir", &dir, "--to", &exported.display().to_string()]);
+        assert_eq!(export.status.success(), members == 1, "{export:?}");
+        assert!(String::from_utf8_lossy(&export.stderr).contains("copy of a running member"), "{export:?}");
+        let (code, log) = start(false).ends();
+        assert!(code == 65 && log.contains("etcdutl rescue"), "{code}: {log}");
+
+        assert!(by_flag || tool(&["utl", "rescue", &dir, "--apply"]).status.success());
+        for force in [by_flag, false] {
+            let mut rescued = start(force);
+            rescued.wait_until_ready();
+            let early = ctl(&["get", "early"]);
+            assert!(early["count"] == 1 && early["header"]["revision"] == found["members"][0]["revision"], "{early}");
+            rescued.stop();
+        }
+        assert_ne!(timeline(), original);
+    }
+}

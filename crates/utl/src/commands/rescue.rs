@@ -72,6 +72,13 @@ fn run(call: &Call) -> Result<(), Failure> {
         ));
     }
     check_one_timeline(&survivors)?;
+    for one in survivors.iter().filter(|one| one.is_incomplete) {
+        warn(&format!(
+            "the end of the log of {} is missing, as in a copy of a running member: it lacks any writes after revision {}",
+            one.data_dir.display(),
+            one.revision
+        ));
+    }
     let apply = call.boolean("apply");
     if apply {
         // Two rescued members would be two clusters with the same id.
@@ -206,6 +213,7 @@ fn object(best: &Survivor, survivors: &[Survivor], archives: &[Archive], applied
         let object = Object::new().text("dataDir", &one.data_dir.display().to_string()).text("member", &one.name());
         let object = object.text("memberID", &one.member_id.to_string()).uint("raftTerm", one.last.term.get());
         let object = object.uint("raftIndex", one.last.index.get()).int("revision", one.revision);
+        let object = object.boolean("incomplete", one.is_incomplete);
         object.uint("lacksChanges", one.lacks(best)).boolean("best", std::ptr::eq(one, best)).end()
     };
     let archive = |one: &Archive| {
