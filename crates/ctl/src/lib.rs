@@ -22,6 +22,7 @@ mod console;
 pub mod etcd_defrag;
 pub mod hints;
 pub mod metrics;
+mod numbers;
 pub mod output;
 pub mod past;
 pub mod process;

@@ -7,27 +7,28 @@ use dolmen_types::hex;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use crate::yaml;
+use crate::numbers::Numbers;
 
 /// Formats a value, with a separate line for each part that may differ.
 pub fn text(value: &[u8]) -> String {
     match kubernetes::decode(value) {
         Decoded::Encrypted(with) => escape::lines([format!("encrypted with {with} {}", sum(value))]),
         Decoded::Object(mut object) if object["apiVersion"].is_string() && object["kind"].is_string() => {
+            let numbers = Numbers::extract(value, &mut object);
             // Records which client wrote which field. It is longer than the object, and differs after most writes.
             if let Some(Value::Object(metadata)) = object.get_mut("metadata") {
                 metadata.remove("managedFields");
             }
-            yaml::document(&object)
+            numbers.yaml(&object)
         }
-        Decoded::Object(object) => format!("{object:#}\n"),
+        Decoded::Object(mut object) => Numbers::extract(value, &mut object).json(&object) + "\n",
         Decoded::Unknown => other(value),
     }
 }
 
 fn other(value: &[u8]) -> String {
-    if let Ok(list @ Value::Array(_)) = serde_json::from_slice(value) {
-        return format!("{list:#}\n");
+    if let Ok(mut list @ Value::Array(_)) = serde_json::from_slice(value) {
+        return Numbers::extract(value, &mut list).json(&list) + "\n";
     }
     let is_binary = |c: char| c.is_control() && !matches!(c, '\n' | '\r' | '\t');
     match str::from_utf8(value).ok().filter(|text| !text.contains(is_binary)) {
@@ -62,5 +63,15 @@ mod tests {
         let value = br#"{"apiVersion":"example.org/v1","kind":"Widget","metadata":{"managedFields":[{}],"name":"w"}}"#;
         assert_eq!(text(value), "apiVersion: example.org/v1\nkind: Widget\nmetadata:\n  name: w\n");
         assert_eq!(text(br#"{"apiVersion":"v1","kind":"A","metadata":1}"#), "apiVersion: v1\nkind: A\nmetadata: 1\n");
+    }
+
+    #[test]
+    fn numbers_keep_their_digits() {
+        for number in ["100000000000000000001", "0.21291890726713458", "1.10", "-0", "1E+2", "7"] {
+            let list = format!(r#"["\"3\\",true,{number},0]"#);
+            assert_eq!(text(list.as_bytes()), format!("[\n  \"\\\"3\\\\\",\n  true,\n  {number},\n  0\n]\n"));
+            let object = format!(r#"{{"n":{number},"m":5,"kind":"A","apiVersion":"v1"}}"#);
+            assert_eq!(text(object.as_bytes()), format!("apiVersion: v1\nkind: A\nm: 5\n\"n\": {number}\n"));
+        }
     }
 }

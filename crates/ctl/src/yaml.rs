@@ -3,20 +3,20 @@
 //! Text is quoted as in JSON unless it is certain to be read back as the same text, so it cannot forge lines.
 
 use dolmen_cli::escape;
-use serde_json::Value;
+use serde_json::{Number, Value};
 
 /// Words that YAML 1.1 reads as something other than text, in any case.
 const RESERVED: &[&str] = &["null", "true", "false", "yes", "no", "on", "off", "y", "n"];
 
-/// The YAML of a value, with a newline at its end.
-pub fn document(value: &Value) -> String {
+/// The YAML of a value, with a newline at its end. `digits` gives the text of each number.
+pub fn document(value: &Value, digits: &dyn Fn(&Number) -> String) -> String {
     let mut out = String::new();
-    node(&mut out, value, 0);
+    node(&mut out, value, 0, digits);
     out
 }
 
 /// Appends a value, beginning at the current position. Its further lines are indented by `level`.
-fn node(out: &mut String, value: &Value, level: usize) {
+fn node(out: &mut String, value: &Value, level: usize, digits: &dyn Fn(&Number) -> String) {
     let next_line = |out: &mut String, at: usize| out.push_str(&"  ".repeat(if at == 0 { 0 } else { level }));
     match value {
         Value::Object(fields) if !fields.is_empty() => {
@@ -29,18 +29,19 @@ fn node(out: &mut String, value: &Value, level: usize) {
                     _ => (level + 1, false),
                 };
                 out.push_str(&if starts_below { format!(":\n{}", "  ".repeat(inner)) } else { ": ".to_owned() });
-                node(out, value, inner);
+                node(out, value, inner, digits);
             }
         }
         Value::Array(items) if !items.is_empty() => {
             for (at, item) in items.iter().enumerate() {
                 next_line(out, at);
                 out.push_str("- ");
-                node(out, item, level + 1);
+                node(out, item, level + 1, digits);
             }
         }
         Value::String(text) if fits_block(text) => block(out, text, level),
         Value::String(text) => out.push_str(&(one_line(text) + "\n")),
+        Value::Number(number) => out.push_str(&(digits(number) + "\n")),
         other => out.push_str(&format!("{other}\n")),
     }
 }
@@ -86,7 +87,7 @@ mod tests {
         let value = json!({"a": {"b": [{"c": 1, "d": [[true, null]]}, "e\nf"], "g": {}, "h": []}});
         let expected =
             "a:\n  b:\n  - c: 1\n    d:\n    - - true\n      - null\n  - |-\n    e\n    f\n  g: {}\n  h: []\n";
-        assert_eq!(document(&value), expected);
+        assert_eq!(document(&value, &Number::to_string), expected);
     }
 
     #[test]
@@ -104,7 +105,7 @@ mod tests {
             (" a\nb", r#"" a\nb""#),
             ("a\x1b\u{202e}\nb: c", r#""a\u001b\u202e\nb: c""#),
         ] {
-            assert_eq!(document(&json!({"k": text})), format!("k: {expected}\n"));
+            assert_eq!(document(&json!({"k": text}), &Number::to_string), format!("k: {expected}\n"));
         }
     }
 }

@@ -13,6 +13,7 @@ mod schema;
 
 use serde_json::Value;
 
+pub use self::compression::decompress;
 pub use self::deletion::is_terminating;
 pub use self::encryption::Encryption;
 

@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 use similar::{ChangeTag, TextDiff};
 
 use super::wire::raw;
-use crate::{readable, yaml};
+use crate::numbers::Numbers;
+use crate::readable;
 
 /// A key with one of these in its name, in any case, holds a secret.
 const SECRET_WORDS: [&str; 7] = ["secret", "password", "passwd", "token", "credential", "private", "apikey"];
@@ -29,7 +30,7 @@ pub fn is_secret(key: &[u8], value: &[u8]) -> bool {
 /// The forms in which a value can be shown. A masked one has no bytes.
 pub fn forms(key: &[u8], value: &[u8], reveal: bool) -> Value {
     let is_masked = !reveal && is_secret(key, value);
-    let (format, object) = match kubernetes::decode(value) {
+    let (format, mut object) = match kubernetes::decode(value) {
         Decoded::Encrypted(with) => (format!("encrypted with {with}"), None),
         Decoded::Object(object) => match (object["apiVersion"].as_str(), object["kind"].as_str()) {
             (Some(version), Some(kind)) => (format!("{version} {kind}"), Some(object)),
@@ -40,18 +41,19 @@ pub fn forms(key: &[u8], value: &[u8], reveal: bool) -> Value {
             _ => (String::new(), None),
         },
     };
+    let numbers = object.as_mut().map(|object| Numbers::extract(value, object)).unwrap_or_default();
     let object = if is_masked { object.and_then(masked) } else { object };
     let as_yaml = |object: &Value| {
         let mut object = object.clone();
         object.pointer_mut("/metadata").and_then(Value::as_object_mut).map(|fields| fields.remove("managedFields"));
-        yaml::document(&object)
+        numbers.yaml(&object)
     };
     json!({
         "size": value.len(),
         "format": format,
         "masked": is_masked,
         "bytes": (!is_masked).then(|| raw(value)),
-        "json": object.as_ref().map(|object| format!("{object:#}")),
+        "json": object.as_ref().map(|object| numbers.json(object)),
         "yaml": object.as_ref().map(as_yaml),
     })
 }
@@ -121,5 +123,13 @@ mod tests {
     fn an_edit_shows_a_change_of_layout() {
         assert!(diff(br#"{"a":1}"#, br#"{"a": 1}"#, false).is_empty());
         assert_eq!(diff(br#"{"a":1}"#, br#"{"a": 1}"#, true), [r#"-{"a":1}"#, r#"+{"a": 1}"#]);
+    }
+
+    #[test]
+    fn numbers_are_shown_and_compared_as_stored() {
+        let shown = forms(b"k", br#"{"a":1.10}"#, false);
+        assert!(shown["json"] == "{\n  \"a\": 1.10\n}" && shown["yaml"] == "a: 1.10\n", "{shown}");
+        let lines = diff(br#"{"a":100000000000000000001}"#, br#"{"a":100000000000000000002}"#, false);
+        assert_eq!(lines[2], r#"+  "a": 100000000000000000002"#);
     }
 }

@@ -1,0 +1,69 @@
+//! Keeps the numbers of stored JSON as they were written, for display.
+//!
+//! `serde_json` rounds numbers to 64 bits, and its feature against that would change parsing in the whole program. So each
+//! number is replaced by its position in a table before parsing, and put back when the value is printed.
+
+use dolmen_admin::kubernetes;
+use serde_json::Value;
+
+use crate::yaml;
+
+/// The texts of a value's numbers. Empty if it was not stored as JSON: its numbers then stand for themselves.
+#[derive(Default)]
+pub struct Numbers(Vec<String>);
+
+impl Numbers {
+    /// Takes the numbers out of `decoded`, which was made from `stored`. From then on, only the result can print it.
+    pub fn extract(stored: &[u8], decoded: &mut Value) -> Self {
+        let plain = kubernetes::decompress(stored).unwrap_or_default();
+        let Ok(json) = str::from_utf8(&plain) else { return Self::default() };
+        let mut texts = Vec::new();
+        let indexed = replace_numbers(json, |number| {
+            texts.push(number.to_owned());
+            (texts.len() - 1).to_string()
+        });
+        let Ok(indexed) = serde_json::from_str(&indexed) else { return Self::default() };
+        *decoded = indexed;
+        Self(texts)
+    }
+
+    /// Indented JSON, without a newline at its end.
+    pub fn json(&self, value: &Value) -> String {
+        replace_numbers(&format!("{value:#}"), |number| self.text(number))
+    }
+
+    /// As [`yaml::document`].
+    pub fn yaml(&self, value: &Value) -> String {
+        yaml::document(value, &|number| self.text(&number.to_string()))
+    }
+
+    fn text(&self, number: &str) -> String {
+        number.parse().ok().and_then(|at: usize| self.0.get(at)).map_or(number, String::as_str).to_owned()
+    }
+}
+
+/// Replaces each number outside the strings of valid JSON.
+fn replace_numbers(json: &str, mut replace: impl FnMut(&str) -> String) -> String {
+    let (mut out, mut rest) = (String::with_capacity(json.len()), json);
+    while let Some(start) = rest.find(|c| matches!(c, '"' | '-' | '0'..='9')) {
+        out.push_str(&rest[..start]);
+        let token;
+        (token, rest) = rest[start..].split_at(token_len(&rest[start..]));
+        if token.starts_with('"') { out.push_str(token) } else { out.push_str(&replace(token)) }
+    }
+    out + rest
+}
+
+/// The length of the string or number with which `json` begins.
+fn token_len(json: &str) -> usize {
+    let Some(content) = json.strip_prefix('"') else {
+        return json.find(|c| !matches!(c, '0'..='9' | '-' | '+' | '.' | 'e' | 'E')).unwrap_or(json.len());
+    };
+    let mut is_escaped = false;
+    let end = content.bytes().position(|byte| {
+        let ends = byte == b'"' && !is_escaped;
+        is_escaped = byte == b'\\' && !is_escaped;
+        ends
+    });
+    end.map_or(json.len(), |end| end + 2)
+}
