@@ -106,6 +106,15 @@ pub fn open(word: &str, identity: &str) -> Result<Site, Failure> {
     Site::open(&absolute(word), identity).map_err(|error| refused(&error))
 }
 
+/// The arguments of [`open`] for any number of key files: all but the last become options of the URL.
+///
+/// # Errors
+/// As [`crate::with_options`].
+pub fn with_identities(word: &str, mut files: Vec<String>) -> Result<(String, String), Failure> {
+    let last = files.pop().unwrap_or_default();
+    Ok((crate::with_options(word, "identity", &files).map_err(|error| refused(&error))?, last))
+}
+
 /// What to tell about a state: its timeline if there are several, and the warnings.
 pub fn notes(site: &Site, state: &Resolved<'_>) -> Vec<String> {
     let using = || format!("using timeline {}, in {}", site.describe(state.timeline), state.repository.url());

@@ -217,6 +217,12 @@ impl Identities {
         text.parse().map_err(|why| format!("{}: {why}", file.display()))
     }
 
+    /// The keys of both.
+    pub(crate) fn join(mut self, other: Self) -> Self {
+        self.0.extend(other.0);
+        self
+    }
+
     /// Decrypts the content of an object, of at most `limit` bytes.
     ///
     /// # Errors

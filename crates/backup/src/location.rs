@@ -47,7 +47,8 @@ pub(crate) fn keys(url: &str) -> Result<Keys, Error> {
         |wanted: &str| options(url).filter(|(name, _)| *name == wanted).map(|(_, value)| value).collect::<Vec<_>>();
     let [encrypt_to, identity] = KEYS.map(of);
     let recipients = Recipients::parse(&encrypt_to).map_err(wrong)?;
-    let identities = identity.last().map(|file| Identities::read(Path::new(file))).transpose().map_err(wrong)?;
+    let identities = identity.iter().map(|file| Identities::read(Path::new(file))).collect::<Result<Vec<_>, _>>();
+    let identities = identities.map_err(wrong)?.into_iter().reduce(Identities::join);
     Ok(Keys { recipients, identities })
 }
 

@@ -267,7 +267,7 @@ impl Repository {
 
     /// Sets the keys for decryption, instead of those that the URL names.
     pub fn unlock(&mut self, identities: Identities) {
-        self.keys.identities = Some(identities);
+        self.keys.identities = Some(self.keys.identities.take().into_iter().fold(identities, Identities::join));
     }
 
     /// The URL with which it was opened.

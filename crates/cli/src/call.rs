@@ -54,6 +54,12 @@ impl Call {
         }
     }
 
+    /// The values of a repeatable text flag that are not empty, in the order given.
+    pub fn texts(&self, name: &str) -> Vec<String> {
+        let earlier = self.set.entry(name).into_iter().flat_map(|entry| &entry.earlier);
+        earlier.chain(self.value(name)).map(Value::shown).filter(|text| !text.is_empty()).collect()
+    }
+
     /// The bytes of a text flag, exactly as typed.
     pub fn text_bytes(&self, name: &str) -> Vec<u8> {
         words::bytes(self.text(name))

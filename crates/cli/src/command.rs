@@ -210,6 +210,8 @@ pub struct Flag {
     pub deprecated: &'static str,
     pub complete: Complete,
     pub carry: Carry,
+    /// The command reads every occurrence of this text flag, with [`crate::Call::texts`].
+    pub repeatable: bool,
 }
 
 impl Flag {
@@ -227,6 +229,7 @@ impl Flag {
             deprecated: "",
             complete: Complete::Files,
             carry,
+            repeatable: false,
         }
     }
 
@@ -279,6 +282,12 @@ impl Flag {
     /// Replaces the default, for a boolean flag that is true by default.
     pub const fn default(mut self, default: &'static str) -> Flag {
         self.default = default;
+        self
+    }
+
+    /// Lets a text flag be given several times. Unlike in a list, commas are part of a value.
+    pub const fn repeatable(mut self) -> Flag {
+        self.repeatable = true;
         self
     }
 

@@ -103,6 +103,8 @@ pub(crate) struct Entry {
     pub default: Value,
     pub value: Value,
     pub changed: bool,
+    /// The values that later occurrences of the flag have replaced.
+    pub earlier: Vec<Value>,
 }
 
 impl Entry {
@@ -111,7 +113,7 @@ impl Entry {
         let hidden = flag.hidden || !flag.deprecated.is_empty();
         let usage = Cow::Borrowed(flag.usage);
         let (default, automatic, changed) = (value.clone(), false, false);
-        Entry { flag, usage, inherited, persistent, automatic, hidden, default, value, changed }
+        Entry { flag, usage, inherited, persistent, automatic, hidden, default, value, changed, earlier: Vec::new() }
     }
 
     /// `-w, --write-out` or `--hex`, as errors show it.
@@ -224,6 +226,7 @@ impl FlagSet {
         })?;
         match (&mut entry.value, value) {
             (Value::List(old), Value::List(new)) if entry.changed => old.extend(new),
+            (slot, value) if entry.changed && *slot != value => entry.earlier.push(std::mem::replace(slot, value)),
             (slot, value) => *slot = value,
         }
         entry.changed = true;

@@ -134,6 +134,7 @@ impl Tool {
         if !command.raw && !missing.is_empty() {
             return self.refuse(&call.path, &format!("required flag(s) \"{}\" not set", missing.join("\", \"")));
         }
+        self.warn_of_repeated_flags(&call);
         match running::run(run, &call) {
             Ok(()) => Outcome::Done,
             Err(Failure { usage: true, text: Some(why), .. }) => self.refuse(&call.path, &why),
@@ -141,12 +142,26 @@ impl Tool {
         }
     }
 
+    /// Whether etcd's tools lack this command.
+    fn is_own(&self, path: &[&'static Command]) -> bool {
+        self.own || path.iter().any(|command| command.own || command.hidden)
+    }
+
+    /// Names the flags that have lost a value. etcd's commands and global flags stay silent: aliases rely on overriding them.
+    fn warn_of_repeated_flags(&self, call: &Call) {
+        let repeated = call.set.entries().iter().filter(|entry| !entry.earlier.is_empty() && !entry.flag.repeatable);
+        for name in repeated.map(|entry| entry.flag.name) {
+            if self.is_own(&call.path) && !self.root.persistent.iter().any(|global| global.name == name) {
+                output::complain(format!("warning: --{name} takes one value; only the last one is used\n"));
+            }
+        }
+    }
+
     /// An error that cobra itself reports: the error, the usage, exit code 1.
     fn refuse(&self, path: &[&'static Command], why: &str) -> Outcome {
         let usage = self.usage_text(path, true);
         // The error may quote an argument. etcd's commands print it as it is.
-        let is_own = self.own || path.iter().any(|command| command.own || command.hidden);
-        let why = if is_own { escape::line(why) } else { why.to_owned() };
+        let why = if self.is_own(path) { escape::line(why) } else { why.to_owned() };
         if self.own {
             output::complain(format!("{usage}\n"));
             return Outcome::Failed(Failure::error(why));

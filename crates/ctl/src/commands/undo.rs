@@ -88,7 +88,8 @@ pub(super) const FROM: Flag = Flag::text(
     "Read the values from this `source`: a snapshot file, or a backup repository (directory or URL)",
 );
 /// Read by [`source`].
-pub(super) const IDENTITY: Flag = Flag::text("identity", "", "File with the age secret key of an encrypted repository");
+pub(super) const IDENTITY: Flag =
+    Flag::text("identity", "", "File with the age secret key of an encrypted repository; may be repeated").repeatable();
 
 /// For `undo`, `rewind` and `restore points`.
 pub(super) const ETCD_PREFIX: Flag =
@@ -209,7 +210,8 @@ fn source(call: &Call, target: &Target) -> Result<Source, Failure> {
         (at, "") => Ok(Source::History(point(at)?)),
         (at, from) if is_repository(from) => {
             let at = (!at.is_empty()).then(|| point(at)).transpose()?;
-            Ok(Source::Repository { url: from.to_owned(), identity: call.text("identity").to_owned(), at })
+            let (url, identity) = dolmen_backup::command_line::with_identities(from, call.texts("identity"))?;
+            Ok(Source::Repository { url, identity, at })
         }
         ("", from) => Ok(Source::Snapshot(from.into())),
         _ => {

@@ -402,6 +402,7 @@ fn a_member_finds_out_that_a_backup_does_not_come_back() {
 /// Made for this test, and good for nothing else.
 const PUBLIC: &str = "age12y3lz5nt3pdvn45jesweqkqgx6zx8249feavunmqucwk75ulh44ql8jz3c";
 const SECRET: &str = "AGE-SECRET-KEY-1V9X966DSHRPCGUCL4ZVYTRG26LCDQ5U7HTQCU9HZF03SWWUPHY9SJKH2DC";
+const OTHER_SECRET: &str = "AGE-SECRET-KEY-1E8UT8FPA89LX4Y4HWLZRG8PZSZ9JEPRQJ5G2MF0JCC4TENUC8NSQDRR859";
 
 #[test]
 fn an_encrypted_repository_takes_a_key_that_the_member_does_not_have() {
@@ -434,6 +435,15 @@ fn an_encrypted_repository_takes_a_key_that_the_member_does_not_have() {
     for words in [&["verify"][..], &["verify", "--all"], &["export", "latest", &at("snapshot.db")]] {
         let done = utl(&[&["--identity", &identity], words].concat());
         assert!(done.status.success(), "{}", told(&done));
+    }
+    let other = at("other-key");
+    std::fs::write(&other, OTHER_SECRET).expect("written");
+    for (first, second, code) in [(&identity, &other, 0), (&other, &identity, 0), (&other, &other, 12)] {
+        let keys = ["--identity", first, "--identity", second];
+        for done in [utl(&[&keys[..], &["verify"]].concat()), ctl(&[&["rewind", "--from", &repo][..], &keys].concat())]
+        {
+            assert!(done.status.code() == Some(code) && !told(&done).contains("takes one value"), "{done:?}");
+        }
     }
     let drilled = utl(&["--identity", &identity, "drill", "--scratch-dir", &at("")]);
     assert!(told(&drilled).contains(&format!("revision {revision} of ")), "{}", told(&drilled));

@@ -23,7 +23,8 @@ use crate::printer::Format;
 pub(super) const REPO: Flag = Flag::text("repo", "", "Directory or URL of the repository").required();
 /// Read by [`open_site`].
 pub(super) const IDENTITY: Flag =
-    Flag::text("identity", "", "File with the age secret key for an encrypted repository");
+    Flag::text("identity", "", "File with the age secret key for an encrypted repository; may be repeated")
+        .repeatable();
 
 /// Read by [`open_selected`].
 pub(super) const TIMELINE: Flag =
@@ -109,7 +110,8 @@ pub(super) fn open_selected(call: &Call) -> Result<Site, Failure> {
 
 /// Opens a directory or URL, as it was typed, with the keys that the flags specify.
 pub(super) fn open_at(call: &Call, word: &str) -> Result<Site, Failure> {
-    command_line::open(word, call.text("identity"))
+    let (url, identity) = command_line::with_identities(word, call.texts("identity"))?;
+    command_line::open(&url, &identity)
 }
 
 /// Finds the wanted state, and prints the warnings about it.

@@ -166,7 +166,8 @@ fn next_steps(call: &Call, best: &Survivor, archives: &[Archive], applied: bool)
     let mut lines = Vec::new();
     for archive in archives.iter().filter(|archive| archive.revision > best.revision) {
         let (url, more) = (&archive.url, archive.revision - best.revision);
-        let restore = Suggestion::here("etcdutl restore").flag("repo", url).flag("identity", call.text("identity"));
+        let restore = Suggestion::here("etcdutl restore").flag("repo", url);
+        let restore = call.texts("identity").iter().fold(restore, |restore, file| restore.flag("identity", file));
         lines.push(format!(
             "{url} holds {more} revisions more than any of these members. To keep them, restore a new cluster instead: `{restore} ...`, with the flags of each member"
         ));
