@@ -12,6 +12,7 @@
 //! * [`import`]: converts an etcd data directory for Dolmen at startup, and moves etcd's files aside.
 //! * [`export`]: converts a Dolmen member's directory into one that etcd can start from.
 //! * [`branch`]: makes a scratch copy of a member at any moment, with a cluster of its own (`etcdutl branch`).
+//! * [`fork`]: makes a new cluster from everything that a stopped member holds.
 //! * [`survivor`]: tells what a member holds whose cluster has lost its quorum, and [`force_new_cluster`] has it go on
 //!   without the others (`etcdutl rescue`).
 //! * [`defragment`]: gives back the unused space of a Dolmen member's store (`etcdutl defrag`).
@@ -28,6 +29,7 @@ mod closed;
 mod defragment;
 mod export;
 mod files;
+mod fork;
 mod found;
 mod import;
 mod migrate;
@@ -44,6 +46,7 @@ pub use defragment::{DefragmentError, defragment, defragment_on, is_member};
 pub use dolmen_machine::Member;
 pub use export::{ExportError, ExportOptions, export, export_on};
 pub use files::{DiskError, PlaceError};
+pub use fork::{ForkError, StoredPeers, fork, stored_peers};
 pub use import::{ImportError, ImportOptions, Imported, import, remove_imported};
 pub use migrate::{MigrateError, MigrateOptions, Version, migrate, migrate_on};
 pub use report::{Level, Report, Silent};

@@ -46,7 +46,7 @@ pub fn decide(view: &View, seen: &Observation) -> Finding {
     }
     // A pod that is opening its data may have the newest. Followers prove nothing: a learner never gives up its leader.
     let is_unsettled = peers().any(|(_, status)| status.roster.is_some())
-        || seen.reports.values().any(|it| matches!(it, Report::Unmanaged | Report::Other));
+        || seen.reports.values().any(|it| matches!(it, Report::Copied { .. } | Report::Unmanaged | Report::Other));
     let is_lost = |member: &&Member| {
         let is_other =
             |(ordinal, status): (Ordinal, &crate::Status)| member.ordinal == Some(ordinal) && status.id != member.id;

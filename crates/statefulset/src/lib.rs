@@ -4,6 +4,7 @@
 //! | who | function | decides |
 //! |---|---|---|
 //! | a pod with an empty volume | [`start::decide`] | to found a cluster, to join one, or to wait |
+//! | a pod whose volume has another peer URL | [`copied::decide`] | to found a separate cluster from it, to join that, or to wait |
 //! | the leader | [`leader::Controller::step`] | the next change of the members or of the record |
 //! | a member without a leader | [`leaderless::decide`] | whether it was removed, or the quorum is lost |
 //! | a member that is asked to stop | [`exit::decide`] | whether it must serve for longer |
@@ -20,6 +21,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod copied;
 pub mod exit;
 pub mod leader;
 pub mod leaderless;

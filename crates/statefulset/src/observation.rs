@@ -16,6 +16,13 @@ pub enum Report {
         nonce: Nonce,
     },
     Running(Status),
+    /// Its volume holds a member with another peer URL, which does not start. Its log ends at this term and index.
+    Copied {
+        cluster: ClusterId,
+        id: MemberId,
+        term: u64,
+        index: u64,
+    },
     /// It runs a member that does not take part in this protocol, such as etcd.
     Unmanaged,
     /// It answers, but is opening its data, or refuses to start.
@@ -107,7 +114,7 @@ impl Observation {
     pub(crate) fn running(&self) -> impl Iterator<Item = (Ordinal, &Status)> {
         self.reports.iter().filter_map(|(ordinal, report)| match report {
             Report::Running(status) => Some((*ordinal, status)),
-            Report::Empty { .. } | Report::Unmanaged | Report::Other => None,
+            Report::Empty { .. } | Report::Copied { .. } | Report::Unmanaged | Report::Other => None,
         })
     }
 

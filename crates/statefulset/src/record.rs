@@ -11,7 +11,8 @@ const VERSION: u32 = 1;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     pub cluster: ClusterId,
-    /// The nonces of the founders, by ordinal. Empty if the record was written for a cluster that already ran.
+    /// The nonces of the founders, by ordinal. Empty if the record was written for a cluster that already ran. For a
+    /// [fork](crate::copied), the nonce of its only founder.
     pub founders: Vec<Nonce>,
     /// The token of the backup from which the founders start.
     pub restore_token: Option<String>,

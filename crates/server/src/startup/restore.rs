@@ -127,7 +127,7 @@ fn holds_files(disk: &dyn Disk, path: &Path) -> std::io::Result<bool> {
 }
 
 /// The options with which this member is restored.
-pub(super) fn options(config: &Config) -> RestoreOptions {
+pub fn options(config: &Config) -> RestoreOptions {
     let members = config.initial_cluster.iter();
     let members = members.flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}")));
     RestoreOptions {

@@ -16,7 +16,9 @@ use crate::config::statefulset::StatefulSet;
 
 /// Where the kubelet puts the pod's credentials.
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-const TIMEOUT: Duration = Duration::from_secs(3);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// An overloaded API server keeps a request in its queue for up to 15 seconds.
+const TIMEOUT: Duration = Duration::from_secs(20);
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 /// The key of the ConfigMap that the members write.
@@ -99,7 +101,7 @@ impl Api {
         let tls =
             tls.map_err(|error| format!("{}; the pod needs automountServiceAccountToken", error_chain(&error)))?;
         let token_file = account.map(|dir| dir.join("token"));
-        Ok(Self { client: PeerClient::new(tls, TIMEOUT, None), url, token_file, set: set.clone() })
+        Ok(Self { client: PeerClient::new(tls, DIAL_TIMEOUT, None), url, token_file, set: set.clone() })
     }
 
     /// The wanted number of pods, at most [`MAX_PODS`].

@@ -91,12 +91,43 @@ pub fn api(set: &StatefulSet, error: &ApiError) -> Notice {
     (error_chain(error), remedy)
 }
 
-pub fn secret_remedy(set: &StatefulSet, name: &str) -> String {
-    format!(
-        "the Secret must exist, and the service account needs get and update on it. To have the pods create a new CA: kubectl -n {} \
-         patch secret {name} -p '{{\"data\":null}}'",
-        set.namespace
+pub fn secret_api(set: &StatefulSet, name: &str, error: &ApiError) -> Notice {
+    if !error.is_not_found() && !error.is_denied() {
+        return api(set, error);
+    }
+    let remedy = format!(
+        "create the Secret {name}, without data, if it is missing. The service account needs get and update on it"
+    );
+    (error_chain(error), remedy)
+}
+
+pub fn invalid_ca(set: &StatefulSet, name: &str, reason: String) -> Notice {
+    let command = format!("kubectl -n {} patch secret {name} -p '{{\"data\":null}}'", set.namespace);
+    (reason, format!("correct the Secret, or have the pods create a new CA: {command}"))
+}
+
+/// Adds the cause to a notice of a pod whose volume has another peer URL.
+pub fn copied(set: &StatefulSet, stored_url: &str, (reason, remedy): Notice) -> Notice {
+    (
+        format!("the volume has the peer URL {stored_url}, but this pod has {}; {reason}", set.url(set.ordinal)),
+        format!("if --statefulset-peer-url was changed by mistake, change it back. If the volume is a copy, {remedy}"),
     )
+}
+
+pub fn may_fork(set: &StatefulSet, config: &Config, member: MemberId, ordinal: Ordinal) -> Notice {
+    let backups = if config.backup.is_some() { "make sure that --backup-repo is not the original's, and " } else { "" };
+    (
+        format!("{} has the newest data", set.pod(ordinal)),
+        format!("{backups}continue as a separate cluster: {}", patch(set, RESCUE, &format!("\"{member}\""))),
+    )
+}
+
+pub fn occupied(set: &StatefulSet, pods: &[Ordinal]) -> Notice {
+    let remedy = format!(
+        "and this lasts, see {}. To give up this volume and join them, delete its PersistentVolumeClaim and this pod",
+        logs(set, pods.first().copied().unwrap_or(0))
+    );
+    (format!("other pods run a member or try to start one: {}", names(set, pods)), remedy)
 }
 
 pub fn wait(set: &StatefulSet, wait: &Wait, round: &Round) -> Notice {
@@ -146,7 +177,8 @@ pub fn silent(set: &StatefulSet, pods: &[Ordinal], round: &Round) -> Notice {
 }
 
 pub fn electing(set: &StatefulSet, round: &Round) -> Notice {
-    let not_started = round.seen.reports.iter().find(|(_, report)| **report == Report::Other);
+    let not_started =
+        round.seen.reports.iter().find(|(_, report)| matches!(report, Report::Copied { .. } | Report::Other));
     match not_started {
         Some((ordinal, _)) => {
             (format!("{} has not started", set.pod(*ordinal)), format!("if this lasts, see {}", logs(set, *ordinal)))

@@ -3,12 +3,14 @@
 //! | module | does |
 //! |---|---|
 //! | [`start`] | finds the identity of the pod: from its data, or by founding or joining |
+//! | [`copied`] | keeps a volume with another peer URL from starting, until it continues as a separate cluster |
 //! | [`control`] | while the member runs: the leader's changes, and what a member without a leader finds |
 //! | [`exit`] | delays the exit after SIGTERM; restarts the process as an empty or a rescued member |
 //! | [`peer_ca`] | keeps the peer certificate in step with the CA in a Secret |
 //! | [`kubernetes`], [`volume`], [`messages`] | the API's objects; the files beside the member; what the operator reads |
 
 pub mod control;
+mod copied;
 pub mod exit;
 mod kubernetes;
 mod messages;
@@ -25,8 +27,8 @@ use dolmen_env::Disk;
 use dolmen_net::ClientTls;
 use dolmen_node::Handle;
 use dolmen_statefulset::{Member, Observation, Ordinal, Report, Roster, Status, View};
-use dolmen_transport::ext::{self, MemberReport};
-use dolmen_transport::{NOT_STARTED, PeerClient, PeerUrl, RequestError};
+use dolmen_transport::ext::{self, JOINING, MemberReport};
+use dolmen_transport::{Lobby, NOT_STARTED, PeerClient, PeerUrl, RequestError};
 use dolmen_types::error_chain;
 use tokio::task::JoinSet;
 
@@ -93,6 +95,11 @@ impl Pod {
     /// Adds the state of this pod to an answer.
     pub fn answer(&self, report: Report, rest: MemberReport) -> MemberReport {
         MemberReport { pod: Some(report), urls: vec![self.set.url(self.set.ordinal).to_string()], ..rest }
+    }
+
+    /// Sets the answer of this pod while it has no running member.
+    fn announce(&self, lobby: &Lobby, report: Report) {
+        lobby.answer(ext::encode(&self.answer(report, MemberReport::without_cluster(JOINING))));
     }
 
     /// The state of the running member.

@@ -13,7 +13,7 @@ use dolmen_types::error_chain;
 
 use super::Pod;
 use super::kubernetes::Object;
-use super::messages::Notices;
+use super::messages::{self, Notice, Notices};
 use crate::config::Config;
 use crate::config::statefulset::{PeerFiles, StatefulSet};
 use crate::process::failure::{Failure, explained};
@@ -46,28 +46,33 @@ pub async fn keep(pod: Arc<Pod>) {
     loop {
         match follow(&pod, name, &mut issuer).await {
             Ok(()) => notices.clear(),
-            Err(reason) => notices.tell(reason, super::messages::secret_remedy(&pod.set, name)),
+            Err((reason, remedy)) => notices.tell(reason, remedy),
         }
         tokio::time::sleep(if issuer.is_some() { INTERVAL.1 } else { INTERVAL.0 }).await;
     }
 }
 
-async fn follow(pod: &Pod, name: &str, issuer: &mut Option<Authority>) -> Result<(), String> {
-    let mut secret = pod.api.secret(name).await.map_err(|error| error_chain(&error))?;
+async fn follow(pod: &Pod, name: &str, issuer: &mut Option<Authority>) -> Result<(), Notice> {
+    let of_api = |error| messages::secret_api(&pod.set, name, &error);
+    let invalid = |reason| messages::invalid_ca(&pod.set, name, reason);
+    let mut secret = pod.api.secret(name).await.map_err(of_api)?;
     if secret.get(CERTIFICATE).is_none() && secret.get(KEY).is_none() {
-        let new = Authority::generate().map_err(|error| error_chain(&error))?;
+        let new = Authority::generate().map_err(|error| (error_chain(&error), messages::NONE.into()))?;
         let data = [(CERTIFICATE, Some(STANDARD.encode(&new.certificate))), (KEY, Some(STANDARD.encode(&new.key)))];
         match pod.api.replace(&secret, data).await {
             Ok(()) => tracing::info!(secret = name, "created the CA of the peers"),
             Err(error) if error.is_conflict() => {}
-            Err(error) => return Err(error_chain(&error)),
+            Err(error) => return Err(of_api(error)),
         }
-        secret = pod.api.secret(name).await.map_err(|error| error_chain(&error))?;
+        secret = pod.api.secret(name).await.map_err(of_api)?;
     }
-    let ca =
-        read(&secret).ok_or_else(|| format!("the Secret {name} must have both {CERTIFICATE} and {KEY}, or neither"))?;
+    let ca = read(&secret)
+        .ok_or_else(|| invalid(format!("the Secret {name} must have both {CERTIFICATE} and {KEY}, or neither")))?;
     if issuer.as_ref() != Some(&ca) {
-        issue(&ca, &pod.set, &PeerFiles::of(&pod.volume.data_dir)).map_err(|error| explained(&error))?;
+        issue(&ca, &pod.set, &PeerFiles::of(&pod.volume.data_dir)).map_err(|error| match error {
+            TlsError::Write { .. } => (explained(&error), "make the volume writable; this is tried again".into()),
+            _ => invalid(explained(&error)),
+        })?;
         tracing::info!(secret = name, "issued a peer certificate");
         *issuer = Some(ca);
     }

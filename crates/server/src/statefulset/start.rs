@@ -9,9 +9,10 @@ use dolmen_node::{Bootstrap, PeerAddress, StartError, cluster_id, member_id};
 use dolmen_statefulset::start::{self, Start};
 use dolmen_statefulset::{MAX_PODS, Nonce, Record, Report};
 use dolmen_transport::Lobby;
-use dolmen_transport::ext::{self, FIRST_REVISION, JOINING, MemberReport};
+use dolmen_transport::ext::FIRST_REVISION;
 use dolmen_types::{ClusterId, error_chain, hex_id};
 
+use super::copied::Copied;
 use super::messages::{self, CANNOT_START, Notice, Notices};
 use super::{Pod, Round};
 use crate::config::{Config, machine_config};
@@ -24,6 +25,8 @@ use crate::startup::restore::{self, Prepared};
 const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(1));
 /// Pause before a repository is read again, which may download all of it.
 const RESTORE_PAUSE: Duration = Duration::from_secs(10);
+/// How long a member with data waits for the API before it starts without the record.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Determines the identity of the pod's member, and returns it with the data that was restored for it. Waits for as long as
 /// going on could lose data or make a second cluster.
@@ -41,7 +44,14 @@ pub async fn identify(
         // Only this pod can have begun it.
         pod.volume.change(|disk| dolmen_datadir::remove_unfinished_restore(disk, layout))?;
     }
+    pod.volume.end_fork()?;
     bootstrap::import(disk, layout)?;
+    if let Some(copied) = Copied::detect(pod, config)? {
+        copied.wait_for_fork(lobby).await?;
+        if let Some(forked) = bootstrap::import(disk, layout)? {
+            return Ok((resume(pod, config, None)?, Some(forked)));
+        }
+    }
     if dolmen_node::is_initialized(&**disk, layout)? {
         let record = confirm(pod, dolmen_node::identity(&**disk, layout)?.cluster_id).await;
         if dolmen_node::alone::is_to_go_on(&**disk, layout)? {
@@ -58,7 +68,7 @@ pub async fn identify(
         }
     }
     let started = Empty { pod, config, prepared: None }.run(lobby).await;
-    announce(pod, lobby, Report::Other);
+    pod.announce(lobby, Report::Other);
     match started? {
         Some(identity) => Ok((identity, None)),
         None => {
@@ -71,7 +81,7 @@ pub async fn identify(
 /// Waits while the record names another cluster. Returns the record, if the API answers.
 async fn confirm(pod: &Pod, own: ClusterId) -> Option<Record> {
     let mut notices = Notices::new(CANNOT_START);
-    let mut record = pod.api.record().await.ok()?.record;
+    let mut record = tokio::time::timeout(CONFIRM_TIMEOUT, pod.api.record()).await.ok()?.ok()?.record;
     while let Some(other) = record.as_ref().map(|record| record.cluster).filter(|cluster| *cluster != own) {
         let (reason, remedy) = messages::other_cluster(&pod.set, own, other);
         notices.tell(reason, remedy);
@@ -114,10 +124,6 @@ fn cluster_of(founders: &[Member]) -> ClusterId {
     cluster_id(&founders.iter().map(|member| member.id).collect::<Vec<_>>())
 }
 
-fn announce(pod: &Pod, lobby: &Lobby, report: Report) {
-    lobby.answer(ext::encode(&pod.answer(report, MemberReport::without_cluster(JOINING))));
-}
-
 /// A pod with an empty volume.
 struct Empty<'a> {
     pod: &'a Pod,
@@ -147,7 +153,7 @@ impl Empty<'_> {
             pod.volume.change(|disk| disk.remove_dir_all(&pod.volume.layout.member))?;
         }
         loop {
-            announce(pod, lobby, Report::Empty { nonce });
+            pod.announce(lobby, Report::Empty { nonce });
             let next = match pod.observe(0).await {
                 Ok(round) => self.step(nonce, round).await,
                 Err(error) => Next::Wait(messages::api(&pod.set, &error)),

@@ -1,4 +1,4 @@
-//! The files of a pod beside its member: the nonce of an empty volume, and the data of a member that was removed.
+//! The files of a pod beside its member: its nonce and URL, a fork in progress, and the data of a member that was removed.
 
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, ErrorKind};
@@ -8,6 +8,7 @@ use std::sync::Arc;
 use dolmen_env::Disk;
 use dolmen_node::Layout;
 use dolmen_statefulset::Nonce;
+use dolmen_types::MemberId;
 
 use crate::config::statefulset::FOLDER;
 use crate::process::failure::Failure;
@@ -15,6 +16,10 @@ use crate::process::failure::Failure;
 const NONCE: &str = "nonce";
 /// A data directory with the member that was removed last.
 const REMOVED: &str = "removed";
+/// A data directory in which a fork is built.
+const FORK: &str = "fork";
+/// A member id, and the peer URL that its data was found to have. Saves later starts from opening the store twice.
+const PEER_URL: &str = "peer-url";
 
 /// A pod's data directory. All changes are durable on return.
 pub struct Volume {
@@ -68,7 +73,64 @@ impl Volume {
         Ok(removed)
     }
 
+    pub fn is_verified(&self, member: MemberId, url: &str) -> bool {
+        self.disk.read(&self.folder.join(PEER_URL)).is_ok_and(|text| text == format!("{member} {url}").as_bytes())
+    }
+
+    pub fn set_verified(&self, member: MemberId, url: &str) {
+        // A member must start on a full disk, too.
+        let _best_effort = self.change(|disk| {
+            disk.create_dir_all(&self.folder)?;
+            disk.write_atomic(&self.folder.join(PEER_URL), format!("{member} {url}").as_bytes())
+        });
+    }
+
+    /// Creates the data directory for a fork.
+    pub fn begin_fork(&self) -> Result<PathBuf, Failure> {
+        let fork = self.folder.join(FORK);
+        self.change(|disk| disk.create_dir_all(&fork)).map(|()| fork)
+    }
+
+    /// Moves a complete fork into place if the member was set aside for it, and deletes any other.
+    pub fn end_fork(&self) -> Result<(), Failure> {
+        let fork = self.folder.join(FORK);
+        let member = Layout::new(&fork, None).member;
+        self.change(|disk| {
+            if !disk.exists(&fork)? {
+                return Ok(());
+            }
+            if disk.exists(&member)? && !disk.exists(&self.layout.member)? {
+                disk.rename(&member, &self.layout.member)?;
+                disk.sync_dir(&self.data_dir)?;
+            }
+            disk.remove_dir_all(&fork)?;
+            disk.sync_dir(&self.folder)
+        })
+    }
+
     pub fn change(&self, change: impl FnOnce(&dyn Disk) -> io::Result<()>) -> Result<(), Failure> {
         change(&*self.disk).map_err(|error| Failure::of_directory(&self.data_dir, &error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_interrupted_fork_replaces_only_a_member_that_was_set_aside() {
+        for (is_set_aside, kept) in [(false, "original"), (true, "forked")] {
+            let dir = tempfile::tempdir().expect("a folder");
+            let volume = Volume::new(Arc::new(dolmen_env::RealDisk), dir.path());
+            let fork = volume.begin_fork().expect("a folder");
+            for path in [volume.layout.member.join("original"), fork.join("member/forked")] {
+                std::fs::create_dir_all(path).expect("a folder");
+            }
+            if is_set_aside {
+                volume.set_aside().expect("a member");
+            }
+            volume.end_fork().expect("a good disk");
+            assert!(volume.layout.member.join(kept).exists() && !fork.exists());
+        }
     }
 }

@@ -31,6 +31,8 @@ pub struct Pods {
     pub objects: Objects,
     /// Further flags of the pods that start from now on.
     pub flags: Vec<String>,
+    /// How long the API takes for an answer; `None`: it closes the connection instead.
+    pub latency: Arc<Mutex<Option<Duration>>>,
     api: SocketAddr,
     /// The ports for clients, peers and probes. Each pod has a loopback address of its own.
     ports: [u16; 3],
@@ -45,11 +47,19 @@ impl Pods {
         let objects = Objects::new(Mutex::new(objects.map(|(path, kind)| (path.to_owned(), object(kind))).into()));
         let listener = TcpListener::bind("127.0.0.1:0").expect("binds");
         let (api, served) = (listener.local_addr().expect("bound"), objects.clone());
+        let latency = Arc::new(Mutex::new(Some(Duration::ZERO)));
+        let delay = latency.clone();
         std::thread::spawn(move || {
-            listener.incoming().flatten().for_each(|stream| answer(&stream, &served).unwrap_or(()))
+            for stream in listener.incoming().flatten() {
+                let (delay, served) = (*delay.lock(), served.clone());
+                std::thread::spawn(move || {
+                    std::thread::sleep(delay?);
+                    answer(&stream, &served)
+                });
+            }
         });
         let (scratch, ports) = (tempfile::tempdir().expect("a folder"), ports::free().map(|address| address.port()));
-        let pods = Self { scratch, objects, flags: Vec::new(), api, ports, processes: BTreeMap::new() };
+        let pods = Self { scratch, objects, flags: Vec::new(), latency, api, ports, processes: BTreeMap::new() };
         pods.scale(replicas);
         pods
     }

@@ -248,3 +248,66 @@ fn changed_users_are_reported_or_applied() {
     write(&[("root", "s")]);
     pods.until("a change without a restart", || may(&pods, "root:s", "/other"));
 }
+
+#[test]
+fn copied_volumes_stay_out_of_the_original_and_continue_as_a_separate_cluster() {
+    let mut original = three(Pods::new(3));
+    let (ids, mut copy) = (original.voters(3), Pods::new(3));
+    // This one has checked its URL before.
+    original.process(0).kill();
+    original.start([0]);
+    original.voters(3);
+    let cp = |paths: [std::path::PathBuf; 2]| {
+        assert!(std::process::Command::new("cp").arg("-aT").args(paths).status().expect("cp runs").success());
+    };
+    // Its log is copied before its other files, as happens to a running member.
+    let early_log = copy.scratch.path().join("wal");
+    cp([original.volume(0).join("member/wal"), early_log.clone()]);
+    original.put(0, "last");
+    for ordinal in 0..3 {
+        original.process(ordinal).kill();
+        cp([original.volume(ordinal), copy.volume(ordinal)]);
+    }
+    cp([early_log, copy.volume(0).join("member/wal")]);
+    original.start(0..3);
+    [RECORD, CA].into_iter().for_each(|path| copy.edit(path, |object| object["data"] = original.data(path)));
+    copy.start(0..3);
+    (0..3).for_each(|ordinal| copy.refuses(ordinal, "continue as a separate cluster"));
+    copy.follow_remedy(0);
+    let forked = copy.voters(3);
+    assert!(forked.iter().all(|id| !ids.contains(id)) && copy.data(RECORD)["rescue"].is_null());
+    copy.put(1, "staging");
+    original.put(1, "production");
+
+    for ordinal in 0..3 {
+        copy.process(ordinal).kill();
+    }
+    copy.start(0..3);
+    assert_eq!((original.voters(3), copy.voters(3)), (ids, forked));
+    assert_eq!(copy.keys(2), ["first", "last", "staging"]);
+    assert_eq!(original.keys(2), ["first", "last", "production"]);
+}
+
+#[test]
+fn a_pod_joins_through_a_slow_api() {
+    let mut pods = Pods::new(1);
+    pods.start([0]);
+    pods.put(0, "first");
+    *pods.latency.lock() = Some(Duration::from_millis(3500));
+    pods.scale(2);
+    pods.start([1]);
+    pods.voters(2);
+    assert_eq!(pods.keys(1), ["first"]);
+}
+
+#[test]
+fn a_new_ca_is_advised_only_for_an_invalid_one() {
+    let mut pods = Pods::new(1);
+    *pods.latency.lock() = None;
+    pods.edit(CA, |secret| secret["data"] = json!({"ca.crt": "eA=="}));
+    pods.start([0]);
+    pods.until_it_says(0, "cannot renew the peer certificate");
+    assert!(!pods.log(0).contains("patch secret"));
+    *pods.latency.lock() = Some(Duration::ZERO);
+    pods.until_it_says(0, "patch secret");
+}
