@@ -182,19 +182,13 @@ impl UserSync {
         Ok(())
     }
 
-    /// Logs at every log level.
     fn log(&self, reason: &str) {
-        const MESSAGE: &str = "the files of --initial-users are not in effect";
         let remedy = if self.applies {
             "remove the cause, and give every member the same files and --initial-users-sync"
         } else {
             "set --initial-users-sync (in the chart: auth.syncUsers), make the change with `etcdctl user` or `etcdctl role`, \
              or correct the files"
         };
-        if tracing::enabled!(tracing::Level::WARN) {
-            tracing::warn!(reason, remedy, "{MESSAGE}");
-        } else {
-            tracing::error!(reason, remedy, "{MESSAGE}");
-        }
+        tracing::warn!(security = true, reason, remedy, "the files of --initial-users are not in effect");
     }
 }
