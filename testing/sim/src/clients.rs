@@ -84,6 +84,7 @@ pub(crate) enum What {
     Propose(Box<InternalRaftRequest>),
     Read { range: KeyRange, revision: i64, linearizable: bool },
     Renew { lease: LeaseId, hops: u32 },
+    TimeToLive { lease: LeaseId, hops: u32 },
     Defragment,
     Backup,
     MoveLeader { target: MemberId },
@@ -108,6 +109,8 @@ pub(crate) struct Issued {
     pub done: bool,
     /// The id of a proposal, once it has arrived.
     pub id: u64,
+    /// Whether it arrived at a member that had not heard of the newest leader's term.
+    pub at_deposed_leader: bool,
 }
 
 #[derive(Default)]
@@ -116,17 +119,6 @@ pub(crate) struct Client {
     node: usize,
     /// The mod revision that each key was last seen with.
     seen: BTreeMap<Bytes, i64>,
-}
-
-/// The harness's record of a lease.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct LeaseTrack {
-    pub ttl: i64,
-    /// The lease must not expire before this time, because its holder was told so.
-    pub protected: u64,
-    pub kept_until: u64,
-    pub revoke_asked: bool,
-    pub revoked_at: Option<u64>,
 }
 
 pub(crate) type ReadAnswer = Result<RangeResult, RangeError>;
@@ -166,7 +158,16 @@ impl World {
         {
             track.revoke_asked = true;
         }
-        self.ops.push(Issued { owner, what, node, start, floor: self.floor, done: false, id: 0 });
+        self.ops.push(Issued {
+            owner,
+            what,
+            node,
+            start,
+            floor: self.floor,
+            done: false,
+            id: 0,
+            at_deposed_leader: false,
+        });
         let delay = self.rng.range(20 * US, 500 * US);
         self.queue.after(delay, Event::Arrive { op, node });
         let (low, high) = self.plan.client_timeout;
@@ -376,6 +377,8 @@ impl World {
         };
         let issued = &mut self.ops[op];
         issued.node = node;
+        issued.at_deposed_leader =
+            self.leaders.keys().next_back().is_some_and(|term| *term > running.node.raft().term());
         self.trace.note(now, node as u8, "request", op as u64, 0);
         let request = match &mut issued.what {
             What::Propose(request) => {
@@ -402,12 +405,18 @@ impl World {
             }
             What::Renew { lease, .. } => {
                 // As in the edge: the node is only asked when its shared deadlines cannot decide.
-                if let Some(ttl) = running.node.shared().renew_lease(*lease, since) {
+                let ttl = running.node.shared().renew_lease(*lease, since).or_else(|| {
+                    let trusts = self.options.mutant == Some(Mutant::RenewRevoked) && running.node.raft().is_leader();
+                    let track = self.leases.get(lease).filter(|track| trusts && track.revoke_asked)?;
+                    running.node.machine().lessor().contains(*lease).then_some(track.ttl)
+                });
+                if let Some(ttl) = ttl {
                     self.queue.after(US, Event::Answer { op, reply: Box::new(Reply::LeaseRenewed(Ok(ttl))) });
                     return Ok(());
                 }
                 Request::LeaseRenew { id: *lease }
             }
+            What::TimeToLive { lease, .. } => Request::LeaseTimeToLive { id: *lease, keys: true },
             What::Defragment => Request::Defragment,
             What::Backup => Request::Snapshot,
             What::MoveLeader { target } => Request::MoveLeader { target: *target },
@@ -440,7 +449,8 @@ impl World {
                 return Ok(());
             }
             // Forwarded to the leader, as by the API.
-            (What::Renew { hops, .. }, Reply::LeaseRenewed(Err(RequestError::NotLeader { leader }))) => {
+            (What::Renew { hops, .. }, Reply::LeaseRenewed(Err(RequestError::NotLeader { leader })))
+            | (What::TimeToLive { hops, .. }, Reply::LeaseTimeToLive(Err(RequestError::NotLeader { leader }))) => {
                 *hops += 1;
                 let leader = leader.and_then(|leader| self.cluster.position(leader.get()));
                 if let (Some(leader), true) = (leader, *hops < 4)
@@ -524,6 +534,7 @@ impl World {
             }
             Reply::Applied(Err(_)) => self.stats.unknown += 1,
             Reply::LeaseRenewed(Ok(ttl)) => self.check_renewed(op, ttl)?,
+            Reply::LeaseTimeToLive(Ok(found)) => self.check_time_to_live(op, found)?,
             _ => {}
         }
         if !late {
@@ -588,16 +599,17 @@ impl World {
                 self.queue.after(grant.ttl as u64 * SECOND / 4, Event::Keep(id));
             }
         }
+        if let What::Propose(request) = &self.ops[op].what
+            && let Some(lease) = effect.revoked.or_else(|| LeaseId::new(request.put.as_ref()?.lease))
+            && self.phase == Phase::Faults
+            && (effect.revoked.is_some() || self.rng.chance(100))
+        {
+            self.ask_about(lease);
+        }
         if owner == Owner::Probe && given.is_ok() {
             self.probed();
         }
         Ok(())
-    }
-
-    /// The shortest real time in which a clock of this cluster may count `ttl` seconds.
-    fn fastest(&self, ttl: i64) -> u64 {
-        let rate = self.plan.rates.iter().copied().max().unwrap_or(1000);
-        (ttl as u64 * SECOND).saturating_mul(1000) / rate
     }
 
     fn learn(&mut self, client: usize, op: usize, given: &model::Outcome) {
@@ -620,59 +632,6 @@ impl World {
 
     fn model_mod(&self, key: &[u8], revision: i64) -> i64 {
         self.model.at(key, revision).map_or(0, |kv| kv.mod_revision)
-    }
-
-    fn check_renewed(&mut self, op: usize, ttl: i64) -> Result<(), String> {
-        let issued = &self.ops[op];
-        let What::Renew { lease, .. } = issued.what else { return Ok(()) };
-        let protected = issued.start + self.fastest(ttl);
-        let late = issued.done;
-        let Some(track) = self.leases.get_mut(&lease) else { return Ok(()) };
-        if ttl == 0 {
-            if self.model.leases.contains_key(&lease) && !track.revoke_asked {
-                return Err(format!("the keepalive of lease {lease} was told that it is gone; it is alive"));
-            }
-            track.kept_until = 0;
-            return Ok(());
-        }
-        self.stats.renewed += 1;
-        self.trace.note(self.queue.now, self.ops[op].node as u8, "renewed", lease.get() as u64, self.ops[op].start);
-        let track = self.leases.entry(lease).or_default();
-        if !late && !track.revoke_asked {
-            if track.revoked_at.is_some_and(|at| at < protected) {
-                return Err(format!("lease {lease} was renewed for {ttl} s and was gone before they were over"));
-            }
-            track.protected = track.protected.max(protected);
-        }
-        Ok(())
-    }
-
-    /// Checks the revocation of a lease by the log.
-    pub(crate) fn lease_revoked(&mut self, lease: LeaseId) -> Result<(), String> {
-        let now = self.queue.now;
-        self.trace.note(now, crate::trace::NOBODY, "revoked", lease.get() as u64, 0);
-        let Some(track) = self.leases.get_mut(&lease) else { return Ok(()) };
-        track.revoked_at = Some(now);
-        if now < track.protected && !track.revoke_asked {
-            return Err(format!(
-                "lease {lease} of {} s expired {:.3} s early: its holder was told that it lives",
-                track.ttl,
-                (track.protected - now) as f64 / 1e9
-            ));
-        }
-        Ok(())
-    }
-
-    /// Renews a lease.
-    pub(crate) fn keep(&mut self, lease: LeaseId) {
-        let Some(track) = self.leases.get(&lease).copied() else { return };
-        if self.queue.now >= track.kept_until || track.revoked_at.is_some() || self.phase != Phase::Faults {
-            return;
-        }
-        let node = self.rng.below(self.plan.nodes as u64) as usize;
-        self.issue(Owner::Keeper, node, What::Renew { lease, hops: 0 });
-        let pause = self.rng.range(50 * MS, track.ttl as u64 * SECOND / 3);
-        self.queue.after(pause, Event::Keep(lease));
     }
 
     /// Checks the result of a read when it reaches its client.

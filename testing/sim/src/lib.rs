@@ -31,6 +31,7 @@ mod disks;
 mod ending;
 mod faults;
 mod invariants;
+mod leases;
 mod member;
 mod model;
 mod mutants;

@@ -65,6 +65,10 @@ pub(crate) struct Model {
     /// Indexed by main revision.
     changes: Vec<Vec<Change>>,
     pub leases: BTreeMap<LeaseId, Lease>,
+    /// The keys of each lease from each index on at which they changed; `None` once it is revoked.
+    lease_states: BTreeMap<LeaseId, BTreeMap<Index, Option<BTreeSet<Bytes>>>>,
+    /// The leases that the current entry has changed.
+    changed_leases: Vec<LeaseId>,
     pub roster: Roster,
     min_ttl: i64,
 }
@@ -104,6 +108,14 @@ impl Model {
         self.by_id.get(&id).copied()
     }
 
+    /// The keys that a lease has had at `index` and since; `None` for the times at which it did not exist.
+    pub fn lease_since(&self, lease: LeaseId, index: Index) -> impl Iterator<Item = Option<&BTreeSet<Bytes>>> {
+        let states = self.lease_states.get(&lease);
+        let then = states.and_then(|states| states.range(..=index).next_back()?.1.as_ref());
+        let later = states.into_iter().flat_map(move |states| states.range(index.next()..));
+        std::iter::once(then).chain(later.map(|(_, keys)| keys.as_ref()))
+    }
+
     /// All changes of a main revision; empty when there are none.
     pub fn changes(&self, revision: i64) -> &[Change] {
         self.changes.get(revision as usize).map_or(&[], Vec::as_slice)
@@ -134,6 +146,10 @@ impl Model {
             && let Some(before) = self.by_id.insert(effect.id, entry.position().index)
         {
             return Err(format!("request {:x} was committed twice, at {before} and {}", effect.id, entry.index));
+        }
+        for id in self.changed_leases.drain(..).chain(effect.revoked) {
+            let keys = self.leases.get(&id).map(|lease| lease.keys.clone());
+            self.lease_states.entry(id).or_default().insert(entry.position().index, keys);
         }
         self.log.push(entry.clone());
         self.effects.push(effect);
@@ -202,6 +218,7 @@ impl Model {
             }
             let ttl = grant.ttl.max(self.min_ttl);
             self.leases.insert(id, Lease::default());
+            self.changed_leases.push(id);
             let header = header(self.revision);
             return Ok(Response::LeaseGrant(LeaseGrantResponse { header, id: grant.id, ttl, error: String::new() }));
         }
@@ -368,6 +385,7 @@ impl<'m> Txn<'m> {
         let before = self.model.live(key).cloned();
         for (kv, attach) in [(before.as_ref(), false), (kv.as_ref(), true)] {
             let lease = kv.and_then(|kv| LeaseId::new(kv.lease));
+            self.model.changed_leases.extend(lease);
             if let Some(lease) = lease.and_then(|lease| self.model.leases.get_mut(&lease)) {
                 if attach {
                     lease.keys.insert(key.clone());

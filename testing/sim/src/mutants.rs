@@ -56,6 +56,8 @@ pub enum Mutant {
     OldConfiguration,
     /// A restart uses configuration changes that it has not applied yet.
     ConfigurationAhead,
+    /// A leader renews a lease whose revoke it has committed and not applied.
+    RenewRevoked,
 }
 
 impl PlantedBug for Mutant {
@@ -78,6 +80,7 @@ impl PlantedBug for Mutant {
         Self::RemovedCounts,
         Self::OldConfiguration,
         Self::ConfigurationAhead,
+        Self::RenewRevoked,
     ];
 
     fn name(self) -> &'static str {
@@ -99,6 +102,7 @@ impl PlantedBug for Mutant {
             Self::RemovedCounts => "removed-counts",
             Self::OldConfiguration => "old-configuration",
             Self::ConfigurationAhead => "configuration-ahead",
+            Self::RenewRevoked => "renew-revoked",
         }
     }
 }

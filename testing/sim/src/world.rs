@@ -13,7 +13,8 @@ use dolmen_node::{Input, Reply};
 use dolmen_proto::raftpb::Message;
 use dolmen_types::{Index, LeaseId, MemberId, Revision, Term};
 
-use crate::clients::{Client, Floor, Issued, LeaseTrack, ReadAnswer, client};
+use crate::clients::{Client, Floor, Issued, ReadAnswer, client};
+use crate::leases::LeaseTrack;
 use crate::member::{Cluster, Member};
 use crate::model::Model;
 use crate::net::Net;

@@ -48,7 +48,7 @@ pub async fn grant(call: &Call, message: Bytes) -> Result<Answer, Status> {
     replicate(call, request).await
 }
 
-/// Lists the leases that this member knows, without asking the leader.
+/// Lists all leases; without a quorum, those that this member knows.
 ///
 /// # Errors
 /// The server is stopping.
@@ -56,6 +56,7 @@ pub async fn leases(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let _: LeaseLeasesRequest = decode(message)?;
     call.may_on_lease(None, Access::Read).await?;
     let local = &*call.local;
+    local.try_read_index().await;
     let answer = local.mailbox.call(local.node(), Request::Leases);
     let ids = match within(call.deadline, status::DEADLINE_EXCEEDED, answer).await? {
         Reply::Leases(ids) => ids,

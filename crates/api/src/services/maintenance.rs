@@ -118,6 +118,7 @@ pub async fn alarm(call: &Call, message: Bytes) -> Result<Answer, Status> {
         return replicate(call, request).await;
     }
     let local = &*call.local;
+    local.try_read_index().await;
     let answer = local.mailbox.call(local.node(), Request::Alarms);
     let mut alarms = match within(call.deadline, status::DEADLINE_EXCEEDED, answer).await? {
         Reply::Alarms(alarms) => alarms,

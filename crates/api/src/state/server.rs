@@ -290,6 +290,14 @@ impl Local {
         result
     }
 
+    /// Like [`Local::read_index`], for lists that operators also need without a quorum: gives up after an election timeout.
+    pub async fn try_read_index(&self) {
+        if self.node().follows() {
+            let deadline = tokio::time::Instant::now() + self.config().election_timeout;
+            let _no_quorum = self.read_index(Some(deadline)).await;
+        }
+    }
+
     /// Replicates a request on behalf of `who`, and returns the outcome of applying it.
     ///
     /// # Errors

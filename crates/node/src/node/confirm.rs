@@ -15,9 +15,9 @@ const MAX_GATHERED: usize = 1024;
 /// Requests that wait for confirmed leadership.
 pub(super) enum Confirm {
     Read(ReplyAddress),
-    /// A lease renewal that came just after this process had been paused.
+    /// The renewal of a lease that may not exist.
     Renew(ReplyAddress, LeaseId),
-    /// What is left of a lease that this member has not heard of.
+    /// What is left of a lease, and whether to list its keys.
     TimeToLive(ReplyAddress, LeaseId, bool),
     /// Nobody: the node itself wants to know whether it still leads.
     Doubt,

@@ -3,7 +3,8 @@
 //!
 //! Grants, revokes and checkpoints pass through the log like any write. A member leads the leases only once it has applied
 //! an entry of its own term ([`Node::take_over_leases`]), and renews without asking a quorum only while it has not been
-//! paused ([`Node::open_renewals`]).
+//! paused ([`Node::open_renewals`]). Followers may apply and answer a revoke before the leader does, so a lease counts as
+//! uncertain from the commit of its revoke on ([`Node::find_revokes`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +15,9 @@ use dolmen_lease::{Lessor, MAX_CHECKPOINT_BATCH, RenewError, TimeToLive};
 use dolmen_proto::etcdserverpb::{
     InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, LeaseRevokeRequest, RequestHeader,
 };
-use dolmen_types::{LeaseId, MemberId};
+use dolmen_proto::raftpb::{Entry, EntryType};
+use dolmen_types::{Index, LeaseId, MemberId};
+use prost::Message as _;
 
 use super::Node;
 use super::confirm::Confirm;
@@ -33,6 +36,22 @@ pub(super) struct LeaseKeeper {
     /// Until when leases may be renewed beside this loop; 0 when only here.
     open_until: Mono,
     listed: Option<Listed>,
+    /// Leases with a revoke that is committed and not applied, and the index of the last one.
+    revoking: BTreeMap<LeaseId, Index>,
+    /// How far the log was searched for these.
+    searched: Index,
+}
+
+/// The field of an `InternalRaftRequest` that revokes a lease. Decoding skips all others.
+#[derive(prost::Message)]
+struct Revoke {
+    #[prost(message, optional, tag = "9")]
+    request: Option<LeaseRevokeRequest>,
+}
+
+fn revoked_by(entry: &Entry) -> Option<LeaseId> {
+    let data = (entry.r#type == EntryType::EntryNormal as i32).then_some(&entry.data[..])?;
+    LeaseId::new(Revoke::decode(data).ok()?.request?.id)
 }
 
 /// A list of all leases, reused for [`LISTED_NANOS`]: sorting many thousands takes milliseconds.
@@ -45,7 +64,13 @@ struct Listed {
 
 impl LeaseKeeper {
     pub(super) fn new() -> Self {
-        Self { waiting: BTreeMap::new(), open_until: Mono(0), listed: None }
+        Self {
+            waiting: BTreeMap::new(),
+            open_until: Mono(0),
+            listed: None,
+            revoking: BTreeMap::new(),
+            searched: Index::ZERO,
+        }
     }
 
     /// Handles the loss of leadership. The lessor itself has closed the table for renewals by other threads.
@@ -83,16 +108,39 @@ impl LeaseKeeper {
 
 impl Node {
     pub(super) fn renew(&mut self, id: LeaseId, completion: ReplyAddress, since: Mono) {
-        let lessor = self.machine.lessor();
         if !self.leads() {
             let error = RequestError::NotLeader { leader: self.leadership.leader() };
             self.cx.reply(completion, Reply::LeaseRenewed(Err(error)));
-        } else if self.leadership.in_doubt() || !lessor.is_primary() || !lessor.contains(id) {
-            // A new leader has to apply the entries of earlier leaders first, and a leader with a slow disk may apply a
-            // grant later than its followers. So a lease is only unknown once a quorum has confirmed this.
-            self.reads.push(Confirm::Renew(completion, id), since);
-        } else {
+        } else if self.is_sure_of(id) {
             self.renew_confirmed(id, completion);
+        } else {
+            self.reads.push(Confirm::Renew(completion, id), since);
+        }
+    }
+
+    /// Whether this leader knows without a read round that a lease exists. A new leader has to apply the entries of earlier
+    /// ones first, and any leader may apply a grant or a revoke later than its followers.
+    fn is_sure_of(&self, id: LeaseId) -> bool {
+        let lessor = self.machine.lessor();
+        !self.leadership.in_doubt()
+            && lessor.is_primary()
+            && lessor.contains(id)
+            && !self.leases.revoking.contains_key(&id)
+    }
+
+    /// Notes the revokes that are committed and not applied, before followers hear of the commit. Usually a turn applies
+    /// all that is committed, and nothing has to be searched.
+    fn find_revokes(&mut self) {
+        let (applied, commit) = (self.machine.applied(), self.raft.committed());
+        let leases = &mut self.leases;
+        leases.revoking.retain(|_, index| *index > applied);
+        let searched = leases.searched.max(applied);
+        if searched < commit && self.machine.lessor().is_primary() {
+            let entries = self.raft.raft().entries(searched.next(), commit.next());
+            leases
+                .revoking
+                .extend(entries.iter().filter_map(|entry| Some((revoked_by(entry)?, entry.position().index))));
+            leases.searched = commit;
         }
     }
 
@@ -142,8 +190,12 @@ impl Node {
     /// many ticks are overdue that it may have been paused and replaced by another leader. Losing leadership closes the
     /// table automatically ([`dolmen_lease::Lessor::demote`]).
     pub(super) fn open_renewals(&mut self) {
-        let sure =
-            self.leads() && !self.leadership.in_doubt() && self.machine.lessor().is_primary() && !self.ending.is_near();
+        self.find_revokes();
+        let sure = self.leads()
+            && self.leases.revoking.is_empty()
+            && !self.leadership.in_doubt()
+            && self.machine.lessor().is_primary()
+            && !self.ending.is_near();
         let until = if sure { self.leadership.sure_until(&self.cx) } else { Mono(0) };
         self.leases.open(&self.cx, until);
     }

@@ -39,16 +39,10 @@ impl Node {
             }
             Request::ReadIndex => self.reads.push(Confirm::Read(completion), since),
             Request::LeaseRenew { id } => self.renew(id, completion, since),
-            Request::LeaseTimeToLive { id, keys } => {
-                let lessor = self.machine.lessor();
-                let unsure = self.leadership.in_doubt() || !lessor.is_primary() || !lessor.contains(id);
-                if self.leads() && unsure {
-                    // As with renewals, this leader may not know of the lease yet, or may no longer lead.
-                    self.reads.push(Confirm::TimeToLive(completion, id, keys), since);
-                } else {
-                    self.answer_time_to_live(id, keys, completion);
-                }
+            Request::LeaseTimeToLive { id, keys } if self.leads() => {
+                self.reads.push(Confirm::TimeToLive(completion, id, keys), since);
             }
+            Request::LeaseTimeToLive { id, keys } => self.answer_time_to_live(id, keys, completion),
             Request::Leases => {
                 let leases = self.leases.list(self.machine.lessor(), self.cx.now);
                 self.cx.reply(completion, Reply::Leases(leases));

@@ -268,6 +268,12 @@ impl<S: Storage> Raft<S> {
         self.log.last_index()
     }
 
+    /// The entries from `low` to `high`, exclusive, as far as the log has them, stable or not.
+    pub fn entries(&self, low: Index, high: Index) -> Vec<Entry> {
+        let (low, high) = (low.max(self.first_index()), high.min(self.last_index().next()));
+        self.log.slice(low, high, NO_LIMIT).unwrap_or_default()
+    }
+
     /// The current membership, with the leader's progress for each member.
     pub const fn tracker(&self) -> &ProgressTracker {
         &self.tracker

@@ -138,3 +138,32 @@ fn what_ends_with_a_lease_is_dated_by_its_end() {
         assert_eq!((times.revision_at(ended - 1), times.revision_at(ended)), (Some(2), Some(3)));
     }
 }
+
+#[test]
+fn a_leader_that_applies_late_does_not_renew_a_revoked_lease() {
+    let mut group = Group::new();
+    let leader = group.elect(&[1, 2, 3]);
+    let follower = leader % 3 + 1;
+    (0..3).for_each(|_| group.tick(&[1, 2, 3]));
+    for id in [42, 43] {
+        let lease_grant = Some(LeaseGrantRequest { id, ttl: 60 });
+        group.propose(leader, InternalRaftRequest { lease_grant, ..InternalRaftRequest::default() });
+    }
+    // A membership change, and all that follows it, waits for the leader's own log.
+    group.hang(leader);
+    let change = members::change(&group, follower, ConfChangeType::ConfChangeAddLearnerNode, 4);
+    group.submit(follower, change);
+    let lease_revoke = Some(dolmen_proto::etcdserverpb::LeaseRevokeRequest { id: 42 });
+    let revoke = group.propose(follower, InternalRaftRequest { lease_revoke, ..InternalRaftRequest::default() });
+    assert!(matches!(group.replies.get(&revoke), Some(Reply::Applied(Ok(_)))));
+    assert!(group.members[&leader].node.machine().lessor().contains(lease(42)));
+
+    assert_eq!(group.members[&leader].node.shared().renew_lease(lease(42), Mono(group.now)), None);
+    let renewed = group.submit(leader, Request::LeaseRenew { id: lease(42) });
+    let asked = group.submit(leader, Request::LeaseTimeToLive { id: lease(42), keys: false });
+    let other = group.submit(leader, Request::LeaseRenew { id: lease(43) });
+    assert!(matches!(group.replies.get(&other), Some(Reply::LeaseRenewed(Ok(60)))), "other leases do not wait");
+    group.recover(leader);
+    assert!(matches!(group.replies.get(&renewed), Some(Reply::LeaseRenewed(Ok(0)))));
+    assert!(matches!(group.replies.get(&asked), Some(Reply::LeaseTimeToLive(Ok(None)))));
+}
