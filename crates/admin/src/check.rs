@@ -33,6 +33,9 @@ pub fn request(error: &Error) -> Vec<Finding> {
     found.chain(error.connection().map(connection)).collect()
 }
 
+/// How a member begins to say that its writes make no progress.
+pub const STALLED: &str = "dolmen: writes are stalled: ";
+
 /// Explains a failed connection.
 pub fn connection(at: &ConnectionError) -> Finding {
     Finding::Unreachable { endpoint: at.endpoint.clone(), reason: reason(at), detail: at.text.clone() }

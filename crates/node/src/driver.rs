@@ -397,7 +397,9 @@ fn write_ahead(
         shared.metrics.wal_write.observe(written.since(begin));
         if jobs.iter().any(|job| job.must_sync) {
             wal.sync()?;
-            shared.metrics.wal_fsync.observe(RealClock::mono().since(written));
+            let synced = RealClock::mono();
+            shared.metrics.wal_fsync.observe(synced.since(written));
+            jobs[0].sync_nanos = Some(synced.since(begin));
         }
         peers.send(jobs.iter_mut().flat_map(|job| std::mem::take(&mut job.answers)).collect());
         let release = jobs.iter().filter_map(|job| job.release).max();

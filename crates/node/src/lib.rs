@@ -30,7 +30,8 @@ mod reads;
 mod removals;
 pub mod request;
 pub mod shared;
-pub mod start;
+pub mod stall;
+mod start;
 
 pub use chain_points::ChainPoint;
 pub use disk_room::DiskRoom;
@@ -47,4 +48,5 @@ pub use node::{
 pub use peers::{NoStreams, PeerAddress, PeerReceiver, PeerSender, RaftSink};
 pub use request::{ProposeKind, Reply, ReplyAddress, Request, RequestError, Sink, Submission};
 pub use shared::{Agreement, Handle, Shared, SlowApply, Status};
+pub use stall::Stall;
 pub use start::{Bootstrap, Identity, Layout, StartError, StartOptions, Started, identity, is_initialized, start};

@@ -245,6 +245,14 @@ metrics! {
         "Failed proposals seen.";
     leader_changes: Counter = Counter::default(), counter "etcd_server_leader_changes_seen_total",
         "Leader changes seen.";
+    handovers: Counter = Counter::default(), counter "dolmen_leader_handovers_total",
+        "Leadership transfers that this member began because of its disk or --leader-priority.";
+    stalled: Gauge = Gauge::default(), gauge "dolmen_writes_stalled",
+        "1 if this member's writes have made no progress for a request timeout.";
+    unsynced: Gauge = Gauge::default(), gauge "dolmen_wal_unsynced_bytes",
+        "Bytes of entries that wait in memory for this member's write-ahead log.";
+    unsynced_age: Gauge = Gauge::default(), gauge "dolmen_wal_unsynced_seconds",
+        "Whole seconds for which the oldest write to this member's write-ahead log has been waiting.";
     read_indexes_failed: Counter = Counter::default(), counter "etcd_server_read_indexes_failed_total",
         "Failed read indexes seen.";
     slow_read_indexes: Counter = Counter::default(), counter "etcd_server_slow_read_indexes_total",

@@ -4,8 +4,9 @@
 //! and returns the [`Effects`]: messages, disk jobs and replies. Neither of them blocks or touches a disk, so ticks are
 //! never delayed by one, and the simulator drives the same code.
 //!
-//! Everything relies on this order: an entry is applied only once it is in our own WAL ([`Input::WalDone`]) and answered
-//! only once it is applied, and the WAL is cut only below what the store holds durably.
+//! Everything relies on this order: an entry is applied only once a quorum has it durably, and answered only once it is
+//! applied. The store writes it only once it is in our own WAL ([`Input::WalDone`]), and the WAL is cut only below what the
+//! store holds durably.
 //!
 //! This file contains the list of inputs, the order of a turn, and the state. Each task has its own file; a write passes
 //! through them in this order:
@@ -14,11 +15,14 @@
 //!   requests     takes callers' requests and answers them; timeouts
 //!   proposals    the queue of proposals, and which ones are rejected at once
 //!   ready        messages out, appends to the WAL and their acknowledgements
+//!   log_writer   the queue of the WAL's jobs, and of the store's behind them
 //!   apply        committed entries through the state machine: replies, events, the new configuration
 //!
 //!   confirm      linearizable reads: requests that wait for confirmed leadership
 //!   leases       the leader's part of lease handling
 //!   leadership   the current leader, and leadership transfers
+//!   succession   a leader hands over to a member with a faster disk or a higher priority
+//!   stalls       notices that writes make no progress
 //!   replica      a learner that serves clients notices that it is cut off or behind
 //!   catch_up     followers that need entries which are only on disk
 //!   members      membership changes, one at a time, and their consequences
@@ -37,6 +41,7 @@ mod confirm;
 mod context;
 mod leadership;
 mod leases;
+mod log_writer;
 mod members;
 mod notices;
 mod patience;
@@ -47,7 +52,9 @@ mod records;
 mod replica;
 mod requests;
 mod snapshots;
+mod stalls;
 mod stop;
+mod succession;
 mod upkeep;
 
 use std::collections::BTreeMap;
@@ -73,17 +80,19 @@ use self::confirm::{Confirm, Rounds};
 use self::context::Context;
 use self::leadership::Leadership;
 use self::leases::LeaseKeeper;
+use self::log_writer::LogWriter;
 use self::members::Reconfiguration;
 use self::notices::Notices;
 pub use self::patience::Patience;
 use self::proposals::Proposals;
 use self::publication::Publication;
-use self::ready::LogWriter;
 use self::records::Records;
 pub use self::records::{RecordJob, RecordRead};
 use self::replica::Replica;
 use self::snapshots::SnapshotExchange;
+use self::stalls::Stalls;
 use self::stop::Ending;
+use self::succession::Succession;
 use self::upkeep::Upkeep;
 use crate::disk_room::DiskRoom;
 use crate::history::{History, HistoryJob};
@@ -111,6 +120,8 @@ pub struct Config {
     pub pre_vote: bool,
     /// Whether this member serves clients while it is a learner.
     pub read_replica: bool,
+    /// A leader hands over to a healthy voter with a higher priority.
+    pub leader_priority: i32,
     /// Number of applied entries between raft snapshots (marks at which the WAL can be cut).
     pub snapshot_count: u64,
     /// Number of entries kept in memory behind a snapshot, for followers that are slightly behind.
@@ -130,6 +141,8 @@ pub struct Config {
     /// When this many bytes wait to be written by the store, proposals are rejected and the leader's entries are not
     /// accepted, so that memory use stays bounded.
     pub store_backlog_bytes: usize,
+    /// Number of jobs that the WAL's thread may have. Further ones wait in the node, where they are merged.
+    pub wal_jobs: usize,
     /// Applying that takes longer than this is logged and counted as slow.
     pub slow_apply_nanos: u64,
     /// How often an idle watcher that asked for progress notifications gets one.
@@ -149,6 +162,8 @@ impl Config {
     pub const APPLY_BYTES_PER_TURN: usize = 512 << 10;
     /// Default of [`Config::store_backlog_bytes`].
     pub const STORE_BACKLOG_BYTES: usize = 256 << 20;
+    /// Default of [`Config::wal_jobs`].
+    pub const WAL_JOBS: usize = 1024;
     /// Default of [`Config::slow_apply_nanos`], as in etcd.
     pub const SLOW_APPLY_NANOS: u64 = 100_000_000;
     /// Default of [`Config::watch_near_revisions`]: revisions this recent are nearly always still in memory.
@@ -241,6 +256,8 @@ pub struct WalJob {
     pub release: Option<(Index, u64)>,
     /// Whether the term, vote or entries changed, so that the job is done only after a sync.
     pub must_sync: bool,
+    /// Set by the driver on one job of each sync: how long writing and syncing took.
+    pub sync_nanos: Option<u64>,
     /// Answers to other members, which promise what the job contains. The driver may send them as soon as the job is durable;
     /// otherwise, the node does.
     pub answers: Vec<Message>,
@@ -310,6 +327,8 @@ pub struct Node {
     rounds: Rounds,
     notices: Notices,
     leadership: Leadership,
+    succession: Succession,
+    stalls: Stalls,
     replica: Replica,
     leases: LeaseKeeper,
     reconfiguration: Reconfiguration,
@@ -359,6 +378,8 @@ impl Node {
             rounds: Rounds::default(),
             notices: Notices::default(),
             leadership: Leadership::new(parts.now, config.seed ^ config.incarnation),
+            succession: Succession::default(),
+            stalls: Stalls::default(),
             replica: Replica::default(),
             leases: LeaseKeeper::new(),
             reconfiguration: Reconfiguration::default(),
@@ -470,6 +491,9 @@ impl Node {
         if brings && (self.is_behind() || self.cx.shared.disk_room() == DiskRoom::Out) {
             return;
         }
+        if message.r#type == MessageType::MsgHeartbeatResp as i32 {
+            self.note_fitness(&message);
+        }
         let Some(message) = self.hold_change(message) else { return };
         let Some(message) = self.take_passed_on(message) else { return };
         let Some(message) = self.take_question(message) else { return };
@@ -517,6 +541,7 @@ impl Node {
         self.cx.effects.busy |= self.can_apply();
         self.cx.effects.remove.extend(self.snapshots.ignored());
         self.background();
+        self.log.release(&mut self.cx);
         self.open_renewals();
         self.publish_status();
         self.notices.release(now, &mut self.cx.effects.messages);
@@ -558,6 +583,8 @@ impl Node {
         }
         self.check_replica();
         self.leave_hanging_disk();
+        self.prefer_successor();
+        self.check_progress();
         self.retry_record();
         self.forget_history();
         if self.ending.damage().is_none() {

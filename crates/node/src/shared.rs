@@ -27,6 +27,7 @@ use crate::metrics::{Counter, Metrics};
 use crate::node::Input;
 use crate::peers::{PeerSender, RaftSink};
 use crate::request::{ReplyAddress, Request, Submission};
+use crate::stall::Stall;
 
 /// The state of a node. Each field is the newest published value, so fields may differ slightly in age.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,6 +103,9 @@ pub struct Shared {
     read_replica: bool,
     /// See [`Shared::lags`].
     lags: AtomicBool,
+    stall: Mutex<Option<Stall>>,
+    /// See [`Shared::cannot_follow`].
+    cannot_follow: AtomicBool,
     /// See [`Shared::leads_alone`].
     alone: AtomicBool,
     /// See [`Shared::expects_leader`].
@@ -158,6 +162,8 @@ impl Shared {
             learner: AtomicBool::new(false),
             read_replica,
             lags: AtomicBool::new(false),
+            stall: Mutex::default(),
+            cannot_follow: AtomicBool::new(false),
             alone: AtomicBool::new(false),
             expects_leader: AtomicBool::new(false),
             much_waits: AtomicBool::new(false),
@@ -229,6 +235,32 @@ impl Shared {
 
     pub(crate) fn set_lags(&self, lags: bool) {
         self.lags.store(lags, Ordering::Relaxed);
+    }
+
+    /// Why this member's writes make no progress, if they have made none for a request timeout.
+    pub fn stall(&self) -> Option<Stall> {
+        *self.stall.lock()
+    }
+
+    /// Whether this member is a follower that is stalled by its own storage. It refuses calls, so that clients try others.
+    pub(crate) fn cannot_follow(&self) -> bool {
+        self.cannot_follow.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_stall(&self, stall: Option<Stall>) {
+        *self.stall.lock() = stall;
+        let follows = self.leader.load(Ordering::Relaxed) != self.member_id.get();
+        self.cannot_follow.store(follows && stall.is_some_and(Stall::is_local), Ordering::Relaxed);
+        self.metrics.stalled.set(u64::from(stall.is_some()));
+    }
+
+    pub(crate) fn agreement(&self) -> Agreement {
+        match self.agreement.load(Ordering::Relaxed) {
+            agreement if agreement == Agreement::Superseded as u8 => Agreement::Superseded,
+            agreement if agreement == Agreement::Outvoted as u8 => Agreement::Outvoted,
+            agreement if agreement == Agreement::Split as u8 => Agreement::Split,
+            _ => Agreement::Agrees,
+        }
     }
 
     pub(crate) fn note_slow_apply(&self, slow: SlowApply) {
@@ -465,12 +497,7 @@ impl Handle {
 
     /// The result of the last comparison with other members.
     pub fn agreement(&self) -> Agreement {
-        match self.shared.agreement.load(Ordering::Relaxed) {
-            agreement if agreement == Agreement::Superseded as u8 => Agreement::Superseded,
-            agreement if agreement == Agreement::Outvoted as u8 => Agreement::Outvoted,
-            agreement if agreement == Agreement::Split as u8 => Agreement::Split,
-            _ => Agreement::Agrees,
-        }
+        self.shared.agreement()
     }
 
     /// Records the result of a comparison. A fence is permanent, because a wrong state does not correct itself.
@@ -502,9 +529,14 @@ impl Handle {
         self.shared.lags()
     }
 
-    /// Whether this member accepts no entries from its leader because its disk is full.
+    /// Whether this member accepts no entries from its leader because its disk is full or hangs.
     pub fn is_left_behind(&self) -> bool {
-        self.disk_room() == DiskRoom::Out && !self.status().is_leader()
+        self.disk_room() == DiskRoom::Out && !self.status().is_leader() || self.shared.cannot_follow()
+    }
+
+    /// See [`Shared::stall`].
+    pub fn stall(&self) -> Option<Stall> {
+        self.shared.stall()
     }
 
     /// Whether events waiting for slow clients use more than half of their memory limit.

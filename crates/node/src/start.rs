@@ -334,6 +334,7 @@ fn raft_config(config: &Config, applied: Index) -> dolmen_raft::Config {
         pre_vote: config.pre_vote,
         step_down_on_removal: true,
         durable_candidacies: true,
+        apply_ahead: true,
         seed: config.seed,
         ..dolmen_raft::Config::new(config.member_id.get())
     }

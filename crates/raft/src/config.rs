@@ -62,6 +62,10 @@ pub struct Config {
     /// library this crate follows requests them at once; an election may then be won by the other votes alone,
     /// forgotten in a crash, and won a second time in the same term with another log. Servers should enable this.
     pub durable_candidacies: bool,
+    /// With `async_storage_writes`: committed entries are handed out before this member has stored them, up to the first
+    /// membership change, and a follower keeps receiving entries while its acknowledgements wait for storage. The caller must
+    /// not store the result of applying an entry before the entry itself.
+    pub apply_ahead: bool,
     /// Seed for the election timeouts. Members need different seeds; the same seed draws the same timeouts.
     pub seed: u64,
     /// Destination of log lines; by default they are not even formatted.
@@ -90,6 +94,7 @@ impl Config {
             disable_conf_change_validation: false,
             step_down_on_removal: false,
             durable_candidacies: false,
+            apply_ahead: false,
             seed: id,
             logger: Logger::none(),
         }

@@ -17,6 +17,16 @@ use crate::logger::{Logger, log};
 use crate::storage::{Storage, StorageError};
 use crate::unstable::Unstable;
 
+/// Which of the committed entries may be applied.
+#[derive(Clone, Copy)]
+pub(crate) enum Appliable {
+    All,
+    /// Those that storage has.
+    Stable,
+    /// Those before the first membership change that storage does not have.
+    BeforeUnstableChange,
+}
+
 pub(crate) struct RaftLog<S> {
     pub storage: S,
     pub unstable: Unstable,
@@ -209,32 +219,36 @@ impl<S: Storage> RaftLog<S> {
     }
 
     /// Records that entries up to `index`, `size` encoded bytes, have been handed out.
-    pub(crate) fn accept_applying(&mut self, index: Index, size: u64, allow_unstable: bool) {
+    pub(crate) fn accept_applying(&mut self, index: Index, size: u64, appliable: Appliable) {
         assert!(index <= self.committed, "handed out {index} above the commit index {}", self.committed);
         self.applying = index;
         self.applying_size = self.applying_size.saturating_add(size);
         // If fewer entries were handed out than are available, the size bound cut them off.
-        self.applying_paused =
-            self.applying_size >= self.max_applying_size || index < self.max_appliable(allow_unstable);
+        self.applying_paused = self.applying_size >= self.max_applying_size || index < self.max_appliable(appliable);
     }
 
-    /// The last entry that may be applied. Without `allow_unstable`, it must be in storage.
-    fn max_appliable(&self, allow_unstable: bool) -> Index {
-        if allow_unstable { self.committed } else { self.committed.min(self.unstable.offset().previous()) }
+    /// The last entry that may be applied.
+    fn max_appliable(&self, appliable: Appliable) -> Index {
+        let end = match appliable {
+            Appliable::All => None,
+            Appliable::Stable => Some(self.unstable.offset()),
+            Appliable::BeforeUnstableChange => self.unstable.first_change(),
+        };
+        end.map_or(self.committed, |end| self.committed.min(end.previous()))
     }
 
-    pub(crate) fn has_next_committed(&self, allow_unstable: bool) -> bool {
+    pub(crate) fn has_next_committed(&self, appliable: Appliable) -> bool {
         // A snapshot is applied first; the entries after it follow.
-        !self.applying_paused && self.unstable.snapshot.is_none() && self.applying < self.max_appliable(allow_unstable)
+        !self.applying_paused && self.unstable.snapshot.is_none() && self.applying < self.max_appliable(appliable)
     }
 
     /// Committed entries to hand out, within the size bound.
-    pub(crate) fn next_committed(&self, allow_unstable: bool) -> Vec<Entry> {
-        if !self.has_next_committed(allow_unstable) {
+    pub(crate) fn next_committed(&self, appliable: Appliable) -> Vec<Entry> {
+        if !self.has_next_committed(appliable) {
             return Vec::new();
         }
         let room = self.max_applying_size - self.applying_size;
-        self.slice(self.applying.next(), self.max_appliable(allow_unstable).next(), room)
+        self.slice(self.applying.next(), self.max_appliable(appliable).next(), room)
             .expect("entries above the applied index are not compacted")
     }
 

@@ -43,6 +43,9 @@ impl fmt::Display for ProgressState {
 pub struct Progress {
     /// Its log equals the leader's up to this index.
     pub matched: Index,
+    /// By its last report, it has the entries up to this index in memory; 0 if its storage keeps up. This only paces what is
+    /// sent. It never counts toward a commit, and a restart of the member may take it back.
+    pub received: Index,
     /// The next entry to send; those in `(matched, next)` are in flight.
     pub next: Index,
     /// The highest commit index sent to it, unless that message may have been lost.
@@ -65,6 +68,7 @@ impl Progress {
     pub const fn new(next: Index, inflights: Inflights, is_learner: bool) -> Self {
         Self {
             matched: Index::ZERO,
+            received: Index::ZERO,
             next,
             sent_commit: Index::ZERO,
             state: ProgressState::Probe,
@@ -88,14 +92,25 @@ impl Progress {
     pub fn become_probe(&mut self) {
         let after_snapshot = if self.state == ProgressState::Snapshot { self.pending_snapshot } else { Index::ZERO };
         self.enter(ProgressState::Probe);
-        self.next = self.matched.max(after_snapshot).next();
+        self.next = self.matched.max(self.received).max(after_snapshot).next();
         self.sent_commit = self.sent_commit.min(self.next.previous());
     }
 
     /// Starts pipelining appends, from the entry after the last matching one.
     pub fn become_replicate(&mut self) {
         self.enter(ProgressState::Replicate);
-        self.next = self.matched.next();
+        self.next = self.matched.max(self.received).next();
+    }
+
+    /// Handles a report of what the member has received.
+    pub fn update_received(&mut self, received: Index) {
+        self.received = received;
+        match self.state {
+            _ if received <= self.matched => {}
+            ProgressState::Replicate if received < self.next => self.inflights.free_to(received),
+            ProgressState::Replicate | ProgressState::Probe => self.become_replicate(),
+            ProgressState::Snapshot => {}
+        }
     }
 
     /// Pauses appends until the snapshot at `snapshot_index` is applied or its transfer reported.
@@ -155,6 +170,7 @@ impl Progress {
             self.next = rejected.min(hint.next()).max(self.matched.next());
             self.append_paused = false;
         }
+        self.received = self.received.min(hint);
         self.sent_commit = self.sent_commit.min(self.next.previous());
         true
     }

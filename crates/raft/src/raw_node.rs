@@ -11,6 +11,7 @@ use crate::confchange::into_v2;
 use crate::config::Config;
 use crate::entry::{encoded_sizes, payload_sizes};
 use crate::error::Error;
+use crate::log::Appliable;
 use crate::progress::Progress;
 use crate::raft::{Raft, ReadState, Role, SoftState, message};
 use crate::storage::Storage;
@@ -269,7 +270,7 @@ impl<S: Storage> RawNode<S> {
             || !raft.read_states.is_empty()
             || raft.log.unstable.next_snapshot().is_some()
             || raft.log.unstable.has_next_entries()
-            || raft.log.has_next_committed(self.apply_unstable())
+            || raft.log.has_next_committed(self.appliable())
     }
 
     /// Hands out all pending work. Without async storage writes, call [`advance`](Self::advance) before the next one.
@@ -286,7 +287,7 @@ impl<S: Storage> RawNode<S> {
 
     fn build_ready(&mut self, copies: Copies) -> Ready {
         assert!(!self.outstanding.handed_out, "the previous Ready was not advanced");
-        let apply_unstable = self.apply_unstable();
+        let appliable = self.appliable();
         let raft = &mut self.raft;
         let soft_state = raft.soft_state();
         let hard_state = raft.hard_state();
@@ -297,7 +298,7 @@ impl<S: Storage> RawNode<S> {
             read_states: std::mem::take(&mut raft.read_states),
             entries: raft.log.unstable.next_entries().cloned().collect(),
             snapshot: raft.log.unstable.next_snapshot().cloned(),
-            committed_entries: raft.log.next_committed(apply_unstable),
+            committed_entries: raft.log.next_committed(appliable),
             messages: std::mem::take(&mut raft.messages),
             must_sync: false,
         };
@@ -316,7 +317,7 @@ impl<S: Storage> RawNode<S> {
         }
         self.raft.log.unstable.accept_in_progress();
         if let Some(index) = last_committed {
-            self.raft.log.accept_applying(index, committed_size, apply_unstable);
+            self.raft.log.accept_applying(index, committed_size, appliable);
         }
         ready
     }
@@ -417,10 +418,13 @@ impl<S: Storage> RawNode<S> {
         }
     }
 
-    /// Whether committed entries that are not stored here may be applied: only when the Ready that carries them is
-    /// stored first.
-    const fn apply_unstable(&self) -> bool {
-        !self.async_storage_writes
+    const fn appliable(&self) -> Appliable {
+        match (self.async_storage_writes, self.raft.apply_ahead) {
+            // The Ready that carries the entries is stored first.
+            (false, _) => Appliable::All,
+            (true, true) => Appliable::BeforeUnstableChange,
+            (true, false) => Appliable::Stable,
+        }
     }
 
     /// Asks at which index a read that arrives now may be answered. The answer is a [`ReadState`] with the same

@@ -13,7 +13,7 @@
 
 use std::collections::VecDeque;
 
-use dolmen_proto::raftpb::{Entry, Snapshot};
+use dolmen_proto::raftpb::{Entry, EntryType, Snapshot};
 use dolmen_types::{Index, LogPosition, Term};
 
 use crate::logger::{Logger, log};
@@ -28,6 +28,8 @@ pub(crate) struct Unstable {
     /// `entries[i]` has index `offset + i`.
     entries: VecDeque<Entry>,
     offset: Index,
+    /// The indexes of the membership changes among the entries, ascending.
+    changes: Vec<Index>,
     snapshot_in_progress: bool,
     /// Entries below this index are being written.
     offset_in_progress: Index,
@@ -43,6 +45,7 @@ impl Unstable {
             snapshot: None,
             entries: VecDeque::new(),
             offset,
+            changes: Vec::new(),
             snapshot_in_progress: false,
             offset_in_progress: offset,
             epoch: 0,
@@ -60,6 +63,11 @@ impl Unstable {
 
     pub(crate) const fn epoch(&self) -> u64 {
         self.epoch
+    }
+
+    /// The first membership change that storage does not have.
+    pub(crate) fn first_change(&self) -> Option<Index> {
+        self.changes.first().copied()
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -151,6 +159,7 @@ impl Unstable {
             self.entries = VecDeque::new();
         }
         self.offset = id.index.next();
+        self.changes.retain(|index| *index > id.index);
         self.offset_in_progress = self.offset_in_progress.max(self.offset);
     }
 
@@ -167,6 +176,7 @@ impl Unstable {
         self.offset = snapshot.position().index.next();
         self.offset_in_progress = self.offset;
         self.entries.clear();
+        self.changes.clear();
         self.snapshot = Some(snapshot);
         self.snapshot_in_progress = false;
     }
@@ -194,8 +204,12 @@ impl Unstable {
             self.entries.truncate((from - self.offset) as usize);
             self.offset_in_progress = self.offset_in_progress.min(from);
         }
-        self.entries.push_back(first);
-        self.entries.extend(entries);
+        self.changes.retain(|index| *index < from);
+        self.entries.extend(std::iter::once(first).chain(entries).inspect(|entry| {
+            if entry.r#type != EntryType::EntryNormal as i32 {
+                self.changes.push(entry.position().index);
+            }
+        }));
     }
 
     /// Entries `low..high`; all of them must be held here.

@@ -461,6 +461,7 @@ impl World {
                 }
             }
             (What::Backup, Reply::Snapshot(source)) => {
+                self.stats.snapshots_ahead += u64::from(self.members[node].is_ahead());
                 if let Err(error) = dolmen_bolt::PagePlan::new(&**source)
                     && !self.members[node].rotten
                 {

@@ -24,12 +24,18 @@ impl World {
         if mutant == Some(Mutant::AckBeforeSync) {
             running.inbox.extend(running.log.take_unsynced().into_iter().map(Input::WalDone));
             self.wake(node);
+        } else if mutant == Some(Mutant::StoreBeforeLog) && running.node.raft().role() == dolmen_raft::Role::Follower {
+            running.inbox.extend(running.log.take_unsynced_without_answers().into_iter().map(Input::WalDone));
+            self.wake(node);
         }
         let mut delay = self.rng.range(low, high + 1);
         let (now, member) = (self.queue.now, &mut self.members[node]);
         if now < member.hangs_until {
             member.hangs_since.get_or_insert(now);
             delay = delay.max(member.hangs_until - now);
+        }
+        if let Some(running) = &mut member.running {
+            running.log.sync_nanos = delay;
         }
         self.queue.after(delay, Event::WalSync { node, epoch });
         Ok(())
@@ -46,7 +52,8 @@ impl World {
         };
         let release = jobs.iter().filter_map(|job| job.release).max();
         self.trace.note(now, node as u8, "wal", jobs.len() as u64, running.log.wal.last_index().get());
-        let answers: Vec<_> = jobs.iter_mut().flat_map(|job| std::mem::take(&mut job.answers)).collect();
+        let mut answers = std::mem::take(&mut running.log.answers);
+        answers.extend(jobs.iter_mut().flat_map(|job| std::mem::take(&mut job.answers)));
         let done = running.log.after_sync(release, now);
         for answer in answers {
             self.send(node, answer);
@@ -207,6 +214,7 @@ impl World {
         let shape = *self.rng.pick(&dolmen_env::PowerLoss::ALL);
         let disk = self.members[node].disk.clone();
         disk.power_loss(shape);
+        self.stats.power_losses_ahead += u64::from(self.members[node].is_ahead());
         self.stop(node, "power loss");
     }
 

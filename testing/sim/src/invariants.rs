@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use dolmen_env::{Disk as _, Mono};
 use dolmen_mvcc::RangeOptions;
 use dolmen_node::Input;
+use dolmen_proto::raftpb::EntryType;
 use dolmen_raft::Storage as _;
 use dolmen_types::{Index, KeyRange, MemberId, Revision, error_chain};
 
@@ -49,6 +50,10 @@ impl World {
         if applied < running.seen {
             return Err(format!("n{node} went back from index {} to {applied}", running.seen));
         }
+        let (stored, logged) = (running.node.machine().store().log_ref().durable_index(), running.logged());
+        if stored > logged {
+            return Err(format!("the store of n{node} has index {stored} on disk, and its log only {logged}"));
+        }
         if applied == running.seen {
             return Ok(());
         }
@@ -75,6 +80,9 @@ impl World {
         running.seen = applied;
         for entry in entries {
             let index = entry.position().index;
+            if entry.r#type != EntryType::EntryNormal as i32 && index > logged {
+                return Err(format!("n{node} applied the membership change {index}, and its log has only {logged}"));
+            }
             let taken = self.model.take(&entry);
             if let Err(what) = &taken {
                 return Err(format!("n{node}: {what}{}", self.logs_around(index)));
@@ -176,6 +184,7 @@ impl World {
             Err(error) => return Err(format!("n{node} cannot hash its store: {}", error_chain(&error))),
         }
         self.stats.compared += 1;
+        self.stats.compared_ahead += u64::from(self.members[node].is_ahead());
         Ok(())
     }
 

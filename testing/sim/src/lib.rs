@@ -132,6 +132,10 @@ pub struct Stats {
     pub handed_over: u64,
     /// Number of injected damages that were indistinguishable from a torn tail, and were undone.
     pub unseen_rot: u64,
+    /// Numbers of power losses, of snapshots and backups, and of compared stores, at members that were ahead of their logs.
+    pub power_losses_ahead: u64,
+    pub snapshots_ahead: u64,
+    pub compared_ahead: u64,
 }
 
 impl fmt::Display for Stats {
@@ -165,6 +169,9 @@ impl AddAssign<&Self> for Stats {
         self.led_rotten += other.led_rotten;
         self.handed_over += other.handed_over;
         self.unseen_rot += other.unseen_rot;
+        self.power_losses_ahead += other.power_losses_ahead;
+        self.snapshots_ahead += other.snapshots_ahead;
+        self.compared_ahead += other.compared_ahead;
     }
 }
 

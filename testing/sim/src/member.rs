@@ -7,7 +7,6 @@ use std::sync::Arc;
 use dolmen_env::{Disk, DiskLock, Mono, SimDisk};
 use dolmen_node::{Bootstrap, Config, Input, Layout, Member as Peer, Node, Patience, StartError, StartOptions};
 use dolmen_proto::raftpb::{Entry, Message};
-use dolmen_raft::Storage;
 use dolmen_types::{ClusterId, Index, MemberId, error_chain};
 use dolmen_wal::{WalError, WalOptions};
 
@@ -34,6 +33,10 @@ pub(crate) struct Running {
     pub history: HistoryThread,
     /// Entries in the node's log that may be applied in the next turn.
     pub ahead: VecDeque<Entry>,
+    /// The commit index when they were saved.
+    committed: Index,
+    /// The index of the last installed snapshot, which reaches the store before the log.
+    pub installed: Index,
     /// The index up to which applied entries were compared with the model.
     pub seen: Index,
     /// The newest proposal that it forwarded to a leader, for [`Mutant::ProposeTooSoon`].
@@ -114,6 +117,11 @@ impl Member {
         running.node.machine().purges().list().iter().any(|purge| !purge.done)
     }
 
+    /// Whether it has applied entries that its own disk does not have.
+    pub fn is_ahead(&self) -> bool {
+        self.running.as_ref().is_some_and(|running| running.node.machine().applied() > running.logged())
+    }
+
     /// A member with an empty disk. `rate` and `offset` define its clock; see [`Member::clock`].
     pub fn new(id: MemberId, seed: u64, rate: u64, offset: u64) -> Self {
         Self {
@@ -185,6 +193,7 @@ impl Member {
             election_ticks: plan.election_ticks,
             pre_vote: plan.pre_vote,
             read_replica: plan.read_replicas,
+            leader_priority: plan.priorities[at],
             snapshot_count: plan.snapshot_count,
             catch_up_entries: plan.catch_up_entries,
             snapshot_beyond: false,
@@ -193,6 +202,7 @@ impl Member {
             max_request_bytes: 1_572_864,
             apply_bytes_per_turn: plan.apply_bytes,
             store_backlog_bytes: Config::STORE_BACKLOG_BYTES,
+            wal_jobs: plan.wal_jobs,
             slow_apply_nanos: Config::SLOW_APPLY_NANOS,
             progress_notify_nanos: plan.progress_notify,
             watch_near_revisions: plan.watch_near,
@@ -231,6 +241,8 @@ impl Member {
             hash: HashThread::default(),
             history: HistoryThread::default(),
             ahead: VecDeque::new(),
+            committed: seen,
+            installed: seen,
             seen,
             passed_on: None,
             leaving: None,
@@ -318,34 +330,19 @@ impl Member {
 }
 
 impl Running {
+    /// The last entry that is durable on its own disk.
+    pub fn logged(&self) -> Index {
+        self.log.durable.max(self.installed)
+    }
+
     /// Saves the entries above the applied index, before a turn applies them and possibly truncates the log.
     pub fn look_ahead(&mut self) {
-        let storage = self.node.raft().storage();
-        let applied = self.node.machine().applied();
-        while self.ahead.front().is_some_and(|entry| entry.position().index <= applied) {
-            self.ahead.pop_front();
-        }
-        let last = storage.last_index();
-        let from = applied.next();
-        if last < from || storage.first_index() > from {
-            self.ahead.clear();
-            return;
-        }
-        // After a change of leader, uncommitted entries may have been replaced.
-        let same = |entry: Option<&Entry>| {
-            entry
-                .map(Entry::position)
-                .is_some_and(|held| held.index <= last && storage.term(held.index) == Ok(held.term))
-        };
-        if same(self.ahead.back()) && self.ahead.front().is_some_and(|entry| entry.position().index == from) {
-            let next = self.ahead.back().map_or(from, |entry| entry.position().index.next());
-            if next <= last
-                && let Ok(more) = storage.entries(next, last.next(), u64::MAX)
-            {
-                self.ahead.extend(more);
-            }
-        } else {
-            self.ahead = storage.entries(from, last.next(), u64::MAX).map(Into::into).unwrap_or_default();
-        }
+        let (raft, applied) = (self.node.raft().raft(), self.node.machine().applied());
+        while self.ahead.pop_front_if(|entry| entry.position().index <= applied).is_some() {}
+        // Uncommitted entries may have been replaced. They are saved too, because applying a removal can commit them.
+        while self.ahead.pop_back_if(|entry| entry.position().index > self.committed).is_some() {}
+        self.committed = raft.commit_index();
+        let next = self.ahead.back().map_or(applied, |entry| entry.position().index).next();
+        self.ahead.extend(raft.entries(next, Index::MAX));
     }
 }

@@ -58,6 +58,10 @@ pub enum Mutant {
     ConfigurationAhead,
     /// A leader renews a lease whose revoke it has committed and not applied.
     RenewRevoked,
+    /// A follower's store and membership changes do not wait for its log; its acknowledgements do.
+    StoreBeforeLog,
+    /// What a follower has received counts as acknowledged.
+    ReceivedCounts,
 }
 
 impl PlantedBug for Mutant {
@@ -81,6 +85,8 @@ impl PlantedBug for Mutant {
         Self::OldConfiguration,
         Self::ConfigurationAhead,
         Self::RenewRevoked,
+        Self::StoreBeforeLog,
+        Self::ReceivedCounts,
     ];
 
     fn name(self) -> &'static str {
@@ -103,6 +109,8 @@ impl PlantedBug for Mutant {
             Self::OldConfiguration => "old-configuration",
             Self::ConfigurationAhead => "configuration-ahead",
             Self::RenewRevoked => "renew-revoked",
+            Self::StoreBeforeLog => "store-before-log",
+            Self::ReceivedCounts => "received-counts",
         }
     }
 }

@@ -70,6 +70,8 @@ pub(crate) struct Plan {
     pub known: bool,
     /// Speed of each member's clock, in permille of real time.
     pub rates: Vec<u64>,
+    pub priorities: Vec<i32>,
+    pub wal_jobs: usize,
     pub snapshot_count: u64,
     pub catch_up_entries: u64,
     /// Maximum size of the log in memory, and of the entries between two snapshot marks.
@@ -214,6 +216,8 @@ impl Plan {
             read_replicas: false,
             known: rng.chance(800),
             rates,
+            priorities: vec![0; nodes],
+            wal_jobs: dolmen_node::Config::WAL_JOBS,
             snapshot_count: rng.range(5, 120),
             catch_up_entries: rng.range(1, 30),
             log_bytes: if rng.chance(300) { rng.range(1 << 10, 32 << 10) } else { dolmen_node::LOG_BYTES },
@@ -252,6 +256,12 @@ impl Plan {
         plan.read_replicas = plan.keys % 4 != 3;
         if plan.read_replicas && joiners > 0 {
             plan.faults.extend([F::Strand, F::Strand, F::Heal]);
+        }
+        if rng.chance(300) {
+            plan.priorities.fill_with(|| rng.below(3) as i32 - 1);
+        }
+        if rng.chance(500) {
+            plan.wal_jobs = rng.range(2, 20) as usize;
         }
         plan
     }

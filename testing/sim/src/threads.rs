@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use dolmen_machine::InstallJob;
 use dolmen_mvcc::CompactionHash;
 use dolmen_node::{HistoryJob, Input, WalJob};
-use dolmen_proto::raftpb::HardState;
+use dolmen_proto::raftpb::{HardState, Message};
 use dolmen_revlog::{Job, JobDone};
 use dolmen_types::{Index, error_chain};
 use dolmen_wal::{Wal, WalError};
@@ -21,17 +21,33 @@ pub(crate) struct LogThread {
     waiting: Vec<WalJob>,
     /// Jobs that are written but not synced.
     unsynced: Vec<WalJob>,
+    /// Answers that leave after the sync, besides those in its jobs.
+    pub answers: Vec<Message>,
     at_work: bool,
     /// Whether anything was synced since the log last recorded its durable offset.
     news: bool,
     /// When the log last recorded it while busy.
     noted: u64,
+    /// How long the current sync takes.
+    pub sync_nanos: u64,
+    /// The end of the log at its last sync.
+    pub durable: Index,
 }
 
 impl LogThread {
     /// An idle thread.
     pub fn new(wal: Wal, now: u64) -> Self {
-        Self { wal, waiting: Vec::new(), unsynced: Vec::new(), at_work: false, news: false, noted: now }
+        Self {
+            durable: wal.last_index(),
+            wal,
+            waiting: Vec::new(),
+            unsynced: Vec::new(),
+            answers: Vec::new(),
+            at_work: false,
+            news: false,
+            noted: now,
+            sync_nanos: 0,
+        }
     }
 
     /// Queues jobs.
@@ -67,13 +83,26 @@ impl LogThread {
         std::mem::take(&mut self.unsynced)
     }
 
+    /// The same, but their answers to other members still wait for the sync.
+    pub fn take_unsynced_without_answers(&mut self) -> Vec<WalJob> {
+        let mut jobs = self.take_unsynced();
+        self.answers.extend(jobs.iter_mut().flat_map(|job| std::mem::take(&mut job.answers)));
+        jobs
+    }
+
     /// Syncs the written jobs and returns them.
     pub fn sync(&mut self, mutant: Option<Mutant>) -> Result<Vec<WalJob>, WalError> {
         self.at_work = false;
-        let jobs = self.take_unsynced();
-        if jobs.iter().any(|job| job.must_sync) || mutant == Some(Mutant::AckBeforeSync) {
+        let mut jobs = self.take_unsynced();
+        if jobs.iter().any(|job| job.must_sync)
+            || matches!(mutant, Some(Mutant::AckBeforeSync | Mutant::StoreBeforeLog))
+        {
             self.wal.sync()?;
             self.news = true;
+            self.durable = self.wal.last_index();
+            if let Some(first) = jobs.first_mut() {
+                first.sync_nanos = Some(self.sync_nanos);
+            }
         }
         Ok(jobs)
     }

@@ -57,7 +57,11 @@ impl World {
         }
         let inputs = running.inbox.len() as u64;
         for input in running.inbox.drain(..) {
+            let installs = matches!(input, Input::Installed(_));
             running.node.step(local, input);
+            if installs {
+                running.installed = running.node.machine().applied();
+            }
         }
         running.look_ahead();
         let effects = running.node.advance(local);
@@ -104,6 +108,7 @@ impl World {
         }
         for (message, source) in effects.snapshots {
             let to = self.cluster.position(message.to).ok_or("a snapshot for nobody")?;
+            self.stats.snapshots_ahead += u64::from(self.members[node].is_ahead());
             let delay = self.rng.range(MS, 100 * MS);
             let message = Box::new(message);
             self.queue.after(delay, Event::SnapshotArrives { from: node, epoch, to, message, source });
@@ -159,7 +164,15 @@ impl World {
     }
 
     /// Sends a message, which may be lost, delayed or repeated on its way.
-    pub(crate) fn send(&mut self, from: usize, message: Message) {
+    pub(crate) fn send(&mut self, from: usize, mut message: Message) {
+        if !self.plan.known {
+            // As between Dolmen and etcd, which skips these fields and does not send them.
+            (message.received, message.fitness) = (0, None);
+        }
+        if message.received > 0 && self.options.mutant == Some(Mutant::ReceivedCounts) {
+            let index = std::mem::take(&mut message.received);
+            self.send(from, Message { r#type: MessageType::MsgAppResp as i32, index, ..message.clone() });
+        }
         if message.r#type == MessageType::MsgProp as i32
             && let Some(running) = &mut self.members[from].running
         {

@@ -13,6 +13,8 @@ fn fifty_seeds_keep_every_promise() {
         total += &report.stats;
         if seed >= 49 && total.learner_writes.min(total.learner_reads).min(total.learner_events) > 0 {
             assert!(total.compressed > 0, "no run has compressed its history");
+            let ahead = total.power_losses_ahead.min(total.snapshots_ahead).min(total.compared_ahead);
+            assert!(ahead > 0, "members are hardly ahead of their logs: {total}");
             return;
         }
     }

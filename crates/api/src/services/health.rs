@@ -171,7 +171,11 @@ async fn run(local: &Local, check: Check) -> Result<(), String> {
             Ok(())
         }
         Check::SerializableRead => read(local, true, None).await,
-        Check::LinearizableRead => read(local, false, None).await,
+        // Scripts know etcd's list of checks, so a stall has none of its own.
+        Check::LinearizableRead => match local.node().stall() {
+            Some(stall) => Err(stall.to_string()),
+            None => read(local, false, None).await,
+        },
         Check::NonLearner if !local.node().status().serves_clients() => Err("not supported for learner".into()),
         Check::NonLearner => Ok(()),
     }
@@ -241,6 +245,9 @@ async fn first_failure(local: &Local, excluded: &BTreeSet<String>, serializable:
     }
     if !serializable && local.node().status().leader.is_none() {
         return Some(NO_LEADER.to_owned().into());
+    }
+    if let Some(stall) = local.node().stall().filter(|_| !serializable) {
+        return Some(stall.to_string().into());
     }
     let deadline = Some(Instant::now() + local.config().request_timeout);
     read(local, serializable, deadline).await.err().map(|error| format!("RANGE ERROR:{error}").into())

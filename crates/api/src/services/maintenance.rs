@@ -65,6 +65,7 @@ pub async fn status(call: &Call, message: Bytes) -> Result<Answer, Status> {
     errors.extend(node.alarms().iter().map(alarm_text));
     errors.extend(local.server.damage.reason(&node.reader()));
     errors.extend(node.timeline_conflicts());
+    errors.extend(node.stall().map(|stall| stall.to_string()));
     // An exceeded quota is visible in the sizes.
     errors.extend(Shortage::of(node, quota).filter(|lacks| *lacks == Shortage::Disk).map(|lacks| lacks.to_string()));
     let response = StatusResponse {
@@ -109,7 +110,7 @@ fn alarm_text(alarm: &AlarmMember) -> String {
 /// Lists, raises or clears alarms.
 ///
 /// # Errors
-/// The outcome of the log, when raising or clearing an alarm.
+/// The outcome of the log, when raising or clearing an alarm; stalled writes, when there is none to list.
 pub async fn alarm(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let request: AlarmRequest = decode(message)?;
     if request.action != AlarmAction::Get as i32 {
@@ -124,6 +125,10 @@ pub async fn alarm(call: &Call, message: Bytes) -> Result<Answer, Status> {
         Reply::Alarms(alarms) => alarms,
         other => return Err(refusal(other)),
     };
+    // `endpoint health` takes an empty list as proof that writes work, because etcd passes this call through its log.
+    if let Some(stall) = local.node().stall().filter(|_| alarms.is_empty()) {
+        return Err(Status::owned(status::Code::FailedPrecondition, stall.to_string()));
+    }
     if request.alarm != AlarmType::None as i32 {
         alarms.retain(|alarm| alarm.alarm == request.alarm);
     }

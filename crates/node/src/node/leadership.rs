@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use dolmen_env::{Mono, Rng};
-use dolmen_proto::raftpb::Entry;
 use dolmen_raft::{BasicStatus, Progress, ProgressState, Role};
 use dolmen_types::{MemberId, Term};
 
@@ -245,6 +244,8 @@ impl Node {
         if self.leadership.set_leader(leader, self.cx.now) {
             self.cx.shared.metrics.leader_changes.add(1);
             self.reads.ask_again();
+            self.succession.new_leader();
+            self.stalls.new_leader();
         }
         if !leads {
             self.catch_up.clear();
@@ -273,6 +274,7 @@ impl Node {
         } else {
             self.raft.transfer_leader(target.get());
             self.leadership.begin_transfer(target, Some(completion), self.cx.now);
+            self.succession.decline(&self.cx);
             return;
         };
         self.cx.reply(completion, Reply::Done(answer));
@@ -282,7 +284,7 @@ impl Node {
     pub(super) fn leave_to_another(&mut self, completion: ReplyAddress) {
         let answer = if !self.leads() {
             Ok(())
-        } else if let Some(target) = self.most_caught_up_voter(|_| true) {
+        } else if let Some(target) = self.most_caught_up_voter(|_, _| true) {
             return self.move_leader(target, completion);
         } else {
             Err(RequestError::BadTransferee)
@@ -302,7 +304,7 @@ impl Node {
             // Raft gave up after an election timeout. A node that is stopping tries again, with the voter that is now the
             // most caught up. Otherwise there is no retry, because nothing is proposed in the meantime, and the transferee
             // may be down for good.
-            let target = self.most_caught_up_voter(|_| true).unwrap_or(target);
+            let target = self.most_caught_up_voter(|_, _| true).unwrap_or(target);
             self.raft.transfer_leader(target.get());
             if let Some(transfer) = &mut self.leadership.transfer {
                 transfer.target = target;
@@ -316,51 +318,21 @@ impl Node {
             return false;
         }
         if !self.leadership.is_handing_over() {
-            let Some(target) = self.most_caught_up_voter(|_| true) else { return false };
+            let Some(target) = self.most_caught_up_voter(|_, _| true) else { return false };
             self.raft.transfer_leader(target.get());
             self.leadership.begin_transfer(target, None, self.cx.now);
         }
         true
     }
 
-    /// A leader whose log's disk hangs answers no requests: its entries count as committed when other members have them, but
-    /// it only applies what is in its own log. One whose store's disk hangs (which may be a different disk) rejects writes
-    /// once its backlog reaches the memory limit, and may have to wait for a value that decides an entry. When either has
-    /// lasted for an election timeout, it transfers leadership to a voter that has acknowledged a newer entry, and is
-    /// therefore known to write. If there is none (because they share the disk, or are too few), it stays leader, so two
-    /// members with bad disks do not pass leadership back and forth. Once its disk has recovered, it can be elected again.
-    pub(super) fn leave_hanging_disk(&mut self) {
-        let timeout = self.cx.config.election_nanos();
-        let holds = self.is_behind() || self.waits_for_store() || self.records.is_waiting();
-        let store = self.upkeep.held_up(self.cx.now, holds, self.log.newest());
-        let oldest = self.log.oldest(self.cx.now).into_iter().chain(store).max_by_key(|(age, _)| *age);
-        let Some((age, stalled)) = oldest.filter(|(age, _)| *age >= timeout / 2) else { return };
-        let status = self.raft_status();
-        if status.role != Role::Leader || status.transferee != dolmen_raft::NONE || self.ending.damage().is_some() {
-            return;
-        }
-        let newer = |progress: &Progress| progress.matched > stalled;
-        if age >= timeout
-            && let Some(target) = self.most_caught_up_voter(newer)
-        {
-            self.raft.transfer_leader(target.get());
-            if !self.leadership.is_handing_over() {
-                self.leadership.begin_transfer(target, None, self.cx.now);
-            }
-        } else if self.log.newest() == stalled && self.log.ask_proof(stalled) {
-            // Nothing has been proposed since, so no member can have acknowledged anything newer.
-            let _dropped = self.raft.propose_entries(vec![Entry::default()]);
-        }
-    }
-
     /// The voter with the longest log, among those that have been heard from recently.
-    fn most_caught_up_voter(&self, fits: impl Fn(&Progress) -> bool) -> Option<MemberId> {
+    pub(super) fn most_caught_up_voter(&self, fits: impl Fn(u64, &Progress) -> bool) -> Option<MemberId> {
         let others = self.raft.progress().filter(|(id, progress)| {
             *id != self.cx.config.member_id.get()
                 && !progress.is_learner
                 && progress.recent_active
                 && progress.state == ProgressState::Replicate
-                && fits(progress)
+                && fits(*id, progress)
         });
         others.max_by_key(|(_, progress)| progress.matched).and_then(|(id, _)| MemberId::new(id))
     }

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use dolmen_env::Mono;
 use dolmen_machine::ApplyError;
 use dolmen_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType, Message, MessageType};
+use dolmen_raft::Storage as _;
 use dolmen_types::MemberId;
 use prost::Message as _;
 
@@ -111,7 +112,9 @@ impl Node {
     /// nothing once it is removed: if the others were quicker, this member would never learn the outcome. It waits for an
     /// election timeout at most, since a disk that has failed is a likely reason to remove it.
     fn awaits_feed(&mut self, removal: Option<u64>) -> bool {
-        let Some(id) = removal.filter(|_| self.machine.applied_term() < self.raft_status().term) else { return false };
+        let storage = self.raft.storage();
+        let acknowledged = storage.term(storage.last_index()).unwrap_or_default().min(self.machine.applied_term());
+        let Some(id) = removal.filter(|_| acknowledged < self.raft_status().term) else { return false };
         let unfed = &mut self.reconfiguration.unfed;
         unfed.take_if(|(earlier, _)| *earlier != id);
         let (_, since) = *unfed.get_or_insert((id, self.cx.now));

@@ -63,7 +63,10 @@ impl Node {
             _ => false,
         };
         Patience {
-            log: is_calm && waits_for_others && status.commit <= self.raft.storage().last_index(),
+            log: is_calm
+                && waits_for_others
+                && status.commit <= self.raft.storage().last_index()
+                && !self.log.holds_jobs(),
             proposals: is_calm && self.proposals.wake_at().is_some(),
             reads: is_calm && self.reads.is_asking(self.cx.now),
             answers: is_calm

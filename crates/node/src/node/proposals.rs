@@ -347,14 +347,15 @@ impl Proposals {
         waiting.into_iter().map(|(_, waiting)| waiting.completion).collect()
     }
 
-    /// Proposes a request of the node itself; no caller waits for it.
-    pub(super) fn own(&mut self, cx: &Context, origin: Origin, request: InternalRaftRequest) {
+    /// Proposes a request of the node itself; no caller waits for it. Returns its id.
+    pub(super) fn own(&mut self, cx: &Context, origin: Origin, request: InternalRaftRequest) -> u64 {
         let id = cx.shared.next_id();
         let header = RequestHeader { id, ..request.header.clone().unwrap_or_default() };
         let data = InternalRaftRequest { header: Some(header), time: cx.unix_millis, ..request }.encode_to_vec().into();
         let proposal = Proposal::Normal { id, data };
         self.bytes += proposal.len();
         self.queued.push_back(Queued::Own(proposal, origin));
+        id
     }
 }
 
@@ -377,12 +378,16 @@ impl Node {
             _ => MAX_APPLY_GAP,
         };
         let full = !self.proposals.has_room(proposal.len()) || self.is_behind();
-        if gap > allowed || full {
-            self.cx.shared.metrics.proposals_failed.add(1);
-            self.cx.reply(completion, Reply::Applied(Err(RequestError::TooManyRequests)));
-            return;
-        }
-        self.proposals.take(proposal, completion, since);
+        // Such a member may be asked to remove itself.
+        let error = if self.cx.shared.cannot_follow() && !proposal.is_conf_change() {
+            RequestError::NoLeader
+        } else if gap > allowed || full {
+            RequestError::TooManyRequests
+        } else {
+            return self.proposals.take(proposal, completion, since);
+        };
+        self.cx.shared.metrics.proposals_failed.add(1);
+        self.cx.reply(completion, Reply::Applied(Err(error)));
     }
 
     /// Whether the log's or the store's disk is so far behind that nothing more is accepted. Entries that are not applied

@@ -113,7 +113,9 @@ impl Node {
     }
 
     pub(super) fn answer(&mut self, id: u64, result: Result<Response, RequestError>) {
-        if let Some(completion) = self.proposals.answered(id) {
+        let completion = self.proposals.answered(id);
+        self.stalls.answered(id, completion.is_some());
+        if let Some(completion) = completion {
             self.cx.reply(completion, Reply::Applied(result));
         }
     }

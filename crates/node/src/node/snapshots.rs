@@ -187,27 +187,24 @@ impl Node {
         if size <= 2 * spare {
             return;
         }
-        if !self.storage_has_applied() {
-            return;
-        }
-        let applied = self.machine.position();
-        let gone = applied.index.min(self.raft.applied());
+        let Some(applied) = self.applied_in_storage() else { return };
+        let gone = applied.min(self.raft.applied());
         let (bytes, gone) = if size > most { (most - most / 4, gone) } else { (spare, gone.min(self.acknowledged())) };
         let storage = self.raft.storage_mut();
         if storage.first_index() > gone {
             return;
         }
         // This fails if an installed snapshot has overtaken it, which is then the newer one.
-        let _outdated = storage.create_snapshot(applied.index, Some(applied.conf_state), Bytes::new());
+        let _outdated = storage.create_snapshot(applied, Some(self.machine.conf_state().clone()), Bytes::new());
         // In larger steps, because each one costs the metadata of a snapshot.
         storage.compact_to_bytes(bytes, gone);
     }
 
-    /// Whether raft's log contains the last applied entry. After a snapshot is installed, it may still end with a tail that
+    /// The last applied entry that raft's storage has. After a snapshot is installed, storage may still end with a tail that
     /// was never committed, until the log on disk has the snapshot. A mark made from that would block the snapshot
     /// permanently.
-    fn storage_has_applied(&self) -> bool {
-        self.raft.storage().term(self.machine.applied()) == Ok(self.machine.applied_term())
+    fn applied_in_storage(&self) -> Option<Index> {
+        Some(self.raft.raft().stable_index()?.min(self.log.committed()).min(self.machine.applied()))
     }
 
     /// The last entry that is known not to be needed by any other member.
@@ -230,9 +227,7 @@ impl Node {
     }
 
     pub(super) fn cut_log(&mut self) {
-        if !self.storage_has_applied() {
-            return;
-        }
+        let Some(logged) = self.applied_in_storage() else { return };
         let tight = self.cx.shared.disk_room() != DiskRoom::Enough;
         let was_tight = std::mem::replace(&mut self.snapshots.tight, tight);
         if tight && !was_tight && self.snapshots.mark.is_none() && self.machine.applied() > Index::ZERO {
@@ -240,7 +235,7 @@ impl Node {
             self.snapshots.mark = Some(self.machine.position());
         }
         let durable = self.machine.store().log_ref().durable_index();
-        let Some(mark) = self.snapshots.mark.take_if(|mark| mark.index <= durable) else { return };
+        let Some(mark) = self.snapshots.mark.take_if(|mark| mark.index <= durable.min(logged)) else { return };
         self.snapshots.marked = mark.index;
         self.cx.shared.set_marked(mark.index);
         // What raft has not been told of yet it may want to read once more.

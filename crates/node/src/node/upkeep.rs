@@ -155,7 +155,7 @@ impl Node {
             return;
         };
         while let Some(job) = self.machine.store_mut().log().next_job(self.cx.now, hint) {
-            self.cx.effects.store.push(job);
+            self.log.push_store(job);
         }
         self.upkeep.slice_at = self.machine.store_mut().log().next_slice().filter(|at| *at > self.cx.now);
     }

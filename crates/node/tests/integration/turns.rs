@@ -7,6 +7,8 @@ mod leading;
 mod leases;
 mod members;
 mod replicas;
+#[path = "turns/slow_disks.rs"]
+mod slow_disks;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -81,6 +83,8 @@ struct Group {
     hanging: BTreeMap<u64, Vec<dolmen_node::WalJob>>,
     /// The same of members whose store's disk hangs.
     hanging_stores: BTreeMap<u64, Vec<dolmen_revlog::Job>>,
+    /// How long members say that their syncs take.
+    sync_nanos: BTreeMap<u64, u64>,
     /// Messages for which this holds are lost.
     lose: Box<dyn Fn(&Message) -> bool>,
 }
@@ -103,6 +107,7 @@ impl Group {
             snapshots: 0,
             hanging: BTreeMap::new(),
             hanging_stores: BTreeMap::new(),
+            sync_nanos: BTreeMap::new(),
             lose: Box::new(|_| false),
         }
     }
@@ -159,7 +164,8 @@ impl Group {
             sent.extend(effects.messages);
             append_all(&mut member.wal, &jobs).unwrap();
             member.wal.sync().unwrap();
-            for job in jobs {
+            for mut job in jobs {
+                job.sync_nanos = self.sync_nanos.get(id).copied().filter(|_| job.must_sync);
                 member.node.step(Mono(self.now), Input::WalDone(job));
             }
             for job in store {

@@ -74,6 +74,24 @@ pub struct Message {
     /// Of our own, on MsgSnap.
     #[prost(message, optional, tag = "7004")]
     pub chain: ::core::option::Option<SnapshotChain>,
+    /// Of our own, on MsgHeartbeatResp: the sender's commit index, if its log on disk ends before that. Promises nothing.
+    #[prost(uint64, tag = "7010")]
+    pub received: u64,
+    /// Of our own, on MsgHeartbeatResp.
+    #[prost(message, optional, tag = "7011")]
+    pub fitness: ::core::option::Option<Fitness>,
+}
+/// Of our own: how well a member could lead.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Fitness {
+    /// Duration of the last sync of its log, or of the current one if that is longer.
+    #[prost(uint32, tag = "1")]
+    pub sync_micros: u32,
+    #[prost(sint32, tag = "2")]
+    pub priority: i32,
+    /// It should lead only if it must.
+    #[prost(bool, tag = "3")]
+    pub declines: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HardState {

@@ -1,5 +1,6 @@
 //! A follower's side: appends, heartbeats, snapshots.
 
+use bytes::Bytes;
 use dolmen_proto::raftpb::{ConfState, Message, MessageType, Snapshot};
 use dolmen_types::{Index, LogPosition};
 
@@ -9,10 +10,20 @@ use crate::error::Error;
 use crate::logger::log;
 use crate::storage::Storage;
 
+/// While storage is busy, a follower reports what it has received after so many appends: the leader's window can fill
+/// between two heartbeats.
+const APPENDS_PER_REPORT: usize = 128;
+
 impl<S: Storage> Raft<S> {
-    pub(super) fn handle_append(&mut self, append: Message) {
-        let previous = append.position();
+    pub(super) fn handle_append(&mut self, mut append: Message) {
+        let mut previous = append.position();
         let leader = append.from;
+        let known = self.log.committed.saturating_sub(previous.index) as usize;
+        if self.apply_ahead && (1..=append.entries.len()).contains(&known) {
+            // The leader would repeat the rest only after an acknowledgement, which waits for storage.
+            previous = append.entries[known - 1].position();
+            append.entries.drain(..known);
+        }
         if previous.index < self.log.committed {
             // Stale: everything up to the commit index is known to match.
             let index = self.log.committed.get();
@@ -21,6 +32,10 @@ impl<S: Storage> Raft<S> {
         }
         if let Some(index) = self.log.maybe_append(previous, append.entries, Index::new(append.commit)) {
             self.send(Message { index: index.get(), ..message(MessageType::MsgAppResp, leader) });
+            self.unstored_appends += 1;
+            if self.unstored_appends.is_multiple_of(APPENDS_PER_REPORT) && self.received().is_some() {
+                self.send_heartbeat_response(leader, Bytes::new());
+            }
             return;
         }
         log!(
@@ -53,8 +68,19 @@ impl<S: Storage> Raft<S> {
             return Err(Error::CommitOutOfRange { commit, last_index });
         }
         self.log.commit_to(commit);
-        self.send(Message { context: heartbeat.context, ..message(MessageType::MsgHeartbeatResp, heartbeat.from) });
+        self.send_heartbeat_response(heartbeat.from, heartbeat.context);
         Ok(())
+    }
+
+    fn send_heartbeat_response(&mut self, leader: u64, context: Bytes) {
+        let received = self.received().unwrap_or_default().get();
+        self.send(Message { context, received, ..message(MessageType::MsgHeartbeatResp, leader) });
+    }
+
+    /// The commit index, if storage is behind it; see [`crate::Progress::received`]. Committed entries match those of any
+    /// later leader.
+    fn received(&self) -> Option<Index> {
+        (self.apply_ahead && self.stable_index()? < self.log.committed).then_some(self.log.committed)
     }
 
     pub(super) fn handle_snapshot(&mut self, request: Message) -> Result<(), Error> {

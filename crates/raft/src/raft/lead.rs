@@ -243,9 +243,11 @@ impl<S: Storage> Raft<S> {
         };
         progress.recent_active = true;
         progress.append_paused = false;
+        progress.update_received(Index::new(response.received).min(last_index));
         // Sends an append when the member is behind, or when probing would otherwise never end.
-        if progress.matched < last_index || progress.state == ProgressState::Probe {
+        if progress.matched.max(progress.received) < last_index || progress.state == ProgressState::Probe {
             self.send_append(response.from);
+            while response.received > 0 && self.maybe_send_append(response.from, false) {}
         }
         if self.read_only.option() != ReadOnlyOption::Safe || response.context.is_empty() {
             return Ok(());

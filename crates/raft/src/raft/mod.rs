@@ -127,6 +127,9 @@ pub struct Raft<S> {
     disable_conf_change_validation: bool,
     step_down_on_removal: bool,
     durable_candidacies: bool,
+    pub(crate) apply_ahead: bool,
+    /// Appends that this follower has accepted since storage last finished a write.
+    unstored_appends: usize,
     pub(crate) logger: Logger,
 }
 
@@ -171,6 +174,8 @@ impl<S: Storage> Raft<S> {
             disable_conf_change_validation: config.disable_conf_change_validation,
             step_down_on_removal: config.step_down_on_removal,
             durable_candidacies: config.durable_candidacies,
+            apply_ahead: config.apply_ahead,
+            unstored_appends: 0,
             logger: config.logger.clone(),
         };
 
@@ -268,6 +273,11 @@ impl<S: Storage> Raft<S> {
         self.log.last_index()
     }
 
+    /// The index up to which storage has the entries of the log; `None` while a snapshot replaces them.
+    pub fn stable_index(&self) -> Option<Index> {
+        self.log.unstable.snapshot.is_none().then(|| self.log.unstable.offset().previous())
+    }
+
     /// The entries from `low` to `high`, exclusive, as far as the log has them, stable or not.
     pub fn entries(&self, low: Index, high: Index) -> Vec<Entry> {
         let (low, high) = (low.max(self.first_index()), high.min(self.last_index().next()));
@@ -295,7 +305,8 @@ impl<S: Storage> Raft<S> {
         }
         use MessageType::*;
         match message_type(&message) {
-            MsgAppResp => {
+            // A rejection promises nothing, and the leader needs it to go on sending.
+            MsgAppResp if !(message.reject && self.apply_ahead) => {
                 message.term = self.term.get();
                 self.messages_after_append.push(message);
             }

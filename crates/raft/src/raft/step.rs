@@ -144,6 +144,7 @@ impl<S: Storage> Raft<S> {
     }
 
     fn handle_storage_appended(&mut self, response: &Message) -> Result<(), Error> {
+        self.unstored_appends = 0;
         if response.index != 0 {
             // Storage responses carry the epoch of the write in `reject_hint`, which is otherwise unused in them.
             self.log.unstable.stable_to(response.position(), response.reject_hint);

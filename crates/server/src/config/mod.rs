@@ -82,6 +82,7 @@ pub struct Config {
     pub quota_protection: dolmen_api::QuotaProtection,
     pub max_learners: u32,
     pub read_replica: bool,
+    pub leader_priority: i32,
     pub strict_reconfig_check: bool,
     /// Whether to clear this member's alarm NOSPACE when there is space again.
     pub auto_disarm: bool,
@@ -314,6 +315,8 @@ impl Config {
                 .map_err(|why| format!("--quota-protection {why}"))?,
             max_learners: values.signed("max-learners").clamp(0, u32::MAX.into()) as u32,
             read_replica: values.boolean("read-replica"),
+            leader_priority: i32::try_from(values.signed("leader-priority"))
+                .map_err(|_| format!("--leader-priority must be between {} and {}", i32::MIN, i32::MAX))?,
             strict_reconfig_check: values.boolean("strict-reconfig-check"),
             auto_disarm: values.boolean("auto-disarm"),
             auto_compaction: Schedule::parse(

@@ -277,6 +277,12 @@ pub const FLAGS: &[Group] = &[
             flag("strict-reconfig-check", FlagKind::Bool, "true", "Refuse member changes that would cost the quorum."),
             flag("max-learners", FlagKind::Int, "1", "Learners at a time at most."),
             flag("read-replica", FlagKind::Bool, "false", "Serve all calls while this member is a learner."),
+            flag(
+                "leader-priority",
+                FlagKind::Int,
+                "0",
+                "A leader hands over to a healthy voter whose priority is higher. Give a distant or small member a negative one.",
+            ),
             flag("auto-compaction-mode", FlagKind::Text, "periodic", "periodic or revision."),
             flag("auto-compaction-retention", FlagKind::Text, "0", "What auto-compaction keeps: a time, or revisions."),
             flag("force-new-cluster", FlagKind::Bool, "false", "Make a cluster of this member alone out of its data."),

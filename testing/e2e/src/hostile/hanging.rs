@@ -17,7 +17,7 @@ use crate::wait;
 /// Disks that hang for writes or reads.
 pub const SCENARIO: Scenario = Scenario {
     name: "hanging-disk",
-    threshold: "the leader's disk hangs for 18 s: another leads within two election timeouts, no put through the others fails; \
+    threshold: "the leader's disk hangs for 18 s: another leads within two election timeouts, no put through any member fails; \
           gets p99 <= 2 ms, serializable ones there too; the same of the only member, also beside clients that wait for values \
           from a disk that gives none; --quick: times of gets are not judged",
     quick: true,
@@ -96,7 +96,12 @@ fn beside_others(world: &World) -> Result<Option<(Duration, Figures, Figures)>> 
     lead(world, &cluster)?;
     let others = format!("{},{}", cluster.client(1), cluster.client(2));
     fill(world, &cluster.endpoints())?;
-    let puts = spawn(world, "put", &others, &["--keys=100", "--rate=100", "--clients=10", "--until-closed"])?;
+    let puts = spawn(
+        world,
+        "put",
+        &cluster.endpoints(),
+        &["--conns=3", "--keys=100", "--rate=100", "--clients=10", "--until-closed"],
+    )?;
     std::thread::sleep(Duration::from_secs(1));
 
     let begin = Instant::now();
@@ -116,7 +121,7 @@ fn beside_others(world: &World) -> Result<Option<(Duration, Figures, Figures)>> 
     disk.freeze(false)?;
 
     // Closing its stdin ends the load generator. A failed put fails the scenario.
-    figures(puts).map_err(|why| format!("puts through the others: {why}"))?;
+    figures(puts).map_err(|why| format!("puts: {why}"))?;
     if !cluster.runs(0) {
         return Err(format!("the member whose disk hung has ended: {}", cluster.said(0)));
     }
@@ -143,8 +148,30 @@ fn alone(world: &World) -> Result<Figures> {
     )?)?;
     disk.freeze(false)?;
     figures(put).map_err(|why| format!("puts that waited for the disk: {why}"))?;
+    reports_stall(world, cluster.client(0), &mut disk)?;
     cluster.kill();
     Ok(gets)
+}
+
+/// Checks that health fails while writes hang, that liveness does not, and that health returns without another write.
+fn reports_stall(world: &World, client: &str, disk: &mut Disk) -> Result {
+    disk.freeze(true)?;
+    if world.ctl(client, &["put", "a", "1", "--command-timeout=1s"]).is_ok() {
+        return Err("a put succeeded without a disk".into());
+    }
+    wait::until(THRESHOLD, || match world.ctl(client, &["endpoint", "health"]) {
+        Err(why) if why.contains("is unhealthy") && why.contains("write-ahead log") => Ok(()),
+        other => Err(format!("endpoint health while writes hang: {other:?}")),
+    })?;
+    for (path, passes) in
+        [("/health", false), ("/readyz", false), ("/livez", true), ("/health?serializable=true", true)]
+    {
+        if member::get(client, path).is_some_and(|page| page.contains(" 200 OK")) != passes {
+            return Err(format!("{path} gives the wrong answer while writes hang"));
+        }
+    }
+    disk.freeze(false)?;
+    wait::until(THRESHOLD, || world.ctl(client, &["endpoint", "health"]).map(drop))
 }
 
 /// Throttles a member's reads from a disk to one byte per second.

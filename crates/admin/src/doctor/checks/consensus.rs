@@ -1,6 +1,7 @@
 //! Whether raft works: links, leader, lag, round trips and clocks.
 
 use super::{LATELY, age, count, duration, each, fine, whole};
+use crate::check::STALLED;
 use crate::doctor::observations::{Cluster, Link, Member, Missing, Seen};
 use crate::doctor::report::Verdict;
 
@@ -73,6 +74,21 @@ pub fn reads(cluster: &Cluster) -> Option<Verdict> {
         Err(why) => Ok(Verdict::fail(format!("{} does not answer a linearizable read.", member.name))
             .evidence([format!("{}: {why}", member.name)])
             .fix("If no other finding explains this, read the member's log.")),
+    })
+}
+
+pub fn writes(cluster: &Cluster) -> Option<Verdict> {
+    const METRIC: &str = "dolmen_writes_stalled";
+    let reporting =
+        cluster.members.iter().filter(|member| member.metric(METRIC).is_ok() || member.error(STALLED).is_some());
+    each(reporting, "whether writes make progress", "No member reports stalled writes.", |member| {
+        let cause = member.error(STALLED);
+        if cause.is_none() && member.metric(METRIC)? == 0.0 {
+            return fine(member, "not stalled");
+        }
+        Ok(Verdict::fail(format!("Writes through {} make no progress.", member.name))
+            .evidence(cause)
+            .fix("The member's /health names the cause: see the guide \"Run with a slow disk\"."))
     })
 }
 

@@ -123,3 +123,15 @@ pub fn descriptors(cluster: &Cluster) -> Option<Verdict> {
         }
     })
 }
+
+/// A sync that never ends is in no percentile, and a member serves on while others write for it.
+pub fn hung_sync(cluster: &Cluster) -> Option<Verdict> {
+    const METRIC: &str = "dolmen_wal_unsynced_seconds";
+    const HUNG_SECONDS: f64 = 5.0;
+    let reporting = cluster.members.iter().filter(|member| member.metric(METRIC).is_ok());
+    each(reporting, "whether a disk hangs", "No write to a log hangs.", |member| match member.metric(METRIC)? {
+        seconds if seconds < HUNG_SECONDS => fine(member, format_args!("{seconds} s")),
+        seconds => Ok(Verdict::fail(format!("The disk of {} has not finished a write for {seconds} s.", member.name))
+            .fix("Check the device and the kernel's log. Until it writes again, this member counts for no quorum.")),
+    })
+}

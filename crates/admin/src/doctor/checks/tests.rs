@@ -167,6 +167,14 @@ fn the_cause_is_named_first() {
         ),
         (|c| c.members[1].clock = Ok(Clock { offset: 1400, error: 500 }), "pass"),
         (|c| status(c, 1).raft_applied_index = 9, "warn consensus.lag: m2 is 8991 entries behind"),
+        (|c| status(c, 1).errors = vec![crate::check::STALLED.into()], "fail consensus.writes: Writes through m2"),
+        (
+            |c| {
+                c.members[1].metrics =
+                    Ok(Arc::new(Metrics::parse(&format!("{METRICS}\ndolmen_wal_unsynced_seconds 40\n"))))
+            },
+            "fail machine.hung_sync: The disk of m2",
+        ),
         (|c| status(c, 1).leader = 0, "fail consensus.leader: m2 has no leader"),
         (
             |c| status(c, 0).errors = vec!["memberID:3  alarm:CORRUPT ".into()],

@@ -66,7 +66,7 @@ fn a_leader_whose_log_hangs_makes_room_and_comes_back() {
         let new = new.expect("another leads within two election timeouts");
         let slot = group.put(new, "m", "v");
         assert!(matches!(group.replies.get(&slot), Some(Reply::Applied(Ok(_)))));
-        assert!(!group.replies.contains_key(&stuck), "its own log does not hold it");
+        assert!(group.replies.contains_key(&stuck), "a quorum holds it");
         group.recover(old);
         group.tick(&[1, 2, 3]);
         assert!(matches!(group.replies.get(&stuck), Some(Reply::Applied(Ok(_)))), "done, and once");

@@ -1,0 +1,287 @@
+//! The queue of jobs for the WAL, and of the store's jobs behind them.
+//!
+//! A member applies committed entries before its own WAL has them, but its store on disk must never be ahead of that WAL. So
+//! a job of the store leaves only when all WAL jobs that were made before it are done ([`LogWriter::release`]).
+
+use std::collections::VecDeque;
+
+use dolmen_env::Mono;
+use dolmen_proto::raftpb::{HardState, Message, MessageType};
+use dolmen_proto::walpb;
+use dolmen_revlog::Job;
+use dolmen_types::{Index, Term};
+
+use super::WalJob;
+use super::context::Context;
+
+/// Size up to which waiting jobs are merged.
+const MERGED_BYTES: usize = 4 << 20;
+
+/// Approximate size of an entry without its data.
+const ENTRY_BYTES: usize = 64;
+
+/// Limit for the bytes handed to the WAL that are not durable yet, in any role. Above it, a leader accepts no proposals,
+/// neither its own callers' nor forwarded ones, and a follower accepts no entries: it still hears from the leader, which
+/// sends them again.
+pub(super) const MAX_UNWRITTEN_BYTES: usize = 128 << 20;
+
+/// Tracks the work that was handed to the WAL.
+pub(super) struct LogWriter {
+    /// The newest hard state.
+    hard_state: HardState,
+    /// Whether no job has carried the newest hard state yet. In that case only its commit index may be newer than that on
+    /// disk: see [`super::Node::send_wal`].
+    is_unwritten: bool,
+    /// The last acknowledgement that left: its receiver, term and index.
+    acknowledged: Option<(u64, Term, Index)>,
+    /// The term of the newest durable hard state.
+    durable_term: Term,
+    /// The last of the jobs in flight, which the driver does not have yet.
+    waiting: VecDeque<WalJob>,
+    /// Jobs of the store that no longer wait for the WAL.
+    released: Vec<Job>,
+    last_sync: u64,
+    syncs: u64,
+    /// When the last job was done.
+    done_at: Mono,
+    /// Jobs that are not done yet, in order.
+    in_flight: VecDeque<InFlight>,
+    /// Total bytes of these jobs.
+    bytes: usize,
+    /// The newest entry handed out.
+    last: Index,
+    /// The end of the log when a leader last asked for proof that only its own disk is slow.
+    probed: Index,
+}
+
+struct InFlight {
+    since: Mono,
+    /// The newest entry handed out when the job was.
+    through: Index,
+    bytes: usize,
+    /// The store's jobs that wait for this one. The store has only one job of each kind out at a time.
+    store: Vec<Job>,
+}
+
+impl LogWriter {
+    pub(super) fn new(hard_state: HardState) -> Self {
+        Self {
+            hard_state,
+            // The store may contain more than the log on disk has recorded as committed, and a mark is only valid up to that
+            // index.
+            is_unwritten: true,
+            acknowledged: None,
+            durable_term: Term::new(hard_state.term),
+            waiting: VecDeque::new(),
+            released: Vec::new(),
+            last_sync: 0,
+            syncs: 0,
+            done_at: Mono(0),
+            in_flight: VecDeque::new(),
+            bytes: 0,
+            last: Index::ZERO,
+            probed: Index::ZERO,
+        }
+    }
+
+    /// Records a job as in flight, and adds the hard state if the disk does not have it yet.
+    pub(super) fn push(&mut self, mut job: WalJob, now: Mono) {
+        job.hard_state = std::mem::take(&mut self.is_unwritten).then_some(self.hard_state);
+        let bytes: usize = job.entries.iter().map(|entry| entry.data.len() + ENTRY_BYTES).sum();
+        self.last = job.entries.last().map_or(self.last, |entry| entry.position().index);
+        self.bytes += bytes;
+        match self.waiting.back_mut().zip(self.in_flight.back_mut()) {
+            // The answers of a job take far more memory than a small entry.
+            Some((last, merged)) if merged.bytes < MERGED_BYTES && last.is_continued_by(&job) => {
+                last.merge(job);
+                merged.bytes += bytes;
+                merged.through = self.last;
+            }
+            _ => {
+                self.waiting.push_back(job);
+                self.in_flight.push_back(InFlight { since: now, through: self.last, bytes, store: Vec::new() });
+            }
+        }
+    }
+
+    /// Queues a job of the store behind those of the WAL.
+    pub(super) fn push_store(&mut self, job: Job) {
+        self.in_flight.back_mut().map_or(&mut self.released, |last| &mut last.store).push(job);
+    }
+
+    /// Gives the driver the jobs that may begin.
+    pub(super) fn release(&mut self, cx: &mut Context) {
+        let room = cx.config.wal_jobs.saturating_sub(self.in_flight.len() - self.waiting.len());
+        cx.effects.wal.extend(self.waiting.drain(..room.min(self.waiting.len())));
+        cx.effects.store.append(&mut self.released);
+        cx.shared.metrics.unsynced.set(self.bytes as u64);
+        cx.shared.metrics.unsynced_age.set(self.oldest(cx.now).map_or(0, |(age, _)| age / 1_000_000_000));
+    }
+
+    /// Whether any job waits for those that the driver has.
+    pub(super) fn holds_jobs(&self) -> bool {
+        !self.waiting.is_empty() || self.in_flight.iter().any(|job| !job.store.is_empty())
+    }
+
+    pub(super) fn done(&mut self, job: &WalJob, now: Mono) {
+        self.done_at = now;
+        if let Some(done) = self.in_flight.pop_front() {
+            self.bytes -= done.bytes;
+            self.released.extend(done.store);
+        }
+        if let Some(hard_state) = job.hard_state {
+            self.durable_term = Term::new(hard_state.term);
+        }
+        if let Some(nanos) = job.sync_nanos {
+            self.last_sync = nanos;
+            self.syncs += 1;
+        }
+    }
+
+    /// The duration of the last sync in nanoseconds.
+    pub(super) fn last_sync(&self) -> u64 {
+        self.last_sync
+    }
+
+    /// The same, or the time that the current one has taken if that is longer.
+    pub(super) fn sync_time(&self, now: Mono) -> u64 {
+        self.in_flight.front().map_or(0, |oldest| now.since(oldest.since.max(self.done_at))).max(self.last_sync)
+    }
+
+    /// The number of syncs so far.
+    pub(super) fn syncs(&self) -> u64 {
+        self.syncs
+    }
+
+    pub(super) fn has_unwritten_state(&self) -> bool {
+        self.is_unwritten
+    }
+
+    /// Whether the leader may send more than its window. The other half of the limit is for that window.
+    pub(super) fn has_room(&self) -> bool {
+        self.bytes <= MAX_UNWRITTEN_BYTES / 2
+    }
+
+    /// Whether the limit for bytes that are not durable is reached.
+    pub(super) fn is_full(&self) -> bool {
+        self.bytes > MAX_UNWRITTEN_BYTES
+    }
+
+    /// The newest entry handed out.
+    pub(super) fn newest(&self) -> Index {
+        self.last
+    }
+
+    /// How long the oldest job has taken so far, and the newest entry that had been handed out when it was.
+    pub(super) fn oldest(&self, now: Mono) -> Option<(u64, Index)> {
+        self.in_flight.front().map(|oldest| (now.since(oldest.since), oldest.through))
+    }
+
+    /// Whether to append an entry to find out which members still write: once while the log ends at `last`.
+    pub(super) fn ask_proof(&mut self, last: Index) -> bool {
+        std::mem::replace(&mut self.probed, last) != last
+    }
+
+    /// How far the log is known to be committed.
+    pub(super) fn committed(&self) -> Index {
+        Index::new(self.hard_state.commit)
+    }
+
+    /// The term with which a restart would begin.
+    pub(super) fn durable_term(&self) -> Term {
+        self.durable_term
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.in_flight.is_empty()
+    }
+
+    /// Turns an append into a job with the parts that have to be written.
+    pub(super) fn job(&mut self, append: Message) -> WalJob {
+        let hard_state = HardState { term: append.term, vote: append.vote, commit: append.commit };
+        // Raft leaves all three fields at 0 if the hard state did not change.
+        let changed = hard_state != HardState::default() && hard_state != self.hard_state;
+        let must_sync = !append.entries.is_empty()
+            || append.snapshot.is_some()
+            || (changed && (hard_state.term, hard_state.vote) != (self.hard_state.term, self.hard_state.vote));
+        if changed {
+            self.hard_state = hard_state;
+            self.is_unwritten = true;
+        }
+        let only_commits = changed && !must_sync;
+        let responses = append.responses.into_iter().filter(|response| !(self.repeats(response) && only_commits));
+        let received = append.snapshot;
+        let snapshot = received.as_ref().and_then(|s| s.metadata.as_ref()).map(|metadata| walpb::Snapshot {
+            index: metadata.index,
+            term: metadata.term,
+            conf_state: metadata.conf_state.clone(),
+        });
+        let (own_answers, answers) = responses.partition(|response| response.to == append.from);
+        WalJob {
+            hard_state: None,
+            entries: append.entries,
+            snapshot,
+            received,
+            release: None,
+            must_sync,
+            sync_nanos: None,
+            answers,
+            own_answers,
+        }
+    }
+
+    /// Whether a message repeats the last one to the leader. A new commit index does not matter, because the leader knows
+    /// it.
+    fn repeats(&mut self, response: &Message) -> bool {
+        if response.r#type != MessageType::MsgAppResp as i32 {
+            return false;
+        }
+        // After a rejection, the leader needs to be told the position of the log again.
+        let says = (!response.reject).then_some((response.to, Term::new(response.term), Index::new(response.index)));
+        let before = std::mem::replace(&mut self.acknowledged, says);
+        says.is_some() && before == says
+    }
+}
+
+impl WalJob {
+    /// Whether writing both jobs as one gives the same log.
+    fn is_continued_by(&self, next: &Self) -> bool {
+        let ends = self.entries.last().zip(next.entries.first());
+        self.snapshot.is_none()
+            && next.snapshot.is_none()
+            && ends.is_none_or(|(last, first)| last.index + 1 == first.index)
+    }
+
+    fn merge(&mut self, next: Self) {
+        self.entries.extend(next.entries);
+        self.hard_state = next.hard_state.or(self.hard_state);
+        self.must_sync |= next.must_sync;
+        for (answers, later) in [(&mut self.answers, next.answers), (&mut self.own_answers, next.own_answers)] {
+            let kind = |answer: &Message| (answer.r#type, answer.to, answer.term, answer.reject);
+            answers.retain(|old| !later.iter().any(|new| kind(new) == kind(old) && new.index >= old.index));
+            answers.extend(later);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_the_leader_knows_is_left_unsaid() {
+        let mut log = LogWriter::new(HardState { term: 2, vote: 1, commit: 1 });
+        let mut answers = |commit, index, reject| {
+            let response =
+                Message { r#type: MessageType::MsgAppResp as i32, to: 1, term: 2, index, reject, ..Message::default() };
+            let append = Message { term: 2, vote: 1, commit, responses: vec![response], ..Message::default() };
+            log.job(append).answers.len()
+        };
+        assert_eq!(answers(2, 5, false), 1, "the first time");
+        assert_eq!(answers(3, 5, false), 0, "again, with news of what is committed");
+        assert_eq!(answers(3, 5, false), 1, "the leader asks once more");
+        assert_eq!(answers(4, 6, false), 1, "another index");
+        assert_eq!(answers(5, 6, true), 1, "a rejection");
+        assert_eq!(answers(6, 6, false), 1, "after a rejection");
+    }
+}
