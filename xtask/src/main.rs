@@ -85,6 +85,8 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                             (--nodes: where searches start, and the load of the other pieces); takes the flags of `bench`
   bench capacity [--gigabytes X]
                             memory, restart, backup, restore and a new member with so many pods; needs thrice that on disk
+  bench strain [--only PART,...] [--baseline PATH]
+                            a quiet client beside a slow disk or a flood, on Dolmen and on etcd or another build; needs strace
   bench compare --baseline PATH
                             the parts of `bench` but the replay, with another build of Dolmen in etcd's place;
                             prints a table, and leaves the page alone

@@ -112,7 +112,12 @@ mod tests {
     #[test]
     fn what_is_counted_has_an_end_until_it_is_taken() {
         let proposal = |bytes| {
-            let request = Request::Propose { id: 1, data: vec![0; bytes].into(), kind: ProposeKind::Normal };
+            let request = Request::Propose {
+                id: 1,
+                data: vec![0; bytes].into(),
+                kind: ProposeKind::Normal,
+                sender: Default::default(),
+            };
             Input::Submit(Submission { request, completion: ReplyAddress { runtime: 0, slot: 0 }, since: Mono(0) })
         };
         let entries = vec![Entry { data: "ab".into(), ..Entry::default() }];

@@ -19,6 +19,7 @@ pub mod alone;
 mod chain_points;
 mod disk_room;
 pub mod driver;
+mod fair_queue;
 pub mod first_start;
 mod history;
 mod identity;
@@ -46,7 +47,7 @@ pub use node::{
     StopReason, WalJob,
 };
 pub use peers::{NoStreams, PeerAddress, PeerReceiver, PeerSender, RaftSink};
-pub use request::{ProposeKind, Reply, ReplyAddress, Request, RequestError, Sink, Submission};
+pub use request::{ProposeKind, Reply, ReplyAddress, Request, RequestError, Sender, Sink, Submission};
 pub use shared::{Agreement, Handle, Shared, SlowApply, Status};
 pub use stall::Stall;
 pub use start::{Bootstrap, Identity, Layout, StartError, StartOptions, Started, identity, is_initialized, start};

@@ -14,6 +14,7 @@
 //! ```text
 //!   requests     takes callers' requests and answers them; timeouts
 //!   proposals    the queue of proposals, and which ones are rejected at once
+//!   admission    which of them go next, fairly among their senders
 //!   ready        messages out, appends to the WAL and their acknowledgements
 //!   log_writer   the queue of the WAL's jobs, and of the store's behind them
 //!   apply        committed entries through the state machine: replies, events, the new configuration
@@ -35,6 +36,7 @@
 //! Each of these files owns its part of the state, in a struct with private fields, and gets everything else it needs as
 //! [`context::Context`]. Operations on several parts are methods of [`Node`].
 
+mod admission;
 mod apply;
 mod catch_up;
 mod confirm;
@@ -591,6 +593,7 @@ impl Node {
             self.hub.tick(self.cx.now);
         }
         self.expire_requests();
+        self.proposals.tick(&self.cx);
         self.check_transfer();
         self.part_with_removed();
         self.write_commit();

@@ -37,6 +37,7 @@ pub enum Request {
         id: u64,
         data: Bytes,
         kind: ProposeKind,
+        sender: Sender,
     },
     /// Replicate and apply a membership change; `id` as for `Propose`. Changes are made one at a time, and further ones
     /// wait. Answered by [`Reply::Applied`] with [`Response::Members`].
@@ -115,6 +116,14 @@ pub enum Request {
     WatchClose {
         stream: StreamId,
     },
+}
+
+/// Whose share of the log a proposal uses. The default is that of the member itself.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Sender {
+    /// Equal for all proposals of one user.
+    pub user: u64,
+    pub connection: u64,
 }
 
 /// The kind of a proposal, as far as limits and the quota need to know it without decoding the request.

@@ -18,7 +18,7 @@ const PROBE_RATE: &str = "200";
 /// The generator fails, or any operation does.
 pub fn run(bench: &Bench, cluster: &Cluster, workload: &str, flags: &[String]) -> Result<Figures> {
     let (servers, client) = (cluster.cpu_us(), member::children_cpu_us());
-    let said = run::text(command(bench, cluster, workload).args(flags))?;
+    let said = run::text(command(bench, &cluster.endpoints(), workload).args(flags))?;
     let (mut figures, operations) = parse(&said)?;
     if figures.remove("failed").is_some_and(|failed| failed > 0.0) {
         return Err(format!("operations failed: {}", said.trim()));
@@ -37,9 +37,9 @@ pub fn fill(bench: &Bench, cluster: &Cluster, keys: u64, size: u64) -> Result {
     run(bench, cluster, "fill", &flags).map(|_| ())
 }
 
-fn command(bench: &Bench, cluster: &Cluster, workload: &str) -> Command {
+fn command(bench: &Bench, endpoints: &str, workload: &str) -> Command {
     let mut command = Command::new(&bench.load);
-    command.arg(workload).arg("--endpoints").arg(cluster.endpoints());
+    command.arg(workload).arg("--endpoints").arg(endpoints);
     command
 }
 
@@ -68,9 +68,17 @@ impl Probe {
     /// # Errors
     /// The generator does not start.
     pub fn start(bench: &Bench, cluster: &Cluster) -> Result<Self> {
-        let mut command = command(bench, cluster, "put");
-        command.args(["--until-closed", "--clients=10", "--conns=2", "--keys=100", "--value-size=64"]);
-        command.args(["--rate", PROBE_RATE, "--patience=7200"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let flags = ["--clients=10", "--conns=2", "--keys=100", "--value-size=64", "--rate", PROBE_RATE];
+        Self::with(bench, &cluster.endpoints(), "put", &flags)
+    }
+
+    /// Starts any workload, until it is stopped.
+    ///
+    /// # Errors
+    /// The generator does not start.
+    pub fn with(bench: &Bench, endpoints: &str, workload: &str, flags: &[&str]) -> Result<Self> {
+        let mut command = command(bench, endpoints, workload);
+        command.args(["--until-closed", "--patience=7200"]).args(flags).stdin(Stdio::piped()).stdout(Stdio::piped());
         run::spawn(&mut command).map(Self)
     }
 
@@ -78,13 +86,21 @@ impl Probe {
     ///
     /// # Errors
     /// The generator fails.
-    pub fn stop(mut self) -> Result<Figures> {
+    pub fn stop(self) -> Result<Figures> {
+        parse(&self.end()?).map(|(figures, _)| figures)
+    }
+
+    /// Stops the probe and returns its line of JSON.
+    ///
+    /// # Errors
+    /// The generator fails.
+    pub fn end(mut self) -> Result<String> {
         drop(self.0.stdin.take());
         let output = self.0.wait_with_output().map_err(|error| error.to_string())?;
         if !output.status.success() {
             return Err(format!("the probe ended with {}", output.status));
         }
-        parse(&String::from_utf8_lossy(&output.stdout)).map(|(figures, _)| figures)
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 }
 

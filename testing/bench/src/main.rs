@@ -2,7 +2,7 @@
 //! `bench history`: Dolmen with history compared with Dolmen without; `bench backup`: backups compared with etcd's
 //! snapshots; `bench console`: the console on a large store; `bench replay`: only the replay of Kubernetes' traffic, with
 //! which the default run begins; `bench capacity`: a store of many gigabytes; `bench compare`: Dolmen compared with
-//! another build of it.
+//! another build of it; `bench strain`: a quiet client beside a slow disk or a flood.
 //!
 //! A *part* is one workload, measured with one client and a number of members ([`parts`]). A *round* of it measures
 //! both servers one after the other, each on a fresh cluster with the same flags on the same disk; the order
@@ -30,6 +30,7 @@ mod page;
 mod parts;
 mod replay;
 mod results;
+mod strain;
 mod tools;
 
 use std::path::{Path, PathBuf};
@@ -101,6 +102,7 @@ enum Subject {
     Replay,
     Capacity,
     Compare,
+    Strain,
 }
 
 impl Subject {
@@ -114,7 +116,7 @@ impl Subject {
                 &[GoBinary::Etcd36, GoBinary::Etcdctl, GoBinary::Benchmark, GoBinary::Etcd37, GoBinary::Etcdutl]
             }
             Subject::History => &[],
-            Subject::Console => &[GoBinary::Etcd36],
+            Subject::Console | Subject::Strain => &[GoBinary::Etcd36],
             Subject::Backup | Subject::Capacity => &[GoBinary::Etcd36, GoBinary::Etcdctl, GoBinary::Etcdutl],
         }
     }
@@ -147,6 +149,7 @@ fn bench(arguments: &[String]) -> Result {
         Some((first, rest)) if first == "replay" => (Subject::Replay, rest),
         Some((first, rest)) if first == "capacity" => (Subject::Capacity, rest),
         Some((first, rest)) if first == "compare" => (Subject::Compare, rest),
+        Some((first, rest)) if first == "strain" => (Subject::Strain, rest),
         _ => (Subject::Servers, arguments),
     };
     let request = parse(arguments, subject)?;
@@ -178,6 +181,7 @@ fn bench(arguments: &[String]) -> Result {
         Subject::Tools => tools::run(&mut bench)?,
         Subject::History => return history::run(&bench),
         Subject::Compare => return compare::run(&mut bench),
+        Subject::Strain => return strain::run(&bench),
         Subject::Console => return console::run(&bench),
         Subject::Backup => bench.rounds(backup::KEY, backup::measure)?,
         Subject::Replay => {
@@ -201,7 +205,7 @@ fn place(scratch: &Scratch, server: &Path, folder: &str) -> Result<PathBuf> {
 
 fn parse(arguments: &[String], subject: Subject) -> Result<Request> {
     let mut request = Request {
-        rounds: if matches!(subject, Subject::Replay | Subject::Capacity) { 1 } else { 3 },
+        rounds: if matches!(subject, Subject::Replay | Subject::Capacity | Subject::Strain) { 1 } else { 3 },
         members: vec![1, 3],
         clients: vec![Client::Lean, Client::Tool],
         only: None,
@@ -241,7 +245,7 @@ fn parse(arguments: &[String], subject: Subject) -> Result<Request> {
     if request.rounds == 0 || request.members.iter().any(|n| !matches!(n, 1 | 3)) || request.keys < 1_000 {
         return Err("--rounds is 1 or more, --members is 1 or 3, --keys is 1000 or more".into());
     }
-    if request.baseline.is_some() != (subject == Subject::Compare) {
+    if request.baseline.is_some() != (subject == Subject::Compare) && subject != Subject::Strain {
         return Err("`bench compare` and --baseline PATH, the other build of Dolmen, go together".into());
     }
     if request.page && subject == Subject::Compare {
@@ -262,6 +266,7 @@ fn known(request: &Request, subject: Subject) -> Result {
         Subject::Compare => WORK.iter().map(|work| work.name).chain(big::NAMES).collect(),
         Subject::Replay => replay::pieces(),
         Subject::Tools => tools::PARTS.iter().map(|part| part.name).collect(),
+        Subject::Strain => strain::PARTS.iter().map(|(name, _)| *name).collect(),
         Subject::Console => console::PARTS.into(),
         Subject::History | Subject::Backup | Subject::Capacity => Vec::new(),
     };

@@ -391,7 +391,12 @@ impl World {
                     let early = Response::Put(PutResponse { header, prev_kv: None });
                     self.queue.after(50 * US, Event::Answer { op, reply: Box::new(Reply::Applied(Ok(early))) });
                 }
-                Request::Propose { id, data: request.encode_to_vec().into(), kind: ProposeKind::Normal }
+                Request::Propose {
+                    id,
+                    data: request.encode_to_vec().into(),
+                    kind: ProposeKind::Normal,
+                    sender: Default::default(),
+                }
             }
             What::Read { linearizable, .. } => {
                 // As in the edge: a member that leads alone reads without asking the node.

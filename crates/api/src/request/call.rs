@@ -1,14 +1,18 @@
 //! One call: its caller, connection and deadline, and the state of the server needed to answer it.
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use dolmen_auth::Identity;
 use dolmen_grpc::Deadline;
 use dolmen_grpc::frame::{self, Encoding};
+use dolmen_node::{Response, Sender};
 use http::header::{AUTHORIZATION, HeaderName};
 use http::{HeaderMap, HeaderValue};
 use tokio::time::Instant;
 
+use crate::codec::encode::Command;
 use crate::methods::Method;
 use crate::state::server::Local;
 use crate::status::{self, Status};
@@ -94,6 +98,20 @@ impl Call {
             return Err(status::NO_LEADER);
         }
         Ok(Self { local, method, deadline, encoding, caller, transport })
+    }
+
+    /// [`Local::propose`] within this call's deadline, in the share of its user or certificate, and of its connection.
+    pub fn propose(
+        &self,
+        command: Command,
+        request: impl prost::Message,
+        who: Option<&Identity>,
+    ) -> impl Future<Output = Result<Response, Status>> {
+        let name = who.map(|who| &*who.user).or(self.transport.common_name.as_deref());
+        let user = name.map_or(0, |name| BuildHasherDefault::<DefaultHasher>::new().hash_one(name));
+        // The JSON gateway copies the transport for each call; this part is shared by all copies.
+        let sender = Sender { user, connection: Arc::as_ptr(&self.transport.watches).addr() as u64 };
+        self.local.propose(command, request, who, sender, self.deadline)
     }
 }
 

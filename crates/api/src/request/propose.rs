@@ -195,7 +195,7 @@ pub async fn replicate<R: Logged>(call: &Call, request: R) -> Result<Answer, Sta
     let who = call.identify().await?;
     let timed = Timed::start(&call.local.stats, R::TYPE);
     let local = &*call.local;
-    let applied = local.propose(R::COMMAND, request, who.as_ref(), call.deadline).await;
+    let applied = call.propose(R::COMMAND, request, who.as_ref()).await;
     let result = match applied {
         Ok(Response::Unread(unread)) => {
             let header = local.header_without_revision();

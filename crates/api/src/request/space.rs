@@ -159,6 +159,6 @@ async fn raise_alarm(call: &Call) {
         let AlarmMember { member_id, alarm } = own;
         let request = AlarmRequest { action: AlarmAction::Activate as i32, member_id, alarm };
         // If this fails, the next write over the quota tries again.
-        let _lost = call.local.propose(Command::Alarm, request, None, call.deadline).await;
+        let _lost = call.propose(Command::Alarm, request, None).await;
     }
 }

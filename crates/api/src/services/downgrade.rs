@@ -68,7 +68,7 @@ async fn cancel(call: &Call) -> Result<(), Status> {
 
 async fn set(call: &Call, request: DowngradeInfoSetRequest) -> Result<(), Status> {
     let who = call.identify().await?;
-    call.local.propose(Command::DowngradeInfoSet, request, who.as_ref(), call.deadline).await.map(drop)
+    call.propose(Command::DowngradeInfoSet, request, who.as_ref()).await.map(drop)
 }
 
 /// Major and minor numbers of `3.6` or of a semantic version.

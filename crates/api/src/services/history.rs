@@ -224,7 +224,7 @@ pub async fn purge(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let (from, to) = (String::from_utf8_lossy(&key).into_owned(), String::from_utf8_lossy(&range_end).into_owned());
     tracing::warn!(user, remote, key = from, range_end = to, "purging the history of keys");
     let purge = InternalPurgeRequest { key, range_end };
-    local.propose(Command::Purge, purge, who.as_ref(), call.deadline).await?;
+    call.propose(Command::Purge, purge, who.as_ref()).await?;
     Ok(Answer::new(&PurgeResponse { header: Some(local.header(0)) }))
 }
 

@@ -144,7 +144,7 @@ pub async fn authenticate(call: &Call, message: Bytes) -> Result<Answer, Status>
         let simple_token = if signed.is_some() { String::new() } else { token_prefix()? };
         let name = request.name.clone();
         let logged = InternalAuthenticateRequest { name, simple_token, ..Default::default() };
-        let applied = call.local.propose(Command::Authenticate, logged, None, call.deadline).await?;
+        let applied = call.propose(Command::Authenticate, logged, None).await?;
         let Response::Users(Outcome::Token(simple)) = applied else { return Err(unexpected_reply()) };
         if call.local.node().auth().revision() == checked {
             let token = match signed {

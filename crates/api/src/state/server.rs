@@ -13,7 +13,7 @@ use dolmen_env::RealClock;
 use dolmen_grpc::{Budget, Deadline, within};
 use dolmen_machine::Response;
 use dolmen_mvcc::RangeError;
-use dolmen_node::{Handle, ProposeKind, Reply, Request};
+use dolmen_node::{Handle, ProposeKind, Reply, Request, Sender};
 use dolmen_proto::etcdserverpb::ResponseHeader;
 use dolmen_types::MemberId;
 use http::StatusCode;
@@ -307,6 +307,7 @@ impl Local {
         command: Command,
         request: impl Message,
         who: Option<&Identity>,
+        sender: Sender,
         deadline: Deadline,
     ) -> Result<Response, Status> {
         let id = self.node().next_id();
@@ -317,7 +318,7 @@ impl Local {
             return Err(status::REQUEST_TOO_LARGE);
         }
         let kind = if command == Command::LeaseRevoke { ProposeKind::LeaseRevoke } else { ProposeKind::Normal };
-        let answer = self.mailbox.post(Request::Propose { id, data, kind });
+        let answer = self.mailbox.post(Request::Propose { id, data, kind, sender });
         // As in etcd, a caller's deadline that passes while waiting for the log gives the server's own timeout error.
         match within(deadline, status::TIMEOUT, answer).await? {
             Reply::Applied(result) => result.map_err(status::of),
@@ -329,7 +330,7 @@ impl Local {
     pub fn propose_unheard(&self, command: Command, request: &impl Message, who: Option<&Identity>) {
         let id = self.node().next_id();
         let data = encode::raft_request(id, command, request, who, RealClock::unix_millis());
-        drop(self.mailbox.post(Request::Propose { id, data, kind: ProposeKind::Normal }));
+        drop(self.mailbox.post(Request::Propose { id, data, kind: ProposeKind::Normal, sender: Default::default() }));
     }
 
     /// Sends a request whose reply is [`Reply::Done`].

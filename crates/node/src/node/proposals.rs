@@ -24,8 +24,9 @@ use prost::Message as _;
 use rustc_hash::FxHashMap;
 
 use super::Node;
+use super::admission::{Admission, Epoch};
 use super::context::{Context, GATHER_NANOS};
-use crate::request::{ProposeKind, Reply, ReplyAddress, RequestError};
+use crate::request::{ProposeKind, Reply, ReplyAddress, RequestError, Sender};
 
 /// Proposals are rejected above this gap between commit and apply, as in etcd.
 const MAX_APPLY_GAP: u64 = 5_000;
@@ -100,6 +101,8 @@ struct Waiting {
     completion: ReplyAddress,
     proposal: Proposal,
     sent: Sent,
+    /// `None` until it is admitted, and for a membership change.
+    admitted: Option<Epoch>,
 }
 
 /// A caller whose request has timed out.
@@ -134,7 +137,8 @@ struct Batch {
 /// All proposals of this member that have no outcome yet.
 #[derive(Default)]
 pub(super) struct Proposals {
-    /// Proposals that wait for a leader, or for the end of a transfer.
+    admission: Admission,
+    /// Admitted proposals that wait for a leader, or for the end of a transfer.
     queued: VecDeque<Queued>,
     /// Membership changes, by id, which also wait for the previous one. They do not delay other proposals.
     changes: VecDeque<u64>,
@@ -163,20 +167,43 @@ impl Proposals {
         self.waiting.contains_key(&id)
     }
 
-    fn has_room(&self, bytes: usize) -> bool {
-        self.waiting.len() < MAX_PENDING && self.bytes + bytes <= MAX_PENDING_BYTES
+    /// The last eighth of the room is for connections that have nothing queued.
+    fn has_room(&self, sender: Sender, bytes: usize) -> bool {
+        let fits = |eighths| {
+            self.waiting.len() < MAX_PENDING / 8 * eighths && self.bytes + bytes <= MAX_PENDING_BYTES / 8 * eighths
+        };
+        fits(7) || fits(8) && !self.admission.delays(sender)
+    }
+
+    /// Admits as many proposals as there is room for.
+    fn admit(&mut self) {
+        while let Some(id) = self.admission.next() {
+            if let Some(waiting) = self.waiting.get_mut(&id) {
+                waiting.admitted = Some(self.admission.admit(waiting.proposal.len()));
+                self.queued.push_back(Queued::Caller(id));
+            }
+        }
+    }
+
+    pub(super) fn tick(&mut self, cx: &Context) {
+        self.admission.tick(cx.config.election_ticks, |id| !self.waiting.contains_key(&id));
     }
 
     /// Takes a caller's proposal. The caller is returned once, by [`Proposals::answered`], [`Proposals::expired`] or
     /// [`Proposals::drain`].
-    fn take(&mut self, proposal: Proposal, completion: ReplyAddress, since: Mono) {
+    fn take(&mut self, proposal: Proposal, sender: Sender, completion: ReplyAddress, since: Mono) {
         self.deadlines.push_back((since, proposal.id()));
-        match proposal.is_conf_change() {
-            true => self.changes.push_back(proposal.id()),
-            false => self.queued.push_back(Queued::Caller(proposal.id())),
+        let admitted = if proposal.is_conf_change() {
+            self.changes.push_back(proposal.id());
+            None
+        } else {
+            self.admission.offer(sender, proposal.id(), proposal.len())
+        };
+        if admitted.is_some() {
+            self.queued.push_back(Queued::Caller(proposal.id()));
         }
         self.bytes += proposal.len();
-        self.waiting.insert(proposal.id(), Waiting { completion, proposal, sent: Sent::No });
+        self.waiting.insert(proposal.id(), Waiting { completion, proposal, sent: Sent::No, admitted });
     }
 
     /// The next entries to pass to raft in one message, and the ids of the callers' ones among them; empty if the queue is
@@ -315,6 +342,9 @@ impl Proposals {
     pub(super) fn answered(&mut self, id: u64) -> Option<ReplyAddress> {
         let waiting = self.waiting.remove(&id)?;
         self.bytes -= waiting.proposal.len();
+        if let Some(epoch) = waiting.admitted {
+            self.admission.end(epoch, waiting.proposal.len());
+        }
         Some(waiting.completion)
     }
 
@@ -371,20 +401,27 @@ impl Node {
         None
     }
 
-    pub(super) fn propose(&mut self, proposal: Proposal, kind: ProposeKind, completion: ReplyAddress, since: Mono) {
+    pub(super) fn propose(
+        &mut self,
+        proposal: Proposal,
+        kind: ProposeKind,
+        sender: Sender,
+        completion: ReplyAddress,
+        since: Mono,
+    ) {
         let gap = self.log.committed().saturating_sub(self.machine.applied());
         let allowed = match kind {
             ProposeKind::LeaseRevoke if self.cx.config.priority_request => MAX_APPLY_GAP_PRIORITY,
             _ => MAX_APPLY_GAP,
         };
-        let full = !self.proposals.has_room(proposal.len()) || self.is_behind();
+        let full = !self.proposals.has_room(sender, proposal.len()) || self.is_behind();
         // Such a member may be asked to remove itself.
         let error = if self.cx.shared.cannot_follow() && !proposal.is_conf_change() {
             RequestError::NoLeader
         } else if gap > allowed || full {
             RequestError::TooManyRequests
         } else {
-            return self.proposals.take(proposal, completion, since);
+            return self.proposals.take(proposal, sender, completion, since);
         };
         self.cx.shared.metrics.proposals_failed.add(1);
         self.cx.reply(completion, Reply::Applied(Err(error)));
@@ -411,6 +448,7 @@ impl Node {
         if !self.may_propose() {
             return;
         }
+        self.proposals.admit();
         let led = self.leads().then_some(status.term);
         let (mut passed_on, mut forwarders) = (Vec::new(), Vec::new());
         if led.is_some() {
@@ -473,7 +511,12 @@ mod tests {
         let mut proposals = Proposals::default();
         let completion = |slot| ReplyAddress { runtime: 0, slot };
         for id in 1..=4 {
-            proposals.take(Proposal::Normal { id, data: Bytes::from_static(b"x") }, completion(id), Mono(id));
+            proposals.take(
+                Proposal::Normal { id, data: Bytes::from_static(b"x") },
+                Sender::default(),
+                completion(id),
+                Mono(id),
+            );
         }
         proposals.applied(2);
         assert_eq!(proposals.answered(1), Some(completion(1)));
@@ -492,7 +535,12 @@ mod tests {
         };
         let mut few = after(CROWD - 1);
         assert!(!few.gathers(false, Mono(1100)), "nothing to wait for");
-        few.take(Proposal::Normal { id: 1, data: Bytes::new() }, ReplyAddress { runtime: 0, slot: 0 }, Mono(1200));
+        few.take(
+            Proposal::Normal { id: 1, data: Bytes::new() },
+            Sender::default(),
+            ReplyAddress { runtime: 0, slot: 0 },
+            Mono(1200),
+        );
         assert!(few.gathers(false, Mono(1200)) && !few.gathers(true, Mono(1300)));
 
         let mut crowd = after(CROWD);
@@ -509,7 +557,12 @@ mod tests {
         let completion = ReplyAddress { runtime: 0, slot: 0 };
         for round in 0..100 {
             for id in round * 10..round * 10 + 10 {
-                proposals.take(Proposal::Normal { id, data: vec![0; 1000].into() }, completion, Mono(id));
+                proposals.take(
+                    Proposal::Normal { id, data: vec![0; 1000].into() },
+                    Sender::default(),
+                    completion,
+                    Mono(id),
+                );
             }
             while proposals.expired(Mono(round * 10 + 5)).is_some() {}
             assert!(proposals.queued.len() <= 5 && proposals.bytes == 5000, "round {round}");

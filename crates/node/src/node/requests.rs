@@ -17,7 +17,7 @@ use dolmen_machine::Response;
 use super::Node;
 use super::confirm::Confirm;
 use super::proposals::{Expired, Proposal};
-use crate::request::{ProposeKind, Reply, ReplyAddress, Request, RequestError, Submission};
+use crate::request::{ProposeKind, Reply, ReplyAddress, Request, RequestError, Sender, Submission};
 
 impl Node {
     pub(super) fn submit(&mut self, submission: Submission) {
@@ -27,11 +27,11 @@ impl Node {
             return;
         }
         match request {
-            Request::Propose { id, data, kind } => {
-                self.propose(Proposal::Normal { id, data }, kind, completion, since);
+            Request::Propose { id, data, kind, sender } => {
+                self.propose(Proposal::Normal { id, data }, kind, sender, completion, since);
             }
             Request::ChangeMembers { change } => {
-                self.propose(Proposal::conf_change(&change), ProposeKind::Normal, completion, since);
+                self.propose(Proposal::conf_change(&change), ProposeKind::Normal, Sender::default(), completion, since);
             }
             Request::LearnerReady { id } => {
                 let ready = self.learner_ready(id);

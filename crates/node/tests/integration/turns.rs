@@ -305,7 +305,7 @@ impl Group {
         let id = self.members[&at].node.shared().next_id();
         let header = Some(RequestHeader { id, ..RequestHeader::default() });
         let data = InternalRaftRequest { header, ..request }.encode_to_vec().into();
-        Request::Propose { id, data, kind: ProposeKind::Normal }
+        Request::Propose { id, data, kind: ProposeKind::Normal, sender: Default::default() }
     }
 }
 

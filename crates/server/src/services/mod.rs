@@ -147,7 +147,11 @@ impl Services {
         let id = self.node.next_id();
         let header = Some(RequestHeader { id, ..request.header.clone().unwrap_or_default() });
         let data = InternalRaftRequest { header, time: RealClock::unix_millis(), ..request }.encode_to_vec().into();
-        match self.mailbox.call(&self.node, Request::Propose { id, data, kind: ProposeKind::Normal }).await {
+        match self
+            .mailbox
+            .call(&self.node, Request::Propose { id, data, kind: ProposeKind::Normal, sender: Default::default() })
+            .await
+        {
             Reply::Applied(result) => result,
             _ => Err(RequestError::Stopped),
         }

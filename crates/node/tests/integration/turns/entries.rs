@@ -342,3 +342,49 @@ fn a_snapshot_that_raft_ignores_leaves_no_file() {
         assert_eq!(node.advance(now).remove, [path]);
     }
 }
+
+/// Hands in a put of one connection.
+fn put_from(group: &mut Group, at: u64, connection: u64, bytes: usize) -> u64 {
+    let put = Some(PutRequest { key: "k".into(), value: vec![0; bytes].into(), ..PutRequest::default() });
+    let mut request = group.proposal(at, InternalRaftRequest { put, ..InternalRaftRequest::default() });
+    let Request::Propose { sender, .. } = &mut request else { unreachable!() };
+    sender.connection = connection;
+    group.hand_in(at, request)
+}
+
+#[test]
+fn a_small_write_overtakes_a_flood_through_any_member() {
+    for (flooded, quiet) in [(0, 0), (0, 1), (1, 1), (1, 2)] {
+        let mut group = Group::new();
+        let leader = group.elect(&[1, 2, 3]);
+        let member = |after_leader| (leader - 1 + after_leader) % 3 + 1;
+        group.tick(&[1, 2, 3]);
+        let flood: Vec<u64> = (0..20).map(|_| put_from(&mut group, member(flooded), 1, 500_000)).collect();
+        group.turn();
+        let small = put_from(&mut group, member(quiet), 2, 10);
+        (0..10).for_each(|_| group.tick(&[1, 2, 3]));
+        let revision = |slot: &u64| match &group.replies[slot] {
+            Reply::Applied(Ok(Response::Put(put))) => put.header.unwrap().revision,
+            _ => panic!("a put has failed"),
+        };
+        assert!(flood.iter().map(revision).is_sorted(), "a connection's writes keep their order");
+        let ahead = flood.iter().filter(|slot| revision(slot) < revision(&small)).count();
+        assert!(ahead <= 10, "{ahead} writes through {flooded} are ahead of one through {quiet}");
+    }
+}
+
+#[test]
+fn lost_proposals_hold_up_others_for_an_election_timeout_at_most() {
+    let mut group = Group::new();
+    let follower = group.elect(&[1, 2, 3]) % 3 + 1;
+    group.tick(&[1, 2, 3]);
+    group.lose = Box::new(|message| message.r#type == MessageType::MsgProp as i32);
+    for _ in 0..5 {
+        put_from(&mut group, follower, 1, 500_000);
+    }
+    group.settle();
+    group.lose = Box::new(|_| false);
+    let small = put_from(&mut group, follower, 2, 10);
+    (0..=ELECTION_TICKS).for_each(|_| group.tick(&[1, 2, 3]));
+    assert!(matches!(group.replies.get(&small), Some(Reply::Applied(Ok(_)))));
+}

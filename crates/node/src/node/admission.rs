@@ -1,0 +1,86 @@
+//! Admission: which of this member's proposals go to raft next.
+//!
+//! The log is one queue for all, so a small write waits for everything that is ahead of it there. A member therefore keeps
+//! only a window of proposals on their way: what the cluster has lately applied of them in a part of a heartbeat interval.
+//! The others wait here, and leave fairly by cost: among users, and among each user's connections. Every member has a window
+//! of its own, so a flood through one leaves room for the clients of the others.
+
+use std::collections::VecDeque;
+
+use crate::fair_queue::{Fair, Item, Queue};
+use crate::request::Sender;
+
+/// The cost of a proposal besides its bytes.
+const BASE_COST: u64 = 1024;
+/// Bounds of the window. The lower one keeps distant members and slow disks busy.
+const WINDOW: (u64, u64) = (2 << 20, 16 << 20);
+/// The window is this part of what was applied in the last tick.
+const PARTS_OF_TICK: u64 = 4;
+
+/// Identifies the window in which a proposal was admitted.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Epoch(u32);
+
+#[derive(Default)]
+pub(super) struct Admission {
+    queue: Fair<Fair<VecDeque<Item>>>,
+    /// The cost of this epoch's proposals that have no outcome yet.
+    in_flight: u64,
+    epoch: Epoch,
+    /// The cost of the proposals that ended in this tick, and in the one before.
+    ended: u64,
+    ended_before: u64,
+    idle_ticks: usize,
+}
+
+fn cost(bytes: usize) -> u64 {
+    bytes as u64 + BASE_COST
+}
+
+impl Admission {
+    fn has_room(&self) -> bool {
+        self.in_flight < (self.ended_before / PARTS_OF_TICK).clamp(WINDOW.0, WINDOW.1)
+    }
+
+    /// Admits a proposal, or queues it and returns `None`.
+    pub(super) fn offer(&mut self, sender: Sender, id: u64, bytes: usize) -> Option<Epoch> {
+        if self.has_room() && self.queue.peek().is_none() {
+            return Some(self.admit(bytes));
+        }
+        self.queue.push((sender.user, (sender.connection, ())), Item { id, cost: cost(bytes) });
+        None
+    }
+
+    /// The id of the next queued proposal, if there is room to [admit](Self::admit) it.
+    pub(super) fn next(&mut self) -> Option<u64> {
+        self.has_room().then(|| self.queue.pop()).flatten().map(|item| item.id)
+    }
+
+    pub(super) fn admit(&mut self, bytes: usize) -> Epoch {
+        self.in_flight += cost(bytes);
+        self.epoch
+    }
+
+    /// Records that an admitted proposal has been answered.
+    pub(super) fn end(&mut self, epoch: Epoch, bytes: usize) {
+        self.ended += cost(bytes);
+        if epoch == self.epoch {
+            self.in_flight -= cost(bytes);
+        }
+    }
+
+    /// Whether proposals of this connection are queued.
+    pub(super) fn delays(&self, sender: Sender) -> bool {
+        self.queue.has((sender.user, (sender.connection, ())))
+    }
+
+    /// Handles a tick. If nothing has ended for `patience` ticks, the window may be full of lost proposals, and opens anew.
+    pub(super) fn tick(&mut self, patience: usize, is_over: impl Fn(u64) -> bool) {
+        self.queue.expire(&is_over);
+        self.ended_before = std::mem::take(&mut self.ended);
+        self.idle_ticks = if self.ended_before == 0 && self.in_flight > 0 { self.idle_ticks + 1 } else { 0 };
+        if self.idle_ticks >= patience {
+            (self.epoch, self.in_flight, self.idle_ticks) = (Epoch(self.epoch.0.wrapping_add(1)), 0, 0);
+        }
+    }
+}
