@@ -484,6 +484,7 @@ impl Node {
             // heartbeats. If it were told where our log ends, it would send everything after that again and again. An append
             // that begins after that is dropped even without entries, because the response would contain the end of our log.
             Ok(MessageType::MsgApp) => {
+                self.stalls.heard_of_commit(Index::new(message.commit));
                 !message.entries.is_empty() || Index::new(message.index) > self.raft.raft().last_index()
             }
             // The member that forwarded it proposes it again, or reports that the outcome is unknown.

@@ -86,6 +86,9 @@ pub struct SlowApply {
     pub answer: Result<Option<usize>, ApplyError>,
 }
 
+/// See [`Handle::log_hangs`].
+const HUNG_SECONDS: u64 = 5;
+
 /// Number of slow applies kept for the log; further ones are only counted.
 const SLOW_APPLIES: usize = 64;
 
@@ -99,6 +102,7 @@ pub struct Shared {
     committed: AtomicU64,
     applied: AtomicU64,
     marked: AtomicU64,
+    logged: AtomicU64,
     learner: AtomicBool,
     read_replica: bool,
     /// See [`Shared::lags`].
@@ -159,6 +163,7 @@ impl Shared {
             committed: AtomicU64::new(0),
             applied: AtomicU64::new(0),
             marked: AtomicU64::new(0),
+            logged: AtomicU64::new(0),
             learner: AtomicBool::new(false),
             read_replica,
             lags: AtomicBool::new(false),
@@ -349,6 +354,10 @@ impl Shared {
         *self.reader.write() = reader;
     }
 
+    pub(crate) fn set_logged(&self, index: Index) {
+        self.logged.store(index.get(), Ordering::Relaxed);
+    }
+
     pub(crate) fn set_marked(&self, index: Index) {
         self.marked.store(index.get(), Ordering::Relaxed);
     }
@@ -532,6 +541,16 @@ impl Handle {
     /// Whether this member accepts no entries from its leader because its disk is full or hangs.
     pub fn is_left_behind(&self) -> bool {
         self.disk_room() == DiskRoom::Out && !self.status().is_leader() || self.shared.cannot_follow()
+    }
+
+    /// The last applied entry that this member's own log has on disk.
+    pub fn logged(&self) -> Index {
+        Index::new(self.shared.logged.load(Ordering::Relaxed))
+    }
+
+    /// Whether this member's log does not finish a write. It may still serve, but counts for no quorum.
+    pub fn log_hangs(&self) -> bool {
+        self.shared.metrics.unsynced_age.get() >= HUNG_SECONDS
     }
 
     /// See [`Shared::stall`].

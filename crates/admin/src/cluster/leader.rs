@@ -51,6 +51,9 @@ pub async fn find_leader(config: &Config, deadline: Instant, anywhere: bool) -> 
     Err(LeaderError::NotFound(config.endpoints.clone()))
 }
 
+/// How a member begins to say that it serves without writing its log.
+const LOG_HANGS: &str = "dolmen: this member counts for no quorum";
+
 /// The progress of a member's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
@@ -65,7 +68,7 @@ pub async fn most_caught_up(config: &Config, members: &[pb::Member], leader: u64
 }
 
 /// The voting members other than `except` that respond within `limit`. Learners cannot lead, and unresponsive members
-/// should not.
+/// should not, nor those whose log hangs.
 pub async fn voter_progress(config: &Config, members: &[pb::Member], except: u64, limit: Duration) -> Vec<Progress> {
     let mut found = Vec::new();
     for member in members.iter().filter(|member| member.id != except && !member.is_learner) {
@@ -78,6 +81,7 @@ pub async fn voter_progress(config: &Config, members: &[pb::Member], except: u64
         let client = client.with_timeout(Some(limit.min(STATUS_TIMEOUT)));
         if let Ok(status) = client.status().await
             && !status.is_learner
+            && !status.errors.iter().any(|error| error.starts_with(LOG_HANGS))
         {
             found.push(Progress { id: member.id, applied: status.raft_applied_index, index: status.raft_index });
         }

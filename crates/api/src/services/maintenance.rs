@@ -44,6 +44,8 @@ pub fn db_size(sizes: &dolmen_revlog::Sizes) -> u64 {
 const LAGS: &str =
     "dolmen: this read replica does not keep up with the leader; check its connection to the leader, and its disk";
 
+const LOG_HANGS: &str = "dolmen: this member counts for no quorum: its write-ahead log does not finish syncing";
+
 /// Reports the state of this member. Learners and members without a leader respond as well.
 ///
 /// # Errors
@@ -65,6 +67,7 @@ pub async fn status(call: &Call, message: Bytes) -> Result<Answer, Status> {
     errors.extend(node.alarms().iter().map(alarm_text));
     errors.extend(local.server.damage.reason(&node.reader()));
     errors.extend(node.timeline_conflicts());
+    errors.extend(node.log_hangs().then(|| LOG_HANGS.to_owned()));
     errors.extend(node.stall().map(|stall| stall.to_string()));
     // An exceeded quota is visible in the sizes.
     errors.extend(Shortage::of(node, quota).filter(|lacks| *lacks == Shortage::Disk).map(|lacks| lacks.to_string()));

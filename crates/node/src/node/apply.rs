@@ -297,6 +297,9 @@ impl Node {
             self.is_learner(),
             self.proposals.waiting(),
         );
+        if let Some(logged) = self.applied_in_storage() {
+            self.cx.shared.set_logged(logged);
+        }
         self.cx.shared.set_live_bytes(self.machine.store().log_ref().sizes().live_bytes);
         let stats = self.hub.stats();
         let metrics = &self.cx.shared.metrics;

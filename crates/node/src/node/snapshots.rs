@@ -203,7 +203,7 @@ impl Node {
     /// The last applied entry that raft's storage has. After a snapshot is installed, storage may still end with a tail that
     /// was never committed, until the log on disk has the snapshot. A mark made from that would block the snapshot
     /// permanently.
-    fn applied_in_storage(&self) -> Option<Index> {
+    pub(super) fn applied_in_storage(&self) -> Option<Index> {
         Some(self.raft.raft().stable_index()?.min(self.log.committed()).min(self.machine.applied()))
     }
 

@@ -28,6 +28,8 @@ pub(super) struct Stalls {
     /// Ticks in which there were entries to apply or to accept, and `applied` did not move.
     unapplied: u64,
     applied: Index,
+    /// The commit index in the last append, which a leader also sends when its window is full.
+    leader_commit: Index,
     probes: VecDeque<u64>,
     next_probe: Mono,
 }
@@ -39,6 +41,10 @@ impl Stalls {
             self.unanswered = 0;
             self.probes.clear();
         }
+    }
+
+    pub(super) fn heard_of_commit(&mut self, commit: Index) {
+        self.leader_commit = commit;
     }
 
     pub(super) fn new_leader(&mut self) {
@@ -56,7 +62,8 @@ impl Node {
         }
         let is_at_limit = self.is_behind() || !self.log.has_room();
         let (applied, config, stalls) = (self.machine.applied(), &self.cx.config, &mut self.stalls);
-        let has_work = is_at_limit || self.raft.raft().last_index() > applied;
+        let is_withheld = stalls.leader_commit > applied && !self.log.is_idle();
+        let has_work = is_at_limit || is_withheld || self.raft.raft().last_index() > applied;
         let has_moved = std::mem::replace(&mut stalls.applied, applied) != applied;
         stalls.unapplied = if has_work && !has_moved { stalls.unapplied + 1 } else { 0 };
         if stalls.unanswered > 0 || self.proposals.waiting() > 0 {

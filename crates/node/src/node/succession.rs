@@ -23,7 +23,7 @@ const COMPARISONS: u32 = 10;
 const SYNCS: u64 = 3;
 /// Election timeouts without another attempt after a transfer, which holds up writes if it fails.
 const RETRY_TIMEOUTS: u64 = 60;
-/// Election timeouts for which a member that was asked to give up leadership does not want it back.
+/// Election timeouts for which a member that has given up leadership does not want it back.
 const DECLINE_TIMEOUTS: u64 = 300;
 
 #[derive(Default)]
@@ -53,7 +53,7 @@ impl Succession {
         self.better.clear();
     }
 
-    /// Records that this member was asked to give up leadership.
+    /// Records that this member gives up leadership, on request or because of its disk.
     pub(super) fn decline(&mut self, cx: &Context) {
         self.declines_until = Mono(cx.now.0 + DECLINE_TIMEOUTS * cx.config.election_nanos());
     }
@@ -168,6 +168,11 @@ impl Node {
     }
 
     fn hand_over_to(&mut self, target: MemberId) {
+        let priority = self.succession.reports.get(&target.get()).map_or(0, |report| report.priority);
+        if priority <= self.cx.config.leader_priority {
+            // The reason is its disk, which may be well only now and then.
+            self.succession.decline(&self.cx);
+        }
         self.raft.transfer_leader(target.get());
         if !self.leadership.is_handing_over() {
             self.cx.shared.metrics.handovers.add(1);

@@ -7,7 +7,6 @@ mod leading;
 mod leases;
 mod members;
 mod replicas;
-#[path = "turns/slow_disks.rs"]
 mod slow_disks;
 
 use std::cell::{Cell, RefCell};

@@ -109,8 +109,8 @@ impl Pod {
             cluster: status.cluster_id,
             id: status.member_id,
             timeline: node.timeline().map(|timeline| timeline.id.get()),
-            applied: status.applied.get(),
-            is_ready: node.is_published() && node.follows() && !self.is_exiting.load(Relaxed),
+            applied: node.logged().get(),
+            is_ready: node.is_published() && !node.log_hangs() && node.follows() && !self.is_exiting.load(Relaxed),
             is_stopping: self.is_stopping.load(Relaxed),
             roster: status.is_leader().then(|| self.roster(node)),
         })

@@ -117,6 +117,10 @@ fn beside_others(world: &World) -> Result<Option<(Duration, Figures, Figures)>> 
     let there = spawn(world, "get", cluster.client(0), &["--serializable", "--rate=200", "--clients=10", seconds])?;
     let elsewhere = figures(spawn(world, "get", &others, &["--rate=200", "--clients=10", seconds])?)?;
     let there = figures(there)?;
+    match world.ctl(&others, &["member", "drain", "m1"]) {
+        Err(why) if why.contains("not safe to stop") => {}
+        other => return Err(format!("drain beside a member whose disk hangs: {other:?}")),
+    }
     std::thread::sleep(HANG.saturating_sub(begin.elapsed()));
     disk.freeze(false)?;
 

@@ -121,6 +121,29 @@ fn a_follower_at_its_memory_limit_refuses_writes_at_once() {
 }
 
 #[test]
+fn a_follower_whose_log_hangs_stalls_when_its_leader_sends_no_more_entries() {
+    let (mut group, leader, [sick, _]) = settled(&|_| {});
+    group.hang(sick);
+    assert!(group.serves(sick));
+    // What a leader of etcd sends into a full window.
+    let raft = group.members[&sick].node.raft();
+    let (term, index) = (raft.term().get(), raft.committed().get());
+    let append = Message {
+        r#type: MessageType::MsgApp as i32,
+        from: leader,
+        to: sick,
+        term,
+        log_term: term,
+        index,
+        commit: index + 1,
+        ..Message::default()
+    };
+    group.members.get_mut(&sick).unwrap().node.step(Mono(group.now), Input::Peer(append));
+    group.wait(REQUEST_TIMEOUT);
+    assert_eq!(group.stall(sick), Some(Stall::Log));
+}
+
+#[test]
 fn lost_proposals_are_a_stall_only_while_they_go_on() {
     let (mut group, _, [follower, _]) = settled(&|_| {});
     let proposals = move |message: &Message| message.r#type == MessageType::MsgProp as i32;
@@ -171,7 +194,7 @@ fn the_highest_priority_leads_unless_it_is_slow_or_was_asked_not_to() {
 
     group.sync_nanos.insert(3, 100 * MS);
     let term = group.term();
-    group.write_for(150);
+    group.write_for(400);
     assert_eq!((group.leader(), group.term()), (Some(2), term.next()));
     group.sync_nanos.insert(3, MS);
     group.write_for(15);
