@@ -7,26 +7,36 @@
 
 use std::collections::VecDeque;
 
+use dolmen_env::Mono;
+
 use crate::fair_queue::{Fair, Item, Queue};
 use crate::request::Sender;
 
 /// The cost of a proposal besides its bytes.
 const BASE_COST: u64 = 1024;
-/// Bounds of the window. The lower one keeps distant members and slow disks busy.
+/// Bounds of the window.
 const WINDOW: (u64, u64) = (2 << 20, 16 << 20);
 /// The window is this part of what was applied in the last tick.
 const PARTS_OF_TICK: u64 = 4;
 
-/// Identifies the window in which a proposal was admitted.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Epoch(u32);
+/// The window also covers the latency of a commit at 40 MB/s, which keeps distant members and slow disks busy.
+const NANOS_PER_BYTE: u64 = 25;
+
+/// When a proposal was admitted, and into which window.
+#[derive(Clone, Copy)]
+pub(super) struct Ticket {
+    at: Mono,
+    epoch: u64,
+}
 
 #[derive(Default)]
 pub(super) struct Admission {
     queue: Fair<Fair<VecDeque<Item>>>,
     /// The cost of this epoch's proposals that have no outcome yet.
     in_flight: u64,
-    epoch: Epoch,
+    epoch: u64,
+    /// The lowest latency of a proposal since the last one that ended while none was queued.
+    latency: u64,
     /// The cost of the proposals that ended in this tick, and in the one before.
     ended: u64,
     ended_before: u64,
@@ -39,13 +49,14 @@ fn cost(bytes: usize) -> u64 {
 
 impl Admission {
     fn has_room(&self) -> bool {
-        self.in_flight < (self.ended_before / PARTS_OF_TICK).clamp(WINDOW.0, WINDOW.1)
+        self.in_flight
+            < (self.ended_before / PARTS_OF_TICK).max(self.latency / NANOS_PER_BYTE).clamp(WINDOW.0, WINDOW.1)
     }
 
     /// Admits a proposal, or queues it and returns `None`.
-    pub(super) fn offer(&mut self, sender: Sender, id: u64, bytes: usize) -> Option<Epoch> {
+    pub(super) fn offer(&mut self, sender: Sender, id: u64, bytes: usize, now: Mono) -> Option<Ticket> {
         if self.has_room() && self.queue.peek().is_none() {
-            return Some(self.admit(bytes));
+            return Some(self.admit(bytes, now));
         }
         self.queue.push((sender.user, (sender.connection, ())), Item { id, cost: cost(bytes) });
         None
@@ -56,15 +67,20 @@ impl Admission {
         self.has_room().then(|| self.queue.pop()).flatten().map(|item| item.id)
     }
 
-    pub(super) fn admit(&mut self, bytes: usize) -> Epoch {
+    pub(super) fn admit(&mut self, bytes: usize, now: Mono) -> Ticket {
         self.in_flight += cost(bytes);
-        self.epoch
+        Ticket { at: now, epoch: self.epoch }
     }
 
-    /// Records that an admitted proposal has been answered.
-    pub(super) fn end(&mut self, epoch: Epoch, bytes: usize) {
-        self.ended += cost(bytes);
-        if epoch == self.epoch {
+    /// Records that an admitted proposal was applied at the given time, or has timed out.
+    pub(super) fn end(&mut self, ticket: Ticket, bytes: usize, applied: Option<Mono>) {
+        if let Some(latency) = applied.map(|now| now.since(ticket.at)) {
+            self.ended += cost(bytes);
+            if self.queue.peek().is_none() || self.latency == 0 || latency < self.latency {
+                self.latency = latency;
+            }
+        }
+        if ticket.epoch == self.epoch {
             self.in_flight -= cost(bytes);
         }
     }
@@ -80,7 +96,7 @@ impl Admission {
         self.ended_before = std::mem::take(&mut self.ended);
         self.idle_ticks = if self.ended_before == 0 && self.in_flight > 0 { self.idle_ticks + 1 } else { 0 };
         if self.idle_ticks >= patience {
-            (self.epoch, self.in_flight, self.idle_ticks) = (Epoch(self.epoch.0.wrapping_add(1)), 0, 0);
+            (self.epoch, self.in_flight, self.idle_ticks) = (self.epoch + 1, 0, 0);
         }
     }
 }

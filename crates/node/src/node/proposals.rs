@@ -24,7 +24,7 @@ use prost::Message as _;
 use rustc_hash::FxHashMap;
 
 use super::Node;
-use super::admission::{Admission, Epoch};
+use super::admission::{Admission, Ticket};
 use super::context::{Context, GATHER_NANOS};
 use crate::request::{ProposeKind, Reply, ReplyAddress, RequestError, Sender};
 
@@ -102,7 +102,8 @@ struct Waiting {
     proposal: Proposal,
     sent: Sent,
     /// `None` until it is admitted, and for a membership change.
-    admitted: Option<Epoch>,
+    admitted: Option<Ticket>,
+    since: Mono,
 }
 
 /// A caller whose request has timed out.
@@ -175,12 +176,17 @@ impl Proposals {
         fits(7) || fits(8) && !self.admission.delays(sender)
     }
 
-    /// Admits as many proposals as there is room for.
-    fn admit(&mut self) {
+    /// Admits as many proposals as there is room for. One that is about to time out is refused instead, so that its caller
+    /// knows the outcome.
+    fn admit(&mut self, cx: &mut Context) {
         while let Some(id) = self.admission.next() {
-            if let Some(waiting) = self.waiting.get_mut(&id) {
-                waiting.admitted = Some(self.admission.admit(waiting.proposal.len()));
+            let Some(waiting) = self.waiting.get_mut(&id) else { continue };
+            if cx.now.since(waiting.since) + cx.config.election_nanos() < cx.config.request_timeout_nanos() {
+                waiting.admitted = Some(self.admission.admit(waiting.proposal.len(), cx.now));
                 self.queued.push_back(Queued::Caller(id));
+            } else if let Some(completion) = self.answered(id, None) {
+                cx.shared.metrics.proposals_failed.add(1);
+                cx.reply(completion, Reply::Applied(Err(RequestError::TooManyRequests)));
             }
         }
     }
@@ -197,13 +203,13 @@ impl Proposals {
             self.changes.push_back(proposal.id());
             None
         } else {
-            self.admission.offer(sender, proposal.id(), proposal.len())
+            self.admission.offer(sender, proposal.id(), proposal.len(), since)
         };
         if admitted.is_some() {
             self.queued.push_back(Queued::Caller(proposal.id()));
         }
         self.bytes += proposal.len();
-        self.waiting.insert(proposal.id(), Waiting { completion, proposal, sent: Sent::No, admitted });
+        self.waiting.insert(proposal.id(), Waiting { completion, proposal, sent: Sent::No, admitted, since });
     }
 
     /// The next entries to pass to raft in one message, and the ids of the callers' ones among them; empty if the queue is
@@ -338,12 +344,12 @@ impl Proposals {
         }
     }
 
-    /// Who waits for the outcome that is now known.
-    pub(super) fn answered(&mut self, id: u64) -> Option<ReplyAddress> {
+    /// Who waits for the outcome that is now known. `applied`: when the proposal was applied, if it was.
+    pub(super) fn answered(&mut self, id: u64, applied: Option<Mono>) -> Option<ReplyAddress> {
         let waiting = self.waiting.remove(&id)?;
         self.bytes -= waiting.proposal.len();
-        if let Some(epoch) = waiting.admitted {
-            self.admission.end(epoch, waiting.proposal.len());
+        if let Some(ticket) = waiting.admitted {
+            self.admission.end(ticket, waiting.proposal.len(), applied);
         }
         Some(waiting.completion)
     }
@@ -363,7 +369,7 @@ impl Proposals {
                 Sent::No => None,
                 Sent::Done => continue,
             };
-            return self.answered(id).map(|completion| Expired { since, completion, sent_term });
+            return self.answered(id, None).map(|completion| Expired { since, completion, sent_term });
         }
     }
 
@@ -448,7 +454,7 @@ impl Node {
         if !self.may_propose() {
             return;
         }
-        self.proposals.admit();
+        self.proposals.admit(&mut self.cx);
         let led = self.leads().then_some(status.term);
         let (mut passed_on, mut forwarders) = (Vec::new(), Vec::new());
         if led.is_some() {
@@ -519,11 +525,11 @@ mod tests {
             );
         }
         proposals.applied(2);
-        assert_eq!(proposals.answered(1), Some(completion(1)));
+        assert_eq!(proposals.answered(1, None), Some(completion(1)));
         assert!(proposals.expired(Mono(3)).is_none());
         assert_eq!(proposals.expired(Mono(4)).map(|expired| expired.completion), Some(completion(3)));
         assert!(proposals.expired(Mono(4)).is_none());
-        assert_eq!(proposals.answered(2), Some(completion(2)), "its answer comes later");
+        assert_eq!(proposals.answered(2, None), Some(completion(2)), "its answer comes later");
         assert_eq!(proposals.expired(Mono(9)).map(|expired| expired.completion), Some(completion(4)));
     }
 

@@ -113,7 +113,7 @@ impl Node {
     }
 
     pub(super) fn answer(&mut self, id: u64, result: Result<Response, RequestError>) {
-        let completion = self.proposals.answered(id);
+        let completion = self.proposals.answered(id, Some(self.cx.now));
         self.stalls.answered(id, completion.is_some());
         if let Some(completion) = completion {
             self.cx.reply(completion, Reply::Applied(result));
