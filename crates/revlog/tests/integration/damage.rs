@@ -542,3 +542,33 @@ fn a_rewrite_leaves_out_no_damaged_record_unless_the_history_goes_with_it() {
         assert_eq!(log.history_floor(), floor);
     }
 }
+
+/// Pages beyond the end of a truncated file fault like those of a bad sector.
+#[test]
+fn pages_that_cannot_be_read_are_damage() {
+    let root = std::env::temp_dir().join(format!("dolmen-revlog-unreadable-{}", std::process::id()));
+    let _ = RealDisk.remove_dir_all(&root);
+    let options = dolmen_revlog::Options { segment_bytes: 200_000, part_bytes: 1 << 20, ..small() };
+    let open = || Log::open(Arc::new(RealDisk), &root, options.clone()).unwrap().0;
+    let mut log = open();
+    for index in 1..=25 {
+        log.append(batch(index, (0..100).map(|sub| put(index as i64 + 1, sub, "key", &[7; 100])).collect()));
+        sync(&mut log, Mono(0));
+    }
+    drop(log);
+    let log = open();
+    for name in RealDisk.read_dir(&root).unwrap().iter().filter(|name| name.ends_with(".seg")) {
+        RealDisk.open(&root.join(name), OpenMode::ReadWrite).unwrap().set_len(0).unwrap();
+    }
+    let (reader, sealed, active) = (log.reader(), Revision::new(2, 0), Revision::new(26, 99));
+    for revision in [sealed, active] {
+        assert!(matches!(reader.get(revision), Err(Error::Record { .. })));
+    }
+    let lost = reader.damaged_beside(sealed);
+    assert!(lost.len() > 1000, "all records of a segment are mended together");
+    let found = reader.verify(*lost.last().unwrap(), u64::MAX).damaged;
+    assert_eq!(found.iter().map(|damaged| damaged.footer).collect::<Vec<_>>(), [false, true]);
+    assert!(reader.view().records(0, 26).any(|record| record.is_err()));
+    assert_eq!(reader.view().scan(sealed, 26).filter(Result::is_err).count(), 2500);
+    RealDisk.remove_dir_all(&root).unwrap();
+}
