@@ -29,6 +29,8 @@ enum Difference {
     Password,
     /// It was created with `--no-password`, which cannot be changed.
     NoPassword,
+    /// It has no prefix, and its roles may have been revoked on purpose.
+    NoRole,
     Access,
 }
 
@@ -38,6 +40,7 @@ impl Difference {
             Self::Missing => "does not exist",
             Self::Password => "has another password",
             Self::NoPassword => "cannot have a password until it is deleted and added again",
+            Self::NoRole => "has no role: grant one, or give the user a prefix",
             Self::Access => "has other permissions",
         };
         format!("user {:?} {text}", user.name)
@@ -53,13 +56,15 @@ fn differences(auth: &Auth, user: &User) -> Vec<Difference> {
         _ => Some(Difference::Password),
     };
     // Without a prefix, permissions that were set by hand are never widened.
-    let has_access = match user.prefix.as_str() {
-        "" => !roles.is_empty(),
+    let access = match user.prefix.as_str() {
+        "" => roles.is_empty().then_some(Difference::NoRole),
         prefix => {
-            roles.contains(&user.name) && auth.permissions_of(&user.name).is_ok_and(|it| it == [read_and_write(prefix)])
+            let has_access = roles.contains(&user.name)
+                && auth.permissions_of(&user.name).is_ok_and(|it| it == [read_and_write(prefix)]);
+            (!has_access).then_some(Difference::Access)
         }
     };
-    password.into_iter().chain((!has_access).then_some(Difference::Access)).collect()
+    password.into_iter().chain(access).collect()
 }
 
 /// The number of differences that were last reported.
@@ -154,7 +159,7 @@ impl UserSync {
         let header = RequestHeader { username: ROOT.into(), auth_revision: auth.revision(), ..Default::default() };
         let editor = Editor { services: &self.services, bcrypt_cost: self.cost, header };
         match difference {
-            Difference::NoPassword => return Ok(()),
+            Difference::NoPassword | Difference::NoRole => return Ok(()),
             Difference::Missing => {
                 editor.add(user).await?;
                 editor.grant(user).await?;

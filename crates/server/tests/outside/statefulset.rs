@@ -247,6 +247,10 @@ fn changed_users_are_reported_or_applied() {
     assert!(!may(&pods, "app:old", "/app/a") && !may(&pods, "app:new", "/other") && !doctor_warns(&pods));
     write(&[("root", "s")]);
     pods.until("a change without a restart", || may(&pods, "root:s", "/other"));
+
+    assert!(pods.ctl(0, &["--user=root:s", "user", "revoke-role", "reports", "reports"]).status.success());
+    pods.until_it_says(0, "has no role");
+    assert!(!may(&pods, "reports:p", "/other"));
 }
 
 #[test]
