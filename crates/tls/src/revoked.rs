@@ -27,6 +27,8 @@ impl Profile for AnySerial {
 pub struct Revoked {
     /// The revoked serial numbers, by the encoded name of the list's issuer.
     serials: HashMap<Vec<u8>, HashSet<Vec<u8>>>,
+    /// Those of the file's first list.
+    first: HashSet<Vec<u8>>,
     /// When the first of the lists is due for renewal, in seconds since 1970.
     pub next_update: Option<i64>,
 }
@@ -42,11 +44,15 @@ impl Revoked {
         } else if !pem.unreadable.is_empty() {
             return None;
         }
-        let mut all = Self { serials: HashMap::new(), next_update: None };
+        let mut all = Self { serials: HashMap::new(), first: HashSet::new(), next_update: None };
         for der in lists {
             let list = CertificateList::<AnySerial>::from_der(der).ok()?.tbs_cert_list;
             let revoked = list.revoked_certificates.iter().flatten();
-            let serials = revoked.map(|revoked| unsigned(revoked.serial_number.as_bytes()).to_vec());
+            let serials: HashSet<Vec<u8>> =
+                revoked.map(|revoked| unsigned(revoked.serial_number.as_bytes()).to_vec()).collect();
+            if all.serials.is_empty() {
+                all.first.clone_from(&serials);
+            }
             all.serials.entry(list.issuer.to_der().ok()?).or_default().extend(serials);
             all.next_update = all.next_update.into_iter().chain(list.next_update.map(unix_seconds)).min();
         }
@@ -54,18 +60,14 @@ impl Revoked {
     }
 
     /// The serial number of the first of these certificates that is revoked. Two CAs may use the same numbers, so the lists of
-    /// a certificate's issuer decide. If there is none, every list counts, as in etcd, which compares only serial numbers.
+    /// a certificate's issuer decide. If there is none, the first list does, as in etcd, which compares only serial numbers.
     ///
     /// # Errors
     /// One of the certificates is invalid.
     pub(crate) fn first_of(&self, presented: &[&CertificateDer<'_>]) -> Result<Option<Vec<u8>>, Unreadable> {
         for certificate in presented {
             let Certificate { serial, details, .. } = Certificate::parse(certificate).ok_or(Unreadable)?;
-            let is_revoked = match self.serials.get(&details.issuer) {
-                Some(serials) => serials.contains(&serial),
-                None => self.serials.values().any(|serials| serials.contains(&serial)),
-            };
-            if is_revoked {
+            if self.serials.get(&details.issuer).unwrap_or(&self.first).contains(&serial) {
                 return Ok(Some(serial));
             }
         }
@@ -112,7 +114,7 @@ mod tests {
         let file = [list("old", 1, 2040), list("new", 2, 2030), list("old", 3, 2045)].concat();
         let revoked = Revoked::parse(file.as_bytes()).unwrap();
         assert_eq!(revoked.next_update, Some(date_time_ymd(2030, 1, 1).unix_timestamp()));
-        for (issuer, expected) in [("old", &[1, 3][..]), ("new", &[2]), ("without a list", &[1, 2, 3])] {
+        for (issuer, expected) in [("old", &[1, 3][..]), ("new", &[2]), ("without a list", &[1])] {
             let is_revoked = |serial: &u64| {
                 let mut params = CertificateParams::default();
                 params.serial_number = Some((*serial).into());
