@@ -46,7 +46,8 @@ impl Proxies {
     /// The proxy for a URL; `None` to connect directly.
     pub fn for_uri(&self, uri: &Uri) -> Option<Intercept> {
         let authority = uri.authority()?;
-        let is_excepted = |entry: &String| entry == "*" || entry.eq_ignore_ascii_case(authority.as_str());
+        let address = authority.as_str().to_ascii_lowercase();
+        let is_excepted = |entry: &String| entry == "*" || *entry == address || is_subdomain(&address, entry);
         if self.exceptions.iter().any(is_excepted) || is_metadata(authority.host()) {
             return None;
         }
@@ -77,6 +78,13 @@ pub(crate) fn for_member(
     });
     let proxies = Proxies::new(|wanted| variables.iter().find(|(name, _)| name == wanted)?.1.as_deref())?;
     Ok(proxies.for_uri(&uri))
+}
+
+/// Whether `host:port` is within an entry `domain:port` or `.domain:port`.
+fn is_subdomain(address: &str, entry: &str) -> bool {
+    let Some((host, _)) = address.rsplit_once(':') else { return false };
+    let labels = address.strip_suffix(entry.trim_start_matches('.'));
+    host.parse::<IpAddr>().is_err() && labels.is_some_and(|labels| labels.ends_with('.'))
 }
 
 /// Credentials must not pass through a proxy, which would also get those of its own machine.
@@ -128,6 +136,11 @@ mod tests {
             ("no_proxy=*.s3.test", "https://bucket.s3.test", None),
             ("NO_PROXY=s3.test:9000", "https://s3.test:9000", None),
             ("NO_PROXY=s3.test:9000", "https://s3.test:9001", Some("lower.test")),
+            ("NO_PROXY=s3.test:9000", "https://a.S3.test:9000", None),
+            ("NO_PROXY=.s3.test:9000", "https://a.s3.test:9000", None),
+            ("NO_PROXY=.s3.test:9000", "https://a.s3.test:9001", Some("lower.test")),
+            ("NO_PROXY=.s3.test:9000", "https://s3.test:9000", Some("lower.test")),
+            ("NO_PROXY=s3.test:9000", "https://as3.test:9000", Some("lower.test")),
             ("NO_PROXY=192.0.2.0/24", "https://192.0.2.7", None),
             ("NO_PROXY=*", "https://192.0.2.7", None),
             ("", "http://169.254.0.1", None),
