@@ -41,6 +41,16 @@ pub enum Received {
     Answered(Vec<FeedId>, ResponseHeader),
 }
 
+/// Whether the member's answers to progress requests are true. Older versions of etcd answer at once, ahead of events. Only
+/// they answer on a call without watchers, so every call begins with a progress request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    Unknown,
+    Reliable,
+    /// Answers are ignored. A replay ends with an event or a periodic notification.
+    Unreliable,
+}
+
 struct Watcher {
     id: i64,
     /// [`Call::answers`] at its creation.
@@ -66,6 +76,7 @@ pub struct Call {
     /// When the last progress request was sent; before that, when the call began.
     asked_at: Option<Instant>,
     interval: Duration,
+    progress: Progress,
     awaits_answer: bool,
     answers: u64,
     last_answer: ResponseHeader,
@@ -88,6 +99,7 @@ impl Call {
             asking: BTreeSet::new(),
             asked_at: None,
             interval: FIRST_INTERVAL,
+            progress: Progress::Unknown,
             awaits_answer: false,
             answers: 0,
             last_answer: ResponseHeader::default(),
@@ -152,6 +164,9 @@ impl Call {
     ) -> (Vec<RequestUnion>, Instant) {
         let cancel = |watch_id| RequestUnion::CancelRequest(WatchCancelRequest { watch_id });
         let mut requests: Vec<_> = self.to_cancel.drain(..).map(cancel).collect();
+        if self.asked_at.is_none() {
+            requests.push(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+        }
         while self.unconfirmed.len() < MAX_UNCONFIRMED
             && let Some((feed, request)) = self.unsent.pop_first()
         {
@@ -165,7 +180,7 @@ impl Call {
         // A replay call collects feeds during its first interval.
         self.is_sealed |= self.role == Role::Replay && now >= due;
         let may_ask = self.role == Role::Live || self.is_sealed && self.unconfirmed.is_empty();
-        if may_ask && self.asks(now >= due, needs_progress) {
+        if may_ask && self.progress != Progress::Unknown && self.asks(now >= due, needs_progress) {
             (self.asked_at, self.awaits_answer) = (Some(now), true);
             requests.push(RequestUnion::ProgressRequest(WatchProgressRequest {}));
             return (requests, now + self.interval);
@@ -191,12 +206,15 @@ impl Call {
     /// `None` if the response is incomplete, or its feed has left.
     pub fn receive(&mut self, response: WatchResponse) -> Option<Received> {
         let (id, header) = (response.watch_id, response.header.unwrap_or_default());
+        if self.progress == Progress::Unknown {
+            self.progress = if response.created { Progress::Reliable } else { Progress::Unreliable };
+        }
         if response.created {
             return self.confirm(response);
         }
         if id == NO_WATCHER {
             // Between fragments, progress would be ahead of their events.
-            if response.canceled || !self.fragments.is_empty() {
+            if response.canceled || !self.fragments.is_empty() || self.progress == Progress::Unreliable {
                 return None;
             }
             (self.awaits_answer, self.answers, self.last_answer) = (false, self.answers + 1, header);

@@ -19,6 +19,7 @@ static LARGE: [u8; 1 << 20] = [0; 1 << 20];
 #[derive(Default)]
 struct Served {
     member: usize,
+    is_old: bool,
     /// When the call's task looks for requests; `None`: at once.
     wake_at: Option<Instant>,
     requests: VecDeque<RequestUnion>,
@@ -49,7 +50,13 @@ impl Served {
                     ..empty.clone()
                 });
             }
-            Some(_) if self.watchers.values().all(|(start, next)| (*start..*next).contains(&revision)) => {
+            Some(_) if self.is_old => {
+                self.confirmations.push_back(WatchResponse { watch_id: NO_WATCHER, ..empty.clone() });
+            }
+            Some(_)
+                if !self.watchers.is_empty()
+                    && self.watchers.values().all(|(start, next)| (*start..*next).contains(&revision)) =>
+            {
                 self.responses.push_back(WatchResponse { watch_id: NO_WATCHER, ..empty.clone() });
             }
             _ => {}
@@ -98,6 +105,8 @@ struct World {
     compactions_told: u64,
     /// Members send periodic progress notifications.
     notifies: bool,
+    /// Members answer progress requests at once.
+    is_old: bool,
 }
 
 impl World {
@@ -119,6 +128,7 @@ impl World {
             clients,
             compactions_told: 0,
             notifies: seed % 2 == 1,
+            is_old: false,
         }
     }
 
@@ -131,7 +141,7 @@ impl World {
             match action {
                 Action::Open(id, ..) => {
                     let member = self.rng.below(MEMBERS as u64) as usize;
-                    self.calls.insert(id, Served { member, ..Served::default() });
+                    self.calls.insert(id, Served { member, is_old: self.is_old, ..Served::default() });
                 }
                 Action::Send(id) => self.calls.get_mut(&id).into_iter().for_each(|call| call.wake_at = None),
                 Action::Close(id) => drop(self.calls.remove(&id)),
@@ -326,4 +336,20 @@ fn a_watcher_without_events_resumes_after_a_compaction_and_gets_progress() {
     world.mux.hub.request_progress(at);
     world.settle();
     assert_eq!(world.clients[&at].next, BTreeMap::from([(0, 101)]));
+}
+
+#[test]
+fn members_that_answer_progress_requests_ahead_of_events_lose_none() {
+    for seed in 0..20 {
+        let mut world = World::new(seed);
+        (world.is_old, world.revision, world.events) = (true, 200, vec![2, 99, 190]);
+        let at = *world.clients.keys().next().unwrap();
+        world.create(at, "a", 1);
+        world.settle();
+        world.revision = 201;
+        world.events.push(201);
+        world.settle();
+        assert_eq!(world.clients[&at].next, BTreeMap::from([(0, 202)]), "seed {seed}");
+        assert_eq!(world.calls.len(), 1, "seed {seed}");
+    }
 }
