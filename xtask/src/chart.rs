@@ -67,7 +67,7 @@ const RENDERINGS: &[(&str, &[&str])] = &[
     (
         "--set monitoring.serviceMonitor=true,monitoring.rules=true,monitoring.dashboard=true,monitoring.labels.release=p",
         &[
-            "replacement: etcd/shop/db-dolmen",
+            "[__meta_kubernetes_namespace], replacement: etcd/$1/db-dolmen",
             "etcd_server_has_leader{job=\"etcd/shop/db-dolmen\"}",
             "\n    release: p\n",
             "dolmen_no_space{job=\\\\\\\"$cluster",
@@ -145,6 +145,8 @@ const PARENT_RENDERINGS: &[(&str, &[&str])] = &[
          --set global.defaultStorageClass=c,global.compatibility.openshift.adaptSecurityContext=force",
         &["\"r.example/dolmen/etcd:", r#"[{"name":"b"},{"name":"a"}]"#, "storageClassName: \"c\"", "!runAsUser"],
     ),
+    ("--set global.imageRegistry=r.example,etcd.image.repository=own.example/b", &["\"own.example/b:"]),
+    ("--set global.imageRegistry=r.example,etcd.image.repository=a/b", &["\"r.example/a/b:"]),
     ("--set global.imageRegistry=r.example/a,etcd.image.repository=r.example/a/b", &["\"r.example/a/b:"]),
     (
         "-f xtask/testdata/bitnami-8.yaml --set etcd.persistence.size=8192Mi,global.storageClass=g",
@@ -168,6 +170,8 @@ const PARENT_REFUSED: &[(&str, &str)] = &[
     ("etcd.tls.peer.insecure=false", "peer URLs cannot"),
     ("etcd.clusterDomain=example.org", "peer URLs cannot"),
     ("global.installed.StatefulSet.spec.podManagementPolicy=OrderedReady", "podManagementPolicy cannot"),
+    ("global.installed.StatefulSet.status.updateRevision=new", "rollout status statefulset db-etcd"),
+    ("etcd.persistence.size=9Gi", "replicas=null"),
     ("global.installed.StatefulSet.spec.volumeClaimTemplates=null", "exactly one claim"),
     (
         "global.installed.StatefulSet.spec.template.spec.containers[0].lifecycle.preStop.exec.command={/etcd/prestop.sh}",

@@ -4,11 +4,13 @@
 {{- if contains "/charts/" .Template.BasePath }}true{{ end -}}
 {{- end }}
 
+{{/* The global registry applies to the default image, and to one that names no registry. */}}
 {{- define "dolmen.repository" -}}
 {{- $repository := .Values.image.repository -}}
 {{- $registry := (.Values.global).imageRegistry | default "" | trimSuffix "/" -}}
-{{- if and $registry (not (hasPrefix (print $registry "/") $repository)) -}}
-{{ $registry }}/{{ regexReplaceAll "^(localhost|[^/]*[.:][^/]*)/" $repository "" }}
+{{- $path := ternary "dolmen/etcd" $repository (eq $repository "localhost/dolmen/etcd") -}}
+{{- if and $registry (not (regexMatch "^(localhost|[^/]*[.:][^/]*)/" $path)) (not (hasPrefix (print $registry "/") $repository)) -}}
+{{ $registry }}/{{ $path }}
 {{- else -}}
 {{ $repository }}
 {{- end -}}

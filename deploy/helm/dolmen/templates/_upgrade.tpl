@@ -59,6 +59,7 @@ checks refuse it while it is rendered. They find nothing without access to the c
     {{ $kubectl }} patch pvc {{ range until (max 1 (last .).replicas | int) }}data-{{ $name }}-{{ . }} {{ end }}-p '{"spec":{"resources":{"requests":{"storage":"{{ $is }}"}}}}'
     {{ $kubectl }} delete statefulset {{ $name }} --cascade=orphan
   Then upgrade again, with replicas={{ (last .).replicas }}. The pods keep running.
+  Unless you scale with that value, clear it in one more upgrade, with --set replicas=null.
 {{- end }}
 {{- end }}
 {{- end }}
@@ -80,6 +81,10 @@ checks refuse it while it is rendered. They find nothing without access to the c
 {{- end }}
 {{- include "dolmen.claimChanges" (list . $old) }}
 {{- $is := include "dolmen.firstPeerURL" (list . (dict "args" (include "dolmen.args" . | fromYamlArray))) }}
+{{- $status := include "dolmen.lookup" (list . "apps/v1" "StatefulSet" $name) | fromJson | dig "status" dict }}
+{{- /* With the strategy OnDelete, currentRevision stays behind even when all pods are updated. */}}
+{{- $hasOldPods := and (ne (get $status "currentRevision") (get $status "updateRevision")) (lt (int $status.updatedReplicas) (int $old.replicas)) }}
+{{- $wait := printf "kubectl -n %s rollout status statefulset %s" .Release.Namespace $name }}
 {{- range $old.template.spec.containers }}
 {{- $was := include "dolmen.firstPeerURL" (list $ .) }}
 {{- if and $was (ne $was $is) }}
@@ -87,6 +92,9 @@ checks refuse it while it is rendered. They find nothing without access to the c
 {{- end }}
 {{- if contains "/etcd/prestop.sh" (toJson .lifecycle) }}
 - Each pod would remove its member when it stops. First upgrade Bitnami's chart with removeMemberOnContainerTermination=false.
+  Then wait for its pods: {{ $wait }}
+{{- else if and $hasOldPods (contains "ETCD_INITIAL_ADVERTISE_PEER_URLS" (toJson .env)) }}
+- The last rollout is unfinished, and its older pods may remove their members when they stop. Wait for it: {{ $wait }}
 {{- end }}
 {{- end }}
 {{- else if and .Release.IsUpgrade (not (include "dolmen.isSubchart" .)) }}

@@ -19,7 +19,8 @@ spec:
     - port: metrics
       interval: {{ $monitoring.interval }}
       relabelings:
-        - {action: replace, targetLabel: job, replacement: {{ include "dolmen.job" . }}}
+        # A copy in another namespace gets its own job.
+        - {action: replace, targetLabel: job, sourceLabels: [__meta_kubernetes_namespace], replacement: etcd/$1/{{ $name }}}
         # A pod's address changes with every restart.
         - {action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}
 {{- end }}
