@@ -49,7 +49,7 @@ pub(crate) fn trust(path: &Path) -> Result<Trust, TlsError> {
     unreadable.extend(others.iter().map(|section| section.line));
     if !unreadable.is_empty() {
         unreadable.sort_unstable();
-        tracing::warn!(file = %path.display(), lines = ?unreadable, "trusted CAs: passed over what is no certificate");
+        tracing::warn!(security = true, file = %path.display(), lines = ?unreadable, "trusted CAs: passed over what is no certificate");
     }
     Ok(Trust::lenient(certificates.into_iter().map(|section| section.der.into()).collect()))
 }

@@ -203,7 +203,7 @@ fn server_tls(call: &Call) -> Result<Option<ServerTls>, String> {
     let [cert_file, key_file, trusted_ca_file, crl_file] =
         ["cert-file", "key-file", "trusted-ca-file", "client-crl-file"].map(|flag| path(call, flag));
     if crl_file.is_some() && trusted_ca_file.is_none() {
-        tracing::warn!("--client-crl-file has no effect without --trusted-ca-file");
+        tracing::warn!(security = true, "--client-crl-file has no effect without --trusted-ca-file");
     }
     let files = if cert_file.is_some() || key_file.is_some() || trusted_ca_file.is_some() {
         TlsInfo { cert_file, key_file, trusted_ca_file, ..TlsInfo::default() }
