@@ -1,6 +1,7 @@
 //! Members made of a transport and a sink that remembers.
 
 #![allow(dead_code, reason = "each test uses its part")]
+#![allow(clippy::disallowed_methods, reason = "real sockets need the real clock")]
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
