@@ -12,6 +12,7 @@ use bytes::Bytes;
 use dolmen_env::{Disk, Mono, RealDisk};
 use dolmen_machine::{FatalError, Machine};
 use dolmen_mvcc::RangeError;
+use dolmen_node::{StartError, alone};
 use dolmen_proto::raftpb::{Entry, SnapshotMetadata};
 use dolmen_proto::walpb;
 use dolmen_types::{Index, hex_id};
@@ -56,6 +57,8 @@ pub enum ExportError {
          make it a single-member cluster with `etcdutl rescue`, start and stop it once, and export it then"
     )]
     Incomplete { dir: PathBuf },
+    #[error("checking for an unfinished rescue")]
+    Marker(#[source] Box<StartError>),
     #[error("applying the log")]
     Apply(#[from] FatalError),
     #[error("reading the store")]
@@ -145,7 +148,10 @@ pub(crate) fn read_log(disk: &dyn Disk, member: &Closed) -> Result<(Recovered, b
     if log.entries.last().is_some_and(|last| last.position().index < applied) {
         log.entries.clear();
     }
-    Ok((log, Wal::is_incomplete(disk, dir)?))
+    // An interrupted rescue has already removed the slots that show the loss.
+    let is_accepted = alone::has_accepted_incomplete_log(disk, &member.layout);
+    let is_accepted = is_accepted.map_err(|error| ExportError::Marker(Box::new(error)))?;
+    Ok((log, is_accepted || Wal::is_incomplete(disk, dir)?))
 }
 
 /// Applies what is not in the store, up to an index. In memory only: nobody carries out the store's jobs.

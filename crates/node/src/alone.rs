@@ -67,6 +67,14 @@ pub fn accept_incomplete_log(disk: &dyn Disk, layout: &Layout) -> Result<bool, S
     Ok(true)
 }
 
+/// Whether [`accept_incomplete_log`] has given up the end of the log, and the member is not yet the only one.
+///
+/// # Errors
+/// The folder cannot be read.
+pub fn has_accepted_incomplete_log(disk: &dyn Disk, layout: &Layout) -> Result<bool, StartError> {
+    Marker::new(disk, layout).incomplete().is_set()
+}
+
 /// The log of a member behind what its store has applied.
 pub(crate) struct Log<'a> {
     pub(crate) wal: &'a mut Wal,

@@ -137,6 +137,16 @@ fn a_copy_of_a_running_member_does_not_vote_but_can_be_rescued() {
         let (code, log) = start(false).ends();
         assert!(code == 65 && log.contains("etcdutl rescue"), "{code}: {log}");
 
+        // A rescue that stops before it has removed the other members does not make the copy complete.
+        let [interrupted, to] = ["interrupted", "to"].map(|name| scratch.path().join(name));
+        copy(&data, &interrupted);
+        let layout = dolmen_node::Layout::new(&interrupted, None);
+        assert!(dolmen_node::alone::accept_incomplete_log(&dolmen_env::RealDisk, &layout).expect("accepted"));
+        let [interrupted, to] = [interrupted, to].map(|path| path.display().to_string());
+        let export = tool(&["utl", "export", "--data-dir", &interrupted, "--to", &to]);
+        assert_eq!(export.status.success(), members == 1, "{export:?}");
+        assert!(String::from_utf8_lossy(&export.stderr).contains("copy of a running member"), "{export:?}");
+
         assert!(by_flag || tool(&["utl", "rescue", &dir, "--apply"]).status.success());
         for force in [by_flag, false] {
             let mut rescued = start(force);
