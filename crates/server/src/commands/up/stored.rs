@@ -4,6 +4,7 @@
 //! beside it, or it would wait for members that never start.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use dolmen_cli::Failure;
 use dolmen_datadir::{ExportError, Member, MemberError, RescueError, survivor};
@@ -12,7 +13,7 @@ use dolmen_node::Layout;
 
 use super::Plan;
 
-/// The names that `up` gives. Members that the user has added and runs have others.
+/// The names that `up` gives.
 const NAMES: [&str; 3] = ["m1", "m2", "m3"];
 const START_ANEW: &str = "for a new, empty cluster, choose another --dir, or delete this one";
 
@@ -31,7 +32,7 @@ pub(super) fn check_fits(plan: &Plan) -> Result<(), Failure> {
         members.join(","),
         flags(plan)
     ));
-    let again = original_plan(&stored).map(|plan| format!("to start that cluster, use {}", flags(&plan)));
+    let again = original_plan(&plan.dir, &stored).map(|plan| format!("to start that cluster, use {}", flags(&plan)));
     Err(again.into_iter().fold(failure, Failure::hint).hint(START_ANEW))
 }
 
@@ -67,20 +68,38 @@ fn stored_members(plan: &Plan) -> Result<Option<Vec<Member>>, Failure> {
 
 fn fits(plan: &Plan, stored: &[Member]) -> bool {
     if plan.members == 1 {
-        // Nobody dials a sole member's peer port, so it may move.
-        return !stored.iter().any(|it| NAMES[1..].contains(&it.name.as_str()));
+        // Nobody dials a sole member's peer port, so it may move. Members with data elsewhere are run by the user.
+        return !stored.iter().any(|it| NAMES[1..].contains(&it.name.as_str()) && plan.dir.join(&it.name).exists());
     }
     (0..plan.members).all(|member| stored.iter().any(|it| it.peer_urls.contains(&plan.peer_url(member))))
 }
 
 /// The plan that starts the stored cluster; `None` if its members were changed by hand.
-fn original_plan(stored: &[Member]) -> Option<Plan> {
+fn original_plan(dir: &Path, stored: &[Member]) -> Option<Plan> {
     let url = stored.iter().find(|it| it.name == NAMES[0])?.peer_urls.first()?;
     let peer_port: u16 = url.rsplit(':').next()?.parse().ok()?;
-    let plan = |members| Plan::new(members, "", i64::from(peer_port) - 1, false).ok();
+    let plan = |members| Plan::new(members, &dir.to_string_lossy(), i64::from(peer_port) - 1, false).ok();
     [3, 1].into_iter().filter_map(plan).find(|plan| fits(plan, stored))
 }
 
 fn flags(plan: &Plan) -> String {
     format!("--members {} --base-port {}", plan.members, plan.base_port)
+}
+
+#[cfg(test)]
+mod tests {
+    use dolmen_types::MemberId;
+
+    use super::*;
+
+    #[test]
+    fn a_member_that_the_user_runs_may_be_named_m2() {
+        let scratch = tempfile::tempdir().expect("a directory");
+        let plan = Plan::new(1, &scratch.path().to_string_lossy(), 2379, false).expect("a plan");
+        let unnamed = |id: u64| Member::new(MemberId::new(id).expect("not 0"), Vec::new());
+        let stored = [1, 2].map(|id| Member { name: format!("m{id}"), ..unnamed(id) });
+        assert!(fits(&plan, &stored));
+        std::fs::create_dir(plan.data_dir(1)).expect("a directory");
+        assert!(!fits(&plan, &stored));
+    }
 }
