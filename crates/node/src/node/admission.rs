@@ -13,14 +13,14 @@ use crate::fair_queue::{Fair, Item, Queue};
 use crate::request::Sender;
 
 /// The cost of a proposal besides its bytes.
-const BASE_COST: u64 = 1024;
+const BASE_COST: u64 = 4096;
 /// Bounds of the window.
 const WINDOW: (u64, u64) = (2 << 20, 16 << 20);
 /// The window is this part of what was applied in the last tick.
 const PARTS_OF_TICK: u64 = 4;
 
-/// The window also covers the latency of a commit at 40 MB/s, which keeps distant members and slow disks busy.
-const NANOS_PER_BYTE: u64 = 25;
+/// The window also covers the latency of a commit at 20 MB/s, which keeps distant members and slow disks busy.
+const NANOS_PER_BYTE: u64 = 50;
 
 /// When a proposal was admitted, and into which window.
 #[derive(Clone, Copy)]
