@@ -18,7 +18,7 @@ const FOLLOWER: usize = 0;
 const LEADER: usize = 2;
 const SECONDS: f64 = 15.0;
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(30);
-const QUIET: &[&str] = &["--rate=50", "--clients=500", "--conns=1", "--keys=1", "--value-size=64"];
+const QUIET: &[&str] = &["--rate=50", "--clients=20", "--conns=1", "--keys=1", "--value-size=64"];
 const LARGE: &[&str] = &["--clients=200", "--value-size=500000"];
 const SMALL: &[&str] = &["--clients=3000", "--value-size=256"];
 
