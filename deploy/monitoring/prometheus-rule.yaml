@@ -113,6 +113,22 @@ spec:
           labels: { severity: critical }
           annotations: *fsync
 
+        # A sync that never ends is in no histogram, and the member serves on while a quorum of others writes.
+        - alert: etcdDiskHangs
+          expr: dolmen_wal_unsynced_seconds{job=~".*etcd.*"} >= 30
+          labels: { severity: critical }
+          annotations:
+            summary: The disk of an etcd member does not write.
+            description: 'Cluster {{ $labels.job }}: a write to the log has waited for {{ $value }} s at {{ $labels.instance }}.'
+
+        - alert: etcdWritesStalled
+          expr: dolmen_writes_stalled{job=~".*etcd.*"} == 1
+          for: 1m
+          labels: { severity: critical }
+          annotations:
+            summary: Writes through an etcd member make no progress.
+            description: 'Cluster {{ $labels.job }}: writes are stalled at {{ $labels.instance }}; its /health names the cause.'
+
         # Nothing waits for it here, but for a disk that cannot keep up.
         - alert: etcdHighCommitDurations
           expr: histogram_quantile(0.99, rate(etcd_disk_backend_commit_duration_seconds_bucket{job=~".*etcd.*"}[5m])) > 0.25
