@@ -52,7 +52,7 @@ pub async fn find_leader(config: &Config, deadline: Instant, anywhere: bool) -> 
 }
 
 /// How a member begins to say that it serves without writing its log.
-const LOG_HANGS: &str = "dolmen: this member counts for no quorum";
+pub const LOG_HANGS: &str = "dolmen: this member counts for no quorum";
 
 /// The progress of a member's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,5 +1,6 @@
 //! `cluster rescue`: shows what to do when a cluster has lost its quorum. etcdctl has no such command.
 
+use dolmen_admin::cluster::leader::LOG_HANGS;
 use dolmen_admin::cluster::rescue::{Asked, RescueError, Verdict, survey};
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::shell::Suggestion;
@@ -106,6 +107,16 @@ fn advice(asked: &[Asked]) -> String {
              `{remove}` and `{add}`.\n"
         );
     }
+    let hangs = |status: &pb::StatusResponse| status.errors.iter().any(|error| error.starts_with(LOG_HANGS));
+    if let Some((member, _)) = asked.iter().find(|(_, status)| status.as_ref().is_some_and(hangs)) {
+        return format!(
+            "The cluster has no leader, and the disk of {name} hangs. Do not stop {name}: it may hold acknowledged writes only in\n\
+             memory. Start the members that do not answer, if you can. Otherwise save its data to another disk:\n  \
+             etcdctl --endpoints URL-OF-THAT-MEMBER snapshot save FILE\n\
+             Then restore that snapshot, or run this command again once the disk writes.\n",
+            name = escape::name(&member.name)
+        );
+    }
     let Verdict::OneSurvivor(best) = verdict else {
         return if verdict == Verdict::NoAnswer {
             "No member answers. Compare their data directories with: etcdutl rescue DATA-DIR...\n".to_owned()
@@ -122,4 +133,20 @@ fn advice(asked: &[Asked]) -> String {
          etcdutl rescue DATA-DIR --apply    (start {name} again then; it says how the others come back)\n",
         name = escape::name(&best.name)
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_survivor_whose_log_hangs_must_not_be_stopped() {
+        let member = |id| pb::Member { id, name: format!("m{id}"), ..Default::default() };
+        let status = pb::StatusResponse { errors: vec![LOG_HANGS.to_owned()], ..Default::default() };
+        let text = advice(&[(member(1), None), (member(2), Some(status)), (member(3), None)]);
+        assert!(
+            text.contains("Do not stop m2") && text.contains("snapshot save") && !text.contains("--apply"),
+            "{text}"
+        );
+    }
 }
