@@ -12,6 +12,9 @@ use crate::asn1::unsigned;
 use crate::pem::Pem;
 use crate::x509::{Certificate, unix_seconds};
 
+/// A byte that every list in DER has, and no text.
+const OID_TAG: u8 = 0x06;
+
 /// Allows serial numbers of more than 20 bytes, as Go does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct AnySerial;
@@ -34,14 +37,14 @@ pub struct Revoked {
 }
 
 impl Revoked {
-    /// Parses one list in DER, or any number in PEM; `None` when one of them is invalid.
+    /// Parses one list in DER, or any number in PEM; `None` when one of them is invalid, or both forms are mixed.
     pub fn parse(bytes: &[u8]) -> Option<Self> {
         let pem = Pem::parse(bytes);
         let sections = pem.sections.iter().filter(|section| section.label == "X509 CRL");
         let mut lists: Vec<&[u8]> = sections.map(|section| &section.der[..]).collect();
         if lists.is_empty() {
             lists.push(bytes);
-        } else if !pem.unreadable.is_empty() {
+        } else if !pem.unreadable.is_empty() || bytes.contains(&OID_TAG) {
             return None;
         }
         let mut all = Self { serials: HashMap::new(), first: HashSet::new(), next_update: None };
@@ -123,6 +126,13 @@ mod tests {
             };
             assert_eq!((1..=4).filter(is_revoked).collect::<Vec<_>>(), expected, "{issuer}");
         }
+    }
+
+    #[test]
+    fn a_list_in_der_is_not_skipped_beside_one_in_pem() {
+        let der = Pem::parse(list("new", 2, 2040).as_bytes()).sections.remove(0).der;
+        assert!(Revoked::parse(&der).is_some());
+        assert_eq!(Revoked::parse(&[list("old", 1, 2040).into_bytes(), der].concat()), None);
     }
 
     #[test]

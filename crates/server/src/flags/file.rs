@@ -234,6 +234,14 @@ impl Reader {
                 sections.push((inner, &entry.value));
             } else if let Some((key, flag)) = keys(path).find(|(key, _)| key.eq_ignore_ascii_case(written)) {
                 self.set(path, key, flag, entry)?;
+                // What a template leaves when its variable is not set.
+                if flag.name == "backup-encrypt-to" && self.values.list(flag.name).is_empty() {
+                    self.note(
+                        Severity::Security,
+                        entry.line,
+                        "empty \"encrypt-to\" encrypts nothing; give it a public key",
+                    );
+                }
             } else {
                 self.unknown(path, written, entry);
                 continue;
@@ -646,6 +654,7 @@ mod tests {
             ("backups: &b {repo: /b}".into(), Warning, "line 1: unknown", "did you mean \"backup\"?"),
             ("experimental-max-learners: 2".into(), Warning, "line 1: unknown", "now called \"max-learners\""),
             ("backup: {encrypt_to: k}".into(), Security, "line 1: unknown", "did you mean \"encrypt-to\"?"),
+            ("backup: {encrypt-to: null}".into(), Security, "line 1: empty", "give it a public key"),
             ("backups: {encrypt-to: k}".into(), Security, "line 1: unknown", "did you mean \"backup\"?"),
             ("client-crl-file: c".into(), Security, "line 1: unknown", "in the section \"ClientTLSInfo\"?"),
             (format!("{tls}:\n  client_cert_auth: true"), Security, "line 2: unknown", "\"client-cert-auth\"?"),

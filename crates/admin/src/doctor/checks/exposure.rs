@@ -69,7 +69,7 @@ pub fn initial_users(cluster: &Cluster) -> Option<Verdict> {
     let summary = format!("Users, passwords or prefixes in --initial-users of {name} are not in effect.");
     Some(
         Verdict::warn(summary)
-            .fix("Its log names them. Set --initial-users-sync, or in the Helm chart auth.syncUsers."),
+            .fix("Its log says why. Changes are applied only with --initial-users-sync (auth.syncUsers in the chart)."),
     )
 }
 
