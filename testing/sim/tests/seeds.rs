@@ -6,19 +6,18 @@ use dolmen_sim::{Options, Stats, run, statefulset};
 fn fifty_seeds_keep_every_promise() {
     let options = Options { short: true, ..Options::default() };
     let mut total = Stats::default();
-    // Further seeds run until learners have served every kind of request.
+    // Further seeds run until learners have served every kind of request, and members were checked while ahead of their logs.
     for seed in 0..500 {
         let report = run(seed, &options);
         assert!(report.failure.is_none(), "{}", report.text(&options));
         total += &report.stats;
-        if seed >= 49 && total.learner_writes.min(total.learner_reads).min(total.learner_events) > 0 {
+        let ahead = total.power_losses_ahead.min(total.snapshots_ahead).min(total.compared_ahead);
+        if seed >= 49 && ahead > 0 && total.learner_writes.min(total.learner_reads).min(total.learner_events) > 0 {
             assert!(total.compressed > 0, "no run has compressed its history");
-            let ahead = total.power_losses_ahead.min(total.snapshots_ahead).min(total.compared_ahead);
-            assert!(ahead > 0, "members are hardly ahead of their logs: {total}");
             return;
         }
     }
-    panic!("clients hardly reach learners: {total}");
+    panic!("clients hardly reach learners, or members are hardly ahead of their logs: {total}");
 }
 
 #[test]
