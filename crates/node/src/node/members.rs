@@ -165,7 +165,8 @@ impl Node {
         let Reconfiguration { peers: before, leaving, .. } = &mut self.reconfiguration;
         let until = Mono(self.cx.now.0 + REMOVED_NANOS);
         let gone = std::mem::take(before).into_values().filter(|peer| !peers.contains_key(&peer.id));
-        leaving.extend(gone.map(|peer| (until, peer)));
+        // Without a leader, as after a rescue, no append will tell them. They must be refused before they elect their own.
+        leaving.extend(gone.filter(|_| self.leadership.leader().is_some()).map(|peer| (until, peer)));
         let is_leaving = |id: &MemberId| leaving.iter().any(|(_, peer)| peer.id == *id);
         let removed = membership.removed.iter().copied().filter(|id| !is_leaving(id)).collect();
         let told = peers.values().chain(leaving.iter().map(|(_, peer)| peer)).cloned().collect();

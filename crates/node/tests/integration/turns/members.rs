@@ -185,3 +185,14 @@ fn only_a_member_that_leads_alone_reads_without_asking() {
         assert_eq!(alone(&group), stays);
     }
 }
+
+#[test]
+fn a_rescued_member_refuses_the_others_from_its_first_turn() {
+    let mut group = Group::new();
+    group.elect(&[1, 2, 3]);
+    (0..5).for_each(|_| group.tick(&[1, 2, 3]));
+    group.members.clear();
+    let mut rescued = Turned::begin(1, &group.disks[&1], group.now, Bootstrap::Alone, &|_| {});
+    let (peers, removed) = rescued.node.advance(Mono(group.now)).peers.unwrap();
+    assert_eq!((peers.len(), removed), (0, vec![id_of(2), id_of(3)]));
+}
