@@ -299,6 +299,10 @@ impl Plan {
         }
         if rng.chance(300) {
             plan.priorities.fill_with(|| rng.below(3) as i32 - 1);
+            if !plan.known {
+                // The others stand for members of etcd, which have no priority.
+                plan.priorities[1..].fill(0);
+            }
         }
         if rng.chance(500) {
             plan.wal_jobs = rng.range(2, 20) as usize;
