@@ -640,7 +640,8 @@ unsafe extern "C" fn on_sent(
                 let goaway = (*frame).goaway;
                 (goaway.error_code, bytes(goaway.opaque_data, goaway.opaque_data_len))
             };
-            if let Some(name) = error_name(code) {
+            // grpc-go closes every connection with a GOAWAY that names its own last stream instead of the server's.
+            if let Some(name) = error_name(code).filter(|_| detail != b"GOAWAY: invalid last_stream_id") {
                 let text = if detail.is_empty() { name.into() } else { format!("{name}: {}", detail.escape_ascii()) };
                 state.protocol_error = Some(ProtocolError::Connection(text));
             }

@@ -368,6 +368,15 @@ fn malformed_requests_return_their_window_and_count_as_resets() {
 }
 
 #[test]
+fn the_goaway_of_a_closing_go_client_is_not_reported() {
+    let mut server = Server::new();
+    server.receive(&open(1));
+    server.receive(&frame(GOAWAY, 0, 0, &[0, 0, 0, 1, 0, 0, 0, 0]));
+    server.frames();
+    assert_eq!(server.session.take_protocol_error(), None);
+}
+
+#[test]
 fn trailers_must_end_their_stream() {
     let mut server = Server::new();
     server.receive(&[open(1), frame(HEADERS, END_HEADERS, 1, &field("a", "b", false))].concat());
