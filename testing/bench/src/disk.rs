@@ -47,10 +47,28 @@ pub fn copy(source: &Path, to: &Path, bytes: u64) -> io::Result<Duration> {
 ///
 /// A process's own `write_bytes` can be ten times too high: it counts a whole large folio for each small sync.
 pub fn written_bytes(dir: &Path) -> Option<f64> {
+    written_in(&statistics(dir)?)
+}
+
+/// Syncs, and waits until the device is mostly idle, for at most a minute. It may discard the blocks of deleted files for
+/// many seconds after the sync, which would count against the next measurement.
+pub fn settle(dir: &Path) {
+    const INTERVAL: Duration = Duration::from_millis(500);
+    // "io_ticks", the tenth field.
+    let busy = || Some(Duration::from_millis(statistics(dir)?.split_whitespace().nth(9)?.parse().ok()?));
+    rustix::fs::sync();
+    for _ in 0..120 {
+        let Some(before) = busy() else { return };
+        std::thread::sleep(INTERVAL);
+        if busy().is_none_or(|after| after.saturating_sub(before) < INTERVAL / 10) {
+            return;
+        }
+    }
+}
+
+fn statistics(dir: &Path) -> Option<String> {
     let device = rustix::fs::stat(dir).ok()?.st_dev;
-    let statistics =
-        std::fs::read_to_string(format!("/sys/dev/block/{}:{}/stat", major(device), minor(device))).ok()?;
-    written_in(&statistics)
+    std::fs::read_to_string(format!("/sys/dev/block/{}:{}/stat", major(device), minor(device))).ok()
 }
 
 /// Reads "write sectors", the seventh field of a block device's `stat`.

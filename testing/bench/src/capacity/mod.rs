@@ -110,7 +110,7 @@ impl Store<'_> {
             self.note("restarted_anonymous_mib", cluster.anonymous_mib());
         }
         if request.wanted("copy") {
-            rustix::fs::sync();
+            disk::settle(&self.bench.scratch.tmp());
             let took = disk::copy(&bench.tool, &bench.scratch.tmp().join("copy"), (request.gigabytes * 1e9) as u64);
             self.note("copy_s", took.map_err(|error| format!("a plain copy: {error}"))?.as_secs_f64());
         }
@@ -156,7 +156,7 @@ impl Store<'_> {
         self.note("keys", keys);
         self.note("load_s", begin.elapsed().as_secs_f64());
         std::thread::sleep(AFTERMATH);
-        rustix::fs::sync();
+        disk::settle(&self.bench.scratch.tmp());
         self.note("anonymous_mib", cluster.anonymous_mib());
         self.note("disk_mib", disk_mib(cluster.data(0)));
         Ok(())
@@ -164,7 +164,7 @@ impl Store<'_> {
 
     /// Measures small puts beside nothing else, as `{step}_before_p99_ms`.
     fn before(&mut self, step: &str, cluster: &mut Cluster) -> Result {
-        rustix::fs::sync();
+        disk::settle(&self.bench.scratch.tmp());
         self.during(&format!("{step}_before"), cluster, |_| {
             std::thread::sleep(BEFORE);
             Ok(())

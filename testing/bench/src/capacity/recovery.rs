@@ -7,11 +7,11 @@ use std::time::Instant;
 use dolmen_harness::wait;
 
 use super::{LOOK, Store, TIMEOUT, field};
-use crate::backup;
 use crate::big::etcdctl;
 use crate::go::GoBinary;
 use crate::member::{Cluster, Restored, disk_mib};
 use crate::run::{self, Result};
+use crate::{backup, disk};
 
 impl Store<'_> {
     pub(super) fn back_up_and_restore(&mut self, mut cluster: Cluster) -> Result {
@@ -32,7 +32,7 @@ impl Store<'_> {
         if is_ours && from_backup {
             let mut cluster = Cluster::prepare_on(&bench.servers[0], &bench.data(), &Restored::new()?)?;
             cluster.set_flag(0, "--restore-from", &format!("{}?to=latest", repository.display()));
-            rustix::fs::sync();
+            disk::settle(&self.bench.scratch.tmp());
             let seconds = self.first_read(cluster)?;
             self.note("restore_from_s", seconds);
         }
@@ -80,7 +80,7 @@ impl Store<'_> {
         let is_ours = self.side == 0;
         let mut restore = Command::new(if is_ours { self.bench.tool.clone() } else { GoBinary::Etcdutl.path() });
         restore.args(is_ours.then_some("utl")).args(["snapshot", "restore", &backup::snapshot_file(folder)]);
-        rustix::fs::sync();
+        disk::settle(&self.bench.scratch.tmp());
         let cluster = backup::restore_with(self.bench, self.side, restore, &mut self.figures)?;
         let seconds = self.first_read(cluster)?;
         self.note("restore_file_s", self.figures["restore_s"] + seconds);
