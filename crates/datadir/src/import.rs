@@ -286,7 +286,7 @@ pub(crate) fn build_store(
     disk.create_dir_all(&store_dir).doing("create", &store_dir)?;
     let (log, recovered) = Log::open(disk.clone(), &store_dir, options.clone())?;
     let (mut store, _) = Store::open(log, recovered)?;
-    let restored = dolmen_mvcc::restore_from(store.log().replace(), source)?;
+    let restored = dolmen_mvcc::restore_from(store.log().replace().unpaced(), source)?;
     let stands = store.install(restored)?;
     let fields = [
         ("revision", json!(stands.revision)),

@@ -81,6 +81,10 @@ pub trait Disk: Send + Sync {
 /// Number of bytes per step when a file is copied through memory.
 const COPY_BYTES: u64 = 256 << 10;
 
+/// The unit in which large files are written; a multiple of any page size, so that no page is written twice. With
+/// [`DiskFile::write_back`], up to two are queued at the device ahead of another file's sync.
+pub const WRITE_BACK_BYTES: usize = 256 << 10;
+
 /// An open file. All calls take an offset, so a handle can be shared between threads.
 pub trait DiskFile: Send + Sync {
     /// Reads exactly `buffer.len()` bytes; `UnexpectedEof` when the file is too short.
@@ -90,8 +94,8 @@ pub trait DiskFile: Send + Sync {
     /// Makes everything written so far, and the length, durable.
     fn sync_data(&self) -> io::Result<()>;
     /// Waits until the bytes before `offset` have been passed to the device, and starts to pass on the rest. It promises no
-    /// durability. Called after each write of a large file, in steps of a power of two, it keeps the device busy without a
-    /// backlog that would delay other syncs.
+    /// durability. Called after each [`WRITE_BACK_BYTES`] of a large file, it keeps the device busy without a backlog that
+    /// would delay other syncs.
     fn write_back(&self, _offset: u64) -> io::Result<()> {
         Ok(())
     }

@@ -25,7 +25,7 @@ mod sim_disk;
 mod sim_image;
 
 pub use clock::RealClock;
-pub use disk::{Disk, DiskFile, DiskLock, OpenMode};
+pub use disk::{Disk, DiskFile, DiskLock, OpenMode, WRITE_BACK_BYTES};
 pub use mapping::Mapping;
 pub use memory::{Memory, Rests};
 pub use owner::return_to_owner;

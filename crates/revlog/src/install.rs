@@ -23,6 +23,7 @@ pub struct Builder {
     segments: Vec<Arc<Segment>>,
     last: Option<Revision>,
     record: Vec<u8>,
+    is_paced: bool,
 }
 
 /// Creates builders on any thread. It does not keep the store open.
@@ -58,7 +59,13 @@ pub struct Replacement {
 
 impl Builder {
     pub(crate) fn new(store: Arc<Store>, epoch: u64) -> Self {
-        Self { store, epoch, writer: None, segments: Vec::new(), last: None, record: Vec::new() }
+        Self { store, epoch, writer: None, segments: Vec::new(), last: None, record: Vec::new(), is_paced: true }
+    }
+
+    /// Writes as fast as the disk allows, which delays other syncs on it. For a member that does not serve yet.
+    pub fn unpaced(mut self) -> Self {
+        self.is_paced = false;
+        self
     }
 
     /// Adds the next record.
@@ -84,7 +91,8 @@ impl Builder {
         if self.writer.is_none() {
             let id = self.store.new_id();
             let trash = Arc::clone(&self.store.trash);
-            self.writer = Some(SegmentWriter::create(&*self.store.disk, &self.store.dir, id, 0, trash)?);
+            let writer = SegmentWriter::create(&*self.store.disk, &self.store.dir, id, 0, trash)?;
+            self.writer.insert(writer).is_paced = self.is_paced;
         }
         let writer = self.writer.as_mut().expect("made above");
         writer.push(&head, &bytes)?;

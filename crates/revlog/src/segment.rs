@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
-use dolmen_env::{Disk, DiskFile, Mapping, OpenMode};
+use dolmen_env::{Disk, DiskFile, Mapping, OpenMode, WRITE_BACK_BYTES};
 use dolmen_types::Revision;
 use dolmen_types::varint::put_varint;
 
@@ -666,11 +666,9 @@ pub(crate) struct SegmentWriter {
     footer: FooterBuilder,
     trash: Arc<Trash>,
     finished: bool,
+    /// Whether each write waits for the one before it, so that other syncs on the disk stay quick.
+    pub is_paced: bool,
 }
-
-/// The unit in which a file is written; a multiple of any page size, so that no page is written twice. Up to two are queued
-/// at the device, ahead of a sync of the log.
-const WRITE_BYTES: usize = 256 << 10;
 
 impl SegmentWriter {
     /// Creates a file. Reserves `reserve` bytes on the disk, so that a full disk is noticed before anything is written; the
@@ -680,7 +678,7 @@ impl SegmentWriter {
         let file = disk.open(&path, OpenMode::Truncate).map_err(Error::io(&path, "create"))?;
         let footer = FooterBuilder::default();
         let buffer = file_header(id, Content::Records).to_vec();
-        let out = Self { id, path, file, buffer, written: 0, footer, trash, finished: false };
+        let out = Self { id, path, file, buffer, written: 0, footer, trash, finished: false, is_paced: true };
         if reserve > 0 {
             out.file.allocate(reserve).map_err(Error::io(&out.path, "reserve space"))?;
         }
@@ -713,14 +711,16 @@ impl SegmentWriter {
         }
         self.footer.push_as(head, record, slot);
         self.buffer.extend_from_slice(compressed.unwrap_or(record));
-        self.flush(self.buffer.len() / WRITE_BYTES * WRITE_BYTES)
+        self.flush(self.buffer.len() / WRITE_BACK_BYTES * WRITE_BACK_BYTES)
     }
 
     /// Writes the first `len` bytes of the buffer.
     fn flush(&mut self, len: usize) -> Result<(), Error> {
-        for part in self.buffer[..len].chunks(WRITE_BYTES) {
+        for part in self.buffer[..len].chunks(WRITE_BACK_BYTES) {
             self.file.write_all_at(part, self.written).map_err(Error::io(&self.path, "write"))?;
-            self.file.write_back(self.written).map_err(Error::io(&self.path, "write"))?;
+            self.file
+                .write_back(if self.is_paced { self.written } else { 0 })
+                .map_err(Error::io(&self.path, "write"))?;
             self.written += part.len() as u64;
         }
         self.buffer.drain(..len);

@@ -5,12 +5,10 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use dolmen_env::{Disk, OpenMode, RealDisk};
+use dolmen_env::{Disk, OpenMode, RealDisk, WRITE_BACK_BYTES};
 
 /// Prefix of the names of incomplete files.
 const UNFINISHED: &str = "receiving-";
-/// Bytes of one write. If all were left to the final sync, they would delay every other sync on the same disk.
-const WRITE_BYTES: u64 = 256 << 10;
 
 /// Writes `body` to a new file in `dir`, which gets its final name once it is complete.
 pub(super) fn save(dir: &Path, index: u64, body: &mut dyn Read) -> io::Result<PathBuf> {
@@ -31,7 +29,7 @@ pub(super) fn save(dir: &Path, index: u64, body: &mut dyn Read) -> io::Result<Pa
 fn fill(path: &Path, body: &mut dyn Read) -> io::Result<()> {
     let file = RealDisk.open(path, OpenMode::CreateNew)?;
     let (mut written, mut part) = (0, Vec::new());
-    while body.take(WRITE_BYTES).read_to_end(&mut part)? > 0 {
+    while body.take(WRITE_BACK_BYTES as u64).read_to_end(&mut part)? > 0 {
         file.write_all_at(&part, written)?;
         file.write_back(written)?;
         written += part.len() as u64;
