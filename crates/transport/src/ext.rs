@@ -220,7 +220,7 @@ impl AuthorsQuery {
     }
 }
 
-fn parameter<T: std::str::FromStr>(query: &str, name: &str) -> Option<T> {
+pub(crate) fn parameter<T: std::str::FromStr>(query: &str, name: &str) -> Option<T> {
     query.split('&').find_map(|field| field.strip_prefix(name)?.strip_prefix('=')?.parse().ok())
 }
 

@@ -34,7 +34,7 @@ use tokio::sync::{mpsc, watch};
 use crate::api::ApiRequest;
 use crate::codec::{DecodeError, MESSAGE_LIMIT, Refusal, SNAPSHOT_MESSAGE_LIMIT, decode_framed};
 use crate::config::PeerListener;
-use crate::ext::{SNAPSHOT_PATH, TIMELINE_PATH};
+use crate::ext::{SNAPSHOT_PATH, TIMELINE_PATH, parameter};
 use crate::http1::{Outgoing, answer, encode_head, error, no_content};
 use crate::leases::{self, Left};
 use crate::lobby::{self, Door};
@@ -304,8 +304,7 @@ async fn snapshot_offer(shared: &Shared, request: Request<Incoming>) -> Response
         return *response;
     }
     let query = request.uri().query().unwrap_or_default();
-    let number = |name: &str| query.split('&').find_map(|parameter| parameter.strip_prefix(name)?.parse().ok());
-    let Some((bytes, pairs)) = number("bytes=").zip(number("pairs=")) else {
+    let Some((bytes, pairs)) = parameter(query, "bytes").zip(parameter(query, "pairs")) else {
         return error(StatusCode::BAD_REQUEST, "expected ?bytes= and pairs= with the size of the snapshot");
     };
     match snapshot::admit(shared, bytes, Size { bytes, pairs }.on_disk()) {

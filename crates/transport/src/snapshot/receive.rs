@@ -137,10 +137,10 @@ pub(crate) async fn receive(
     stats.received_bytes.fetch_add(body.received, Relaxed);
     saved.map_err(|error| {
         stats.snapshot_receive.failures.fetch_add(1, Relaxed);
-        if let Some(PumpError::Size(refusal)) = error.downcast_ref() {
-            return ReceiveError::Size(*refusal);
+        if let UploadError::Size(refusal) = error {
+            return ReceiveError::Size(refusal);
         }
-        let error = error_chain(&*error);
+        let error = error_chain(&error);
         tracing::warn!(
             remote_snapshot_sender_id,
             incoming_snapshot_index = index,
@@ -163,7 +163,7 @@ pub(crate) async fn receive(
 
 /// Why an upload was aborted.
 #[derive(Debug, thiserror::Error)]
-enum PumpError {
+enum UploadError {
     #[error(transparent)]
     Read(#[from] DecodeError),
     #[error(transparent)]
@@ -172,6 +172,8 @@ enum PumpError {
     TooSlow,
     #[error("the disk has taken nothing for {GRACE:?}")]
     Stalled,
+    #[error(transparent)]
+    Write(AnyError),
 }
 
 enum Part {
@@ -206,11 +208,11 @@ async fn save(
     format: Format,
     head: Bytes,
     body: &mut BodyReader,
-) -> Result<(), AnyError> {
+) -> Result<(), UploadError> {
     let (sender, receiver) = mpsc::channel(IN_FLIGHT);
     let (dir, sink) = (shared.config.snap_dir.clone(), Arc::clone(&shared.sink));
     let is_file = matches!(format, Format::Bolt);
-    let writing = spawn_blocking(move || {
+    let writing = spawn_blocking(move || -> Result<(), AnyError> {
         let mut parts = Parts { current: Part::Bytes(head), receiver };
         let db = match format {
             Format::Bolt => ReceivedSnapshot::File(file::save(&dir, snapshot_index(&message), &mut parts)?),
@@ -221,7 +223,8 @@ async fn save(
     });
     // After an error the writer cleans up by itself. It is not awaited, because its disk may hang.
     pump(shared, body, is_file, sender).await?;
-    timeout(GRACE, writing).await.map_err(|_| PumpError::Stalled)??
+    let written = timeout(GRACE, writing).await.map_err(|_| UploadError::Stalled)?;
+    written.unwrap_or_else(|panicked| Err(panicked.into())).map_err(UploadError::Write)
 }
 
 /// Copies the body to the channel. Stops if the writer has ended, whose own error then tells the reason.
@@ -230,20 +233,20 @@ async fn pump(
     body: &mut BodyReader,
     is_file: bool,
     sender: mpsc::Sender<Part>,
-) -> Result<(), PumpError> {
+) -> Result<(), UploadError> {
     let began = Instant::now();
     while let Some(bytes) = body.chunk().await? {
         // Something else may fill the disk meanwhile. A file has yet to be converted.
         admit(shared, body.received, if is_file { body.received } else { bytes.len() as u64 })?;
         if body.received < began.elapsed().saturating_sub(GRACE).as_secs() * SLOWEST {
-            return Err(PumpError::TooSlow);
+            return Err(UploadError::TooSlow);
         }
         // An etcd leader sets no timeout, and keeps a read transaction open until the transfer ends.
-        if timeout(GRACE, sender.send(Part::Bytes(bytes))).await.map_err(|_| PumpError::Stalled)?.is_err() {
+        if timeout(GRACE, sender.send(Part::Bytes(bytes))).await.map_err(|_| UploadError::Stalled)?.is_err() {
             return Ok(());
         }
     }
-    let _ended = timeout(GRACE, sender.send(Part::End)).await.map_err(|_| PumpError::Stalled)?;
+    let _ended = timeout(GRACE, sender.send(Part::End)).await.map_err(|_| UploadError::Stalled)?;
     Ok(())
 }
 
