@@ -22,8 +22,8 @@ jobs:
     timeout-minutes: 90
     container:
       image: rust:1.95.0-bookworm
-      # The tests mount file systems, create network namespaces and trace their servers.
-      options: --init --privileged --volume /dev:/dev
+      # The tests mount file systems, create cgroups and network namespaces, and trace their servers.
+      options: --init --privileged --cgroupns=host --volume /dev:/dev
     steps:
       - uses: actions/checkout@v5
         with:
