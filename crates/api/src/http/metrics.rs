@@ -367,7 +367,7 @@ fn durations(page: &mut Page, server: &Server) {
         ),
         (
             "etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds",
-            "The same, for each event of the response.",
+            "Time until a connection has taken a watch response, per event.",
             |stats| &stats.watch_event,
         ),
         (

@@ -33,7 +33,7 @@ const REPO: Flag = Flag::text("repo", "", "One of the member's --backup-repo URL
 
 static STATUS: Command = Command {
     usage: "status",
-    short: "Show the backup status of each endpoint (exit code 3 if a repository fails, has no backup or has a timeline conflict)",
+    short: "Show the backup status of each endpoint (exit code 3 if a repository fails, has no backup or has a backup timeline conflict)",
     args: Args::None,
     run: Some(status),
     ..Command::NEW

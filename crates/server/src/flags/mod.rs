@@ -164,7 +164,7 @@ pub const FLAGS: &[Group] = &[
                 "",
                 "Public age keys, or files of them, to which the backups in every repository are encrypted.",
             ),
-            flag("backup-interval", FlagKind::OwnDuration, "6h0m0s", "Between two backups."),
+            flag("backup-interval", FlagKind::OwnDuration, "6h0m0s", "Interval between two backups."),
             flag(
                 "backup-schedule",
                 FlagKind::Text,
@@ -283,7 +283,12 @@ pub const FLAGS: &[Group] = &[
                 "0",
                 "A leader hands over to a healthy voter whose priority is higher. Give a distant or small member a negative one.",
             ),
-            flag("auto-compaction-mode", FlagKind::Text, "periodic", "periodic or revision."),
+            flag(
+                "auto-compaction-mode",
+                FlagKind::Text,
+                "periodic",
+                "How --auto-compaction-retention is read: periodic or revision.",
+            ),
             flag("auto-compaction-retention", FlagKind::Text, "0", "What auto-compaction keeps: a time, or revisions."),
             flag("force-new-cluster", FlagKind::Bool, "false", "Make a cluster of this member alone out of its data."),
             flag("discovery-token", FlagKind::Text, "", "Token of the discovery service."),
