@@ -50,18 +50,20 @@ pub fn written_bytes(dir: &Path) -> Option<f64> {
     written_in(&statistics(dir)?)
 }
 
-/// Syncs, and waits until the device is mostly idle, for at most a minute. It may discard the blocks of deleted files for
-/// many seconds after the sync, which would count against the next measurement.
+/// Syncs, and waits until the device has been mostly idle for ten seconds, for at most a minute. It may begin to discard the
+/// blocks of deleted files seconds after the sync, which would count against the next measurement.
 pub fn settle(dir: &Path) {
-    const INTERVAL: Duration = Duration::from_millis(500);
     // "io_ticks", the tenth field.
-    let busy = || Some(Duration::from_millis(statistics(dir)?.split_whitespace().nth(9)?.parse().ok()?));
+    let busy_ms = || statistics(dir)?.split_whitespace().nth(9)?.parse::<u64>().ok();
     rustix::fs::sync();
-    for _ in 0..120 {
-        let Some(before) = busy() else { return };
-        std::thread::sleep(INTERVAL);
-        if busy().is_none_or(|after| after.saturating_sub(before) < INTERVAL / 10) {
-            return;
+    let (begin, mut idle_since) = (Instant::now(), Instant::now());
+    while idle_since.elapsed().as_secs() < 10
+        && begin.elapsed().as_secs() < 60
+        && let Some(before) = busy_ms()
+    {
+        std::thread::sleep(Duration::from_secs(1));
+        if busy_ms().is_some_and(|after| after > before + 100) {
+            idle_since = Instant::now();
         }
     }
 }

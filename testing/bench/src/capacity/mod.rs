@@ -5,12 +5,12 @@
 //! | step | measures |
 //! |---|---|
 //! | `restart` | a start after a kill, and after a stop |
-//! | `copy` | a plain copy of as many bytes, with fsync |
 //! | `join` | a new member of the same server catches up |
 //! | `join-etcd` | a new Dolmen member catches up from etcd; measured on etcd's side |
 //! | `backup` | Dolmen's verified backup, and etcd's snapshot |
 //! | `restore-from` | a start with `--restore-from`; includes `backup`. etcd restores its snapshot |
 //! | `restore` | `snapshot restore` and the first start |
+//! | `copy` | a plain copy of as many bytes, with fsync |
 
 mod join;
 mod recovery;
@@ -29,7 +29,7 @@ use crate::run::{self, Result};
 
 /// The start of the keys of this part in [`Results`](super::results::Results); the data set and the gigabytes follow.
 pub const KEY: &str = "capacity/";
-pub const STEPS: [&str; 7] = ["restart", "copy", "join", "join-etcd", "backup", "restore-from", "restore"];
+pub const STEPS: [&str; 7] = ["restart", "join", "join-etcd", "backup", "restore-from", "restore", "copy"];
 
 /// Time limit of each step.
 const TIMEOUT: Duration = Duration::from_secs(3_600);
@@ -109,18 +109,19 @@ impl Store<'_> {
             self.note("restart_stopped_s", cluster.restart()?.as_secs_f64());
             self.note("restarted_anonymous_mib", cluster.anonymous_mib());
         }
-        if request.wanted("copy") {
-            disk::settle(&self.bench.scratch.tmp());
-            let took = disk::copy(&bench.tool, &bench.scratch.tmp().join("copy"), (request.gigabytes * 1e9) as u64);
-            self.note("copy_s", took.map_err(|error| format!("a plain copy: {error}"))?.as_secs_f64());
-        }
         if request.wanted("join") {
             self.join("join", &mut cluster, self.side)?;
         }
         if request.wanted("join-etcd") && self.side == 1 {
             self.join("mixed", &mut cluster, 0)?;
         }
-        self.back_up_and_restore(cluster)
+        self.back_up_and_restore(cluster)?;
+        if request.wanted("copy") {
+            disk::settle(&self.bench.scratch.tmp());
+            let took = disk::copy(&bench.tool, &bench.scratch.tmp().join("copy"), (request.gigabytes * 1e9) as u64);
+            self.note("copy_s", took.map_err(|error| format!("a plain copy: {error}"))?.as_secs_f64());
+        }
+        Ok(())
     }
 
     fn note(&mut self, figure: &str, value: f64) {
@@ -156,7 +157,7 @@ impl Store<'_> {
         self.note("keys", keys);
         self.note("load_s", begin.elapsed().as_secs_f64());
         std::thread::sleep(AFTERMATH);
-        disk::settle(&self.bench.scratch.tmp());
+        rustix::fs::sync();
         self.note("anonymous_mib", cluster.anonymous_mib());
         self.note("disk_mib", disk_mib(cluster.data(0)));
         Ok(())
