@@ -59,8 +59,9 @@ const PATCHES: [(&str, &str, &str); 5] = [
     (
         "../framework/e2e/etcd_process.go",
         "case <-ep.proxy.Ready():",
-        "case <-ep.proxy.Ready(): go func(all <-chan error) { \
-         for err := range all { fmt.Println(\"proxy:\", err) } }(ep.proxy.Error())",
+        "case <-ep.proxy.Ready(): go func(all <-chan error, done <-chan struct{}) { \
+         for { select { case err := <-all: fmt.Println(\"proxy:\", err); case <-done: return } } \
+         }(ep.proxy.Error(), ep.proxy.Done())",
     ),
 ];
 
