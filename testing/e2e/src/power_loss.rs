@@ -4,16 +4,18 @@
 //! all that has not reached the device. Sectors that a drive tears or reorders are left to the simulated disk.
 
 mod transfers;
+mod volume;
 
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use rustix::process::Signal;
 use serde_json::json;
 
+use self::volume::{Shell, Volume};
 use crate::ledger::Ledger;
 use crate::member::{self, Cluster};
 use crate::recovery::client::Client;
@@ -21,7 +23,6 @@ use crate::run::{self, Arguments, Result, Scratch};
 use crate::wait;
 
 const PATIENCE: Duration = Duration::from_secs(90);
-const IMAGE_BYTES: u64 = 2 << 30;
 /// Acknowledged writes between two faults.
 const WRITES: usize = 300;
 /// The members that lose power at once, round by round.
@@ -123,12 +124,16 @@ impl Site {
         if let Some(dead) = (0..3).find(|member| !self.cluster.runs(*member)) {
             return Err(format!("member {dead} has exited: {}", self.cluster.said(dead)));
         }
-        std::thread::scope(|scope| {
-            let volumes = victims.iter().map(|victim| &self.volumes[*victim]);
-            let threads: Vec<_> = volumes.map(|volume| scope.spawn(|| volume.shut_down())).collect();
-            threads.into_iter().try_for_each(|thread| thread.join().expect("it does not panic"))
-        })?;
-        // Not earlier: a killed process completes the sync that it has begun.
+        // Started in advance, so that syncs in progress have no time to finish.
+        let mut shells = victims.iter().map(|victim| self.volumes[*victim].shell()).collect::<Result<Vec<_>>>()?;
+        let ids: Vec<u32> = self.cluster.ids().collect();
+        for (victim, shell) in victims.iter().zip(&mut shells) {
+            // ext4 may report success for a sync that its shutdown has cut off. A machine without power cannot act on that.
+            run::signal(ids[*victim], Signal::STOP);
+            // ext4 implements the same ioctl as XFS.
+            shell.send("shutdown")?;
+        }
+        shells.into_iter().try_for_each(Shell::finish)?;
         victims.iter().for_each(|victim| self.cluster.kill_one(*victim));
         Ok(())
     }
@@ -153,45 +158,4 @@ fn write_until(ledger: &Ledger, client: &Client, stop: &AtomicBool) {
 fn wait_for_writes(ledger: &Ledger) -> Result {
     let goal = ledger.count() + WRITES;
     wait::until(PATIENCE, || if ledger.count() >= goal { Ok(()) } else { Err("too few writes succeed".into()) })
-}
-
-/// A file system in an image file.
-struct Volume {
-    image: PathBuf,
-    at: PathBuf,
-}
-
-impl Volume {
-    fn create(at: &Path, kind: &str) -> Result<Self> {
-        run::make_dir(at)?;
-        let volume = Self { image: at.with_extension("img"), at: at.to_owned() };
-        let created = std::fs::File::create(&volume.image).and_then(|file| file.set_len(IMAGE_BYTES));
-        created.map_err(|error| format!("{}: {error}", volume.image.display()))?;
-        run::text(Command::new(format!("mkfs.{kind}")).arg("-q").arg(&volume.image))?;
-        volume.mount().map(|()| volume)
-    }
-
-    fn mount(&self) -> Result {
-        run::text(Command::new("mount").args(["-o", "loop"]).arg(&self.image).arg(&self.at)).map(drop)
-    }
-
-    fn unmount(&self) -> Result {
-        run::text(Command::new("umount").arg(&self.at)).map(drop)
-    }
-
-    fn shut_down(&self) -> Result {
-        let device = |path: &Path| path.metadata().map(|it| it.dev()).map_err(|error| error.to_string());
-        // The command would otherwise stop the file system that holds the checkout.
-        if device(&self.at)? == device(&self.at.join(".."))? {
-            return Err(format!("{} is not mounted", self.at.display()));
-        }
-        // ext4 implements the same ioctl as XFS.
-        run::text(Command::new("xfs_io").args(["-x", "-c", "shutdown"]).arg(&self.at)).map(drop)
-    }
-}
-
-impl Drop for Volume {
-    fn drop(&mut self) {
-        let _not_mounted = self.unmount();
-    }
 }
