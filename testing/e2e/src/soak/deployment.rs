@@ -17,9 +17,9 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const SYNC_DELAY: Duration = Duration::from_millis(300);
 /// The user of the replay.
 const USER: &str = "apiserver";
-/// Retention is short, so that history and backups are removed from early in the run.
+/// Retention is short, so that history and backups are removed during the run. The archive needs an hour of history.
 const FLAGS: &[&str] = &[
-    "--history-keep=3m",
+    "--history-keep=1h",
     "--backup-interval=1m",
     "--backup-keep=within=3m",
     "--peer-client-cert-auth",

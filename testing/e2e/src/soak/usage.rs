@@ -4,8 +4,8 @@ use super::deployment::Deployment;
 use crate::member::disk_mib;
 use crate::run::{self, Result};
 
-/// In a shorter run, the log, the history and the backups are still filling after the first third.
-pub const MIN_MINUTES: u32 = 30;
+/// In a shorter run, the hour of history is still filling in the last third.
+pub const MIN_MINUTES: u32 = 90;
 /// By how much a peak of the last third may exceed that of the middle third. Steady growth from zero gives 1.5.
 const MAX_RATIO: f64 = 1.15;
 /// Each resource, and by how much it may vary in addition.
