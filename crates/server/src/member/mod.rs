@@ -256,6 +256,7 @@ async fn start(
     let mailbox = Mailbox::new(sinks.len() as u16);
     sinks.push(mailbox.reply_sink());
     let restore_token = started.node.machine().restore_token().map(Arc::from);
+    services::space::measure_at_start(config, started.node.shared());
     let running = dolmen_node::spawn(started, disk.clone(), transport.clone(), transport.receiver(), sinks, MEMORY)
         .map_err(|error| format!("cannot start the node's threads: {error}"))?;
     let node = running.handle().clone();

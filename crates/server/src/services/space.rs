@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use dolmen_api::reserve::Quota;
 use dolmen_api::{QuotaProtection, Reserve, is_voter};
-use dolmen_node::{DiskRoom, Handle};
+use dolmen_node::{DiskRoom, Handle, Shared};
 use dolmen_proto::etcdserverpb::alarm_request::AlarmAction;
 use dolmen_proto::etcdserverpb::{AlarmMember, AlarmType};
 use dolmen_transport::ext::{SPACE_PATH, SpaceReport};
@@ -164,6 +164,13 @@ impl Growth {
         }
         let left = u128::from(quota.saturating_sub(live_bytes)) * u128::from(passed.as_secs());
         u64::try_from(left / u128::from(grown)).unwrap_or(u64::MAX)
+    }
+}
+
+/// Tells the node how much space is free. A leader may offer a snapshot before [`keep`] has looked.
+pub fn measure_at_start(config: &Config, node: &Shared) {
+    if let Some(disk) = Disk::of(&config.data_dir) {
+        node.set_disk_room(DiskRoom::Enough, disk.spare());
     }
 }
 
