@@ -718,9 +718,8 @@ impl SegmentWriter {
     fn flush(&mut self, len: usize) -> Result<(), Error> {
         for part in self.buffer[..len].chunks(WRITE_BACK_BYTES) {
             self.file.write_all_at(part, self.written).map_err(Error::io(&self.path, "write"))?;
-            self.file
-                .write_back(if self.is_paced { self.written } else { 0 })
-                .map_err(Error::io(&self.path, "write"))?;
+            let awaited = if self.is_paced { self.written } else { 0 };
+            self.file.write_back(awaited).map_err(Error::io(&self.path, "write"))?;
             self.written += part.len() as u64;
         }
         self.buffer.drain(..len);
