@@ -57,7 +57,9 @@ pub fn run(arguments: &[String]) -> Result {
                 println!("members {victims:?} lost power; all have the {} acknowledged writes", ledger.count());
                 Result::Ok(())
             })?;
-            transfers::run(&mut site, &ledger, rounds)
+            // The rounds leave garbage, which a member without room would reclaim.
+            drop(site);
+            transfers::run(&mut Site::start(&server, kind)?, &Ledger::default(), rounds)
         });
         run::count(u64::from(outcome.is_ok()), u64::from(outcome.is_err()));
         errors.extend(outcome.err());
