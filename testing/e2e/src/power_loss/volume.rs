@@ -56,7 +56,7 @@ impl Shell {
     fn start(at: &Path) -> Result<Self> {
         let mut command = Command::new("xfs_io");
         command.arg("-x").arg(at).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
-        let mut shell = Self(command.spawn().map_err(|error| format!("xfs_io: {error}"))?);
+        let mut shell = Self(run::spawn(&mut command)?);
         // It buffers all output but errors, so only an unknown command shows that it is ready.
         shell.send("ready")?;
         let line = BufReader::new(shell.0.stderr.as_mut().expect("piped")).lines().next();
