@@ -16,8 +16,8 @@ use crate::wait;
 const RECEIVER: usize = 0;
 /// More than one segment.
 const STORE_MIB: usize = 100;
-/// Too little for the store and the reserve, also if the member removes two segments of its log when it starts.
-const FREE_BYTES: u64 = 120 << 20;
+/// More than the member's reserve, but not by the size of the store, also while a start frees the log's spare segment.
+const FREE_BYTES: u64 = 170 << 20;
 const BEGUN: &str = "receiving database snapshot";
 const SAVED: &str = "received and saved database snapshot";
 const REFUSED: &str = "refused a database snapshot";
