@@ -253,9 +253,9 @@ mod tests {
     fn a_profile_names_who_holds_the_memory() {
         start();
         let held = hoard(1000);
-        // About 200 samples are taken of 100 MB: a deviation of more than a quarter occurs once in thousands of runs.
+        // About 200 samples are taken of 100 MB: the bounds are about six standard deviations away.
         let (allocated, in_use) = of("hoard");
-        assert!((75_000_000..125_000_000).contains(&in_use), "{in_use}");
+        assert!((60_000_000..145_000_000).contains(&in_use), "{in_use}");
         assert!(allocated >= in_use);
         drop(held);
         let (still_allocated, in_use) = of("hoard");

@@ -131,6 +131,7 @@ mod tests {
 
     #[test]
     fn a_profile_names_what_the_processor_was_used_for() {
+        let _alone = SAMPLER.lock();
         let done = Arc::new(std::sync::atomic::AtomicBool::new(false));
         let until = done.clone();
         let busy = std::thread::Builder::new().name("busy".into()).spawn(move || {
@@ -140,15 +141,15 @@ mod tests {
             }
         });
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        let _alone = SAMPLER.lock();
         let begun = Instant::now();
-        let bytes = runtime.block_on(profile(1)).expect("a profile");
+        // On a loaded machine, the thread may hardly run in one second.
+        let mut profiles = (0..30).map(|_| format::read(&runtime.block_on(profile(1)).expect("a profile")));
+        let profile = profiles.find(|profile| profile.string_table.iter().any(|text| text == "busy"));
         assert!(begun.elapsed() >= Duration::from_secs(1));
         done.store(true, std::sync::atomic::Ordering::Relaxed);
         busy.expect("a thread").join().expect("it ends");
-        let profile = format::read(&bytes);
+        let profile = profile.expect("a sample of the thread");
         assert_eq!(profile.string_table[0], "");
-        assert!(profile.string_table.iter().any(|text| text == "busy"), "{:?}", profile.string_table);
         let known = profile.location.len() as u64;
         assert!(profile.sample.iter().flat_map(|sample| &sample.location_id).all(|id| (1..=known).contains(id)));
     }
@@ -161,18 +162,23 @@ mod tests {
         let _alone = SAMPLER.lock();
         let told = |debug| threads::told(debug).expect("nobody else samples");
         let text = |debug| String::from_utf8(told(debug)).expect("text");
-        let mut each = text(2);
-        while !each.contains("lies_in_wait") {
-            // The thread has not reached the function yet.
-            each = text(2);
+        // The thread has no stack in a report if it was running in libc: at its start, or after the last signal.
+        let deadline = Instant::now() + Duration::from_secs(60);
+        loop {
+            let each = text(2);
+            if each.split("\n\n").any(|thread| thread.starts_with("idle [S] ") && thread.contains("lies_in_wait")) {
+                break;
+            }
+            assert!(Instant::now() < deadline, "{each}");
         }
-        let (_, own) = each.split_once("idle [S] ").expect("the thread");
-        assert!(own.split("\n\n").next().is_some_and(|stack| stack.contains("lies_in_wait")), "{each}");
         assert!(text(1).starts_with("goroutine profile: total "));
-        let profile = format::read(&told(0));
+        let mut profile = format::read(&told(0));
+        while !profile.string_table.iter().any(|name| name.contains("lies_in_wait")) {
+            assert!(Instant::now() < deadline, "{:?}", profile.string_table);
+            profile = format::read(&told(0));
+        }
         let kind = &profile.string_table[profile.sample_type[0].kind as usize];
         assert_eq!((profile.sample_type.len(), kind.as_str()), (1, "goroutine"));
-        assert!(profile.string_table.iter().any(|name| name.contains("lies_in_wait")));
         drop(keep);
         idle.join().expect("it ends");
     }
