@@ -142,7 +142,7 @@ pub struct Config {
     /// Bytes of entries, keys and values that are applied in one turn before other work gets its chance, even in the middle
     /// of an entry.
     pub apply_bytes_per_turn: usize,
-    /// When this many bytes wait to be written by the store, proposals are rejected and the leader's entries are not
+    /// When this many bytes wait to be written by the store, proposals wait and the leader's entries are not
     /// accepted, so that memory use stays bounded.
     pub store_backlog_bytes: usize,
     /// Number of jobs that the WAL's thread may have. Further ones wait in the node, where they are merged.
@@ -493,14 +493,17 @@ impl Node {
             Ok(MessageType::MsgProp) => true,
             _ => false,
         };
-        if brings && (self.is_behind() || self.cx.shared.disk_room() == DiskRoom::Out) {
+        if brings && self.cx.shared.disk_room() == DiskRoom::Out {
+            return;
+        }
+        let Some(message) = self.take_passed_on(message) else { return };
+        if brings && self.is_behind() {
             return;
         }
         if message.r#type == MessageType::MsgHeartbeatResp as i32 {
             self.note_fitness(&message);
         }
         let Some(message) = self.hold_change(message) else { return };
-        let Some(message) = self.take_passed_on(message) else { return };
         let Some(message) = self.take_question(message) else { return };
         let answer = (message.r#type == MessageType::MsgAppResp as i32).then(|| {
             (message.from, Index::new(message.index), message.reject.then(|| Index::new(message.reject_hint)))
@@ -596,7 +599,8 @@ impl Node {
             self.hub.tick(self.cx.now);
         }
         self.expire_requests();
-        self.proposals.tick(&self.cx);
+        let is_behind = self.is_behind();
+        self.proposals.tick(&mut self.cx, is_behind);
         self.check_transfer();
         self.part_with_removed();
         self.write_commit();

@@ -41,16 +41,22 @@ pub(super) struct Admission {
     ended: u64,
     ended_before: u64,
     idle_ticks: usize,
+    is_paused: bool,
 }
 
-fn cost(bytes: usize) -> u64 {
+pub(super) fn cost(bytes: usize) -> u64 {
     bytes as u64 + BASE_COST
 }
 
 impl Admission {
     fn has_room(&self) -> bool {
-        self.in_flight
-            < (self.ended_before / PARTS_OF_TICK).max(self.latency / NANOS_PER_BYTE).clamp(WINDOW.0, WINDOW.1)
+        let window = (self.ended_before / PARTS_OF_TICK).max(self.latency / NANOS_PER_BYTE).clamp(WINDOW.0, WINDOW.1);
+        !self.is_paused && self.in_flight < window
+    }
+
+    /// While paused, all proposals are queued.
+    pub(super) fn set_paused(&mut self, is_paused: bool) {
+        self.is_paused = is_paused;
     }
 
     /// Admits a proposal, or queues it and returns `None`.
@@ -64,7 +70,12 @@ impl Admission {
 
     /// The id of the next queued proposal, if there is room to [admit](Self::admit) it.
     pub(super) fn next(&mut self) -> Option<u64> {
-        self.has_room().then(|| self.queue.pop()).flatten().map(|item| item.id)
+        self.has_room().then(|| self.pop()).flatten()
+    }
+
+    /// Removes the next queued proposal, whether or not there is room.
+    pub(super) fn pop(&mut self) -> Option<u64> {
+        self.queue.pop().map(|item| item.id)
     }
 
     pub(super) fn admit(&mut self, bytes: usize, now: Mono) -> Ticket {

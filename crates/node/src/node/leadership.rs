@@ -249,7 +249,7 @@ impl Node {
         }
         if !leads {
             self.catch_up.clear();
-            self.proposals.lost_leadership();
+            self.proposals.drop_passed_on();
             self.notices.clear();
         }
         let lessor = self.machine.lessor_mut();

@@ -20,9 +20,8 @@ const MERGED_BYTES: usize = 4 << 20;
 /// Approximate size of an entry without its data.
 const ENTRY_BYTES: usize = 64;
 
-/// Limit for the bytes handed to the WAL that are not durable yet, in any role. Above it, a leader accepts no proposals,
-/// neither its own callers' nor forwarded ones, and a follower accepts no entries: it still hears from the leader, which
-/// sends them again.
+/// Limit for the bytes handed to the WAL that are not durable yet, in any role. Above it, clients' proposals wait, also
+/// forwarded ones, and a follower accepts no entries: it still hears from the leader, which sends them again.
 pub(super) const MAX_UNWRITTEN_BYTES: usize = 128 << 20;
 
 /// Tracks the work that was handed to the WAL.

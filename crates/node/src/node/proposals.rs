@@ -24,8 +24,9 @@ use prost::Message as _;
 use rustc_hash::FxHashMap;
 
 use super::Node;
-use super::admission::{Admission, Ticket};
+use super::admission::{Admission, Ticket, cost};
 use super::context::{Context, GATHER_NANOS};
+use crate::disk_room::DiskRoom;
 use crate::request::{ProposeKind, Reply, ReplyAddress, RequestError, Sender};
 
 /// Proposals are rejected above this gap between commit and apply, as in etcd.
@@ -35,6 +36,8 @@ const MAX_APPLY_GAP_PRIORITY: u64 = 10_000;
 /// their callers.
 const MAX_PENDING_BYTES: usize = 512 << 20;
 const MAX_PENDING: usize = 200_000;
+/// The cost of forwarded proposals that a leader keeps while its disk is behind: the windows of four followers.
+const MAX_PASSED_ON_COST: u64 = 64 << 20;
 /// Entries forwarded or proposed in one message.
 const MAX_PROPOSAL_BYTES: usize = 1 << 20;
 /// After a batch of this many entries, the next one waits for as long again as that one took, within [`GATHER_NANOS`]. Busy
@@ -153,6 +156,9 @@ pub(super) struct Proposals {
     deadlines: VecDeque<(Mono, u64)>,
     /// Proposals that other members have forwarded to this leader, for its next batch.
     passed_on: Vec<Message>,
+    passed_on_cost: u64,
+    /// For how many ticks the disk has been [behind](Node::is_behind).
+    behind_ticks: u64,
     last: Batch,
     /// The latest time for the next batch, if anything waits for it or is expected.
     due: Option<Mono>,
@@ -184,15 +190,34 @@ impl Proposals {
             if cx.now.since(waiting.since) + cx.config.election_nanos() < cx.config.request_timeout_nanos() {
                 waiting.admitted = Some(self.admission.admit(waiting.proposal.len(), cx.now));
                 self.queued.push_back(Queued::Caller(id));
-            } else if let Some(completion) = self.answered(id, None) {
-                cx.shared.metrics.proposals_failed.add(1);
-                cx.reply(completion, Reply::Applied(Err(RequestError::TooManyRequests)));
+            } else {
+                self.refuse(cx, id);
             }
         }
     }
 
-    pub(super) fn tick(&mut self, cx: &Context) {
+    fn refuse(&mut self, cx: &mut Context, id: u64) {
+        if let Some(completion) = self.answered(id, None) {
+            cx.shared.metrics.proposals_failed.add(1);
+            cx.reply(completion, Reply::Applied(Err(RequestError::TooManyRequests)));
+        }
+    }
+
+    /// Whether proposals wait for a disk that is behind: for half a request timeout, unless the disk is full.
+    fn may_wait_for_disk(&self, cx: &Context) -> bool {
+        self.behind_ticks * cx.config.tick_nanos < cx.config.request_timeout_nanos() / 2
+            && cx.shared.disk_room() != DiskRoom::Out
+    }
+
+    pub(super) fn tick(&mut self, cx: &mut Context, is_behind: bool) {
         self.admission.tick(cx.config.election_ticks, |id| !self.waiting.contains_key(&id));
+        self.behind_ticks = if is_behind { self.behind_ticks + 1 } else { 0 };
+        if is_behind && !self.may_wait_for_disk(cx) {
+            self.drop_passed_on();
+            while let Some(id) = self.admission.pop() {
+                self.refuse(cx, id);
+            }
+        }
     }
 
     /// Takes a caller's proposal. The caller is returned once, by [`Proposals::answered`], [`Proposals::expired`] or
@@ -246,10 +271,10 @@ impl Proposals {
         (entries, ids)
     }
 
-    /// Drops the forwarded proposals when leadership is lost, like messages to a member that does not lead: their senders
-    /// know what to do.
-    pub(super) fn lost_leadership(&mut self) {
+    /// Drops the forwarded proposals, like messages to a member that does not lead: their senders know what to do.
+    pub(super) fn drop_passed_on(&mut self) {
         self.passed_on.clear();
+        self.passed_on_cost = 0;
     }
 
     /// The proposals that were forwarded in `term`, or by a member that does not state the term, and who has forwarded them.
@@ -260,6 +285,7 @@ impl Proposals {
             entries.append(&mut message.entries);
             forwarders.push(message.from);
         }
+        self.passed_on_cost = 0;
         (entries, forwarders)
     }
 
@@ -396,14 +422,18 @@ impl Proposals {
 }
 
 impl Node {
-    /// Takes requests that another member has forwarded to this leader; returns any other message.
+    /// Takes requests that another member has forwarded to this leader, or drops them if too many wait for its disk; returns
+    /// any other message.
     pub(super) fn take_passed_on(&mut self, message: Message) -> Option<Message> {
         let requests = message.r#type == MessageType::MsgProp as i32
             && message.entries.iter().all(|entry| entry.r#type == EntryType::EntryNormal as i32);
         if !requests || !self.leads() || !self.may_propose() {
             return Some(message);
         }
-        self.proposals.passed_on.push(message);
+        if self.proposals.passed_on_cost < MAX_PASSED_ON_COST || !self.is_behind() {
+            self.proposals.passed_on_cost += message.entries.iter().map(|entry| cost(entry.data.len())).sum::<u64>();
+            self.proposals.passed_on.push(message);
+        }
         None
     }
 
@@ -420,7 +450,10 @@ impl Node {
             ProposeKind::LeaseRevoke if self.cx.config.priority_request => MAX_APPLY_GAP_PRIORITY,
             _ => MAX_APPLY_GAP,
         };
-        let full = !self.proposals.has_room(sender, proposal.len()) || self.is_behind();
+        let is_behind = self.is_behind();
+        self.proposals.admission.set_paused(is_behind);
+        let full = !self.proposals.has_room(sender, proposal.len())
+            || is_behind && !self.proposals.may_wait_for_disk(&self.cx);
         let error = if self.cx.config.shadow {
             // All clients and services propose here. Unless it leads, the node itself only proposes its name.
             RequestError::Learner
@@ -436,8 +469,8 @@ impl Node {
         self.cx.reply(completion, Reply::Applied(Err(error)));
     }
 
-    /// Whether the log's or the store's disk is so far behind that nothing more is accepted. Entries that are not applied
-    /// yet remain in memory, too.
+    /// Whether the log's or the store's disk is so far behind that clients' proposals wait, and no entries are accepted.
+    /// Entries that are not applied yet remain in memory, too.
     pub(super) fn is_behind(&self) -> bool {
         let limit = self.cx.config.store_backlog_bytes;
         let waits = self.records.is_waiting() && self.raft.storage().size_bytes() > limit as u64;
@@ -457,6 +490,12 @@ impl Node {
         if !self.may_propose() {
             return;
         }
+        let is_behind = self.is_behind();
+        if !is_behind {
+            // Under a flood, it may be behind again by each tick.
+            self.proposals.behind_ticks = 0;
+        }
+        self.proposals.admission.set_paused(is_behind);
         self.proposals.admit(&mut self.cx);
         let led = self.leads().then_some(status.term);
         let (mut passed_on, mut forwarders) = (Vec::new(), Vec::new());
@@ -465,7 +504,9 @@ impl Node {
             if self.proposals.gathers(committed, self.cx.now) {
                 return;
             }
-            (passed_on, forwarders) = self.proposals.passed_on_in(status.term);
+            if !is_behind {
+                (passed_on, forwarders) = self.proposals.passed_on_in(status.term);
+            }
         }
         let kept =
             led.is_some() || MemberId::new(status.leader_id).is_some_and(|leader| self.leadership.is_dolmen(leader));

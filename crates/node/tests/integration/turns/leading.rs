@@ -103,32 +103,61 @@ fn a_leader_whose_store_hangs_makes_room_unless_all_do() {
     let value = "v".repeat(10_000);
     for hanging in [1, 3] {
         let mut group = Group::with(&|config| config.store_backlog_bytes = 50_000);
+        all_are_dolmens(&mut group);
         let old = group.elect(&[1, 2, 3]);
         let term = group.members[&old].node.raft().term().get();
         for id in (1..=3).filter(|id| hanging == 3 || *id == old) {
             group.hanging_stores.insert(id, Vec::new());
         }
         let slots: Vec<u64> = (0..10).map(|_| group.put(old, "k", &value)).collect();
-        let refused =
-            |slot: &&u64| matches!(group.replies.get(slot), Some(Reply::Applied(Err(RequestError::TooManyRequests))));
-        assert!((1..=6).contains(&slots.iter().filter(refused).count()), "some are taken, and then no more");
+        let waiting: Vec<u64> = slots.into_iter().filter(|slot| !group.replies.contains_key(slot)).collect();
+        assert!((1..=6).contains(&waiting.len()), "some are taken, and then no more");
+        let forwarded = group.put(old % 3 + 1, "forwarded", "v");
         for _ in 0..2 * ELECTION_TICKS {
             group.tick(&[1, 2, 3]);
         }
         let leader = group.leader().expect("somebody leads");
         if hanging == 3 {
             assert_eq!((leader, group.members[&old].node.raft().term()), (old, Term::new(term)));
+            // Over half a request timeout.
+            (0..3_000_000_000 / TICK).for_each(|_| group.tick(&[1, 2, 3]));
+            for slot in waiting.into_iter().chain([group.put(old, "k", "v")]) {
+                assert!(matches!(group.replies.get(&slot), Some(Reply::Applied(Err(RequestError::TooManyRequests)))));
+            }
             continue;
         }
         assert_ne!(leader, old, "another leads within two election timeouts");
         let slot = group.put(leader, "m", &value);
         assert!(matches!(group.replies.get(&slot), Some(Reply::Applied(Ok(_)))));
-        for job in group.hanging_stores.remove(&old).unwrap() {
-            let done = job.run().unwrap();
-            group.members.get_mut(&old).unwrap().node.step(Mono(group.now), Input::StoreDone(done));
-        }
-        (0..5).for_each(|_| group.tick(&[1, 2, 3]));
+        resume_store(&mut group, old);
         assert_eq!(group.get(old, "m").unwrap().len(), 1, "it catches up");
+        for slot in waiting.iter().chain([&forwarded]) {
+            assert!(matches!(group.replies.get(slot), Some(Reply::Applied(Ok(_)))));
+        }
+    }
+}
+
+fn resume_store(group: &mut Group, id: u64) {
+    for job in group.hanging_stores.remove(&id).unwrap() {
+        let done = job.run().unwrap();
+        group.members.get_mut(&id).unwrap().node.step(Mono(group.now), Input::StoreDone(done));
+    }
+    (0..5).for_each(|_| group.tick(&[1, 2, 3]));
+}
+
+#[test]
+fn no_write_fails_while_a_store_is_briefly_behind() {
+    for (slow, entry) in (1..=3).flat_map(|slow| (1..=3).map(move |entry| (slow, entry))) {
+        let mut group = Group::with(&|config| config.store_backlog_bytes = 50_000);
+        let leader = group.elect(&[1, 2, 3]);
+        group.hanging_stores.insert(slow, Vec::new());
+        let slots: Vec<u64> = (0..20).map(|_| group.put(entry, "k", &"v".repeat(10_000))).collect();
+        group.tick(&[1, 2, 3]);
+        let waits = !group.replies.contains_key(&slots[19]);
+        assert_eq!(waits, slow == leader || slow == entry, "store {slow}, writes at {entry}");
+        resume_store(&mut group, slow);
+        let succeeded = slots.iter().filter(|slot| matches!(group.replies.get(slot), Some(Reply::Applied(Ok(_)))));
+        assert_eq!((succeeded.count(), group.leader()), (20, Some(leader)), "store {slow}, writes at {entry}");
     }
 }
 
