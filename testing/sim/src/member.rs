@@ -212,7 +212,7 @@ impl Member {
             log_disk_bytes: plan.log_disk_bytes,
             max_request_bytes: 1_572_864,
             apply_bytes_per_turn: plan.apply_bytes,
-            store_backlog_bytes: Config::STORE_BACKLOG_BYTES,
+            store_backlog_bytes: plan.store_backlog_bytes,
             wal_jobs: plan.wal_jobs,
             slow_apply_nanos: Config::SLOW_APPLY_NANOS,
             progress_notify_nanos: plan.progress_notify,

@@ -75,6 +75,7 @@ pub(crate) struct Plan {
     pub rates: Vec<u64>,
     pub priorities: Vec<i32>,
     pub wal_jobs: usize,
+    pub store_backlog_bytes: usize,
     pub snapshot_count: u64,
     pub catch_up_entries: u64,
     /// Maximum size of the log in memory, and of the entries between two snapshot marks.
@@ -255,6 +256,7 @@ impl Plan {
             rates,
             priorities: vec![0; nodes],
             wal_jobs: dolmen_node::Config::WAL_JOBS,
+            store_backlog_bytes: dolmen_node::Config::STORE_BACKLOG_BYTES,
             snapshot_count: rng.range(5, 120),
             catch_up_entries: rng.range(1, 30),
             log_bytes: if rng.chance(300) { rng.range(1 << 10, 32 << 10) } else { dolmen_node::LOG_BYTES },
@@ -306,6 +308,9 @@ impl Plan {
         }
         if rng.chance(500) {
             plan.wal_jobs = rng.range(2, 20) as usize;
+        }
+        if rng.chance(200) {
+            plan.store_backlog_bytes = rng.range(1 << 10, 8 << 10) as usize;
         }
         plan
     }
