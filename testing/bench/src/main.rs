@@ -53,6 +53,9 @@ const NAMES: [&str; 2] = ["Dolmen", "etcd 3.6.18"];
 /// Rounds of a short part without `--rounds`. Long parts have one.
 const ROUNDS: usize = 3;
 
+/// After a measurement that has written more than this, the next one waits until the disk is idle.
+const SETTLE_BYTES: f64 = 2e9;
+
 /// The parsed arguments.
 struct Request {
     rounds: Option<usize>,
@@ -405,10 +408,15 @@ impl Bench {
             let order = if nth.is_multiple_of(2) { [0, 1] } else { [1, 0] };
             let mut round = [Figures::new(), Figures::new()];
             for side in order.into_iter().filter(|side| self.request.sides.contains(side)) {
+                let written = || disk::written_bytes(&self.scratch.dir).unwrap_or(0.0);
+                let before = written();
                 let outcome = measure(self, side).map_err(|why| format!("{key}, {}: {why}", names[side]));
                 // Always kill the servers and remove their data.
                 self.scratch.clear();
                 round[side] = outcome?;
+                if written() - before > SETTLE_BYTES {
+                    disk::settle(&self.scratch.dir);
+                }
                 println!("{key:22} round {} {:12}{}", nth + 1, names[side], results::shown(&round[side]));
                 run::flush();
             }
