@@ -38,6 +38,9 @@ const MAX_PENDING_BYTES: usize = 512 << 20;
 const MAX_PENDING: usize = 200_000;
 /// The cost of forwarded proposals that a leader keeps while its disk is behind: the windows of four followers.
 const MAX_PASSED_ON_COST: u64 = 64 << 20;
+/// A leader whose store has a quarter of its maximum backlog appends 10 MB/s. The backlog only falls when the store ends a
+/// job, which can take seconds: at full speed, a flood would reach the limit before that, and stop all writes.
+const THROTTLED_NANOS_PER_BYTE: u64 = 100;
 /// Entries forwarded or proposed in one message.
 const MAX_PROPOSAL_BYTES: usize = 1 << 20;
 /// After a batch of this many entries, the next one waits for as long again as that one took, within [`GATHER_NANOS`]. Busy
@@ -160,6 +163,8 @@ pub(super) struct Proposals {
     /// For how many ticks the disk has been [behind](Node::is_behind).
     behind_ticks: u64,
     last: Batch,
+    /// The earliest time for the next batch: see [`THROTTLED_NANOS_PER_BYTE`].
+    throttled_until: Mono,
     /// The latest time for the next batch, if anything waits for it or is expected.
     due: Option<Mono>,
 }
@@ -307,6 +312,13 @@ impl Proposals {
         let waits = now < due && (is_crowded || !self.queued.is_empty() || !self.passed_on.is_empty());
         self.due = waits.then_some(due);
         waits
+    }
+
+    /// Delays the batch after these entries, by at most half an election timeout.
+    fn throttle(&mut self, cx: &Context, entries: &[Entry]) {
+        let bytes: u64 = entries.iter().map(|entry| entry.data.len() as u64).sum();
+        let until = self.throttled_until.max(cx.now).0 + bytes * THROTTLED_NANOS_PER_BYTE;
+        self.throttled_until = Mono(until.min(cx.now.0 + cx.config.election_nanos() / 2));
     }
 
     /// The next membership change whose caller is still waiting. It stays in the queue.
@@ -496,8 +508,13 @@ impl Node {
             self.proposals.behind_ticks = 0;
         }
         self.proposals.admission.set_paused(is_behind);
-        self.proposals.admit(&mut self.cx);
         let led = self.leads().then_some(status.term);
+        let throttles = led.is_some() && self.store_backlog() > self.cx.config.store_backlog_bytes / 4;
+        if throttles && self.cx.now < self.proposals.throttled_until {
+            self.proposals.due = Some(self.proposals.throttled_until);
+            return;
+        }
+        self.proposals.admit(&mut self.cx);
         let (mut passed_on, mut forwarders) = (Vec::new(), Vec::new());
         if led.is_some() {
             let committed = status.commit >= self.log.newest();
@@ -520,6 +537,9 @@ impl Node {
             }
             self.proposals.last = Batch { appended: self.cx.now, entries: entries.len(), committed: None };
             has_appended = led.is_some();
+            if throttles {
+                self.proposals.throttle(&self.cx, &entries);
+            }
             if let Err(dolmen_raft::Error::ProposalDropped) = self.raft.propose_entries(entries) {
                 // There is no leader at the moment.
                 self.proposals.put_back(&ids);

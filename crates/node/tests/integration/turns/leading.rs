@@ -109,7 +109,7 @@ fn a_leader_whose_store_hangs_makes_room_unless_all_do() {
         for id in (1..=3).filter(|id| hanging == 3 || *id == old) {
             group.hanging_stores.insert(id, Vec::new());
         }
-        let slots: Vec<u64> = (0..10).map(|_| group.put(old, "k", &value)).collect();
+        let slots: Vec<u64> = put_slowly(&mut group, old, 10);
         let waiting: Vec<u64> = slots.into_iter().filter(|slot| !group.replies.contains_key(slot)).collect();
         assert!((1..=6).contains(&waiting.len()), "some are taken, and then no more");
         let forwarded = group.put(old % 3 + 1, "forwarded", "v");
@@ -137,6 +137,35 @@ fn a_leader_whose_store_hangs_makes_room_unless_all_do() {
     }
 }
 
+/// Puts values of 10 KB at 5 MB/s, which no leader throttles.
+fn put_slowly(group: &mut Group, id: u64, count: usize) -> Vec<u64> {
+    let put = |_| {
+        group.now += 2_000_000;
+        group.put(id, "k", &"v".repeat(10_000))
+    };
+    (0..count).map(put).collect()
+}
+
+#[test]
+fn a_leader_throttles_writes_before_its_store_is_at_the_limit() {
+    for entry in 1..=3 {
+        let mut group = Group::with(&|config| config.store_backlog_bytes = 4_000_000);
+        let leader = group.elect(&[1, 2, 3]);
+        group.hanging_stores.insert(leader, Vec::new());
+        let value = "v".repeat(250_000);
+        let mut ticks = Vec::new();
+        for _ in 0..10 {
+            let (slot, begin) = (group.put(entry, "k", &value), group.now);
+            while !group.replies.contains_key(&slot) {
+                group.tick(&[1, 2, 3]);
+            }
+            assert!(matches!(group.replies.get(&slot), Some(Reply::Applied(Ok(_)))));
+            ticks.push((group.now - begin) / TICK);
+        }
+        assert!(ticks.starts_with(&[0; 4]) && ticks.ends_with(&[3; 3]), "25 ms for each: {ticks:?}");
+    }
+}
+
 fn resume_store(group: &mut Group, id: u64) {
     for job in group.hanging_stores.remove(&id).unwrap() {
         let done = job.run().unwrap();
@@ -151,7 +180,7 @@ fn no_write_fails_while_a_store_is_briefly_behind() {
         let mut group = Group::with(&|config| config.store_backlog_bytes = 50_000);
         let leader = group.elect(&[1, 2, 3]);
         group.hanging_stores.insert(slow, Vec::new());
-        let slots: Vec<u64> = (0..20).map(|_| group.put(entry, "k", &"v".repeat(10_000))).collect();
+        let slots: Vec<u64> = put_slowly(&mut group, entry, 20);
         group.tick(&[1, 2, 3]);
         let waits = !group.replies.contains_key(&slots[19]);
         assert_eq!(waits, slow == leader || slow == entry, "store {slow}, writes at {entry}");
