@@ -67,6 +67,7 @@ func requests() []request {
 		post("/v3/kv/range", `{"key":"YQ==","rangeEnd":"eg==","sort_order":2,"sort_target":1,"limit":"1"}`),
 		post("/v3/kv/range", `{"key":"YQ==","range_end":"eg==","limit":1.0,"keys_only":true}`),
 		post("/v3/kv/range", `{"key":"YQ==","range_end":"eg==","count_only":true,"limit":"1e0"}`),
+		post("/v3/kv/range", `{"key":"YQ==","range_end":"eg==","sort_order":"DESCEND","sort_target":4}`),
 		post("/v3/kv/range", `{"key":"Zm9v","sort_order":"SIDEWAYS"}`),
 		post("/v3/kv/range", `{"key":"Zm9v","sort_order":77}`),
 		post("/v3/kv/range", `{"key":"Zm9v","revision":"99"}`),
@@ -209,7 +210,8 @@ func zeros(count int) string {
 
 // whole are bodies to be damaged. What they do, they do to both servers.
 var whole = []request{
-	post("/v3/kv/range", `{"key":"YQ==","range_end":"eg==","limit":"10","sort_order":"DESCEND","sort_target":4,"keys_only":false}`),
+	// Many keys come to have equal values and versions, and etcd's order of ties is unspecified. Revisions differ.
+	post("/v3/kv/range", `{"key":"YQ==","range_end":"eg==","limit":"10","sort_order":2,"sort_target":"MOD","keys_only":false}`),
 	post("/v3/kv/put", `{"key":"Zm9v","value":"+/8=","lease":"0","prev_kv":true,"ignore_value":false}`),
 	post("/v3/kv/txn", `{"compare":[{"result":"EQUAL","target":"VERSION","key":"YQ==","version":"0"}],`+
 		`"success":[{"request_put":{"key":"YQ==","value":"YQ=="}}],"failure":[{"request_range":{"key":"YQ=="}}]}`),
