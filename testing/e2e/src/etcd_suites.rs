@@ -239,7 +239,7 @@ impl Suite<'_> {
             Result::Ok((ended, said.iter().any(|line| line.starts_with("panic: test timed out"))))
         };
         let (mut ended, hung) = once(&mut said)?;
-        if hung {
+        if hung && expected.judge(function, Outcome::Fail).is_err() {
             // Every call of a tool has its own timeout. The suite waits forever for one that has ended successfully
             // without the expected line, which happened once in about 100,000 calls, and not since its stacks are
             // recorded.
