@@ -83,7 +83,13 @@ impl Proposal {
         if is_idle && matches!(restore.source, Source::Repository { at: None, .. }) && !restore.exact {
             return Err(UndoError::NeedsMoment);
         }
-        if plan.is_of_nothing && (scope.namespace.is_some() || scope.crd.is_some()) {
+        let must_exist = match restore.target {
+            Target::Namespace(_) | Target::Crd(_) => true,
+            // With `--exact`, no keys is a state that one can ask for.
+            Target::Key(_) | Target::Prefix(_) => !restore.exact,
+            Target::All => false,
+        };
+        if plan.is_of_nothing && must_exist {
             return Err(UndoError::NoSuchName(Alternatives::find(past, &scope).await?));
         }
         let written: BTreeSet<Bytes> = plan.steps.iter().map(|(key, ..)| key.clone()).collect();

@@ -400,6 +400,7 @@ fn check_hash(call: &Call, plan: &Plan) -> Result<(), Failure> {
     let text = match call.text("plan-hash") {
         given if given == own => return Ok(()),
         "" => "--apply needs --plan-hash: look at the plan first, and give its hash".to_owned(),
+        _ if plan.steps.is_empty() => "nothing is left to write: this plan may have been applied already".to_owned(),
         _ => {
             format!("the keys changed after this plan was made, or the hash is wrong: the current plan has hash {own}")
         }

@@ -484,6 +484,18 @@ fn a_scope_in_which_objects_keep_being_deleted_is_planned_with_a_warning() {
 }
 
 #[test]
+fn a_scope_that_matches_no_key_is_an_error() {
+    let server = Server::start();
+    ctl_at(&server, "put /shop/a v");
+    for (scope, expected) in
+        [("--prefix /shpo/", 1), ("/shop/b", 1), ("--prefix /shop/", 0), ("--prefix /empty/ --exact", 0)]
+    {
+        let (code, out, errors) = ctl_at(&server, &format!("undo {scope} --at rev:2"));
+        assert_eq!((code, errors.contains("check the")), (Some(expected), expected == 1), "{scope}: {out}{errors}");
+    }
+}
+
+#[test]
 fn an_encrypted_namespace_that_may_be_marked_is_not_taken_for_done() {
     let server = Server::start();
     for version in [1, 2] {
@@ -607,7 +619,7 @@ fn whoever_slips_is_told_the_next_step() {
     assert_eq!(ctl(&["put", "/app/3/a", "value"]), "OK\n");
     assert!(ctl(&["top"]).starts_with("PREFIX "), "nothing here is Kubernetes'");
     assert_eq!(ctl(&["history", "/app/3"]), "(no changes; --prefix takes in all keys that begin so)\n");
-    assert!(ctl(&["undo", "/app/3", "--at", "rev:2"]).ends_with("add --prefix.\n"));
+    assert!(ctl(&["undo", "/app/3", "--at", "rev:2"]).contains("add --prefix"));
     let early = ctl(&["undo", "--prefix", "/app", "--at", "-1h"]);
     assert!(early.contains("\nError: dolmen: that moment is before the history of this member"), "{early}");
     assert!(early.contains("begins at revision 1 (20"), "it says since when: {early}");
