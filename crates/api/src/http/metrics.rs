@@ -114,6 +114,9 @@ fn versions(page: &mut Page, server_version: &str) {
     let name = "etcd_server_go_version";
     page.family(name, Type::Gauge, "Which Go version it was built with; this server is no Go program.");
     page.sample(name, &[("server_go_version", "none")], 1.0);
+    let name = "dolmen_build_info";
+    page.family(name, Type::Gauge, "Always 1; the label has the version of Dolmen that this member runs.");
+    page.sample(name, &[("version", env!("CARGO_PKG_VERSION"))], 1.0);
 }
 
 fn roles(page: &mut Page, [has_leader, is_leader, is_learner]: [bool; 3]) {
@@ -176,7 +179,7 @@ fn store(page: &mut Page, server: &Server) {
     page.family(
         "dolmen_no_space",
         Gauge,
-        "Whether this member refuses what makes its store grow, and for lack of what.",
+        "1 if this member refuses writes that need space, because its quota or its disk is full.",
     );
     let lacks = Shortage::of(node, quota);
     for (of, lacking) in

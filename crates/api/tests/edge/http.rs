@@ -80,6 +80,7 @@ async fn metrics_count_what_happened() {
         "etcd_debugging_mvcc_keys_total 1",
         "etcd_debugging_mvcc_current_revision 4",
         "etcd_server_version{server_version=\"3.7.3\"} 1",
+        concat!("dolmen_build_info{version=\"", env!("CARGO_PKG_VERSION"), "\"} 1"),
         "etcd_server_quota_backend_bytes 2.147483648e+09",
         "grpc_server_started_total{grpc_method=\"Put\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"} 3",
         "grpc_server_handled_total{grpc_code=\"OK\",grpc_method=\"Put\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"} 3",
