@@ -17,7 +17,7 @@ impl Tool {
     pub(crate) fn help_text(&self, path: &[&'static Command], flag: bool) -> String {
         let command = last(path);
         let mut text = String::new();
-        if self.help == Help::Full {
+        if self.help == Help::Full || self.is_own(path) {
             let long = self.long(command);
             let long = long.trim_end();
             if !long.is_empty() {

@@ -37,7 +37,7 @@ pub struct Tool {
 pub enum Help {
     /// The long text, then the usage.
     Full,
-    /// The usage alone.
+    /// The usage alone, except for commands that etcd's tool lacks.
     Usage,
 }
 
@@ -143,7 +143,7 @@ impl Tool {
     }
 
     /// Whether etcd's tools lack this command.
-    fn is_own(&self, path: &[&'static Command]) -> bool {
+    pub(crate) fn is_own(&self, path: &[&'static Command]) -> bool {
         self.own || path.iter().any(|command| command.own || command.hidden)
     }
 

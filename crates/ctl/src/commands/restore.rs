@@ -25,7 +25,7 @@ use crate::undo;
 /// The command `restore`.
 pub static COMMAND: Command = Command {
     usage: "restore <subcommand>",
-    short: "Restore related commands",
+    short: "Finds points to restore; `etcdutl restore` restores a backup",
     group: KV,
     // Hidden, because etcdctl does not have it and the help texts are compared.
     hidden: true,

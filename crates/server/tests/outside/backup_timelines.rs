@@ -447,7 +447,7 @@ fn deleted_chunks_are_reported_and_written_again() {
     server.wait_until_ready();
     wait_for_status(&server, 0, "");
     save(&server, "kept");
-    std::fs::remove_dir_all(Path::new(&lab.repo).join("chunk")).expect("removed");
+    std::fs::rename(Path::new(&lab.repo).join("chunk"), lab.at("removed")).expect("removed");
     server.wait_until_it_says("the newest backup has lost objects");
     wait_for("a new base", || (lab.backup("verify").0 == 0).then_some(()));
     wait_for_status(&server, 3, "DAMAGED");
@@ -530,6 +530,7 @@ fn the_parent_of_a_restored_cluster_still_offers_its_deletions_and_tokens() {
         assert_eq!(said.contains(&lab.id(1)), flags.is_empty(), "{said}");
     }
     let (_, plan) = lab.backup("restore --to-rev 2 --plan");
+    assert!(plan.contains("nothing was restored"), "{plan}");
     let token = plan.split_whitespace().find(|word| word.starts_with("token:")).expect("a token");
     let (_, said) = lab.backup(&format!("restore {token} --plan"));
     assert!(said.contains("selects an earlier state") && !said.contains("get a new one"), "{said}");

@@ -299,6 +299,15 @@ fn a_member_of_a_restored_cluster_that_loses_its_disk_is_told_how_to_come_back()
 }
 
 #[test]
+fn the_help_of_commands_that_etcdutl_lacks_begins_with_their_description() {
+    for (command, begin) in [("restore", "Restore a"), ("backup prune", "List the"), ("snapshot restore", "Usage:")] {
+        let output = tool(&[vec!["utl"], command.split(' ').collect(), vec!["--help"]].concat());
+        let help = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        assert!(help.starts_with(begin), "{help}");
+    }
+}
+
+#[test]
 fn a_repository_that_disappears_is_missed_and_begun_again() {
     let scratch = tempfile::tempdir().expect("a directory");
     let at = |name: &str| scratch.path().join(name).display().to_string();
@@ -314,7 +323,8 @@ fn a_repository_that_disappears_is_missed_and_begun_again() {
         if while_away {
             server.stop();
         }
-        std::fs::remove_dir_all(&repo).expect("removed");
+        // Unlike a recursive removal, this cannot collide with the member's next write.
+        std::fs::rename(&repo, at(&format!("removed-{while_away}"))).expect("removed");
         if while_away {
             server = Start { flags: &flags, ..Start::on(Path::new(&at("data"))) }.spawn();
             server.wait_until_ready();

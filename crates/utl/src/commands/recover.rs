@@ -49,6 +49,9 @@ pub(super) static RESTORE_AT_TOP: Command = Command {
 const RESTORING: Command = Command {
     usage: "restore [latest, base, label or token] --repo {directory or URL} --data-dir {output dir} [options]",
     short: "Restore a data directory from the latest state, a base backup, a revision or a time; run it for each member",
+    long: "Restore a data directory from the latest state, a base backup, a revision or a time; run it for each member.\n\n\
+           The new cluster begins a billion revisions above the highest in the repository, so that clients notice the restore.\n\
+           With --bump-revision N, it begins N above the restored revision instead.",
     flags: &RESTORE_FLAGS,
     args: Args::AtMost(1),
     run: Some(restore_point),
@@ -165,7 +168,8 @@ fn restore_point(call: &Call) -> Result<(), Failure> {
     if !plan_only
         && entries.map(|entry| entry.file_name()).any(|name| !name.as_encoded_bytes().ends_with(b".restoring"))
     {
-        return Err(Failure::new(4, format!("data-dir {:?} not empty or could not be read", options.data_dir)));
+        let failure = Failure::new(4, format!("data-dir {:?} not empty or could not be read", options.data_dir));
+        return Err(failure.hint("it has files: stop its member and move it away, or give another --data-dir"));
     }
     let recovery =
         Recovery::plan(&site, &wanted, is_practice, options.bump_revision).map_err(|error| refused(&error))?;
@@ -231,7 +235,10 @@ fn show(call: &Call, recovery: &Recovery<'_>, summary: &Summary) -> Result<(), F
                 .end()
                 + "\n",
         ),
-        Format::Simple => print(describe(recovery, summary)),
+        Format::Simple => {
+            print(describe(recovery, summary));
+            note("note: nothing was restored; to restore, leave out --plan");
+        }
         _ => return Err(unsupported()),
     }
     Ok(())
