@@ -106,7 +106,9 @@ impl World {
                 let may_doubt = (moment.is_blurred || is_forgotten || looks_like_crash) && (is_damaged || !is_whole);
                 // No segment may cover such a time, and two bases cannot show that no lease came and went between them.
                 let may_be_idle = !is_promised && matches!(request.target, Target::Time(_));
-                ensure(1, may_doubt || !restored.doubts_users && (may_be_idle || !restored.doubts_leases), told)?;
+                // If its segment was pruned, the warning may name the users too. They must be right all the same.
+                let may_warn = may_doubt || may_be_idle && has_same_auth(&restored.state, &moment.state);
+                ensure(1, may_warn || !restored.doubts_users && !restored.doubts_leases, told)?;
             }
             // Nothing else says that the only timeline with this state was one for practice, or set aside.
             (Expected::AtMostEmpty | Expected::Nothing, Ok(restored)) if has_lost_record && request.line.is_none() => {
@@ -258,7 +260,9 @@ impl World {
             Err(_) => {
                 let request = Request { target: Target::Revision(first.revision), line: Some(first.line) };
                 let is_promised = matches!(self.history.expected(&request), Expected::Moment { is_promised: true, .. });
-                ensure(4, self.damage.is_some() || !is_promised, told)?;
+                // A token ends with its timeline, even if the parent has the same revision.
+                let is_removed = self.history.lines[first.line].saved.is_none();
+                ensure(4, self.damage.is_some() || is_removed || !is_promised, told)?;
             }
         }
         if late.is_ok() && self.damage.is_none() {
