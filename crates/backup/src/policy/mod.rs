@@ -16,6 +16,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const BUCKET_INTERVAL: Duration = Duration::from_secs(40);
 /// The longest pause after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(300);
+/// A gap between two bases up to this is no sign of a wrong clock: a base can take longer than a short interval.
+const TOLERATED_GAP: Duration = Duration::from_secs(2 * 3600);
 
 /// What a member does with a repository on its own.
 #[derive(Clone, Debug)]
@@ -55,7 +57,7 @@ impl Policy {
     /// If the clock were days ahead for a moment, the backups of these days would be removed. If they have really
     /// passed, the next base confirms that.
     pub fn may_prune(&self, previous_base_ms: Option<u64>, now_ms: u64) -> bool {
-        let usual_ms = 2 * self.bases.interval(now_ms).as_millis() as u64;
+        let usual_ms = TOLERATED_GAP.max(2 * self.bases.interval(now_ms)).as_millis() as u64;
         previous_base_ms.is_none_or(|previous_ms| now_ms <= previous_ms.saturating_add(usual_ms))
     }
 }
@@ -87,5 +89,11 @@ mod tests {
     fn nothing_is_pruned_right_after_a_jump_of_the_clock() {
         let may = |hours| every(3600).may_prune(Some(HOUR_MS), hours * HOUR_MS);
         assert_eq!([may(3), may(4)], [true, false]);
+    }
+
+    #[test]
+    fn bases_that_take_several_intervals_are_pruned() {
+        let may = |minutes: u64| every(60).may_prune(Some(HOUR_MS), HOUR_MS + minutes * 60_000);
+        assert_eq!([may(10), may(120), may(121)], [true, true, false]);
     }
 }
