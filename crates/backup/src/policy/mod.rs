@@ -1,5 +1,5 @@
-//! Decides when a member makes a base, runs a drill, or may prune. It has no clock: times are arguments, in milliseconds
-//! since 1970.
+//! Decides when a member makes a base or runs a drill, and how far it prunes. It has no clock: times are arguments, in
+//! milliseconds since 1970.
 
 pub(crate) mod retention;
 pub(crate) mod schedule;
@@ -16,8 +16,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const BUCKET_INTERVAL: Duration = Duration::from_secs(40);
 /// The longest pause after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(300);
-/// A gap between two bases up to this is no sign of a wrong clock: a base can take longer than a short interval.
-const TOLERATED_GAP: Duration = Duration::from_secs(2 * 3600);
 
 /// What a member does with a repository on its own.
 #[derive(Clone, Debug)]
@@ -52,19 +50,20 @@ impl Policy {
             && self.drills.as_ref().is_some_and(|drills| drills.is_due(last_drill_ms, now_ms, true))
     }
 
-    /// Whether to prune after making a base at `now_ms`.
+    /// The time from which retention counts back, after a new base.
     ///
-    /// If the clock were days ahead for a moment, the backups of these days would be removed. If they have really
-    /// passed, the next base confirms that.
-    pub fn may_prune(&self, previous_base_ms: Option<u64>, now_ms: u64) -> bool {
-        let usual_ms = TOLERATED_GAP.max(2 * self.bases.interval(now_ms)).as_millis() as u64;
-        previous_base_ms.is_none_or(|previous_ms| now_ms <= previous_ms.saturating_add(usual_ms))
+    /// It is at most two intervals after the previous base. Otherwise a clock that is days ahead for a moment would remove
+    /// the backups of these days. If they have really passed, the next base confirms that.
+    pub fn retention_time(&self, previous_base_ms: Option<u64>, now_ms: u64) -> u64 {
+        let usual_ms = (2 * self.bases.interval(now_ms)).as_millis() as u64;
+        previous_base_ms.map_or(now_ms, |previous_ms| now_ms.min(previous_ms.saturating_add(usual_ms)))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::format::manifest::tests::sample;
 
     const HOUR_MS: u64 = 3_600_000;
 
@@ -85,15 +84,28 @@ mod tests {
         assert_eq!([pauses(3600), pauses(20)], [[10, 300], [2, 20]]);
     }
 
+    /// The bases that `within=10h` keeps after the last one, on an hourly schedule. Times are in hours.
+    fn kept(hours: &[u64]) -> Vec<u64> {
+        let policy = Policy { retention: "within=10h".parse().expect("a rule"), ..every(3600) };
+        let bases: Vec<Base> = hours.iter().map(|hour| Base { time_ms: hour * HOUR_MS, ..sample() }).collect();
+        let [previous, newest] = bases.last_chunk().expect("two bases");
+        let chosen = policy.retention.chosen(&bases, policy.retention_time(Some(previous.time_ms), newest.time_ms));
+        hours.iter().zip(chosen).filter_map(|(hour, is_kept)| is_kept.then_some(*hour)).collect()
+    }
+
     #[test]
-    fn nothing_is_pruned_right_after_a_jump_of_the_clock() {
-        let may = |hours| every(3600).may_prune(Some(HOUR_MS), hours * HOUR_MS);
-        assert_eq!([may(3), may(4)], [true, false]);
+    fn bases_on_schedule_expire_on_time() {
+        assert_eq!(kept(&[1, 2, 10, 11]), [2, 10, 11]);
+    }
+
+    #[test]
+    fn a_clock_jump_counts_only_after_the_next_base() {
+        assert_eq!(kept(&[1, 2, 3, 500]), [1, 2, 3, 500]);
+        assert_eq!(kept(&[1, 2, 3, 500, 501]), [500, 501]);
     }
 
     #[test]
     fn bases_that_take_several_intervals_are_pruned() {
-        let may = |minutes: u64| every(60).may_prune(Some(HOUR_MS), HOUR_MS + minutes * 60_000);
-        assert_eq!([may(10), may(120), may(121)], [true, true, false]);
+        assert_eq!(kept(&[0, 5, 10, 15, 20]), [10, 15, 20]);
     }
 }

@@ -39,7 +39,7 @@ pub struct Done {
     pub has_archived: bool,
     pub has_written: bool,
     pub base: Option<Base>,
-    pub has_pruned: bool,
+    pub pruned_as_of_ms: Option<u64>,
 }
 
 impl Worker {
@@ -77,12 +77,12 @@ impl Worker {
         if bug != Some(Bug::RecordsAreNotRenewed) {
             Site::renew_records(url, now_ms)?;
         }
-        if policy.may_prune(known.of_generation(generation).newest().map(|before| before.time_ms), now_ms) {
-            match repository.prune_generation(generation, &policy.retention, now_ms, Some(&base.id)) {
-                // A member logs this, and goes on.
-                Err(error) if error.is_damage() => {}
-                pruned => done.has_pruned = pruned.map(|_| true)?,
-            }
+        let before = known.of_generation(generation).newest().map(|before| before.time_ms);
+        let as_of_ms = policy.retention_time(before, now_ms);
+        match repository.prune_generation(generation, &policy.retention, as_of_ms, Some(&base.id)) {
+            // A member logs this, and goes on.
+            Err(error) if error.is_damage() => {}
+            pruned => done.pruned_as_of_ms = pruned.map(|_| Some(as_of_ms))?,
         }
         Ok(Done { has_written: true, base: Some(base), ..done })
     }

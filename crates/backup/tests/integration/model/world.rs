@@ -294,11 +294,12 @@ impl World {
         }
         let has_recent_base = line.bases.iter().any(|base| base.time_ms.abs_diff(now_ms) < HOUR_MS);
         ensure(5, has_recent_base || !is_poll, || format!("timeline {at} has made no base for an hour"))?;
-        if done.has_pruned {
-            self.history.prune(at, promised_from(&self.policy.retention, now_ms));
+        if let Some(as_of_ms) = done.pruned_as_of_ms {
+            self.history.prune(at, promised_from(&self.policy.retention, now_ms, as_of_ms));
             self.check_still_restorable(&restorable)?;
+            self.check_saved(3, at)?;
         }
-        if done.has_pruned { self.check_saved(3, at) } else { self.check_archived(at) }
+        self.check_archived(at)
     }
 
     fn choose(&mut self, line: usize) -> Checked {
@@ -354,13 +355,14 @@ impl World {
             }
         }
         self.sites.close();
-        (0..self.members.len()).for_each(|line| self.history.prune(line, promised_from(keep, self.now_ms)));
+        let from_ms = promised_from(keep, self.now_ms, self.now_ms);
+        (0..self.members.len()).for_each(|line| self.history.prune(line, from_ms));
         self.check_still_restorable(&restorable)?;
         self.check_all_kept()
     }
 }
 
-/// The time after which rules keep every state.
-fn promised_from(keep: &Retention, now_ms: u64) -> u64 {
-    if keep.max_bytes > 0 { now_ms } else { now_ms - keep.within_ms }
+/// The time after which rules keep every state. `within` counts back from `as_of_ms`; a size limit may remove anything.
+fn promised_from(keep: &Retention, now_ms: u64, as_of_ms: u64) -> u64 {
+    if keep.max_bytes > 0 { now_ms } else { as_of_ms - keep.within_ms }
 }

@@ -39,10 +39,9 @@ impl RepositoryWorker {
                 let (base, new_bytes) = self.write(&pinned, &known, label)?;
                 self.set_generation(&pinned, Some(base.generation));
                 let before = known.of_generation(base.generation).newest().map(|before| before.time_ms);
-                if self.policy.may_prune(before, base.time_ms)
-                    && let Ok(repository) = self.repository()
-                {
-                    self.prune(&repository, base.generation, Some(&base.id));
+                if let Ok(repository) = self.repository() {
+                    let as_of_ms = self.policy.retention_time(before, RealClock::unix_millis());
+                    self.prune(&repository, base.generation, as_of_ms, Some(&base.id));
                 }
                 Ok((base, new_bytes))
             });
@@ -119,7 +118,7 @@ impl RepositoryWorker {
         let mut draft = written.inspect_err(|error| {
             if error.is_full() {
                 // Removes what this attempt has left, and old bases that are no longer kept.
-                self.prune(&repository, origin.generation, None);
+                self.prune(&repository, origin.generation, RealClock::unix_millis(), None);
             }
         })?;
         draft.describe(&live);
@@ -155,8 +154,8 @@ impl RepositoryWorker {
     }
 
     /// Removes old backups of this cluster's own timeline. `proven`: the newest base, if it has just been verified.
-    fn prune(&self, repository: &Repository, generation: u64, proven: Option<&str>) {
-        match repository.prune_generation(generation, &self.policy.retention, RealClock::unix_millis(), proven) {
+    fn prune(&self, repository: &Repository, generation: u64, as_of_ms: u64, proven: Option<&str>) {
+        match repository.prune_generation(generation, &self.policy.retention, as_of_ms, proven) {
             Ok(done) => {
                 if done.bytes > 0 {
                     let (removed, bytes) = (done.removed.len(), done.bytes);
