@@ -108,7 +108,9 @@ impl World {
                 let may_be_idle = !is_promised && matches!(request.target, Target::Time(_));
                 // If its segment was pruned, the warning may name the users too. They must be right all the same.
                 let may_warn = may_doubt || may_be_idle && has_same_auth(&restored.state, &moment.state);
-                ensure(1, may_warn || !restored.doubts_users && !restored.doubts_leases, told)?;
+                // A later base can replace a lost segment, but not show when tables changed. They must be right too.
+                let is_bridged = self.damage.as_ref().is_some_and(Damage::is_segment) && restored.state == moment.state;
+                ensure(1, may_warn || is_bridged || !restored.doubts_users && !restored.doubts_leases, told)?;
             }
             // Nothing else says that the only timeline with this state was one for practice, or set aside.
             (Expected::AtMostEmpty | Expected::Nothing, Ok(restored)) if has_lost_record && request.line.is_none() => {
@@ -259,7 +261,9 @@ impl World {
             }
             Err(_) => {
                 let request = Request { target: Target::Revision(first.revision), line: Some(first.line) };
-                let is_promised = matches!(self.history.expected(&request), Expected::Moment { is_promised: true, .. });
+                // A rescue shares its first revision with its parent, but its token needs its own backups.
+                let is_promised = matches!(self.history.expected(&request), Expected::Moment { at, is_promised: true, .. }
+                    if self.history.lines[first.line].promised <= at);
                 // A token ends with its timeline, even if the parent has the same revision.
                 let is_removed = self.history.lines[first.line].saved.is_none();
                 ensure(4, self.damage.is_some() || is_removed || !is_promised, told)?;

@@ -80,7 +80,12 @@ impl Damage {
 
     /// Whether it is neither a chunk nor a segment.
     pub fn is_small(&self) -> bool {
-        !self.object.contains("chunk/") && !self.object.contains("log/")
+        !self.object.contains("chunk/") && !self.is_segment()
+    }
+
+    /// Whether it was done to the archive.
+    pub fn is_segment(&self) -> bool {
+        self.object.contains("log/")
     }
 
     /// Whether it says what a timeline is.
