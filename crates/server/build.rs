@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 fn main() {
     println!("cargo::rerun-if-env-changed=DOLMEN_COMMIT");
     // While developing, a commit should not mean a new binary.
-    let release = std::env::var("PROFILE").is_ok_and(|profile| profile == "release");
+    // `PROFILE` cannot tell: it is `release` for every profile that inherits from that.
+    let release = std::env::var_os("CARGO_CFG_DEBUG_ASSERTIONS").is_none();
     let commit = match std::env::var("DOLMEN_COMMIT") {
         Ok(given) => Some(given),
         Err(_) if release => git_dir().and_then(|git| commit(&git)),

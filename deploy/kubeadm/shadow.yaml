@@ -11,7 +11,7 @@ spec:
   hostNetwork: true
   containers:
     - name: shadow
-      image: localhost/dolmen/etcd:3.7.3-dolmen.0.2.0
+      image: localhost/dolmen/etcd:3.7.3-dolmen.0.3.0
       command:
         - dolmen
         - shadow

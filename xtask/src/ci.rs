@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::builds::{self, program};
+use crate::builds;
 use crate::chart;
 use crate::console;
 use crate::lint;
@@ -79,15 +79,15 @@ pub const STAGES: &[Stage] = &[
     },
     Stage {
         name: BUILD,
-        what: "compile the optimized server and its test programs",
+        what: "compile the server and its test programs",
         needs: &[],
-        run: builds::programs,
+        run: || builds::programs(&["dolmen", "dolmen-sim", "dolmen-load", "dolmen-e2e"]),
     },
     Stage {
         name: "reference",
         what: "the generated pages of flags, commands and metrics are current",
         needs: &[Need::Build],
-        run: || reference::check(&program("dolmen")),
+        run: || reference::check(&builds::path("dolmen")),
     },
     Stage {
         name: "kill9",
@@ -129,7 +129,7 @@ pub const STAGES: &[Stage] = &[
         name: "features",
         what: "the server compiles without the features that tests turn on in its dependencies",
         needs: &[],
-        run: || run::run(builds::cargo("check").args(["-q", "-p", "dolmen"])),
+        run: || run::run(builds::cargo("check")?.args(["-q", "-p", "dolmen"])),
     },
     Stage {
         name: "sim",
@@ -177,7 +177,7 @@ pub const STAGES: &[Stage] = &[
         name: "console",
         what: "the console in Chromium, on Dolmen and on etcd",
         needs: &[Need::Build, Need::Go, console::NPM, console::CHROMIUM],
-        run: || console::test(&program("dolmen")),
+        run: || console::test(&builds::path("dolmen")),
     },
     Stage {
         name: "tools-diff",
@@ -194,7 +194,7 @@ fn alerts() -> Result {
 
 fn clippy() -> Result {
     // In the profile of the tests, whose build scripts and procedural macros are compiled already.
-    run::run(builds::cargo("clippy").args([
+    run::run(builds::cargo("clippy")?.args([
         "-q",
         "--workspace",
         "--all-targets",
@@ -217,7 +217,7 @@ fn simulate() -> Result {
         &["statefulset", "--from", &first, "--seeds", &fresh],
         &["statefulset", "--twice", "--seeds", "20"],
     ];
-    plan::all(runs.map(|arguments| run::run(Command::new(program("dolmen-sim")).args(arguments))))
+    plan::all(runs.map(|arguments| run::run(Command::new(builds::path("dolmen-sim")).args(arguments))))
 }
 
 /// The first seed of the day: far from the fixed ones, short enough to type, and with no overlap between days.
@@ -232,10 +232,10 @@ fn hostile(arguments: &[&str]) -> Result {
 
 /// Runs `dolmen-e2e`. `programs`: flags, each with the name of the built program that it takes.
 fn e2e(arguments: &[&str], programs: &[(&str, &str)]) -> Result {
-    let mut command = Command::new(program("dolmen-e2e"));
+    let mut command = Command::new(builds::path("dolmen-e2e"));
     command.args(arguments).current_dir(run::root());
     for (flag, name) in programs {
-        command.arg(flag).arg(program(name));
+        command.arg(flag).arg(builds::path(name));
     }
     run::run_to_total(&mut command)
 }

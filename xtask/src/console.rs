@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::builds;
 use crate::go::{self, GoBinary};
 use crate::plan::{self, Need};
 use crate::run::{self, Arguments, Result};
@@ -26,7 +27,7 @@ pub fn run(arguments: &[String]) -> Result {
             other => return Err(format!("unknown argument {other}")),
         }
     }
-    let server = server.map_or_else(|| run::release("dolmen"), Ok)?;
+    let server = server.map_or_else(|| builds::program("dolmen"), Ok)?;
     if takes_screenshots { screenshots(&server) } else { plan::all([lint(), test(&server)]) }
 }
 

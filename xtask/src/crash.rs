@@ -1,8 +1,8 @@
 //! `cargo xtask crash`: power loss at every disk call (tests of the log and the store), and kill -9 of running members.
 //! `--quick` kills less often and skips the tests, which the workspace's tests include.
 
-use crate::e2e;
 use crate::run::{self, Arguments, Result};
+use crate::{e2e, plan, runner};
 
 /// Runs `cargo xtask crash`.
 pub fn run(arguments: &[String]) -> Result {
@@ -16,7 +16,7 @@ pub fn run(arguments: &[String]) -> Result {
     }
     if !quick {
         run::stage("crash tests of wal and revlog", || {
-            run::run(&mut run::cargo(["test", "-q", "-p", "dolmen-wal", "-p", "dolmen-revlog", "--tests"]))
+            plan::all(["wal", "revlog"].map(|name| runner::one(name, &[])))
         })?;
     }
     let kill9 = ["interop", "--suite", "kill9", "--quick"];

@@ -7,7 +7,6 @@
 // Developer tools need real clocks, files and processes; the ban protects the core.
 #![allow(clippy::disallowed_methods)]
 
-mod builds;
 mod chart;
 mod ci;
 mod codegen;
@@ -28,11 +27,13 @@ mod tidy;
 
 use std::process::ExitCode;
 
-use dolmen_harness::{go, member, run, wait};
+use dolmen_harness::{builds, go, member, run, wait};
 
 const USAGE: &str = "usage: cargo xtask COMMAND
 
   test [STAGE...]           format, tidy and the quick Rust tests; needs only Rust and a C compiler
+  test --crate NAME [FILTER...]
+                            the tests of one crate, such as `node`, on the same build
   ci [STAGE...]             what CI runs after `test`: linters, the simulator, process scenarios, etcd's suites; needs Go
   nightly [STAGE...]        what takes too long for CI; each of these three prints its stages with --list,
                             and leaves out the stage `build` with --no-build
@@ -98,8 +99,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
 
 /// Runs a command of `testing/e2e`.
 fn e2e(arguments: &[&str]) -> run::Result {
-    let arguments: Vec<String> = arguments.iter().map(|argument| (*argument).to_owned()).collect();
-    run::delegate("dolmen-e2e", &arguments)
+    builds::delegate("dolmen-e2e", arguments)
 }
 
 fn main() -> ExitCode {
@@ -109,7 +109,10 @@ fn main() -> ExitCode {
         return ExitCode::from(2);
     };
     let outcome = match command.as_str() {
-        "test" => return plan::run(command, test::STAGES, &[], rest),
+        "test" => match rest {
+            [flag, name, filters @ ..] if flag == "--crate" => runner::one(name, filters),
+            _ => return plan::run(command, test::STAGES, &[], rest),
+        },
         "ci" => return plan::run(command, ci::STAGES, ci::BACKGROUND, rest),
         "nightly" => return plan::run(command, nightly::STAGES, &[], rest),
         "tidy" => tidy::run(rest),
@@ -119,12 +122,14 @@ fn main() -> ExitCode {
         "console" => console::run(rest),
         "sim" => sim::run(rest),
         "crash" => crash::run(rest),
-        "backup" => run::delegate("dolmen-e2e", &[&["hostile", "--only", "archive"].map(str::to_owned), rest].concat()),
+        "backup" => {
+            builds::delegate("dolmen-e2e", &[&["hostile", "--only", "archive"].map(str::to_owned), rest].concat())
+        }
         "dist" => dist::run(rest),
         "fuzz" => fuzz::run(rest),
         "interop" | "controllers" | "doctor" | "hostile" | "kube" | "power-loss" | "recovery" | "soak"
-        | "tools-diff" | "upgrade" => run::delegate("dolmen-e2e", &arguments),
-        "bench" => run::delegate("dolmen-bench", rest),
+        | "tools-diff" | "upgrade" => builds::delegate("dolmen-e2e", &arguments),
+        "bench" => builds::delegate("dolmen-bench", rest),
         "-h" | "--help" | "help" => {
             print!("{USAGE}");
             return ExitCode::SUCCESS;

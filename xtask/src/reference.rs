@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use crate::builds;
 use crate::member::{self, Cluster};
 use crate::run::{self, Arguments, Result, Scratch};
 use crate::{monitoring, tidy, wait};
@@ -25,7 +26,7 @@ pub fn run(arguments: &[String]) -> Result {
             other => return Err(format!("unknown argument {other}")),
         }
     }
-    let server = server.map_or_else(|| run::release("dolmen"), Ok)?;
+    let server = server.map_or_else(|| builds::program("dolmen"), Ok)?;
     if check {
         return self::check(&server);
     }

@@ -35,13 +35,40 @@ pub fn needing_go() -> Result {
     tests(&["--tests"], &["--ignored"])
 }
 
+/// Runs the tests of the crate in the folder `name`. `filters` are arguments of a test program.
+pub fn one(name: &str, filters: &[String]) -> Result {
+    let folder = packages().find(|folder| folder.ends_with(name));
+    let folder = folder.ok_or_else(|| format!("unknown crate {name:?}: name a folder of crates/ or testing/"))?;
+    let package = match name {
+        "server" => "dolmen".to_owned(),
+        "xtask" => name.to_owned(),
+        _ => format!("dolmen-{name}"),
+    };
+    let unit = if folder.join("src/lib.rs").is_file() { "--lib".to_owned() } else { format!("--bin={package}") };
+    let before = run::Tally::now();
+    let mut cargo = builds::test_of(&package, &unit)?;
+    run::run(cargo.arg("--no-fail-fast").args(programs_of(&folder)).arg("--").args(filters))?;
+    if run::Tally::now() == before { Err(format!("no test of {package} matches {filters:?}")) } else { Ok(()) }
+}
+
 /// `--test=NAME` for each integration test program of the workspace. Cargo cannot select all but one.
 fn integration_programs() -> BTreeSet<String> {
-    let entries = |folder: PathBuf| folder.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
+    packages().flat_map(|package| programs_of(&package)).collect()
+}
+
+fn entries(folder: PathBuf) -> impl Iterator<Item = PathBuf> {
+    folder.read_dir().into_iter().flatten().flatten().map(|entry| entry.path())
+}
+
+fn packages() -> impl Iterator<Item = PathBuf> {
     let root = run::root();
-    let packages = entries(root.join("crates")).chain(entries(root.join("testing"))).chain([root.join("xtask")]);
+    let folders = entries(root.join("crates")).chain(entries(root.join("testing"))).chain([root.join("xtask")]);
+    folders.filter(|folder| folder.join("Cargo.toml").is_file())
+}
+
+fn programs_of(package: &Path) -> Vec<String> {
     let is_program = |path: &PathBuf| path.extension().is_some_and(|it| it == "rs") || path.join("main.rs").is_file();
-    let programs = packages.flat_map(|package| entries(package.join("tests"))).filter(is_program);
+    let programs = entries(package.join("tests")).filter(is_program);
     programs.filter_map(|path| Some(format!("--test={}", path.file_stem()?.display()))).collect()
 }
 
@@ -50,7 +77,7 @@ fn tests(targets: &[&str], filters: &[&str]) -> Result {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let threads = format!("--test-threads={}", cores * TESTS_PER_CORE);
     if run::text(&mut run::cargo(["nextest", "--version"])).is_err() {
-        return builds::test(&[targets, &["--", &threads], filters].concat());
+        return run::run(builds::test()?.args(targets).args(["--", &threads]).args(filters));
     }
     // Its place does not depend on Cargo's target folder.
     let report = run::root().join("target/nextest/default/junit.xml");

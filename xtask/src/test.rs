@@ -12,7 +12,12 @@ pub const STAGES: &[Stage] = &[
         run: format,
     },
     Stage { name: "tidy", what: "crate dependencies, leftovers, stale documents", needs: &[], run: || tidy::run(&[]) },
-    Stage { name: BUILD, what: "compile the tests", needs: &[], run: || builds::test(&["-q", "--tests", "--no-run"]) },
+    Stage {
+        name: BUILD,
+        what: "compile the tests",
+        needs: &[],
+        run: || run::run(builds::test()?.args(["-q", "--tests", "--no-run"])),
+    },
     Stage {
         name: "tests",
         what: "unit, script and model tests, short simulator runs, server starts, compatibility with releases",
@@ -23,7 +28,7 @@ pub const STAGES: &[Stage] = &[
         name: "doctests",
         what: "the examples in the API documentation",
         needs: &[Need::Build],
-        run: || builds::test(&["-q", "--doc"]),
+        run: || run::run(builds::test()?.args(["-q", "--doc"])),
     },
 ];
 

@@ -38,7 +38,7 @@ mod tools;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-use dolmen_harness::{go, member, run};
+use dolmen_harness::{builds, go, member, run};
 use go::GoBinary;
 use parts::{Client, WORK, Work};
 use results::{Figures, Results, Round};
@@ -183,8 +183,8 @@ fn bench(arguments: &[String]) -> Result {
         return report(&request, subject, &Results::read()?);
     }
     go::build(subject.binaries())?;
-    let server = request.server.clone().map_or_else(|| run::release("dolmen"), Ok)?;
-    let load = request.load.clone().map_or_else(|| run::release("dolmen-load"), Ok)?;
+    let server = request.server.clone().map_or_else(|| builds::release("dolmen"), Ok)?;
+    let load = request.load.clone().map_or_else(|| builds::release("dolmen-load"), Ok)?;
     let scratch = Scratch::new("bench")?;
     let commit = request.commit.clone().map_or_else(commit, Ok)?;
     let (other, results) = match &request.baseline {

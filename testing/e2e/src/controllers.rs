@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use self::mistakes::MISTAKES;
 use self::plane::{ControlPlane, PATIENCE};
 use self::runaway::RUNAWAYS;
+use crate::builds;
 use crate::run::{self, Arguments, Result, Scratch};
 use crate::wait;
 
@@ -96,7 +97,7 @@ pub fn run(arguments: &[String]) -> Result {
         chosen.iter().for_each(|(name, _)| run::skip(name, &why));
         return Ok(());
     }
-    let server = server.map_or_else(|| run::release("dolmen"), Ok)?;
+    let server = server.map_or_else(|| builds::program("dolmen"), Ok)?;
     let scratch = Scratch::new("controllers")?;
     let mut errors = Vec::new();
     for (name, test) in chosen {

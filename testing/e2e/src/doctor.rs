@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use self::diagnosis::Diagnosis;
+use crate::builds;
 use crate::go::GoBinary;
 use crate::hostile::World;
 use crate::member::{Cluster, free_ports};
@@ -259,7 +260,7 @@ pub fn run(arguments: &[String]) -> Result {
     if let Some(unknown) = only.iter().flatten().find(|name| !names.contains(name)) {
         return Err(format!("unknown group {unknown:?}: expected {}", names.join(", ")));
     }
-    let server = server.map_or_else(|| run::release("dolmen"), Ok)?;
+    let server = server.map_or_else(|| builds::program("dolmen"), Ok)?;
     let (mut faults, mut failed) = (0, Vec::new());
     for (name, group) in GROUPS.iter().filter(|(name, _)| only.as_ref().is_none_or(|only| only.contains(name))) {
         let begin = Instant::now();

@@ -32,6 +32,7 @@ use std::process::Command;
 use std::sync::OnceLock;
 use std::time::Instant;
 
+use crate::builds;
 use crate::run::{self, Arguments, Result, Scratch};
 
 /// A scenario under adverse conditions.
@@ -123,7 +124,7 @@ impl World {
 
     /// The path of `dolmen-load`, which is built unless `--load` is set.
     pub fn load(&self) -> Result<PathBuf> {
-        self.load.clone().map_or_else(|| run::release("dolmen-load"), Ok)
+        self.load.clone().map_or_else(|| builds::program("dolmen-load"), Ok)
     }
 
     /// Runs `etcdctl` with the given endpoints, and returns its output.
@@ -160,7 +161,7 @@ pub fn run(arguments: &[String]) -> Result {
     }
     let server = match server {
         Some(path) => path.canonicalize().map_err(|error| format!("{}: {error}", path.display()))?,
-        None => run::release("dolmen")?,
+        None => builds::program("dolmen")?,
     };
     let mut failures = Vec::new();
     for scenario in &wanted {

@@ -144,8 +144,8 @@ pub fn run(server: &Path, databases: usize, only: Option<&str>) -> Result {
     println!("{} random databases, {} failures", chosen.len(), failures.len());
     if databases > QUICK && wanted("damage") {
         // The quick form is part of the workspace's tests.
-        let mut damage = run::cargo(["test", "-p", "dolmen-datadir", "--test", "integration", "damage::"]);
-        failures.extend(run::run(damage.env("DOLMEN_DAMAGE", "full")).err());
+        let mut damage = crate::builds::test_of("dolmen-datadir", "--test=integration")?;
+        failures.extend(run::run(damage.arg("damage::").env("DOLMEN_DAMAGE", "full")).err());
     }
     if failures.is_empty() { Ok(()) } else { Err(failures.join("\n")) }
 }

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::buckets;
+use crate::builds;
 use crate::etcd_suites::{self, Forms};
 use crate::formats;
 use crate::go::{self, GoBinary};
@@ -107,7 +108,7 @@ pub fn run(arguments: &[String]) -> Result {
     go::check()?;
     let server = match server {
         Some(path) => path.canonicalize().map_err(|error| format!("{}: {error}", path.display()))?,
-        None => run::release("dolmen")?,
+        None => builds::program("dolmen")?,
     };
     let mut failures = Vec::new();
     for (name, suite) in SUITES {
@@ -187,8 +188,8 @@ fn client(server: &Path, bolt: Option<&Path>) -> Result {
     let bolt = match bolt {
         Some(path) => path.canonicalize().map_err(|error| format!("{}: {error}", path.display()))?,
         None => {
-            run::run(&mut run::cargo(["build", "-q", "-p", "dolmen-bolt", "--example", "bolt"]))?;
-            run::target().join("debug/examples/bolt")
+            builds::programs(&[])?;
+            builds::path(builds::BOLT)
         }
     };
     let scratch = Scratch::new("client")?;

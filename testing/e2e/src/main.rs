@@ -43,7 +43,7 @@ mod upgrade;
 
 use std::process::ExitCode;
 
-use dolmen_harness::{go, member, run, wait};
+use dolmen_harness::{builds, go, member, run, wait};
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();

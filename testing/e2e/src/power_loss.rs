@@ -16,6 +16,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use self::volume::{Shell, Volume};
+use crate::builds;
 use crate::ledger::Ledger;
 use crate::member::{self, Cluster};
 use crate::recovery::client::Client;
@@ -45,7 +46,7 @@ pub fn run(arguments: &[String]) -> Result {
         run::skip("power-loss", "it needs root, and the package xfsprogs");
         return Ok(());
     }
-    let server = server.map_or_else(|| run::release("dolmen"), Ok)?;
+    let server = server.map_or_else(|| builds::program("dolmen"), Ok)?;
     let mut errors = Vec::new();
     for kind in ["ext4", "xfs"] {
         let outcome = run::stage(kind, || {

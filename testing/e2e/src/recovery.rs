@@ -13,6 +13,7 @@ mod tools;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::builds;
 use crate::run::{self, Arguments, Result, Scratch};
 use crate::upgrade;
 
@@ -50,7 +51,7 @@ pub fn run(arguments: &[String]) -> Result {
         let names: Vec<_> = SCENARIOS.iter().map(|(name, _)| *name).collect();
         return Err(format!("--only takes one of {}", names.join(", ")));
     }
-    let server = server.map_or_else(|| run::release("dolmen"), Ok)?;
+    let server = server.map_or_else(|| builds::program("dolmen"), Ok)?;
     let from = from.map(upgrade::earlier_server).transpose()?;
     let scratch = Scratch::new("recovery")?;
     let mut errors = Vec::new();

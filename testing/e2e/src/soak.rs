@@ -19,6 +19,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use self::deployment::Deployment;
+use crate::builds;
 use crate::ledger::Ledger;
 use crate::recovery::client::Client;
 use crate::run::{self, Arguments, Result};
@@ -63,8 +64,8 @@ pub fn run(arguments: &[String]) -> Result {
         run::skip("soak", "it needs root and strace");
         return Ok(());
     }
-    let server = server.map_or_else(|| run::release("dolmen"), Ok)?;
-    let load = load.map_or_else(|| run::release("dolmen-load"), Ok)?;
+    let server = server.map_or_else(|| builds::program("dolmen"), Ok)?;
+    let load = load.map_or_else(|| builds::program("dolmen-load"), Ok)?;
     let outcome = soak(&server, &load, minutes, nodes);
     run::count(u64::from(outcome.is_ok()), u64::from(outcome.is_err()));
     outcome

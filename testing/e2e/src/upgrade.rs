@@ -5,6 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::builds;
 use crate::go::{self, GoBinary};
 use crate::run::{self, Arguments, Result, Scratch};
 
@@ -21,7 +22,7 @@ pub fn run(arguments: &[String]) -> Result {
     }
     let from = from.ok_or("--from says which server comes before: a commit, or a binary, also of etcd")?;
     go::build(&[GoBinary::Rolling])?;
-    let server = server.map_or_else(|| run::release("dolmen"), Ok)?;
+    let server = server.map_or_else(|| builds::program("dolmen"), Ok)?;
     let from = earlier_server(from)?;
     let scratch = Scratch::new("upgrade")?;
     let mut command = Command::new(GoBinary::Rolling.path());

@@ -13,6 +13,7 @@
 // Tests need real clocks, files and processes; the ban protects the core.
 #![allow(clippy::disallowed_methods)]
 
+pub mod builds;
 pub mod go;
 pub mod member;
 pub mod ports;

@@ -107,23 +107,6 @@ pub fn skip(what: &str, why: &str) {
     Tally { skipped: 1, ..Tally::default() }.record();
 }
 
-/// Builds a program of this repository in release mode and returns its path.
-///
-/// # Errors
-/// The build fails.
-pub fn release(package: &str) -> Result<PathBuf> {
-    run(&mut cargo(["build", "-q", "--release", "-p", package]))?;
-    Ok(target().join("release").join(package))
-}
-
-/// Runs a command of another program in this repository, one that ends with [`conclude`], and counts its tests.
-///
-/// # Errors
-/// The build or the command fails.
-pub fn delegate(package: &str, arguments: &[String]) -> Result {
-    run_to_total(cargo(["run", "-q", "-p", package, "--"]).args(arguments))
-}
-
 /// Runs a program that ends with [`conclude`], prints its output, and counts its tests.
 ///
 /// # Errors
@@ -139,7 +122,7 @@ pub fn run_to_total(command: &mut Command) -> Result {
     ended.ok(command)
 }
 
-/// Ends a program that [`delegate`] runs: prints the number of tests, and the error if there is one.
+/// Ends a program that [`run_to_total`] runs: prints the number of tests, and the error if there is one.
 pub fn conclude(name: &str, outcome: Result) -> ExitCode {
     let total @ Tally { passed, failed, skipped } = Tally::now();
     if total != Tally::default() {

@@ -28,16 +28,15 @@ pub fn check_tools() -> Result {
 pub fn build(quick: bool) -> Result<PathBuf> {
     check_tools()?;
     let triple = triple();
-    // A separate folder, since the settings below would invalidate all other builds.
+    // A separate folder: nothing is shared with the other builds.
     let target = run::target().join("musl");
     let mut cargo = run::cargo(["build", "-q", "--locked", "-p", "dolmen", "--target", &triple, "--target-dir"]);
-    // The symbols stay: profiles and backtraces take their function names from them.
-    cargo.arg(&target).env("CARGO_PROFILE_RELEASE_STRIP", "debuginfo").env("CARGO_PROFILE_RELEASE_DEBUG", "false");
+    cargo.arg(&target);
     if !quick {
-        cargo.arg("--release");
+        cargo.arg("--profile=dist");
     }
     run::run(&mut cargo)?;
-    Ok(target.join(triple).join(if quick { "debug" } else { "release" }).join("dolmen"))
+    Ok(target.join(triple).join(if quick { "debug" } else { "dist" }).join("dolmen"))
 }
 
 /// Refuses a binary that needs a loader, which is named in a program header of type 3 (`PT_INTERP`).

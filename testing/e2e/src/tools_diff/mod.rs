@@ -36,6 +36,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
+use crate::builds;
 use crate::go::{self, GoBinary};
 use crate::run::{self, Result};
 
@@ -191,7 +192,7 @@ fn tools(options: &Options) -> Result<(Tools, Tools)> {
     }
     let dolmen = match &options.tools {
         Some(path) => path.canonicalize().map_err(|error| format!("{}: {error}", path.display()))?,
-        None => run::release("dolmen")?,
+        None => builds::program("dolmen")?,
     };
     // A folder contains a program per tool, possibly not for all.
     let program = |tool: Tool| if dolmen.is_dir() { dolmen.join(tool.name()) } else { dolmen.clone() };

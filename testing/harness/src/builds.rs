@@ -1,0 +1,146 @@
+//! The one build that the Rust tests and the process scenarios share.
+//!
+//! Every command uses the profile `ci` and selects the whole workspace with its dev-dependencies, so Cargo resolves the
+//! same features and compiles nothing twice. The dependencies are optimized. The workspace's own crates have assertions
+//! and overflow checks, and compile incrementally unless `CARGO_INCREMENTAL` is 0.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use crate::run::{self, Result};
+
+const PROFILE: &str = "ci";
+
+/// Packages that wait for sockets and processes rather than compute: optimizing them costs more than it saves.
+const UNOPTIMIZED: &[&str] = &[
+    "dolmen",
+    "dolmen-admin",
+    "dolmen-bench",
+    "dolmen-cli",
+    "dolmen-client",
+    "dolmen-ctl",
+    "dolmen-e2e",
+    "dolmen-harness",
+    "dolmen-utl",
+    "xtask",
+];
+
+/// The packages without a library. Together they turn on every feature that the workspace does.
+const PROGRAMS: &[&str] = &["dolmen", "dolmen-bench", "dolmen-e2e", "dolmen-fuzz", "dolmen-load", "xtask"];
+
+/// The example that the Go tests of bbolt files run. Selecting an example also turns on the dev-dependencies' features.
+pub const BOLT: &str = "bolt";
+
+/// `cargo SUBCOMMAND` with the shared settings, for packages that the caller selects.
+///
+/// # Errors
+/// Cargo cannot list the workspace.
+pub fn cargo(subcommand: &str) -> Result<Command> {
+    with_settings(run::cargo([subcommand, "--profile", PROFILE]))
+}
+
+/// `cargo test` for the whole workspace.
+///
+/// # Errors
+/// Like [`cargo`].
+pub fn test() -> Result<Command> {
+    with_settings(run::cargo(["test", "--profile", PROFILE, "--workspace", "--no-fail-fast"]))
+}
+
+/// `cargo test` for one test program, on the build of [`test`]. `target` is `--lib`, `--bin=NAME` or `--test=NAME`.
+///
+/// # Errors
+/// Like [`cargo`].
+pub fn test_of(package: &str, target: &str) -> Result<Command> {
+    let mut cargo = cargo("test")?;
+    cargo.args(PROGRAMS.iter().chain([&package]).map(|name| format!("--package={name}"))).arg(target);
+    Ok(cargo)
+}
+
+/// `cargo nextest run` on the build of [`test`].
+///
+/// # Errors
+/// Like [`cargo`].
+pub fn nextest() -> Result<Command> {
+    with_settings(run::cargo(["nextest", "run", "--cargo-profile", PROFILE, "--workspace", "--no-fail-fast"]))
+}
+
+/// A profile can override all dependencies at once, but the workspace's packages only by name. Overriding the
+/// dependencies instead would also optimize build scripts and procedural macros, which takes minutes.
+fn with_settings(mut cargo: Command) -> Result<Command> {
+    let listed = run::text(&mut run::cargo(["tree", "--workspace", "--depth=0", "--prefix=none"]))?;
+    let mut settings = String::new();
+    for package in listed.lines().filter_map(|line| line.split_whitespace().next()) {
+        let level = u8::from(!UNOPTIMIZED.contains(&package));
+        // The profiler's tests look up frames by file and line.
+        let debug = if package == "dolmen" { "line-tables-only" } else { "none" };
+        settings += &format!(
+            "[profile.{PROFILE}.package.{package}]\n\
+             opt-level = {level}\ndebug = \"{debug}\"\ndebug-assertions = true\noverflow-checks = true\n"
+        );
+    }
+    let file = run::target().join("workspace-profile.toml");
+    if !run::read(&file).is_ok_and(|known| known == settings) {
+        run::make_dir(&run::target())?;
+        run::write(&file, &settings)?;
+    }
+    cargo.arg("--config").arg(file);
+    Ok(cargo)
+}
+
+/// Builds programs of the workspace, and [`BOLT`]; [`path`] finds them.
+///
+/// # Errors
+/// The build fails.
+pub fn programs(names: &[&str]) -> Result {
+    let binaries = names.iter().map(|name| format!("--bin={name}"));
+    run::run(cargo("build")?.args(["-q", "--workspace", "--example", BOLT]).args(binaries))
+}
+
+/// Builds one program, and returns its path.
+///
+/// # Errors
+/// The build fails.
+pub fn program(name: &str) -> Result<PathBuf> {
+    programs(&[name]).map(|()| path(name))
+}
+
+/// The path of a program that [`programs`] has built.
+pub fn path(name: &str) -> PathBuf {
+    let folder = run::target().join(PROFILE);
+    if name == BOLT { folder.join("examples").join(name) } else { folder.join(name) }
+}
+
+/// Builds a program in the profile `release`, for measurements, and returns its path.
+///
+/// # Errors
+/// The build fails.
+pub fn release(package: &str) -> Result<PathBuf> {
+    run::run(&mut run::cargo(["build", "-q", "--release", "-p", package]))?;
+    Ok(run::target().join("release").join(package))
+}
+
+/// Builds and runs a program that ends with [`run::conclude`], and counts its tests.
+///
+/// # Errors
+/// The build or the program fails.
+pub fn delegate(name: &str, arguments: &[impl AsRef<std::ffi::OsStr>]) -> Result {
+    run::run_to_total(Command::new(program(name)?).args(arguments).current_dir(run::root()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_tests_of_one_crate_compile_no_dependency_again() {
+        let features = |selection: Vec<String>| {
+            let mut tree = run::cargo(["tree", "--prefix=none", "--format={p} {f};"]);
+            run::text(tree.args(selection)).expect("cargo tree").replace(" (*)", "")
+        };
+        let all = features(vec!["--workspace".into()]);
+        let some = features(PROGRAMS.iter().map(|name| format!("--package={name}")).collect());
+        let other: Vec<&str> = some.lines().filter(|line| !all.contains(line)).collect();
+        assert!(other.is_empty(), "add a dev-dependency to xtask that turns on the missing features of {other:?}");
+    }
+}
