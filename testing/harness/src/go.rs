@@ -36,6 +36,12 @@ pub enum GoBinary {
     Etcd36,
     /// A release that reads an explicitly empty `range_end` as "all keys from here on".
     Etcd3616,
+    /// The newest 3.5.
+    Etcd35,
+    Etcdutl35,
+    /// A release that never updates the member rows in its database.
+    Etcd3516,
+    Etcdutl3516,
     Etcdctl,
     Etcdutl,
     /// etcd's `tests/common`.
@@ -57,6 +63,10 @@ pub enum GoBinary {
     Certificates,
     Kill9,
     Rolling,
+    /// The workload of the twin test.
+    Twin,
+    /// Runs a program with delayed syncs.
+    Slowsync,
     Walcheck,
     Boltcheck,
     /// Fills a cluster with data of every kind.
@@ -77,6 +87,10 @@ impl GoBinary {
             GoBinary::Etcd37 => ("etcd-3.7.5", "etcd37", BUILD, "go.etcd.io/etcd/server/v3"),
             GoBinary::Etcd36 => ("etcd-3.6.18", "etcd36", BUILD, "go.etcd.io/etcd/server/v3"),
             GoBinary::Etcd3616 => ("etcd-3.6.16", "etcd3616", BUILD, "go.etcd.io/etcd/server/v3"),
+            GoBinary::Etcd35 => ("etcd-3.5.37", "etcd35", BUILD, "go.etcd.io/etcd/server/v3"),
+            GoBinary::Etcdutl35 => ("etcdutl-3.5.37", "etcd35", BUILD, "go.etcd.io/etcd/etcdutl/v3"),
+            GoBinary::Etcd3516 => ("etcd-3.5.16", "etcd3516", BUILD, "go.etcd.io/etcd/server/v3"),
+            GoBinary::Etcdutl3516 => ("etcdutl-3.5.16", "etcd3516", BUILD, "go.etcd.io/etcd/etcdutl/v3"),
             GoBinary::Etcdctl => ("etcdctl", "etcd37", BUILD, "go.etcd.io/etcd/etcdctl/v3"),
             GoBinary::Etcdutl => ("etcdutl", "etcd37", BUILD, "go.etcd.io/etcd/etcdutl/v3"),
             GoBinary::CommonTest => {
@@ -92,6 +106,8 @@ impl GoBinary {
             GoBinary::Certificates => ("certificates", "", BUILD, "./cmd/certificates"),
             GoBinary::Kill9 => ("kill9", "", BUILD, "./cmd/kill9"),
             GoBinary::Rolling => ("rolling", "", BUILD, "./cmd/rolling"),
+            GoBinary::Twin => ("twin", "", BUILD, "./cmd/twin"),
+            GoBinary::Slowsync => ("slowsync", "", BUILD, "./cmd/slowsync"),
             GoBinary::Walcheck => ("walcheck", "", BUILD, "./cmd/walcheck"),
             GoBinary::Randomdb => ("randomdb", "", BUILD, "./cmd/randomdb"),
             GoBinary::Boltcheck => ("boltcheck", "", BUILD, "./cmd/boltcheck"),

@@ -184,6 +184,13 @@ impl Cluster {
         self.members[member].program = program.to_owned();
     }
 
+    /// Runs a member as `WRAPPER FILE PROGRAM FLAGS...` from its next start on. The wrapper has to `exec` the program.
+    pub fn wrap(&mut self, member: usize, wrapper: &Path, file: &Path) {
+        let member = &mut self.members[member];
+        let program = std::mem::replace(&mut member.program, wrapper.to_owned());
+        member.arguments.splice(..0, [file, &program].map(|path| path.display().to_string()));
+    }
+
     /// Starts one member without waiting for it.
     ///
     /// # Errors
@@ -273,6 +280,11 @@ impl Cluster {
     /// Anonymous memory of the largest member, in MiB; mapped files do not count.
     pub fn anonymous_mib(&self) -> f64 {
         self.ids().map(|id| proc_number(id, "status", "RssAnon:") / 1024.0).fold(0.0, f64::max)
+    }
+
+    /// Id of a member's process, if it was started.
+    pub fn id(&self, member: usize) -> Option<u32> {
+        self.members[member].process.as_ref().map(Process::id)
     }
 
     /// Ids of the running processes.
