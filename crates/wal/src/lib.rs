@@ -44,6 +44,7 @@ pub use error::WalError;
 pub use reader::{LogReader, Stretch};
 pub use record::RecordKind;
 pub use recover::{Inspected, Recovered, TornTail, inspect};
+pub use slots::SlotWriter;
 pub use wal::{Append, Released, Wal, WalOptions};
 
 /// The cluster and member that own the log; recorded at the head of every segment.

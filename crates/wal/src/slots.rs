@@ -9,6 +9,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use dolmen_env::{Disk, DiskFile, OpenMode};
 use dolmen_types::{Index, MemberId, Term};
@@ -155,6 +156,34 @@ impl Slots {
         self.files[slot].sync_data().context("sync", &self.paths[slot])?;
         self.generation = generation;
         Ok(())
+    }
+}
+
+/// Writes a log's slots, on any thread: see [`crate::Wal::stage_acked`].
+#[derive(Clone)]
+pub struct SlotWriter {
+    slots: Arc<Mutex<Slots>>,
+    /// Has its own lock, so that the log never waits for a sync.
+    staged: Arc<Mutex<Option<Acked>>>,
+}
+
+impl SlotWriter {
+    pub(crate) fn new(slots: Slots) -> Self {
+        Self { slots: Arc::new(Mutex::new(slots)), staged: Arc::default() }
+    }
+
+    pub(crate) fn stage(&self, acked: Acked) {
+        *self.staged.lock().unwrap_or_else(PoisonError::into_inner) = Some(acked);
+    }
+
+    /// Writes the position that was staged last, if it is new. Durable on return.
+    ///
+    /// # Errors
+    /// `Io`: the log must not be used any more.
+    pub fn flush(&self) -> Result<(), WalError> {
+        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let staged = self.staged.lock().unwrap_or_else(PoisonError::into_inner).take();
+        staged.map_or(Ok(()), |acked| slots.write(acked))
     }
 }
 

@@ -14,7 +14,7 @@ use crate::error::{Context, WalError};
 use crate::names::{self, SegmentName};
 use crate::record::{self, Encoder};
 use crate::recover::{self, Recovered, Replay, Tail};
-use crate::slots::{self, Acked, Slots};
+use crate::slots::{self, Acked, SlotWriter, Slots};
 
 /// Name of the next segment while it is prepared. It is etcd's name, so that each program removes what the other left.
 const NEXT: &str = "0.tmp";
@@ -84,7 +84,7 @@ pub struct Wal {
     /// When the disk had no room for the next segment: size up to which this one grows before the next attempt. 0
     /// otherwise.
     stretched: u64,
-    slots: Slots,
+    slots: SlotWriter,
     written: u64,
     synced: u64,
     /// Index of the last entry below `synced`, for the slots; its term follows.
@@ -179,7 +179,7 @@ impl Wal {
         disk.rename(&temporary, &name.path(dir)).context("rename", &temporary)?;
         disk.sync_dir(dir).context("sync", dir)?;
 
-        let slots = Slots::open(disk.as_ref(), dir, &found)?;
+        let slots = SlotWriter::new(Slots::open(disk.as_ref(), dir, &found)?);
         let head = encoder.buffer.len() as u64;
         let mut wal = Self {
             disk,
@@ -241,7 +241,7 @@ impl Wal {
         let parent = names::parent_of(dir);
         disk.sync_dir(dir).context("sync", dir)?;
         disk.sync_dir(parent).context("sync", parent)?;
-        let slots = Slots::open(disk.as_ref(), dir, &found)?;
+        let slots = SlotWriter::new(Slots::open(disk.as_ref(), dir, &found)?);
         let noted = slots::newest(&found, recovered.metadata).map_or((0, 0), |acked| (acked.seq, acked.offset));
         let Secured { file, lock, end, chain } =
             secure(disk.as_ref(), dir, tail, recovered.repaired.is_some(), options)?;
@@ -521,6 +521,20 @@ impl Wal {
     /// # Errors
     /// As [`Wal::append`].
     pub fn note_acked(&mut self) -> Result<(), WalError> {
+        self.stage_acked()?;
+        self.slots.flush().inspect_err(|_| self.failed = true)
+    }
+
+    /// What writes the positions of [`Wal::stage_acked`].
+    pub fn slot_writer(&self) -> SlotWriter {
+        self.slots.clone()
+    }
+
+    /// Like [`Wal::note_acked`], but leaves the slot and its sync to [`SlotWriter::flush`].
+    ///
+    /// # Errors
+    /// As [`Wal::append`].
+    pub fn stage_acked(&mut self) -> Result<(), WalError> {
         if self.failed {
             return Err(WalError::Failed);
         }
@@ -538,7 +552,7 @@ impl Wal {
                 self.encoder.hard_state(&self.hard_state);
                 self.write()?;
             }
-            self.write_slot()?;
+            self.stage_slot();
         }
         if self.written > self.options.segment_bytes / 2 {
             // This segment still has room, and the disk may have some again when it is full.
@@ -619,9 +633,9 @@ impl Wal {
         self.dirty |= self.written > self.synced;
         self.sync()?;
         if self.noted != (self.tail_name().seq, self.synced) {
-            self.write_slot()?;
+            self.stage_slot();
         }
-        Ok(())
+        self.slots.flush()
     }
 
     /// Index of the last entry appended, durable or not; that of the snapshot when no entry follows it.
@@ -673,17 +687,21 @@ impl Wal {
     }
 
     fn write_slot(&mut self) -> Result<(), WalError> {
+        self.stage_slot();
+        self.slots.flush()
+    }
+
+    fn stage_slot(&mut self) {
         let seq = self.tail_name().seq;
-        self.slots.write(Acked {
+        self.slots.stage(Acked {
             generation: 0,
             metadata: self.metadata,
             seq,
             offset: self.synced,
             index: self.durable_index,
             term: self.durable_term,
-        })?;
+        });
         self.noted = (seq, self.synced);
-        Ok(())
     }
 
     /// Starts the next segment. The tail is completely durable, and so is the new head before it gets its name.

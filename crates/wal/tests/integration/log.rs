@@ -552,3 +552,18 @@ fn appends_made_together_leave_the_same_bytes_as_one_by_one() {
         assert!(together.read(&path).unwrap() == singly.read(&path).unwrap(), "entries of {len} bytes");
     }
 }
+
+#[test]
+fn a_staged_slot_costs_the_log_no_sync() {
+    let disk = new_disk(1);
+    let mut wal = create(&disk);
+    wal.append(Some(&state(1, 1, 0)), &entries(1, 8, 1, 20)).unwrap();
+    wal.sync().unwrap();
+    let before = disk.syncs();
+    wal.stage_acked().unwrap();
+    assert_eq!(disk.syncs(), before);
+    for _ in 0..2 {
+        wal.slot_writer().flush().unwrap();
+        assert_eq!(disk.syncs(), before + 1);
+    }
+}
