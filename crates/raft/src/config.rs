@@ -61,6 +61,9 @@ pub struct Config {
     /// With `async_storage_writes`: a candidate requests votes only once its term and its own vote are durable. The
     /// library this crate follows requests them at once; an election may then be won by the other votes alone,
     /// forgotten in a crash, and won a second time in the same term with another log. Servers should enable this.
+    ///
+    /// Votes also count however long they take to write: after a timeout, a candidate keeps its term until it wins a
+    /// pre-vote, even without `pre_vote`.
     pub durable_candidacies: bool,
     /// With `async_storage_writes`: committed entries are handed out before this member has stored them, up to the first
     /// membership change, and a follower keeps receiving entries while its acknowledgements wait for storage. The caller must

@@ -37,7 +37,8 @@ impl Logger {
         self.0.as_ref().is_some_and(|sink| sink.enabled(level))
     }
 
-    pub(crate) fn log(&self, level: Level, line: fmt::Arguments<'_>) {
+    /// Passes a line to the sink.
+    pub fn log(&self, level: Level, line: fmt::Arguments<'_>) {
         if let Some(sink) = &self.0 {
             sink.log(level, line);
         }

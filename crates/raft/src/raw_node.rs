@@ -154,6 +154,12 @@ impl<S: Storage> RawNode<S> {
         Ok(())
     }
 
+    /// Sends the lines about elections, transfers, snapshots and members to `logger`, but not those about the log's
+    /// bookkeeping, which async storage writes cause all the time.
+    pub fn set_logger(&mut self, logger: crate::Logger) {
+        self.raft.logger = logger;
+    }
+
     /// Advances time by one tick, the unit of the timeouts in [`Config`].
     pub fn tick(&mut self) {
         self.raft.tick();

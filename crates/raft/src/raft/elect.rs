@@ -31,7 +31,8 @@ impl<S: Storage> Raft<S> {
     }
 
     pub(super) fn hup_by_config(&mut self) {
-        self.hup(if self.pre_vote { Campaign::PreElection } else { Campaign::Election });
+        // A new term would void the votes that are still being written.
+        self.hup(if self.pre_vote || self.supporters.is_some() { Campaign::PreElection } else { Campaign::Election });
     }
 
     /// Campaigns, unless it already leads or must not.
@@ -105,6 +106,22 @@ impl<S: Storage> Raft<S> {
                 context,
                 ..message(request, id)
             });
+        }
+    }
+
+    /// Takes a vote of this term. A pre-vote changes neither term nor log, so a candidate that has timed out can still win.
+    pub(super) fn handle_vote(&mut self, vote: &Message) {
+        if let Some(supporters) = self.supporters.as_mut().filter(|_| !vote.reject) {
+            supporters.insert(vote.from);
+        }
+        if self.role == Role::Candidate {
+            self.handle_vote_response(MessageType::MsgVoteResp, vote);
+        } else if let Some(supporters) = &self.supporters
+            && self.tracker.config.voters.vote_result(|id| supporters.contains(&id).then_some(true)) == VoteResult::Won
+        {
+            log!(self.logger, Info, "{:x} received MsgVoteResp from {:x} at term {}", self.id, vote.from, self.term);
+            self.become_leader();
+            self.broadcast_append();
         }
     }
 

@@ -28,6 +28,7 @@ mod step;
 
 pub use check::{is_local, is_local_target};
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use bytes::Bytes;
@@ -110,6 +111,9 @@ pub struct Raft<S> {
     /// Reads that arrived before the leader committed an entry of its own term, which tells it its commit index.
     postponed_reads: Vec<Message>,
 
+    /// With `durable_candidacies`, who has voted for this member in `term`. Outlasts the pre-vote for the next term.
+    supporters: Option<BTreeSet<u64>>,
+
     /// Ticks since the last election timeout (leader), or since the last message from the leader (others).
     election_elapsed: usize,
     heartbeat_elapsed: usize,
@@ -161,6 +165,7 @@ impl<S: Storage> Raft<S> {
             uncommitted_size: 0,
             read_only: ReadOnly::new(config.read_only_option),
             postponed_reads: Vec::new(),
+            supporters: None,
             election_elapsed: 0,
             heartbeat_elapsed: 0,
             randomized_election_timeout: 0,
@@ -344,6 +349,7 @@ impl<S: Storage> Raft<S> {
         self.heartbeat_elapsed = 0;
         self.randomized_election_timeout = self.election_timeout + self.rng.below(self.election_timeout);
         self.transferee = NONE;
+        self.supporters = None;
         self.tracker.reset_votes();
         let last = self.log.last_index();
         let inflights = self.tracker.new_inflights();
@@ -371,6 +377,7 @@ impl<S: Storage> Raft<S> {
         assert_ne!(self.role, Role::Leader, "a leader does not stand for election");
         self.reset(self.term.next());
         self.vote = self.id;
+        self.supporters = self.durable_candidacies.then(BTreeSet::new);
         self.role = Role::Candidate;
         log!(self.logger, Info, "{:x} became candidate at term {}", self.id, self.term);
     }

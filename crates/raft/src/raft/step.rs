@@ -113,9 +113,9 @@ impl<S: Storage> Raft<S> {
                 self.send(Message { term: self.term.get(), reject: true, ..message(MsgPreVoteResp, request.from) });
             }
             MsgStorageAppendResp => {
-                if request.index != 0 {
-                    // The entries may have been replaced since, with that write still in progress; a later response
-                    // will cover them.
+                // The entries may have been replaced since, with that write still in progress; a later response will
+                // cover them. A member that applies ahead would log this for each of many writes.
+                if request.index != 0 && !self.apply_ahead {
                     log!(
                         self.logger,
                         Info,
@@ -261,9 +261,8 @@ impl<S: Storage> Raft<S> {
                 self.become_follower(Term::new(message.term), message.from);
                 return self.step_follower(kind, message);
             }
-            // Only responses to the current kind of request count; stale ones of the other kind are dropped.
             MsgPreVoteResp if self.role == Role::PreCandidate => self.handle_vote_response(kind, &message),
-            MsgVoteResp if self.role == Role::Candidate => self.handle_vote_response(kind, &message),
+            MsgVoteResp => self.handle_vote(&message),
             MsgTimeoutNow => log!(
                 self.logger,
                 Debug,
