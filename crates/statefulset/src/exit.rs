@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::{Member, Ordinal, Report, View, quorum};
+use dolmen_types::quorum::{self, Voter};
+
+use crate::{Member, Ordinal, Report, View};
 
 /// What the member waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,7 +21,7 @@ pub enum Exit {
 /// Kubernetes does not answer; 0 if the StatefulSet is gone.
 pub fn decide(view: &View, replicas: Option<Ordinal>, reports: &BTreeMap<Ordinal, Report>) -> Exit {
     let voters = || view.roster.voters();
-    let needed = quorum(voters().count());
+    let needed = quorum::majority(voters().count());
     let is_surplus = |member: &Member| replicas.is_some_and(|replicas| member.ordinal >= Some(replicas));
     let Some(own) = view.own().filter(|_| replicas != Some(0)) else { return Exit::Now };
     // Its pod does not return, so it waits even without a quorum, or as a learner whose promotion may be on its way.
@@ -32,16 +34,16 @@ pub fn decide(view: &View, replicas: Option<Ordinal>, reports: &BTreeMap<Ordinal
         return Exit::Now;
     }
     // Of members that stop together, the highest goes first. A surplus one may be removed at any moment.
-    let stays = |member: &&Member| {
-        let status = View::status_of(member, reports);
-        member.id != view.id
+    let afterwards = |member: &Member| {
+        let (status, now) = (View::status_of(member, reports), view.voter(member, reports));
+        let stays = member.id != view.id
             && !is_surplus(member)
-            && view.is_live(member, reports)
-            && status.is_none_or(|it| it.is_ready && (!it.is_stopping || member.ordinal < Some(view.ordinal)))
+            && status.is_none_or(|it| !it.is_stopping || member.ordinal < Some(view.ordinal));
+        Voter { is_reachable: now.is_reachable && stays, ..now }
     };
     // One or two voters never have a quorum to spare. But a shrink needs its quorum until it is complete.
     let can_improve = voters().count().max(replicas.unwrap_or(0) as usize) > 2 || voters().any(is_surplus);
-    if can_improve && voters().filter(stays).count() < needed { Exit::AfterQuorum } else { Exit::Now }
+    if can_improve && !quorum::can_sync(voters().map(afterwards)) { Exit::AfterQuorum } else { Exit::Now }
 }
 
 #[cfg(test)]

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use dolmen_env::Mono;
-use dolmen_types::{ClusterId, MemberId};
+use dolmen_types::{ClusterId, MemberId, quorum};
 
-use crate::{Member, Observation, Ordinal, Record, View, quorum};
+use crate::{Member, Observation, Ordinal, Record, View};
 
 /// How long a learner must keep up before it votes.
 pub const STABLE_NANOS: u64 = 10_000_000_000;
@@ -78,8 +78,7 @@ impl State<'_> {
 
     /// One that has begun its exit is not.
     fn is_live(&self, member: &Member) -> bool {
-        let reports = &self.seen.reports;
-        self.view.is_live(member, reports) && View::status_of(member, reports).is_none_or(|status| status.is_ready)
+        self.view.voter(member, &self.seen.reports).can_sync()
     }
 
     fn stays(&self, member: &Member) -> bool {
@@ -88,8 +87,8 @@ impl State<'_> {
 
     /// Whether the live ones among the members that `votes` selects are a majority of them.
     fn has_quorum(&self, votes: impl Fn(&Member) -> bool) -> bool {
-        let voters = || self.members().filter(|member| votes(member));
-        voters().filter(|member| self.is_live(member)).count() >= quorum(voters().count())
+        let voters = self.members().filter(|member| votes(member));
+        quorum::can_sync(voters.map(|member| self.view.voter(member, &self.seen.reports)))
     }
 
     fn may_remove(&self, leaving: &Member) -> bool {

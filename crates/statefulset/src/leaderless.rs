@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use dolmen_types::{ClusterId, MemberId};
 
-use crate::{Member, Observation, Ordinal, Report, Roster, View, quorum};
+use crate::{Member, Observation, Ordinal, Report, Roster, View};
 
 /// The finding of such a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,7 +56,7 @@ pub fn decide(view: &View, seen: &Observation) -> Finding {
     // A member with an empty log knows no voters, and leaves the judgement to those that do.
     let may_elect = match voters {
         0 => peers().any(|(_, status)| status.applied > 0),
-        _ => voters - view.roster.voters().filter(is_lost).count() >= quorum(voters),
+        _ => voters - view.roster.voters().filter(is_lost).count() >= dolmen_types::quorum::majority(voters),
     };
     if is_unsettled || may_elect {
         return Finding::Electing;

@@ -42,8 +42,3 @@ pub const MAX_PODS: Ordinal = 15;
 
 /// The random number of an empty volume. A pod that joins uses it as its member id.
 pub type Nonce = dolmen_types::MemberId;
-
-/// The size of a majority of `voters`.
-fn quorum(voters: usize) -> usize {
-    voters / 2 + 1
-}

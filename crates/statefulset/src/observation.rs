@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dolmen_types::quorum::Voter;
 use dolmen_types::{ClusterId, MemberId};
 use serde::{Deserialize, Serialize};
 
@@ -170,11 +171,15 @@ impl View {
         }
     }
 
-    /// Whether a member can be counted on for a quorum now. A connection alone may be one that has not timed out yet.
-    pub(crate) fn is_live(&self, member: &Member, reports: &BTreeMap<Ordinal, Report>) -> bool {
+    /// What is known about a member for a quorum. A connection alone may be one that has not timed out yet.
+    pub(crate) fn voter(&self, member: &Member, reports: &BTreeMap<Ordinal, Report>) -> Voter {
         let answers =
             |ordinal| reports.get(&ordinal) == Some(&Report::Unmanaged) || Self::status_of(member, reports).is_some();
-        member.id == self.id || self.connected.contains(&member.id) && member.ordinal.is_none_or(answers)
+        Voter {
+            is_reachable: member.id == self.id
+                || self.connected.contains(&member.id) && member.ordinal.is_none_or(answers),
+            is_stalled: Self::status_of(member, reports).is_some_and(|status| !status.is_ready),
+        }
     }
 }
 

@@ -6,6 +6,7 @@
 pub mod conditions;
 pub mod kubernetes;
 pub mod marks;
+pub mod quorum;
 pub mod url;
 pub mod varint;
 

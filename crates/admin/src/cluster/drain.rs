@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use dolmen_client::{Config, Error, pb};
+use dolmen_types::quorum::{self, Voter};
 
 use super::leader::{LeaderError, Progress, farthest, find_leader, voter_progress, within};
 
@@ -65,14 +66,18 @@ fn find<'m>(members: &'m [pb::Member], name: &str, id: Option<u64>) -> Option<&'
 pub enum UnsafeToStop {
     #[error("it is the only voting member")]
     OnlyVoter,
-    /// `missing`: the voters that do not answer or lag behind.
+    /// `missing`: the voters that do not answer, have a log that hangs, or lag behind.
     #[error("writes need {majority} voting members, and {ready} would be left{}", describe(.missing))]
     NoQuorum { majority: usize, ready: usize, missing: Vec<pb::Member> },
 }
 
 fn describe(missing: &[pb::Member]) -> String {
     let names: Vec<String> = missing.iter().map(|voter| format!("{:x} ({})", voter.id, voter.name)).collect();
-    if names.is_empty() { String::new() } else { format!("; {} does not answer or lags behind", names.join(", ")) }
+    if names.is_empty() {
+        String::new()
+    } else {
+        format!("; {} does not answer, cannot sync its log, or lags behind", names.join(", "))
+    }
 }
 
 /// Checks whether the cluster can continue without `member`. `others`: the other voting members that respond.
@@ -88,13 +93,16 @@ fn may_stop(members: &[pb::Member], member: &pb::Member, others: &[Progress]) ->
         return Err(UnsafeToStop::OnlyVoter);
     }
     let newest = others.iter().map(|reach| reach.index).max().unwrap_or(0);
-    let well = |id: u64| others.iter().any(|reach| reach.id == id && reach.index + MAX_LAG >= newest);
-    let majority = voters.len() / 2 + 1;
-    let (ready, missing): (Vec<_>, Vec<_>) =
-        voters.into_iter().filter(|voter| voter.id != member.id).partition(|voter| well(voter.id));
-    if ready.len() >= majority {
+    let evidence = |voter: &&pb::Member| {
+        let progress = others.iter().find(|progress| progress.id == voter.id);
+        Voter { is_reachable: progress.is_some(), is_stalled: progress.is_some_and(|it| it.index + MAX_LAG < newest) }
+    };
+    if quorum::can_sync(voters.iter().map(evidence)) {
         return Ok(());
     }
+    let majority = quorum::majority(voters.len());
+    let (ready, missing): (Vec<_>, Vec<_>) =
+        voters.into_iter().filter(|voter| voter.id != member.id).partition(|voter| evidence(voter).can_sync());
     Err(UnsafeToStop::NoQuorum { majority, ready: ready.len(), missing: missing.into_iter().cloned().collect() })
 }
 
@@ -129,7 +137,10 @@ mod tests {
         assert_eq!(judged(&three, 1, &[(2, 90_000), (3, 90_100)]), Ok(()));
         assert_eq!(judged(&three, 4, &[]), Ok(()), "a learner is missed by nobody");
         let lags = judged(&three, 1, &[(2, 90_000), (3, 5)]).unwrap_err();
-        assert_eq!(lags, "writes need 2 voting members, and 1 would be left; 3 (m3) does not answer or lags behind");
+        assert_eq!(
+            lags,
+            "writes need 2 voting members, and 1 would be left; 3 (m3) does not answer, cannot sync its log, or lags behind"
+        );
         assert!(judged(&three, 2, &[(1, 7)]).unwrap_err().contains("3 (m3)"));
         assert_eq!(judged(&members(1, 1), 1, &[]).unwrap_err(), "it is the only voting member");
         let two = judged(&members(2, 0), 1, &[(2, 7)]).unwrap_err();
