@@ -17,7 +17,7 @@ use crate::wait;
 /// Disks that hang for writes or reads.
 pub const SCENARIO: Scenario = Scenario {
     name: "hanging-disk",
-    threshold: "the leader's disk hangs for 18 s: another leads within two election timeouts, no put through any member fails; \
+    threshold: "the leader's disk hangs for 18 s: another leads within 10 s, its health fails, no put through any member fails; \
           gets p99 <= 2 ms, serializable ones there too; the same of the only member, also beside clients that wait for values \
           from a disk that gives none; --quick: times of gets are not judged",
     quick: true,
@@ -25,8 +25,8 @@ pub const SCENARIO: Scenario = Scenario {
 };
 
 const HANG: Duration = Duration::from_secs(18);
-/// Two default election timeouts.
-const HAND_OVER: Duration = Duration::from_secs(2);
+/// The default request timeout, after which a log counts as hung, and three election timeouts.
+const HAND_OVER: Duration = Duration::from_secs(10);
 const GET_MS: f64 = 2.0;
 const THRESHOLD: Duration = Duration::from_secs(30);
 
@@ -121,6 +121,20 @@ fn beside_others(world: &World) -> Result<Option<(Duration, Figures, Figures)>> 
         Err(why) if why.contains("not safe to stop") => {}
         other => return Err(format!("drain beside a member whose disk hangs: {other:?}")),
     }
+    is_unhealthy(world, cluster.client(0))?;
+    let listed = world.ctl(&others, &["member", "list"])?;
+    let healthy = listed.lines().find(|line| line.contains(", m1, ")).and_then(|line| line.split(',').next());
+    for member in 0..3 {
+        for change in [
+            ["remove", healthy.ok_or("m1 is not listed")?].as_slice(),
+            &["add", "m3", "--peer-urls=http://127.0.0.1:1"],
+        ] {
+            match world.ctl(cluster.client(member), &[&["member"], change].concat()) {
+                Err(why) if why.contains("unhealthy cluster") => {}
+                other => return Err(format!("member {change:?} beside a member whose disk hangs: {other:?}")),
+            }
+        }
+    }
     std::thread::sleep(HANG.saturating_sub(begin.elapsed()));
     disk.freeze(false)?;
 
@@ -163,6 +177,12 @@ fn reports_stall(world: &World, client: &str, disk: &mut Disk) -> Result {
     if world.ctl(client, &["put", "a", "1", "--command-timeout=1s"]).is_ok() {
         return Err("a put succeeded without a disk".into());
     }
+    is_unhealthy(world, client)?;
+    disk.freeze(false)?;
+    wait::until(THRESHOLD, || world.ctl(client, &["endpoint", "health"]).map(drop))
+}
+
+fn is_unhealthy(world: &World, client: &str) -> Result {
     wait::until(THRESHOLD, || match world.ctl(client, &["endpoint", "health"]) {
         Err(why) if why.contains("is unhealthy") && why.contains("write-ahead log") => Ok(()),
         other => Err(format!("endpoint health while writes hang: {other:?}")),
@@ -174,8 +194,7 @@ fn reports_stall(world: &World, client: &str, disk: &mut Disk) -> Result {
             return Err(format!("{path} gives the wrong answer while writes hang"));
         }
     }
-    disk.freeze(false)?;
-    wait::until(THRESHOLD, || world.ctl(client, &["endpoint", "health"]).map(drop))
+    Ok(())
 }
 
 /// Throttles a member's reads from a disk to one byte per second.
