@@ -1,7 +1,6 @@
 //! `cargo xtask ci`: the checks that a change must pass in addition to `cargo xtask test`, sized for two cores.
 
 use std::process::Command;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::builds;
 use crate::chart;
@@ -222,8 +221,7 @@ fn simulate() -> Result {
 
 /// The first seed of the day: far from the fixed ones, short enough to type, and with no overlap between days.
 fn seed_of_the_day() -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |age| age.as_secs());
-    1_000_000 + now / 86_400 * FRESH_SEEDS
+    1_000_000 + crate::sim::today() * FRESH_SEEDS
 }
 
 fn hostile(arguments: &[&str]) -> Result {

@@ -7,6 +7,7 @@
 // Developer tools need real clocks, files and processes; the ban protects the core.
 #![allow(clippy::disallowed_methods)]
 
+mod candidate;
 mod chart;
 mod ci;
 mod codegen;
@@ -35,7 +36,9 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   test --crate NAME [FILTER...]
                             the tests of one crate, such as `node`, on the same build
   ci [STAGE...]             what CI runs after `test`: linters, the simulator, process scenarios, etcd's suites; needs Go
-  nightly [STAGE...]        what takes too long for CI; each of these three prints its stages with --list,
+  nightly [--server PATH] [STAGE...]
+                            what takes too long for CI; without names, only stages that this binary has not passed;
+                            each of these three prints its stages with --list,
                             and leaves out the stage `build` with --no-build
   tidy                      crate arrows, leftovers, line width, links in documents
   codegen [--check]         generate code from the .proto files and Kubernetes' types, or compare
@@ -52,7 +55,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   console [--screenshots|--format] [--server PATH]
                             lint the console's pages and test them in Chromium; or take their screenshots, the README's too;
                             or format them; needs Node.js, chromium, openssl and Go
-  sim [ARGUMENTS]           the simulator, in release; arguments are its own
+  sim [ARGUMENTS]           the simulator, optimized; arguments are its own
   crash [--quick]           power loss and kill -9
   power-loss [--rounds N] [--server PATH]
                             three members on ext4 and XFS lose power under writes; needs root and xfsprogs
@@ -60,6 +63,8 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                             90 minutes of the traffic of 1,000 Kubernetes nodes, with faults; needs root and strace
   hostile [--only SCENARIO] [--quick] [--list] [--server PATH] [--load PATH]
                             scenarios by real processes: members that lose what they held, peers that mean harm
+  twin [--only CELL,...] [--draw N --seed S] [--jobs N] [--list] [--page] [--server PATH] [--etcd PATH]
+                            a lasting fault and an event, on Dolmen and on etcd: Dolmen must not be worse; needs Go and root
   doctor [--only GROUP,...] [--server PATH] [--etcd PATH]
                             stages faults, and checks that `ctl doctor` names each cause first; needs Go
   controllers [--only SCENARIO] [--server PATH]
@@ -111,10 +116,13 @@ fn main() -> ExitCode {
     let outcome = match command.as_str() {
         "test" => match rest {
             [flag, name, filters @ ..] if flag == "--crate" => runner::one(name, filters),
-            _ => return plan::run(command, test::STAGES, &[], rest),
+            _ => return plan::run(command, test::STAGES, &[], |_| None, rest),
         },
-        "ci" => return plan::run(command, ci::STAGES, ci::BACKGROUND, rest),
-        "nightly" => return plan::run(command, nightly::STAGES, &[], rest),
+        "ci" => return plan::run(command, ci::STAGES, ci::BACKGROUND, |_| None, rest),
+        "nightly" => match nightly::take_server(rest) {
+            Ok(rest) => return plan::run(command, nightly::STAGES, &[], candidate::record, &rest),
+            Err(why) => Err(why),
+        },
         "tidy" => tidy::run(rest),
         "codegen" => codegen::run(rest),
         "reference" => reference::run(rest),
@@ -128,7 +136,7 @@ fn main() -> ExitCode {
         "dist" => dist::run(rest),
         "fuzz" => fuzz::run(rest),
         "interop" | "controllers" | "doctor" | "hostile" | "kube" | "power-loss" | "recovery" | "soak"
-        | "tools-diff" | "upgrade" => builds::delegate("dolmen-e2e", &arguments),
+        | "tools-diff" | "twin" | "upgrade" => builds::delegate("dolmen-e2e", &arguments),
         "bench" => builds::delegate("dolmen-bench", rest),
         "-h" | "--help" | "help" => {
             print!("{USAGE}");

@@ -1,18 +1,19 @@
-//! `cargo xtask nightly`: the checks that take too long for every change, against the release build.
+//! `cargo xtask nightly`: the checks that take too long for every change, against one binary.
 
 use std::process::Command;
 
 use crate::go::GoBinary;
 use crate::plan::{self, Need, Stage};
-use crate::run::{self, Result};
-use crate::{chart, codegen, dist, e2e, fuzz, lint, sim};
+use crate::run::{self, Arguments, Result};
+use crate::{builds, candidate, chart, codegen, dist, fuzz, lint, sim};
 
 /// The commit of the last release.
-const RELEASE: &str = "2d2da586";
+const RELEASE: &str = "c508ef32";
 /// The commit of the last release whose backups have no timelines.
 const BEFORE_TIMELINES: &str = "61d79d9";
 
 const GO: &[Need] = &[Need::Go];
+const SERVER_AND_GO: &[Need] = &[Need::Server, Need::Go];
 
 /// The suites that `cargo xtask ci` runs in a shortened form, or not at all.
 const SHORTENED: [&str; 9] =
@@ -40,6 +41,12 @@ pub const STAGES: &[Stage] = &[
         run: || fuzz::run(&["--libfuzzer".into()]),
     },
     Stage {
+        name: "sim",
+        what: "the simulator with 100,000 seeds that change daily",
+        needs: &[],
+        run: || sim::run(&["--from".into(), (sim::today() * 100_000).to_string(), "--seeds=100000".into()]),
+    },
+    Stage {
         name: "mutants",
         what: "the simulator finds every planted bug",
         needs: &[],
@@ -57,73 +64,96 @@ pub const STAGES: &[Stage] = &[
         needs: &[],
         run: || sim::run(&["statefulset".into(), "--mutants".into()]),
     },
-    Stage { name: "backup-model", what: "the model test of backups with 20,000 seeds", needs: &[], run: backup_model },
+    Stage {
+        name: "backup-model",
+        what: "the model test of backups with 20,000 seeds",
+        needs: &[],
+        run: || model("dolmen-backup", "--test=integration", "model::"),
+    },
     Stage {
         name: "upgrade",
         what: "a rolling upgrade under load from the last release, and back",
-        needs: &[Need::Go, Need::Other(|| has_commit(RELEASE))],
+        needs: &[Need::Server, Need::Go, Need::Other(|| has_commit(RELEASE))],
         run: || e2e(&["upgrade", "--from", RELEASE]),
     },
     Stage {
         name: "recovery",
         what: "disasters, and backup repositories shared with a release that has no timelines",
-        needs: &[Need::Other(|| has_commit(BEFORE_TIMELINES))],
+        needs: &[Need::Server, Need::Other(|| has_commit(BEFORE_TIMELINES))],
         run: || e2e(&["recovery", "--from", BEFORE_TIMELINES]),
     },
-    Stage { name: "upgrade-etcd", what: "a rolling upgrade from etcd 3.6", needs: GO, run: upgrade_from_etcd },
-    Stage { name: "hostile", what: "all process scenarios, with latency limits", needs: GO, run: || e2e(&["hostile"]) },
+    Stage {
+        name: "upgrade-etcd",
+        what: "a rolling upgrade from etcd 3.6",
+        needs: SERVER_AND_GO,
+        run: upgrade_from_etcd,
+    },
+    Stage {
+        name: "hostile",
+        what: "all process scenarios, with latency limits",
+        needs: SERVER_AND_GO,
+        run: || under_load("hostile"),
+    },
+    Stage {
+        name: "twin",
+        what: "twenty pairs of a fault and an event, beside etcd",
+        needs: SERVER_AND_GO,
+        run: || e2e(&["twin", "--draw", "20", "--seed", &sim::today().to_string()]),
+    },
     Stage {
         name: "interop",
         what: "the suites that `ci` shortens or leaves out, in full",
-        needs: GO,
+        needs: SERVER_AND_GO,
         run: || plan::all(SHORTENED.map(suite)),
     },
     Stage {
         name: "power-loss",
         what: "three members on ext4 and XFS lose power",
-        needs: &[],
+        needs: &[Need::Server],
         run: || e2e(&["power-loss"]),
     },
     Stage {
         name: "soak",
         what: "90 minutes of traffic and faults, without a lost write or a leak",
-        needs: &[],
-        run: || e2e(&["soak"]),
+        needs: &[Need::Server],
+        run: || under_load("soak"),
     },
-    Stage { name: "robustness", what: "etcd's tests/robustness", needs: GO, run: || suite("robustness") },
+    Stage { name: "robustness", what: "etcd's tests/robustness", needs: SERVER_AND_GO, run: || suite("robustness") },
     Stage {
         name: "shadow",
         what: "a shadow of each etcd release, and the ways back",
-        needs: GO,
+        needs: SERVER_AND_GO,
         run: || suite("shadow"),
     },
-    Stage { name: "mixed", what: "etcd's tests/common on mixed clusters", needs: GO, run: || suite("mixed") },
-    Stage { name: "e2e", what: "etcd's tests/e2e", needs: GO, run: || suite("e2e") },
+    Stage {
+        name: "mixed",
+        what: "etcd's tests/common on mixed clusters",
+        needs: SERVER_AND_GO,
+        run: || suite("mixed"),
+    },
+    Stage { name: "e2e", what: "etcd's tests/e2e", needs: SERVER_AND_GO, run: || suite("e2e") },
     Stage {
         name: "buckets",
         what: "backups in an emulated S3 bucket with Object Lock",
-        needs: &[Need::Go, Need::Program("python3", "install Python 3 with venv and pip")],
+        needs: &[Need::Server, Need::Go, Need::Program("python3", "install Python 3 with venv and pip")],
         run: || suite("buckets"),
     },
     Stage {
         name: "kubernetes",
         what: "a real API server on three members, a proxy and a read replica",
-        needs: GO,
+        needs: SERVER_AND_GO,
         run: || suite("kubernetes"),
     },
     Stage {
         name: "undo-model",
         what: "the model test of undo with 20,000 seeds",
         needs: &[],
-        run: || {
-            let mut cargo = run::cargo(["test", "--profile=ci", "-p", "dolmen-admin", "--lib", "undo::tests::"]);
-            run::run(cargo.env("DOLMEN_MODEL_SEEDS", "20000"))
-        },
+        run: || model("dolmen-admin", "--lib", "undo::tests::"),
     },
     Stage {
         name: "controllers",
         what: "undo under Kubernetes' controllers, plain and encrypted, and a full quota",
-        needs: &[],
+        needs: &[Need::Server],
         run: || e2e(&["controllers"]),
     },
     Stage {
@@ -146,17 +176,39 @@ fn kube() -> Result {
     let (image, seaweed) = (kube_image()?, std::env::var("DOLMEN_KUBE_SEAWEED_IMAGE").ok());
     let mut arguments = vec!["kube", "--image", &image];
     arguments.extend(seaweed.iter().flat_map(|image| ["--seaweed-image", image]));
-    e2e(&arguments)
+    crate::e2e(&arguments)
 }
 
 fn suite(name: &str) -> Result {
     e2e(&["interop", "--suite", name])
 }
 
-/// The profile is optimized, and quicker to build than a release.
-fn backup_model() -> Result {
-    let mut cargo = run::cargo(["test", "--profile=ci", "-p", "dolmen-backup", "--test", "integration", "model::"]);
-    run::run(cargo.env("DOLMEN_MODEL_SEEDS", "20000"))
+fn model(package: &str, target: &str, tests: &str) -> Result {
+    let mut cargo = builds::test_of(package, target)?;
+    cargo.arg(format!("--config=profile.ci.package.{package}.opt-level=1"));
+    run::run(cargo.arg(tests).env("DOLMEN_MODEL_SEEDS", "20000"))
+}
+
+/// Runs a command of `testing/e2e` on the server under test.
+fn e2e(arguments: &[&str]) -> Result {
+    crate::e2e(&[arguments, &["--server", &candidate::server()?.to_string_lossy()]].concat())
+}
+
+/// Like [`e2e`], for scenarios that need the load generator at full speed.
+fn under_load(command: &str) -> Result {
+    e2e(&[command, "--load", &builds::release("dolmen-load")?.to_string_lossy()])
+}
+
+/// Takes `--server PATH`, and returns the other arguments.
+pub fn take_server(arguments: &[String]) -> Result<Vec<String>> {
+    let (mut arguments, mut rest) = (Arguments::new(arguments), Vec::new());
+    while let Some(name) = arguments.next_name() {
+        match name {
+            "--server" => candidate::choose(arguments.value(name)?.as_ref())?,
+            _ => rest.push(name.to_owned()),
+        }
+    }
+    Ok(rest)
 }
 
 fn has_commit(commit: &str) -> Result {

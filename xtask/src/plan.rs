@@ -3,6 +3,7 @@
 //! A failed stage does not end the run, so that one run shows all failures. A stage that cannot run here is reported as
 //! skipped, with the reason.
 
+use std::path::PathBuf;
 use std::process::{Command, ExitCode, Output};
 use std::time::Instant;
 
@@ -17,6 +18,9 @@ const NO_BUILD: &str = "--no-build";
 
 /// The line between the output of the stages and their results. `.ci/run` looks for it too.
 const SUMMARY: &str = "\n=== summary\n";
+
+/// Where the result of a stage is kept, if anywhere.
+pub type Records = fn(&Stage) -> Option<PathBuf>;
 
 /// One step of a plan.
 pub struct Stage {
@@ -38,6 +42,8 @@ pub struct Background {
 pub enum Need {
     /// The plan's stage [`BUILD`], which runs even if it is not selected.
     Build,
+    /// The server of [`crate::candidate`]. If that cannot be built, the stage fails.
+    Server,
     Go,
     /// A program that answers `--version`, and where to get it.
     Program(&'static str, &'static str),
@@ -50,6 +56,7 @@ impl Need {
         match self {
             Need::Build if built => Ok(()),
             Need::Build => Err("the build failed".into()),
+            Need::Server => Ok(()),
             Need::Go => go::check(),
             Need::Program(name, remedy) => match run::text(Command::new(name).arg("--version")) {
                 Ok(_) => Ok(()),
@@ -65,7 +72,15 @@ impl Need {
 ///
 /// All groups of `background` start at the first of their stages, and run beside each other and the remaining stages.
 /// Their output comes last.
-pub fn run(command: &str, stages: &[Stage], background: &[Background], arguments: &[String]) -> ExitCode {
+///
+/// Without names, stages that have passed according to `records` do not run again.
+pub fn run(
+    command: &str,
+    stages: &[Stage],
+    background: &[Background],
+    records: Records,
+    arguments: &[String],
+) -> ExitCode {
     if arguments == ["--list"] {
         stages.iter().for_each(|stage| println!("{:14} {}", stage.name, stage.what));
         return ExitCode::SUCCESS;
@@ -81,7 +96,7 @@ pub fn run(command: &str, stages: &[Stage], background: &[Background], arguments
     };
     selected.retain(|stage| !built || stage.name != BUILD);
     let begin = Instant::now();
-    let mut progress = Progress { summary: String::new(), built };
+    let mut progress = Progress { summary: String::new(), built, records, resumes: names.is_empty() };
     let is_background = |stage: &&Stage| background.iter().any(|group| group.stages.contains(&stage.name));
     let (first, rest) = selected.split_at(selected.iter().position(is_background).unwrap_or(selected.len()));
     progress.run(first);
@@ -115,16 +130,30 @@ struct Progress {
     /// A line for each stage that has ended.
     summary: String,
     built: bool,
+    records: Records,
+    resumes: bool,
 }
 
 impl Progress {
     fn run(&mut self, stages: &[&Stage]) {
         for stage in stages {
+            let record = (self.records)(stage);
+            let earlier = record.as_ref().filter(|_| self.resumes).and_then(|record| run::read(record).ok());
+            if let Some(line) = earlier.as_ref().and_then(|earlier| earlier.strip_prefix("passed\n")) {
+                run::count(1, 0);
+                self.summary.push_str(&format!("{}  (in an earlier run)\n", line.trim_end()));
+                continue;
+            }
             let (before, begin) = (Tally::now(), Instant::now());
             let (succeeded, note) = run_stage(stage, self.built);
             self.built |= succeeded && stage.name == BUILD;
             let (seconds, tally) = (begin.elapsed().as_secs_f64(), Tally::now().since(before));
-            self.summary.push_str(&format!("{:14} {seconds:6.0} s  {tally}{note}\n", stage.name));
+            let line = format!("{:14} {seconds:6.0} s  {tally}{note}\n", stage.name);
+            let verdict = if succeeded && tally.passed > 0 && tally.failed == 0 { "passed" } else { "not passed" };
+            if let Some(Err(why)) = record.map(|record| run::write(&record, &format!("{verdict}\n{line}"))) {
+                println!("{why}");
+            }
+            self.summary.push_str(&line);
         }
     }
 
@@ -228,10 +257,20 @@ mod tests {
     }
 
     #[test]
-    fn a_stage_that_cannot_run_is_skipped_and_not_passed() {
+    fn a_stage_that_cannot_run_is_skipped_and_only_a_passed_one_is_not_repeated() {
         let before = Tally::now();
         let succeeded: Vec<bool> = STAGES.iter().map(|stage| run_stage(stage, false).0).collect();
         assert_eq!(succeeded, [true, false, false]);
         assert_eq!(Tally::now().since(before), Tally { passed: 1, failed: 1, skipped: 1 });
+
+        let _scratch = run::Scratch::new("records").expect("a folder");
+        let records: Records =
+            |stage| Some(run::target().join(format!("xtask/records-{}", std::process::id())).join(stage.name));
+        let kept = [true, true, false].map(|resumes| {
+            let mut progress = Progress { summary: String::new(), built: false, records, resumes };
+            progress.run(&STAGES.iter().collect::<Vec<_>>());
+            progress.summary.lines().map(|line| line.contains("earlier run")).collect::<Vec<_>>()
+        });
+        assert_eq!(kept, [[false; 3], [true, false, false], [false; 3]]);
     }
 }

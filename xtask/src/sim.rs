@@ -1,13 +1,15 @@
-//! `cargo xtask sim`: runs the simulator in release mode and passes its arguments on. Planted bugs may panic, which
-//! must not end the run for the others, so they use a profile that unwinds.
+//! `cargo xtask sim`: runs the optimized simulator and passes its arguments on.
 
 use crate::run::{self, Result};
 
 /// Runs `cargo xtask sim`.
 pub fn run(arguments: &[String]) -> Result {
-    let planted = arguments.iter().any(|argument| argument.starts_with("--mutant"));
-    let profile = if planted { "--profile=sim" } else { "--release" };
-    let mut cargo = run::cargo(["run", "-q", profile, "-p", "dolmen-sim", "--bin", "dolmen-sim", "--"]);
-    cargo.args(arguments);
-    run::run(&mut cargo)
+    run::run(
+        run::cargo(["run", "-q", "--profile=sim", "-p", "dolmen-sim", "--bin", "dolmen-sim", "--"]).args(arguments),
+    )
+}
+
+/// The number of the day, from which fresh seeds follow: all runs of a day agree.
+pub fn today() -> u64 {
+    std::time::UNIX_EPOCH.elapsed().map_or(0, |age| age.as_secs() / 86_400)
 }

@@ -1,0 +1,47 @@
+//! The server that `nightly` tests, and where the results of its stages are kept.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::OnceLock;
+
+use crate::builds;
+use crate::plan::{Need, Stage};
+use crate::run::{self, Result};
+
+static SERVER: OnceLock<Result<PathBuf>> = OnceLock::new();
+
+/// Makes `binary` the server under test.
+pub fn choose(binary: &Path) -> Result {
+    SERVER.set(Ok(pin(binary)?)).map_err(|_| "give --server only once".into())
+}
+
+/// The server under test: the chosen one, or else the release build.
+pub fn server() -> Result<PathBuf> {
+    SERVER.get_or_init(|| pin(&builds::release("dolmen")?)).clone()
+}
+
+/// Copies a binary into the folder of its hash, so that no later build replaces it during the run.
+fn pin(binary: &Path) -> Result<PathBuf> {
+    let sum = run::text(Command::new("sha256sum").args(["--zero", "--"]).arg(binary))?;
+    let folder = run::target().join("nightly").join(sum.split(' ').next().unwrap_or_default());
+    let (partial, copy) = (folder.join("partial"), folder.join("dolmen"));
+    run::make_dir(&folder)?;
+    let copied = std::fs::copy(binary, &partial).and_then(|_| std::fs::rename(&partial, &copy));
+    copied.map_err(|error| format!("cannot copy {}: {error}", binary.display()))?;
+    println!("testing {}", copy.display());
+    Ok(copy)
+}
+
+/// The file with the result of a stage: beside the server if it starts that, and otherwise by the commit. There is none
+/// for sources with uncommitted changes.
+pub fn record(stage: &Stage) -> Option<PathBuf> {
+    let git = |arguments: [&str; 2]| run::text(Command::new("git").args(arguments).current_dir(run::root())).ok();
+    let folder = if stage.needs.iter().any(|need| matches!(need, Need::Server)) {
+        server().ok()?.parent()?.to_owned()
+    } else {
+        git(["status", "--porcelain"]).filter(String::is_empty)?;
+        run::target().join("nightly").join(format!("commit-{}", git(["rev-parse", "HEAD"])?.trim()))
+    };
+    run::make_dir(&folder).ok()?;
+    Some(folder.join(stage.name).with_extension("txt"))
+}
