@@ -4,7 +4,7 @@
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -127,9 +127,17 @@ pub fn spawn(
     let close_thread = spawn_named("close").spawn(move || free_files(&closing, &*disk, || has_room(&state)))?;
     let (to_close, removed) = (released.clone(), released.clone());
     let to_peers = peers.clone();
+    // One waiting request covers all later ones.
+    let (flush_slots, flushes) = sync_channel(1);
+    let (slots, slots_failed, state) = (wal.slot_writer(), failed.clone(), shared.clone());
+    let slots_thread = spawn_named("wal-slots").spawn(move || {
+        if let Err(error) = flushes.iter().try_for_each(|()| slots.flush()) {
+            fail(&slots_failed, &state, "writing the write-ahead log", &error);
+        }
+    })?;
     let wal_thread = spawn_named("wal").spawn(move || {
         IS_URGENT.set(true);
-        if let Err(error) = write_ahead(wal, &wal_queue, &to_node, &*to_peers, &released, memory) {
+        if let Err(error) = write_ahead(wal, &wal_queue, &to_node, &*to_peers, &released, &flush_slots, memory) {
             fail(&broken, &to_node, "writing the write-ahead log", &error);
         }
     })?;
@@ -169,8 +177,8 @@ pub fn spawn(
     let thread = spawn_named("node").spawn(move || {
         IS_URGENT.set(true);
         let result = driver.run();
-        // These threads end when the loop has dropped its ends of their queues; the last one ends after the first two.
-        for thread in [wal_thread, store_thread, hash_thread, history_thread, log_thread, close_thread] {
+        // These threads end when the loop has dropped its ends of their queues; the last two after the first two.
+        for thread in [wal_thread, store_thread, hash_thread, history_thread, log_thread, slots_thread, close_thread] {
             if thread.join().is_err() {
                 return Err(DiskFailure { what: "a disk thread", error: "it panicked; see the log above".into() });
             }
@@ -355,11 +363,14 @@ fn write_ahead(
     shared: &Shared,
     peers: &dyn PeerSender,
     released: &Sender<Gone>,
+    flush_slots: &SyncSender<()>,
     memory: Memory,
 ) -> Result<(), dolmen_wal::WalError> {
     let mut noted = RealClock::mono();
     let mut rests = Rests::new(memory);
     let mut wait = IDLE;
+    // On a slow disk, the slot's sync would double the time of every append and vote.
+    let note_acked = |wal: &mut Wal| wal.stage_acked().map(|()| flush_slots.try_send(()).unwrap_or_default());
     loop {
         shared.metrics.wal_disk.set(wal.disk_bytes());
         let first = match queue.recv_timeout(wait) {
@@ -367,7 +378,7 @@ fn write_ahead(
             Err(RecvTimeoutError::Timeout) if wait == IDLE => {
                 // Use idle time to record how far the log is acknowledged and to clean up, in small steps, so that new jobs
                 // do not wait long.
-                wal.note_acked()?;
+                note_acked(&mut wal)?;
                 match wal.remove_released()? {
                     // The thread lives as long as its queue has this end.
                     Some(segment) => {
@@ -397,9 +408,7 @@ fn write_ahead(
         shared.metrics.wal_write.observe(written.since(begin));
         if jobs.iter().any(|job| job.must_sync) {
             wal.sync()?;
-            let synced = RealClock::mono();
-            shared.metrics.wal_fsync.observe(synced.since(written));
-            jobs[0].sync_nanos = Some(synced.since(begin));
+            shared.metrics.wal_fsync.observe(RealClock::mono().since(written));
         }
         peers.send(jobs.iter_mut().flat_map(|job| std::mem::take(&mut job.answers)).collect());
         let release = jobs.iter().filter_map(|job| job.release).max();
@@ -416,7 +425,7 @@ fn write_ahead(
         }
         let now = RealClock::mono();
         if now.since(noted) > NOTE_NANOS {
-            wal.note_acked()?;
+            note_acked(&mut wal)?;
             noted = now;
         }
     }
@@ -454,7 +463,7 @@ fn keep_store(
         match work {
             Some(StoreWork::Job(job)) => {
                 let begin = RealClock::mono();
-                let done = job.run_with(|file| {
+                let done = job.run_with(&RealClock::mono, |file| {
                     // Otherwise the next job may need the space.
                     if has_room(shared) {
                         let _lives = removed.send(Gone::Store(file));

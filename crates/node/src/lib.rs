@@ -40,6 +40,7 @@ pub use dolmen_lease::TimeToLive;
 pub use dolmen_machine::{
     ApplyError, Backfill, Member, Membership, Past, ReceivedSnapshot, Response, Shrink, Timeline, TimelineId,
 };
+pub use dolmen_raft::{Level as LogLevel, LogSink};
 pub use dolmen_revlog::Builder as StoreBuilder;
 pub use driver::{DiskFailure, Running, is_urgent_thread, spawn};
 pub use history::HistoryJob;

@@ -22,13 +22,14 @@
 //!   confirm      linearizable reads: requests that wait for confirmed leadership
 //!   leases       the leader's part of lease handling
 //!   leadership   the current leader, and leadership transfers
-//!   succession   a leader hands over to a member with a faster disk or a higher priority
+//!   fitness      what members tell each other about their disks and connections
+//!   succession   a leader hands over if it cannot go on, or to a member with a higher priority
 //!   stalls       notices that writes make no progress
 //!   replica      a learner that serves clients notices that it is cut off or behind
 //!   catch_up     followers that need entries which are only on disk
 //!   members      membership changes, one at a time, and their consequences
 //!   snapshots    creating and installing them, and cutting the log behind them
-//!   publication  this member's name and URLs, until they are in the log
+//!   publication  when a member that starts may serve
 //!   upkeep       compaction, watchers that are behind, the store's jobs
 //!   stop         stopping, on request or because the node cannot continue
 //! ```
@@ -41,6 +42,7 @@ mod apply;
 mod catch_up;
 mod confirm;
 mod context;
+mod fitness;
 mod leadership;
 mod leases;
 mod log_writer;
@@ -70,7 +72,7 @@ use dolmen_machine::{ApplyError, Backfill, InstallError, InstallJob, Installed, 
 use dolmen_mvcc::{Budget, CompactionHash};
 use dolmen_proto::raftpb::{Entry, HardState, Message, MessageType, Snapshot};
 use dolmen_proto::walpb;
-use dolmen_raft::{MemoryStorage, RawNode, Role};
+use dolmen_raft::{LogSink, Logger, MemoryStorage, RawNode, Role};
 use dolmen_revlog::{Job, JobDone};
 use dolmen_types::{Index, MemberId, Revision};
 use dolmen_watch::{CloseReason, Hub, Scanned};
@@ -80,6 +82,7 @@ use self::catch_up::CatchUp;
 pub use self::catch_up::{LogJob, LogRead};
 use self::confirm::{Confirm, Rounds};
 use self::context::Context;
+use self::fitness::Reports;
 use self::leadership::Leadership;
 use self::leases::LeaseKeeper;
 use self::log_writer::LogWriter;
@@ -260,8 +263,6 @@ pub struct WalJob {
     pub release: Option<(Index, u64)>,
     /// Whether the term, vote or entries changed, so that the job is done only after a sync.
     pub must_sync: bool,
-    /// Set by the driver on one job of each sync: how long writing and syncing took.
-    pub sync_nanos: Option<u64>,
     /// Answers to other members, which promise what the job contains. The driver may send them as soon as the job is durable;
     /// otherwise, the node does.
     pub answers: Vec<Message>,
@@ -331,6 +332,7 @@ pub struct Node {
     rounds: Rounds,
     notices: Notices,
     leadership: Leadership,
+    reports: Reports,
     succession: Succession,
     stalls: Stalls,
     replica: Replica,
@@ -382,6 +384,7 @@ impl Node {
             rounds: Rounds::default(),
             notices: Notices::default(),
             leadership: Leadership::new(parts.now, config.seed ^ config.incarnation),
+            reports: Reports::default(),
             succession: Succession::default(),
             stalls: Stalls::default(),
             replica: Replica::default(),
@@ -390,10 +393,17 @@ impl Node {
             log: LogWriter::new(parts.hard_state),
             catch_up: CatchUp::new(parts.disk.clone(), parts.log),
             snapshots: SnapshotExchange::new(parts.disk, parts.marked),
-            publication: Publication::Due(parts.now),
+            publication: Publication::default(),
             upkeep: Upkeep::default(),
             ending: Ending::default(),
-            cx: Context { config, shared: parts.shared, now: parts.now, unix_millis: 0, effects: Effects::default() },
+            cx: Context {
+                config,
+                shared: parts.shared,
+                now: parts.now,
+                unix_millis: 0,
+                effects: Effects::default(),
+                logger: Logger::none(),
+            },
         };
         node.note_chain();
         node.publish_configuration();
@@ -405,6 +415,12 @@ impl Node {
 
     pub(crate) fn config(&self) -> &Config {
         &self.cx.config
+    }
+
+    /// Logs elections and leadership transfers to `sink`, which must not block.
+    pub fn log_to(&mut self, sink: Arc<dyn LogSink>) {
+        self.cx.logger = Logger::new(sink);
+        self.raft.set_logger(self.cx.logger.clone());
     }
 
     /// The state published to other threads.
@@ -481,6 +497,7 @@ impl Node {
                 return;
             }
         }
+        self.take_fitness(&mut message);
         let brings = match MessageType::try_from(message.r#type) {
             // Drop the message as if the network had lost it: the leader waits for an answer, and retries with its
             // heartbeats. If it were told where our log ends, it would send everything after that again and again. An append
@@ -491,6 +508,7 @@ impl Node {
             }
             // The member that forwarded it proposes it again, or reports that the outcome is unknown.
             Ok(MessageType::MsgProp) => true,
+            Ok(MessageType::MsgPreVote) if self.is_syncing() => return,
             _ => false,
         };
         if brings && self.cx.shared.disk_room() == DiskRoom::Out {
@@ -499,9 +517,6 @@ impl Node {
         let Some(message) = self.take_passed_on(message) else { return };
         if brings && self.is_behind() {
             return;
-        }
-        if message.r#type == MessageType::MsgHeartbeatResp as i32 {
-            self.note_fitness(&message);
         }
         let Some(message) = self.hold_change(message) else { return };
         let Some(message) = self.take_question(message) else { return };
@@ -537,8 +552,8 @@ impl Node {
             if !self.applying.is_empty() {
                 self.apply(&mut budget);
             }
-            self.publish_self();
             self.answer_reads();
+            self.publish_self();
             self.propose_queued();
             self.ask_reads();
             if self.ending.is_here() || !self.raft.has_ready() {
@@ -581,7 +596,8 @@ impl Node {
             // until its own vote is durable.
             let _leads_already = self.raft.campaign();
         }
-        self.raft.tick();
+        self.update_reports();
+        self.tick_raft();
         if self.leads() {
             if self.leadership.in_doubt() {
                 self.reads.push(Confirm::Doubt, self.cx.now);
@@ -590,7 +606,7 @@ impl Node {
             self.expire_catch_up();
         }
         self.check_replica();
-        self.leave_hanging_disk();
+        self.hand_over_if_blocked();
         self.prefer_successor();
         self.check_progress();
         self.retry_record();
@@ -599,8 +615,7 @@ impl Node {
             self.hub.tick(self.cx.now);
         }
         self.expire_requests();
-        let is_behind = self.is_behind();
-        self.proposals.tick(&mut self.cx, is_behind);
+        self.proposals.tick(&self.cx);
         self.check_transfer();
         self.part_with_removed();
         self.write_commit();

@@ -44,6 +44,11 @@ pub enum Request {
     ChangeMembers {
         change: ConfChange,
     },
+    /// The caller of the proposal or change `id` has left. If that has not reached raft yet, it is refused. Has no answer
+    /// of its own.
+    Cancel {
+        id: u64,
+    },
     /// Check whether a member has enough of the log to vote, which only the leader knows. Answered by [`Reply::Done`].
     LearnerReady {
         id: MemberId,

@@ -18,6 +18,7 @@ use dolmen_machine::{
 use dolmen_proto::etcdserverpb::{AlarmMember, AlarmType};
 use dolmen_proto::raftpb::Message;
 use dolmen_revlog::{Builder, BuilderFactory};
+use dolmen_types::quorum::Voter;
 use dolmen_types::{ClusterId, Index, LeaseId, MemberId, Revision, Term};
 use parking_lot::{Mutex, RwLock};
 
@@ -111,6 +112,8 @@ pub struct Shared {
     lags: AtomicBool,
     stall: Mutex<Option<Stall>>,
     log_hangs: AtomicBool,
+    /// The voters that are known to have a log that hangs.
+    stalled_voters: Mutex<Vec<u64>>,
     /// See [`Shared::cannot_follow`].
     cannot_follow: AtomicBool,
     /// See [`Shared::leads_alone`].
@@ -177,6 +180,7 @@ impl Shared {
             etcd_peers: RwLock::default(),
             lags: AtomicBool::new(false),
             log_hangs: AtomicBool::new(false),
+            stalled_voters: Mutex::default(),
             stall: Mutex::default(),
             cannot_follow: AtomicBool::new(false),
             alone: AtomicBool::new(false),
@@ -271,6 +275,10 @@ impl Shared {
         let follows = self.leader.load(Ordering::Relaxed) != self.member_id.get();
         self.cannot_follow.store(follows && stall.is_some_and(Stall::is_local), Ordering::Relaxed);
         self.metrics.stalled.set(u64::from(stall.is_some()));
+    }
+
+    pub(crate) fn set_stalled_voters(&self, ids: &[u64]) {
+        ids.clone_into(&mut self.stalled_voters.lock());
     }
 
     pub(crate) fn agreement(&self) -> Agreement {
@@ -380,7 +388,8 @@ impl Shared {
         self.published.store(true, Ordering::Release);
     }
 
-    pub(crate) fn set_peers(&self, peers: Arc<dyn PeerSender>) {
+    /// Sets who tells which members are connected.
+    pub fn set_peers(&self, peers: Arc<dyn PeerSender>) {
         *self.peers.write() = Some(peers);
     }
 
@@ -627,7 +636,7 @@ impl Handle {
         self.shared.chain.lock().known()
     }
 
-    /// Whether this member's name and client URLs are in the log, which means that it has joined and serves.
+    /// Whether this member's name and client URLs are in the log, and it has caught up since its start: it serves.
     pub fn is_published(&self) -> bool {
         self.shared.published.load(Ordering::Acquire)
     }
@@ -683,6 +692,14 @@ impl Handle {
     pub fn connected_for(&self, id: MemberId) -> Option<Duration> {
         let since = self.shared.peers.read().as_ref().and_then(|peers| peers.active_since(id))?;
         Some(Duration::from_nanos((self.clock)().since(since)))
+    }
+
+    /// What this member knows about a voter, from its own connections and from the leader.
+    pub fn voter(&self, id: MemberId) -> Voter {
+        Voter {
+            is_reachable: id == self.shared.member_id || self.connected_for(id).is_some(),
+            is_stalled: self.shared.stalled_voters.lock().contains(&id.get()),
+        }
     }
 
     /// Whether another member is known to run etcd.

@@ -62,7 +62,7 @@ pub struct Config {
     /// library this crate follows requests them at once; an election may then be won by the other votes alone,
     /// forgotten in a crash, and won a second time in the same term with another log. Servers should enable this.
     ///
-    /// Votes also count however long they take to write: after a timeout, a candidate keeps its term until it wins a
+    /// Votes also count however long they take to write: a member that knows no leader keeps its term until it wins a
     /// pre-vote, even without `pre_vote`.
     pub durable_candidacies: bool,
     /// With `async_storage_writes`: committed entries are handed out before this member has stored them, up to the first

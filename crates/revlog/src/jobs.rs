@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dolmen_env::{DiskFile, OpenMode};
+use dolmen_env::{DiskFile, Mono, OpenMode};
 use dolmen_types::Index;
 
 use crate::Error;
@@ -20,6 +20,9 @@ use crate::store::{Store, unlink};
 ///
 /// A snapshot releases at once all segments that were rewritten while it ran. So many hold at least half the default quota.
 const MAX_HANDLES: usize = 32;
+
+type Clock<'a> = &'a dyn Fn() -> Mono;
+const NO_CLOCK: Clock<'static> = &|| Mono(0);
 
 /// The kind of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,17 +83,18 @@ impl Job {
     /// All errors are fatal: the state of the disk is then unknown, and nothing may be retried before [`crate::Log::open`]
     /// has read it again. A full disk only causes an error after the spare file has been given up.
     pub fn run(self) -> Result<JobDone, Error> {
-        self.run_with(drop)
+        self.run_with(NO_CLOCK, drop)
     }
 
     /// Like [`Job::run`], but passes the handles of removed files to `free`. Their space stays in use until they are dropped.
+    /// If `clock` shows that syncs are slow, each of them covers more bytes.
     ///
     /// # Errors
     /// As [`Job::run`].
-    pub fn run_with(self, mut free: impl FnMut(Box<dyn DiskFile>)) -> Result<JobDone, Error> {
+    pub fn run_with(self, clock: Clock<'_>, mut free: impl FnMut(Box<dyn DiskFile>)) -> Result<JobDone, Error> {
         Ok(JobDone(match self.0 {
-            Work::Write(job) => Done::Write(job.run()?),
-            Work::Seal(job) => Done::Seal(Box::new(job.run()?)),
+            Work::Write(job) => Done::Write(job.run(clock)?),
+            Work::Seal(job) => Done::Seal(Box::new(job.run(clock)?)),
             Work::Reclaim(task) => Done::Reclaim(Box::new(task.run()?)),
             Work::Unlink(store, segments, discarded) => {
                 drop((segments, discarded));
@@ -141,6 +145,8 @@ pub(crate) struct Tail {
 /// Number of bytes that are written and synced at a time. A sync of the raft log waits for whatever the disk is writing, so
 /// this bounds how long the store delays callers.
 const PIECE: usize = 1 << 20;
+/// But a sync covers at least a byte for so much of its duration, which lets the store write 100 MB/s at any latency.
+const SYNC_NANOS_PER_BYTE: u64 = 10;
 /// Number of bytes on disk that are also kept in memory before the file is mapped again.
 const SETTLE: u64 = 1 << 20;
 /// How far ahead of the writes space is reserved.
@@ -148,16 +154,23 @@ const STEP_MIN: u64 = 256 << 10;
 const STEP_MAX: u64 = 4 << 20;
 
 impl Tail {
-    /// Appends frames in pieces, and syncs all but the last.
-    fn write(&mut self, store: &Store, frames: &[Bytes]) -> Result<(), Error> {
+    /// Appends frames in pieces, with syncs in between.
+    fn write(&mut self, store: &Store, frames: &[Bytes], clock: Clock<'_>) -> Result<(), Error> {
         let total: usize = frames.iter().map(Bytes::len).sum();
         self.reserve(store, self.written + total as u64)?;
         let mut buffer = Vec::with_capacity(total.min(PIECE));
+        // The quickest sync counts: a later one may be slow only because it covers more.
+        let (mut sync_at, mut quickest) = (0, u64::MAX);
         for part in frames.iter().flat_map(|frame| frame.chunks(PIECE)) {
             if buffer.len() + part.len() > PIECE {
                 self.put(&buffer)?;
-                self.sync()?;
                 buffer.clear();
+                if self.written >= sync_at {
+                    let begin = clock();
+                    self.sync()?;
+                    quickest = quickest.min(clock().since(begin));
+                    sync_at = self.written + quickest / SYNC_NANOS_PER_BYTE;
+                }
             }
             buffer.extend_from_slice(part);
         }
@@ -224,8 +237,8 @@ pub(crate) struct WriteDone {
 }
 
 impl WriteJob {
-    fn run(mut self) -> Result<WriteDone, Error> {
-        self.tail.write(&self.store, &self.frames)?;
+    fn run(mut self, clock: Clock<'_>) -> Result<WriteDone, Error> {
+        self.tail.write(&self.store, &self.frames, clock)?;
         self.tail.sync()?;
         self.frames = Vec::new();
         if self.tail.written - self.active.settled() >= SETTLE.min(self.store.options.segment_bytes / 4) {
@@ -261,8 +274,8 @@ pub(crate) struct SealDone {
 impl SealJob {
     /// Each step is harmless if the next ones do not happen: the footer after the frames (recovery stops before it), the
     /// next file (nothing names it yet), and the MANIFEST (the commit point).
-    fn run(mut self) -> Result<SealDone, Error> {
-        let sealed = if self.active.len() == 0 { None } else { Some(self.write_footer()?) };
+    fn run(mut self, clock: Clock<'_>) -> Result<SealDone, Error> {
+        let sealed = if self.active.len() == 0 { None } else { Some(self.write_footer(clock)?) };
         let tail = begin_file(&self.store, self.next, &self.checkpoint)?;
         self.store.sync_dir()?;
         let entry = sealed.as_ref().map(|segment| SegmentEntry::of(segment, Vec::new()));
@@ -279,8 +292,8 @@ impl SealJob {
         Ok(SealDone { generation: self.generation, segment, tail, seq: self.seq, index: self.index })
     }
 
-    fn write_footer(&mut self) -> Result<Segment, Error> {
-        self.tail.write(&self.store, &self.frames)?;
+    fn write_footer(&mut self, clock: Clock<'_>) -> Result<Segment, Error> {
+        self.tail.write(&self.store, &self.frames, clock)?;
         let mut footer = FooterBuilder::default();
         let mut at = 0;
         loop {
@@ -301,7 +314,7 @@ impl SealJob {
             }
         }
         let (bytes, parts) = footer.finish(self.active.id, self.tail.written);
-        self.tail.write(&self.store, &[bytes.into()])?;
+        self.tail.write(&self.store, &[bytes.into()], clock)?;
         let len = self.tail.written;
         self.tail.file.set_len(len).map_err(Error::io(&self.tail.path, "cut"))?;
         self.tail.sync()?;
@@ -321,7 +334,7 @@ pub(crate) fn begin_file(store: &Store, id: u64, checkpoint: &Bytes) -> Result<T
     let mut tail = Tail { path, file, written: 0, reserved: 0 };
     let header = Bytes::copy_from_slice(&file_header(id, Content::Frames));
     debug_assert_eq!(header.len(), FILE_HEADER);
-    tail.write(store, &[header, checkpoint.clone()])?;
+    tail.write(store, &[header, checkpoint.clone()], NO_CLOCK)?;
     tail.sync()?;
     Ok(tail)
 }

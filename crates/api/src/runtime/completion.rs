@@ -131,7 +131,7 @@ impl Mailbox {
     pub fn call(self: &Arc<Self>, node: &Handle, request: Request) -> Answer {
         let slot = self.slots.lock().insert(State::Waiting(None));
         node.submit(request, ReplyAddress { runtime: self.runtime, slot });
-        Answer { mailbox: self.clone(), slot }
+        Answer { mailbox: self.clone(), slot, proposal: None }
     }
 
     /// Like [`Mailbox::call`], but the request leaves together with others, when the runtime's ready tasks have run.
@@ -149,7 +149,7 @@ impl Mailbox {
         if is_first {
             self.wake_pump();
         }
-        Answer { mailbox: self.clone(), slot }
+        Answer { mailbox: self.clone(), slot, proposal: None }
     }
 
     /// Waits until leadership is confirmed and everything committed before this call is applied here.
@@ -242,6 +242,15 @@ impl Future for Pump {
 pub struct Answer {
     mailbox: Arc<Mailbox>,
     slot: u64,
+    proposal: Option<u64>,
+}
+
+impl Answer {
+    /// Cancels the proposal `id` if this future is dropped before its reply.
+    pub fn cancelling(mut self, id: u64) -> Self {
+        self.proposal = Some(id);
+        self
+    }
 }
 
 impl Future for Answer {
@@ -272,7 +281,9 @@ impl Drop for Answer {
     fn drop(&mut self) {
         // After a reply the slot is already free, and its number is never reused.
         let state = self.mailbox.slots.lock().remove(self.slot);
-        drop(state);
+        if let (Some(State::Waiting(_)), Some(id)) = (state, self.proposal) {
+            drop(self.mailbox.post(Request::Cancel { id }));
+        }
     }
 }
 
@@ -328,7 +339,7 @@ mod tests {
     }
 
     fn waiting(mailbox: &Arc<Mailbox>) -> Answer {
-        Answer { mailbox: mailbox.clone(), slot: mailbox.slots.lock().insert(State::Waiting(None)) }
+        Answer { mailbox: mailbox.clone(), slot: mailbox.slots.lock().insert(State::Waiting(None)), proposal: None }
     }
 
     fn deliver(mailbox: &Arc<Mailbox>) -> usize {

@@ -17,6 +17,7 @@ use dolmen_proto::etcdserverpb::{
 };
 use dolmen_proto::raftpb::{ConfChange, ConfChangeType};
 use dolmen_types::MemberId;
+use dolmen_types::quorum::{self, majority};
 use dolmen_types::url::normalize_peer_urls;
 use tokio::time::{Instant, timeout_at};
 
@@ -69,6 +70,9 @@ pub async fn member_add(call: &Call, message: Bytes) -> Result<Answer, Status> {
         voters.may_add(request.is_learner).inspect_err(|error| warn("add", None, error))?;
     }
     let id = new_id(local, &peer_urls);
+    if !request.is_learner {
+        check_disks(local, "add", voter_ids(local).into_iter().chain([id]))?;
+    }
     let added = Configured { is_learner: request.is_learner, ..Configured::new(id, peer_urls) };
     let kind = match added.is_learner {
         true => ConfChangeType::ConfChangeAddLearnerNode,
@@ -110,6 +114,7 @@ pub async fn member_remove(call: &Call, message: Bytes) -> Result<Answer, Status
         voters
             .may_remove(connected, local.config().strict_reconfig_check)
             .inspect_err(|error| warn("remove", Some(id), error))?;
+        check_disks(local, "remove", voter_ids(local).into_iter().filter(|voter| *voter != id))?;
     }
     let members = change(local, ConfChangeType::ConfChangeRemoveNode, id, None, call.deadline).await?;
     let (header, members) = (Some(local.header_without_revision()), members.iter().map(member).collect());
@@ -269,8 +274,9 @@ async fn change(
     deadline: Deadline,
 ) -> Result<Vec<Configured>, Status> {
     let context = context.map(ConfChangeContext::to_json).unwrap_or_default();
-    let change = ConfChange { id: local.node().next_id(), r#type: kind as i32, node_id: id.get(), context };
-    let answer = local.mailbox.call(local.node(), Request::ChangeMembers { change });
+    let proposal = local.node().next_id();
+    let change = ConfChange { id: proposal, r#type: kind as i32, node_id: id.get(), context };
+    let answer = local.mailbox.call(local.node(), Request::ChangeMembers { change }).cancelling(proposal);
     match within(deadline, status::TIMEOUT, answer).await? {
         Reply::Applied(Ok(Response::Members(members))) => {
             let (kind, member) = (kind.as_str_name(), id.to_string());
@@ -299,6 +305,26 @@ fn named(id: u64) -> Result<MemberId, Status> {
 fn warn(what: &'static str, id: Option<MemberId>, error: &Status) {
     let id = id.map(|id| id.to_string());
     tracing::warn!(member_id = id, error = %error, "rejecting member {what} request");
+}
+
+fn voter_ids(local: &Local) -> Vec<MemberId> {
+    local.node().members().voters().map(|voter| voter.id).collect()
+}
+
+/// Refuses a change after which a quorum of `voters` needs a log that hangs. etcd's checks only see connections.
+fn check_disks(local: &Local, what: &str, voters: impl Iterator<Item = MemberId>) -> Result<(), Status> {
+    let voters: Vec<_> = voters.map(|id| (id, local.node().voter(id))).collect();
+    if let Some((stalled, _)) = voters.iter().find(|(_, voter)| voter.is_stalled)
+        && local.config().strict_reconfig_check
+        && !quorum::can_sync(voters.iter().map(|(_, voter)| *voter))
+    {
+        tracing::warn!(
+            stalled_member_id = stalled.to_string(),
+            "rejecting member {what} request; the quorum would need a member whose disk hangs: repair or remove that one first"
+        );
+        return Err(status::UNHEALTHY);
+    }
+    Ok(())
 }
 
 /// The voters as seen by this member, itself included.
@@ -333,7 +359,7 @@ impl Voters {
 
     /// The new member does not count as healthy. A single member may always be extended.
     fn may_add(&self, learner: bool) -> Result<(), Status> {
-        let quorum = quorum(self.all + 1);
+        let quorum = majority(self.all + 1);
         let alone = self.all == 1;
         if !learner && self.others_started < quorum && !(alone && self.others_started == 1) {
             return Err(status::MEMBER_NOT_ENOUGH_STARTED);
@@ -347,11 +373,11 @@ impl Voters {
     /// The last voter cannot be removed, whatever the flags say. A member that is not `connected` can: it does not
     /// contribute to the quorum.
     fn may_remove(&self, connected: bool, strict: bool) -> Result<(), Status> {
-        if self.others == 0 || (strict && self.others_started < quorum(self.others)) {
+        if self.others == 0 || (strict && self.others_started < majority(self.others)) {
             return Err(status::MEMBER_NOT_ENOUGH_STARTED);
         }
         // The quorum of the remaining members, and one more.
-        if strict && connected && self.healthy < 1 + quorum(self.all - 1) {
+        if strict && connected && self.healthy < 1 + majority(self.all - 1) {
             return Err(status::UNHEALTHY);
         }
         Ok(())
@@ -359,15 +385,11 @@ impl Voters {
 
     /// The learner counts as started.
     fn may_promote(&self) -> Result<(), Status> {
-        match self.others_started + 1 < quorum(self.all + 1) {
+        match self.others_started + 1 < majority(self.all + 1) {
             true => Err(status::MEMBER_NOT_ENOUGH_STARTED),
             false => Ok(()),
         }
     }
-}
-
-fn quorum(members: usize) -> usize {
-    members / 2 + 1
 }
 
 #[cfg(test)]

@@ -34,6 +34,11 @@ pub fn evidence(server: &Server, kind: Kind) -> Option<String> {
     current(server).into_iter().find(|condition| condition.kind == kind).map(|condition| condition.evidence)
 }
 
+/// Why this member is unhealthy although it may answer reads. Rolling restarts rely on that to keep a quorum.
+pub fn stall(server: &Server) -> Option<String> {
+    [Kind::WritesStalled, Kind::SyncStalled].into_iter().find_map(|kind| evidence(server, kind))
+}
+
 /// All conditions, by kind and reason.
 pub fn all(server: &Server) -> Vec<Condition> {
     server.conditions.set(&Kind::IN_STATUS, current(server));

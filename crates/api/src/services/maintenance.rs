@@ -79,7 +79,7 @@ pub async fn status(call: &Call, message: Bytes) -> Result<Answer, Status> {
 /// Lists, raises or clears alarms.
 ///
 /// # Errors
-/// The outcome of the log, when raising or clearing an alarm; stalled writes, when there is none to list.
+/// The outcome of the log, when raising or clearing an alarm; a stall, when there is none to list.
 pub async fn alarm(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let request: AlarmRequest = decode(message)?;
     if request.action != AlarmAction::Get as i32 {
@@ -95,8 +95,8 @@ pub async fn alarm(call: &Call, message: Bytes) -> Result<Answer, Status> {
         other => return Err(refusal(other)),
     };
     // `endpoint health` takes an empty list as proof that writes work, because etcd passes this call through its log.
-    if let Some(stall) = local.node().stall().filter(|_| alarms.is_empty()) {
-        return Err(Status::owned(status::Code::FailedPrecondition, stall.to_string()));
+    if let Some(stall) = conditions::stall(&local.server).filter(|_| alarms.is_empty()) {
+        return Err(Status::owned(status::Code::FailedPrecondition, stall));
     }
     if request.alarm != AlarmType::None as i32 {
         alarms.retain(|alarm| alarm.alarm == request.alarm);

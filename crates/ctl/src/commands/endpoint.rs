@@ -78,7 +78,7 @@ fn health(call: &Call) -> Result<(), Failure> {
 
 /// The result of testing a member.
 pub(crate) enum Trial {
-    /// No client could be created, the read failed, or the member says that its writes are stalled.
+    /// No client could be created, the read failed, or the member reports a stall.
     Failed(Error),
     /// The read succeeded, but the alarms could not be listed.
     NoAlarmList,
@@ -107,7 +107,7 @@ pub(crate) async fn trial(config: Config, limit: Option<std::time::Duration>) ->
     let rest = client.with_timeout(limit.map(|limit| limit.saturating_sub(spent)));
     match rest.alarms().await {
         Ok(response) => (Trial::Read(response.alarms), took),
-        Err(e) if e.message().starts_with(dolmen_types::conditions::WRITES_STALLED) => (Trial::Failed(e), took),
+        Err(e) if dolmen_types::conditions::Kind::of_error(e.message()).is_some() => (Trial::Failed(e), took),
         Err(_) => (Trial::NoAlarmList, took),
     }
 }

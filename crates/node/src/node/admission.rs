@@ -70,12 +70,7 @@ impl Admission {
 
     /// The id of the next queued proposal, if there is room to [admit](Self::admit) it.
     pub(super) fn next(&mut self) -> Option<u64> {
-        self.has_room().then(|| self.pop()).flatten()
-    }
-
-    /// Removes the next queued proposal, whether or not there is room.
-    pub(super) fn pop(&mut self) -> Option<u64> {
-        self.queue.pop().map(|item| item.id)
+        self.has_room().then(|| self.queue.pop()).flatten().map(|item| item.id)
     }
 
     pub(super) fn admit(&mut self, bytes: usize, now: Mono) -> Ticket {

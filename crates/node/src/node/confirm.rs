@@ -23,6 +23,8 @@ pub(super) enum Confirm {
     Doubt,
     /// Nobody: a read replica wants to know whether it keeps up.
     Lag,
+    /// Nobody: a member that starts wants to know when it has caught up.
+    Start,
 }
 
 impl Confirm {
@@ -31,7 +33,7 @@ impl Confirm {
             Self::Read(completion) => cx.reply(completion, Reply::ReadReady(Err(error))),
             Self::Renew(completion, _) => cx.reply(completion, Reply::LeaseRenewed(Err(error))),
             Self::TimeToLive(completion, ..) => cx.reply(completion, Reply::LeaseTimeToLive(Err(error))),
-            Self::Doubt => {}
+            Self::Doubt | Self::Start => {}
             Self::Lag => cx.shared.set_lags(true),
         }
     }
@@ -110,6 +112,7 @@ impl Node {
                 // A quorum has just confirmed that this member leads.
                 Confirm::Doubt => self.leadership.confirmed(),
                 Confirm::Lag => self.cx.shared.set_lags(false),
+                Confirm::Start => self.publication.caught_up(),
             }
         }
     }

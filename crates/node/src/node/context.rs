@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use dolmen_env::Mono;
+use dolmen_raft::{Level, Logger};
 
 use super::{Config, Effects};
 use crate::request::{Reply, ReplyAddress};
@@ -21,9 +22,14 @@ pub(super) struct Context {
     /// The time of day at the last tick.
     pub(super) unix_millis: u64,
     pub(super) effects: Effects,
+    pub(super) logger: Logger,
 }
 
 impl Context {
+    pub(super) fn info(&self, line: std::fmt::Arguments<'_>) {
+        self.logger.log(Level::Info, line);
+    }
+
     pub(super) fn reply(&mut self, to: ReplyAddress, reply: Reply) {
         self.effects.replies.entry(to.runtime).or_default().push((to.slot, reply));
     }

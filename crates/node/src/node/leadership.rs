@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use dolmen_env::{Mono, Rng};
-use dolmen_raft::{BasicStatus, Progress, ProgressState, Role};
+use dolmen_raft::{BasicStatus, ProgressState, Role};
 use dolmen_types::{MemberId, Term};
 
 use super::Node;
@@ -15,11 +15,13 @@ const MISSED_TICKS: u64 = 3;
 
 /// After a hint that the leader is gone, members campaign at intervals of this length, to avoid split votes.
 const HINT_STAGGER_NANOS: u64 = 50_000_000;
-/// How long a candidate waits for pre-votes, and for votes, before it campaigns again.
+/// How long a candidate waits before it asks for pre-votes again. Late votes still count.
 const HINT_RETRY_NANOS: u64 = 100_000_000;
-const HINT_PATIENCE_NANOS: u64 = 300_000_000;
 /// Number of attempts before it is left to raft's own timeout.
-const HINT_ATTEMPTS: u32 = 5;
+const HINT_ATTEMPTS: u32 = 8;
+
+/// The reason for a transfer, as it is logged.
+pub(super) const STOPPING: &str = "the leader is stopping";
 
 /// A leadership transfer in progress.
 struct Transfer {
@@ -55,8 +57,6 @@ struct Hint {
     at: Mono,
     /// Remaining attempts.
     attempts: u32,
-    /// Whether it has won the pre-vote and waits for votes.
-    voting: bool,
 }
 
 impl Leadership {
@@ -156,13 +156,14 @@ impl Leadership {
         self.transfer.is_some()
     }
 
-    pub(super) fn begin_transfer(&mut self, target: MemberId, completion: Option<ReplyAddress>, now: Mono) {
-        self.transfer = Some(Transfer { completion, target, since: now });
-    }
-
     /// Ends a transfer and notifies its caller.
     pub(super) fn end_transfer(&mut self, cx: &mut Context, result: Result<(), RequestError>) {
-        if let Some(completion) = self.transfer.take().and_then(|transfer| transfer.completion) {
+        let Some(Transfer { completion, target, .. }) = self.transfer.take() else { return };
+        match &result {
+            Ok(()) => cx.info(format_args!("leadership transfer finished, to {target}")),
+            Err(error) => cx.info(format_args!("leadership transfer failed, to {target}: {error}")),
+        }
+        if let Some(completion) = completion {
             cx.reply(completion, Reply::Done(result));
         }
     }
@@ -183,10 +184,11 @@ impl Node {
         {
             return;
         }
+        self.cx.info(format_args!("leader {id} has closed its connections and refuses new ones"));
         self.raft.forget_leader();
         self.leadership.hinted = status.term;
         let at = Mono(self.cx.now.0 + self.leadership.rng.below(HINT_STAGGER_NANOS));
-        self.leadership.hint = Some(Hint { at, attempts: HINT_ATTEMPTS, voting: false });
+        self.leadership.hint = Some(Hint { at, attempts: HINT_ATTEMPTS });
     }
 
     /// Skips all but two ticks of the election timeout, as etcd does at a start. Only with pre-vote: without it, a member
@@ -200,8 +202,27 @@ impl Node {
         }
     }
 
+    /// Whether the log has yet to sync something, such as a vote. Until it has, this member neither asks for pre-votes nor
+    /// answers them. So no new election can start while the current one waits for a disk, however slow that is.
+    pub(super) fn is_syncing(&self) -> bool {
+        let status = self.raft_status();
+        !self.log.is_idle() || status.vote != dolmen_raft::NONE && !self.log.has_vote(status.term, status.vote)
+    }
+
+    /// Advances raft's clock, unless that could only start an election while the log [syncs](Self::is_syncing).
+    pub(super) fn tick_raft(&mut self) {
+        let leader = MemberId::new(self.raft.leader_id());
+        if leader.is_some() || !self.is_syncing() {
+            self.raft.tick();
+        }
+        if let Some(leader) = leader.filter(|_| matches!(self.raft.role(), Role::PreCandidate | Role::Candidate)) {
+            self.cx.info(format_args!("leader {leader} has sent nothing within the election timeout"));
+        }
+    }
+
     /// Campaigns when a hint says so.
     pub(super) fn follow_hint(&mut self) {
+        let is_syncing = self.is_syncing();
         let Some(hint) = &mut self.leadership.hint else { return };
         let status = self.raft.basic_status();
         if status.leader_id != dolmen_raft::NONE || hint.attempts == 0 || self.ending.is_near() {
@@ -211,19 +232,12 @@ impl Node {
         if self.cx.now < hint.at {
             return;
         }
-        let stagger = self.leadership.rng.below(HINT_STAGGER_NANOS);
-        let voting = status.role == Role::Candidate;
-        if voting && !std::mem::replace(&mut hint.voting, true) {
-            // While votes are being written, they are not requested again, unless it takes so long that two candidates must
-            // have split them.
-            hint.at = Mono(self.cx.now.0 + HINT_PATIENCE_NANOS + stagger);
-            return;
-        }
         // The other members may get the hint slightly later, and do not respond until then.
-        let _leads_already = self.raft.campaign();
-        hint.voting = false;
-        hint.attempts -= 1;
-        hint.at = Mono(self.cx.now.0 + HINT_RETRY_NANOS + stagger);
+        if !is_syncing {
+            let _leads_already = self.raft.campaign();
+            hint.attempts -= 1;
+        }
+        hint.at = Mono(self.cx.now.0 + HINT_RETRY_NANOS + self.leadership.rng.below(HINT_STAGGER_NANOS));
     }
 
     pub(super) fn leads(&self) -> bool {
@@ -241,6 +255,15 @@ impl Node {
 
     /// Handles raft's report of the current leader.
     pub(super) fn led_by(&mut self, leader: Option<MemberId>, leads: bool) {
+        let (cx, own, term) = (&self.cx, self.cx.config.member_id, self.raft.term());
+        match (self.leadership.leader, leader) {
+            (None, Some(new)) => cx.info(format_args!("raft.node: {own} elected leader {new} at term {term}")),
+            (Some(old), None) => cx.info(format_args!("raft.node: {own} lost leader {old} at term {term}")),
+            (Some(old), Some(new)) if old != new => {
+                cx.info(format_args!("raft.node: {own} changed leader from {old} to {new} at term {term}"));
+            }
+            _ => {}
+        }
         if self.leadership.set_leader(leader, self.cx.now) {
             self.cx.shared.metrics.leader_changes.add(1);
             self.reads.ask_again();
@@ -261,7 +284,7 @@ impl Node {
         self.check_transfer();
     }
 
-    pub(super) fn move_leader(&mut self, target: MemberId, completion: ReplyAddress) {
+    pub(super) fn move_leader(&mut self, target: MemberId, completion: ReplyAddress, reason: &str) {
         let voter = self.machine.membership().members.get(&target).is_some_and(|member| !member.is_learner);
         let answer = if !self.leads() {
             Err(RequestError::NotLeader { leader: self.leadership.leader() })
@@ -272,8 +295,7 @@ impl Node {
         } else if self.leadership.is_handing_over() {
             Err(RequestError::TransferTimeout)
         } else {
-            self.raft.transfer_leader(target.get());
-            self.leadership.begin_transfer(target, Some(completion), self.cx.now);
+            self.begin_transfer(target, Some(completion), reason);
             self.succession.decline(&self.cx);
             return;
         };
@@ -284,12 +306,18 @@ impl Node {
     pub(super) fn leave_to_another(&mut self, completion: ReplyAddress) {
         let answer = if !self.leads() {
             Ok(())
-        } else if let Some(target) = self.most_caught_up_voter(|_, _| true) {
-            return self.move_leader(target, completion);
+        } else if let Some(target) = self.most_caught_up_voter(|_| true) {
+            return self.move_leader(target, completion, STOPPING);
         } else {
             Err(RequestError::BadTransferee)
         };
         self.cx.reply(completion, Reply::Done(answer));
+    }
+
+    pub(super) fn begin_transfer(&mut self, target: MemberId, completion: Option<ReplyAddress>, reason: &str) {
+        self.cx.info(format_args!("leadership transfer starting, to {target}: {reason}"));
+        self.raft.transfer_leader(target.get());
+        self.leadership.transfer = Some(Transfer { completion, target, since: self.cx.now });
     }
 
     pub(super) fn check_transfer(&mut self) {
@@ -300,11 +328,15 @@ impl Node {
             || (!self.leads() && self.leadership.leader.is_some())
         {
             self.leadership.end_transfer(&mut self.cx, Err(RequestError::TransferTimeout));
-        } else if self.ending.is_near() && self.leads() && self.raft_status().transferee == 0 {
-            // Raft gave up after an election timeout. A node that is stopping tries again, with the voter that is now the
-            // most caught up. Otherwise there is no retry, because nothing is proposed in the meantime, and the transferee
-            // may be down for good.
-            let target = self.most_caught_up_voter(|_, _| true).unwrap_or(target);
+        } else if self.leads()
+            && self.raft_status().transferee == 0
+            && (self.ending.is_near()
+                || !self.could_lead(self.cx.config.member_id.get()) && self.could_lead(target.get()))
+        {
+            // Raft gave up after an election timeout, which a slow transferee needs more than. A leader that is stopping or
+            // cannot go on tries again. Otherwise there is no retry, because nothing is proposed in the meantime, and the
+            // transferee may be down for good.
+            let target = self.most_caught_up_voter(|_| self.ending.is_near()).unwrap_or(target);
             self.raft.transfer_leader(target.get());
             if let Some(transfer) = &mut self.leadership.transfer {
                 transfer.target = target;
@@ -313,26 +345,26 @@ impl Node {
     }
 
     /// Begins to transfer leadership; returns false if this member does not lead, or no voter is caught up with it.
-    pub(super) fn hand_over(&mut self) -> bool {
+    pub(super) fn hand_over(&mut self, reason: &str) -> bool {
         if !self.leads() {
             return false;
         }
         if !self.leadership.is_handing_over() {
-            let Some(target) = self.most_caught_up_voter(|_, _| true) else { return false };
-            self.raft.transfer_leader(target.get());
-            self.leadership.begin_transfer(target, None, self.cx.now);
+            let Some(target) = self.most_caught_up_voter(|_| true) else { return false };
+            self.begin_transfer(target, None, reason);
         }
         true
     }
 
-    /// The voter with the longest log, among those that have been heard from recently.
-    pub(super) fn most_caught_up_voter(&self, fits: impl Fn(u64, &Progress) -> bool) -> Option<MemberId> {
+    /// The voter with the longest log, among those that have been heard from recently and whose logs do not hang.
+    pub(super) fn most_caught_up_voter(&self, fits: impl Fn(u64) -> bool) -> Option<MemberId> {
         let others = self.raft.progress().filter(|(id, progress)| {
             *id != self.cx.config.member_id.get()
                 && !progress.is_learner
                 && progress.recent_active
                 && progress.state == ProgressState::Replicate
-                && fits(*id, progress)
+                && !self.reports.is_stalled(*id)
+                && fits(*id)
         });
         others.max_by_key(|(_, progress)| progress.matched).and_then(|(id, _)| MemberId::new(id))
     }

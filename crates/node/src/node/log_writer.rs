@@ -39,8 +39,6 @@ pub(super) struct LogWriter {
     waiting: VecDeque<WalJob>,
     /// Jobs of the store that no longer wait for the WAL.
     released: Vec<Job>,
-    last_sync: u64,
-    syncs: u64,
     /// When the last job was done.
     done_at: Mono,
     /// Jobs that are not done yet, in order.
@@ -49,14 +47,10 @@ pub(super) struct LogWriter {
     bytes: usize,
     /// The newest entry handed out.
     last: Index,
-    /// The end of the log when a leader last asked for proof that only its own disk is slow.
-    probed: Index,
 }
 
 struct InFlight {
     since: Mono,
-    /// The newest entry handed out when the job was.
-    through: Index,
     bytes: usize,
     /// The store's jobs that wait for this one. The store has only one job of each kind out at a time.
     store: Vec<Job>,
@@ -73,13 +67,10 @@ impl LogWriter {
             durable_term: Term::new(hard_state.term),
             waiting: VecDeque::new(),
             released: Vec::new(),
-            last_sync: 0,
-            syncs: 0,
             done_at: Mono(0),
             in_flight: VecDeque::new(),
             bytes: 0,
             last: Index::ZERO,
-            probed: Index::ZERO,
         }
     }
 
@@ -94,11 +85,10 @@ impl LogWriter {
             Some((last, merged)) if merged.bytes < MERGED_BYTES && last.is_continued_by(&job) => {
                 last.merge(job);
                 merged.bytes += bytes;
-                merged.through = self.last;
             }
             _ => {
                 self.waiting.push_back(job);
-                self.in_flight.push_back(InFlight { since: now, through: self.last, bytes, store: Vec::new() });
+                self.in_flight.push_back(InFlight { since: now, bytes, store: Vec::new() });
             }
         }
     }
@@ -114,7 +104,10 @@ impl LogWriter {
         cx.effects.wal.extend(self.waiting.drain(..room.min(self.waiting.len())));
         cx.effects.store.append(&mut self.released);
         cx.shared.metrics.unsynced.set(self.bytes as u64);
-        cx.shared.metrics.unsynced_age.set(self.oldest(cx.now).map_or(0, |(age, _)| age / 1_000_000_000));
+        cx.shared
+            .metrics
+            .unsynced_age
+            .set(self.in_flight.front().map_or(0, |job| cx.now.since(job.since) / 1_000_000_000));
     }
 
     /// Whether any job waits for those that the driver has.
@@ -131,25 +124,16 @@ impl LogWriter {
         if let Some(hard_state) = job.hard_state {
             self.durable_term = Term::new(hard_state.term);
         }
-        if let Some(nanos) = job.sync_nanos {
-            self.last_sync = nanos;
-            self.syncs += 1;
-        }
     }
 
-    /// The duration of the last sync in nanoseconds.
-    pub(super) fn last_sync(&self) -> u64 {
-        self.last_sync
-    }
-
-    /// The same, or the time that the current one has taken if that is longer.
+    /// How long the log has had work and has finished none, in nanoseconds.
     pub(super) fn sync_time(&self, now: Mono) -> u64 {
-        self.in_flight.front().map_or(0, |oldest| now.since(oldest.since.max(self.done_at))).max(self.last_sync)
+        self.in_flight.front().map_or(0, |oldest| now.since(oldest.since.max(self.done_at)))
     }
 
-    /// The number of syncs so far.
-    pub(super) fn syncs(&self) -> u64 {
-        self.syncs
+    /// Whether a job has been made for this term and vote.
+    pub(super) fn has_vote(&self, term: Term, vote: u64) -> bool {
+        (self.hard_state.term, self.hard_state.vote) == (term.get(), vote)
     }
 
     pub(super) fn has_unwritten_state(&self) -> bool {
@@ -169,16 +153,6 @@ impl LogWriter {
     /// The newest entry handed out.
     pub(super) fn newest(&self) -> Index {
         self.last
-    }
-
-    /// How long the oldest job has taken so far, and the newest entry that had been handed out when it was.
-    pub(super) fn oldest(&self, now: Mono) -> Option<(u64, Index)> {
-        self.in_flight.front().map(|oldest| (now.since(oldest.since), oldest.through))
-    }
-
-    /// Whether to append an entry to find out which members still write: once while the log ends at `last`.
-    pub(super) fn ask_proof(&mut self, last: Index) -> bool {
-        std::mem::replace(&mut self.probed, last) != last
     }
 
     /// How far the log is known to be committed.
@@ -223,7 +197,6 @@ impl LogWriter {
             received,
             release: None,
             must_sync,
-            sync_nanos: None,
             answers,
             own_answers,
         }

@@ -105,7 +105,7 @@ impl Node {
     /// caught up, it removes itself.
     fn leaves_first(&mut self, removal: Option<u64>) -> bool {
         let Some(id) = removal else { return false };
-        self.reconfiguration.handed_over_for.replace(id) != Some(id) && self.hand_over()
+        self.reconfiguration.handed_over_for.replace(id) != Some(id) && self.hand_over("the leader is being removed")
     }
 
     /// Whether this follower holds back its own removal. A new leader sends a member nothing more until it has answered, and

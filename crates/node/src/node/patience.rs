@@ -3,7 +3,6 @@
 use dolmen_proto::raftpb::MessageType;
 use dolmen_raft::{ProgressState, Role, Storage};
 
-use super::publication::Publication;
 use super::{Input, Node};
 use crate::request::Request;
 
@@ -53,7 +52,7 @@ impl Node {
         let is_calm = !self.ending.is_near()
             && self.ending.damage().is_none()
             && status.transferee == dolmen_raft::NONE
-            && matches!(self.publication, Publication::Done);
+            && self.publication.is_done();
         let last = self.raft.raft().last_index();
         let waits_for_others = match status.role {
             Role::Follower => status.leader_id != dolmen_raft::NONE,

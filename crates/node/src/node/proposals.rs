@@ -26,8 +26,8 @@ use rustc_hash::FxHashMap;
 use super::Node;
 use super::admission::{Admission, Ticket, cost};
 use super::context::{Context, GATHER_NANOS};
-use crate::disk_room::DiskRoom;
 use crate::request::{ProposeKind, Reply, ReplyAddress, RequestError, Sender};
+use crate::stall::Stall;
 
 /// Proposals are rejected above this gap between commit and apply, as in etcd.
 const MAX_APPLY_GAP: u64 = 5_000;
@@ -38,9 +38,6 @@ const MAX_PENDING_BYTES: usize = 512 << 20;
 const MAX_PENDING: usize = 200_000;
 /// The cost of forwarded proposals that a leader keeps while its disk is behind: the windows of four followers.
 const MAX_PASSED_ON_COST: u64 = 64 << 20;
-/// A leader whose store has a quarter of its maximum backlog appends 10 MB/s. The backlog only falls when the store ends a
-/// job, which can take seconds: at full speed, a flood would reach the limit before that, and stop all writes.
-const THROTTLED_NANOS_PER_BYTE: u64 = 100;
 /// Entries forwarded or proposed in one message.
 const MAX_PROPOSAL_BYTES: usize = 1 << 20;
 /// After a batch of this many entries, the next one waits for as long again as that one took, within [`GATHER_NANOS`]. Busy
@@ -160,11 +157,7 @@ pub(super) struct Proposals {
     /// Proposals that other members have forwarded to this leader, for its next batch.
     passed_on: Vec<Message>,
     passed_on_cost: u64,
-    /// For how many ticks the disk has been [behind](Node::is_behind).
-    behind_ticks: u64,
     last: Batch,
-    /// The earliest time for the next batch: see [`THROTTLED_NANOS_PER_BYTE`].
-    throttled_until: Mono,
     /// The latest time for the next batch, if anything waits for it or is expected.
     due: Option<Mono>,
 }
@@ -208,20 +201,20 @@ impl Proposals {
         }
     }
 
-    /// Whether proposals wait for a disk that is behind: for half a request timeout, unless the disk is full.
-    fn may_wait_for_disk(&self, cx: &Context) -> bool {
-        self.behind_ticks * cx.config.tick_nanos < cx.config.request_timeout_nanos() / 2
-            && cx.shared.disk_room() != DiskRoom::Out
+    pub(super) fn tick(&mut self, cx: &Context) {
+        self.admission.tick(cx.config.election_ticks, |id| !self.waiting.contains_key(&id));
+        if cx.shared.stall().is_some_and(Stall::is_local) {
+            self.drop_passed_on();
+        }
     }
 
-    pub(super) fn tick(&mut self, cx: &mut Context, is_behind: bool) {
-        self.admission.tick(cx.config.election_ticks, |id| !self.waiting.contains_key(&id));
-        self.behind_ticks = if is_behind { self.behind_ticks + 1 } else { 0 };
-        if is_behind && !self.may_wait_for_disk(cx) {
-            self.drop_passed_on();
-            while let Some(id) = self.admission.pop() {
-                self.refuse(cx, id);
-            }
+    /// Handles a caller that has left: its proposal is dropped if it is still here, and otherwise never proposed again.
+    pub(super) fn cancel(&mut self, cx: &mut Context, id: u64) {
+        let Some(waiting) = self.waiting.get_mut(&id) else { return };
+        match waiting.sent {
+            Sent::No => self.refuse(cx, id),
+            Sent::In(term) => waiting.sent = Sent::Somewhere(term),
+            Sent::Somewhere(_) | Sent::Done => {}
         }
     }
 
@@ -312,13 +305,6 @@ impl Proposals {
         let waits = now < due && (is_crowded || !self.queued.is_empty() || !self.passed_on.is_empty());
         self.due = waits.then_some(due);
         waits
-    }
-
-    /// Delays the batch after these entries, by at most half an election timeout.
-    fn throttle(&mut self, cx: &Context, entries: &[Entry]) {
-        let bytes: u64 = entries.iter().map(|entry| entry.data.len() as u64).sum();
-        let until = self.throttled_until.max(cx.now).0 + bytes * THROTTLED_NANOS_PER_BYTE;
-        self.throttled_until = Mono(until.min(cx.now.0 + cx.config.election_nanos() / 2));
     }
 
     /// The next membership change whose caller is still waiting. It stays in the queue.
@@ -464,8 +450,7 @@ impl Node {
         };
         let is_behind = self.is_behind();
         self.proposals.admission.set_paused(is_behind);
-        let full = !self.proposals.has_room(sender, proposal.len())
-            || is_behind && !self.proposals.may_wait_for_disk(&self.cx);
+        let full = !self.proposals.has_room(sender, proposal.len());
         let error = if self.cx.config.shadow {
             // All clients and services propose here. Unless it leads, the node itself only proposes its name.
             RequestError::Learner
@@ -503,17 +488,8 @@ impl Node {
             return;
         }
         let is_behind = self.is_behind();
-        if !is_behind {
-            // Under a flood, it may be behind again by each tick.
-            self.proposals.behind_ticks = 0;
-        }
         self.proposals.admission.set_paused(is_behind);
         let led = self.leads().then_some(status.term);
-        let throttles = led.is_some() && self.store_backlog() > self.cx.config.store_backlog_bytes / 4;
-        if throttles && self.cx.now < self.proposals.throttled_until {
-            self.proposals.due = Some(self.proposals.throttled_until);
-            return;
-        }
         self.proposals.admit(&mut self.cx);
         let (mut passed_on, mut forwarders) = (Vec::new(), Vec::new());
         if led.is_some() {
@@ -537,9 +513,6 @@ impl Node {
             }
             self.proposals.last = Batch { appended: self.cx.now, entries: entries.len(), committed: None };
             has_appended = led.is_some();
-            if throttles {
-                self.proposals.throttle(&self.cx, &entries);
-            }
             if let Err(dolmen_raft::Error::ProposalDropped) = self.raft.propose_entries(entries) {
                 // There is no leader at the moment.
                 self.proposals.put_back(&ids);

@@ -1,24 +1,39 @@
-//! Publication of this member's name and client URLs in the log; once they are there, it has joined.
+//! When a member that starts may serve: its name and client URLs are in the log, and it has applied everything that was
+//! committed before its start. Until then its keys, users and permissions may be outdated.
 
 use dolmen_env::Mono;
 use dolmen_proto::etcdserverpb::InternalRaftRequest;
 use dolmen_proto::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 
 use super::Node;
+use super::confirm::Confirm;
 use super::proposals::Origin;
 use crate::start::FOUNDING_TERM;
 
-pub(super) enum Publication {
-    /// To be proposed, possibly again, at this time. Earlier proposals remain valid: any one that is applied ends this.
-    Due(Mono),
-    Done,
+#[derive(Default)]
+pub(super) struct Publication {
+    /// When to propose again. Earlier proposals remain valid.
+    propose_at: Option<Mono>,
+    /// When to ask for a read index, possibly again.
+    read_at: Mono,
+    has_caught_up: bool,
+    is_done: bool,
+}
+
+impl Publication {
+    pub(super) fn caught_up(&mut self) {
+        self.has_caught_up = true;
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.is_done
+    }
 }
 
 impl Node {
-    /// Proposes this member's name and client URLs until they are in the log.
+    /// Asks for a read index, and proposes this member's name and client URLs, until both are applied.
     pub(super) fn publish_self(&mut self) {
-        let Publication::Due(at) = self.publication else { return };
-        if self.leadership.leader().is_none() || self.ending.is_near() {
+        if self.publication.is_done || self.leadership.leader().is_none() || self.ending.is_near() {
             return;
         }
         // Wait until our own log has left the founding term. Otherwise, after a restart in between, this member would
@@ -27,13 +42,19 @@ impl Node {
             return;
         }
         let config = &self.cx.config;
-        let known = self.machine.membership().members.get(&config.member_id);
-        if known.is_some_and(|m| m.name == config.name && m.client_urls == config.client_urls) {
-            self.publication = Publication::Done;
-            self.cx.shared.set_published();
-            return;
+        let Some(known) = self.machine.membership().members.get(&config.member_id) else { return };
+        let retry_at = Mono(self.cx.now.0 + config.request_timeout_nanos());
+        if !self.publication.has_caught_up && self.cx.now >= self.publication.read_at {
+            self.publication.read_at = retry_at;
+            self.reads.push(Confirm::Start, self.cx.now);
         }
-        if known.is_none() || self.cx.now < at {
+        let is_current = known.name == config.name && known.client_urls == config.client_urls;
+        if is_current && self.publication.has_caught_up {
+            self.publication.is_done = true;
+            self.cx.shared.set_published();
+        }
+        // Once in any case: other members may have imported outdated attributes from etcd 3.5.
+        if self.publication.propose_at.is_some_and(|at| is_current || self.cx.now < at) {
             return;
         }
         let member_attributes = Attributes { name: config.name.clone(), client_urls: config.client_urls.clone() };
@@ -44,7 +65,7 @@ impl Node {
             }),
             ..InternalRaftRequest::default()
         };
-        self.publication = Publication::Due(Mono(self.cx.now.0 + config.request_timeout_nanos()));
+        self.publication.propose_at = Some(retry_at);
         self.proposals.own(&self.cx, Origin::Member, request);
     }
 }

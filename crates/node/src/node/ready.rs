@@ -38,6 +38,7 @@ impl Node {
         }
         let messages = &mut self.cx.effects.messages;
         if message.r#type == MessageType::MsgHeartbeat as i32 {
+            message.fitness = self.reports.for_followers();
             // Of several heartbeats, the last one says everything: it confirms the reads of the others, too.
             let same =
                 |sent: &&mut Message| (sent.r#type, sent.to, sent.term) == (message.r#type, message.to, message.term);

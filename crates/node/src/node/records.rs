@@ -95,7 +95,7 @@ impl Node {
             return self.damaged(error_chain(&error));
         }
         self.records.wait = Some(Wait { retry_at: Some(Mono(self.cx.now.0 + RETRY_NANOS)), ..wait });
-        self.hand_over();
+        self.hand_over("the leader cannot read a damaged record");
     }
 
     /// Reads a damaged record again when it is time to.

@@ -33,6 +33,7 @@ impl Node {
             Request::ChangeMembers { change } => {
                 self.propose(Proposal::conf_change(&change), ProposeKind::Normal, Sender::default(), completion, since);
             }
+            Request::Cancel { id } => self.proposals.cancel(&mut self.cx, id),
             Request::LearnerReady { id } => {
                 let ready = self.learner_ready(id);
                 self.cx.reply(completion, Reply::Done(ready));
@@ -56,7 +57,7 @@ impl Node {
                 let alarms = self.machine.alarms(0);
                 self.cx.reply(completion, Reply::Alarms(alarms));
             }
-            Request::MoveLeader { target } => self.move_leader(target, completion),
+            Request::MoveLeader { target } => self.move_leader(target, completion, "it was requested"),
             Request::HandOver => self.leave_to_another(completion),
             Request::Defragment => {
                 self.upkeep.ask_reclaim();
@@ -92,7 +93,8 @@ impl Node {
             Request::LeaseRenew { .. } => Reply::LeaseRenewed(Err(error)),
             Request::LeaseTimeToLive { .. } => Reply::LeaseTimeToLive(Err(error)),
             Request::ReadIndex => Reply::ReadReady(Err(error)),
-            Request::WatchOpen { .. }
+            Request::Cancel { .. }
+            | Request::WatchOpen { .. }
             | Request::WatchCreate { .. }
             | Request::WatchRefuse { .. }
             | Request::WatchCancel { .. }
@@ -138,8 +140,11 @@ impl Node {
         let deadline = Mono(self.cx.now.0.saturating_sub(self.cx.config.request_timeout_nanos()));
         while let Some(Expired { since, completion, sent_term }) = self.proposals.expired(deadline) {
             self.cx.shared.metrics.proposals_failed.add(1);
-            let outlived = sent_term.is_some_and(|sent| sent < self.raft_status().term);
-            let error = if outlived { RequestError::TimeoutLeaderFailure } else { self.timeout_error(since) };
+            let error = match sent_term {
+                Some(sent) if sent < self.raft_status().term => RequestError::TimeoutLeaderFailure,
+                None if self.is_behind() => RequestError::TooManyRequests,
+                _ => self.timeout_error(since),
+            };
             self.cx.reply(completion, Reply::Applied(Err(error)));
         }
         for waiting in self.reads.expired(deadline) {

@@ -17,10 +17,6 @@ use crate::stall::Stall;
 
 /// Number of own proposals whose outcome is recognized; older ones are forgotten.
 const PROBES: usize = 8;
-/// A member at its memory limit is stalled after so many election timeouts already.
-const LIMIT_TIMEOUTS: u64 = 2;
-/// See [`Node::log_hangs`].
-const HUNG_NANOS: u64 = 5_000_000_000;
 
 /// Counts ticks and not time: a process that was paused has not waited.
 #[derive(Default)]
@@ -60,7 +56,7 @@ impl Node {
         if self.leadership.leader().is_none() || self.cx.shared.disk_room() == DiskRoom::Out {
             // Both are reported by themselves.
             self.stalls = Stalls::default();
-            return self.cx.shared.set_stall(None, self.log_hangs(false));
+            return self.cx.shared.set_stall(None, self.log_hangs());
         }
         let is_at_limit = self.is_behind() || !self.log.has_room();
         let (applied, config, stalls) = (self.machine.applied(), &self.cx.config, &mut self.stalls);
@@ -74,23 +70,16 @@ impl Node {
 
         let (unapplied, unanswered) = (stalls.unapplied * config.tick_nanos, stalls.unanswered * config.tick_nanos);
         let timeout = config.request_timeout_nanos();
-        let is_stalled = unapplied.max(unanswered) >= timeout
-            || is_at_limit && unapplied >= LIMIT_TIMEOUTS * config.election_nanos();
-        let log_hangs = self.log_hangs(is_stalled);
+        let is_stalled = unapplied.max(unanswered) >= timeout;
+        let log_hangs = self.log_hangs();
         self.cx.shared.set_stall(is_stalled.then(|| self.cause_of_stall(log_hangs)), log_hangs);
         if unanswered >= timeout / 2 && !is_at_limit {
             self.probe();
         }
     }
 
-    /// Whether a write to the log has waited for five seconds, or during a stall for an election timeout.
-    fn log_hangs(&self, is_stalled: bool) -> bool {
-        let limit = if is_stalled { self.cx.config.election_nanos().min(HUNG_NANOS) } else { HUNG_NANOS };
-        self.log.oldest(self.cx.now).is_some_and(|(age, _)| age >= limit)
-    }
-
     fn cause_of_stall(&self, log_hangs: bool) -> Stall {
-        if log_hangs {
+        if log_hangs || !self.log.has_room() {
             Stall::Log
         } else if self.is_held_up() {
             Stall::Store

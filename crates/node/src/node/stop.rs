@@ -16,6 +16,7 @@
 use dolmen_env::Mono;
 use dolmen_types::{Index, error_chain};
 
+use super::leadership::STOPPING;
 use super::{Node, StopReason};
 
 /// How long a removed member continues to exchange messages with the others, so that all of them learn of the removal.
@@ -82,7 +83,7 @@ impl Node {
         if self.ending.is_near() {
             return;
         }
-        let handing_over = transfer && self.hand_over();
+        let handing_over = transfer && self.hand_over(STOPPING);
         let patience = if handing_over { self.cx.config.request_timeout_nanos() } else { 0 };
         self.ending.by = Some(Mono(self.cx.now.0 + patience));
         self.ending.flush = Some(self.machine.applied());
@@ -94,7 +95,7 @@ impl Node {
         if self.ending.damage.is_some() || self.ending.is_here() {
             return;
         }
-        if !self.hand_over() {
+        if !self.hand_over("the leader's store is damaged") {
             self.ending.fatal(what);
             return;
         }

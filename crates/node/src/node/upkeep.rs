@@ -2,7 +2,7 @@
 
 use dolmen_env::Mono;
 use dolmen_revlog::Hint;
-use dolmen_types::{Index, error_chain};
+use dolmen_types::error_chain;
 use dolmen_watch::Scanned;
 
 use super::Node;
@@ -39,8 +39,6 @@ pub(super) struct Upkeep {
     slice_at: Option<Mono>,
     /// Since when the log has been writing without a pause.
     log_busy_since: Option<Mono>,
-    /// Since when the store has kept this member from accepting or applying entries, and the newest entry at that time.
-    held_up: Option<(Mono, Index)>,
     clock: Settled,
 }
 
@@ -87,13 +85,6 @@ impl Upkeep {
             return true;
         }
         now.since(*self.log_busy_since.get_or_insert(now)) >= STORE_PATIENCE_NANOS
-    }
-
-    /// How long the store has held up this member, and the newest entry at the time when that began. Must be called at each
-    /// tick; `holds` tells whether the store does so now.
-    pub(super) fn held_up(&mut self, now: Mono, holds: bool, newest: Index) -> Option<(u64, Index)> {
-        self.held_up = holds.then(|| self.held_up.unwrap_or((now, newest)));
-        self.held_up.map(|(since, newest)| (now.since(since), newest))
     }
 
     /// When the next step is due.

@@ -7,6 +7,7 @@ mod leading;
 mod leases;
 mod members;
 mod replicas;
+mod serving;
 mod slow_disks;
 
 use std::cell::{Cell, RefCell};
@@ -68,6 +69,34 @@ impl Turned {
     }
 }
 
+/// A log whose syncs take time.
+#[derive(Default)]
+struct SlowLog {
+    nanos: u64,
+    until: u64,
+    syncing: Vec<dolmen_node::WalJob>,
+    waiting: Vec<dolmen_node::WalJob>,
+}
+
+impl SlowLog {
+    /// Takes new jobs, and returns those that are done.
+    fn pass(&mut self, jobs: Vec<dolmen_node::WalJob>, now: u64) -> Vec<dolmen_node::WalJob> {
+        self.waiting.extend(jobs);
+        if now < self.until {
+            return Vec::new();
+        }
+        let mut done = std::mem::take(&mut self.syncing);
+        if self.waiting.iter().any(|job| job.must_sync) {
+            (self.syncing, self.until) = (std::mem::take(&mut self.waiting), now + self.nanos);
+        }
+        done.append(&mut self.waiting);
+        done
+    }
+}
+
+/// A little more than a request timeout, in election timeouts.
+const REQUEST_TIMEOUT: usize = 54;
+
 struct Group {
     now: u64,
     disks: BTreeMap<u64, SimDisk>,
@@ -82,8 +111,7 @@ struct Group {
     hanging: BTreeMap<u64, Vec<dolmen_node::WalJob>>,
     /// The same of members whose store's disk hangs.
     hanging_stores: BTreeMap<u64, Vec<dolmen_revlog::Job>>,
-    /// How long members say that their syncs take.
-    sync_nanos: BTreeMap<u64, u64>,
+    slow: BTreeMap<u64, SlowLog>,
     /// Messages for which this holds are lost.
     lose: Box<dyn Fn(&Message) -> bool>,
 }
@@ -106,7 +134,7 @@ impl Group {
             snapshots: 0,
             hanging: BTreeMap::new(),
             hanging_stores: BTreeMap::new(),
-            sync_nanos: BTreeMap::new(),
+            slow: BTreeMap::new(),
             lose: Box::new(|_| false),
         }
     }
@@ -120,6 +148,14 @@ impl Group {
             }
         }
         self.settle();
+    }
+
+    fn wait(&mut self, election_timeouts: usize) {
+        (0..election_timeouts * ELECTION_TICKS).for_each(|_| self.tick(&[1, 2, 3]));
+    }
+
+    fn handle(&self, id: u64) -> dolmen_node::Handle {
+        dolmen_node::Handle::new(self.members[&id].node.shared().clone(), || Mono(0))
     }
 
     fn settle(&mut self) {
@@ -142,6 +178,9 @@ impl Group {
             if let Some(held) = self.hanging.get_mut(id) {
                 held.append(&mut jobs);
             }
+            if let Some(slow) = self.slow.get_mut(id) {
+                jobs = slow.pass(jobs, self.now);
+            }
             let mut store = effects.store;
             if let Some(held) = self.hanging_stores.get_mut(id) {
                 held.append(&mut store);
@@ -163,8 +202,7 @@ impl Group {
             sent.extend(effects.messages);
             append_all(&mut member.wal, &jobs).unwrap();
             member.wal.sync().unwrap();
-            for mut job in jobs {
-                job.sync_nanos = self.sync_nanos.get(id).copied().filter(|_| job.must_sync);
+            for job in jobs {
                 member.node.step(Mono(self.now), Input::WalDone(job));
             }
             for job in store {

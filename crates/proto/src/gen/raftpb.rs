@@ -77,14 +77,14 @@ pub struct Message {
     /// Of our own, on MsgHeartbeatResp: the sender's commit index, if its log on disk ends before that. Promises nothing.
     #[prost(uint64, tag = "7010")]
     pub received: u64,
-    /// Of our own, on MsgHeartbeatResp.
+    /// Of our own, on MsgHeartbeatResp, and for `stalled` on MsgHeartbeat.
     #[prost(message, optional, tag = "7011")]
     pub fitness: ::core::option::Option<Fitness>,
 }
 /// Of our own: how well a member could lead.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Fitness {
-    /// Duration of the last sync of its log, or of the current one if that is longer.
+    /// How long its log has made no progress. Release 0.2 sends at least the duration of its last sync.
     #[prost(uint32, tag = "1")]
     pub sync_micros: u32,
     #[prost(sint32, tag = "2")]
@@ -92,6 +92,15 @@ pub struct Fitness {
     /// It should lead only if it must.
     #[prost(bool, tag = "3")]
     pub declines: bool,
+    /// It accepts or applies no entries at the moment.
+    #[prost(bool, tag = "4")]
+    pub blocked: bool,
+    /// The other voters to which it is connected; empty if unknown.
+    #[prost(fixed64, repeated, tag = "5")]
+    pub connected: ::prost::alloc::vec::Vec<u64>,
+    /// From a leader: the voters whose logs hang.
+    #[prost(fixed64, repeated, tag = "6")]
+    pub stalled: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HardState {

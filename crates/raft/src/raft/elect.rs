@@ -32,7 +32,8 @@ impl<S: Storage> Raft<S> {
 
     pub(super) fn hup_by_config(&mut self) {
         // A new term would void the votes that are still being written.
-        self.hup(if self.pre_vote || self.supporters.is_some() { Campaign::PreElection } else { Campaign::Election });
+        let may_be_electing = self.durable_candidacies && self.leader_id == crate::NONE;
+        self.hup(if self.pre_vote || may_be_electing { Campaign::PreElection } else { Campaign::Election });
     }
 
     /// Campaigns, unless it already leads or must not.

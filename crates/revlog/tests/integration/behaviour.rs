@@ -235,7 +235,7 @@ fn the_caller_frees_the_files_that_a_view_has_kept() {
     let (before, mut handles) = (files(), 0);
     drop(view);
     while let Some(job) = log.next_job(Mono(1 << 42), Hint::Normal) {
-        log.finish_job(job.run_with(|_| handles += 1).unwrap());
+        log.finish_job(job.run_with(&|| Mono(0), |_| handles += 1).unwrap());
     }
     assert!(handles > 10 && handles == before - files(), "{handles} of {}", before - files());
 }
@@ -554,4 +554,20 @@ fn an_orderly_end_saves_the_copy_and_witnesses_the_last_frame() {
     disk.flip_bit(&active, last as u64 * 8 + 3).unwrap();
     let error = Log::open(Arc::new(disk), &dir(), small()).map(drop).unwrap_err();
     assert!(matches!(error, Error::Corrupt { offset, .. } if offset == last as u64), "{error}");
+}
+
+#[test]
+fn a_slow_sync_covers_more_bytes() {
+    let syncs = |sync_millis: u64| {
+        let disk = SimDisk::new(1);
+        let mut log = open(&disk, Options::default());
+        for main in 2..14 {
+            log.append(batch(main as u64, vec![put(main, 0, "k", &vec![7; 1_000_000])]));
+        }
+        let (job, before) = (log.next_job(Mono(0), Hint::Sync).unwrap(), disk.syncs());
+        log.finish_job(job.run_with(&|| Mono(disk.syncs() * sync_millis * 1_000_000), drop).unwrap());
+        assert_eq!(log.durable_index(), Index::new(13));
+        disk.syncs() - before
+    };
+    assert_eq!([1, 40, 1000].map(syncs), [12, 4, 2]);
 }

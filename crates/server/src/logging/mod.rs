@@ -4,6 +4,7 @@
 pub mod audit;
 pub mod files;
 mod queue;
+pub mod raft;
 
 use std::collections::HashMap;
 use std::fmt::Write as _;

@@ -15,7 +15,7 @@ use crate::doctor::observations::{
 
 const MAX_PAGE_BYTES: usize = 1 << 20;
 /// Time limit for a write: longer than a member takes to report a stalled sync.
-const WRITE: Duration = Duration::from_millis(5500);
+const WRITE: Duration = Duration::from_millis(7500);
 /// The time that is kept to ask for the conditions after a write has failed.
 const AFTER_WRITE: Duration = Duration::from_millis(500);
 const SYNC_INTERVAL: Duration = Duration::from_millis(250);

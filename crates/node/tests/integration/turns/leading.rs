@@ -56,14 +56,14 @@ fn a_leader_whose_log_hangs_makes_room_and_comes_back() {
         let old = group.elect(&[1, 2, 3]);
         group.hang(old);
         let stuck = group.put(old, "k", "v");
-        for tick in 0..2 * ELECTION_TICKS {
+        for tick in 0..REQUEST_TIMEOUT * ELECTION_TICKS {
             if busy && tick % 3 == 0 {
                 group.put(old, "l", "v");
             }
             group.tick(&[1, 2, 3]);
         }
         let new = group.members.iter().find(|(id, m)| **id != old && m.node.raft().is_leader()).map(|(id, _)| *id);
-        let new = new.expect("another leads within two election timeouts");
+        let new = new.expect("another leads soon after a request timeout");
         let slot = group.put(new, "m", "v");
         assert!(matches!(group.replies.get(&slot), Some(Reply::Applied(Ok(_)))));
         assert!(group.replies.contains_key(&stuck), "a quorum holds it");
@@ -85,10 +85,9 @@ fn a_leader_stays_when_everybodys_log_hangs() {
     for id in [1, 2, 3] {
         group.hang(id);
     }
+    group.put(leader, "k", "v");
+    group.wait(2 * REQUEST_TIMEOUT);
     let slot = group.put(leader, "k", "v");
-    for _ in 0..10 * ELECTION_TICKS {
-        group.tick(&[1, 2, 3]);
-    }
     assert_eq!((group.leader(), group.members[&leader].node.raft().term()), (Some(leader), Term::new(term)));
     for id in [1, 2, 3] {
         group.recover(id);
@@ -109,7 +108,7 @@ fn a_leader_whose_store_hangs_makes_room_unless_all_do() {
         for id in (1..=3).filter(|id| hanging == 3 || *id == old) {
             group.hanging_stores.insert(id, Vec::new());
         }
-        let slots: Vec<u64> = put_slowly(&mut group, old, 10);
+        let slots: Vec<u64> = put_many(&mut group, old, 10);
         let waiting: Vec<u64> = slots.into_iter().filter(|slot| !group.replies.contains_key(slot)).collect();
         assert!((1..=6).contains(&waiting.len()), "some are taken, and then no more");
         let forwarded = group.put(old % 3 + 1, "forwarded", "v");
@@ -119,9 +118,9 @@ fn a_leader_whose_store_hangs_makes_room_unless_all_do() {
         let leader = group.leader().expect("somebody leads");
         if hanging == 3 {
             assert_eq!((leader, group.members[&old].node.raft().term()), (old, Term::new(term)));
-            // Over half a request timeout.
-            (0..3_000_000_000 / TICK).for_each(|_| group.tick(&[1, 2, 3]));
-            for slot in waiting.into_iter().chain([group.put(old, "k", "v")]) {
+            let last = group.put(old, "k", "v");
+            group.wait(REQUEST_TIMEOUT);
+            for slot in waiting.into_iter().chain([last]) {
                 assert!(matches!(group.replies.get(&slot), Some(Reply::Applied(Err(RequestError::TooManyRequests)))));
             }
             continue;
@@ -137,33 +136,8 @@ fn a_leader_whose_store_hangs_makes_room_unless_all_do() {
     }
 }
 
-/// Puts values of 10 KB at 5 MB/s, which no leader throttles.
-fn put_slowly(group: &mut Group, id: u64, count: usize) -> Vec<u64> {
-    let put = |_| {
-        group.now += 2_000_000;
-        group.put(id, "k", &"v".repeat(10_000))
-    };
-    (0..count).map(put).collect()
-}
-
-#[test]
-fn a_leader_throttles_writes_before_its_store_is_at_the_limit() {
-    for entry in 1..=3 {
-        let mut group = Group::with(&|config| config.store_backlog_bytes = 4_000_000);
-        let leader = group.elect(&[1, 2, 3]);
-        group.hanging_stores.insert(leader, Vec::new());
-        let value = "v".repeat(250_000);
-        let mut ticks = Vec::new();
-        for _ in 0..10 {
-            let (slot, begin) = (group.put(entry, "k", &value), group.now);
-            while !group.replies.contains_key(&slot) {
-                group.tick(&[1, 2, 3]);
-            }
-            assert!(matches!(group.replies.get(&slot), Some(Reply::Applied(Ok(_)))));
-            ticks.push((group.now - begin) / TICK);
-        }
-        assert!(ticks.starts_with(&[0; 4]) && ticks.ends_with(&[3; 3]), "25 ms for each: {ticks:?}");
-    }
+fn put_many(group: &mut Group, id: u64, count: usize) -> Vec<u64> {
+    (0..count).map(|_| group.put(id, "k", &"v".repeat(10_000))).collect()
 }
 
 fn resume_store(group: &mut Group, id: u64) {
@@ -180,7 +154,7 @@ fn no_write_fails_while_a_store_is_briefly_behind() {
         let mut group = Group::with(&|config| config.store_backlog_bytes = 50_000);
         let leader = group.elect(&[1, 2, 3]);
         group.hanging_stores.insert(slow, Vec::new());
-        let slots: Vec<u64> = put_slowly(&mut group, entry, 20);
+        let slots: Vec<u64> = put_many(&mut group, entry, 20);
         group.tick(&[1, 2, 3]);
         let waits = !group.replies.contains_key(&slots[19]);
         assert_eq!(waits, slow == leader || slow == entry, "store {slow}, writes at {entry}");

@@ -1,15 +1,14 @@
 //! Members that are ahead of their logs, leaders that hand over by themselves, and stalled writes.
 
-use dolmen_node::Stall;
+use dolmen_node::{PeerAddress, PeerSender, Stall};
+use dolmen_types::MemberId;
 
 use super::*;
 
 const MS: u64 = 1_000_000;
-/// A little more than a request timeout, in election timeouts.
-const REQUEST_TIMEOUT: usize = 54;
 
 /// A settled group, its leader, and its followers.
-fn settled(settings: &dyn Fn(&mut Config)) -> (Group, u64, [u64; 2]) {
+pub fn settled(settings: &dyn Fn(&mut Config)) -> (Group, u64, [u64; 2]) {
     let mut group = Group::with(settings);
     all_are_dolmens(&mut group);
     let leader = group.elect(&[1, 2, 3]);
@@ -17,9 +16,29 @@ fn settled(settings: &dyn Fn(&mut Config)) -> (Group, u64, [u64; 2]) {
     (group, leader, [leader % 3 + 1, (leader + 1) % 3 + 1])
 }
 
+struct Connected(Vec<u64>);
+
+impl PeerSender for Connected {
+    fn send(&self, _: Vec<Message>) {}
+    fn send_snapshot(&self, _: Message, _: Box<dyn dolmen_bolt::Source + Send>) {}
+    fn set_peers(&self, _: Vec<PeerAddress>, _: Vec<MemberId>) {}
+    fn active_since(&self, id: MemberId) -> Option<Mono> {
+        self.0.contains(&id.get()).then_some(Mono(0))
+    }
+}
+
 impl Group {
-    fn wait(&mut self, election_timeouts: usize) {
-        (0..election_timeouts * ELECTION_TICKS).for_each(|_| self.tick(&[1, 2, 3]));
+    fn slow_down(&mut self, id: u64, millis: u64) {
+        self.slow.insert(id, SlowLog { nanos: millis * MS, ..SlowLog::default() });
+    }
+
+    /// Breaks the link between two members, and lets all know their connections.
+    fn cut(&mut self, link: [u64; 2]) {
+        self.lose = Box::new(move |message| link.contains(&message.from) && link.contains(&message.to));
+        for (id, member) in &self.members {
+            let others = (1..=3).filter(|other| other != id && !(link.contains(id) && link.contains(other)));
+            member.node.shared().set_peers(Arc::new(Connected(others.collect())));
+        }
     }
 
     fn write_for(&mut self, election_timeouts: usize) {
@@ -104,14 +123,14 @@ fn a_member_that_loses_power_while_ahead_of_its_log_catches_up() {
 }
 
 #[test]
-fn a_follower_at_its_memory_limit_refuses_writes_at_once() {
+fn a_follower_that_stays_at_its_memory_limit_refuses_writes_at_once() {
     let (mut group, leader, [sick, _]) = settled(&|config| config.store_backlog_bytes = 50_000);
     group.hang(sick);
     for _ in 0..20 {
         group.put(leader, "k", &"v".repeat(10_000));
         group.tick(&[1, 2, 3]);
     }
-    group.wait(3);
+    group.wait(REQUEST_TIMEOUT);
     assert_eq!((group.stall(sick), group.stall(leader)), (Some(Stall::Log), None));
     let put = group.put(sick, "k", "v");
     assert!(matches!(group.replies.get(&put), Some(Reply::Applied(Err(RequestError::NoLeader)))));
@@ -164,40 +183,90 @@ fn lost_proposals_are_a_stall_only_while_they_go_on() {
 }
 
 #[test]
-fn a_leader_hands_over_only_to_a_much_faster_disk() {
-    for (millis, moves) in [([50, 50, 1], true), ([300, 200, 100], false), ([10, 1, 1], false)] {
-        let (mut group, leader, [one, other]) = settled(&|_| {});
+fn a_slow_leader_stays() {
+    for millis in [20, 110, 300] {
+        let (mut group, leader, _) = settled(&|_| {});
         let term = group.term();
-        group.sync_nanos = [leader, one, other].into_iter().zip(millis.map(|millis| millis * MS)).collect();
-        group.write_for(5);
-        assert_eq!(group.leader(), Some(leader), "{millis:?}: not at once");
+        group.slow_down(leader, millis);
         group.write_for(100);
-        let expected = if moves { (Some(other), term.next()) } else { (Some(leader), term) };
-        assert_eq!((group.leader(), group.term()), expected, "{millis:?}");
+        assert_eq!((group.leader(), group.term()), (Some(leader), term), "{millis} ms");
     }
 }
 
 #[test]
-fn one_slow_sync_of_an_idle_leader_moves_nothing() {
-    let (mut group, leader, _) = settled(&|_| {});
-    group.sync_nanos.insert(leader, 500 * MS);
-    group.write_for(1);
-    group.wait(30);
-    assert_eq!(group.leader(), Some(leader));
+fn a_dead_leader_is_replaced_however_slow_the_votes_are() {
+    for seed in 0..48 {
+        let (pre_vote, is_hinted, are_both_slow) = (seed & 1 == 0, seed & 2 == 0, seed & 4 == 0);
+        let millis = [110, 300, 600][seed as usize % 3];
+        let (mut group, leader, [slow, other]) =
+            settled(&|config| (config.pre_vote, config.seed) = (pre_vote, config.seed + 10 * seed));
+        group.slow_down(slow, millis);
+        group.slow_down(other, if are_both_slow { millis } else { 0 });
+        group.put(leader, "k", "v");
+        group.members.remove(&leader);
+        for member in group.members.values_mut().filter(|_| is_hinted) {
+            member.node.step(Mono(group.now), Input::PeerGone(id_of(leader)));
+        }
+        group.wait(10 + 8 * millis as usize / 100);
+        let put = group.put(other, "k", "v");
+        group.wait(1 + 2 * millis as usize / 100);
+        assert!(matches!(group.replies.get(&put), Some(Reply::Applied(Ok(_)))), "seed {seed}");
+    }
 }
 
 #[test]
-fn the_highest_priority_leads_unless_it_is_slow_or_was_asked_not_to() {
+fn a_leader_whose_log_hangs_hands_over_only_if_the_others_are_a_quorum() {
+    for is_own_link in [false, true] {
+        let (mut group, leader, [one, other]) = settled(&|_| {});
+        group.cut([if is_own_link { leader } else { one }, other]);
+        group.hang(leader);
+        group.put(leader, "k", "v");
+        group.wait(REQUEST_TIMEOUT + 5);
+        assert_eq!(group.leader(), Some(if is_own_link { one } else { leader }));
+        assert!((1..=3).all(|id| group.serves(id)));
+    }
+}
+
+#[test]
+fn a_leader_whose_log_hangs_hands_over_to_a_slow_disk_under_writes() {
+    let (mut group, leader, followers) = settled(&|_| {});
+    followers.into_iter().for_each(|id| group.slow_down(id, 300));
+    group.hang(leader);
+    group.write_for(REQUEST_TIMEOUT + 30);
+    assert!(group.leader().is_some_and(|new| new != leader));
+}
+
+#[test]
+fn every_member_knows_whose_log_hangs() {
+    let (mut group, leader, [hung, slow]) = settled(&|_| {});
+    let stalled = |group: &Group, id| [1, 2, 3].map(|at| group.handle(at).voter(id_of(id)).is_stalled);
+    group.hang(hung);
+    group.slow_down(slow, 3000);
+    group.write_for(2 * REQUEST_TIMEOUT);
+    assert_eq!([leader, hung, slow].map(|id| stalled(&group, id)), [[false; 3], [true; 3], [false; 3]]);
+    group.recover(hung);
+    group.wait(1);
+    assert_eq!(stalled(&group, hung), [false; 3]);
+}
+
+#[test]
+fn a_priority_cuts_no_member_off() {
+    let (mut group, leader, [preferred, other]) = settled(&|_| {});
+    group.members.remove(&preferred);
+    let member = Turned::with(preferred, &group.disks[&preferred], group.now, &|config| config.leader_priority = 1);
+    group.members.insert(preferred, member);
+    group.cut([preferred, other]);
+    group.wait(30);
+    assert_eq!(group.leader(), Some(leader));
+    group.cut([0, 0]);
+    group.wait(12);
+    assert_eq!(group.leader(), Some(preferred));
+}
+
+#[test]
+fn the_highest_priority_leads_unless_it_was_asked_not_to() {
     let (mut group, ..) = settled(&|config| config.leader_priority = config.member_id.get() as i32);
     group.wait(12);
-    assert_eq!(group.leader(), Some(3));
-
-    group.sync_nanos.insert(3, 100 * MS);
-    let term = group.term();
-    group.write_for(400);
-    assert_eq!((group.leader(), group.term()), (Some(2), term.next()));
-    group.sync_nanos.insert(3, MS);
-    group.write_for(15);
     assert_eq!(group.leader(), Some(3));
 
     group.submit(3, Request::MoveLeader { target: id_of(2) });

@@ -1,0 +1,76 @@
+//! When a member begins to serve, what it does for callers that have left, and what it logs.
+
+use dolmen_node::{LogLevel, LogSink};
+
+use super::slow_disks::settled;
+use super::*;
+
+#[test]
+fn a_restarted_member_serves_only_once_it_has_caught_up() {
+    let (mut group, leader, [away, _]) = settled(&|_| {});
+    group.members.remove(&away);
+    group.put(leader, "k", "v");
+    group.members.insert(away, Turned::start(away, &group.disks[&away], group.now));
+    group.lose = Box::new(move |message| message.to == away && message.r#type == MessageType::MsgApp as i32);
+    group.wait(2 * REQUEST_TIMEOUT);
+    assert!(group.handle(away).status().leader.is_some() && !group.handle(away).is_published());
+    group.lose = Box::new(|_| false);
+    group.wait(1);
+    assert!(group.handle(away).is_published());
+    assert_eq!(group.get(away, "k").unwrap().len(), 1);
+}
+
+#[test]
+fn a_write_is_not_proposed_after_its_caller_has_left() {
+    for was_sent in [false, true] {
+        let (mut group, leader, [at, _]) = settled(&|_| {});
+        group.members.remove(&leader);
+        group.lose = Box::new(|_| true);
+        group.wait(if was_sent { 0 } else { 3 });
+        let put = PutRequest { key: "left".into(), ..PutRequest::default() };
+        let proposal = group.proposal(at, InternalRaftRequest { put: Some(put), ..InternalRaftRequest::default() });
+        let Request::Propose { id, .. } = proposal else { unreachable!() };
+        group.submit(at, proposal);
+        group.put(at, "waits", "v");
+        group.submit(at, Request::Cancel { id });
+        group.lose = Box::new(|_| false);
+        group.wait(10);
+        assert_eq!(["left", "waits"].map(|key| group.get(at, key).unwrap().len()), [0, 1]);
+    }
+}
+
+#[derive(Default)]
+struct Lines(std::sync::Mutex<String>);
+
+impl LogSink for Lines {
+    fn enabled(&self, level: LogLevel) -> bool {
+        level > LogLevel::Debug
+    }
+
+    fn log(&self, _: LogLevel, line: std::fmt::Arguments<'_>) {
+        *self.0.lock().unwrap() += &format!("{line}\n");
+    }
+}
+
+#[test]
+fn changes_of_the_leader_are_logged_with_their_reasons_and_writes_are_not() {
+    let (mut group, first, [second, _]) = settled(&|_| {});
+    let lines = Arc::new(Lines::default());
+    group.members.values_mut().for_each(|member| member.node.log_to(lines.clone()));
+    group.put(second, "k", "v");
+    group.wait(3);
+    assert_eq!(*lines.0.lock().unwrap(), "");
+    group.submit(first, Request::MoveLeader { target: id_of(second) });
+    group.members.remove(&second);
+    let third = group.elect(&[1, 2, 3]);
+    let logged = lines.0.lock().unwrap();
+    for expected in [
+        format!("leadership transfer starting, to {second}: it was requested"),
+        format!("leadership transfer finished, to {second}"),
+        format!("leader {second} has sent nothing within the election timeout"),
+        format!("raft.node: {first} lost leader {second}"),
+        format!("{third} became leader at term"),
+    ] {
+        assert!(logged.contains(&expected), "{expected:?} in {logged}");
+    }
+}
