@@ -12,6 +12,7 @@
 //! | `recovery` | [`recovery`] |
 //! | `soak` | [`soak`] |
 //! | `tools-diff` | [`tools_diff`], one module below it a part of its table |
+//! | `twin` | [`twin`] |
 //! | `upgrade` | [`upgrade`] |
 
 #![forbid(unsafe_code)]
@@ -39,6 +40,7 @@ mod scripts;
 mod shadow;
 mod soak;
 mod tools_diff;
+mod twin;
 mod upgrade;
 
 use std::process::ExitCode;
@@ -58,9 +60,11 @@ fn main() -> ExitCode {
         "recovery" => recovery::run(rest),
         "soak" => soak::run(rest),
         "tools-diff" => tools_diff::run(rest),
+        "twin" => twin::run(rest),
         "upgrade" => upgrade::run(rest),
         other => Err(format!(
-            "no command {other:?}: interop, controllers, doctor, hostile, kube, power-loss, recovery, soak, tools-diff, upgrade"
+            "no command {other:?}: interop, controllers, doctor, hostile, kube, power-loss, recovery, soak, \
+             tools-diff, twin, upgrade"
         )),
     };
     run::conclude(command, outcome)

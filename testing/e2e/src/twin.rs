@@ -1,0 +1,172 @@
+//! `cargo xtask twin`: runs the same faults and events on Dolmen and on etcd, and fails where Dolmen is less available.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`cell`] | the matrix of faults and events, and the schedule |
+//! | [`site`], [`links`] | three members, and their faults |
+//! | [`events`] | what an operator does to them |
+//! | [`figures`] | what the Go client saw |
+//! | [`verdict`] | the margins and the exceptions |
+//! | [`page`] | the manual's page, which also describes the method |
+
+mod cell;
+mod events;
+mod figures;
+mod links;
+mod page;
+mod site;
+mod verdict;
+
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use dolmen_harness::process::Process;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use self::cell::{ABANDONED_TTLS, CALL_TIMEOUT, Cell, END, EVENT_AT, Event, FAULT_AT};
+use self::figures::Figures;
+use self::site::{SETUP_TIMEOUT, Site};
+use self::verdict::{ATTEMPTS, Outcome};
+use crate::builds;
+use crate::go::{self, GoBinary};
+use crate::run::{self, Arguments, Result, Scratch};
+
+const SIDES: [&str; 2] = ["dolmen", "etcd"];
+/// Members need the processor mainly when they start, so the jobs begin this far apart.
+const STAGGER: Duration = Duration::from_secs(3);
+
+/// Runs `cargo xtask twin` with the given arguments.
+pub fn run(arguments: &[String]) -> Result {
+    let (mut server, mut etcd, mut draw, mut seed) = (None, None, None, None);
+    let (mut cells, mut jobs, mut list, mut write_page) = (cell::all(), 6, false, false);
+    let mut arguments = Arguments::new(arguments);
+    while let Some(name) = arguments.next_name() {
+        match name {
+            "--server" => server = Some(PathBuf::from(arguments.value(name)?)),
+            "--etcd" => etcd = Some(PathBuf::from(arguments.value(name)?)),
+            "--only" => cells = cell::select(arguments.value(name)?)?,
+            "--draw" => draw = Some(arguments.parsed::<NonZeroUsize>(name)?.get()),
+            "--seed" => seed = Some(arguments.parsed(name)?),
+            "--jobs" => jobs = arguments.parsed::<NonZeroUsize>(name)?.get(),
+            "--list" => list = true,
+            "--page" => write_page = true,
+            other => return Err(format!("unknown argument {other}")),
+        }
+    }
+    match (draw, seed) {
+        (Some(count), Some(seed)) => cells = cell::draw(cells, count, seed),
+        (None, None) => {}
+        _ => return Err("give --draw and --seed together".to_owned()),
+    }
+    if list {
+        cells.iter().for_each(|cell| println!("{}", cell.name));
+        return Ok(());
+    }
+    if !rustix::process::geteuid().is_root() {
+        run::skip("twin", "it needs root");
+        return Ok(());
+    }
+    // The relays of all jobs together hold more than the usual 1,024 sockets.
+    let files = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).map_err(|error| error.to_string())?;
+    go::build(&[GoBinary::Twin, GoBinary::Slowsync])?;
+    let scratch = Scratch::new("twin")?;
+    // Dolmen's file name selects its command.
+    let programs = ["etcd", "go-etcd"].map(|name| scratch.dir.join(name));
+    run::place(&server.map_or_else(|| builds::program("dolmen"), Ok)?, &programs[0])?;
+    run::place(&etcd.map_or_else(|| GoBinary::Etcd37.build(), Ok)?, &programs[1])?;
+
+    println!("Dolmen / etcd\n{}", page::HEADER);
+    let outcomes = in_parallel(&cells, jobs, |cell| compare(cell, &programs));
+    if write_page {
+        page::update(outcomes.iter().flatten(), &programs[1])?;
+    }
+    conclude(&outcomes)
+}
+
+fn conclude(outcomes: &[Result<Outcome>]) -> Result {
+    let failure = |outcome: &Result<Outcome>| match outcome {
+        Ok(outcome) => (!outcome.passes()).then(|| page::row(outcome)),
+        Err(why) => Some(why.clone()),
+    };
+    let failures: Vec<String> = outcomes.iter().filter_map(failure).collect();
+    run::count((outcomes.len() - failures.len()) as u64, failures.len() as u64);
+    if failures.is_empty() {
+        return Ok(());
+    }
+    Err(format!("repeat these cells with --only; their logs are in {}\n{}", logs().display(), failures.join("\n")))
+}
+
+/// The folder that keeps the logs of each cell's latest attempts.
+fn logs() -> PathBuf {
+    run::target().join("twin")
+}
+
+fn in_parallel<T: Send>(cells: &[Cell], jobs: usize, work: impl Fn(&Cell) -> T + Sync) -> Vec<T> {
+    let next = AtomicUsize::new(0);
+    let job = |number: usize| {
+        thread::sleep(STAGGER * number as u32);
+        std::iter::from_fn(|| cells.get(next.fetch_add(1, Ordering::Relaxed))).map(&work).collect::<Vec<T>>()
+    };
+    thread::scope(|scope| {
+        let jobs: Vec<_> = (0..jobs.min(cells.len())).map(|number| scope.spawn(move || job(number))).collect();
+        jobs.into_iter().flat_map(|job| job.join().expect("no job panics")).collect()
+    })
+}
+
+/// Runs a cell until it passes or has no attempt left.
+fn compare(cell: &Cell, programs: &[PathBuf; 2]) -> Result<Outcome> {
+    let dir = logs().join(&cell.name);
+    if dir.exists() {
+        run::remove(&dir)?;
+    }
+    let mut attempt = 1;
+    loop {
+        // Both sides run at the same time, so that other load on the machine affects them alike.
+        let side = |side: usize| {
+            measure(cell, &programs[side], &dir.join(format!("{}-{attempt}", SIDES[side])))
+                .map_err(|why| format!("{} did not run on {}: {why}", cell.name, SIDES[side]))
+        };
+        let outcome = thread::scope(|scope| {
+            let etcd = scope.spawn(|| side(1));
+            Outcome::new(cell, attempt, side(0)?, etcd.join().expect("no side panics")?)
+        });
+        println!("{}", outcome.as_ref().map_or_else(String::clone, page::row));
+        if attempt == ATTEMPTS || outcome.as_ref().is_ok_and(|outcome| outcome.passes() || outcome.dolmen.panicked) {
+            return outcome;
+        }
+        attempt += 1;
+    }
+}
+
+/// Runs the schedule on one cluster.
+fn measure(cell: &Cell, program: &Path, dir: &Path) -> Result<Figures> {
+    let mut site = Site::start(program, dir, cell)?;
+    let mut command = Command::new(GoBinary::Twin.path());
+    command.env("GOMAXPROCS", "1").arg(format!("--endpoints={}", site.cluster.endpoints()));
+    command.args([format!("--duration={END}s"), format!("--timeout={CALL_TIMEOUT}s")]);
+    command.arg(format!("--abandon={ABANDONED_TTLS:?}"));
+    command.args((cell.event == Event::Burst).then(|| format!("--burst-at={EVENT_AT}s")));
+    let mut client = Process::spawn(&mut command, &dir.join("client.log"))?;
+    client.wait_for_log(SETUP_TIMEOUT, "\"started\"")?;
+    let begin = Instant::now();
+    let at = |seconds| begin + Duration::from_secs_f64(seconds);
+    let sleep_until = |seconds| thread::sleep(at(seconds).saturating_duration_since(Instant::now()));
+    site.note("the client has started")?;
+
+    sleep_until(FAULT_AT);
+    site.inject()?;
+    sleep_until(EVENT_AT);
+    let completed = events::play(&mut site, cell, at(END))?;
+    let event_seconds = completed.then(|| at(EVENT_AT).elapsed().as_secs_f64());
+    sleep_until(END);
+    if !client.wait_for_exit(SETUP_TIMEOUT)?.success() {
+        return Err(format!("the client failed; see client.log in {}", dir.display()));
+    }
+    figures::check_pace(&client.log())?;
+    Ok(Figures { event_seconds, panicked: site.panicked()?, ..Figures::read(&client.log(), cell.fault)? })
+}

@@ -1,0 +1,101 @@
+//! Writes `docs/reference/availability.md`. Cells that did not run keep their rows.
+
+use std::path::Path;
+use std::process::Command;
+
+use super::cell::{self, ABANDONED_TTLS, CALL_TIMEOUT, Cell, END, EVENT_AT, EVENTS, FAULT_AT, FAULTS};
+use super::figures::Figures;
+use super::verdict::{self, EXCEPTIONS, Outcome};
+use crate::run::{self, Result};
+
+pub const HEADER: &str = "| cell | pause after fault, s | pause after event, s | failed calls, % | short lease, s \
+    | long lease, s | lost leases | failed probes, % | event, s | result |";
+
+pub fn row(outcome: &Outcome) -> String {
+    let lifetime = |seconds: f64| if seconds < END { format!("{seconds:.0}") } else { "-".to_owned() };
+    let columns = |side: &Figures| {
+        let burst = side.failed_in_burst.map(|share| format!(" ({share:.0})")).unwrap_or_default();
+        [
+            format!("{:.1}", side.pauses[0]),
+            format!("{:.1}", side.pauses[1]),
+            format!("{:.0}{burst}", side.failed_calls),
+            lifetime(side.lifetimes[0]),
+            lifetime(side.lifetimes[1]),
+            side.lost_leases.to_string(),
+            format!("{:.0}", side.failed_probes),
+            side.event_seconds.map_or("-".to_owned(), |seconds| format!("{seconds:.0}")),
+        ]
+    };
+    let pairs = columns(&outcome.dolmen).into_iter().zip(columns(&outcome.etcd));
+    let pairs: Vec<String> = pairs.map(|(dolmen, etcd)| format!("{dolmen} / {etcd}")).collect();
+    let result = match outcome.worse.join(", ") {
+        measures if measures.is_empty() => "ok".to_owned(),
+        measures if outcome.passes() => format!("exception: {measures}"),
+        measures => format!("**worse**: {measures}"),
+    };
+    let attempt = if outcome.attempt > 1 { format!(" (run {})", outcome.attempt) } else { String::new() };
+    format!("| {} | {} | {result}{attempt} |", outcome.cell.name, pairs.join(" | "))
+}
+
+pub fn update<'a>(outcomes: impl Iterator<Item = &'a Outcome>, etcd: &Path) -> Result {
+    let path = run::root().join("docs/reference/availability.md");
+    let old = if path.exists() { run::read(&path)? } else { String::new() };
+    let rows = merge(&outcomes.map(row).collect::<Vec<_>>(), &old);
+    let version = run::text(Command::new(etcd).arg("--version"))?;
+    let count = |text: &str| rows.iter().filter(|row| row.contains(text)).count();
+    let exceptions = EXCEPTIONS.iter().map(|it| format!("* `{}`, {}: {}", it.cells, it.measure, it.reason));
+    let page = format!(
+        include_str!("page.txt"),
+        etcd = version.split_whitespace().nth(2).ok_or("etcd --version names no version")?,
+        cores = std::thread::available_parallelism().map_err(|error| error.to_string())?,
+        cells = rows.len(),
+        ok = count("| ok"),
+        excepted = count("| exception"),
+        worse = count("| **worse"),
+        repeated = count("(run "),
+        faults = legend(FAULTS),
+        events = legend(EVENTS),
+        fault_at = FAULT_AT,
+        event_at = EVENT_AT,
+        end = END,
+        timeout = CALL_TIMEOUT,
+        short = ABANDONED_TTLS[0],
+        long = ABANDONED_TTLS[1],
+        pause_margin = verdict::PAUSE_MARGIN_SECONDS,
+        failure_margin = verdict::FAILURE_MARGIN_POINTS,
+        lease_margin = verdict::LEASE_MARGIN_SECONDS,
+        event_margin = verdict::EVENT_MARGIN_SECONDS,
+        attempts = verdict::ATTEMPTS,
+        exceptions = exceptions.collect::<Vec<_>>().join("\n"),
+        header = HEADER,
+        rows = rows.join("\n"),
+    );
+    run::write(&path, &page)
+}
+
+fn legend<T>(entries: &[(T, &str, &str)]) -> String {
+    entries.iter().map(|(_, name, meaning)| format!("* `{name}`: {meaning}")).collect::<Vec<_>>().join("\n")
+}
+
+/// The newest row of each cell, in the order of the matrix.
+fn merge(new: &[String], old_page: &str) -> Vec<String> {
+    let row_of = |cell: &Cell| {
+        let start = format!("| {} |", cell.name);
+        let found = new.iter().map(String::as_str).chain(old_page.lines()).find(|row| row.starts_with(&start));
+        found.map_or_else(|| format!("{start}{} not run |", " |".repeat(8)), str::to_owned)
+    };
+    cell::all().iter().map(row_of).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rerun_replaces_only_its_own_rows() {
+        let old = "| paused/leader/burst | old |\n| down/leader/burst | old |\n| no/such/cell | old |";
+        let mut rows = merge(&["| down/leader/burst | new |".to_owned()], old);
+        rows.retain(|row| !row.ends_with("not run |"));
+        assert_eq!(rows, ["| paused/leader/burst | old |", "| down/leader/burst | new |"]);
+    }
+}

@@ -1,0 +1,82 @@
+//! Decides whether Dolmen is worse than etcd in a cell.
+
+use super::cell::{ABANDONED_TTLS, Cell, END, EVENT_AT};
+use super::figures::Figures;
+use crate::run::Result;
+
+/// An election begins after a random 1 to 2 s, and a split vote costs up to 2 s more.
+pub const PAUSE_MARGIN_SECONDS: f64 = 3.0;
+/// The share of a run's calls that falls into such a pause, rounded up.
+pub const FAILURE_MARGIN_POINTS: f64 = 8.0;
+/// A new leader restarts the leases, so they vary as the pause does. Seeing their end takes up to a second.
+pub const LEASE_MARGIN_SECONDS: f64 = 4.0;
+/// One of the operator's calls may hang for 5 s during such a pause.
+pub const EVENT_MARGIN_SECONDS: f64 = 8.0;
+/// Chance also decides who wins an election, which no margin covers.
+pub const ATTEMPTS: usize = 3;
+
+/// A deliberate refusal for safety.
+pub struct Exception {
+    /// A pattern for [`Cell::matches`].
+    pub cells: &'static str,
+    /// The only measure that may be worse.
+    pub measure: &'static str,
+    pub reason: &'static str,
+}
+
+pub const EXCEPTIONS: &[Exception] = &[];
+
+pub struct Outcome {
+    pub cell: Cell,
+    pub attempt: usize,
+    pub dolmen: Figures,
+    pub etcd: Figures,
+    /// The measures by which Dolmen is worse, exceptions included.
+    pub worse: Vec<&'static str>,
+}
+
+impl Outcome {
+    pub fn new(cell: &Cell, attempt: usize, dolmen: Figures, etcd: Figures) -> Result<Self> {
+        if etcd.falsely_healthy {
+            return Err(format!("{}: the fault had no effect on etcd, so the run proves nothing", cell.name));
+        }
+        Ok(Self { cell: cell.clone(), attempt, worse: worse(&dolmen, &etcd), dolmen, etcd })
+    }
+
+    pub fn passes(&self) -> bool {
+        let excepted = |measure| EXCEPTIONS.iter().any(|it| it.measure == measure && self.cell.matches(it.cells));
+        self.worse.iter().copied().all(excepted)
+    }
+}
+
+fn worse(dolmen: &Figures, etcd: &Figures) -> Vec<&'static str> {
+    let exceeds = |figure: &dyn Fn(&Figures) -> f64, margin| figure(dolmen) > figure(etcd) + margin;
+    let measures = [
+        ("pause", (0..2).any(|phase| exceeds(&|side| side.pauses[phase], PAUSE_MARGIN_SECONDS))),
+        ("failed calls", exceeds(&|side| side.failed_calls, FAILURE_MARGIN_POINTS)),
+        ("burst", exceeds(&|side| side.failed_in_burst.unwrap_or(0.0), FAILURE_MARGIN_POINTS)),
+        ("late expiry", (0..2).any(|lease| exceeds(&|side| side.lifetimes[lease], LEASE_MARGIN_SECONDS))),
+        ("early expiry", (0..2).any(|lease| dolmen.lifetimes[lease] < f64::from(ABANDONED_TTLS[lease]))),
+        ("lost leases", dolmen.lost_leases > etcd.lost_leases),
+        ("failed probes", exceeds(&|side| side.failed_probes, FAILURE_MARGIN_POINTS)),
+        ("falsely healthy", dolmen.falsely_healthy),
+        ("event", exceeds(&|side| side.event_seconds.unwrap_or(END - EVENT_AT), EVENT_MARGIN_SECONDS)),
+        ("panic", dolmen.panicked),
+    ];
+    measures.into_iter().filter_map(|(name, worse)| worse.then_some(name)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_difference_beyond_the_margin_is_worse() {
+        let etcd =
+            Figures { pauses: [1.0, 20.0], lifetimes: [7.0, 19.0], event_seconds: Some(1.0), ..Figures::default() };
+        assert!(worse(&Figures { pauses: [4.0, 0.0], ..etcd.clone() }, &etcd).is_empty());
+        assert_eq!(worse(&Figures { pauses: [4.1, 0.0], ..etcd.clone() }, &etcd), ["pause"]);
+        assert_eq!(worse(&Figures { lifetimes: [5.0, 24.0], ..etcd.clone() }, &etcd), ["late expiry", "early expiry"]);
+        assert_eq!(worse(&Figures { event_seconds: None, ..etcd.clone() }, &etcd), ["event"]);
+    }
+}
