@@ -1,6 +1,6 @@
 //! Decides whether Dolmen is worse than etcd in a cell.
 
-use super::cell::{ABANDONED_TTLS, Cell, END, EVENT_AT};
+use super::cell::{ABANDONED_TTLS, Cell, END, EVENT_AT, Event};
 use super::figures::Figures;
 use crate::run::Result;
 
@@ -40,7 +40,7 @@ impl Outcome {
         if etcd.falsely_healthy {
             return Err(format!("{}: the fault had no effect on etcd, so the run proves nothing", cell.name));
         }
-        Ok(Self { cell: cell.clone(), attempt, worse: worse(&dolmen, &etcd), dolmen, etcd })
+        Ok(Self { cell: cell.clone(), attempt, worse: worse(cell.event, &dolmen, &etcd), dolmen, etcd })
     }
 
     pub fn passes(&self) -> bool {
@@ -49,13 +49,17 @@ impl Outcome {
     }
 }
 
-fn worse(dolmen: &Figures, etcd: &Figures) -> Vec<&'static str> {
+fn worse(event: Event, dolmen: &Figures, etcd: &Figures) -> Vec<&'static str> {
     let exceeds = |figure: &dyn Fn(&Figures) -> f64, margin| figure(dolmen) > figure(etcd) + margin;
+    // Restarting the leader restarts the leases that are left, and a quicker rolling restart gets there sooner.
+    let restarted = dolmen.event_seconds.filter(|_| event == Event::RollingRestart);
+    let due = [0.0, restarted.map_or(0.0, |seconds| EVENT_AT + seconds + f64::from(ABANDONED_TTLS[1]))];
+    let late = |lease: usize| dolmen.lifetimes[lease] > etcd.lifetimes[lease].max(due[lease]) + LEASE_MARGIN_SECONDS;
     let measures = [
         ("pause", (0..2).any(|phase| exceeds(&|side| side.pauses[phase], PAUSE_MARGIN_SECONDS))),
         ("failed calls", exceeds(&|side| side.failed_calls, FAILURE_MARGIN_POINTS)),
         ("burst", exceeds(&|side| side.failed_in_burst.unwrap_or(0.0), FAILURE_MARGIN_POINTS)),
-        ("late expiry", (0..2).any(|lease| exceeds(&|side| side.lifetimes[lease], LEASE_MARGIN_SECONDS))),
+        ("late expiry", (0..2).any(late)),
         ("early expiry", (0..2).any(|lease| dolmen.lifetimes[lease] < f64::from(ABANDONED_TTLS[lease]))),
         ("lost leases", dolmen.lost_leases > etcd.lost_leases),
         ("failed probes", exceeds(&|side| side.failed_probes, FAILURE_MARGIN_POINTS)),
@@ -74,6 +78,9 @@ mod tests {
     fn only_a_difference_beyond_the_margin_is_worse() {
         let etcd =
             Figures { pauses: [1.0, 20.0], lifetimes: [7.0, 19.0], event_seconds: Some(1.0), ..Figures::default() };
+        let rolling = |long| worse(Event::RollingRestart, &Figures { lifetimes: [7.0, long], ..etcd.clone() }, &etcd);
+        assert_eq!((rolling(38.0), rolling(39.0)), (vec![], vec!["late expiry"]));
+        let worse = |dolmen: &Figures, etcd| worse(Event::Burst, dolmen, etcd);
         assert!(worse(&Figures { pauses: [4.0, 0.0], ..etcd.clone() }, &etcd).is_empty());
         assert_eq!(worse(&Figures { pauses: [4.1, 0.0], ..etcd.clone() }, &etcd), ["pause"]);
         assert_eq!(worse(&Figures { lifetimes: [5.0, 24.0], ..etcd.clone() }, &etcd), ["late expiry", "early expiry"]);
