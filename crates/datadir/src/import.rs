@@ -22,6 +22,7 @@ use std::sync::Arc;
 
 use dolmen_bolt::Source;
 use dolmen_env::{Disk, DiskLock, OpenMode};
+use dolmen_machine::MembersError;
 use dolmen_mvcc::{OpenError, RestoreError, Store};
 use dolmen_node::Layout;
 use dolmen_proto::raftpb::{Entry, HardState};
@@ -43,12 +44,14 @@ pub struct ImportOptions {
     pub layout: Layout,
     pub wal: WalOptions,
     pub store: Options,
+    /// Leaves out keys of the v2 API, instead of refusing the import.
+    pub drops_v2: bool,
 }
 
 impl ImportOptions {
     /// Default settings for a member's files.
     pub fn new(layout: Layout) -> Self {
-        Self { layout, wal: WalOptions::default(), store: Options::default() }
+        Self { layout, wal: WalOptions::default(), store: Options::default(), drops_v2: false }
     }
 }
 
@@ -75,7 +78,7 @@ pub enum ImportError {
          downgrade the cluster with etcdctl first, or use a newer release", path.display()
     )]
     Newer { path: PathBuf, version: Version },
-    #[error("{} is from etcd 3.4 or older: start etcd 3.5 on it once, and stop it", path.display())]
+    #[error("{} is from etcd 3.4 or older: upgrade the cluster to etcd 3.5 first", path.display())]
     Older { path: PathBuf },
     #[error("{} is applied to index {applied}, behind the log's snapshot at {mark}: the two do not belong together", path.display())]
     Behind { path: PathBuf, applied: Index, mark: Index },
@@ -93,8 +96,17 @@ pub enum ImportError {
     Kind { index: Index, kind: &'static str },
     #[error("log entry {index}, not yet applied, cannot be read: {what}; start etcd once more and stop it cleanly")]
     Entry { index: Index, what: String },
-    #[error("member {} is in raft's configuration, and nothing says where it is", hex_id(*id))]
-    UnknownMember { id: u64 },
+    #[error(
+        "cannot determine the members: {0}. Start etcd on this directory with --snapshot-count=1, write two keys, stop it, \
+         and start Dolmen again; if etcd does not start, replace the member with an empty one"
+    )]
+    Members(MembersError),
+    #[error(
+        "the data has keys of the v2 API, which Dolmen does not serve: {first:?} ({count} in all). Start etcd with \
+         --enable-v2 --snapshot-count=1, copy them to the v3 API and delete them; or start Dolmen with \
+         --v2-deprecation=write-only-drop-data to leave them out"
+    )]
+    V2Keys { first: String, count: usize },
     #[error("building the store")]
     Store(#[from] RestoreError),
     #[error("building the store")]
@@ -213,6 +225,13 @@ pub fn import(
     }
     let lock = lock(&**disk, &db)?;
     let found = found::inspect(&**disk, &options.layout)?;
+    if let Some(first) = found.v2_keys.first() {
+        let count = found.v2_keys.len();
+        if !options.drops_v2 {
+            return Err(ImportError::V2Keys { first: first.clone(), count });
+        }
+        report.log(Level::Warn, "leaving out the v2 keys", &[("keys", json!(count)), ("first", json!(first))]);
+    }
     let fields = [
         ("member-dir", json!(way.member.display().to_string())),
         ("storage-version", json!(found.version.to_string())),
@@ -226,8 +245,13 @@ pub fn import(
         ("term", json!(found.log.hard_state.term)),
     ];
     report.log(Level::Info, "importing an etcd data directory", &fields);
-    for text in &found.mended {
-        report.log(Level::Warn, "the database's members were put right", &[("what", json!(text))]);
+    if !found.stale.is_empty() {
+        let ids: Vec<String> = found.stale.iter().map(ToString::to_string).collect();
+        report.log(
+            Level::Info,
+            "corrected stale member rows from etcd's raft snapshot and log",
+            &[("ids", json!(ids))],
+        );
     }
     if let Some(torn) = &found.log.repaired {
         let fields = [("offset", json!(torn.offset)), ("bytes", json!(torn.bytes)), ("what", json!(torn.what))];

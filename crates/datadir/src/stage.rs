@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dolmen_bolt::Source;
 use dolmen_env::{Disk, RealDisk};
-use dolmen_machine::{conf_state_json, parse_conf_state};
+use dolmen_machine::{agrees, conf_state_json, parse_conf_state};
 use dolmen_node::Layout;
 use dolmen_revlog::Options;
 use dolmen_types::{ClusterId, Revision};
@@ -20,7 +20,7 @@ use dolmen_wal::WalOptions;
 
 use crate::bootstrap::Bootstrap;
 use crate::files::{Overlay, Place, PlaceError, bucket};
-use crate::found::{agrees, supported_version};
+use crate::found::supported_version;
 use crate::import::{self, ImportError, Way};
 use crate::report::Report;
 use crate::restore::{self, RestoreError, RestoreOptions};

@@ -25,7 +25,7 @@ use prost::Message;
 
 use crate::alarms::Writes;
 use crate::authors;
-use crate::legacy::decode_request;
+use crate::legacy::{V2Request, decode_request};
 use crate::membership::conf_state_after;
 use crate::txn::{self, ReadError};
 use crate::unread::{Later, Unread};
@@ -281,7 +281,12 @@ impl Machine {
     ) -> Result<Result<Outcome, Doing>, FatalError> {
         let bad = |what: String| FatalError::BadEntry { index: work.index, what };
         match Asked::read(kind, &work.data).map_err(bad)? {
-            Asked::Nothing => Ok(Ok(Outcome::Empty)),
+            Asked::V2(request) if request.writes() => {
+                work.op = Some(Op::V2Write);
+                let result = Err(ApplyError::NotSupported);
+                Ok(Ok(Outcome::Request { id: request.id, result, changes: Vec::new(), sliced: false }))
+            }
+            Asked::Nothing | Asked::V2(_) => Ok(Ok(Outcome::Empty)),
             Asked::Request(request) => self.short_request(request, work, wanted),
             Asked::ConfChange(change, context) => {
                 // A change without a member is treated as one of an unknown member.
@@ -500,6 +505,7 @@ impl Machine {
 enum Asked {
     Nothing,
     Request(Box<InternalRaftRequest>),
+    V2(Box<V2Request>),
     /// The context is `None` if the change does not name a member.
     ConfChange(ConfChange, Option<Box<ConfChangeContext>>),
 }
@@ -508,7 +514,9 @@ impl Asked {
     fn read(kind: i32, data: &Bytes) -> Result<Self, String> {
         match EntryType::try_from(kind) {
             Ok(EntryType::EntryNormal) if data.is_empty() => Ok(Self::Nothing),
-            Ok(EntryType::EntryNormal) => decode_request(data).map(Self::Request).map_err(|e| e.to_string()),
+            Ok(EntryType::EntryNormal) => decode_request(data).map(Self::Request).or_else(|error| {
+                V2Request::of_client(data).map(|it| Self::V2(it.into())).ok_or_else(|| error.to_string())
+            }),
             Ok(EntryType::EntryConfChange) => {
                 let change = ConfChange::decode(data.clone()).map_err(|e| e.to_string())?;
                 let context = ConfChangeContext::of(&change).map_err(|e| format!("conf change context: {e}"))?;
@@ -521,9 +529,9 @@ impl Asked {
 }
 
 /// Whether an entry can be decoded. One that cannot would stop every member that applies it, so it must be rejected
-/// before it is in the log.
+/// before it is in the log. So must a request of the v2 API, which stops etcd 3.6 and Dolmen 0.2.
 pub fn is_well_formed(entry: &Entry) -> bool {
-    Asked::read(entry.r#type, &entry.data).is_ok()
+    Asked::read(entry.r#type, &entry.data).is_ok_and(|asked| !matches!(asked, Asked::V2(_)))
 }
 
 /// Whether either branch contains a put, at any depth. A full store rejects such a transaction.

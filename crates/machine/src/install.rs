@@ -9,13 +9,13 @@ use bytes::Bytes;
 use dolmen_bolt::{BoltReader, Source};
 use dolmen_env::{Disk, DiskFile, OpenMode};
 use dolmen_mvcc::{RangeError, RestoreError, Restored, SnapshotSource, Staged};
-use dolmen_proto::raftpb::SnapshotChain;
+use dolmen_proto::raftpb::{self, SnapshotChain};
 use dolmen_revlog::{Builder, Table, TableOp};
 use dolmen_types::{Index, LogPosition};
 
 use crate::chain::{CHAIN, Chain};
 use crate::timeline::TIMELINE;
-use crate::{Machine, OpenError};
+use crate::{Machine, MembersError, OpenError, Overlay, read_etcd_members};
 use crate::{purges, snapshot_stream, times};
 
 /// Why a snapshot could not be installed. The old state is unchanged.
@@ -27,6 +27,8 @@ pub enum InstallError {
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
+    #[error("determining the members in the snapshot")]
+    Members(#[from] MembersError),
     #[error("rebuilding the store from the snapshot")]
     Restore(#[from] RestoreError),
     #[error(
@@ -74,6 +76,7 @@ pub struct InstallJob {
     position: LogPosition,
     chain: Option<SnapshotChain>,
     builder: Builder,
+    of_etcd: Option<raftpb::Snapshot>,
 }
 
 /// A store that is ready to replace the current one with [`Machine::finish_install`].
@@ -117,7 +120,7 @@ impl Machine {
         position: LogPosition,
         chain: Option<SnapshotChain>,
     ) -> InstallJob {
-        InstallJob { disk, db, position, chain, builder: self.store.log().replace() }
+        InstallJob { disk, db, position, chain, builder: self.store.log().replace(), of_etcd: None }
     }
 
     /// Replaces the state in memory by an installed snapshot. It has already been replaced on disk.
@@ -135,7 +138,31 @@ impl Machine {
     }
 }
 
+/// Checks that the members of the database at `path`, which etcd has sent with `snapshot`, can be determined.
+///
+/// # Errors
+/// They cannot, or the file is not a database.
+pub fn check_etcd_snapshot(disk: &dyn Disk, path: &Path, snapshot: &raftpb::Snapshot) -> Result<(), InstallError> {
+    with_database(disk, path, |database| Ok(read_etcd_members(database, snapshot, &[]).map(drop)?))
+}
+
+fn with_database<T>(
+    disk: &dyn Disk,
+    path: &Path,
+    read: impl FnOnce(&dyn Source) -> Result<T, InstallError>,
+) -> Result<T, InstallError> {
+    let unreadable = |source| InstallError::Snapshot { path: path.to_owned(), source };
+    let file = disk.open(path, OpenMode::Read).map_err(|e| unreadable(e.into()))?;
+    let reader = BoltReader::open(Snapshot { file }).map_err(|e| unreadable(e.into()))?;
+    read(&reader.source().map_err(|e| unreadable(e.into()))?)
+}
+
 impl InstallJob {
+    /// Marks the database as one that etcd has sent with `snapshot`, so that its member rows may be stale.
+    pub fn sent_by_etcd(&mut self, snapshot: raftpb::Snapshot) {
+        self.of_etcd = Some(snapshot);
+    }
+
     /// Builds the store, and commits it on disk, so that the next start uses it. After a crash, there is either the old
     /// state or the new one.
     ///
@@ -144,13 +171,11 @@ impl InstallJob {
     pub fn run(self) -> Result<Installed, InstallError> {
         let staged = match self.db {
             ReceivedSnapshot::Staged(staged) => *staged,
-            ReceivedSnapshot::File(path) => {
-                let unreadable = |source| InstallError::Snapshot { path: path.clone(), source };
-                let file = self.disk.open(&path, OpenMode::Read).map_err(|e| unreadable(e.into()))?;
-                let reader = BoltReader::open(Snapshot { file }).map_err(|e| unreadable(e.into()))?;
-                let source = reader.source().map_err(|e| unreadable(e.into()))?;
-                dolmen_mvcc::stage(self.builder, &WithChain { database: &source, chain: self.chain })?
-            }
+            ReceivedSnapshot::File(path) => with_database(&*self.disk, &path, |under| {
+                let corrections = self.of_etcd.map(|snapshot| read_etcd_members(under, &snapshot, &[])).transpose()?;
+                let database = Overlay { under, replaced: corrections.unwrap_or_default().buckets };
+                Ok(dolmen_mvcc::stage(self.builder, &WithChain { database: &database, chain: self.chain })?)
+            })?,
         };
         let mut restored = staged.finish()?;
         // The database may be slightly newer than the index in its message, but not older, and must be from the same

@@ -1,5 +1,5 @@
 //! Requests that etcd 3.5 still writes to its log in the format of version 2: a member's attributes and the cluster version.
-//! They are converted to the requests that later releases write.
+//! They are converted to the requests that later releases write. Requests of clients of the v2 API are only recognized.
 
 use bytes::Bytes;
 use dolmen_proto::etcdserverpb::InternalRaftRequest;
@@ -10,15 +10,48 @@ use crate::{Member, lenient};
 
 /// The relevant fields of `etcdserverpb.Request` in version 2.
 #[derive(Clone, PartialEq, Message)]
-struct V2Request {
+pub(crate) struct V2Request {
     #[prost(uint64, tag = "1")]
-    id: u64,
+    pub id: u64,
     #[prost(string, tag = "2")]
-    method: String,
-    #[prost(string, tag = "3")]
-    path: String,
-    #[prost(string, tag = "4")]
-    val: String,
+    pub method: String,
+    #[prost(bytes = "vec", tag = "3")]
+    pub path: Vec<u8>,
+    #[prost(bytes = "vec", tag = "4")]
+    pub val: Vec<u8>,
+    /// Always encoded, which is why no such request can be read as one of version 3.
+    #[prost(bool, required, tag = "5")]
+    pub dir: bool,
+    #[prost(bytes = "vec", tag = "6")]
+    pub prev_value: Vec<u8>,
+    #[prost(uint64, tag = "7")]
+    pub prev_index: u64,
+    #[prost(bool, tag = "12")]
+    pub recursive: bool,
+}
+
+impl V2Request {
+    /// Decodes a request that reads, writes or expires keys of the v2 API.
+    pub(crate) fn of_client(data: &[u8]) -> Option<Self> {
+        let request = Self::decode(data).ok().filter(|request| !request.path.starts_with(b"/0/"))?;
+        (request.writes() || ["QGET", "SYNC"].contains(&request.method.as_str())).then_some(request)
+    }
+
+    pub(crate) fn writes(&self) -> bool {
+        ["PUT", "POST", "DELETE"].contains(&self.method.as_str())
+    }
+}
+
+/// Whether a normal entry concerns keys of the v2 API. The machine skips it.
+pub fn is_v2_request(data: &[u8]) -> bool {
+    V2Request::of_client(data).is_some()
+}
+
+/// A member from its id in hexadecimal, and some of its other fields as JSON.
+pub(crate) fn member_with(hex: &str, fields: &str) -> Option<Member> {
+    let mut fields: serde_json::Value = serde_json::from_str(fields).ok()?;
+    fields.as_object_mut()?.insert("id".into(), u64::from_str_radix(hex, 16).ok()?.into());
+    serde_json::from_value(fields).ok()
 }
 
 /// Decodes the request in a normal entry, in any of etcd's formats.
@@ -30,6 +63,8 @@ pub fn decode_request(data: &Bytes) -> Result<Box<InternalRaftRequest>, prost::D
     let mut request = Box::<InternalRaftRequest>::default();
     match request.merge(data.clone()) {
         Ok(()) => Ok(request),
+        // The lenient decoder would take some of these for a put.
+        Err(error) if is_v2_request(data) => Err(error),
         Err(error) => v2_request(data).or_else(|| lenient::decode(data)).map(Box::new).ok_or(error),
     }
 }
@@ -40,15 +75,13 @@ fn v2_request(data: &[u8]) -> Option<InternalRaftRequest> {
         return None;
     }
     let mut request = InternalRaftRequest { id: old.id, ..InternalRaftRequest::default() };
-    if old.path == "/0/version" {
-        request.cluster_version_set = Some(ClusterVersionSetRequest { ver: old.val });
+    let (path, value) = (String::from_utf8(old.path).ok()?, String::from_utf8(old.val).ok()?);
+    if path == "/0/version" {
+        request.cluster_version_set = Some(ClusterVersionSetRequest { ver: value });
         return Some(request);
     }
-    let hex = old.path.strip_prefix("/0/members/")?.strip_suffix("/attributes")?;
-    let member_id = u64::from_str_radix(hex, 16).ok()?;
-    let mut fields: serde_json::Value = serde_json::from_str(&old.val).ok()?;
-    fields.as_object_mut()?.insert("id".into(), member_id.into());
-    let member: Member = serde_json::from_value(fields).ok()?;
+    let member = member_with(path.strip_prefix("/0/members/")?.strip_suffix("/attributes")?, &value)?;
+    let member_id = member.id.get();
     let attributes = Attributes { name: member.name, client_urls: member.client_urls };
     request.cluster_member_attr_set =
         Some(ClusterMemberAttrSetRequest { member_id, member_attributes: Some(attributes) });
@@ -60,7 +93,9 @@ mod tests {
     use super::*;
 
     fn put(path: &str, val: &str) -> Bytes {
-        V2Request { id: 7, method: "PUT".into(), path: path.into(), val: val.into() }.encode_to_vec().into()
+        V2Request { id: 7, method: "PUT".into(), path: path.into(), val: val.into(), ..Default::default() }
+            .encode_to_vec()
+            .into()
     }
 
     #[test]
@@ -81,7 +116,7 @@ mod tests {
         {
             assert!(decode_request(&data).is_err());
         }
-        let mut get = V2Request { id: 7, method: "GET".into(), path: "/0/version".into(), val: String::new() };
+        let mut get = V2Request { id: 7, method: "GET".into(), path: "/0/version".into(), ..Default::default() };
         assert!(decode_request(&get.encode_to_vec().into()).is_err());
         get.path.clear();
         assert!(decode_request(&InternalRaftRequest::default().encode_to_vec().into()).is_ok());

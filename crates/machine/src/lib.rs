@@ -26,12 +26,14 @@ mod conf_state;
 pub mod describe;
 mod downgrade;
 mod error;
+mod etcd_members;
 mod install;
 mod leases;
 mod legacy;
 mod lenient;
 mod membership;
 mod op;
+mod overlay;
 mod purges;
 mod quotas;
 mod shrink;
@@ -42,6 +44,7 @@ mod times;
 pub mod txn;
 mod unread;
 mod users;
+mod v2_store;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -69,12 +72,14 @@ pub use chain::Chain;
 pub use conf_state::follow_conf_change;
 pub use downgrade::Downgrade;
 pub use error::ApplyError;
-pub use install::{InstallError, InstallJob, Installed, ReceivedSnapshot};
-pub use legacy::decode_request;
+pub use etcd_members::{MemberCorrections, MembersError, agrees, read_etcd_members};
+pub use install::{InstallError, InstallJob, Installed, ReceivedSnapshot, check_etcd_snapshot};
+pub use legacy::{decode_request, is_v2_request};
 pub use membership::{
     ConfChangeContext, MIN_CLUSTER_VERSION, Member, Membership, Position, conf_state_json, parse_conf_state,
 };
 pub use op::Op;
+pub use overlay::{Overlay, bucket};
 pub use purges::Purges;
 pub use quotas::Quotas;
 pub use shrink::Shrink;
@@ -84,6 +89,7 @@ use times::LogClock;
 pub use times::Times;
 pub use txn::ReadError;
 pub use unread::Unread;
+pub use v2_store::v2_keys;
 
 /// The key in table `Meta` under which a restore from a backup repository leaves its token.
 pub const RESTORE_TOKEN: &str = "dolmenRestoreToken";
@@ -275,7 +281,7 @@ impl Machine {
             // Databases of very old releases only have the members' roles.
             None => self.membership.conf_state(),
         };
-        // Before 3.5.20, etcd did not write a promotion to the member's row, and its snapshots still have such rows.
+        // Before 3.5.20, etcd did not write a promotion to the member's row, and older stores still have such rows.
         for member in self.membership.members.values_mut() {
             member.is_learner &= !self.conf_state.voters.contains(&member.id.get());
         }

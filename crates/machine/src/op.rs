@@ -8,12 +8,14 @@ macro_rules! kinds {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Op {
             $($kind,)*
+            /// A write of the v2 API, which is skipped.
+            V2Write,
             Unknown,
         }
 
         impl Op {
             /// All, in order of their numbers.
-            pub const ALL: &[Self] = &[$(Self::$kind,)* Self::Unknown];
+            pub const ALL: &[Self] = &[$(Self::$kind,)* Self::V2Write, Self::Unknown];
 
             /// By the first field that is set; what is frequent comes first.
             pub(crate) fn of(request: &InternalRaftRequest) -> Self {
@@ -27,6 +29,7 @@ macro_rules! kinds {
             pub const fn name(self) -> &'static str {
                 match self {
                     $(Self::$kind => stringify!($kind),)*
+                    Self::V2Write => "V2Write",
                     Self::Unknown => "unknown",
                 }
             }

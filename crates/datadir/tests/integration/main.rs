@@ -4,4 +4,5 @@ mod common;
 
 mod damage;
 mod disk;
+mod members;
 mod stage;

@@ -104,8 +104,13 @@ impl Node {
         }
         match self.snapshots.received.remove(&index) {
             Some((db, chain)) => {
-                self.snapshots.installing = Some((message, db.file().map(PathBuf::from)));
-                let job = self.machine.begin_install(self.snapshots.disk.clone(), db, position, chain);
+                let file = db.file().map(PathBuf::from);
+                let mut job = self.machine.begin_install(self.snapshots.disk.clone(), db, position, chain);
+                // Only Dolmen sends a running hash.
+                if let (None, Some(snapshot)) = (chain, &message.snapshot) {
+                    job.sent_by_etcd(snapshot.clone());
+                }
+                self.snapshots.installing = Some((message, file));
                 self.cx.effects.install = Some(job);
             }
             None => self.ending.fatal(format!("the database of the snapshot at index {index} is gone")),

@@ -185,6 +185,36 @@ fn a_voter_whose_row_in_the_snapshot_says_learner_is_a_voter() {
 }
 
 #[test]
+fn the_members_in_a_snapshot_of_etcd_3_5_come_from_its_message() {
+    let (bytes, message) = snapshot();
+    let file = dolmen_bolt::BoltReader::open(&bytes[..]).unwrap();
+    let under = &file.source().unwrap();
+    let mut meta = dolmen_machine::bucket(under, b"meta").unwrap();
+    meta.remove(&b"confState"[..]);
+    let rows = [1, 7, 8, 9].map(|id| (id.to_string().into(), format!(r#"{{"id":{id}}}"#).into()));
+    let replaced = [("meta".into(), meta), ("members".into(), rows.into())].into();
+    let source = dolmen_machine::Overlay { under, replaced };
+    let bytes = BoltWriter::new(Vec::new()).write(&dolmen_bolt::PagePlan::new(&source).unwrap(), &source).unwrap();
+    let disk = with_tail(2);
+    let mut member = start(1, &disk).expect("starts");
+    let (db, sent) = (save(&disk, &bytes), message.snapshot.clone().unwrap());
+
+    let mut older = sent.clone();
+    older.metadata.as_mut().unwrap().index -= 1;
+    for uncertain in [older, Snapshot { data: Default::default(), ..sent.clone() }] {
+        let checked = dolmen_machine::check_etcd_snapshot(&disk, db.file().unwrap(), &uncertain);
+        assert!(matches!(checked, Err(dolmen_machine::InstallError::Members(_))), "{checked:?}");
+    }
+
+    member.turn(Input::PeerSnapshot(Message { chain: None, ..message }, db)).expect("a good disk");
+    drop(member);
+    disk.power_loss(PowerLoss::LoseAll);
+    let member = start(1, &disk).expect("starts");
+    assert_eq!(member.node.machine().snapshot_message_data(), sent.data);
+    assert_eq!(member.node.machine().conf_state().voters, [1, 2, 3]);
+}
+
+#[test]
 fn a_stream_that_is_cut_off_or_ignored_leaves_no_file() {
     let (bytes, message) = snapshot();
     let (stream, disk) = (stream_of(&bytes), with_tail(2));

@@ -1,12 +1,15 @@
 //! The receiver of a snapshot.
 
 use std::io::{self, Read};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
 use dolmen_bolt::BoltReader;
+use dolmen_env::RealDisk;
+use dolmen_machine::{InstallError, check_etcd_snapshot, v2_keys};
 use dolmen_node::metrics::nanos;
 use dolmen_node::{ReceivedSnapshot, StoreBuilder};
 use dolmen_proto::raftpb::{Message, MessageType};
@@ -215,7 +218,12 @@ async fn save(
     let writing = spawn_blocking(move || -> Result<(), AnyError> {
         let mut parts = Parts { current: Part::Bytes(head), receiver };
         let db = match format {
-            Format::Bolt => ReceivedSnapshot::File(file::save(&dir, snapshot_index(&message), &mut parts)?),
+            Format::Bolt => {
+                let path = file::save(&dir, snapshot_index(&message), &mut parts)?;
+                // A file that cannot be removed now is removed at the next start.
+                check_if_from_etcd(&message, &path).inspect_err(|_| drop(std::fs::remove_file(&path)))?;
+                ReceivedSnapshot::File(path)
+            }
             Format::Stream(builder) => ReceivedSnapshot::stage(*builder, &mut parts, message.chain)?,
         };
         sink.receive_snapshot(message, db);
@@ -225,6 +233,20 @@ async fn save(
     pump(shared, body, is_file, sender).await?;
     let written = timeout(GRACE, writing).await.map_err(|_| UploadError::Stalled)?;
     written.unwrap_or_else(|panicked| Err(panicked.into())).map_err(UploadError::Write)
+}
+
+/// Refuses a snapshot whose members are uncertain, so that the leader sends another. Once raft has it, that would be fatal.
+fn check_if_from_etcd(message: &Message, path: &Path) -> Result<(), InstallError> {
+    let (None, Some(snapshot)) = (message.chain, &message.snapshot) else { return Ok(()) };
+    if let Err(error @ InstallError::Members(_)) = check_etcd_snapshot(&RealDisk, path, snapshot) {
+        return Err(error);
+    }
+    let keys = v2_keys(&snapshot.data, &[]);
+    if let Some(first) = keys.first() {
+        let remedy = "copy them to the v3 API before you replace another etcd member";
+        tracing::warn!(keys = keys.len(), first, remedy, "left out the v2 keys in the leader's snapshot");
+    }
+    Ok(())
 }
 
 /// Copies the body to the channel. Stops if the writer has ended, whose own error then tells the reason.
