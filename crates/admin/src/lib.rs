@@ -10,6 +10,8 @@ pub mod check;
 pub mod cluster;
 pub mod doctor;
 pub mod kubernetes;
+pub mod leftovers;
 pub mod metrics;
 pub mod shadow;
 pub mod undo;
+pub mod v2;

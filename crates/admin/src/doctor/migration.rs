@@ -11,6 +11,7 @@ use super::checks::{count, each, fine};
 use super::observations::{Cluster, Member, Missing};
 use super::report::{Finding, Report, Status, Step, Verdict, line};
 use crate::shadow::membership::is_shadow;
+use crate::v2::{self, V2Api};
 
 /// The releases of etcd whose data Dolmen imports.
 const SUPPORTED: [&str; 3] = ["3.5.", "3.6.", "3.7."];
@@ -45,6 +46,7 @@ pub(super) fn report(cluster: &Cluster, migration: &Migration, general: Vec<Find
     let own = [
         ("migration.members", members(cluster)),
         ("migration.versions", versions(cluster)),
+        ("migration.v2", v2_data(cluster)),
         ("migration.hashes", hashes(cluster, migration, passes("data.hashes"))),
         ("migration.certificates", certificates(cluster)),
         ("migration.flags", Some(flags(migration.flags.as_ref()))),
@@ -102,6 +104,22 @@ fn versions(cluster: &Cluster) -> Option<Verdict> {
                 .command(cluster.ctl("downgrade cancel")));
         }
         fine(member, version)
+    })
+}
+
+fn v2_data(cluster: &Cluster) -> Option<Verdict> {
+    let asked = cluster.members.iter().filter(|member| cluster.v2.contains_key(&member.id));
+    let well = "No member serves the v2 API. An import is refused if v2 keys remain from earlier.";
+    each(asked, "whether there is data of the v2 API", well, |member| match cluster.v2[&member.id].as_ref()? {
+        V2Api::Off => fine(member, "off"),
+        V2Api::Empty => Ok(Verdict::warn(format!("{} serves the v2 API, which Dolmen lacks.", member.name))
+            .fix("It lists no keys. Check that no client uses it.")),
+        V2Api::InUse(evidence) => {
+            Ok(Verdict::fail(format!("{} has data of the v2 API, which Dolmen lacks.", member.name))
+                .evidence([evidence])
+                .fix(v2::REMEDY))
+        }
+        V2Api::Unknown(status) => Err(Missing::Failed(format!("/v2/keys answers with status {status}"))),
     })
 }
 

@@ -15,6 +15,7 @@ use dolmen_types::url::{Parts, split_host_port};
 
 use crate::cluster::conditions::in_status;
 use crate::metrics::Metrics;
+use crate::v2::V2Api;
 
 /// The most data that etcd is asked to hash, unless the user wants to migrate.
 const SMALL_STORE_BYTES: i64 = 100_000_000;
@@ -111,6 +112,10 @@ pub struct Cluster {
     pub secrets: Option<Seen<Secrets>>,
     /// `None` in a quick examination.
     pub store: Option<Store>,
+    /// Users that are named like backup files, and whose own role may read all keys.
+    pub leftover_users: Vec<String>,
+    /// By member id, for those that run etcd 3.5. Only asked before a migration.
+    pub v2: BTreeMap<u64, Seen<V2Api>>,
 }
 
 /// What was found at one URL.

@@ -114,6 +114,16 @@ pub fn damage(cluster: &Cluster) -> Option<Verdict> {
     })
 }
 
+pub fn v2_writes(cluster: &Cluster) -> Option<Verdict> {
+    let verdicts = cluster.dolmens().filter_map(|member| {
+        let metrics = member.metrics.as_ref().ok()?;
+        let skipped = metrics.sum("etcd_server_apply_duration_seconds_count", &[("op", "V2Write")])?;
+        let summary = format!("{} has skipped writes of the v2 API: {skipped} since it started.", member.name);
+        Some(Verdict::warn(summary).fix("Only members on etcd 3.5 have these keys. Copy them to the v3 API now."))
+    });
+    Verdict::worst(verdicts, "")
+}
+
 pub fn scrub(cluster: &Cluster) -> Option<Verdict> {
     each(cluster.dolmens(), "whether the store is scanned for damage", "The store is scanned for damage.", |member| {
         let interval = member.number_setting("scrub-interval");

@@ -73,6 +73,24 @@ pub fn initial_users(cluster: &Cluster) -> Option<Verdict> {
     )
 }
 
+pub fn user_files(cluster: &Cluster) -> Option<Verdict> {
+    let warns = |member: &&Member| member.metric("dolmen_initial_users_file_warnings").is_ok_and(|count| count > 0.0);
+    let name = &cluster.members.iter().find(warns)?.name;
+    let summary = format!("Files in --initial-users of {name} are ignored, or have invisible characters.");
+    Some(Verdict::warn(summary).fix("Its log names them. Delete or correct them."))
+}
+
+pub fn leftover_users(cluster: &Cluster) -> Option<Verdict> {
+    let users = Some(&cluster.leftover_users).filter(|users| !users.is_empty())?;
+    let deletions: Vec<String> = users.iter().map(|name| cluster.ctl("user delete").arg(name).to_string()).collect();
+    Some(
+        Verdict::warn("Users that are named like backup files have access to all keys.")
+            .evidence(users.iter().map(|name| format!("user {name:?}")))
+            .fix("Unless you meant to create them, delete their files in --initial-users, and then the users.")
+            .command(deletions.join(" && ")),
+    )
+}
+
 pub fn peers(cluster: &Cluster) -> Option<Verdict> {
     let well = "Peers on other machines must have a certificate.";
     each(&cluster.members, "whether peers must authenticate", well, |member| {

@@ -1,0 +1,34 @@
+//! Looks for what a cluster has kept from earlier releases: users that were made from backup files, and data of the v2 API.
+
+use std::collections::BTreeMap;
+
+use super::{STEP, Session, all};
+use crate::doctor::observations::{Member, Seen};
+use crate::leftovers::is_leftover;
+use crate::v2::{self, V2Api};
+
+pub async fn users(session: &Session, members: &[Member]) -> Vec<String> {
+    // Only root gets a description, so these calls are not denied.
+    let Some(member) = members.iter().find(|it| it.describe.is_ok() && it.read.is_ok() && !it.is_learner()) else {
+        return Vec::new();
+    };
+    let client = session.client(&member.url);
+    let users = session.within(STEP, client.user_list()).await.unwrap_or_default().users;
+    let mut found = Vec::new();
+    for name in users.iter().filter(|name| is_leftover(name, &users)) {
+        let role = session.within(STEP, client.role_get(name)).await.unwrap_or_default();
+        if role.perm.iter().any(|it| it.key[..] == [0] && it.range_end[..] == [0]) {
+            found.push(name.clone());
+        }
+    }
+    found
+}
+
+pub async fn v2_apis(session: &Session, members: &[Member]) -> BTreeMap<u64, Seen<V2Api>> {
+    let mut probes = Vec::new();
+    for member in members.iter().filter(|it| it.version().is_ok_and(|version| version.starts_with("3.5."))) {
+        let (session, id, url) = (session.clone(), member.id, member.url.clone());
+        probes.push(async move { (id, session.within(STEP, v2::probe(&url, session.config.tls.as_ref())).await) });
+    }
+    all(probes).await.into_iter().collect()
+}
