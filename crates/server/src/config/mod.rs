@@ -43,6 +43,8 @@ pub struct Config {
     pub wal_dir: Option<PathBuf>,
     /// Whether to keep the files of an imported etcd data directory.
     pub keep_imported: bool,
+    /// Whether keys of the v2 API may be left out.
+    pub drops_v2: bool,
     pub listen_peer: Vec<Url>,
     pub listen_client: Vec<Url>,
     pub listen_client_http: Vec<Url>,
@@ -292,6 +294,7 @@ impl Config {
             data_dir,
             wal_dir: optional_path(values, "wal-dir"),
             keep_imported: values.boolean("keep-imported"),
+            drops_v2: values.drops_v2,
             listen_peer,
             listen_client,
             listen_client_http,
@@ -306,7 +309,7 @@ impl Config {
             force_new_cluster: values.boolean("force-new-cluster"),
             discovery,
             statefulset,
-            initial_users: users::read(values.text("initial-users"))?,
+            initial_users: users::read(values.text("initial-users"))?.users,
             initial_users_dir: values.text("initial-users").to_owned(),
             initial_users_sync: users::is_synced(values)?,
             client_tls,

@@ -4,6 +4,7 @@ use std::fmt;
 use std::io::Read as _;
 use std::path::Path;
 
+use dolmen_admin::leftovers::is_leftover;
 use dolmen_auth::{MAX_PASSWORD_BYTES, ROOT};
 
 use crate::flags::values::Values;
@@ -28,13 +29,21 @@ impl fmt::Debug for User {
     }
 }
 
+/// The content of the folder.
+#[derive(Debug, Default)]
+pub struct Folder {
+    pub users: Vec<User>,
+    /// About files that are ignored, or probably not what their author meant. They quote no content.
+    pub warnings: Vec<String>,
+}
+
 /// Reads the users in `dir`; none if it is empty text. Hidden files are ignored, and so is a line end after a file's text.
 ///
 /// # Errors
 /// A file cannot be read or used, or there is none for root.
-pub fn read(dir: &str) -> Result<Vec<User>, String> {
+pub fn read(dir: &str) -> Result<Folder, String> {
     if dir.is_empty() {
-        return Ok(Vec::new());
+        return Ok(Folder::default());
     }
     read_folder(Path::new(dir)).map_err(|error| format!("--initial-users {dir}: {error}"))
 }
@@ -50,7 +59,7 @@ pub fn is_synced(values: &Values) -> Result<bool, String> {
     }
 }
 
-fn read_folder(dir: &Path) -> Result<Vec<User>, String> {
+fn read_folder(dir: &Path) -> Result<Folder, String> {
     let mut names = Vec::new();
     for entry in std::fs::read_dir(dir).map_err(|error| error.to_string())? {
         let name = entry.map_err(|error| error.to_string())?.file_name();
@@ -58,6 +67,16 @@ fn read_folder(dir: &Path) -> Result<Vec<User>, String> {
     }
     names.retain(|name| !name.starts_with('.'));
     names.sort();
+    // A prefix of its own shows that a user with such a name is meant.
+    let is_ignored = |name: &String| {
+        !name.ends_with(PREFIX) && is_leftover(name, &names) && !names.contains(&format!("{name}{PREFIX}"))
+    };
+    let (ignored, names): (Vec<String>, Vec<String>) = names.iter().cloned().partition(is_ignored);
+    let warning = |name: &String| {
+        format!("{name:?} is ignored as a backup or temporary file: delete it, or if it is a user, give it a prefix")
+    };
+    let mut warnings: Vec<String> = ignored.iter().map(warning).collect();
+    let mut read = |name: &str| text(dir, name).inspect(|text| warnings.extend(invisible_characters(name, text)));
     let (prefixes, names): (Vec<String>, Vec<String>) = names.into_iter().partition(|name| name.ends_with(PREFIX));
     if !names.iter().any(|name| name == ROOT) {
         return Err(format!("there is no file {ROOT:?} with the password of that user"));
@@ -69,15 +88,29 @@ fn read_folder(dir: &Path) -> Result<Vec<User>, String> {
         ));
     }
     let user = |name: &String| {
-        let password = text(dir, name)?;
+        let password = read(name)?;
         if password.len() > MAX_PASSWORD_BYTES {
             return Err(format!("the password in {name:?} is longer than {MAX_PASSWORD_BYTES} bytes"));
         }
         let file = format!("{name}{PREFIX}");
-        let prefix = if prefixes.contains(&file) { text(dir, &file)? } else { String::new() };
+        let prefix = if prefixes.contains(&file) { read(&file)? } else { String::new() };
         Ok(User { name: name.clone(), password, prefix })
     };
-    names.iter().map(user).collect()
+    Ok(Folder { users: names.iter().map(user).collect::<Result<_, _>>()?, warnings })
+}
+
+/// They stay in effect, because clients may be using the password as it is.
+fn invisible_characters(name: &str, text: &str) -> Option<String> {
+    let kinds = [
+        (text.starts_with('\u{feff}'), "a byte order mark (BOM)"),
+        (text.starts_with(char::is_whitespace), "leading blanks"),
+        (text.ends_with(char::is_whitespace), "trailing blanks"),
+        (text.trim().contains(['\r', '\n']), "several lines"),
+        (text.contains('\0'), "zero bytes, like UTF-16"),
+    ];
+    let found: Vec<&str> = kinds.into_iter().filter_map(|(is_found, kind)| is_found.then_some(kind)).collect();
+    let what = if name.ends_with(PREFIX) { "prefix" } else { "password" };
+    (!found.is_empty()).then(|| format!("{name:?} has {}; that is part of the {what}", found.join(" and ")))
 }
 
 fn text(dir: &Path, name: &str) -> Result<String, String> {
@@ -96,7 +129,7 @@ fn text(dir: &Path, name: &str) -> Result<String, String> {
 mod tests {
     use super::*;
 
-    fn users(files: &[(&str, &str)]) -> Result<Vec<User>, String> {
+    fn users(files: &[(&str, &str)]) -> Result<Folder, String> {
         let dir = tempfile::tempdir().expect("a folder");
         files.iter().for_each(|(name, text)| std::fs::write(dir.path().join(name), text).expect("writes"));
         read_folder(dir.path())
@@ -105,8 +138,38 @@ mod tests {
     #[test]
     fn a_mounted_secret_is_read() {
         let found = users(&[("root", "r\n"), ("app", "a"), ("app.prefix", "/app/"), ("..data", "")]).expect("users");
-        let found: Vec<_> = found.iter().map(|user| [&*user.name, &user.password, &user.prefix]).collect();
+        let found: Vec<_> = found.users.iter().map(|user| [&*user.name, &user.password, &user.prefix]).collect();
         assert_eq!(found, [["app", "a", "/app/"], ["root", "r", ""]]);
+    }
+
+    #[test]
+    fn leftovers_are_reported_and_make_no_user() {
+        let leftovers = [("app.bak", "old"), ("app.prefix~", "/app/"), ("root.dpkg-new", "")];
+        let meant = [("root", "r"), ("app", "a"), ("db.old", "d"), ("db.old.prefix", "/db/")];
+        let found = users(&[&leftovers[..], &meant].concat()).expect("users");
+        assert_eq!(found.users.iter().map(|user| &user.name).collect::<Vec<_>>(), ["app", "db.old", "root"]);
+        let named: Vec<_> = found.warnings.iter().filter_map(|text| text.split('"').nth(1)).collect();
+        assert_eq!(named, leftovers.map(|(name, _)| name));
+    }
+
+    #[test]
+    fn invisible_characters_are_reported_and_kept() {
+        for (text, kind) in [
+            ("\u{feff}pw", "BOM"),
+            ("pw\t", "trailing"),
+            ("pw\u{a0}", "trailing"),
+            (" pw", "leading"),
+            ("pw\nx", "lines"),
+        ] {
+            let file = format!("{text}\r\n");
+            let Folder { users, warnings } =
+                users(&[("root", "r r\r\n"), ("app", &file), ("app.prefix", &file)]).expect("users");
+            assert_eq!([&users[0].password, &users[0].prefix], [text; 2]);
+            assert!(
+                warnings.len() == 2 && warnings.iter().all(|it| it.contains(kind) && !it.contains("pw")),
+                "{warnings:?}"
+            );
+        }
     }
 
     #[test]

@@ -75,7 +75,12 @@ const GONE: &[(&str, FlagKind, &str)] = &[
     ("vv", FlagKind::Bool, UNUSED),
 ];
 
-const V2_STAGES: [&str; 3] = ["write-only", "write-only-drop-data", "gone"];
+const V2_STAGES: [&str; 4] = ["write-only", "write-only-drop-data", "write-only-skip-check", "gone"];
+
+/// Whether a flag with this value allows an import to leave out keys of the v2 API.
+pub fn drops_v2(name: &str, value: &str) -> bool {
+    name == "v2-deprecation" && matches!(value, "write-only-drop-data" | "write-only-skip-check")
+}
 
 /// etcd's warnings for flags that still exist in etcd 3.7.
 const ENDING: &[(&str, &str)] = &[

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use dolmen_cli::{golang, units};
 
-use crate::flags::old::{Now, deprecation, find_old};
+use crate::flags::old::{Now, deprecation, drops_v2, find_old};
 use crate::flags::{Flag, FlagKind, Support, all, find, own_duration};
 
 /// The reason why the flags cannot be used, which determines output and exit code.
@@ -81,6 +81,8 @@ pub struct Values {
     unknown_environment: Vec<String>,
     /// The configuration file, if the values come from one.
     file: Option<String>,
+    /// See [`drops_v2`]. A configuration file has no key for it, and so does not replace it.
+    pub drops_v2: bool,
 }
 
 /// Variables that etcd reads without having a flag of that name.
@@ -175,6 +177,7 @@ impl Values {
 
     /// Replaces the flags by the values of a configuration file, and notes the security settings that this discards.
     pub fn replace_by_file(&mut self, file: Self, environment: &[(String, String)]) {
+        let file = Self { drops_v2: self.drops_v2, ..file };
         let flags = std::mem::replace(self, file).given;
         let flags = flags.iter().map(|(name, value)| (format!("--{name}"), (*name).to_owned(), value));
         let variables = environment.iter().filter_map(|(variable, value)| {
@@ -211,6 +214,7 @@ impl Values {
                     }
                 }
                 Some(Named::Old(Now::Gate(_))) => {}
+                Some(Named::Old(_)) if drops_v2(&name, value) => {}
                 Some(Named::Old(Now::Flag(name))) if !given(name) => {}
                 _ => {
                     self.unknown_environment.push(variable.clone());
@@ -239,7 +243,7 @@ impl Values {
                 }
             }
             Named::Old(Now::Gate(gate)) => self.old_gates.push(format!("{gate}={value}")),
-            Named::Old(Now::Gone(..)) => {}
+            Named::Old(Now::Gone(..)) => self.drops_v2 |= drops_v2(name, &value),
         }
         if let Named::Old(now) = named {
             self.warnings.push(now.warning(name));

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use dolmen_api::AuditLog;
 use dolmen_auth::{ROOT, hash_password};
 use dolmen_client::prefix_end;
 use dolmen_proto::authpb::{Permission, permission};
@@ -11,9 +12,11 @@ use dolmen_proto::etcdserverpb::{
     AuthUserGrantRoleRequest, InternalRaftRequest, RequestHeader,
 };
 use dolmen_types::error_chain;
+use serde_json::{Map, json};
 
 use super::Services;
 use crate::config::users::User;
+use crate::logging::audit_output;
 
 /// Pause before another attempt.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -89,7 +92,24 @@ impl Editor<'_> {
             self.propose(InternalRaftRequest { auth_role_grant_permission: Some(grant), ..none() }).await?;
         }
         let grant = AuthUserGrantRoleRequest { user: name.clone(), role: name.clone() };
-        self.propose(InternalRaftRequest { auth_user_grant_role: Some(grant), ..none() }).await
+        self.propose(InternalRaftRequest { auth_user_grant_role: Some(grant), ..none() }).await?;
+        report_grant(name, prefix);
+        Ok(())
+    }
+}
+
+fn report_grant(user: &str, prefix: &str) {
+    let (message, request) = match prefix {
+        "" => ("--initial-users gave a user access to all keys", json!({ "user": user })),
+        _ => ("--initial-users gave a user access to a prefix", json!({ "user": user, "prefix": prefix })),
+    };
+    if prefix.is_empty() && user != ROOT {
+        let remedy = format!("to limit it, write a prefix to {user}.prefix, and set --initial-users-sync");
+        tracing::warn!(security = true, user, remedy, "{message}");
+    }
+    if let Some(audit) = audit_output() {
+        let fields = [("message", json!(message)), ("request", request), ("result", json!("ok"))];
+        audit.write("auth", Map::from_iter(fields.map(|(name, value)| (name.to_owned(), value))));
     }
 }
 

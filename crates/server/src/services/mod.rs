@@ -28,6 +28,7 @@
 //! | [`timeline`] | every member | commits the identity of the cluster's history, and reports members of another |
 //! | [`traces`] | every member | sends the spans of traced calls, where the flags ask for it; started by itself, as the edge needs it |
 //! | [`user_sync`] | every member | reports or applies changes in the folder of `--initial-users`; started by itself, too |
+//! | [`v2_writes`] | every member | logs that writes of the v2 API were skipped |
 
 pub mod agreement;
 pub mod archive;
@@ -51,6 +52,7 @@ pub mod space;
 pub mod timeline;
 pub mod traces;
 pub mod user_sync;
+mod v2_writes;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -106,6 +108,7 @@ pub fn start(
     tokio::spawn(space::keep(services.clone(), space::Limits::of(config), reserve.clone()));
     quota::start(config, &services, reserve);
     tokio::spawn(timeline::run(services.clone(), founded));
+    tokio::spawn(v2_writes::run(services.node.clone()));
     if let Some(backups) = backups {
         backup::start(&backups, &services);
         archive::keep(&backups);

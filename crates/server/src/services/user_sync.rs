@@ -15,7 +15,7 @@ use dolmen_proto::etcdserverpb::{
 use super::Services;
 use super::initial_users::{Editor, read_and_write};
 use crate::config::Config;
-use crate::config::users::{self, User};
+use crate::config::users::{self, Folder, User};
 
 /// Pause between two reads of the folder.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -67,16 +67,21 @@ fn differences(auth: &Auth, user: &User) -> Vec<Difference> {
     password.into_iter().chain(access).collect()
 }
 
-/// The number of differences that were last reported.
+/// The numbers of problems that were last reported.
 #[derive(Clone, Default)]
-pub struct Unapplied(Arc<AtomicUsize>);
+pub struct Unapplied {
+    differences: Arc<AtomicUsize>,
+    files: Arc<AtomicUsize>,
+}
 
 impl Unapplied {
     pub fn family(&self) -> ExtraMetrics {
-        let count = self.0.clone();
+        let Self { differences, files } = self.clone();
         Box::new(move |page| {
             let help = "Users, passwords and prefixes in --initial-users that are not in effect.";
-            page.single("dolmen_initial_users_unapplied", Type::Gauge, help, count.load(Relaxed) as f64);
+            page.single("dolmen_initial_users_unapplied", Type::Gauge, help, differences.load(Relaxed) as f64);
+            let help = "Files in --initial-users that are ignored, or have invisible characters.";
+            page.single("dolmen_initial_users_file_warnings", Type::Gauge, help, files.load(Relaxed) as f64);
         })
     }
 }
@@ -85,7 +90,15 @@ impl Unapplied {
 pub fn start(config: &Config, services: Services, unapplied: Unapplied) {
     if !config.initial_users.is_empty() {
         let (dir, applies) = (config.initial_users_dir.clone(), config.initial_users_sync);
-        let sync = UserSync { services, dir, applies, cost: config.bcrypt_cost, compared: None, found: Vec::new() };
+        let sync = UserSync {
+            services,
+            dir,
+            applies,
+            cost: config.bcrypt_cost,
+            compared: None,
+            found: Vec::new(),
+            warnings: Vec::new(),
+        };
         tokio::spawn(sync.run(unapplied));
     }
 }
@@ -99,6 +112,8 @@ struct UserSync {
     /// The files and the auth revision for which `found` holds.
     compared: Option<(Vec<User>, u64)>,
     found: Vec<(User, Difference)>,
+    /// Those of the last read of the folder.
+    warnings: Vec<String>,
 }
 
 impl UserSync {
@@ -107,12 +122,13 @@ impl UserSync {
         loop {
             tokio::time::sleep(INTERVAL).await;
             let problems = self.round().await.unwrap_or_else(|error| vec![error]);
+            unapplied.files.store(self.warnings.len(), Relaxed);
             if problems.is_empty() {
                 equal_at = Instant::now();
             } else if self.applies && !self.services.node.status().is_leader() && equal_at.elapsed() < SYNC_GRACE {
                 continue;
             }
-            unapplied.0.store(problems.len(), Relaxed);
+            unapplied.differences.store(problems.len(), Relaxed);
             if !problems.is_empty() && problems != logged {
                 self.log(&problems.join("; "));
             }
@@ -135,7 +151,12 @@ impl UserSync {
 
     async fn compare(&mut self) -> Result<(), String> {
         let dir = self.dir.clone();
-        let users = tokio::task::spawn_blocking(move || users::read(&dir)).await.map_err(|it| it.to_string())??;
+        let Folder { users, warnings } =
+            tokio::task::spawn_blocking(move || users::read(&dir)).await.map_err(|it| it.to_string())??;
+        for reason in warnings.iter().filter(|warning| !self.warnings.contains(warning)) {
+            tracing::warn!(security = true, reason, "check a file of --initial-users");
+        }
+        self.warnings = warnings;
         let node = &self.services.node;
         let is_known = |(files, revision): &(Vec<User>, u64)| *files == users && *revision == node.auth().revision();
         if !node.is_auth_enabled() {

@@ -1,5 +1,6 @@
 //! What is checked and printed before a shadow adds itself to a cluster.
 
+use dolmen_admin::v2::{self, V2Api};
 use dolmen_cli::humanize;
 use dolmen_client::{Client, pb};
 use dolmen_transport::{PeerClient, PeerUrl};
@@ -52,6 +53,9 @@ pub(super) async fn check(
         if status.is_learner || *cluster.get_or_insert(id) != id {
             return Err(format!("--endpoints must name voting members of one cluster; remove {endpoint}"));
         }
+        if status.version.starts_with("3.5.") && !config.drops_v2 {
+            check_v2(shadow, endpoint).await?;
+        }
         size = size.max(status.db_size.unsigned_abs());
     }
     let needed = size.saturating_mul(2).saturating_add(LOG_BYTES);
@@ -75,6 +79,19 @@ To remove it: {}
         humanize::bytes(shadow.settings.hash_limit_bytes),
         shadow.settings.leave
     ))
+}
+
+/// An endpoint that serves only gRPC cannot tell. The shadow then logs v2 data when it arrives.
+async fn check_v2(shadow: &Shadow, endpoint: &str) -> Result<(), String> {
+    let probe = v2::probe(endpoint, shadow.settings.etcd.tls.as_ref());
+    match tokio::time::timeout(shadow.settings.call_timeout, probe).await {
+        Ok(Ok(V2Api::InUse(evidence))) => Err(format!(
+            "{endpoint} has data of the v2 API, which the shadow and its backups would lack: {evidence}. {} To follow only \
+             the v3 keys, add --v2-deprecation=write-only-drop-data after --",
+            v2::REMEDY
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// Raft forwards the proposals that reach the peer port, so whoever can connect to it has the rights of the peer certificate.

@@ -27,6 +27,12 @@ use crate::services::cluster_version;
 const RUNNING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Imports the data of an etcd from the data directory, if there is any.
+pub fn import_etcd(config: &Config, disk: &Arc<dyn Disk>, layout: &Layout) -> Result<Option<Imported>, Failure> {
+    let options = ImportOptions { drops_v2: config.drops_v2, ..ImportOptions::new(layout.clone()) };
+    Ok(dolmen_datadir::import(disk, &options, &mut Logged)?)
+}
+
+/// Imports a directory in etcd's format that this member has just written.
 pub fn import(disk: &Arc<dyn Disk>, layout: &Layout) -> Result<Option<Imported>, Failure> {
     Ok(dolmen_datadir::import(disk, &ImportOptions::new(layout.clone()), &mut Logged)?)
 }

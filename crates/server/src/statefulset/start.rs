@@ -45,7 +45,7 @@ pub async fn identify(
         pod.volume.change(|disk| dolmen_datadir::remove_unfinished_restore(disk, layout))?;
     }
     pod.volume.end_fork()?;
-    bootstrap::import(disk, layout)?;
+    bootstrap::import_etcd(config, disk, layout)?;
     if let Some(copied) = Copied::detect(pod, config)? {
         copied.wait_for_fork(lobby).await?;
         if let Some(forked) = bootstrap::import(disk, layout)? {
