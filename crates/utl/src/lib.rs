@@ -36,7 +36,7 @@ mod printer;
 pub mod status;
 
 // `etcdctl` has these as well.
-pub use commands::{CHECK_REPO, COPY, EXPORT, PRUNE, RELEASE, RESCUE, TIMELINE};
+pub use commands::{CHECK_REPO, COPY, EXPORT, PRUNE, RELEASE, RESCUE, SNAPSHOT_RESTORE, SNAPSHOT_STATUS, TIMELINE};
 
 /// The whole tool, for who needs its table: help, completion, documents.
 pub static ROOT: Command = Command {

@@ -45,7 +45,7 @@ pub static COMMAND: Command = Command {
     short: "Manages etcd node snapshots",
     example: EXAMPLE,
     group: CLUSTER_MAINTENANCE,
-    commands: &[&SAVE],
+    commands: &[&SAVE, &dolmen_utl::SNAPSHOT_RESTORE, &dolmen_utl::SNAPSHOT_STATUS],
     ..Command::NEW
 };
 

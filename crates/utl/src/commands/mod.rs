@@ -25,6 +25,7 @@ pub use backup_sites::{CHECK_REPO, COPY};
 pub use backup_timelines::{RELEASE, TIMELINE};
 pub use recover::EXPORT;
 pub use rescue::RESCUE;
+pub use snapshot::{SNAPSHOT_RESTORE, SNAPSHOT_STATUS};
 
 /// In the order in which Go's tool adds them, then ours.
 pub(crate) const ALL: &[&Command] = &[

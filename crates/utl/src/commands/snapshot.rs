@@ -1,7 +1,7 @@
 //! `snapshot status`, and the group `snapshot`.
 
 use dolmen_cli::progress::Bar;
-use dolmen_cli::{Call, Command, Failure, complain};
+use dolmen_cli::{Call, Command, Failure, Flag, complain};
 
 use super::failed;
 use crate::files::{self, Lock};
@@ -22,6 +22,20 @@ static STATUS: Command = Command {
     run: Some(status),
     ..Command::NEW
 };
+
+/// `snapshot status` for `etcdctl`, which had it until 3.5.
+pub static SNAPSHOT_STATUS: Command = Command {
+    hidden: true,
+    flags: &[Flag::duration(
+        "timeout",
+        "10s",
+        "time to wait to obtain a file lock on db file, 0 to block indefinitely",
+    )],
+    ..STATUS
+};
+
+/// `snapshot restore` for `etcdctl`, which had it until 3.5.
+pub static SNAPSHOT_RESTORE: Command = Command { hidden: true, ..super::restore::COMMAND };
 
 fn status(call: &Call) -> Result<(), Failure> {
     let [path] = call.args() else {
