@@ -1,4 +1,4 @@
-//! The public items of the released `dolmen-client` (up to 0.1.0c), used as a program would use them. If this file no longer
+//! The public items of the released `dolmen-client` (up to 0.2.0), used as a program would use them. If this file no longer
 //! compiles, neither does such a program: keep the old item, as an alias if need be. Only ever add to this file.
 //!
 //! The messages' fields are listed in `crates/server/tests/outside/released`.
@@ -22,6 +22,7 @@ use dolmen_client::{
 // The functions are compiled, not called.
 const _: () = {
     let _ = (connections, keys, leases, watches, cluster, users, extensions, concurrency, errors, traits);
+    let _ = added_in_0_2_0;
     let _ = (inspection, forwarding, probing);
 };
 
@@ -226,6 +227,17 @@ async fn inspection(client: Client) -> Result<(), Error> {
         client.history_query_keys(history::QueryKeysRequest::default()).await?;
     let _: Streaming<history::ChangesResponse> =
         client.history_query_changes(history::QueryChangesRequest::default()).await?;
+    Ok(())
+}
+
+async fn added_in_0_2_0(config: Config, forwarder: Forwarder) -> Result<(), Error> {
+    let _: (bool, usize) = (config.is_tls_downgrade("http://a:1"), forwarder.healthy_endpoints());
+    forwarder.check_health();
+    forwarder.retire();
+    let client: Client = Client::connect_lazily(config)?;
+    let _: (Bytes, Page) = (client.call_encoded("/path", b"").await?, client.conditions_page().await?);
+    let _: history::SetQuotaResponse = client.set_quota(history::SetQuotaRequest::default()).await?;
+    let _: history::ListQuotasResponse = client.list_quotas().await?;
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! Opens the sample with authors. `make-authors-sample.sh` shows how it was made.
+//! Opens the samples with authors. `make-authors-sample.sh` shows how they were made.
 
 use serde_json::json;
 
@@ -6,10 +6,12 @@ use super::sample::Sample;
 
 #[test]
 fn compressed_and_appended_authors_are_read() {
-    let mut sample = Sample::from_archive("authors.tar.gz");
-    sample.start("--data-dir=data");
-    let authors: Vec<_> = sample.json("ctl history /key").iter().map(|change| change["author"].clone()).collect();
-    let user = |name| json!({"user": name, "address": "unix"});
-    let expiry = json!({"cause": "lease expiry"});
-    assert_eq!(authors, [json!({"address": "unix"}), user("ada"), user("root"), expiry, user("root")]);
+    for archive in ["authors.tar.gz", "authors-0.2.0.tar.gz"] {
+        let mut sample = Sample::from_archive(archive);
+        sample.start("--data-dir=data");
+        let authors: Vec<_> = sample.json("ctl history /key").iter().map(|change| change["author"].clone()).collect();
+        let user = |name| json!({"user": name, "address": "unix"});
+        let expiry = json!({"cause": "lease expiry"});
+        assert_eq!(authors, [json!({"address": "unix"}), user("ada"), user("root"), expiry, user("root")]);
+    }
 }

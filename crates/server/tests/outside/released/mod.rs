@@ -1,5 +1,5 @@
-//! What releases stored still opens ([`samples`], [`history`], [`timelines`], [`authors`]), and what they offered
-//! still exists ([`interface`]).
+//! What releases stored still opens ([`samples`], [`history`], [`timelines`], [`authors`], [`space`], [`shadow`]),
+//! and what they offered still exists ([`interface`]).
 //!
 //! `DOLMEN_RELEASED=PATH` runs these tests against another binary, such as the release itself.
 
@@ -8,4 +8,6 @@ mod history;
 mod interface;
 pub mod sample;
 mod samples;
+mod shadow;
+mod space;
 mod timelines;

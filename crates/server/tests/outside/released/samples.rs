@@ -13,6 +13,7 @@ struct Release {
 const RELEASES: &[Release] = &[
     Release { archive: "samples.tar.gz", hash: 3_020_254_393, lease: "30a3a2aeedb1dc07" },
     Release { archive: "samples-0.1.0c.tar.gz", hash: 1_952_382_921, lease: "30a3a2bc3f6f5408" },
+    Release { archive: "samples-0.2.0.tar.gz", hash: 1_265_595_182, lease: "30a3a2c5444bac08" },
 ];
 
 /// The last revision of the samples.
