@@ -252,9 +252,9 @@ impl Block {
 pub fn run(server: &Path, quick: bool) -> Result {
     let blocks = in_step_order(&pages()?)?;
     go::build(&[GoBinary::Etcdctl, GoBinary::Etcdutl, GoBinary::Etcd37, GoBinary::Etcd36])?;
-    let releases = import::releases()?;
+    let releases = import::releases(if quick { 2 } else { 3 })?;
     let mut failures: Vec<String> = first_cluster::run(server).err().into_iter().collect();
-    for release in releases.iter().take(if quick { 2 } else { 3 }) {
+    for release in &releases {
         let outcome = pass(server, release, &blocks);
         let failed = outcome.is_err();
         run::count(u64::from(!failed), u64::from(failed));

@@ -17,7 +17,7 @@ use serde_json::Value;
 use crate::go::{self, GoBinary};
 use crate::member::Cluster;
 use crate::run::{self, Result, Scratch};
-use crate::{import, wait};
+use crate::wait;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -26,7 +26,7 @@ type Scenario = fn(&World) -> Result;
 /// Runs the scenarios whose name contains `only`.
 pub fn run(server: &Path, quick: bool, only: Option<&str>) -> Result {
     go::build(&[GoBinary::Etcd36, GoBinary::Etcd37])?;
-    let (v35, v36, v37) = (import::etcd35()?, GoBinary::Etcd36.path(), GoBinary::Etcd37.path());
+    let (v35, v36, v37) = (GoBinary::Etcd3516.build()?, GoBinary::Etcd36.path(), GoBinary::Etcd37.path());
     let scenarios: [(&str, bool, &Path, Scenario); 16] = [
         ("faults-3.6", true, &v36, faults::leave_etcd_alone),
         ("faults-3.7", false, &v37, faults::leave_etcd_alone),
