@@ -80,10 +80,12 @@ pub fn run(arguments: &[String]) -> Result {
     run::place(&server.map_or_else(|| builds::program("dolmen"), Ok)?, &programs[0])?;
     run::place(&etcd.map_or_else(|| GoBinary::Etcd37.build(), Ok)?, &programs[1])?;
 
+    // Mixed, because the cells with relays would overload the machine if they all ran together.
+    let cells = cell::draw(cells, usize::MAX, 0);
     println!("Dolmen / etcd\n{}", page::HEADER);
     let outcomes = in_parallel(&cells, jobs, |cell| compare(cell, &programs));
     if write_page {
-        page::update(outcomes.iter().flatten(), &programs[1])?;
+        page::update(&cells, outcomes.iter().flatten(), &programs[1])?;
     }
     conclude(&outcomes)
 }

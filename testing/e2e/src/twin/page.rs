@@ -1,4 +1,4 @@
-//! Writes `docs/reference/availability.md`. Cells that did not run keep their rows.
+//! Writes `docs/reference/availability.md`. Cells that were not selected keep their rows.
 
 use std::path::Path;
 use std::process::Command;
@@ -37,10 +37,11 @@ pub fn row(outcome: &Outcome) -> String {
     format!("| {} | {} | {result}{attempt} |", outcome.cell.name, pairs.join(" | "))
 }
 
-pub fn update<'a>(outcomes: impl Iterator<Item = &'a Outcome>, etcd: &Path) -> Result {
+/// A cell in `tried` without an outcome loses its old row.
+pub fn update<'a>(tried: &[Cell], outcomes: impl Iterator<Item = &'a Outcome>, etcd: &Path) -> Result {
     let path = run::root().join("docs/reference/availability.md");
     let old = if path.exists() { run::read(&path)? } else { String::new() };
-    let rows = merge(&outcomes.map(row).collect::<Vec<_>>(), &old);
+    let rows = merge(&outcomes.map(row).chain(tried.iter().map(empty_row)).collect::<Vec<_>>(), &old);
     let version = run::text(Command::new(etcd).arg("--version"))?;
     let count = |text: &str| rows.iter().filter(|row| row.contains(text)).count();
     let exceptions = EXCEPTIONS.iter().map(|it| format!("* `{}`, {}: {}", it.cells, it.measure, it.reason));
@@ -73,6 +74,10 @@ pub fn update<'a>(outcomes: impl Iterator<Item = &'a Outcome>, etcd: &Path) -> R
     run::write(&path, &page)
 }
 
+fn empty_row(cell: &Cell) -> String {
+    format!("| {} |{} not run |", cell.name, " |".repeat(8))
+}
+
 fn legend<T>(entries: &[(T, &str, &str)]) -> String {
     entries.iter().map(|(_, name, meaning)| format!("* `{name}`: {meaning}")).collect::<Vec<_>>().join("\n")
 }
@@ -82,7 +87,7 @@ fn merge(new: &[String], old_page: &str) -> Vec<String> {
     let row_of = |cell: &Cell| {
         let start = format!("| {} |", cell.name);
         let found = new.iter().map(String::as_str).chain(old_page.lines()).find(|row| row.starts_with(&start));
-        found.map_or_else(|| format!("{start}{} not run |", " |".repeat(8)), str::to_owned)
+        found.map_or_else(|| empty_row(cell), str::to_owned)
     };
     cell::all().iter().map(row_of).collect()
 }
