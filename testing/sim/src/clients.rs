@@ -9,7 +9,7 @@ use bytes::Bytes;
 use dolmen_env::Rng;
 use dolmen_machine::{Response, Unread};
 use dolmen_mvcc::{RangeError, RangeOptions, RangeResult};
-use dolmen_node::{Input, ProposeKind, Reply, ReplyAddress, Request, RequestError, Submission};
+use dolmen_node::{Input, ProposeKind, Reply, ReplyAddress, Request, RequestError, Sender, Submission};
 use dolmen_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use dolmen_proto::etcdserverpb::request_op::Request as Op;
 use dolmen_proto::etcdserverpb::{
@@ -29,6 +29,9 @@ use crate::world::{Event, Phase, World};
 
 /// No client asks for a longer lease, in seconds.
 pub(crate) const MAX_TTL: u64 = 4;
+
+/// Number of writes in a burst: more than the smallest window of admission holds.
+const BURST: usize = 600;
 
 /// The runtime whose mailbox receives responses to clients; watch streams have another.
 pub(crate) const ANSWERS: u16 = 0;
@@ -102,6 +105,21 @@ pub(crate) enum Owner {
     Keeper,
     Probe,
     Operator,
+    Burst,
+}
+
+impl Owner {
+    /// Each has its own connection; some share a user.
+    fn sender(self) -> Sender {
+        let connection = match self {
+            Self::Keeper => 1,
+            Self::Probe => 2,
+            Self::Operator => 3,
+            Self::Burst => 4,
+            Self::Client(client) => 5 + client as u64,
+        };
+        Sender { user: connection % 3, connection }
+    }
 }
 
 pub(crate) struct Issued {
@@ -130,7 +148,7 @@ pub(crate) type ReadAnswer = Result<RangeResult, RangeError>;
 impl World {
     /// Starts a client's next request.
     pub(crate) fn next_request(&mut self, client: usize) {
-        if self.phase != Phase::Faults || self.clients[client].current.is_some() {
+        if !self.phase.has_faults() || self.clients[client].current.is_some() {
             return;
         }
         if self.rng.chance(200) {
@@ -145,11 +163,28 @@ impl World {
             return;
         }
         let Some(what) = self.draw(client) else {
-            self.queue.after(self.plan.think, Event::Next(client));
+            self.queue.after(self.think(), Event::Next(client));
             return;
         };
         let op = self.issue(Owner::Client(client), node, what);
         self.clients[client].current = Some(op);
+    }
+
+    /// The average time between two requests of a client.
+    fn think(&self) -> u64 {
+        if self.phase == Phase::Lasting { self.lasting_pause() } else { self.plan.think }
+    }
+
+    /// Sends many writes at once to one member.
+    pub(crate) fn burst(&mut self) {
+        if !self.phase.has_faults() {
+            return;
+        }
+        let node = self.rng.below(self.plan.founders as u64) as usize;
+        for _ in 0..BURST {
+            let put = Some(PutRequest { key: Bytes::from_static(b"burst"), ..PutRequest::default() });
+            self.issue(Owner::Burst, node, What::Propose(Box::new(InternalRaftRequest { put, ..Default::default() })));
+        }
     }
 
     /// Sends a request.
@@ -175,7 +210,9 @@ impl World {
         let delay = self.rng.range(20 * US, 500 * US);
         self.queue.after(delay, Event::Arrive { op, node });
         let (low, high) = self.plan.client_timeout;
-        let timeout = if owner == Owner::Probe { 400 * MS } else { self.rng.range(low, high) };
+        // Some callers wait for the member's own timeout.
+        let is_patient = owner == Owner::Probe || self.phase == Phase::Lasting && self.rng.chance(300);
+        let timeout = if is_patient { 2 * self.plan.request_timeout() } else { self.rng.range(low, high) };
         self.queue.after(timeout, Event::GiveUp(op));
         op
     }
@@ -365,19 +402,38 @@ impl World {
         TxnRequest { compare: compares, success, failure }
     }
 
+    pub(crate) fn accepts_clients(&self, node: usize) -> bool {
+        let member = &self.members[node];
+        member.serves() || member.running.is_some() && self.options.mutant == Some(Mutant::ServeAtOnce)
+    }
+
+    /// Checks the current revision that a member has told a client.
+    pub(crate) fn check_caught_up(&self, node: usize, revision: i64) -> Result<(), String> {
+        let start = self.members[node].start_revision;
+        if revision < start {
+            return Err(format!("n{node} serves revision {revision}, but was started after revision {start}"));
+        }
+        Ok(())
+    }
+
     /// Handles the arrival of a request at a member.
     pub(crate) fn arrive(&mut self, op: usize, node: usize) -> Result<(), String> {
         if self.ops[op].done {
             return Ok(());
         }
         let now = self.queue.now;
+        // The node must answer other requests correctly at any time: services and peers make them, too.
+        let issued = &self.ops[op];
+        let needs_port = issued.owner == Owner::Probe && self.phase == Phase::Lasting
+            || matches!(issued.what, What::Read { linearizable: false, .. });
+        let is_open = !needs_port || self.accepts_clients(node);
         let member = &mut self.members[node];
         if now < member.paused_until {
             self.queue.at(member.paused_until + US, Event::Arrive { op, node });
             return Ok(());
         }
         let since = member.clock(now);
-        let Some(running) = &mut member.running else {
+        let Some(running) = member.running.as_mut().filter(|_| is_open) else {
             // The connection is refused, so the request certainly has no effect.
             let delay = self.rng.range(20 * US, MS);
             self.queue.after(delay, Event::GiveUp(op));
@@ -403,7 +459,7 @@ impl World {
                     id,
                     data: request.encode_to_vec().into(),
                     kind: ProposeKind::Normal,
-                    sender: Default::default(),
+                    sender: issued.owner.sender(),
                 }
             }
             What::Read { linearizable, .. } => {
@@ -440,8 +496,13 @@ impl World {
             }
         };
         let completion = ReplyAddress { runtime: ANSWERS, slot: op as u64 };
-        running.inbox.push_back(Input::Submit(Submission { request, completion, since }));
-        self.wake(node);
+        if self.options.mutant == Some(Mutant::RefusedStaysQueued)
+            && matches!(request, Request::Propose { .. })
+            && running.node.raft().basic_status().leader_id == dolmen_raft::NONE
+        {
+            self.node_replied(node, op, Reply::Applied(Err(RequestError::NoLeader)))?;
+        }
+        self.input(node, Input::Submit(Submission { request, completion, since }));
         Ok(())
     }
 
@@ -473,6 +534,11 @@ impl World {
                     return Ok(());
                 }
             }
+            (_, Reply::Applied(Err(error))) if is_refusal(error) => {
+                self.stats.refused_writes += 1;
+                self.model.refuse(self.ops[op].id)?;
+            }
+            (_, Reply::Applied(Err(RequestError::Timeout))) => self.stats.timeouts += 1,
             (What::Backup, Reply::Snapshot(source)) => {
                 self.stats.snapshots_ahead += u64::from(self.members[node].is_ahead());
                 if let Err(error) = dolmen_bolt::PagePlan::new(&**source)
@@ -512,6 +578,7 @@ impl World {
                 return Err(format!("n{node} went back from revision {floor} to {}", found.revision));
             }
             *floor = found.revision;
+            self.check_caught_up(node, found.revision)?;
         }
         let delay = self.rng.range(10 * US, 300 * US);
         self.queue.after(delay, Event::Read { op, answer: Box::new(answer) });
@@ -523,6 +590,17 @@ impl World {
         if !self.ops[op].done {
             self.stats.unknown += 1;
             self.finish(op);
+            self.cancel(op);
+        }
+    }
+
+    /// Tells a member that the caller of a proposal has left, as its edge does unless the connection is silent.
+    fn cancel(&mut self, op: usize) {
+        let Issued { id, node, .. } = self.ops[op];
+        if id != 0 && self.rng.chance(700) {
+            let since = self.members[node].clock(self.queue.now);
+            let completion = ReplyAddress { runtime: ANSWERS, slot: op as u64 };
+            self.input(node, Input::Submit(Submission { request: Request::Cancel { id }, completion, since }));
         }
     }
 
@@ -530,7 +608,7 @@ impl World {
         self.ops[op].done = true;
         if let Owner::Client(client) = self.ops[op].owner {
             self.clients[client].current = None;
-            let think = self.rng.range(0, 2 * self.plan.think);
+            let think = self.rng.range(0, 2 * self.think());
             self.queue.after(think, Event::Next(client));
         }
     }
@@ -541,12 +619,7 @@ impl World {
         match reply {
             Reply::Applied(Ok(response)) => self.check_applied(op, Ok(response))?,
             Reply::Applied(Err(RequestError::Apply(error))) => self.check_applied(op, Err(error))?,
-            Reply::Applied(Err(RequestError::TooManyRequests)) => {
-                if let Some(index) = self.model.index_of(self.ops[op].id) {
-                    return Err(format!("request {op} was refused as too many and yet committed at {index}"));
-                }
-            }
-            Reply::Applied(Err(_)) => self.stats.unknown += 1,
+            Reply::Applied(Err(error)) => self.stats.unknown += u64::from(!is_refusal(&error)),
             Reply::LeaseRenewed(Ok(ttl)) => self.check_renewed(op, ttl)?,
             Reply::LeaseTimeToLive(Ok(found)) => self.check_time_to_live(op, found)?,
             _ => {}
@@ -620,7 +693,7 @@ impl World {
         {
             self.ask_about(lease);
         }
-        if owner == Owner::Probe && given.is_ok() {
+        if owner == Owner::Probe && given.is_ok() && start >= self.quiet_since {
             self.probed();
         }
         Ok(())
@@ -712,10 +785,21 @@ impl World {
             return;
         }
         let node = *self.rng.pick(&up);
+        self.probe_through(node);
+    }
+
+    /// Sends such a write to this member.
+    pub(crate) fn probe_through(&mut self, node: usize) -> usize {
         let put = PutRequest { key: Bytes::from_static(b"probe"), value: self.value(), ..PutRequest::default() };
         let request = InternalRaftRequest { put: Some(put), ..InternalRaftRequest::default() };
-        self.issue(Owner::Probe, node, What::Propose(Box::new(request)));
+        self.issue(Owner::Probe, node, What::Propose(Box::new(request)))
     }
+}
+
+/// Whether the error tells the caller that its write has no effect, so that it may be sent again.
+fn is_refusal(error: &RequestError) -> bool {
+    use RequestError as E;
+    matches!(error, E::TooManyRequests | E::NoLeader | E::NotLeader { .. } | E::Learner)
 }
 
 fn op(request: Op) -> RequestOp {

@@ -1,26 +1,38 @@
 //! A member's disk threads, and the end and restart of its process.
 
 use dolmen_node::Input;
+use dolmen_proto::raftpb::MessageType;
 use dolmen_types::{Index, Revision, error_chain};
 
 use crate::member::{Member, Refusal};
 use crate::mutants::Mutant;
 use crate::plan::{MS, US};
+use crate::threads::LogStep;
 use crate::world::{Event, Phase, World};
 
 impl World {
+    /// When a sync that begins now ends, unless the disk hangs.
+    fn sync_end(&mut self, node: usize) -> u64 {
+        let (now, member) = (self.queue.now, &self.members[node]);
+        let (low, high) = if now < member.slow_until { member.slow_sync } else { self.plan.wal_latency };
+        now + self.rng.range(low, high + 1)
+    }
+
     pub(crate) fn work_wal(&mut self, node: usize) -> Result<(), String> {
-        let (low, high) =
-            if self.queue.now < self.members[node].slow_until { (50 * MS, 400 * MS) } else { self.plan.wal_latency };
+        let now = self.queue.now;
         let mutant = self.options.mutant;
         let member = &mut self.members[node];
         let epoch = member.epoch;
         let Some(running) = &mut member.running else { return Ok(()) };
-        match running.log.begin(mutant) {
+        if now < member.hangs_until && running.log.has_waiting() {
+            member.hangs_since.get_or_insert(now);
+        }
+        match running.log.begin(mutant, now) {
             Ok(false) => return Ok(()),
             Ok(true) => {}
             Err(error) => return self.broken(node, &error_chain(&error)),
         }
+        let must_sync = running.log.must_sync(mutant);
         if mutant == Some(Mutant::AckBeforeSync) {
             running.inbox.extend(running.log.take_unsynced().into_iter().map(Input::WalDone));
             self.wake(node);
@@ -28,32 +40,58 @@ impl World {
             running.inbox.extend(running.log.take_unsynced_without_answers().into_iter().map(Input::WalDone));
             self.wake(node);
         }
-        let mut delay = self.rng.range(low, high + 1);
-        let (now, member) = (self.queue.now, &mut self.members[node]);
-        if now < member.hangs_until {
-            member.hangs_since.get_or_insert(now);
-            delay = delay.max(member.hangs_until - now);
-        }
-        if let Some(running) = &mut member.running {
-            running.log.sync_nanos = delay;
-        }
-        self.queue.after(delay, Event::WalSync { node, epoch });
+        let end = if must_sync { self.sync_end(node) } else { now + self.rng.range(5 * US, 500 * US) };
+        self.queue.at(end, Event::WalSync { node, epoch });
         Ok(())
     }
 
+    /// Continues the log's thread until it waits for the disk again, or for jobs.
     pub(crate) fn wal_sync(&mut self, node: usize) -> Result<(), String> {
-        let now = self.queue.now;
-        let member = &mut self.members[node];
-        let epoch = member.epoch;
+        loop {
+            let member = &mut self.members[node];
+            let epoch = member.epoch;
+            let Some(running) = &mut member.running else { return Ok(()) };
+            if running.log.begin_slot() {
+                let end = self.sync_end(node);
+                self.queue.at(end, Event::SlotSync { node, epoch });
+                continue;
+            }
+            if running.log.syncs.take() {
+                let end = self.sync_end(node);
+                self.queue.at(end, Event::WalSync { node, epoch });
+                return Ok(());
+            }
+            let done = match running.log.step {
+                LogStep::Idle => return Ok(()),
+                LogStep::Written => running.log.sync(self.options.mutant),
+                LogStep::Synced => self.return_wal_jobs(node),
+                LogStep::Upkeep => {
+                    running.log.step = LogStep::Idle;
+                    let at = self.queue.now + dolmen_node::driver::IDLE.as_nanos() as u64;
+                    if running.log.idle_at.replace(at).is_none() {
+                        self.queue.at(at, Event::WalIdle { node, epoch });
+                    }
+                    return self.work_wal(node);
+                }
+            };
+            if let Err(error) = done {
+                return self.broken(node, &error_chain(&error));
+            }
+        }
+    }
+
+    fn return_wal_jobs(&mut self, node: usize) -> Result<(), dolmen_wal::WalError> {
+        let (now, member) = (self.queue.now, &mut self.members[node]);
         let Some(running) = &mut member.running else { return Ok(()) };
-        let mut jobs = match running.log.sync(self.options.mutant) {
-            Ok(jobs) => jobs,
-            Err(error) => return self.broken(node, &error_chain(&error)),
-        };
+        let mut jobs = running.log.take_unsynced();
         let release = jobs.iter().filter_map(|job| job.release).max();
         self.trace.note(now, node as u8, "wal", jobs.len() as u64, running.log.wal.last_index().get());
         let mut answers = std::mem::take(&mut running.log.answers);
         answers.extend(jobs.iter_mut().flat_map(|job| std::mem::take(&mut job.answers)));
+        if self.options.mutant == Some(Mutant::SlowVoteLost) && running.log.busy_for(now) > self.plan.election_timeout()
+        {
+            answers.retain(|answer| ![MessageType::MsgVote, MessageType::MsgVoteResp].contains(&answer.r#type()));
+        }
         let done = running.log.after_sync(release, now);
         for answer in answers {
             self.send(node, answer);
@@ -61,23 +99,30 @@ impl World {
         for job in jobs {
             self.input(node, Input::WalDone(job));
         }
-        if let Err(error) = done {
-            return self.broken(node, &error_chain(&error));
-        }
-        self.queue.after(dolmen_node::driver::IDLE.as_nanos() as u64, Event::WalIdle { node, epoch });
-        self.work_wal(node)
+        done
+    }
+
+    pub(crate) fn slot_sync(&mut self, node: usize) -> Result<(), String> {
+        let Some(running) = &mut self.members[node].running else { return Ok(()) };
+        running.log.finish_slot().or_else(|error| self.broken(node, &error_chain(&error)))
     }
 
     pub(crate) fn wal_idle(&mut self, node: usize) -> Result<(), String> {
         let member = &mut self.members[node];
         let epoch = member.epoch;
         let Some(running) = &mut member.running else { return Ok(()) };
-        match running.log.idle() {
-            Ok(true) => self.queue.after(dolmen_node::driver::IDLE.as_nanos() as u64, Event::WalIdle { node, epoch }),
-            Ok(false) => {}
-            Err(error) => return self.broken(node, &error_chain(&error)),
+        if let Some(at) = running.log.idle_at.filter(|at| *at > self.queue.now) {
+            self.queue.at(at, Event::WalIdle { node, epoch });
+            return Ok(());
         }
-        Ok(())
+        running.log.idle_at = None;
+        if running.log.step != LogStep::Idle {
+            return Ok(());
+        }
+        match running.log.idle() {
+            Ok(()) => self.wal_sync(node),
+            Err(error) => self.broken(node, &error_chain(&error)),
+        }
     }
 
     pub(crate) fn work_store(&mut self, node: usize) -> Result<(), String> {
@@ -98,7 +143,17 @@ impl World {
     }
 
     pub(crate) fn store_done(&mut self, node: usize) -> Result<(), String> {
-        let Some(running) = &mut self.members[node].running else { return Ok(()) };
+        let member = &mut self.members[node];
+        let Some(running) = &mut member.running else { return Ok(()) };
+        if let Err(what) = running.store.execute() {
+            return self.broken(node, &what);
+        }
+        // The latency of a job includes its syncs on a healthy disk.
+        if self.plan.one_disk && self.queue.now < member.slow_until && running.store.syncs.take() {
+            let (epoch, end) = (member.epoch, self.sync_end(node));
+            self.queue.at(end, Event::StoreDone { node, epoch });
+            return Ok(());
+        }
         self.trace.note(self.queue.now, node as u8, "store", 0, 0);
         match running.store.finish() {
             Ok(input) => running.inbox.push_back(input),
@@ -202,7 +257,7 @@ impl World {
     /// refused.
     fn show_death(&mut self, whose: usize) {
         for node in (0..self.plan.nodes).filter(|node| *node != whose) {
-            if !self.net.is_cut(node, whose) && !self.net.is_cut(whose, node) && self.members[node].running.is_some() {
+            if self.net.connects(node, whose) && self.members[node].running.is_some() {
                 let delay = self.rng.range(100 * US, 20 * MS);
                 let epoch = self.members[node].epoch;
                 self.queue.after(delay, Event::Gone { node, epoch, whose });
@@ -222,9 +277,10 @@ impl World {
         let now = self.queue.now;
         let member = &mut self.members[node];
         member.restarting = false;
-        if member.running.is_some() || member.dead {
+        if member.running.is_some() || member.dead || !member.in_core {
             return Ok(());
         }
+        member.start_revision = self.model.revision();
         member.disk.set_capacity(None);
         member.disk.clear_faults();
         member.disk_trouble = false;

@@ -1,7 +1,9 @@
 //! The end of a run: all faults are healed, a write must succeed, and every member must catch up.
 
 use crate::clients::{Issued, MAX_TTL, What};
+use crate::member::Member;
 use crate::plan::{MS, SECOND};
+use crate::queue::NEVER;
 use crate::trace::NOBODY;
 use crate::world::{Event, Phase, World};
 
@@ -17,37 +19,46 @@ const FENCE: u64 = 30 * SECOND;
 impl World {
     /// Ends all faults: everything is healed and started, and a write must then succeed.
     pub(crate) fn quiet(&mut self) -> Result<(), String> {
-        self.phase = Phase::Progress;
+        (self.phase, self.quiet_since) = (Phase::Progress, self.queue.now);
         self.rivals = None;
         self.trace.note(self.queue.now, NOBODY, "quiet", 0, 0);
-        self.net.calm();
-        let mut from = self.queue.now;
-        for node in 0..self.plan.nodes {
-            let member = &mut self.members[node];
-            (member.slow_until, member.low_until) = (0, 0);
-            from = from.max(std::mem::take(&mut member.hangs_until));
-            member.disk.set_capacity(None);
-            member.disk.clear_faults();
-            member.disk.lying_sync(false);
-            if member.running.is_some() {
-                from = from.max(member.paused_until);
-                // Faults that have already occurred may still take effect.
-            } else if !member.dead {
-                member.restarting = true;
-                let delay = self.rng.range(MS, 50 * MS);
-                self.queue.after(delay, Event::Restart(node));
-            }
-        }
+        self.net.calm(vec![true; self.plan.nodes]);
+        self.queue.resume();
+        let from = (0..self.plan.nodes).map(|node| self.repair(node)).max().unwrap_or(0);
         // When all remaining members are needed for a quorum, or members disturb each other's elections, an election
         // may take several attempts.
         let live = self.members.iter().filter(|member| !member.dead && !member.rotten).count();
         let voters = self.model.roster.now().0.len();
         let slack = self.plan.pre_vote && self.plan.nodes == self.plan.founders && live > voters / 2 + 1;
         self.healed = from;
-        self.deadline = from + if slack || self.plan.nodes == 1 { PROGRESS } else { 3 * PROGRESS };
+        self.deadline = from + self.plan.stretch * if slack || self.plan.nodes == 1 { PROGRESS } else { 3 * PROGRESS };
         self.leave_rotten();
         self.queue.after(10 * MS, Event::Probe);
         Ok(())
+    }
+
+    /// Ends the faults of a member and its disk, and starts it. Returns when those that have begun are over.
+    pub(crate) fn repair(&mut self, node: usize) -> u64 {
+        let (now, member) = (self.queue.now, &mut self.members[node]);
+        for until in [&mut member.paused_until, &mut member.hangs_until] {
+            if *until == NEVER {
+                *until = now;
+            }
+        }
+        let last_slow_sync = std::mem::take(&mut member.slow_until).min(now) + member.slow_sync.1;
+        let over = now.max(std::mem::take(&mut member.hangs_until)).max(last_slow_sync);
+        (member.low_until, member.in_core) = (0, true);
+        member.disk.set_capacity(None);
+        member.disk.clear_faults();
+        member.disk.lying_sync(false);
+        member.repaired_at = member.repaired_at.max(over);
+        if member.running.is_some() {
+            member.repaired_at = member.repaired_at.max(member.paused_until);
+        } else if !member.dead {
+            member.restarting = true;
+            self.queue.after(self.rng.range(MS, 50 * MS), Event::Restart(node));
+        }
+        member.repaired_at
     }
 
     /// Handles the success of the test write.
@@ -58,13 +69,16 @@ impl World {
         self.phase = Phase::Settle;
         self.trace.note(self.queue.now, NOBODY, "progress", 0, 0);
         // One disk may hang for a while longer; the other members do not need it.
-        self.deadline = self.queue.now.max(self.healed) + SETTLE;
+        self.deadline = self.queue.now.max(self.healed) + SETTLE * self.plan.stretch;
         if self.plan.wait_for_leases {
-            let slowest = self.plan.rates.iter().copied().min().unwrap_or(1000);
             // A lease whose grant was not acknowledged has no TTL on record.
             let ttl = self.leases.values().map(|track| track.ttl as u64).fold(MAX_TTL, u64::max);
-            self.deadline +=
-                ttl * SECOND * 1000 / slowest + 2 * self.plan.tick * self.plan.election_ticks as u64 + SECOND;
+            self.deadline += self.plan.on_slowest_clock(ttl * SECOND) + 2 * self.plan.election_timeout() + SECOND;
+        }
+        let is_unnamed = |member: &Member| !member.dead && !self.model.roster.is_named(member.id);
+        if self.members.iter().any(is_unnamed) {
+            // As in etcd, a new member whose name was lost on its way to the log proposes it again after a request timeout.
+            self.deadline += self.plan.on_slowest_clock(self.plan.request_timeout());
         }
         let purges = |op: &Issued| matches!(&op.what, What::Propose(request) if request.purge.is_some());
         if self.ops.iter().any(purges) {
@@ -83,6 +97,9 @@ impl World {
             if applied != self.model.last_index() {
                 return Some(format!("n{node} has applied {applied} of {}", self.model.last_index()));
             }
+            if !member.serves() {
+                return Some(format!("n{node} does not serve"));
+            }
             if member.is_purging() {
                 return Some(format!("n{node} has yet to forget what was purged"));
             }
@@ -95,7 +112,7 @@ impl World {
 
     pub(crate) fn stuck(&self) -> String {
         if self.phase == Phase::Progress {
-            return "no progress after everything was healed".into();
+            return format!("no progress after everything was healed{}", self.describe_members());
         }
         let mut progress = String::new();
         for (node, running) in self.members.iter().enumerate().filter_map(|(at, m)| Some((at, m.running.as_ref()?))) {
@@ -122,7 +139,7 @@ impl World {
             }
             self.cause = self.cause_fence()?;
             if self.cause.is_some() {
-                (self.phase, self.deadline) = (Phase::Fence, self.queue.now + FENCE);
+                (self.phase, self.deadline) = (Phase::Fence, self.queue.now + FENCE * self.plan.stretch);
                 self.queue.after(100 * MS, Event::Look);
                 return Ok(());
             }

@@ -88,12 +88,13 @@ impl World {
                 }
             }
             FaultKind::Pause if running => {
-                let longest = 30 * self.plan.tick * self.plan.election_ticks as u64 / 10;
+                let longest = 3 * self.plan.election_timeout();
                 self.members[node].paused_until = now + self.rng.range(MS, longest);
                 self.trace.note(now, node as u8, "pause", self.members[node].paused_until - now, 0);
             }
             FaultKind::SlowDisk => {
-                self.members[node].slow_until = now + self.rng.range(200 * MS, 2000 * MS);
+                self.members[node].slow_until = now + self.rng.range(200 * MS, 2000 * MS) * self.plan.stretch;
+                self.members[node].slow_sync = (50 * MS, 400 * MS * self.plan.stretch);
                 self.trace.note(now, node as u8, "slow disk", 0, 0);
             }
             FaultKind::LowDisk => {
@@ -144,9 +145,8 @@ impl World {
     /// Makes the log syncs of one member so slow that a leader must step down; no other fault occurs in the meantime.
     fn hang(&mut self, node: usize) {
         let now = self.queue.now;
-        let slowest = self.plan.rates.iter().copied().min().unwrap_or(1000);
-        let timeout = self.plan.tick * self.plan.election_ticks as u64 * 1000 / slowest;
-        let end = now + self.rng.range(10 * timeout, 14 * timeout);
+        let timeout = self.plan.on_slowest_clock(self.plan.election_timeout());
+        let mut end = now + self.rng.range(10 * timeout, 14 * timeout);
         let well = |member: &Member| {
             member.running.is_some()
                 && !member.rotten
@@ -162,6 +162,10 @@ impl World {
         let member = &mut self.members[node];
         let raft = member.running.as_ref().map(|running| running.node.raft());
         let led = raft.filter(|raft| quiet && raft.is_leader()).map(|raft| raft.term());
+        if led.is_some() {
+            end += self.plan.on_slowest_clock(self.plan.request_timeout());
+            self.faults_until = end;
+        }
         (member.hangs_until, member.hangs_since) = (end, None);
         let epoch = member.epoch;
         self.queue.at(end, Event::Hung { node, epoch, led });
@@ -177,7 +181,7 @@ impl World {
             return Ok(());
         };
         let raft = running.node.raft();
-        let timeout = self.plan.tick * self.plan.election_ticks as u64;
+        let timeout = self.plan.election_timeout();
         let long = member.clock(self.queue.now).since(member.clock(since)) >= 6 * timeout;
         // Learners cannot take over.
         let has_successor = raft.progress().filter(|(_, progress)| !progress.is_learner).count() > 1;
@@ -208,7 +212,7 @@ impl World {
         let Some(leader) = self.some_leader().filter(|_| side.contains(&true)) else { return };
         side[leader] = true;
         self.net.partition(&side);
-        let timeout = self.plan.tick * self.plan.election_ticks as u64;
+        let timeout = self.plan.election_timeout();
         let pause = self.rng.range(2 * timeout, 3 * timeout);
         let member = &mut self.members[leader];
         member.paused_until = member.paused_until.max(self.queue.now + pause);

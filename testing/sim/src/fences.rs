@@ -64,7 +64,7 @@ impl World {
     /// Begins a round, and schedules the next.
     pub(crate) fn compare(&mut self, node: usize, epoch: u64) {
         let Some(own) = self.members[node].handle().filter(|own| !own.agreement().is_fenced()) else { return };
-        self.queue.after(self.rng.range(100 * MS, 400 * MS), Event::Compare { node, epoch });
+        self.queue.after(self.rng.range(100 * MS, 400 * MS) * self.plan.stretch, Event::Compare { node, epoch });
         match timeline::leading_term(&own) {
             Some(term) => self.submit(node, Request::ReadIndex, Waiting::Leader(term)),
             None => self.ask_others(node, &own, None),
@@ -78,8 +78,7 @@ impl World {
         running.comparisons.slot += 1;
         running.comparisons.waiting = Some(waiting);
         let completion = ReplyAddress { runtime: SERVICES, slot: running.comparisons.slot };
-        running.inbox.push_back(Input::Submit(Submission { request, completion, since }));
-        self.wake(node);
+        self.input(node, Input::Submit(Submission { request, completion, since }));
     }
 
     pub(crate) fn service_replied(&mut self, node: usize, slot: u64, reply: &Reply) -> Result<(), String> {

@@ -68,8 +68,10 @@ impl World {
         let is_idle = matches!(next, Some(Upkeep::Idle));
         let (Some(running), Some(next)) = (&mut self.members[node].running, next) else { return Ok(()) };
         running.upkeep = Some(next);
-        self.queue
-            .after(self.rng.range(5 * MS, if is_idle { 400 * MS } else { 40 * MS }), Event::Upkeep { node, epoch });
+        self.queue.after(
+            self.rng.range(5 * MS, if is_idle { 400 * MS * self.plan.stretch } else { 40 * MS }),
+            Event::Upkeep { node, epoch },
+        );
         if is_idle && self.rng.chance(300) { self.read_history(node) } else { Ok(()) }
     }
 

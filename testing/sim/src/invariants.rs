@@ -29,7 +29,7 @@ impl World {
         if stopped {
             let leader = running.node.raft().basic_status().leader_id;
             self.stats.handed_over += u64::from(leader != 0 && leader != member.id.get());
-        } else if local.since(since) >= self.plan.tick * self.plan.election_ticks as u64 {
+        } else if local.since(since) >= self.plan.election_timeout() {
             return Err(format!("n{node} is damaged and does not stop"));
         }
         Ok(())

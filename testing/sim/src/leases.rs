@@ -9,7 +9,7 @@ use dolmen_types::LeaseId;
 
 use crate::clients::{Owner, What};
 use crate::plan::{MS, SECOND};
-use crate::world::{Event, Phase, World};
+use crate::world::{Event, World};
 
 /// The harness's record of a lease.
 #[derive(Clone, Copy, Debug, Default)]
@@ -25,8 +25,7 @@ pub(crate) struct LeaseTrack {
 impl World {
     /// The shortest real time in which a clock of this cluster may count `ttl` seconds.
     pub(crate) fn fastest(&self, ttl: i64) -> u64 {
-        let rate = self.plan.rates.iter().copied().max().unwrap_or(1000);
-        (ttl as u64 * SECOND).saturating_mul(1000) / rate
+        self.plan.on_fastest_clock(ttl as u64 * SECOND)
     }
 
     /// Renews and queries a lease at any members, right after a client was told of a change to it.
@@ -101,7 +100,7 @@ impl World {
     /// Renews a lease.
     pub(crate) fn keep(&mut self, lease: LeaseId) {
         let Some(track) = self.leases.get(&lease).copied() else { return };
-        if self.queue.now >= track.kept_until || track.revoked_at.is_some() || self.phase != Phase::Faults {
+        if self.queue.now >= track.kept_until || track.revoked_at.is_some() || !self.phase.has_faults() {
             return;
         }
         let node = self.rng.below(self.plan.nodes as u64) as usize;

@@ -13,8 +13,9 @@
 //!
 //! The seed determines everything: the same seed gives the same trace, and one command repeats a failure. The reference model
 //! (`model`) receives each entry when the first member applies it, and every response, watch event and store is compared with
-//! it. At the end all faults are healed; a write must succeed within 4 virtual seconds, and every member and watcher must
-//! catch up completely. In some seeds an operator adds, promotes and removes members during the run (`operator`).
+//! it. In some seeds a quorum must then make progress while all other faults last (`liveness`). At the end all faults are
+//! healed; a write must soon succeed, and every member and watcher must catch up completely. In some seeds an operator adds,
+//! promotes and removes members during the run (`operator`).
 //!
 //! `world` holds the event queue, `turn` the loop of a member and its messages, `disks` the threads beside the loop,
 //! `invariants` the checks after every turn, and `ending` the end of a run. In some seeds, members thin and copy their
@@ -28,6 +29,7 @@
 #![forbid(unsafe_code)]
 
 mod clients;
+mod connections;
 mod disks;
 mod ending;
 mod faults;
@@ -35,6 +37,7 @@ mod fences;
 mod history;
 mod invariants;
 mod leases;
+mod liveness;
 mod member;
 mod model;
 mod mutants;
@@ -81,11 +84,13 @@ pub struct Options<M = Mutant> {
     pub short: bool,
     /// Thin, compare and rescue in every seed, and not only in some.
     pub services: bool,
+    /// Demand progress during lasting faults in every seed, and not only in some.
+    pub lasting: bool,
 }
 
 impl<M> Default for Options<M> {
     fn default() -> Self {
-        Self { mutant: None, verbose: false, short: false, services: false }
+        Self { mutant: None, verbose: false, short: false, services: false, lasting: false }
     }
 }
 
@@ -95,7 +100,8 @@ impl<M: PlantedBug> Options<M> {
         let mutant = self.mutant.map_or(String::new(), |mutant| format!(" --mutant {}", mutant.name()));
         let short = if self.short { " --short" } else { "" };
         let services = if self.services { " --services" } else { "" };
-        format!("seed={seed}: cargo xtask {} --seed {seed}{mutant}{short}{services}", M::COMMAND)
+        let lasting = if self.lasting { " --lasting" } else { "" };
+        format!("seed={seed}: cargo xtask {} --seed {seed}{mutant}{short}{services}{lasting}", M::COMMAND)
     }
 }
 
@@ -156,6 +162,13 @@ pub struct Stats {
     /// Numbers of members that were fenced for their data, and after a rescue.
     pub outvoted: u64,
     pub superseded: u64,
+    /// Numbers of writes that a member has refused, and that have reached its request timeout.
+    pub refused_writes: u64,
+    pub timeouts: u64,
+    /// Number of runs that made all the progress demanded during lasting faults.
+    pub lasting: u64,
+    /// The longest time without a write during lasting faults, in percent of its bound.
+    pub longest_wait_percent: u64,
 }
 
 impl fmt::Display for Stats {
@@ -200,6 +213,10 @@ impl AddAssign<&Self> for Stats {
         self.rescues_ahead += other.rescues_ahead;
         self.outvoted += other.outvoted;
         self.superseded += other.superseded;
+        self.refused_writes += other.refused_writes;
+        self.timeouts += other.timeouts;
+        self.lasting += other.lasting;
+        self.longest_wait_percent = self.longest_wait_percent.max(other.longest_wait_percent);
     }
 }
 

@@ -24,6 +24,7 @@ dolmen-sim: whole clusters in one thread from one seed
                  them found it
   --short        a shorter time of faults
   --services     thin histories, compare members and rescue one in every seed; without effect on statefulset
+  --lasting      demand progress during lasting faults in every seed; without effect on statefulset
   --twice        run each seed twice and compare the traces
   --keep-going   do not stop at the first seed that breaks
   --verbose      print every event (with --seed)
@@ -94,6 +95,7 @@ fn parse<M: PlantedBug>(mut rest: impl Iterator<Item = String>) -> Result<Argume
             "--mutants" => arguments.mutants = true,
             "--short" => arguments.options.short = true,
             "--services" => arguments.options.services = true,
+            "--lasting" => arguments.options.lasting = true,
             "--twice" => arguments.twice = true,
             "--keep-going" => arguments.keep_going = true,
             "--verbose" => arguments.options.verbose = true,

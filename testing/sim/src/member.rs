@@ -10,10 +10,12 @@ use dolmen_proto::raftpb::{Entry, Message};
 use dolmen_types::{ClusterId, Index, MemberId, error_chain};
 use dolmen_wal::{WalError, WalOptions};
 
+use crate::connections::Connections;
 use crate::fences::Comparisons;
 use crate::history::Upkeep;
 use crate::mutants::{self, Mutant, ShiftingDisk};
 use crate::plan::{MS, Plan};
+use crate::queue::NEVER;
 use crate::roster::Roster;
 use crate::threads::{HashThread, HistoryThread, LogThread, StoreThread};
 
@@ -23,12 +25,15 @@ pub(crate) const DATA: &str = "/data";
 pub(crate) struct Running {
     pub node: Node,
     _lock: DiskLock,
+    pub connections: Arc<Connections>,
     pub inbox: VecDeque<Input>,
     /// Inputs for which the node need not be woken.
     pub patience: Patience,
     /// Whether a turn of the loop is scheduled.
     pub awake: bool,
     pub next_tick: u64,
+    /// When the last turn has asked for the next one.
+    pub wake_at: Option<Mono>,
     pub log: LogThread,
     pub store: StoreThread,
     pub hash: HashThread,
@@ -62,10 +67,12 @@ pub(crate) struct Member {
     pub restarting: bool,
     pub paused_until: u64,
     pub slow_until: u64,
+    /// The shortest and the longest sync until then.
+    pub slow_sync: (u64, u64),
     pub low_until: u64,
     /// Syncs that begin before this time do not end earlier.
     pub hangs_until: u64,
-    /// When the first of these syncs began.
+    /// Since when a job of the log has waited for that.
     pub hangs_since: Option<u64>,
     /// A bit of its files was flipped. It may fail now or later, and is then not restarted.
     pub rotten: bool,
@@ -76,7 +83,13 @@ pub(crate) struct Member {
     pub absent: bool,
     /// Whether errors of its disk are expected.
     pub disk_trouble: bool,
-    /// The highest revision that a serializable read from this process has returned.
+    /// False while its faults last; see [`crate::liveness`].
+    pub in_core: bool,
+    /// Until when events may be put off by faults that have been ended or made permanent since.
+    pub repaired_at: u64,
+    /// The cluster's revision when this process started. It may serve nothing older.
+    pub start_revision: i64,
+    /// The highest revision that a read from this member has returned.
     pub read_floor: i64,
 }
 
@@ -127,6 +140,21 @@ impl Member {
         Some(Handle::new(self.running.as_ref()?.node.shared().clone(), || Mono(0)))
     }
 
+    /// Whether the server has opened its client port.
+    pub fn serves(&self) -> bool {
+        self.handle().is_some_and(|handle| handle.is_published())
+    }
+
+    /// Makes the faults permanent that it has now.
+    pub fn keep_faults(&mut self, now: u64) {
+        self.repaired_at = self.paused_until.max(self.hangs_until);
+        for until in [&mut self.paused_until, &mut self.slow_until, &mut self.low_until, &mut self.hangs_until] {
+            if *until > now {
+                *until = NEVER;
+            }
+        }
+    }
+
     /// Whether it has applied entries that its own disk does not have.
     pub fn is_ahead(&self) -> bool {
         self.running.as_ref().is_some_and(|running| running.node.machine().applied() > running.logged())
@@ -152,6 +180,10 @@ impl Member {
             dead: false,
             absent: false,
             disk_trouble: false,
+            slow_sync: (0, 0),
+            in_core: true,
+            repaired_at: 0,
+            start_revision: 0,
             read_floor: 0,
         }
     }
@@ -182,7 +214,6 @@ impl Member {
     ) -> Result<(), Refusal> {
         self.epoch += 1;
         self.paused_until = 0;
-        self.read_floor = 0;
         let at = cluster.position(self.id.get()).expect("members are those of the cluster");
         let layout = Self::layout();
         let options = StartOptions {
@@ -240,15 +271,19 @@ impl Member {
             if self.disk.crashed() || self.disk_trouble { Refusal::Fault(text) } else { Refusal::Refused(text) }
         })?;
         let seen = started.node.machine().applied();
+        let connections = Arc::new(Connections::default());
+        started.node.shared().set_peers(connections.clone());
         self.running = Some(Box::new(Running {
+            connections,
             node: started.node,
             _lock: started.lock,
             inbox: VecDeque::new(),
             patience: Patience::default(),
             awake: false,
-            next_tick: local.0 + plan.tick,
-            log: LogThread::new(started.wal, now),
-            store: StoreThread::default(),
+            next_tick: local.0,
+            wake_at: None,
+            log: LogThread::new(started.wal, self.disk.clone(), now),
+            store: StoreThread::new(self.disk.clone()),
             hash: HashThread::default(),
             history: HistoryThread::default(),
             ahead: VecDeque::new(),
@@ -353,7 +388,13 @@ impl Running {
         let (raft, applied) = (self.node.raft().raft(), self.node.machine().applied());
         while self.ahead.pop_front_if(|entry| entry.position().index <= applied).is_some() {}
         // Uncommitted entries may have been replaced. They are saved too, because applying a removal can commit them.
-        while self.ahead.pop_back_if(|entry| entry.position().index > self.committed).is_some() {}
+        // If the last one is still there, so are all before it.
+        let is_replaced = |entry: &mut Entry| {
+            let at = entry.position();
+            at.index > self.committed
+                && raft.entries(at.index, at.index.next()).first().map(Entry::position) != Some(at)
+        };
+        while self.ahead.pop_back_if(is_replaced).is_some() {}
         self.committed = raft.commit_index();
         let next = self.ahead.back().map_or(applied, |entry| entry.position().index).next();
         self.ahead.extend(raft.entries(next, Index::MAX));

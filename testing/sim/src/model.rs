@@ -59,6 +59,8 @@ pub(crate) struct Model {
     log: Vec<Entry>,
     effects: Vec<Effect>,
     by_id: BTreeMap<u64, Index>,
+    /// The ids of requests that must never be committed.
+    refused: BTreeSet<u64>,
     revision: i64,
     compact: i64,
     keys: BTreeMap<Bytes, Vec<(i64, Option<KeyValue>)>>,
@@ -113,6 +115,16 @@ impl Model {
         self.by_id.get(&id).copied()
     }
 
+    /// Records that a caller was told that its request has no effect.
+    ///
+    /// # Errors
+    /// The request is committed.
+    pub fn refuse(&mut self, id: u64) -> Result<(), String> {
+        self.refused.insert(id);
+        self.index_of(id)
+            .map_or(Ok(()), |index| Err(format!("request {id:x} was committed at {index}, and then refused")))
+    }
+
     /// The keys that a lease has had at `index` and since; `None` for the times at which it did not exist.
     pub fn lease_since(&self, lease: LeaseId, index: Index) -> impl Iterator<Item = Option<&BTreeSet<Bytes>>> {
         let states = self.lease_states.get(&lease);
@@ -129,7 +141,8 @@ impl Model {
     /// Processes an entry that a member applied. `true` when it was the first member to do so.
     ///
     /// # Errors
-    /// A different entry was applied at this index, an earlier entry is missing, or a request was applied twice.
+    /// A different entry was applied at this index, an earlier entry is missing, or a request was applied twice or
+    /// after its refusal.
     pub fn take(&mut self, entry: &Entry) -> Result<bool, String> {
         let at = entry.index as usize - 1;
         if let Some(known) = self.log.get(at) {
@@ -147,6 +160,9 @@ impl Model {
             return Err(format!("index {} was applied, but nobody applied {}", entry.index, self.log.len() + 1));
         }
         let effect = self.apply(entry)?;
+        if self.refused.contains(&effect.id) {
+            return Err(format!("request {:x} was refused, and then committed at {}", effect.id, entry.index));
+        }
         if effect.id != 0
             && let Some(before) = self.by_id.insert(effect.id, entry.position().index)
         {

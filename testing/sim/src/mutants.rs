@@ -78,6 +78,14 @@ pub enum Mutant {
     RoutineUnrecorded,
     /// A copy of a thinned history counts as complete.
     BackfillHidesGaps,
+    /// A vote is given up when its sync takes longer than an election timeout.
+    SlowVoteLost,
+    /// Leases start anew again and again while a member is down.
+    LeasesRestart,
+    /// A write that is refused for lack of a leader is proposed to the next one.
+    RefusedStaysQueued,
+    /// A restarted member serves before it has caught up.
+    ServeAtOnce,
 }
 
 impl PlantedBug for Mutant {
@@ -110,6 +118,10 @@ impl PlantedBug for Mutant {
         Self::ThinLastVersion,
         Self::RoutineUnrecorded,
         Self::BackfillHidesGaps,
+        Self::SlowVoteLost,
+        Self::LeasesRestart,
+        Self::RefusedStaysQueued,
+        Self::ServeAtOnce,
     ];
 
     fn name(self) -> &'static str {
@@ -141,6 +153,10 @@ impl PlantedBug for Mutant {
             Self::ThinLastVersion => "thin-last-version",
             Self::RoutineUnrecorded => "routine-unrecorded",
             Self::BackfillHidesGaps => "backfill-hides-gaps",
+            Self::SlowVoteLost => "slow-vote-lost",
+            Self::LeasesRestart => "leases-restart",
+            Self::RefusedStaysQueued => "refused-stays-queued",
+            Self::ServeAtOnce => "serve-at-once",
         }
     }
 }

@@ -10,16 +10,17 @@ pub(crate) struct Net {
     cut: Vec<Vec<bool>>,
     /// Arrival time of the last message on each link, if links preserve the order.
     last: Vec<Vec<u64>>,
-    calm: bool,
+    /// The members between which there are no faults.
+    calm: Vec<bool>,
 }
 
-/// The times at which a message arrives; empty if it is lost, two if it is duplicated.
-pub(crate) type Arrivals = Vec<u64>;
+/// The times at which a message arrives; none if it is lost, two if it is duplicated.
+pub(crate) type Arrivals = Option<(u64, Option<u64>)>;
 
 impl Net {
     /// A network that connects all members.
     pub fn new(nodes: usize) -> Self {
-        Self { cut: vec![vec![false; nodes]; nodes], last: vec![vec![0; nodes]; nodes], calm: false }
+        Self { cut: vec![vec![false; nodes]; nodes], last: vec![vec![0; nodes]; nodes], calm: vec![false; nodes] }
     }
 
     /// Removes all partitions.
@@ -27,10 +28,19 @@ impl Net {
         self.cut.iter_mut().for_each(|row| row.fill(false));
     }
 
-    /// Ends all faults: from now on nothing is lost, duplicated or delayed.
-    pub fn calm(&mut self) {
-        self.heal();
-        self.calm = true;
+    /// Ends all faults between these members: from now on nothing is lost, duplicated or delayed.
+    pub fn calm(&mut self, members: Vec<bool>) {
+        for (from, row) in self.cut.iter_mut().enumerate() {
+            for (to, cut) in row.iter_mut().enumerate() {
+                *cut &= !(members[from] && members[to]);
+            }
+        }
+        self.calm = members;
+    }
+
+    /// Whether messages pass in both directions.
+    pub fn connects(&self, one: usize, other: usize) -> bool {
+        !self.cut[one][other] && !self.cut[other][one]
     }
 
     /// Whether messages in this direction are lost.
@@ -68,26 +78,24 @@ impl Net {
         message: &Message,
     ) -> Arrivals {
         if self.cut[from][to] {
-            return Vec::new();
+            return None;
         }
-        if !self.calm && rng.chance(plan.loss) {
-            return Vec::new();
+        let calm = self.calm[from] && self.calm[to];
+        if !calm && rng.chance(plan.loss) {
+            return None;
         }
         let mut at = now + rng.range(plan.delay.0, plan.delay.1 + 1);
-        if !self.calm && rng.chance(plan.spike.0) {
+        if !calm && rng.chance(plan.spike.0) {
             at += rng.range(MS, plan.spike.1);
         }
         if plan.fifo {
             at = at.max(self.last[from][to]);
             self.last[from][to] = at;
         }
-        let mut arrivals = vec![at];
         // Real connections never duplicate messages. Raft tolerates duplicates, except for proposals, which would be
         // committed twice.
-        if !self.calm && message.r#type != MessageType::MsgProp as i32 && rng.chance(plan.duplicate) {
-            arrivals.push(at + rng.range(plan.delay.0, 20 * plan.delay.1));
-        }
-        arrivals
+        let repeats = !calm && message.r#type != MessageType::MsgProp as i32 && rng.chance(plan.duplicate);
+        Some((at, repeats.then(|| at + rng.range(plan.delay.0, 20 * plan.delay.1))))
     }
 }
 

@@ -129,12 +129,41 @@ pub(crate) struct Plan {
     pub compares: bool,
     /// Whether a copy of a member is still to be rescued.
     pub rescues: bool,
+
+    /// Whether progress is demanded during lasting faults, before all are healed.
+    pub lasting: bool,
+    /// The factor by which pauses and time limits are longer in a run with the default election timeout; otherwise 1.
+    pub stretch: u64,
+    /// Whether the store is on the log's disk, and is slow or hangs with it.
+    pub one_disk: bool,
+    /// When one connection sends more writes at once than a member admits.
+    pub burst_at: Option<u64>,
 }
 
 impl Plan {
     /// Settings of a member's state machine.
     pub fn machine(&self) -> dolmen_machine::Config {
         dolmen_machine::Config { lease: self.lease, log: self.log.clone(), ..Default::default() }
+    }
+
+    /// The election timeout on a member's own clock, before raft randomizes it.
+    pub fn election_timeout(&self) -> u64 {
+        self.tick * self.election_ticks as u64
+    }
+
+    /// etcd's request timeout on a member's own clock.
+    pub fn request_timeout(&self) -> u64 {
+        5 * SECOND + 2 * self.election_timeout()
+    }
+
+    /// The longest time in which a member's clock counts `nanos`.
+    pub fn on_slowest_clock(&self, nanos: u64) -> u64 {
+        nanos * 1000 / self.rates.iter().copied().min().unwrap_or(1000)
+    }
+
+    /// The shortest such time.
+    pub fn on_fastest_clock(&self, nanos: u64) -> u64 {
+        nanos * 1000 / self.rates.iter().copied().max().unwrap_or(1000)
     }
 
     /// The key with this number. Keys sort as their numbers do.
@@ -161,6 +190,24 @@ impl Plan {
                 }
             }
         }
+        self
+    }
+
+    /// Draws how long faults last. Some of a node's timers do not depend on its election timeout, so some seeds use the
+    /// default one, and stretch everything else with it. Their changing faults outlast request timeouts, too.
+    pub fn with_durations(mut self, mut rng: Rng, lasting: bool) -> Self {
+        self.lasting = rng.chance(400) || lasting;
+        self.one_disk = rng.chance(600);
+        if rng.chance(if self.lasting { 500 } else { 100 }) {
+            (self.tick, self.election_ticks, self.stretch) = (100 * MS, 10, 6);
+            let Self { stretch, fault_every, fault_time, down_time, think, client_timeout, progress_notify, .. } =
+                &mut self;
+            for time in [fault_every, fault_time, down_time, think, &mut client_timeout.1, progress_notify] {
+                *time *= *stretch;
+            }
+        }
+        let end = self.fault_time + if self.lasting { self.request_timeout() } else { 0 };
+        self.burst_at = rng.chance(30).then(|| rng.below(end));
         self
     }
 
@@ -294,6 +341,10 @@ impl Plan {
             thins: false,
             compares: false,
             rescues: false,
+            lasting: false,
+            stretch: 1,
+            one_disk: false,
+            burst_at: None,
         };
         plan.read_replicas = plan.keys % 4 != 3;
         if plan.read_replicas && joiners > 0 {

@@ -3,6 +3,9 @@
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
+/// The end of a lasting fault. Events from this time on wait for [`Queue::resume`].
+pub(crate) const NEVER: u64 = u64::MAX / 2;
+
 struct Entry<T> {
     at: u64,
     seq: u64,
@@ -51,6 +54,12 @@ impl<T> Queue<T> {
     /// Schedules an event `delay` nanoseconds from now.
     pub fn after(&mut self, delay: u64, event: T) {
         self.at(self.now + delay, event);
+    }
+
+    /// Makes the events that wait for [`NEVER`] due now.
+    pub fn resume(&mut self) {
+        let due = |entry: Entry<T>| if entry.at >= NEVER { Entry { at: self.now, ..entry } } else { entry };
+        self.heap = std::mem::take(&mut self.heap).into_iter().map(due).collect();
     }
 
     /// Removes the next event, and advances the time to it.

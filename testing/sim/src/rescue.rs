@@ -101,6 +101,8 @@ impl World {
             wait_for_leases: false,
             thins: false,
             rescues: false,
+            lasting: false,
+            burst_at: None,
             ..self.plan.clone()
         }
     }

@@ -83,6 +83,11 @@ impl Roster {
         }
     }
 
+    /// Whether the member has published them.
+    pub fn is_named(&self, id: MemberId) -> bool {
+        self.members.get(&id).is_some_and(|member| !member.client_urls.is_empty())
+    }
+
     /// The roles after an index was applied.
     pub fn at(&self, index: Index) -> Roles {
         let end = self.history.partition_point(|(from, _)| *from <= index);

@@ -1,10 +1,12 @@
 //! The threads that the real driver runs beside a node, simulated as queues; the world determines their speed.
 //!
 //! The order of operations is that of `dolmen_node::driver`: pending WAL jobs are written and synced together, the
-//! store's jobs run one after another.
+//! store's jobs run one after another. A thread is busy for each sync that its work makes on the simulated disk, so jobs also
+//! wait for the syncs of a new segment or a directory. The log's slots have a thread of their own.
 
 use std::collections::VecDeque;
 
+use dolmen_env::SimDisk;
 use dolmen_machine::InstallJob;
 use dolmen_mvcc::CompactionHash;
 use dolmen_node::{HistoryJob, Input, WalJob};
@@ -15,6 +17,38 @@ use dolmen_wal::{Wal, WalError};
 
 use crate::mutants::Mutant;
 
+/// Counts the syncs that a thread has made, and whose time has yet to pass.
+pub(crate) struct Syncs {
+    disk: SimDisk,
+    pending: u64,
+}
+
+impl Syncs {
+    fn count<T>(&mut self, work: impl FnOnce() -> T) -> T {
+        let before = self.disk.syncs();
+        let result = work();
+        self.pending += self.disk.syncs() - before;
+        result
+    }
+
+    /// Takes one of them; false when none is left.
+    pub fn take(&mut self) -> bool {
+        let has_one = self.pending > 0;
+        self.pending -= u64::from(has_one);
+        has_one
+    }
+}
+
+/// What the log's thread has done last.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LogStep {
+    Idle,
+    Written,
+    Synced,
+    /// Has staged the durable offset, or removed a segment.
+    Upkeep,
+}
+
 /// The thread that writes the log.
 pub(crate) struct LogThread {
     pub wal: Wal,
@@ -23,13 +57,16 @@ pub(crate) struct LogThread {
     unsynced: Vec<WalJob>,
     /// Answers that leave after the sync, besides those in its jobs.
     pub answers: Vec<Message>,
-    at_work: bool,
-    /// Whether anything was synced since the log last recorded its durable offset.
-    news: bool,
-    /// When the log last recorded it while busy.
+    pub step: LogStep,
+    pub syncs: Syncs,
+    /// When the work for idle periods is due, if an event for it is scheduled.
+    pub idle_at: Option<u64>,
+    /// When the log last recorded its durable offset while busy.
     noted: u64,
-    /// How long the current sync takes.
-    pub sync_nanos: u64,
+    has_staged: bool,
+    writes_slot: bool,
+    /// When the current jobs were written.
+    begun: u64,
     /// The end of the log at its last sync.
     pub durable: Index,
     /// The last entry that this process has synced.
@@ -38,7 +75,7 @@ pub(crate) struct LogThread {
 
 impl LogThread {
     /// An idle thread.
-    pub fn new(wal: Wal, now: u64) -> Self {
+    pub fn new(wal: Wal, disk: SimDisk, now: u64) -> Self {
         Self {
             durable: wal.last_index(),
             synced: LogPosition::default(),
@@ -46,10 +83,13 @@ impl LogThread {
             waiting: Vec::new(),
             unsynced: Vec::new(),
             answers: Vec::new(),
-            at_work: false,
-            news: false,
+            step: LogStep::Idle,
+            syncs: Syncs { disk, pending: 0 },
+            idle_at: None,
             noted: now,
-            sync_nanos: 0,
+            has_staged: false,
+            writes_slot: false,
+            begun: now,
         }
     }
 
@@ -58,13 +98,24 @@ impl LogThread {
         self.waiting.extend(jobs);
     }
 
+    /// Whether jobs are queued.
+    pub fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// Whether the written jobs need a sync.
+    pub fn must_sync(&self, mutant: Option<Mutant>) -> bool {
+        self.unsynced.iter().any(|job| job.must_sync)
+            || matches!(mutant, Some(Mutant::AckBeforeSync | Mutant::StoreBeforeLog))
+    }
+
     /// Writes all queued jobs; false when there are none, or when the thread is busy.
-    pub fn begin(&mut self, mutant: Option<Mutant>) -> Result<bool, WalError> {
-        if self.at_work || self.waiting.is_empty() {
+    pub fn begin(&mut self, mutant: Option<Mutant>, now: u64) -> Result<bool, WalError> {
+        if self.step != LogStep::Idle || self.waiting.is_empty() {
             return Ok(false);
         }
         self.unsynced = std::mem::take(&mut self.waiting);
-        self.at_work = true;
+        (self.step, self.begun) = (LogStep::Written, now);
         if mutant != Some(Mutant::VoteNotPersisted) {
             dolmen_node::driver::append_all(&mut self.wal, &self.unsynced)?;
             return Ok(true);
@@ -93,48 +144,64 @@ impl LogThread {
         jobs
     }
 
-    /// Syncs the written jobs and returns them.
-    pub fn sync(&mut self, mutant: Option<Mutant>) -> Result<Vec<WalJob>, WalError> {
-        self.at_work = false;
-        let mut jobs = self.take_unsynced();
-        if jobs.iter().any(|job| job.must_sync)
-            || matches!(mutant, Some(Mutant::AckBeforeSync | Mutant::StoreBeforeLog))
-        {
-            self.wal.sync()?;
-            self.news = true;
+    /// Syncs the written jobs, after the time for one sync has passed.
+    pub fn sync(&mut self, mutant: Option<Mutant>) -> Result<(), WalError> {
+        self.step = LogStep::Synced;
+        if self.must_sync(mutant) {
+            self.syncs.count(|| self.wal.sync())?;
+            self.syncs.take();
             self.durable = self.wal.last_index();
-            self.synced = jobs.iter().rev().find_map(|job| job.entries.last()).map_or(self.synced, Entry::position);
-            if let Some(first) = jobs.first_mut() {
-                first.sync_nanos = Some(self.sync_nanos);
-            }
-        }
-        Ok(jobs)
-    }
-
-    /// Releases old segments and records the durable offset, after the jobs were returned to the node.
-    pub fn after_sync(&mut self, release: Option<(Index, u64)>, now: u64) -> Result<(), WalError> {
-        if let Some((index, keep_bytes)) = release {
-            self.wal.release(index, keep_bytes);
-        }
-        if self.wal.released() > dolmen_node::driver::RELEASED_SEGMENTS {
-            self.wal.remove_released()?;
-        }
-        if now.saturating_sub(self.noted) > dolmen_node::driver::NOTE_NANOS {
-            self.noted = now;
-            self.wal.note_acked()?;
+            let last = self.unsynced.iter().rev().find_map(|job| job.entries.last());
+            self.synced = last.map_or(self.synced, Entry::position);
         }
         Ok(())
     }
 
-    /// Does the work for idle periods; returns whether there is more.
-    pub fn idle(&mut self) -> Result<bool, WalError> {
-        if self.at_work {
-            return Ok(false);
+    /// The time since the current jobs were written.
+    pub fn busy_for(&self, now: u64) -> u64 {
+        now - self.begun
+    }
+
+    /// Releases old segments and records the durable offset, after the jobs were returned to the node.
+    pub fn after_sync(&mut self, release: Option<(Index, u64)>, now: u64) -> Result<(), WalError> {
+        self.step = LogStep::Upkeep;
+        if let Some((index, keep_bytes)) = release {
+            self.wal.release(index, keep_bytes);
         }
-        if std::mem::take(&mut self.news) {
-            self.wal.note_acked()?;
+        if self.wal.released() > dolmen_node::driver::RELEASED_SEGMENTS {
+            self.syncs.count(|| self.wal.remove_released())?;
         }
-        Ok(self.wal.remove_released()?.is_some())
+        if now.saturating_sub(self.noted) > dolmen_node::driver::NOTE_NANOS {
+            self.noted = now;
+            self.stage_acked()?;
+        }
+        Ok(())
+    }
+
+    fn stage_acked(&mut self) -> Result<(), WalError> {
+        self.has_staged = true;
+        self.syncs.count(|| self.wal.stage_acked())
+    }
+
+    /// Whether the thread of the slots begins to write one.
+    pub fn begin_slot(&mut self) -> bool {
+        std::mem::take(&mut self.has_staged) && !std::mem::replace(&mut self.writes_slot, true)
+    }
+
+    /// Makes that slot durable.
+    pub fn finish_slot(&mut self) -> Result<(), WalError> {
+        self.writes_slot = false;
+        self.wal.slot_writer().flush()
+    }
+
+    /// Does the work for idle periods, if there is any.
+    pub fn idle(&mut self) -> Result<(), WalError> {
+        self.stage_acked()?;
+        self.syncs.count(|| self.wal.remove_released())?;
+        if self.syncs.pending > 0 {
+            self.step = LogStep::Upkeep;
+        }
+        Ok(())
     }
 }
 
@@ -152,13 +219,18 @@ enum Ran {
 }
 
 /// The thread that writes the store.
-#[derive(Default)]
 pub(crate) struct StoreThread {
+    pub syncs: Syncs,
     queue: VecDeque<StoreWork>,
     at_work: bool,
 }
 
 impl StoreThread {
+    /// An idle thread.
+    pub fn new(disk: SimDisk) -> Self {
+        Self { syncs: Syncs { disk, pending: 0 }, queue: VecDeque::new(), at_work: false }
+    }
+
     /// Queues the store's jobs, followed by the installation of a snapshot if there is one.
     pub fn hand(&mut self, jobs: Vec<Job>, install: Option<InstallJob>) {
         self.queue.extend(jobs.into_iter().map(StoreWork::Job));
@@ -170,11 +242,16 @@ impl StoreThread {
         !self.at_work && !self.queue.is_empty()
     }
 
-    /// Starts the next work, and executes it now or in [`StoreThread::finish`].
+    /// Starts the next work, and executes it now or later.
     pub fn begin(&mut self, at_once: bool) -> Result<(), String> {
+        (self.at_work, self.syncs.pending) = (true, 0);
+        if at_once { self.execute() } else { Ok(()) }
+    }
+
+    /// Executes the current work, unless that is done.
+    pub fn execute(&mut self) -> Result<(), String> {
         let Some(work) = self.queue.pop_front() else { return Ok(()) };
-        self.at_work = true;
-        let work = if at_once { StoreWork::Ran(run(work)) } else { work };
+        let work = StoreWork::Ran(self.syncs.count(|| run(work)));
         if let StoreWork::Ran(Ran::Job(Err(what))) = work {
             return Err(what);
         }

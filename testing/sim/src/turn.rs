@@ -16,6 +16,7 @@ use crate::member::Member;
 use crate::mutants::Mutant;
 use crate::net::kind;
 use crate::plan::{MS, US};
+use crate::queue::NEVER;
 use crate::world::{Event, World};
 
 impl World {
@@ -69,14 +70,15 @@ impl World {
         let effects = running.node.advance(local);
         running.patience = effects.patience;
         let next_tick = running.next_tick;
-        let wake_at = effects.wake_at;
+        let earlier = std::mem::replace(&mut running.wake_at, effects.wake_at);
+        let wake_at = effects.wake_at.filter(|at| Some(*at) != earlier || *at <= local);
         if ticked {
             let at = member.when(next_tick);
             self.queue.at(at, Event::Tick { node, epoch });
         }
         if let Some(wake_at) = wake_at {
             let at = member.when(wake_at.0);
-            self.queue.at(at, Event::Turn { node, epoch });
+            self.queue.at(at, Event::Wake { node, epoch, at: wake_at });
         }
         self.watch_leaving(node, local, effects.stopped.is_some())?;
         let applied = self.members[node].running.as_ref().map_or(0, |running| running.node.machine().applied().get());
@@ -172,6 +174,10 @@ impl World {
         if !self.plan.known {
             // As between Dolmen and etcd, which skips these fields and does not send them.
             (message.received, message.fitness) = (0, None);
+            // It has no need to report a log that hangs, because it then falls silent.
+            if self.members[from].hangs_until == NEVER && message.r#type == MessageType::MsgHeartbeatResp as i32 {
+                return;
+            }
         }
         if message.received > 0 && self.options.mutant == Some(Mutant::ReceivedCounts) {
             let index = std::mem::take(&mut message.received);
@@ -197,8 +203,7 @@ impl World {
         if let Some(copy) = self.in_a_voters_name(&message) {
             self.queue.after(MS, Event::Deliver { from, to, message: Box::new(copy) });
         }
-        let arrivals = self.net.send(&self.plan, &mut self.rng, now, from, to, &message);
-        if arrivals.is_empty() {
+        let Some((at, again)) = self.net.send(&self.plan, &mut self.rng, now, from, to, &message) else {
             let epoch = self.members[from].epoch;
             // Broken connections are noticed eventually, lost packets are not.
             if self.net.is_cut(from, to) && self.rng.chance(100) {
@@ -206,21 +211,17 @@ impl World {
                 self.queue.after(delay, Event::Unreachable { node: from, epoch, to });
             }
             return;
-        }
+        };
         if self.rivals.is_some_and(|rivals| rivals.contains(&to) && !rivals.contains(&from))
             && message.r#type == MessageType::MsgVoteResp as i32
             && !message.reject
         {
             self.voted(from, to);
         }
-        let mut message = Some(Box::new(message));
-        let count = arrivals.len();
-        for (at, time) in arrivals.into_iter().enumerate() {
-            let copy = if at + 1 == count { message.take() } else { message.clone() };
-            if let Some(message) = copy {
-                self.queue.at(time, Event::Deliver { from, to, message });
-            }
+        if let Some(again) = again {
+            self.queue.at(again, Event::Deliver { from, to, message: Box::new(message.clone()) });
         }
+        self.queue.at(at, Event::Deliver { from, to, message: Box::new(message) });
     }
 
     pub(crate) fn deliver(&mut self, from: usize, to: usize, message: Message) {

@@ -88,8 +88,8 @@ impl World {
         let node = self.rng.below(self.plan.nodes as u64) as usize;
         let member = &self.members[node];
         let shows_all = !member.rotten || self.phase == Phase::Faults;
-        if member.running.is_none() || !shows_all || self.queue.now < member.paused_until {
-            let pause = self.rng.range(MS, 30 * MS);
+        if !self.accepts_clients(node) || !shows_all || self.queue.now < member.paused_until {
+            let pause = self.rng.range(MS, 30 * MS) * self.plan.stretch;
             self.queue.after(pause, Event::Watch(at));
             return;
         }
@@ -134,7 +134,7 @@ impl World {
         if self.phase != Phase::Faults {
             return;
         }
-        let pause = self.rng.range(20 * MS, 600 * MS);
+        let pause = self.rng.range(20 * MS, 600 * MS) * self.plan.stretch;
         self.queue.after(pause, Event::WatchAct(at));
         let Some((node, epoch)) = self.watchers[at].connected else { return };
         if self.members[node].epoch != epoch || self.queue.now < self.members[node].paused_until {
@@ -255,7 +255,7 @@ impl World {
             if next == 0 {
                 watcher.next = revision + 1;
             }
-            return Ok(());
+            return self.check_caught_up(node, revision);
         }
         if !watcher.created {
             return Err(format!("watcher {at} heard something before it was created"));

@@ -2,12 +2,13 @@
 //!
 //! The handlers are grouped by topic: [`crate::turn`] has the loop of a member and the messages between members,
 //! [`crate::disks`] the threads beside the loop; there are also [`crate::clients`], [`crate::watchers`] and
-//! [`crate::faults`]. The checks are in [`crate::invariants`], and the end of a run in [`crate::ending`].
+//! [`crate::faults`]. The checks are in [`crate::invariants`] and [`crate::liveness`], and the end
+//! of a run in [`crate::ending`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use dolmen_bolt::Source;
-use dolmen_env::Rng;
+use dolmen_env::{Mono, Rng};
 use dolmen_machine::Unread;
 use dolmen_node::{Input, Reply};
 use dolmen_proto::raftpb::Message;
@@ -16,6 +17,7 @@ use dolmen_types::{Index, LeaseId, MemberId, Revision, Term};
 use crate::clients::{Client, Floor, Issued, ReadAnswer, client};
 use crate::fences::{Answers, Cause};
 use crate::leases::LeaseTrack;
+use crate::liveness::Liveness;
 use crate::member::{Cluster, Member};
 use crate::model::Model;
 use crate::net::Net;
@@ -37,7 +39,17 @@ pub(crate) enum Event {
         node: usize,
         epoch: u64,
     },
+    /// A turn that an earlier one has asked for, unless a later one has changed the time.
+    Wake {
+        node: usize,
+        epoch: u64,
+        at: Mono,
+    },
     WalSync {
+        node: usize,
+        epoch: u64,
+    },
+    SlotSync {
         node: usize,
         epoch: u64,
     },
@@ -123,7 +135,12 @@ pub(crate) enum Event {
         epoch: u64,
     },
     Fault,
+    /// The phase with changing faults ends.
     Quiet,
+    LastingFault(usize),
+    /// The progress during lasting faults is checked.
+    Demand,
+    Burst,
     Probe,
     Look,
 
@@ -167,6 +184,8 @@ pub(crate) enum Event {
 pub(crate) enum Phase {
     /// Faults and workload.
     Faults,
+    /// A quorum is repaired and must make progress; all other faults remain.
+    Lasting,
     /// Everything is healed; a write must succeed.
     Progress,
     /// A write has succeeded; every member and watcher must catch up.
@@ -174,6 +193,13 @@ pub(crate) enum Phase {
     /// A member has diverged or was rescued; the right members must be fenced.
     Fence,
     Over,
+}
+
+impl Phase {
+    /// Whether there are faults, and clients that make requests.
+    pub fn has_faults(self) -> bool {
+        matches!(self, Self::Faults | Self::Lasting)
+    }
 }
 
 pub(crate) struct World {
@@ -199,12 +225,17 @@ pub(crate) struct World {
     pub floor: Floor,
     pub streams: u64,
     pub phase: Phase,
+    pub liveness: Liveness,
     /// Two candidates that cannot reach each other, until the first vote for one of them.
     pub rivals: Option<[usize; 2]>,
     /// Members whose removal the operator has requested, successful or not.
     pub leaving: BTreeSet<MemberId>,
     /// No other fault occurs before this time.
     pub quiet_until: u64,
+    /// The phase with changing faults does not end before this time.
+    pub faults_until: u64,
+    /// When all faults were ended.
+    pub quiet_since: u64,
     /// When the faults that were active at the end of the fault phase are over.
     pub healed: u64,
     /// When the current phase must be complete.
@@ -220,7 +251,9 @@ impl World {
     /// Draws the plan of a seed and creates its members and clients; nothing runs yet.
     pub fn new(seed: u64, options: &Options) -> Self {
         let mut rng = Rng::new(seed);
-        let plan = Plan::new(&mut rng, options.short).with_services(Rng::new(seed ^ (1 << 33)), options.services);
+        let plan = Plan::new(&mut rng, options.short)
+            .with_services(Rng::new(seed ^ (1 << 33)), options.services)
+            .with_durations(Rng::new(seed ^ (1 << 34)), options.lasting);
         Self::of(plan, rng, options)
     }
 
@@ -252,9 +285,12 @@ impl World {
             floor: Floor::default(),
             streams: 0,
             phase: Phase::Faults,
+            liveness: Liveness::default(),
             rivals: None,
             leaving: BTreeSet::new(),
             quiet_until: 0,
+            faults_until: 0,
+            quiet_since: 0,
             healed: 0,
             deadline: u64::MAX,
             cause: None,
@@ -296,6 +332,9 @@ impl World {
         if !self.plan.faults.is_empty() {
             self.queue.after(self.plan.fault_every, Event::Fault);
         }
+        if let Some(delay) = self.plan.burst_at {
+            self.queue.after(delay, Event::Burst);
+        }
         self.queue.after(self.plan.fault_time, Event::Quiet);
         while self.phase != Phase::Over {
             let Some(event) = self.queue.pop() else { break };
@@ -316,7 +355,9 @@ impl World {
         let local = match &event {
             Event::Tick { node, epoch }
             | Event::Turn { node, epoch }
+            | Event::Wake { node, epoch, .. }
             | Event::WalSync { node, epoch }
+            | Event::SlotSync { node, epoch }
             | Event::WalIdle { node, epoch }
             | Event::StoreDone { node, epoch }
             | Event::HashDone { node, epoch }
@@ -340,8 +381,13 @@ impl World {
             if member.epoch != epoch || member.running.is_none() {
                 return Ok(());
             }
-            if self.queue.now < member.paused_until {
-                let at = member.paused_until;
+            let waits_for_disk = match event {
+                Event::WalSync { .. } | Event::SlotSync { .. } => true,
+                Event::StoreDone { .. } => self.plan.one_disk,
+                _ => false,
+            };
+            let at = member.paused_until.max(if waits_for_disk { member.hangs_until } else { 0 });
+            if self.queue.now < at {
                 self.queue.at(at, event);
                 return Ok(());
             }
@@ -355,8 +401,17 @@ impl World {
                 Ok(())
             }
             Event::Compared { node, answers, .. } => self.compared(node, *answers),
-            Event::Tick { node, .. } | Event::Turn { node, .. } => self.turn(node),
+            Event::Tick { node, .. } => {
+                self.connect(node);
+                self.turn(node)
+            }
+            Event::Turn { node, .. } => self.turn(node),
+            Event::Wake { node, at, .. } => match &self.members[node].running {
+                Some(running) if running.wake_at == Some(at) => self.turn(node),
+                _ => Ok(()),
+            },
             Event::WalSync { node, .. } => self.wal_sync(node),
+            Event::SlotSync { node, .. } => self.slot_sync(node),
             Event::WalIdle { node, .. } => self.wal_idle(node),
             Event::StoreDone { node, .. } => self.store_done(node),
             Event::HashDone { node, .. } => self.hash_done(node),
@@ -368,8 +423,9 @@ impl World {
             }
             Event::Hung { node, led, .. } => self.hung(node, led),
             Event::Gone { node, whose, .. } => {
-                if self.members[whose].running.is_none() {
+                if let (Some(running), None) = (&self.members[node].running, &self.members[whose].running) {
                     let id = self.members[whose].id;
+                    running.connections.close(id);
                     self.input(node, Input::PeerGone(id));
                 }
                 Ok(())
@@ -397,11 +453,28 @@ impl World {
                 Ok(())
             }
             Event::Fault => self.fault(),
+            Event::Quiet if self.queue.now < self.faults_until => {
+                self.queue.at(self.faults_until, Event::Quiet);
+                Ok(())
+            }
+            Event::Quiet if self.plan.lasting => {
+                self.begin_lasting();
+                Ok(())
+            }
+            Event::LastingFault(node) => {
+                self.lasting_fault(node);
+                Ok(())
+            }
+            Event::Demand => self.demand(),
+            Event::Burst => {
+                self.burst();
+                Ok(())
+            }
             Event::Quiet => self.quiet(),
             Event::Probe => {
                 if self.phase == Phase::Progress {
                     self.probe();
-                    self.queue.after(100 * MS, Event::Probe);
+                    self.queue.after(100 * MS * self.plan.stretch, Event::Probe);
                 }
                 Ok(())
             }
