@@ -182,7 +182,7 @@ impl World {
         };
         let raft = running.node.raft();
         let timeout = self.plan.election_timeout();
-        let long = member.clock(self.queue.now).since(member.clock(since)) >= 6 * timeout;
+        let long = member.clock(self.queue.now).since(member.clock(since)) >= self.plan.request_timeout() + 6 * timeout;
         // Learners cannot take over.
         let has_successor = raft.progress().filter(|(_, progress)| !progress.is_learner).count() > 1;
         if self.phase == Phase::Faults && long && has_successor && raft.is_leader() && raft.term() == term {
