@@ -4,6 +4,7 @@
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -408,7 +409,9 @@ fn write_ahead(
         shared.metrics.wal_write.observe(written.since(begin));
         if jobs.iter().any(|job| job.must_sync) {
             wal.sync()?;
-            shared.metrics.wal_fsync.observe(RealClock::mono().since(written));
+            let took = RealClock::mono().since(written);
+            shared.metrics.wal_fsync.observe(took);
+            shared.last_sync.store(took, Ordering::Relaxed);
         }
         peers.send(jobs.iter_mut().flat_map(|job| std::mem::take(&mut job.answers)).collect());
         let release = jobs.iter().filter_map(|job| job.release).max();

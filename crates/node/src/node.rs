@@ -64,6 +64,7 @@ mod upkeep;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -356,6 +357,7 @@ pub(crate) struct Parts {
     pub(crate) disk: Arc<dyn Disk>,
     /// The directory of the log.
     pub(crate) log: PathBuf,
+    pub(crate) log_progress: Arc<AtomicU64>,
     pub(crate) now: Mono,
 }
 
@@ -390,7 +392,7 @@ impl Node {
             replica: Replica::default(),
             leases: LeaseKeeper::new(),
             reconfiguration: Reconfiguration::default(),
-            log: LogWriter::new(parts.hard_state),
+            log: LogWriter::new(parts.hard_state, parts.log_progress),
             catch_up: CatchUp::new(parts.disk.clone(), parts.log),
             snapshots: SnapshotExchange::new(parts.disk, parts.marked),
             publication: Publication::default(),
@@ -596,6 +598,7 @@ impl Node {
             // until its own vote is durable.
             let _leads_already = self.raft.campaign();
         }
+        self.log.tick(self.cx.now);
         self.update_reports();
         self.tick_raft();
         if self.leads() {

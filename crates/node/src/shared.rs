@@ -152,6 +152,8 @@ pub struct Shared {
     pub metrics: Metrics,
     /// How often requests of the log have read keys.
     pub(crate) ranges: Counter,
+    /// Nanoseconds that the last sync of the log took.
+    pub(crate) last_sync: AtomicU64,
     pub(crate) inbox: Inbox,
 }
 
@@ -212,6 +214,7 @@ impl Shared {
             renewals: machine.lessor().renewals().clone(),
             metrics: Metrics::default(),
             ranges: Counter::default(),
+            last_sync: AtomicU64::new(0),
             inbox: Inbox::default(),
         })
     }

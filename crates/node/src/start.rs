@@ -196,7 +196,10 @@ pub fn start(disk: Arc<dyn Disk>, options: &StartOptions, config: Config, now: M
     let raft = RawNode::new(&raft_config(&config, machine.applied()), storage)
         .map_err(|error| StartError::Raft(error.to_string()))?;
     let log = options.layout.wal.clone();
-    let node = Node::new(config, Parts { raft, machine, hard_state, marked, shared, disk, log, now });
+    let node = Node::new(
+        config,
+        Parts { raft, machine, hard_state, marked, shared, disk, log, log_progress: wal.progress(), now },
+    );
     Ok(Started { node, wal, lock })
 }
 

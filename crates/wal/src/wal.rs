@@ -2,6 +2,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use dolmen_env::{Disk, DiskFile, DiskLock, OpenMode, is_shortage};
 use dolmen_proto::raftpb::{Entry, HardState};
@@ -85,6 +86,7 @@ pub struct Wal {
     /// otherwise.
     stretched: u64,
     slots: SlotWriter,
+    progress: Arc<AtomicU64>,
     written: u64,
     synced: u64,
     /// Index of the last entry below `synced`, for the slots; its term follows.
@@ -196,6 +198,7 @@ impl Wal {
             next: None,
             stretched: 0,
             slots,
+            progress: Arc::default(),
             written: head,
             synced: head,
             durable_index: Index::ZERO,
@@ -263,6 +266,7 @@ impl Wal {
             next: None,
             stretched: 0,
             slots,
+            progress: Arc::default(),
             written: end,
             synced: end,
             durable_index: last_index,
@@ -525,6 +529,15 @@ impl Wal {
         self.slots.flush().inspect_err(|_| self.failed = true)
     }
 
+    /// A counter that rises between the several syncs that begin or remove a segment. It tells a slow disk from a hung one.
+    pub fn progress(&self) -> Arc<AtomicU64> {
+        self.progress.clone()
+    }
+
+    fn count_progress(&self) {
+        self.progress.fetch_add(1, Ordering::Relaxed);
+    }
+
     /// What writes the positions of [`Wal::stage_acked`].
     pub fn slot_writer(&self) -> SlotWriter {
         self.slots.clone()
@@ -576,6 +589,7 @@ impl Wal {
             }
             Err(error) => return Err(error),
         }
+        self.count_progress();
         Ok(true)
     }
 
@@ -620,6 +634,7 @@ impl Wal {
         self.disk.remove_file(&path).context("remove", &path)?;
         // One by one and oldest first; otherwise a crash could restore some of them with a gap in between.
         self.disk.sync_dir(&self.dir).context("sync", &self.dir)?;
+        self.count_progress();
         self.released -= 1;
         let lock = self.segments.pop_front().and_then(|segment| segment.lock);
         Ok(Some(Released { _lock: lock, file }))
@@ -716,7 +731,9 @@ impl Wal {
                 encoder.hard_state(&state);
             }
         });
+        self.count_progress();
         write_head(file.as_ref(), &temporary, &self.encoder.buffer)?;
+        self.count_progress();
         self.disk.rename(&temporary, &name.path(&self.dir)).context("rename", &temporary)?;
         self.disk.sync_dir(&self.dir).context("sync", &self.dir)?;
         self.tail = file;

@@ -2,6 +2,7 @@
 //! ([`Fitness`]), and the leader's heartbeats name the voters whose logs hang.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use dolmen_env::Mono;
 use dolmen_proto::raftpb::{Fitness, Message, MessageType};
@@ -44,8 +45,7 @@ impl Node {
     /// What this member tells its leader about itself.
     pub(super) fn fitness(&self) -> Fitness {
         let shared = &self.cx.shared;
-        // Without room it accepts no entries, which is a hang to the quorum.
-        let sync_time = if shared.disk_room() == DiskRoom::Out { u64::MAX } else { self.log.sync_time(self.cx.now) };
+        let sync_time = self.log.sync_time(self.cx.now).max(shared.last_sync.load(Ordering::Relaxed));
         Fitness {
             sync_micros: u32::try_from(sync_time / 1000).unwrap_or(u32::MAX),
             priority: self.cx.config.leader_priority,
@@ -56,7 +56,10 @@ impl Node {
                 || shared.agreement().is_fenced(),
             blocked: self.is_held_up(),
             connected: self.reports.connected.clone(),
-            stalled: Vec::new(),
+            // Without room it accepts no entries, which is the same to a quorum.
+            stalled: Vec::from_iter(
+                (self.log_hangs() || shared.disk_room() == DiskRoom::Out).then_some(self.cx.config.member_id.get()),
+            ),
         }
     }
 
@@ -82,13 +85,9 @@ impl Node {
         let is_connected = |id: &u64| MemberId::new(*id).is_some_and(|id| shared.is_connected(id, Mono(u64::MAX)));
         self.reports.connected = self.voters().filter(is_connected).collect();
         let hangs = |id: &u64| {
-            if *id == config.member_id.get() && self.log_hangs() {
-                true
-            } else if self.leads() {
-                self.reports.of(*id).is_some_and(|report| self.is_hang(u64::from(report.sync_micros) * 1000))
-            } else {
-                self.reports.of(self.raft.leader_id()).is_some_and(|report| report.stalled.contains(id))
-            }
+            let reporter = if self.leads() { *id } else { self.raft.leader_id() };
+            *id == config.member_id.get() && self.log_hangs()
+                || self.reports.of(reporter).is_some_and(|report| report.stalled.contains(id))
         };
         self.reports.stalled = self.voters().filter(hangs).collect();
         shared.set_stalled_voters(&self.reports.stalled);
@@ -96,12 +95,8 @@ impl Node {
 
     /// Whether this member's log has finished no write for a request timeout. Any quicker disk is merely slow.
     pub(super) fn log_hangs(&self) -> bool {
-        self.is_hang(self.log.sync_time(self.cx.now))
-    }
-
-    /// Rounded up to the next tick, by which stalls are counted.
-    fn is_hang(&self, sync_nanos: u64) -> bool {
-        sync_nanos + self.cx.config.tick_nanos >= self.cx.config.request_timeout_nanos()
+        // Rounded up to the next tick, by which stalls are counted.
+        self.log.sync_time(self.cx.now) + self.cx.config.tick_nanos >= self.cx.config.request_timeout_nanos()
     }
 
     /// Whether a disk keeps this member from accepting or applying entries.

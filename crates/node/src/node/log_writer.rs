@@ -4,6 +4,8 @@
 //! a job of the store leaves only when all WAL jobs that were made before it are done ([`LogWriter::release`]).
 
 use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use dolmen_env::Mono;
 use dolmen_proto::raftpb::{HardState, Message, MessageType};
@@ -39,7 +41,9 @@ pub(super) struct LogWriter {
     waiting: VecDeque<WalJob>,
     /// Jobs of the store that no longer wait for the WAL.
     released: Vec<Job>,
-    /// When the last job was done.
+    /// See [`dolmen_wal::Wal::progress`]; reset at each tick.
+    progress: Arc<AtomicU64>,
+    /// When the last job, or a sync within one, was done.
     done_at: Mono,
     /// Jobs that are not done yet, in order.
     in_flight: VecDeque<InFlight>,
@@ -57,7 +61,7 @@ struct InFlight {
 }
 
 impl LogWriter {
-    pub(super) fn new(hard_state: HardState) -> Self {
+    pub(super) fn new(hard_state: HardState, progress: Arc<AtomicU64>) -> Self {
         Self {
             hard_state,
             // The store may contain more than the log on disk has recorded as committed, and a mark is only valid up to that
@@ -67,6 +71,7 @@ impl LogWriter {
             durable_term: Term::new(hard_state.term),
             waiting: VecDeque::new(),
             released: Vec::new(),
+            progress,
             done_at: Mono(0),
             in_flight: VecDeque::new(),
             bytes: 0,
@@ -123,6 +128,12 @@ impl LogWriter {
         }
         if let Some(hard_state) = job.hard_state {
             self.durable_term = Term::new(hard_state.term);
+        }
+    }
+
+    pub(super) fn tick(&mut self, now: Mono) {
+        if self.progress.swap(0, Ordering::Relaxed) > 0 {
+            self.done_at = now;
         }
     }
 
@@ -241,8 +252,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn each_sync_of_a_long_job_is_progress() {
+        let progress = Arc::<AtomicU64>::default();
+        let mut log = LogWriter::new(HardState::default(), progress.clone());
+        log.push(WalJob::default(), Mono(1));
+        progress.fetch_add(1, Ordering::Relaxed);
+        log.tick(Mono(4));
+        log.tick(Mono(6));
+        assert_eq!(log.sync_time(Mono(7)), 3);
+    }
+
+    #[test]
     fn only_what_the_leader_knows_is_left_unsaid() {
-        let mut log = LogWriter::new(HardState { term: 2, vote: 1, commit: 1 });
+        let mut log = LogWriter::new(HardState { term: 2, vote: 1, commit: 1 }, Arc::default());
         let mut answers = |commit, index, reject| {
             let response =
                 Message { r#type: MessageType::MsgAppResp as i32, to: 1, term: 2, index, reject, ..Message::default() };

@@ -84,7 +84,7 @@ pub struct Message {
 /// Of our own: how well a member could lead.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Fitness {
-    /// How long its log has made no progress. Release 0.2 sends at least the duration of its last sync.
+    /// Duration of the last sync of its log, or of the current one if that is longer. Only release 0.2 reads it.
     #[prost(uint32, tag = "1")]
     pub sync_micros: u32,
     #[prost(sint32, tag = "2")]
@@ -98,7 +98,7 @@ pub struct Fitness {
     /// The other voters to which it is connected; empty if unknown.
     #[prost(fixed64, repeated, tag = "5")]
     pub connected: ::prost::alloc::vec::Vec<u64>,
-    /// From a leader: the voters whose logs hang.
+    /// Voters that store no entries. A follower names only itself.
     #[prost(fixed64, repeated, tag = "6")]
     pub stalled: ::prost::alloc::vec::Vec<u64>,
 }
