@@ -484,7 +484,7 @@ test("the space page names the keys that filled the quota", async () => {
   await assert.rejects(async () => {
     for (let at = 0; at < 30; at++) await cluster.put(`/<img>/${at}`, "x".repeat(100_000));
   }, /space exceeded/);
-  await cluster.put("/other/key", "x".repeat(100_000));
+  await cluster.put("/other/key", "x".repeat(20_000));
   const tab = await visit(browser, (await cluster.console()).link);
   await tab.open("space");
   await tab.see("/<img>/", ".callout.fail");
