@@ -166,11 +166,11 @@ groups:
           description: 'Cluster {{ $labels.job }}: {{ $labels.instance }} grows as it did in the last day.'
 
       - alert: etcdQuotaRestrictsWrites
-        expr: dolmen_quota_restricted_bytes{job=~".*etcd.*"} > 0
+        expr: max_over_time(dolmen_quota_restricted_bytes{job=~".*etcd.*"}[5m]) > 0
         labels: { severity: critical }
         annotations:
-          summary: An etcd member refuses writes to the keys that filled its quota.
-          description: 'Cluster {{ $labels.job }}: {{ $labels.prefix }} has filled the quota of {{ $labels.instance }}. Stop its writer, and delete what is not needed.'
+          summary: An etcd member refuses writes to the keys that grew above its quota.
+          description: 'Cluster {{ $labels.job }}: {{ $labels.prefix }} grew above the quota of {{ $labels.instance }}. Stop its writer, and delete what is not needed.'
 
       - alert: etcdPrefixQuotaNearlyFull
         expr: max by (job, prefix, unit) (dolmen_prefix_quota_used{job=~".*etcd.*"} / dolmen_prefix_quota_limit) >= 0.9
@@ -184,7 +184,7 @@ groups:
         expr: dolmen_no_space{job=~".*etcd.*"} == 1
         labels: { severity: critical }
         annotations:
-          summary: An etcd member refuses writes for lack of space.
+          summary: An etcd member refuses writes for lack of space, or soon will.
           description: 'Cluster {{ $labels.job }}: the {{ $labels.of }} of {{ $labels.instance }} is full. Writes are taken again by themselves once there is room.'
 
       - alert: etcdMassDelete

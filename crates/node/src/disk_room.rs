@@ -7,9 +7,11 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 #[repr(u8)]
 pub enum DiskRoom {
     Enough,
-    /// The reserve is being used: clients' requests that would make the store grow are rejected.
+    /// The reserve is being used: the member keeps no history and avoids leading, but accepts all writes.
     Low,
-    /// The other members carry the cluster: entries from the leader are not accepted either, until there is room again.
+    /// Like `Low`, but no quorum has more room: only the writes that recovery needs are accepted.
+    Needed,
+    /// The other members carry the cluster: neither writes nor entries are accepted, until there is room again.
     Out,
 }
 
@@ -41,6 +43,7 @@ impl Disk {
         match self.room.load(Ordering::Relaxed) {
             room if room == DiskRoom::Out as u8 => DiskRoom::Out,
             room if room == DiskRoom::Low as u8 => DiskRoom::Low,
+            room if room == DiskRoom::Needed as u8 => DiskRoom::Needed,
             _ => DiskRoom::Enough,
         }
     }
@@ -57,7 +60,7 @@ impl Disk {
         self.full_in.store(seconds, Ordering::Relaxed);
     }
 
-    /// The past is worth less than the present: none of it stays where clients are refused.
+    /// The past is worth less than the present: none of it stays once the reserve is used.
     pub(crate) fn for_history(&self) -> u64 {
         if self.room() == DiskRoom::Enough { self.history.load(Ordering::Relaxed) } else { 0 }
     }

@@ -51,6 +51,7 @@ const SCENARIOS: &[Scenario] = &[
     authors::SCENARIO,
     disk::ALONE,
     disk::BESIDE_OTHERS,
+    disk::NEARLY,
     divergent::SCENARIO,
     divergent::ALARM,
     divergent::BESIDE_GO,

@@ -162,7 +162,7 @@ fn reserve(page: &mut Page, server: &Server) {
     let help = "1 if quota protection is in effect, and all members support the reserve above the quota.";
     page.single("dolmen_quota_reserve_available", Type::Gauge, help, flag(is_enabled && reserve.is_available(node)));
     let name = "dolmen_quota_restricted_bytes";
-    page.family(name, Type::Gauge, "Size of each prefix or key that has filled the quota and may not grow.");
+    page.family(name, Type::Gauge, "Recently added bytes of each prefix or key that may not grow above the quota.");
     for (number, restriction) in (1..).zip(reserve.restrictions()) {
         let prefix = prefix_label(server, number, restriction.scope.name());
         page.sample(name, &[("prefix", &prefix)], restriction.bytes as f64);
@@ -176,15 +176,12 @@ fn store(page: &mut Page, server: &Server) {
     let sizes = reader.sizes();
     let quota = space::quota(server.config.quota_bytes);
     page.single("etcd_server_quota_backend_bytes", Gauge, "Current backend storage quota size in bytes.", quota as f64);
-    page.family(
-        "dolmen_no_space",
-        Gauge,
-        "1 if this member refuses writes that need space, because its quota or its disk is full.",
-    );
+    page.family("dolmen_no_space", Gauge, "1 if the quota of this member is full, or its disk is full or nearly full.");
     let lacks = Shortage::of(node, quota);
-    for (of, lacking) in
-        [("quota", matches!(lacks, Some(Shortage::Quota { .. }))), ("disk", lacks == Some(Shortage::Disk))]
-    {
+    for (of, lacking) in [
+        ("quota", matches!(lacks, Some(Shortage::Quota { .. }))),
+        ("disk", node.disk_room() != dolmen_node::DiskRoom::Enough),
+    ] {
         page.sample("dolmen_no_space", &[("of", of)], f64::from(u8::from(lacking)));
     }
     let size = db_size(&sizes) as f64;

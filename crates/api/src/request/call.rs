@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use dolmen_auth::Identity;
 use dolmen_grpc::frame::{self, Encoding};
@@ -105,6 +106,9 @@ impl Call {
             Some(version) => std::str::from_utf8(version.as_bytes()).map_err(|_| status::INVALID_CLIENT_API_VERSION)?,
         };
         local.stats.client_version(version, method.info().is_stream());
+        if headers.contains_key(&CLIENT_API_VERSION) {
+            transport.connection.go_calls.fetch_add(1, Relaxed);
+        }
         let caller = Caller::read(headers);
         // The clients of a leader that has died arrive during the election, and a refusal would end their watches.
         if caller.wants_leader && !local.node().follows_soon() {
@@ -125,6 +129,15 @@ impl Call {
         let name = who.map(|who| &*who.user).or(self.transport.common_name.as_deref());
         let connection = &self.transport.connection;
         self.local.propose(command, request, who, connection.sender(name), &connection.author, self.deadline)
+    }
+
+    /// The error for a write that this member has not proposed because of `cause`, and that another member would accept.
+    ///
+    /// etcd's Go client ignores readiness, and repeats a write on its next endpoint only after this code and text. The
+    /// first call of a connection gets the cause, so that `etcdctl` shows it.
+    pub fn try_elsewhere(&self, cause: Status) -> Status {
+        let retries = self.transport.connection.go_calls.load(Relaxed) > 1;
+        if retries { Status::new(status::Code::Unavailable, "there is no connection available") } else { cause }
     }
 
     /// Adds to what is known of the call, if it is audited or sampled.

@@ -22,12 +22,14 @@ pub struct Connection {
     pub author: Bytes,
     /// The name under which it last wrote, and its hash. A proxy's connection has many users.
     last_user: Mutex<(String, u64)>,
+    /// Number of its calls with `client-api-version`, which etcd's Go client sends, and ours like it.
+    pub go_calls: AtomicU64,
 }
 
 impl Connection {
     pub fn new(address: Address, certificate: Option<&str>) -> Self {
         let author = authors::of_connection(address_text(address), certificate.unwrap_or_default());
-        Self { id: NEXT_ID.fetch_add(1, Relaxed), author, last_user: Mutex::default() }
+        Self { id: NEXT_ID.fetch_add(1, Relaxed), author, ..Self::default() }
     }
 
     /// The sender of a write under the name of a user or certificate.

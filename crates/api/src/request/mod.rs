@@ -5,7 +5,6 @@ pub mod call;
 mod connection;
 pub mod identity;
 mod observation;
-pub mod prefix_quota;
 pub mod propose;
 pub mod refusals;
 pub mod relay;

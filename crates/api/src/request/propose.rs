@@ -24,7 +24,7 @@ use crate::codec::decode::decode;
 use crate::codec::encode::Command;
 use crate::request::call::Call;
 use crate::request::time_slice::in_turns;
-use crate::request::{prefix_quota, relay, space, validate};
+use crate::request::{relay, space, validate};
 use crate::state::server::unexpected_reply;
 use crate::status::Status;
 use crate::telemetry::stats::{RequestType, Timed};
@@ -178,27 +178,24 @@ pub async fn propose<R: Logged>(call: &Call, message: Bytes) -> Result<Answer, S
     replicate(call, request).await
 }
 
-/// Checks that there is space for a request, that it is valid, and that it fits the quotas of its prefixes.
+/// Checks that there is space for a request, and that it is valid.
 ///
 /// # Errors
-/// The errors of [`space::admit`], [`Logged::check`] and [`prefix_quota::admit`].
+/// The errors of [`space::admit`] and [`Logged::check`].
 pub async fn admit<R: Logged>(call: &Call, request: &R) -> Result<(), Status> {
     space::admit(call, request.cost(), || request.puts()).await?;
-    request.check(call)?;
-    if call.local.node().quotas().is_empty() {
-        return Ok(());
-    }
-    Box::pin(prefix_quota::admit(call, request.puts())).await
+    request.check(call)
 }
 
 /// Replicates a request that has been checked.
 ///
 /// # Errors
-/// The outcome of the log.
+/// A full disk; the outcome of the log.
 pub async fn replicate<R: Logged>(call: &Call, request: R) -> Result<Answer, Status> {
     if relay::applies(call) {
         return Box::pin(relay::send(call, request.encode_to_vec().into())).await;
     }
+    space::check_applies(call)?;
     let who = call.identify().await?;
     let timed = Timed::start(&call.local.stats, R::TYPE);
     let local = &*call.local;

@@ -1,13 +1,14 @@
-//! Checks the space for writes that grow the store: the quota, and this member's disk.
+//! Checks the space for a write before it is proposed: on the disks, under the quotas of its prefixes, and under the
+//! quota of the store. The write is classified once, and each limit lets through the [`Kind`]s that recovery needs.
 //!
-//! Both are checked when a request arrives. The quota concerns the cluster: the member raises the alarm NOSPACE, and
-//! from then on every member refuses such requests when applying them. A full disk only concerns this member: others
-//! may have space and accept what it refuses.
-//!
-//! With quota protection, the alarm waits until the [reserve](crate::reserve) is used up.
+//! When the store's quota and its [reserve](crate::reserve) are used up, the member raises the alarm NOSPACE. From then on,
+//! every member refuses all puts when applying them.
 
+use std::cmp::Reverse;
 use std::ops::ControlFlow;
 
+use dolmen_auth::Access;
+use dolmen_grpc::within;
 use dolmen_mvcc::{KeyValueRef, RangeError, RangeOptions};
 use dolmen_node::{DiskRoom, Handle};
 use dolmen_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -17,10 +18,12 @@ use dolmen_types::conditions::DISK_FULL;
 
 use crate::codec::encode::Command;
 use crate::request::call::Call;
-use crate::reserve::{Kind, Quota, Refusal};
+use crate::reserve::{Kind, Quota, Refusal, prefix_limit};
 use crate::state::server::Local;
 use crate::status::{self, Status};
 
+/// An upper bound of the bytes that a key takes besides its name and value.
+const METADATA_BYTES: usize = 48;
 /// The quota if the flag is 0.
 const DEFAULT_QUOTA_BYTES: i64 = 2 * 1024 * 1024 * 1024;
 
@@ -32,7 +35,7 @@ pub fn quota(flag: i64) -> i64 {
 /// The reason why a member refuses writes that grow its store. The text also says what helps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shortage {
-    /// The member has raised the alarm NOSPACE.
+    /// The member has raised the alarm NOSPACE, or the reserve has no room for new keys.
     Quota {
         live_bytes: u64,
         quota_bytes: i64,
@@ -43,11 +46,12 @@ pub enum Shortage {
 impl Shortage {
     /// What this member currently lacks. `quota`: a result of [`quota`].
     pub fn of(node: &Handle, quota: i64) -> Option<Self> {
-        if node.disk_room() != DiskRoom::Enough {
+        if matches!(node.disk_room(), DiskRoom::Needed | DiskRoom::Out) {
             return Some(Self::Disk);
         }
-        let raised = node.alarms().contains(&own_alarm(node));
-        raised.then(|| Self::Quota { live_bytes: node.reader().sizes().live_bytes, quota_bytes: quota })
+        let live_bytes = node.live_bytes();
+        let is_full = u64::try_from(quota).is_ok_and(|quota| Quota(quota).left(live_bytes) == 0);
+        (is_full || node.alarms().contains(&own_alarm(node))).then_some(Self::Quota { live_bytes, quota_bytes: quota })
     }
 }
 
@@ -60,7 +64,7 @@ impl std::fmt::Display for Shortage {
                  and compact, or raise the quota"
             ),
             Self::Disk => {
-                write!(f, "{DISK_FULL}, whatever its quota: make room on it; writes are taken again by themselves")
+                write!(f, "{DISK_FULL}, whatever its quota: free some space on it; the member recovers by itself")
             }
         }
     }
@@ -72,7 +76,7 @@ pub fn is_voter(node: &Handle) -> bool {
     node.members().members.get(&node.status().member_id).is_some_and(|own| !own.is_learner)
 }
 
-pub(super) fn no_space(cause: impl std::fmt::Display) -> Status {
+fn no_space(cause: impl std::fmt::Display) -> Status {
     Status::owned(status::NO_SPACE.code, format!("{}: {cause}", status::NO_SPACE.message))
 }
 
@@ -80,44 +84,127 @@ fn own_alarm(node: &Handle) -> AlarmMember {
     AlarmMember { member_id: node.status().member_id.get(), alarm: AlarmType::Nospace as i32 }
 }
 
-/// Checks that there is space for a request that makes the store grow by about `cost` bytes. 0 always passes.
-/// `puts` is only called if the request reaches the quota.
+/// Checks that this member's disk lets it apply entries. Otherwise it could never report the outcome of a proposal.
 ///
 /// # Errors
-/// `NO_SPACE`; the text distinguishes a full disk and restricted keys.
+/// The disk is full, and the other members have a quorum.
+pub fn check_applies(call: &Call) -> Result<(), Status> {
+    match call.local.node().disk_room() {
+        DiskRoom::Out => Err(call.try_elsewhere(no_space(Shortage::Disk))),
+        _ => Ok(()),
+    }
+}
+
+/// Checks that there is space for a request that makes the store grow by about `cost` bytes. 0 always passes.
+/// `puts` is only called if a limit may apply.
+///
+/// # Errors
+/// `NO_SPACE`; the text says which limit is reached.
 pub async fn admit<'r>(call: &Call, cost: u64, puts: impl FnOnce() -> Vec<&'r PutRequest>) -> Result<(), Status> {
-    if cost == 0 {
-        return Ok(());
-    }
-    let local = &*call.local;
-    if local.node().disk_room() != DiskRoom::Enough {
-        return Err(no_space(Shortage::Disk));
-    }
+    let node = call.local.node();
     // A negative value means no quota.
-    let Ok(quota) = u64::try_from(quota(local.config().quota_bytes)) else { return Ok(()) };
-    if local.node().live_bytes() + cost < quota {
+    let quota = Quota(u64::try_from(quota(call.local.config().quota_bytes)).unwrap_or(u64::MAX));
+    let has_room = node.disk_room() != DiskRoom::Needed && node.live_bytes() + cost < quota.0;
+    if cost == 0 || has_room && node.quotas().is_empty() {
         return Ok(());
     }
     // Boxed because it is rare, so that the future of a write stays small.
-    Box::pin(admit_over_quota(call, Quota(quota), cost, puts())).await
+    Box::pin(async move {
+        check_applies(call)?;
+        let mut write = Write::new(puts());
+        if has_room && prefix_refusal(call, &write).await?.is_none() {
+            return Ok(());
+        }
+        write.classify(&call.local).await?;
+        let is_for_recovery = matches!(write.kind, Kind::Deletion | Kind::Heartbeat);
+        if node.disk_room() == DiskRoom::Needed && (!is_for_recovery || node.alarms().contains(&own_alarm(node))) {
+            return Err(no_space(Shortage::Disk));
+        }
+        if prefix_refusal(call, &write).await?.is_some() {
+            write.check_permission(call).await?;
+            // The caller may just have made room, created the key or raised the limit through another member.
+            call.local.read_index(call.deadline).await?;
+            write.classify(&call.local).await?;
+            prefix_refusal(call, &write).await?.map_or(Ok(()), Err)?;
+        }
+        if node.live_bytes() + cost < quota.0 { Ok(()) } else { admit_over_quota(call, quota, cost, &write).await }
+    })
+    .await
 }
 
-async fn admit_over_quota(call: &Call, quota: Quota, cost: u64, puts: Vec<&PutRequest>) -> Result<(), Status> {
-    let (node, reserve) = (call.local.node(), &call.local.server.reserve);
-    if reserve.is_available(node) {
-        let kind = match puts[..] {
+struct Write<'r> {
+    /// The puts that it may execute, each with the length of the value that it replaces.
+    puts: Vec<(&'r PutRequest, Option<usize>)>,
+    kind: Kind,
+}
+
+impl<'r> Write<'r> {
+    /// Takes all keys as new, which needs no read.
+    fn new(mut puts: Vec<&'r PutRequest>) -> Self {
+        // Both branches of a transaction may put a key.
+        puts.sort_unstable_by_key(|put| (&put.key, Reverse(put.value.len())));
+        puts.dedup_by_key(|put| &put.key);
+        Self { puts: puts.into_iter().map(|put| (put, None)).collect(), kind: Kind::Growth }
+    }
+
+    async fn classify(&mut self, local: &Local) -> Result<(), Status> {
+        for (put, previous) in &mut self.puts {
+            *previous = previous_len(local, put).await?;
+        }
+        self.kind = match self.puts[..] {
             // A lease grant.
             [] => Kind::Heartbeat,
-            [put] if !put.ignore_value => Kind::of(&put.key, &put.value, previous_len(&call.local, put).await?),
+            [(put, previous)] if !put.ignore_value => Kind::of(&put.key, &put.value, previous),
             _ => Kind::Growth,
         };
-        let keys: Vec<_> = puts.iter().map(|put| &put.key).collect();
-        match reserve.admit(node, quota, &keys, kind, cost).await {
+        Ok(())
+    }
+
+    /// Only a caller who may write to a prefix learns how full it is.
+    async fn check_permission(&self, call: &Call) -> Result<(), Status> {
+        let (who, auth) = (call.identify().await?, call.local.node().auth());
+        let mut keys = self.puts.iter().map(|(put, _)| &put.key);
+        keys.try_for_each(|key| auth.check_range(who.as_ref(), key, &[], Access::Write)).map_err(status::of)
+    }
+}
+
+/// The error for the first prefix that the write would take beyond its quota.
+async fn prefix_refusal(call: &Call, write: &Write<'_>) -> Result<Option<Status>, Status> {
+    let server = &*call.local.server;
+    let quotas = server.node.quotas().list(|prefix| write.puts.iter().any(|(put, _)| put.key.starts_with(prefix)));
+    for quota in quotas {
+        let size = server.prefix_sizes.current(&server.node, &server.helpers, &quota.prefix);
+        let size = within(call.deadline, status::DEADLINE_EXCEEDED, size).await??;
+        let puts = write.puts.iter().filter(|(put, _)| put.key.starts_with(&quota.prefix));
+        let (keys, bytes) = puts.fold((0, 0), |(keys, bytes), (put, previous)| match previous {
+            Some(previous) => (keys, bytes + put.value.len().saturating_sub(*previous)),
+            None => (keys + 1, bytes + put.key.len() + put.value.len() + METADATA_BYTES),
+        });
+        let limits = [(size.keys, keys, quota.max_keys, "keys"), (size.bytes, bytes, quota.max_bytes, "bytes")];
+        for (used, more, limit, unit) in limits {
+            if limit > 0 && more > 0 && used + more as u64 > prefix_limit(Quota(limit), write.kind) {
+                return Ok(Some(no_space(format_args!(
+                    "the prefix {} has {used} {unit}, and {more} more would exceed its quota of {limit}: delete keys \
+                     under it, or raise the limit with `dolmen ctl quota set`",
+                    quota.prefix.escape_ascii()
+                ))));
+            }
+        }
+    }
+    Ok(None)
+}
+
+async fn admit_over_quota(call: &Call, quota: Quota, cost: u64, write: &Write<'_>) -> Result<(), Status> {
+    let (node, reserve) = (call.local.node(), &call.local.server.reserve);
+    if reserve.is_available(node) {
+        let keys: Vec<_> = write.puts.iter().map(|(put, _)| &put.key).collect();
+        match reserve.admit(node, quota, &keys, write.kind, cost).await {
             Ok(()) => return Ok(()),
             Err(Refusal::Restricted(scope)) => {
+                write.check_permission(call).await?;
                 return Err(no_space(format_args!(
-                    "{scope} has filled the quota of the store, old versions included: stop its writer and delete what is \
-                     not needed, or raise --quota-backend-bytes"
+                    "{scope} has used its share of the reserve above the full quota: stop its writer and delete what \
+                     is not needed, or raise --quota-backend-bytes"
                 )));
             }
             Err(Refusal::Reserved) => {
@@ -137,7 +224,7 @@ async fn admit_over_quota(call: &Call, quota: Quota, cost: u64, puts: Vec<&PutRe
 }
 
 /// The length of the value that a put replaces; `None` if there is none, or it is damaged.
-pub(super) async fn previous_len(local: &Local, put: &PutRequest) -> Result<Option<usize>, Status> {
+async fn previous_len(local: &Local, put: &PutRequest) -> Result<Option<usize>, Status> {
     let (reader, key) = (local.node().reader(), KeyRange::Single(put.key.clone()));
     let read = move |at_hand| -> Result<_, RangeError> {
         let found = reader.range(&key, &RangeOptions { at_hand, ..RangeOptions::default() })?;

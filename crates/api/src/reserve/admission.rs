@@ -1,5 +1,4 @@
-//! How far into the reserve each kind of write may go. Less important kinds stop earlier, so they cannot take the space
-//! of the others.
+//! Whether a write fits a quota.
 
 use super::{Kind, Quota, Restriction, Scope};
 
@@ -21,24 +20,29 @@ pub enum Refusal {
 pub fn admit(quota: Quota, after: u64, kind: Kind, restriction: Option<&Restriction>) -> Result<(), Refusal> {
     // A leak of Leases must not stop the renewal of the others.
     let restriction = restriction.filter(|it| kind != Kind::Heartbeat || matches!(it.scope, Scope::Key(_)));
-    // Restricted keys must remain deletable however much the others have written. So they may go further as long as they
-    // have few old versions, which each compaction makes true again.
-    let has_few_old_versions = restriction.map(|it| it.superseded_bytes < quota.percent(1));
-    let limit = match (kind, has_few_old_versions) {
-        (Kind::Growth, Some(_)) => quota.0,
-        (Kind::Update | Kind::Heartbeat, Some(false)) => quota.percent(101),
-        (Kind::Encrypted | Kind::Deletion, Some(false)) => quota.percent(103),
-        (Kind::Update | Kind::Heartbeat, Some(true)) => quota.percent(104),
-        (Kind::Growth, None) => quota.percent(106),
-        (Kind::Update | Kind::Encrypted, None) => quota.percent(107),
-        (Kind::Encrypted | Kind::Deletion, Some(true)) | (Kind::Deletion, None) => quota.percent(108),
-        (Kind::Heartbeat, None) => quota.alarm_at(true),
+    let left = |kind| quota.limit(kind).saturating_sub(after);
+    let Some(Restriction { scope, rewritten, .. }) = restriction else {
+        return match (left(kind), kind) {
+            (0, Kind::Heartbeat) => Err(Refusal::Exhausted),
+            (0, _) => Err(Refusal::Reserved),
+            _ => Ok(()),
+        };
     };
-    match restriction {
-        _ if after < limit => Ok(()),
-        Some(restriction) => Err(Refusal::Restricted(restriction.scope.clone())),
-        None if kind == Kind::Heartbeat => Err(Refusal::Exhausted),
-        None => Err(Refusal::Reserved),
+    // Each compaction renews this allowance, so restricted keys remain deletable whatever the others have written.
+    let allowance = match kind {
+        Kind::Growth => 0,
+        Kind::Update | Kind::Heartbeat => left(Kind::Update) / 4,
+        Kind::Deletion => left(kind).saturating_mul(2),
+    };
+    if *rewritten < allowance { Ok(()) } else { Err(Refusal::Restricted(scope.clone())) }
+}
+
+/// How far a kind of write may fill a prefix. Its quota may have been set far below its size, so recovery has no limit.
+pub fn prefix_limit(quota: Quota, kind: Kind) -> u64 {
+    match kind {
+        Kind::Growth => quota.0,
+        Kind::Update => quota.limit(kind),
+        Kind::Deletion | Kind::Heartbeat => u64::MAX,
     }
 }
 
@@ -46,39 +50,39 @@ pub fn admit(quota: Quota, after: u64, kind: Kind, restriction: Option<&Restrict
 mod tests {
     use super::*;
 
-    const KINDS: [Kind; 5] = [Kind::Growth, Kind::Update, Kind::Encrypted, Kind::Deletion, Kind::Heartbeat];
+    const KINDS: [Kind; 4] = [Kind::Growth, Kind::Update, Kind::Deletion, Kind::Heartbeat];
 
-    /// For each kind, the lowest size at which it is refused, with a quota of 100.
-    fn limits(restricted: Option<(Scope, u64)>) -> [u64; 5] {
-        let restriction = restricted.map(|(scope, superseded_bytes)| Restriction {
-            scope,
-            bytes: 50,
-            superseded_bytes,
-            initial_bytes: 50,
-        });
-        KINDS.map(|kind| (0..200).find(|after| admit(Quota(100), *after, kind, restriction.as_ref()).is_err()).unwrap())
+    /// For each kind, the size at which a writer that begins at `from` is refused, with a quota of 1000.
+    fn limits(from: u64, scope: Option<&Scope>) -> [u64; 4] {
+        KINDS.map(|kind| {
+            let is_refused = |after: &u64| {
+                let restriction = scope.cloned().map(|scope| Restriction { scope, bytes: 80, rewritten: after - from });
+                admit(Quota(1000), *after, kind, restriction.as_ref()).is_err()
+            };
+            (from..2000).find(is_refused).unwrap()
+        })
     }
 
     #[test]
     fn the_last_of_the_reserve_is_for_recovery() {
-        assert_eq!(limits(None), [106, 107, 107, 108, 110]);
+        assert_eq!(limits(1000, None), [1080, 1085, 1090, 1100]);
     }
 
     #[test]
     fn restricted_keys_cannot_grow_but_can_be_deleted() {
         let prefix = Scope::Prefix("/a/".into());
-        assert_eq!(limits(Some((prefix.clone(), 0))), [100, 104, 108, 108, 110]);
-        assert_eq!(limits(Some((prefix, 1))), [100, 101, 103, 103, 110]);
+        assert_eq!(limits(1000, Some(&prefix)), [1000, 1017, 1060, 1100]);
+        assert_eq!(limits(1085, Some(&prefix)), [1085, 1085, 1089, 1100]);
     }
 
     #[test]
     fn a_lease_that_is_renewed_in_a_loop_has_no_priority() {
-        assert_eq!(limits(Some((Scope::Key("/a".into()), 49)))[4], 101);
+        assert_eq!(limits(1000, Some(&Scope::Key("/a".into())))[3], 1017);
     }
 
     #[test]
     fn only_a_refused_heartbeat_raises_the_alarm() {
         let raises = KINDS.map(|kind| admit(Quota(100), 500, kind, None) == Err(Refusal::Exhausted));
-        assert_eq!(raises, [false, false, false, false, true]);
+        assert_eq!(raises, [false, false, false, true]);
     }
 }

@@ -7,12 +7,10 @@ use super::{Quota, Record};
 
 /// Watches and paged lists that are no older than this survive an early compaction.
 const RETENTION: Duration = Duration::from_secs(60);
-/// The period of [`Revisions::before_recent`].
-const RECENT: Duration = Duration::from_secs(600);
 /// Number of revisions among which a compaction chooses.
 const STEPS: u64 = 1024;
 
-/// The revisions that this member had in the last minutes, at most one a second.
+/// The revisions that this member had in the last minute, at most one a second.
 ///
 /// Times count from its start. Unlike the timestamps in the log, they exist for revisions that etcd made, and a wrong clock
 /// cannot make a revision look older.
@@ -25,7 +23,7 @@ impl Revisions {
         if self.0.back().is_none_or(|(last, _)| now.as_secs() > last.as_secs()) {
             self.0.push_back((now, revision));
         }
-        while self.0.front().is_some_and(|(first, _)| *first + RECENT < now) {
+        while self.0.get(1).is_some_and(|(second, _)| *second + RETENTION <= now) {
             self.0.pop_front();
         }
     }
@@ -33,11 +31,6 @@ impl Revisions {
     /// The newest revision at which the store may be compacted; 0 in the first minute.
     pub fn compactable(&self, now: Duration) -> i64 {
         self.0.iter().rev().find(|(time, _)| *time + RETENTION <= now).map_or(0, |(_, revision)| *revision)
-    }
-
-    /// The revision of ten minutes ago, or of the start.
-    pub fn before_recent(&self) -> i64 {
-        self.0.front().map_or(0, |(_, revision)| *revision)
     }
 }
 
@@ -66,11 +59,15 @@ impl Reclaimable {
         }
     }
 
+    /// `live_bytes` without what the last compaction is still removing.
+    pub fn size(&self, live_bytes: u64) -> u64 {
+        live_bytes.min(self.total)
+    }
+
     /// The revision to compact at, and the bytes that this frees: the first that leaves 90 % of the quota, or else the
     /// last that frees anything. `None` if the gain is not worth cancelling watches; while NOSPACE `is_raised`, any is.
     pub fn choose(&self, quota: Quota, live_bytes: u64, is_raised: bool) -> Option<(i64, u64)> {
-        // `live_bytes` still includes what the last compaction is removing.
-        let size = live_bytes.min(self.total);
+        let size = self.size(live_bytes);
         if size < quota.nearly_full() {
             return None;
         }
@@ -95,7 +92,7 @@ mod tests {
         let mut reclaimable = Reclaimable::new(compacted, newest);
         for revision in compacted.max(1)..=last {
             let removed_at = (revision < last).then_some(revision + 1);
-            reclaimable.add(&Record { key: b"k", revision, bytes: 1, removed_at });
+            reclaimable.add(&Record { key: b"k", revision, created: 1, bytes: 1, removed_at });
         }
         reclaimable
     }
@@ -122,7 +119,6 @@ mod tests {
             let now = Duration::from_secs(second as u64);
             revisions.note(now, 100 + second);
             assert_eq!(revisions.compactable(now), if second < 60 { 0 } else { 40 + second });
-            assert_eq!(revisions.before_recent(), 100.max(second - 500));
         }
     }
 }

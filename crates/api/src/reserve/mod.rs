@@ -1,12 +1,12 @@
 //! The decisions about a full quota, without clock, locks or I/O. ADR 0017 gives the reasons.
 //!
-//! The *reserve* is a tenth of the quota on top of it. Keys that filled the quota are *restricted*: they may not grow into
-//! the reserve, while all others may.
+//! The *reserve* is a tenth of the quota on top of it. Keys that have more of the newest data than is left of the reserve
+//! are *restricted*: they may not grow, while all others may.
 //!
 //! | module | decides |
 //! |---|---|
 //! | `write` | what kind of write a request is |
-//! | `admission` | whether that write may use the reserve |
+//! | `admission` | whether that write fits the quotas of the store and of a prefix |
 //! | `restriction` | which keys are restricted |
 //! | `compaction` | how far to compact early |
 
@@ -15,9 +15,9 @@ mod compaction;
 mod restriction;
 mod write;
 
-pub(crate) use admission::{Refusal, admit};
+pub(crate) use admission::{Refusal, admit, prefix_limit};
 pub use compaction::{Reclaimable, Revisions};
-pub use restriction::{Record, Restriction, Restrictions, Scope, Tally};
+pub use restriction::{Newest, Record, Restriction, Scope};
 pub(crate) use write::Kind;
 
 /// A quota in bytes.
@@ -35,13 +35,33 @@ impl Quota {
         self.percent(95)
     }
 
+    /// The bytes that new data may still take, in the quota and the reserve.
+    pub fn left(self, live_bytes: u64) -> u64 {
+        self.limit(Kind::Growth).saturating_sub(live_bytes)
+    }
+
+    /// An amount that is too small to restrict keys or to scan the store for.
+    pub(crate) fn negligible(self) -> u64 {
+        self.0 / 400
+    }
+
+    /// How far into the reserve a kind of write may go. Less important kinds cannot take the space of the others.
+    fn limit(self, kind: Kind) -> u64 {
+        match kind {
+            Kind::Growth => self.percent(108),
+            Kind::Update => self.percent(108).midpoint(self.percent(109)),
+            Kind::Deletion => self.percent(109),
+            Kind::Heartbeat => self.percent(110),
+        }
+    }
+
     /// The live bytes at which NOSPACE is raised.
     pub fn alarm_at(self, has_reserve: bool) -> u64 {
-        if has_reserve { self.percent(110) } else { self.0 }
+        if has_reserve { self.limit(Kind::Heartbeat) } else { self.0 }
     }
 
     /// The live bytes below which NOSPACE is cleared.
     pub fn disarm_below(self, has_reserve: bool) -> u64 {
-        if has_reserve { self.percent(108) } else { self.nearly_full() }
+        if has_reserve { self.limit(Kind::Deletion) } else { self.nearly_full() }
     }
 }

@@ -1,9 +1,11 @@
-//! Finds the keys that are responsible for a full quota, from a scan of the store's records.
+//! Which keys are restricted, as a function of the store's records.
 //!
-//! Keys are compared by *group*: a Kubernetes resource, or else the first folder. A restriction is then narrowed to the
-//! namespace, folder or key that has most of the group's bytes.
+//! A *tenant* is the prefix of a Kubernetes cluster, or else a top-level folder. A *group* is a resource or folder in it.
+//! Both are measured by their bytes among the newest records, of which as many count as fit into the reserve for new data.
+//! Whatever enters the reserve pushes as much out of these, so keys that were written below the quota never reach a limit.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, BinaryHeap};
 use std::fmt;
 
 use bytes::Bytes;
@@ -11,23 +13,19 @@ use dolmen_types::kubernetes::ObjectKey;
 
 use super::Quota;
 
-/// Number of scopes kept while counting. At twice as many, the smaller half is forgotten.
-const MAX_SCOPES: usize = 8192;
-/// Longer keys and prefixes only count towards shorter prefixes.
-const MAX_SCOPE_BYTES: usize = 512;
-/// Number of folder levels below a group to which a restriction can be narrowed.
-const MAX_DEPTH: usize = 3;
-/// With this many restrictions, further groups are only stopped by the limits of the reserve.
-const MAX_RESTRICTIONS: usize = 8;
-/// The percentage of the quota that a group must have, or must have added in the reserve, to be restricted.
-const MIN_SHARE: u64 = 3;
-/// A group that recently wrote this percentage of the quota is responsible, even if another is larger.
-const RECENT_SHARE: u64 = 10;
+/// A tenant may have as much as this many groups.
+const GROUPS_IN_TENANT: u64 = 4;
+/// Further Kubernetes clusters count as plain folders.
+const MAX_CLUSTERS: usize = 4096;
+/// A restriction is not narrowed to a longer name.
+const MAX_NAME_BYTES: usize = 512;
 
 /// A version of a key that counts towards the quota.
 pub struct Record<'a> {
     pub key: &'a [u8],
     pub revision: i64,
+    /// The revision that created the key.
+    pub created: i64,
     pub bytes: u64,
     /// The lowest revision at which a compaction removes it; `None` for the current version.
     pub removed_at: Option<i64>,
@@ -37,25 +35,23 @@ pub struct Record<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Scope {
     Prefix(Bytes),
+    /// The keys directly in a folder, without those in its subfolders.
+    Folder(Bytes),
     Key(Bytes),
 }
 
 impl Scope {
-    fn named(name: &[u8]) -> Self {
-        let name = Bytes::copy_from_slice(name);
-        if name.ends_with(b"/") { Self::Prefix(name) } else { Self::Key(name) }
-    }
-
     /// The prefix or the key.
     pub fn name(&self) -> &[u8] {
-        let (Self::Prefix(name) | Self::Key(name)) = self;
-        name
+        let (Self::Prefix(name) | Self::Folder(name) | Self::Key(name)) = self;
+        if name.is_empty() { b"(keys in no folder)" } else { name }
     }
 
     /// Whether `key` is in the set.
     pub fn contains(&self, key: &[u8]) -> bool {
         match self {
             Self::Prefix(prefix) => key.starts_with(prefix),
+            Self::Folder(folder) => key.starts_with(folder) && folders(key, folder.len()).next().is_none(),
             Self::Key(own) => key == own,
         }
     }
@@ -63,152 +59,129 @@ impl Scope {
 
 impl fmt::Display for Scope {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let what = if matches!(self, Self::Prefix(_)) { "prefix" } else { "key" };
+        let what = if matches!(self, Self::Key(_)) { "key" } else { "prefix" };
         write!(f, "the {what} {}", self.name().escape_ascii())
     }
 }
 
-/// Keys that may not grow beyond the quota.
+/// Keys that may not grow.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restriction {
     pub scope: Scope,
-    /// Their size, with old versions.
+    /// Their size among the newest records.
     pub bytes: u64,
-    /// The size of the old versions.
-    pub superseded_bytes: u64,
-    /// `bytes` when the restriction began.
-    pub initial_bytes: u64,
+    /// The part of that which has replaced other versions since the last compaction.
+    pub rewritten: u64,
 }
 
-#[derive(Clone, Copy, Default)]
-struct Size {
-    is_group: bool,
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Entry {
+    /// The revision at which it made the store larger.
+    added: i64,
+    key: Box<[u8]>,
     bytes: u64,
-    superseded: u64,
-    recent: u64,
+    is_rewrite: bool,
 }
 
-/// The sizes found by one scan; see [`Restrictions::tally`].
-pub struct Tally {
-    is_kubernetes: bool,
-    before_recent: i64,
-    restricted: Vec<Restriction>,
-    /// By name, without the restricted keys.
-    scopes: BTreeMap<Box<[u8]>, Size>,
+/// Collects the newest records of a scan, without their values.
+pub struct Newest {
+    quota: Quota,
+    compacted: i64,
+    entries: BinaryHeap<Reverse<Entry>>,
+    bytes: u64,
+    /// The prefixes of Kubernetes clusters.
+    clusters: BTreeSet<Box<[u8]>>,
 }
 
-impl Tally {
+impl Newest {
+    /// For a store that is `compacted` at that revision.
+    pub fn new(quota: Quota, compacted: i64) -> Self {
+        Self { quota, compacted, entries: BinaryHeap::new(), bytes: 0, clusters: BTreeSet::new() }
+    }
+
     /// Counts a record.
-    pub fn add(&mut self, record: &Record<'_>) {
-        let Record { key, bytes, .. } = *record;
-        let superseded = if record.removed_at.is_some() { bytes } else { 0 };
-        if let Some(restriction) = self.restricted.iter_mut().find(|it| it.scope.contains(key)) {
-            restriction.bytes += bytes;
-            restriction.superseded_bytes += superseded;
-            return;
+    pub fn add(&mut self, &Record { key, revision, created, bytes, .. }: &Record<'_>) {
+        let cluster = key.strip_suffix(b"namespaces/kube-system").filter(|_| self.clusters.len() < MAX_CLUSTERS);
+        self.clusters.extend(cluster.map(Box::from));
+        // An update takes no more space once the version before it is compacted.
+        let added = if revision > self.compacted { revision } else { created };
+        self.entries.push(Reverse(Entry { added, key: key.into(), bytes, is_rewrite: added != created }));
+        let mut excess = (self.bytes + bytes).saturating_sub(self.quota.left(self.quota.0));
+        self.bytes = self.bytes + bytes - excess;
+        while excess > 0
+            && let Some(Reverse(oldest)) = self.entries.pop()
+        {
+            let rest = oldest.bytes.saturating_sub(excess);
+            excess -= oldest.bytes - rest;
+            self.entries.extend((rest > 0).then_some(Reverse(Entry { bytes: rest, ..oldest })));
         }
-        let recent = if record.revision > self.before_recent { bytes } else { 0 };
-        let group = self.group(key).len();
-        let folders = (group + 1..key.len().min(MAX_SCOPE_BYTES)).filter(|end| key[end - 1] == b'/').take(MAX_DEPTH);
-        // A single key can only matter if it has old versions.
-        let whole = (key.len() > group && (superseded > 0 || self.scopes.contains_key(key))).then_some(key.len());
-        for end in [group].into_iter().chain(folders).chain(whole).filter(|end| *end <= MAX_SCOPE_BYTES) {
-            if let Some(size) = self.scopes.get_mut(&key[..end]) {
-                size.bytes += bytes;
-                size.superseded += superseded;
-                size.recent += recent;
-            } else {
-                self.scopes.insert(key[..end].into(), Size { is_group: end == group, bytes, superseded, recent });
+    }
+
+    /// The groups and tenants that are over their limits. Of those that contain a key, the first applies.
+    pub fn restrictions(self, live_bytes: u64) -> Vec<Restriction> {
+        let limit = self.quota.left(live_bytes).max(self.quota.negligible());
+        let mut rows: Vec<_> = self.entries.iter().map(|Reverse(entry)| self.row(entry)).collect();
+        rows.sort_unstable_by_key(|row| (row.tenant, row.group, &row.entry.key));
+        let groups = rows.chunk_by(|a, b| (a.tenant, a.group) == (b.tenant, b.group));
+        let mut all: Vec<_> = groups.filter(|group| size(group) > limit).map(narrow).collect();
+        all.sort_by_key(|restriction| Reverse(restriction.bytes));
+        for tenant in rows.chunk_by(|a, b| a.tenant == b.tenant) {
+            let name = tenant[0].tenant;
+            // A cluster that has the store to itself takes space from no other tenant.
+            let is_everything = || name.is_empty() || self.clusters.len() == 1 && self.clusters.contains(name);
+            if size(tenant) / GROUPS_IN_TENANT > limit && !is_everything() {
+                all.retain(|group| group.scope.name() != name);
+                all.push(restrict(Scope::Prefix, name, tenant));
             }
         }
-        if self.scopes.len() >= 2 * MAX_SCOPES {
-            let mut scopes: Vec<_> = std::mem::take(&mut self.scopes).into_iter().collect();
-            scopes.sort_by_key(|(_, size)| std::cmp::Reverse((size.is_group, size.bytes)));
-            self.scopes = scopes.into_iter().take(MAX_SCOPES).collect();
-        }
+        all
     }
 
-    fn group<'k>(&self, key: &'k [u8]) -> &'k [u8] {
-        if !self.is_kubernetes {
-            return key.iter().skip(1).position(|byte| *byte == b'/').map_or(key, |at| &key[..at + 2]);
-        }
-        match ObjectKey::parse_prefixed(key) {
-            Some((prefix, object)) => &key[..=prefix.len() + object.resource.len()],
-            // Its first folder may be the one that has all of Kubernetes' resources.
-            None => key,
-        }
-    }
-
-    fn groups(&self) -> impl Iterator<Item = (&[u8], &Size)> {
-        self.scopes.iter().filter(|(_, size)| size.is_group).map(|(name, size)| (&**name, size))
-    }
-
-    /// Restricts the narrowest scope that has three quarters of a group by `measure`.
-    fn narrow(&self, (group, size): (&[u8], &Size), measure: fn(&Size) -> u64) -> Restriction {
-        let (all, enough) = (Scope::named(group), measure(size) / 4 * 3);
-        let large = self.scopes.iter().filter(|(name, size)| all.contains(name) && measure(size) > enough);
-        let (name, size) = large.max_by_key(|(name, _)| name.len()).map_or((group, size), |(name, size)| (name, size));
-        let Size { bytes, superseded, .. } = *size;
-        Restriction { scope: Scope::named(name), bytes, superseded_bytes: superseded, initial_bytes: bytes }
-    }
-
-    /// The keys that filled the quota; `None` if no group is large enough.
-    fn responsible(&self, quota: Quota) -> Option<Restriction> {
-        let largest = |measure: fn(&Size) -> u64, share| {
-            let group = self.groups().max_by_key(|(_, size)| measure(size))?;
-            (measure(group.1) >= quota.percent(share)).then(|| self.narrow(group, measure))
+    fn row<'e>(&self, entry: &'e Entry) -> Row<'e> {
+        let key = &*entry.key;
+        let cluster = folders(key, 0).find(|folder| self.clusters.contains(*folder));
+        let tenant = cluster.or_else(|| folders(key, 0).next()).unwrap_or_default();
+        let group = match cluster.and_then(|_| ObjectKey::parse(&key[tenant.len()..])) {
+            Some(object) => &key[..=tenant.len() + object.resource.len()],
+            None => folders(key, tenant.len()).next().unwrap_or(tenant),
         };
-        largest(|size| size.recent, RECENT_SHARE).or_else(|| largest(|size| size.bytes, MIN_SHARE))
+        Row { tenant, group, entry }
     }
 }
 
-/// The restrictions since the quota became full.
-#[derive(Default)]
-pub struct Restrictions {
-    active: Vec<Restriction>,
-    /// The size of each group's unrestricted keys, from which its growth is measured; `None` before the first scan.
-    baseline: Option<BTreeMap<Box<[u8]>, u64>>,
+struct Row<'e> {
+    tenant: &'e [u8],
+    /// The same as `tenant` for the keys directly in that.
+    group: &'e [u8],
+    entry: &'e Entry,
 }
 
-impl Restrictions {
-    /// The restrictions, the oldest first. Of those that contain a key, the first applies.
-    pub fn active(&self) -> &[Restriction] {
-        &self.active
-    }
+/// The folders of `key` below its first `len` bytes, the outermost first.
+fn folders(key: &[u8], len: usize) -> impl Iterator<Item = &[u8]> {
+    (len + 1..key.len().min(MAX_NAME_BYTES)).filter(|at| key[*at] == b'/').map(|at| &key[..=at])
+}
 
-    /// An empty tally for the next scan. Revisions after `before_recent` count as recent.
-    pub fn tally(&self, is_kubernetes: bool, before_recent: i64) -> Tally {
-        let emptied = |it: &Restriction| Restriction { bytes: 0, superseded_bytes: 0, ..it.clone() };
-        let restricted = self.active.iter().map(emptied).collect();
-        Tally { is_kubernetes, before_recent, restricted, scopes: BTreeMap::new() }
-    }
+fn size(rows: &[Row<'_>]) -> u64 {
+    rows.iter().map(|row| row.entry.bytes).sum()
+}
 
-    /// Takes the result of a scan. The first restricts the keys that filled the quota. Later ones restrict groups that
-    /// fill the reserve, and release keys that have shrunk to half.
-    pub fn update(&mut self, quota: Quota, tally: &Tally) {
-        let added: Vec<_> = match &self.baseline {
-            None => tally.responsible(quota).into_iter().collect(),
-            Some(baseline) => tally
-                .groups()
-                .filter(|(name, size)| size.bytes >= baseline.get(*name).unwrap_or(&0) + quota.percent(MIN_SHARE))
-                .take(MAX_RESTRICTIONS - tally.restricted.len())
-                .map(|group| tally.narrow(group, |size| size.recent))
-                .collect(),
-        };
-        let baseline =
-            self.baseline.get_or_insert_with(|| tally.groups().map(|(name, size)| (name.into(), size.bytes)).collect());
-        for restriction in &added {
-            let group = tally.group(restriction.scope.name());
-            let bytes = tally.scopes.get(group).map_or(0, |size| size.bytes);
-            baseline.insert(group.into(), bytes.saturating_sub(restriction.bytes));
-        }
-        self.active.clear();
-        for restriction in tally.restricted.iter().cloned().chain(added) {
-            if restriction.bytes > restriction.initial_bytes / 2 {
-                self.active.push(restriction);
-            } else {
-                *baseline.entry(tally.group(restriction.scope.name()).into()).or_default() += restriction.bytes;
+fn restrict(scope: fn(Bytes) -> Scope, name: &[u8], rows: &[Row<'_>]) -> Restriction {
+    let rewritten = rows.iter().filter(|row| row.entry.is_rewrite).map(|row| row.entry.bytes).sum();
+    Restriction { scope: scope(Bytes::copy_from_slice(name)), bytes: size(rows), rewritten }
+}
+
+/// Restricts the innermost folder that has three quarters of a group, or the key whose versions have.
+fn narrow<'e>(mut rows: &[Row<'e>]) -> Restriction {
+    let (mut name, most) = (rows[0].group, size(rows) / 4 * 3);
+    loop {
+        let child = |row: &Row<'e>| folders(&row.entry.key, name.len()).next().ok_or(&*row.entry.key);
+        let large = rows.chunk_by(|a, b| child(a) == child(b)).find(|part| size(part) > most);
+        match large.map(|part| (child(&part[0]), part)) {
+            Some((Ok(folder), part)) => (name, rows) = (folder, part),
+            Some((Err(key), part)) if part.len() > 1 && key.len() <= MAX_NAME_BYTES => {
+                return restrict(Scope::Key, key, part);
             }
+            _ => return restrict(if name == rows[0].tenant { Scope::Folder } else { Scope::Prefix }, name, rows),
         }
     }
 }
@@ -217,70 +190,130 @@ impl Restrictions {
 mod tests {
     use super::*;
 
-    const QUOTA: Quota = Quota(1000);
-    const OLD: i64 = 1;
-    const NEW: i64 = 9;
+    const QUOTA: Quota = Quota(10_000);
+    const RECORD_BYTES: u64 = 10;
 
-    /// Scans rows of key, revision and bytes, in records of 10 bytes. With a `*` they are different keys, and otherwise
-    /// versions of one. Returns the restricted names.
-    fn scan(restrictions: &mut Restrictions, rows: &[(&str, i64, u64)]) -> Vec<String> {
-        let mut tally = restrictions.tally(rows[0].0.starts_with("/r/"), 5);
-        for &(pattern, revision, bytes) in rows {
-            for left in (0..bytes / 10).rev() {
-                let removed_at = (left > 0 && !pattern.contains('*')).then_some(revision + 1);
-                let key = pattern.replace('*', &left.to_string());
-                tally.add(&Record { key: key.as_bytes(), revision, bytes: 10, removed_at });
-                assert!(tally.scopes.len() < 2 * MAX_SCOPES);
+    /// Holds 1000 records within its quota.
+    #[derive(Default)]
+    struct Store {
+        /// Key, revision and revision of creation.
+        records: Vec<(String, i64, i64)>,
+        compacted: i64,
+    }
+
+    impl Store {
+        fn of_clusters(prefixes: &[&str]) -> Self {
+            let mut store = Self::default();
+            for prefix in prefixes {
+                store.write(&[&format!("{prefix}namespaces/kube-system")], 1);
             }
+            store
         }
-        restrictions.update(QUOTA, &tally);
-        restrictions.active().iter().map(|it| it.scope.name().escape_ascii().to_string()).collect()
-    }
 
-    fn first(rows: &[(&str, i64, u64)]) -> Vec<String> {
-        scan(&mut Restrictions::default(), rows)
-    }
+        fn restrictions(&self) -> Vec<Restriction> {
+            let mut newest = Newest::new(QUOTA, self.compacted);
+            for &(ref key, revision, created) in &self.records {
+                newest.add(&Record { key: key.as_bytes(), revision, created, bytes: RECORD_BYTES, removed_at: None });
+            }
+            newest.restrictions(self.records.len() as u64 * RECORD_BYTES)
+        }
 
-    #[test]
-    fn the_narrowest_responsible_scope_is_restricted() {
-        let pods = ("/r/pods/*/web", NEW, 90);
-        assert_eq!(first(&[pods, ("/r/x.io/reports/*/a", OLD, 900)]), ["/r/x.io/reports/"]);
-        assert_eq!(first(&[pods, ("/r/pods/ci/*", OLD, 900)]), ["/r/pods/ci/"]);
-        assert_eq!(first(&[pods, ("/r/pods/ci/hot", NEW, 900)]), ["/r/pods/ci/hot"]);
-        assert_eq!(first(&[("/a/*/x", OLD, 700), ("/b/*", OLD, 300)]), ["/a/"]);
-        assert!(first(&[("flat*", NEW, 1000)]).is_empty());
-        assert!(first(&[pods, ("/r/*", NEW, 900)]).iter().all(|name| name != "/r/"));
-        assert!(!Scope::named(b"/r/pods/ci/hot").contains(b"/r/pods/ci/hotel"));
-    }
+        fn names(&self) -> Vec<String> {
+            self.restrictions().iter().map(|it| it.scope.name().escape_ascii().to_string()).collect()
+        }
 
-    #[test]
-    fn a_larger_resource_that_does_not_grow_is_not_restricted() {
-        let (mut restrictions, secrets) = (Restrictions::default(), ("/r/secrets/*/a", OLD, 700));
-        for age in [NEW, OLD] {
-            assert_eq!(scan(&mut restrictions, &[secrets, ("/r/events/*/a", age, 300)]), ["/r/events/"]);
+        /// Writes the keys in turn, with the revision for a `*`, until all are restricted. Returns how many it wrote.
+        fn write(&mut self, patterns: &[&str], rounds: usize) -> usize {
+            let (before, mut refused) = (self.records.len(), 0);
+            for pattern in patterns.repeat(rounds) {
+                let revision = self.records.last().map_or(1, |last| last.1 + 1);
+                let key = pattern.replace('*', &revision.to_string());
+                if self.records.len() < 1000 || self.restrictions().iter().all(|it| !it.scope.contains(key.as_bytes()))
+                {
+                    let created = self.records.iter().find(|it| it.0 == key).map_or(revision, |it| it.2);
+                    self.records.push((key, revision, created));
+                    refused = 0;
+                } else if refused == patterns.len() {
+                    break;
+                } else {
+                    refused += 1;
+                }
+            }
+            self.records.len() - before
+        }
+
+        fn compact(&mut self) {
+            self.compacted = self.records.last().unwrap().1;
+            let mut seen = BTreeSet::new();
+            self.records.reverse();
+            self.records.retain(|it| seen.insert(it.0.clone()));
+            self.records.reverse();
         }
     }
 
     #[test]
-    fn a_second_writer_is_restricted_and_one_that_shrinks_is_released() {
-        let mut restrictions = Restrictions::default();
-        let mut jobs = |a, b| scan(&mut restrictions, &[("/r/jobs/a/*", NEW, a), ("/r/jobs/b/*", NEW, b)]);
-        assert_eq!(jobs(900, 100), ["/r/jobs/a/"]);
-        assert_eq!(jobs(900, 120), ["/r/jobs/a/"]);
-        assert_eq!(jobs(900, 130), ["/r/jobs/a/", "/r/jobs/b/"]);
-        assert_eq!([jobs(900, 60), jobs(900, 60)], [["/r/jobs/a/"]; 2]);
-    }
-
-    #[test]
-    fn a_hot_key_is_found_among_more_scopes_than_are_kept() {
-        assert_eq!(first(&[("/r/pods/*/a", OLD, 400_000), ("/r/pods/x/hot", NEW, 900)]), ["/r/pods/x/hot"]);
-    }
-
-    #[test]
-    fn odd_keys_are_counted() {
+    fn a_runaway_stops_at_the_quota_whatever_its_keys_look_like() {
         let long = "/r/pods/".to_owned() + &"x".repeat(600);
-        for key in ["/", "//", "/r/", "/r//", "/r/x.y/", "/r/pods/", "/r/pods/////////", &long] {
-            assert_eq!(first(&[(key, NEW, 1000)]).len(), 1, "{key}");
+        for (pattern, name) in [
+            ("/r/x.io/reports/*/a", "/r/x.io/reports/"),
+            ("/r/pods/ci/*", "/r/pods/ci/"),
+            ("/r/pods/ci/hot", "/r/pods/ci/hot"),
+            ("/k8s/prod/pods/*/a", "/k8s/prod/pods/"),
+            ("/r/*", "/r/"),
+            ("app/logs/*", "app/logs/"),
+            ("/flat*", "(keys in no folder)"),
+            ("/", "/"),
+            ("/r//", "/r//"),
+            ("/r/x.y/", "/r/x.y/"),
+            (&long, "/r/pods/"),
+        ] {
+            let mut store = Store::of_clusters(&["/r/", "/k8s/prod/"]);
+            assert_eq!(store.write(&[pattern], 2000), 999, "{pattern}");
+            assert_eq!(store.names(), [name]);
+            assert_eq!(store.write(&["/r/secrets/a/*", "/k8s/prod/secrets/a/*", "app/users/*"], 3), 9, "{pattern}");
+            assert_eq!(store.names(), [name]);
+        }
+    }
+
+    #[test]
+    fn what_was_written_below_the_quota_is_never_restricted() {
+        for secrets in [550, 950, 999] {
+            let mut store = Store::of_clusters(&["/r/"]);
+            store.write(&["/r/secrets/*/a"], secrets);
+            store.write(&["/r/jobs/ci/*"], 2000);
+            assert_eq!(store.names(), ["/r/jobs/ci/"]);
+        }
+    }
+
+    #[test]
+    fn a_slow_leak_is_restricted_beside_a_larger_resource_that_is_written_more() {
+        let mut store = Store::of_clusters(&["/r/"]);
+        let pods: Vec<_> = (0..800).map(|number| format!("/r/pods/a/{number}")).collect();
+        let pods: Vec<_> = pods.iter().map(String::as_str).collect();
+        store.write(&pods, 1);
+        for updated in pods.chunks(20).cycle().take(60) {
+            store.compact();
+            assert_eq!(store.write(updated, 1), 20);
+            store.write(&["/r/jobs/ci/*"], 4);
+        }
+        assert_eq!(store.names(), ["/r/jobs/ci/"]);
+    }
+
+    #[test]
+    fn each_further_runaway_gets_half_of_what_is_left() {
+        let mut store = Store::of_clusters(&["/r/"]);
+        let written = ["/r/a/*", "/r/b/*", "/r/c/*", "/r/d/*"].map(|pattern| store.write(&[pattern], 2000));
+        assert_eq!(written, [1000, 40, 20, 10]);
+        assert_eq!(store.write(&["/r/pods/a/*"], 3), 3);
+    }
+
+    #[test]
+    fn a_tenant_with_many_groups_leaves_room_for_the_others() {
+        for (mut store, red) in [(Store::of_clusters(&["/k/red/", "/k/blue/"]), "/k/red/"), (Store::default(), "/red/")]
+        {
+            store.write(&[&format!("{red}*/a")], 2000);
+            assert_eq!((store.records.len(), store.names()), (1061, vec![red.to_owned()]));
+            assert_eq!(store.write(&["/k/blue/pods/a/*"], 9), 9);
         }
     }
 }

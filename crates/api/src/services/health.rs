@@ -173,7 +173,7 @@ async fn run(local: &Local, check: Check) -> Result<(), String> {
         }
         Check::SerializableRead => read(local, true, None).await,
         // Scripts know etcd's list of checks, so a stall has none of its own.
-        Check::LinearizableRead => match conditions::evidence(&local.server, Kind::WritesStalled) {
+        Check::LinearizableRead => match conditions::stall(&local.server) {
             Some(stall) => Err(stall),
             None => read(local, false, None).await,
         },
@@ -241,9 +241,16 @@ async fn first_failure(local: &Local, excluded: &BTreeSet<String>, serializable:
             _ => "ALARM UNKNOWN".to_owned().into(),
         });
     }
+    let lacks = Shortage::of(local.node(), quota(local.config().quota_bytes));
+    if let Some(lacks) = lacks.filter(|_| !serializable && !excluded.contains("NOSPACE")) {
+        return Some(HealthFailure { reason: "NOSPACE".into(), detail: Some(lacks.to_string()) });
+    }
     let current = conditions::current(&local.server);
-    let failing: &[Kind] =
-        if serializable { &[Kind::Damage] } else { &[Kind::Damage, Kind::NoLeader, Kind::WritesStalled] };
+    let failing: &[Kind] = if serializable {
+        &[Kind::Damage]
+    } else {
+        &[Kind::Damage, Kind::NoLeader, Kind::WritesStalled, Kind::SyncStalled]
+    };
     if let Some(found) = failing.iter().find_map(|kind| current.iter().find(|condition| condition.kind == *kind)) {
         return Some(if found.kind == Kind::NoLeader { NO_LEADER } else { &found.evidence }.to_owned().into());
     }

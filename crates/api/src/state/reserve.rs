@@ -1,7 +1,7 @@
 //! The state of the reserve above the quota. Writes that reach the quota read it; the server's quota service updates it.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use dolmen_mvcc::{KeyValueRef, RangeOptions, Reader};
@@ -55,12 +55,11 @@ pub struct Reserve {
 
 #[derive(Default)]
 struct State {
-    /// `None`: the store has not been scanned since the quota became full.
-    restrictions: Option<Vec<Restriction>>,
+    restrictions: Vec<Restriction>,
+    /// The live bytes at the end of the last scan; 0 if the store has been below its quota since.
+    scanned_at: u64,
     /// Bytes admitted since the last scan.
     admitted: u64,
-    /// When a write last reached the quota.
-    reached: Option<Instant>,
 }
 
 impl Reserve {
@@ -74,7 +73,7 @@ impl Reserve {
     }
 
     /// Whether the store has held Kubernetes' data since the start.
-    pub fn is_kubernetes(&self, node: &Handle) -> bool {
+    fn is_kubernetes(&self, node: &Handle) -> bool {
         if !self.is_kubernetes.load(Relaxed) && holds_kubernetes(&node.reader()) {
             self.is_kubernetes.store(true, Relaxed);
         }
@@ -99,29 +98,25 @@ impl Reserve {
         self.is_unsupported.store(!is_supported, Relaxed);
     }
 
-    /// Whether a write has reached the quota within the last `period`.
-    pub fn was_reached_within(&self, period: Duration) -> bool {
-        self.state.lock().reached.is_some_and(|reached| reached.elapsed() < period)
-    }
-
     /// Returns when a write waits for [`Reserve::publish`].
     pub async fn scan_wanted(&self) {
         self.scan_wanted.notified().await;
     }
 
-    /// Sets the result of a scan; `None` when the quota is no longer full.
-    pub fn publish(&self, restrictions: Option<Vec<Restriction>>) {
-        let mut state = self.state.lock();
-        (state.restrictions, state.admitted) = (restrictions, 0);
+    /// Sets the result of a scan that ended at `live_bytes`, and returns the previous one.
+    pub fn publish(&self, restrictions: Vec<Restriction>, live_bytes: u64) -> Vec<Restriction> {
+        let state = State { restrictions, scanned_at: live_bytes, admitted: 0 };
+        let previous = std::mem::replace(&mut *self.state.lock(), state);
         self.scanned.notify_waiters();
+        previous.restrictions
     }
 
     pub(crate) fn restrictions(&self) -> Vec<Restriction> {
-        self.state.lock().restrictions.clone().unwrap_or_default()
+        self.state.lock().restrictions.clone()
     }
 
-    /// Decides about a write to `keys` that reaches the quota. After each percent of the quota, all but heartbeats wait
-    /// for a scan, so that a fast writer is found before it has used up the reserve.
+    /// Decides about a write to `keys` that reaches the quota. Once the store has changed by an eighth of what is left,
+    /// all but heartbeats wait for a scan, so that a fast writer is found before it has used up the reserve.
     pub(crate) async fn admit(
         &self,
         node: &Handle,
@@ -135,14 +130,15 @@ impl Reserve {
         loop {
             let scanned = self.scanned.notified();
             {
-                let State { restrictions, admitted, reached } = &mut *self.state.lock();
-                *reached = Some(Instant::now());
-                if !may_wait || restrictions.is_some() && *admitted <= quota.percent(1) {
-                    let restriction =
-                        restrictions.iter_mut().flatten().find(|it| keys.iter().any(|key| it.scope.contains(key)));
-                    reserve::admit(quota, node.live_bytes() + cost, kind, restriction.as_deref())?;
+                let State { restrictions, scanned_at, admitted } = &mut *self.state.lock();
+                let live_bytes = node.live_bytes();
+                let changed = live_bytes.abs_diff(*scanned_at).max(*admitted);
+                let is_current = changed <= (quota.left(live_bytes) / 8).max(quota.negligible());
+                if !may_wait || is_current || live_bytes < quota.0 {
+                    let restriction = restrictions.iter_mut().find(|it| keys.iter().any(|key| it.scope.contains(key)));
+                    reserve::admit(quota, live_bytes + cost, kind, restriction.as_deref())?;
                     if let Some(restriction) = restriction {
-                        restriction.superseded_bytes += cost;
+                        restriction.rewritten += cost;
                     }
                     *admitted += cost;
                     return Ok(());

@@ -238,13 +238,43 @@ async fn a_full_store_refuses_what_grows_it() {
     assert!(status == 503 && health.starts_with(expected) && health.contains("quota"), "{status} {health}");
 }
 
-/// The cluster may well go on with other members: no alarm is raised, and the error says what is wrong with this one.
 #[tokio::test]
-async fn a_full_disk_refuses_the_same_and_says_that_it_is_the_disk() {
+async fn a_member_that_cannot_apply_is_unhealthy_and_sends_go_clients_to_another() {
     let member = TestMember::start();
     let client = Client::connect(member.address).await;
-    client.unary::<PutResponse>(PUT, &put("a", "1")).await.unwrap();
+    member.node().set_disk_room(DiskRoom::Out, 0);
+    let (request, go) = (put("a", "1"), [("client-api-version", "3.6")]);
+    for headers in [&[][..], &[], &go] {
+        let refused = client.unary_with::<PutResponse>(PUT, headers, &request).await.unwrap_err();
+        assert!(refused.message.contains("the disk of this member"), "{refused:?}");
+    }
+    let delete = DeleteRangeRequest { key: "a".into(), ..Default::default() };
+    let refused = client.unary_with::<DeleteRangeResponse>("/etcdserverpb.KV/DeleteRange", &go, &delete).await;
+    let retried = status::Status::new(status::Code::Unavailable, "there is no connection available");
+    assert_eq!(refused, Err(failed(&retried)));
+    assert_eq!(client.unary_with::<PutResponse>(PUT, &go, &request).await, Err(failed(&retried)));
+    assert_eq!(client.unary::<RangeResponse>(RANGE, &get("a")).await.unwrap().count, 0);
+    assert_eq!(http1(member.address, "GET", "/health", &[]).await.0, 503);
+}
+
+#[tokio::test]
+async fn a_nearly_full_disk_refuses_only_without_a_quorum_that_has_room_and_never_recovery() {
+    let member = TestMember::start();
+    let client = Client::connect(member.address).await;
+    let lease = "/registry/leases/kube-node-lease/n";
     member.node().set_disk_room(DiskRoom::Low, 0);
+    for key in ["a", lease] {
+        client.unary::<PutResponse>(PUT, &put(key, "1")).await.unwrap();
+    }
+    assert_eq!(http1(member.address, "GET", "/health", &[]).await.0, 200);
+
+    member.node().set_disk_room(DiskRoom::Needed, 0);
+    for request in [put(lease, "12"), put("a", r#"{"deletionTimestamp":"now"}"#)] {
+        client.unary::<PutResponse>(PUT, &request).await.unwrap();
+    }
+    for (path, status) in [("/health", 503), ("/health?exclude=NOSPACE", 200), ("/readyz", 200)] {
+        assert_eq!(http1(member.address, "GET", path, &[]).await.0, status, "{path}");
+    }
     let refused = client.unary::<PutResponse>(PUT, &put("a", "2")).await.unwrap_err();
     assert_eq!(refused.code, status::NO_SPACE.code.number() as u32);
     assert!(refused.message.starts_with(&*status::NO_SPACE.message) && refused.message.contains("disk"), "{refused:?}");

@@ -104,8 +104,10 @@ async function memberCards(signal) {
     restricted.size > 0 &&
       callout(
         "fail",
-        prose("These keys have filled the quota and may not grow. Stop their writer, and delete what is not needed."),
-        [...restricted].map(([name, bytes]) => h("p", {}, h("bdi", { class: "mono" }, line(name)), `: ${size(bytes)}`)),
+        prose("These keys grew above the quota and may not grow further. Stop their writer, and delete what is not needed."),
+        [...restricted].map(([name, bytes]) =>
+          h("p", {}, h("bdi", { class: "mono" }, line(name)), `: ${size(bytes)} of the newest data`),
+        ),
       ),
     damaged > 0 &&
       callout("fail", prose(`${count(damaged, "damaged record")} waiting for repair. See doctor on the overview.`)),

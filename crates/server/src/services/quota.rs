@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dolmen_api::reserve::{Quota, Reclaimable, Record, Restriction, Restrictions, Revisions, Tally};
+use dolmen_api::reserve::{Newest, Quota, Reclaimable, Record, Restriction, Revisions};
 use dolmen_api::{QuotaProtection, Reserve};
-use dolmen_mvcc::{RangeError, Reader};
-use dolmen_node::{ApplyError, RequestError};
+use dolmen_mvcc::RangeError;
+use dolmen_node::{ApplyError, Handle, RequestError};
 use dolmen_proto::etcdserverpb::{AlarmType, CompactionRequest, InternalRaftRequest};
 use dolmen_transport::ext::{SPACE_PATH, SpaceReport};
 
@@ -22,8 +22,6 @@ const TICK: Duration = Duration::from_secs(1);
 const INTERVAL: Duration = Duration::from_secs(5);
 /// After a scan, the next regular one waits this many times as long as it took.
 const SCAN_PAUSE_FACTOR: u32 = 10;
-/// How long the restrictions of a nearly full store outlast the last write that reached the quota.
-const RESTRICTIONS_KEPT: Duration = Duration::from_secs(300);
 /// An upper estimate of the bytes of a record besides its payload.
 const RECORD_OVERHEAD: u64 = 48;
 
@@ -34,8 +32,7 @@ pub fn start(config: &Config, services: &Services, reserve: Arc<Reserve>) {
         return;
     }
     tokio::spawn(follow_support(services.clone(), reserve.clone()));
-    let (revisions, restrictions) = Default::default();
-    tokio::spawn(Scanner { services: services.clone(), reserve, quota, revisions, restrictions }.run());
+    tokio::spawn(Scanner { services: services.clone(), reserve, quota, revisions: Revisions::default() }.run());
 }
 
 /// Asks the other members whether they support the reserve. For one that does not respond, its last response holds.
@@ -68,8 +65,6 @@ struct Scanner {
     reserve: Arc<Reserve>,
     quota: Quota,
     revisions: Revisions,
-    /// `None` unless the quota is full.
-    restrictions: Option<Restrictions>,
 }
 
 impl Scanner {
@@ -80,20 +75,18 @@ impl Scanner {
             let revision = node.revision();
             self.revisions.note(began.elapsed(), revision);
             let is_wanted = tokio::time::timeout(TICK, self.reserve.scan_wanted()).await.is_ok();
-            if self.is_full() {
-                self.restrictions.get_or_insert_default();
-            } else if let Some(ended) = self.restrictions.take() {
-                self.reserve.publish(None);
-                log_changes(ended.active(), &[]);
+            let is_full = node.live_bytes() >= self.quota.0 && self.reserve.is_available(&node);
+            if !is_full {
+                self.publish(&[], 0);
             }
             let start = Instant::now();
             let is_due = start >= next_scan;
             let compactable = self.revisions.compactable(began.elapsed());
             let may_compact = is_due && self.may_compact(compactable);
-            if !(may_compact || self.restrictions.is_some() && (is_due || is_wanted)) {
+            if !(may_compact || is_full && (is_due || is_wanted)) {
                 continue;
             }
-            let reclaimable = self.scan(compactable).await;
+            let reclaimable = self.scan(compactable, is_full).await;
             if is_due {
                 next_scan = Instant::now() + INTERVAL.max(start.elapsed() * SCAN_PAUSE_FACTOR);
             }
@@ -106,14 +99,6 @@ impl Scanner {
                 }
             }
         }
-    }
-
-    /// Whether restrictions are needed.
-    fn is_full(&self) -> bool {
-        let node = &self.services.node;
-        let stays_full = self.restrictions.is_some() && node.live_bytes() >= self.quota.nearly_full();
-        let was_reached = self.reserve.was_reached_within(if stays_full { RESTRICTIONS_KEPT } else { INTERVAL });
-        (was_reached || node.live_bytes() >= self.quota.0) && self.reserve.is_available(node)
     }
 
     fn has_alarm(&self) -> bool {
@@ -132,18 +117,18 @@ impl Scanner {
     }
 
     /// Scans the store and updates the restrictions. Writes may wait for this, so it does not queue behind other services.
-    async fn scan(&mut self, compactable: i64) -> Result<Reclaimable, String> {
-        let (reader, is_kubernetes) = (self.services.node.reader(), self.reserve.is_kubernetes(&self.services.node));
-        let tally = self.restrictions.as_ref().map(|it| it.tally(is_kubernetes, self.revisions.before_recent()));
-        let scanned = tokio::task::spawn_blocking(move || count_records(&reader, compactable, tally)).await;
-        let (reclaimable, tally) = scanned.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-        if let Some((restrictions, tally)) = self.restrictions.as_mut().zip(tally) {
-            let before = restrictions.active().to_vec();
-            restrictions.update(self.quota, &tally);
-            self.reserve.publish(Some(restrictions.active().to_vec()));
-            log_changes(&before, restrictions.active());
+    async fn scan(&self, compactable: i64, is_full: bool) -> Result<Reclaimable, String> {
+        let (node, quota) = (self.services.node.clone(), is_full.then_some(self.quota));
+        let scanned = tokio::task::spawn_blocking(move || count_records(&node, compactable, quota)).await;
+        let (reclaimable, found) = scanned.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+        if let Some(restrictions) = found {
+            self.publish(&restrictions, self.services.node.live_bytes());
         }
         Ok(reclaimable)
+    }
+
+    fn publish(&self, restrictions: &[Restriction], live_bytes: u64) {
+        log_changes(&self.reserve.publish(restrictions.to_vec(), live_bytes), restrictions);
     }
 
     async fn compact(&self, reclaimable: &Reclaimable) {
@@ -167,32 +152,37 @@ impl Scanner {
     }
 }
 
+/// What a compaction would free, and with a `quota`, the restrictions.
 fn count_records(
-    reader: &Reader,
+    node: &Handle,
     compactable: i64,
-    mut tally: Option<Tally>,
-) -> Result<(Reclaimable, Option<Tally>), RangeError> {
-    let mut reclaimable = Reclaimable::new(reader.compact_revision().unwrap_or(0), compactable);
+    quota: Option<Quota>,
+) -> Result<(Reclaimable, Option<Vec<Restriction>>), RangeError> {
+    let (reader, live_bytes) = (node.reader(), node.live_bytes());
+    let compacted = reader.compact_revision().unwrap_or(0);
+    let mut reclaimable = Reclaimable::new(compacted, compactable);
+    let mut newest = quota.map(|quota| Newest::new(quota, compacted));
     reader.usage().for_each_live(|meta, removed_at| {
         let bytes = u64::from(meta.len) + RECORD_OVERHEAD;
-        let record = Record { key: &meta.key, revision: meta.rev.main, bytes, removed_at };
+        let record = Record { key: &meta.key, revision: meta.rev.main, created: meta.create, bytes, removed_at };
         reclaimable.add(&record);
-        if let Some(tally) = &mut tally {
-            tally.add(&record);
+        if let Some(newest) = &mut newest {
+            newest.add(&record);
         }
     })?;
-    Ok((reclaimable, tally))
+    let restrictions = newest.map(|newest| newest.restrictions(reclaimable.size(live_bytes)));
+    Ok((reclaimable, restrictions))
 }
 
 fn log_changes(before: &[Restriction], after: &[Restriction]) {
     let lacks = |list: &[Restriction], one: &Restriction| list.iter().all(|other| other.scope != one.scope);
-    for Restriction { scope, bytes, superseded_bytes, .. } in after.iter().filter(|one| lacks(before, one)) {
+    for Restriction { scope, bytes, rewritten } in after.iter().filter(|one| lacks(before, one)) {
         tracing::warn!(
             keys = scope.to_string(),
             bytes,
-            superseded_bytes,
+            superseded_bytes = rewritten,
             remedy = "stop their writer and delete what is not needed, or raise --quota-backend-bytes",
-            "the quota is full: writes to the keys that filled it are restricted"
+            "the quota is full: writes to the keys that keep growing are restricted"
         );
     }
     for Restriction { scope, .. } in before.iter().filter(|one| lacks(after, one)) {

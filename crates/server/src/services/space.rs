@@ -3,11 +3,11 @@
 //! * The **quota** is on live bytes, which deleting and compacting bring down at once. What reaches it raises the alarm
 //!   NOSPACE, and below 95 % the member lifts its alarm again (`--auto-disarm`). The leader does so for members that are
 //!   removed, and for those that are down once it has room itself. With the reserve of [`super::quota`], the two levels are
-//!   110 % and 108 %. A learner raises no alarm.
+//!   110 % and 109 %. A learner raises no alarm.
 //! * The **disk** may be full of anything. Some of it is held back ([`Disk::reserve`]), so that a member can still delete,
-//!   compact, take space back and write its log. Where the others can do without it, a member that has come to its reserve
-//!   hands leadership over and refuses such requests at its own door only; with little left it takes no entries of the
-//!   leader either, and catches up later. Where they cannot, it raises NOSPACE as well.
+//!   compact, take space back and write its log. A member that has come to its reserve hands leadership over, and goes on
+//!   serving while a quorum has room. With half of it left, it takes no entries and catches up later, or, if the others
+//!   cannot do without it, raises NOSPACE.
 //! * **History** makes room long before: it shrinks while less than a fifth of the disk is free, the oldest first, and is gone
 //!   where the reserve begins.
 //!
@@ -35,6 +35,8 @@ use crate::process::disk::Disk;
 const INTERVAL: Duration = Duration::from_secs(1);
 const CLOSE: Duration = Duration::from_millis(100);
 
+/// The log allocates this much at once.
+const LOG_SEGMENT: u64 = 64_000_000;
 /// Space for the next log segment, and for a segment that reclaim rewrites before removing the old one.
 const SPARE_SEGMENTS: u64 = 128 << 20;
 /// Upper limit for the margin, which is otherwise a hundredth of the disk.
@@ -43,10 +45,8 @@ const MAX_MARGIN: u64 = 256 << 20;
 /// Minimum time between messages about dropped history: if the disk is low, and if the flag's limit is reached.
 const TOLD_EVERY: [Duration; 2] = [Duration::from_secs(60), Duration::from_secs(3600)];
 
-/// How long there has to be room before an alarm is lifted, and how often that may happen: a Go member counts file bytes,
-/// and may raise it again at once.
+/// How long there has to be room under the quota before an alarm is lifted. A single large write may have raised it.
 const SETTLED: Duration = Duration::from_secs(10);
-const LIFTED_AT_MOST_EVERY: Duration = Duration::from_secs(20);
 
 /// The limits that apply to a member.
 pub struct Limits {
@@ -83,9 +83,9 @@ impl Disk {
         dirs.iter().filter_map(|dir| Self::of(dir)).min_by_key(|disk| disk.spare())
     }
 
-    /// The reserve: spare segments and a margin, but at most a quarter of the disk.
+    /// The reserve: spare segments and a margin, but at most a quarter of what the first log segment leaves of the disk.
     fn reserve(self) -> u64 {
-        (SPARE_SEGMENTS + (self.total / 100).min(MAX_MARGIN)).min(self.total / 4)
+        (SPARE_SEGMENTS + (self.total / 100).min(MAX_MARGIN)).min(self.total.saturating_sub(LOG_SEGMENT) / 4)
     }
 
     /// Free bytes beyond the reserve.
@@ -95,7 +95,7 @@ impl Disk {
 
     /// The share of its maximum size that history may use, in thousandths.
     fn for_history(self) -> u64 {
-        // A member that has begun to refuse clients continues until this much is free.
+        // A member that has come to its reserve keeps none until this much is free.
         let none = self.reserve() + self.reserve() / 8;
         let all = (self.total / 5).max(2 * self.reserve());
         self.free.min(all).saturating_sub(none) * 1000 / (all - none).max(1)
@@ -114,29 +114,6 @@ impl Disk {
         } else {
             DiskRoom::Enough
         }
-    }
-}
-
-/// Decides when an alarm may be cleared. Times are relative to the start.
-#[derive(Default)]
-struct Lifting {
-    /// Since when there has been space.
-    since: Option<Duration>,
-    last: Option<Duration>,
-}
-
-impl Lifting {
-    fn due(&mut self, now: Duration, has_room: bool) -> bool {
-        if !has_room {
-            self.since = None;
-            return false;
-        }
-        let since = *self.since.get_or_insert(now);
-        let due = now - since >= SETTLED && self.last.is_none_or(|last| now - last >= LIFTED_AT_MOST_EVERY);
-        if due {
-            self.last = Some(now);
-        }
-        due
     }
 }
 
@@ -176,20 +153,17 @@ pub fn measure_at_start(config: &Config, node: &Shared) {
 
 /// Watches for as long as the member runs.
 pub async fn keep(services: Services, limits: Limits, reserve: Arc<Reserve>) {
-    let (room, lifting) = (DiskRoom::Enough, Lifting::default());
-    let began = Instant::now();
-    let growth = Growth::default();
     let mut keeper = Keeper {
         services,
         limits,
         reserve,
         exceeded: false,
-        began,
-        room,
+        began: Instant::now(),
+        room: DiskRoom::Enough,
         carried: None,
         raised: false,
-        lifting,
-        growth,
+        room_since: None,
+        growth: Growth::default(),
         dropped: None,
     };
     loop {
@@ -207,11 +181,12 @@ struct Keeper {
     began: Instant,
     /// The level of this member's disk, regardless of the others.
     room: DiskRoom,
-    /// Whether the others had a quorum without this member, and when that was checked.
-    carried: Option<(Instant, bool)>,
+    /// Whether the others had a quorum without this member, and when and at which level that was checked.
+    carried: Option<(Instant, DiskRoom, bool)>,
     /// Whether this member's alarm is raised, by this member or an operator.
     raised: bool,
-    lifting: Lifting,
+    /// Since when an alarm could have been lifted.
+    room_since: Option<Instant>,
     growth: Growth,
     /// When dropped history was last reported, and how much had been dropped by then.
     dropped: Option<(Instant, u64)>,
@@ -225,14 +200,21 @@ impl Keeper {
             tokio::task::spawn_blocking(move || (Disk::tightest(&dirs), dirs.first().and_then(|dir| Disk::of(dir))));
         let (disk, of_data) = looked.await.unwrap_or_default();
         let mut pause = INTERVAL;
-        let mut carried = true;
+        let mut has_disk = true;
         if let Some(disk) = disk {
-            let was = self.room;
-            self.room = disk.room(was);
-            carried = self.room == DiskRoom::Enough || self.leave_it_to_others().await;
-            let room = if carried { self.room } else { DiskRoom::Low };
+            let was = self.services.node.disk_room();
+            let had_disk = (was, self.room) != (DiskRoom::Needed, DiskRoom::Out);
+            self.room = disk.room(self.room);
+            let carried = self.room == DiskRoom::Enough || self.leave_it_to_others().await;
+            let room = if carried { self.room } else { DiskRoom::Needed };
+            has_disk = carried || self.room != DiskRoom::Out;
+            if has_disk && !had_disk && self.limits.auto_disarm && !self.exceeded {
+                // Now, while this member still applies entries.
+                tracing::info!("there is space again; lifting alarm NOSPACE of this member");
+                self.set_alarm(AlarmAction::Deactivate, self.services.node.status().member_id).await;
+            }
             self.services.node.set_disk_room(room, of_data.unwrap_or(disk).spare());
-            log_room(was, self.room, disk);
+            log_room(was, room, disk);
             if disk.spare() < disk.reserve() {
                 pause = CLOSE;
             }
@@ -241,9 +223,9 @@ impl Keeper {
             self.services.node.set_history_room(disk.for_history());
             self.tell_dropped(disk);
         }
-        self.raise_alarm(carried).await;
+        self.raise_alarm(has_disk).await;
         if self.limits.auto_disarm {
-            self.lift_alarms(carried).await;
+            self.lift_alarms(has_disk).await;
         }
         pause
     }
@@ -272,7 +254,10 @@ impl Keeper {
 
     /// With a full disk: whether the others have a quorum without this member. One of them is made the leader if this one is.
     async fn leave_it_to_others(&mut self) -> bool {
-        if let Some((_, carried)) = self.carried.filter(|(asked, _)| asked.elapsed() < INTERVAL) {
+        if let Some((asked, room, carried)) = self.carried
+            && room == self.room
+            && asked.elapsed() < INTERVAL
+        {
             return carried;
         }
         let members = self.services.node.members();
@@ -280,12 +265,14 @@ impl Keeper {
         let voters = members.members.keys().filter(|id| votes(id)).count();
         let words = self.services.ask_others(SPACE_PATH).await;
         let with_room: Vec<MemberId> =
-            words.into_iter().filter(|(id, word)| votes(id) && has_room(word)).map(|(id, _)| id).collect();
-        let carried = with_room.len() > voters / 2;
-        if carried {
+            words.iter().filter(|(id, word)| votes(id) && has_room(word)).map(|(id, _)| *id).collect();
+        if with_room.len() > voters / 2 {
             self.services.hand_over(&with_room).await;
         }
-        self.carried = Some((Instant::now(), carried));
+        // While this member still applies entries, the restart of another is no reason to refuse writes.
+        let down = words.iter().filter(|(id, word)| votes(id) && *word == Word::Nothing && self.room == DiskRoom::Low);
+        let carried = with_room.len() + down.count() > voters / 2;
+        self.carried = Some((Instant::now(), self.room, carried));
         carried
     }
 
@@ -295,7 +282,7 @@ impl Keeper {
     }
 
     /// Raises this member's alarm NOSPACE when necessary.
-    async fn raise_alarm(&mut self, carried: bool) {
+    async fn raise_alarm(&mut self, has_disk: bool) {
         let node = &self.services.node;
         let live_bytes = node.reader().sizes().live_bytes;
         let id = node.status().member_id;
@@ -325,14 +312,14 @@ impl Keeper {
             );
         }
         self.exceeded = exceeded;
-        if !raised && (exceeded || !carried) && is_voter(node) {
+        if !raised && (exceeded || !has_disk) && is_voter(node) {
             self.set_alarm(AlarmAction::Activate, id).await;
         }
     }
 
     /// Clears this member's alarm once it has had room for a while. A leader also clears those of members that are down,
     /// which raise them again if they return without room, and at once those of former members.
-    async fn lift_alarms(&mut self, carried: bool) {
+    async fn lift_alarms(&mut self, has_disk: bool) {
         let node = &self.services.node;
         let (own, leads) = (node.status().member_id, node.status().is_leader());
         // The order matters: a member in the later list includes everyone who could have raised one of these alarms.
@@ -344,8 +331,9 @@ impl Keeper {
         let live_bytes = node.reader().sizes().live_bytes;
         // A learner may still have an alarm from an earlier release.
         let has_room =
-            node.status().is_learner || carried && self.limits.kept(live_bytes, self.has_reserve(live_bytes));
-        if self.lifting.due(self.began.elapsed(), has_room && !waiting.is_empty()) {
+            node.status().is_learner || has_disk && self.limits.kept(live_bytes, self.has_reserve(live_bytes));
+        self.room_since = (has_room && !waiting.is_empty()).then(|| self.room_since.unwrap_or_else(Instant::now));
+        if self.room_since.take_if(|since| since.elapsed() >= SETTLED).is_some() {
             let quota_bytes = self.limits.quota;
             for id in waiting {
                 let whose = if id == own { "this member" } else { "a member that is down" };
@@ -382,22 +370,18 @@ fn without_space(alarms: &[AlarmMember]) -> impl Iterator<Item = MemberId> {
 fn log_room(was: DiskRoom, room: DiskRoom, disk: Disk) {
     let Disk { free, total } = disk;
     let reserve = disk.reserve();
-    match room {
-        _ if was == room => {}
-        DiskRoom::Enough => tracing::info!(free, total, reserve, "the disk has room again"),
-        DiskRoom::Low => tracing::warn!(
-            free,
-            total,
-            reserve,
+    let text = match room {
+        _ if was == room => return,
+        DiskRoom::Enough => return tracing::info!(free, total, reserve, "the disk has room again"),
+        DiskRoom::Low => "the disk is nearly full: free some space on it",
+        DiskRoom::Needed => {
             "the disk is nearly full: this member refuses what makes its store grow until there is room"
-        ),
-        DiskRoom::Out => tracing::warn!(
-            free,
-            total,
-            reserve,
+        }
+        DiskRoom::Out => {
             "the disk is full: this member falls behind while the others can do without it, and catches up once there is room"
-        ),
-    }
+        }
+    };
+    tracing::warn!(free, total, reserve, "{text}");
 }
 
 /// The response at [`SPACE_PATH`].
@@ -424,7 +408,8 @@ mod tests {
     #[test]
     fn the_reserve_is_spare_segments_and_a_margin_or_a_quarter() {
         let reserve = |total: u64| Disk { free: 0, total }.reserve() / MIB;
-        assert_eq!([reserve(1 << 40), reserve(10 * GIB), reserve(256 * MIB)], [384, 230, 64]);
+        assert_eq!([reserve(1 << 40), reserve(10 * GIB), reserve(256 * MIB)], [384, 230, 48]);
+        assert_eq!(Disk { free: 2 * MIB, total: 64 * MIB }.room(DiskRoom::Enough), DiskRoom::Enough);
     }
 
     #[test]
@@ -446,26 +431,6 @@ mod tests {
         assert_eq!([room(384, enough), room(383, enough), room(191, enough)], [enough, low, out]);
         assert_eq!([room(384, low), room(431, low), room(432, low)], [low, low, enough]);
         assert_eq!([room(192, out), room(216, out), room(432, out)], [out, low, enough]);
-    }
-
-    #[test]
-    fn an_alarm_goes_when_there_has_been_room_for_a_while_and_not_too_often() {
-        let mut lifting = Lifting::default();
-        let at = Duration::from_secs;
-        let rooms = [
-            (0, true),
-            (9, true),
-            (10, true),
-            (11, true),
-            (29, true),
-            (30, true),
-            (31, false),
-            (135, true),
-            (145, true),
-        ];
-        let due: Vec<u64> =
-            rooms.into_iter().filter(|(now, has_room)| lifting.due(at(*now), *has_room)).map(|(now, _)| now).collect();
-        assert_eq!(due, [10, 30, 145]);
     }
 
     #[test]

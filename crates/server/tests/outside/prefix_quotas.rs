@@ -58,6 +58,20 @@ fn a_quota_stops_only_growth_under_its_prefix_and_survives_a_restore() {
 }
 
 #[test]
+fn a_tenant_far_above_its_quota_renews_leases_and_deletes_objects() {
+    let cluster = Cluster::new();
+    let _servers = cluster.start([0, 1, 2]);
+    for line in ["put /k/blue/leases/n/a 1", "put /k/blue/pods/n/a {}", "quota set /k/blue/ --bytes=1"] {
+        ok(&cluster, 0, line);
+    }
+    for key in ["leases/n/b", "pods/n/a"] {
+        refused(&cluster, 0, &format!("put /k/blue/{key} longer"), "the prefix /k/blue/ has");
+    }
+    ok(&cluster, 0, "put /k/blue/leases/n/a longer");
+    ok(&cluster, 0, r#"put /k/blue/pods/n/a {"metadata":{"deletionTimestamp":"now"}}"#);
+}
+
+#[test]
 fn only_root_sees_and_changes_quotas() {
     let cluster = Cluster::new();
     let _servers = cluster.start([0, 1, 2]);

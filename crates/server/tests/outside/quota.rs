@@ -28,9 +28,9 @@ fn fill(cluster: &Cluster, member: usize, bytes: usize, key: impl Fn(usize) -> S
     errors.find(|error| error.contains(NO_SPACE)).expect("a refusal")
 }
 
-pub fn wait_for_doctor(server: &Server, text: &str) {
+pub fn wait_for_doctor(server: &Server, text: &str) -> String {
     let report = || tool(&["ctl", "--endpoints", &server.client[0].address.to_string(), "doctor"]).stdout;
-    wait_for(text, || String::from_utf8_lossy(&report()).contains(text).then_some(()));
+    wait_for(text, || String::from_utf8(report()).ok().filter(|report| report.contains(text)))
 }
 
 fn alarms(cluster: &Cluster) -> String {
@@ -64,6 +64,26 @@ fn only_the_writers_that_fill_the_quota_are_refused() {
     let is_restricted =
         |it: &Server| http_get(it.metrics[0], "/metrics", "").contains("dolmen_quota_restricted_bytes{");
     wait_for("the restrictions to end", || (!servers.iter().any(is_restricted)).then_some(()));
+}
+
+#[test]
+fn a_larger_resource_is_neither_refused_nor_named_before_or_after_a_restart() {
+    let cluster = Cluster::new();
+    let mut servers = kubernetes(&cluster, "--quota-protection=auto");
+    cluster.put(0, "/registry/namespaces/kube-system", "{}");
+    for number in 0..18 {
+        cluster.put(0, &format!("/registry/secrets/team/{number}"), &"x".repeat(100_000));
+    }
+    for round in 0..2 {
+        let refusal = fill(&cluster, 0, 20_000, |number| format!("/registry/configmaps/leak/{round}-{number}"));
+        assert!(refusal.contains("the prefix /registry/configmaps/leak/ "), "{refusal}");
+        cluster.put(0, &format!("/registry/secrets/team/new-{round}"), "{}");
+        let report = wait_for_doctor(&servers[0], "Writes to /registry/configmaps/leak/ are refused");
+        assert!(!report.contains("The resource secrets"), "{report}");
+        servers[0].stop();
+        servers[0] = cluster.spawn(0, &[QUOTA]);
+        servers[0].wait_until_ready();
+    }
 }
 
 #[test]

@@ -27,6 +27,16 @@ pub const BESIDE_OTHERS: Scenario = Scenario {
     run: beside_others,
 };
 
+/// Nearly full disks in a cluster of three: first one, then all.
+pub const NEARLY: Scenario = Scenario {
+    name: "disk-nearly-full",
+    threshold: "one nearly full disk: its member takes puts; all three: they take only renewals and deletions",
+    quick: true,
+    run: nearly,
+};
+
+/// Less than the reserve of a [`Small`], and more than half of it.
+const LITTLE_BYTES: u64 = 70_000_000;
 const THRESHOLD: Duration = Duration::from_secs(30);
 /// The maximum length of a command-line argument; all values together exceed one log segment.
 const VALUE_BYTES: usize = 100_000;
@@ -57,6 +67,13 @@ impl Small {
             }
         }
         Ok(())
+    }
+
+    /// Like [`Small::fill`], but leaves [`LITTLE_BYTES`] free.
+    fn fill_nearly(&self) -> Result {
+        let fs = rustix::fs::statvfs(&self.0).map_err(|error| error.to_string())?;
+        let bytes = fs.f_bavail * fs.f_frsize - LITTLE_BYTES;
+        run::text(Command::new("fallocate").arg(format!("-l{bytes}")).arg(self.0.join("others"))).map(drop)
     }
 
     /// Deletes that file.
@@ -91,12 +108,36 @@ fn alone(world: &World) -> Result<String> {
     world.ctl(&at, &["del", "a"])?;
     small.make_room()?;
     let waiting = Instant::now();
-    wait::until(THRESHOLD, || world.ctl(&at, &["put", "a", "2"]).map(drop))?;
+    wait_for_condition(world, &at, false)?;
+    // The alarm has ended with its cause.
+    world.ctl(&at, &["put", "a", "2"])?;
     let took = waiting.elapsed();
     if !cluster.runs(0) {
         return Err("the member has ended".to_owned());
     }
     Ok(format!("taken again after {:.1} s", took.as_secs_f64()))
+}
+
+fn nearly(world: &World) -> Result<String> {
+    const LEASE: &str = "/registry/leases/kube-node-lease/n";
+    let dir = world.scratch.dir.join("m");
+    let mut cluster = Cluster::prepare(&world.server, &member::free_ports(9)?, &dir, &[], None)?;
+    let disks = (0..3).map(|member| Small::mount(cluster.data(member))).collect::<Result<Option<Vec<_>>>>()?;
+    let Some(disks) = disks else { return world.skip(CANNOT_MOUNT) };
+    cluster.restart()?;
+    let at = cluster.client(0);
+    let accepted = |words: &[&str]| wait::until(THRESHOLD, || world.ctl(at, words).map(drop));
+    disks[0].fill_nearly()?;
+    wait_for_condition(world, at, true)?;
+    accepted(&["put", "a", "1"])?;
+    accepted(&["put", LEASE, "1"])?;
+
+    disks[1..].iter().try_for_each(Small::fill_nearly)?;
+    (0..3).try_for_each(|member| named(world, cluster.client(member)))?;
+    accepted(&["put", LEASE, "12"])?;
+    accepted(&["put", "a", r#"{"deletionTimestamp":"now"}"#])?;
+    accepted(&["del", "a"])?;
+    Ok("renewed and deleted".to_owned())
 }
 
 fn beside_others(world: &World) -> Result<String> {
@@ -129,6 +170,14 @@ fn beside_others(world: &World) -> Result<String> {
     let took = waiting.elapsed();
     wait::until(THRESHOLD, || world.ctl(cluster.client(0), &["put", "a", "2"]).map(drop))?;
     Ok(format!("all there after {:.1} s", took.as_secs_f64()))
+}
+
+/// Waits until a member reports its disk as nearly full, or no longer does.
+fn wait_for_condition(world: &World, at: &str, is_full: bool) -> Result {
+    wait::until(THRESHOLD, || {
+        let status = world.ctl(at, &["endpoint", "status"])?;
+        if status.contains("nearly full") == is_full { Ok(()) } else { Err(status) }
+    })
 }
 
 /// Waits until a put is refused because of the disk rather than the quota.

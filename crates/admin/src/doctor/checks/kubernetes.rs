@@ -39,6 +39,10 @@ pub fn events(cluster: &Cluster) -> Option<Verdict> {
 pub fn resources(cluster: &Cluster) -> Option<Verdict> {
     let (store, main) = store(cluster)?;
     whole("whether a Kubernetes resource is too large", || {
+        // Beside a full quota, the largest resource would be taken for the cause. `space.restricted` names what grows.
+        if pressure(main)? == Status::Fail {
+            return Ok(None);
+        }
         let resources =
             store.usage.as_ref()?.groups.iter().filter(|group| !["", "(none)"].contains(&group.name.as_str()));
         let Some(largest) = resources.max_by_key(|group| group.bytes) else { return Ok(None) };
@@ -46,8 +50,8 @@ pub fn resources(cluster: &Cluster) -> Option<Verdict> {
         let evidence = [format!("{name}: {} objects, {}", largest.keys, size(largest.bytes))];
         let share = largest.bytes as f64 / quota as f64;
         let verdict = if quota > 0 && share >= LARGE_RESOURCE {
-            Verdict::new(severity(main)?, format!("The resource {name} takes {} of the quota.", percent(share)))
-                .fix("Delete the objects that are not needed, with kubectl.")
+            Verdict::warn(format!("The resource {name} takes {} of the quota.", percent(share)))
+                .fix("If that is more than you expect, find its writer. Otherwise, consider a larger quota.")
                 .command(cluster.ctl_at(main, "top").flag("by", "namespace"))
         } else {
             Verdict::pass("No Kubernetes resource takes a quarter of the quota.")

@@ -82,7 +82,8 @@ pub fn disk(cluster: &Cluster) -> Option<Verdict> {
         let sizes = member.describe.as_ref().map(|described| (described.disk_free_bytes, described.disk_bytes));
         let shown = |(free, total): (i64, i64)| format!("{} of {} free", size(free), size(total));
         if is_disk_full(member) {
-            let summary = format!("The disk of {} is full, so it refuses writes.", member.name);
+            let summary =
+                format!("The disk of {} is full or nearly full, so it refuses writes or soon will.", member.name);
             return Ok(Verdict::fail(summary).evidence(sizes.map(shown)).fix(FIX));
         }
         match sizes? {

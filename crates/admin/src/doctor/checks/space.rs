@@ -87,18 +87,17 @@ pub fn restricted(cluster: &Cluster) -> Option<Verdict> {
     each(protected(cluster), "whether writes are restricted", "No keys are restricted by the quota.", |member| {
         let restricted = member.metrics.as_ref()?.restricted_prefixes();
         let Some((first, _)) = restricted.first() else { return fine(member, "none") };
-        let evidence = restricted
-            .iter()
-            .map(|(prefix, bytes)| format!("{}: {} takes {}", member.name, escape::name(prefix), size(*bytes)));
-        Ok(Verdict::fail(format!("Writes to {} are refused, because it has filled the quota.", escape::name(first)))
+        let evidence = restricted.iter().map(|(prefix, bytes)| {
+            format!("{}: {} has {} of the newest data", member.name, escape::name(prefix), size(*bytes))
+        });
+        Ok(Verdict::fail(format!("Writes to {} are refused, because it grew above the quota.", escape::name(first)))
             .evidence(evidence)
-            .fix("Stop its writer and delete what is not needed, or raise --quota-backend-bytes. Writes then resume.")
-            .command(cluster.ctl_at(member, "top")))
+            .fix("Stop its writer and delete what is not needed, or raise --quota-backend-bytes. Writes then resume."))
     })
 }
 
 pub fn reserve(cluster: &Cluster) -> Option<Verdict> {
-    let well = "A full quota would stop only the keys that filled it.";
+    let well = "A full quota would stop only the keys that keep growing.";
     each(protected(cluster), "whether the quota has a reserve", well, |member| {
         if member.metric(RESERVE_AVAILABLE)? == 1.0 {
             return fine(member, "has a reserve");
