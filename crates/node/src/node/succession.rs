@@ -53,14 +53,16 @@ impl Node {
             || id == self.cx.config.member_id.get() && self.is_held_up()
     }
 
-    /// The voters as `leader` would find them. One that reports no connections is taken to have those of this member.
+    /// The voters as `leader` would find them. One that reports no connections is taken to have those of this member,
+    /// or all if this member's log hangs: there is nothing to lose then.
     fn voters_under(&self, leader: u64) -> impl Iterator<Item = Voter> {
         let own = self.cx.config.member_id.get();
         let connected = self.reports.of(leader).map(|report| &report.connected).filter(|ids| !ids.is_empty());
         self.voters().map(move |id| Voter {
             is_reachable: id == leader
                 || id == own
-                || connected.map_or(self.reports.of(id).is_some(), |connected| connected.contains(&id)),
+                || connected
+                    .map_or(self.reports.of(id).is_some() || self.log_hangs(), |connected| connected.contains(&id)),
             is_stalled: self.is_blocked(id),
         })
     }

@@ -215,6 +215,17 @@ fn a_dead_leader_is_replaced_however_slow_the_votes_are() {
 }
 
 #[test]
+fn a_leader_whose_log_hangs_tries_a_follower_that_reports_no_connections() {
+    let (mut group, leader, [one, other]) = settled(&|_| {});
+    group.lose = Box::new(move |message| message.from != one && message.to != one);
+    group.hang(leader);
+    group.put(leader, "k", "v");
+    group.wait(REQUEST_TIMEOUT + 5);
+    assert_eq!(group.leader(), Some(one));
+    assert!(group.serves(other));
+}
+
+#[test]
 fn a_leader_whose_log_hangs_hands_over_only_if_the_others_are_a_quorum() {
     for is_own_link in [false, true] {
         let (mut group, leader, [one, other]) = settled(&|_| {});
