@@ -325,21 +325,28 @@ struct Scan {
     last_is_foreign: bool,
 }
 
-/// For filling and comparing whole segments a block at a time, which is quick even without optimization.
+/// For comparing whole segments a block at a time, which is quick even without optimization.
 static ZEROES: [u8; 4096] = [0; 4096];
 
+/// Bytes that are read at a time.
+const BLOCK: usize = 256 << 10;
+
+/// Reads a segment. Its preallocated part stays untouched memory, which costs no time to provide.
 fn load(file: &dyn DiskFile, path: &Path, bytes: &mut Vec<u8>) -> Result<(), WalError> {
     let len = file.len().context("read", path)?;
-    let grow = usize::try_from(len).map_err(|_| std::io::ErrorKind::OutOfMemory.into());
-    let grow = grow.and_then(|len| {
-        bytes.clear();
-        bytes.try_reserve_exact(len).map_err(|_| std::io::ErrorKind::OutOfMemory.into()).map(|()| len)
-    });
-    let len = grow.context("read", path)?;
-    while bytes.len() < len {
-        bytes.extend_from_slice(&ZEROES[..ZEROES.len().min(len - bytes.len())]);
+    // `vec!` would abort on a damaged length.
+    *bytes = Vec::new();
+    let len = usize::try_from(len).ok().filter(|len| bytes.try_reserve_exact(*len).is_ok());
+    let len = len.ok_or_else(|| std::io::Error::from(std::io::ErrorKind::OutOfMemory)).context("read", path)?;
+    *bytes = vec![0; len];
+    let mut block = vec![0; BLOCK.min(len)];
+    for (index, part) in bytes.chunks_mut(BLOCK).enumerate() {
+        let block = &mut block[..part.len()];
+        file.read_exact_at(block, (index * BLOCK) as u64).context("read", path)?;
+        let used = used_len(block);
+        part[..used].copy_from_slice(&block[..used]);
     }
-    file.read_exact_at(bytes, 0).context("read", path)
+    Ok(())
 }
 
 fn scan(
