@@ -31,9 +31,16 @@ impl<S: Storage> Raft<S> {
     }
 
     pub(super) fn hup_by_config(&mut self) {
-        // A new term would void the votes that are still being written.
-        let may_be_electing = self.durable_candidacies && self.leader_id == crate::NONE;
-        self.hup(if self.pre_vote || may_be_electing { Campaign::PreElection } else { Campaign::Election });
+        self.hup(if self.pre_vote { Campaign::PreElection } else { Campaign::Election });
+    }
+
+    pub(super) fn hup_after_timeout(&mut self) {
+        if self.durable_candidacies && self.leader_id == crate::NONE {
+            // A new term would void the votes that are still being written.
+            self.hup(Campaign::PreElection);
+        } else {
+            self.hup_by_config();
+        }
     }
 
     /// Campaigns, unless it already leads or must not.

@@ -422,7 +422,7 @@ impl<S: Storage> Raft<S> {
         self.election_elapsed = self.election_elapsed.saturating_add(1);
         if self.election_elapsed >= self.randomized_election_timeout && self.promotable() {
             self.election_elapsed = 0;
-            self.hup_by_config();
+            self.hup_after_timeout();
         }
     }
 
