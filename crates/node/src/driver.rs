@@ -12,6 +12,7 @@ use std::time::Duration;
 use dolmen_env::{Disk, DiskLock, Memory, Mono, RealClock, Rests};
 use dolmen_machine::InstallJob;
 use dolmen_mvcc::CompactionHash;
+use dolmen_raft::{Level, Logger};
 use dolmen_revlog::Job;
 use dolmen_types::error_chain;
 use dolmen_wal::{Append, Wal};
@@ -28,6 +29,8 @@ use crate::start::Started;
 pub const IDLE: Duration = Duration::from_millis(100);
 /// How often the WAL thread records this while it is busy.
 pub const NOTE_NANOS: u64 = 1_000_000_000;
+/// A longer sync is logged, as in etcd.
+const SLOW_SYNC_NANOS: u64 = 1_000_000_000;
 /// Unneeded log segments are removed when the thread is idle. While more than this number are left, a busy thread removes
 /// one in each turn.
 pub const RELEASED_SEGMENTS: usize = 1;
@@ -127,7 +130,7 @@ pub fn spawn(
     let state = shared.clone();
     let close_thread = spawn_named("close").spawn(move || free_files(&closing, &*disk, || has_room(&state)))?;
     let (to_close, removed) = (released.clone(), released.clone());
-    let to_peers = peers.clone();
+    let (to_peers, logger) = (peers.clone(), node.logger());
     // One waiting request covers all later ones.
     let (flush_slots, flushes) = sync_channel(1);
     let (slots, slots_failed, state) = (wal.slot_writer(), failed.clone(), shared.clone());
@@ -138,7 +141,8 @@ pub fn spawn(
     })?;
     let wal_thread = spawn_named("wal").spawn(move || {
         IS_URGENT.set(true);
-        if let Err(error) = write_ahead(wal, &wal_queue, &to_node, &*to_peers, &released, &flush_slots, memory) {
+        if let Err(error) = write_ahead(wal, &wal_queue, &to_node, &*to_peers, &released, &flush_slots, &logger, memory)
+        {
             fail(&broken, &to_node, "writing the write-ahead log", &error);
         }
     })?;
@@ -365,6 +369,7 @@ fn write_ahead(
     peers: &dyn PeerSender,
     released: &Sender<Gone>,
     flush_slots: &SyncSender<()>,
+    logger: &Logger,
     memory: Memory,
 ) -> Result<(), dolmen_wal::WalError> {
     let mut noted = RealClock::mono();
@@ -412,6 +417,9 @@ fn write_ahead(
             let took = RealClock::mono().since(written);
             shared.metrics.wal_fsync.observe(took);
             shared.last_sync.store(took, Ordering::Relaxed);
+            if took > SLOW_SYNC_NANOS {
+                logger.log(Level::Warning, format_args!("slow fdatasync: took {:.1?}", Duration::from_nanos(took)));
+            }
         }
         peers.send(jobs.iter_mut().flat_map(|job| std::mem::take(&mut job.answers)).collect());
         let release = jobs.iter().filter_map(|job| job.release).max();

@@ -415,11 +415,15 @@ impl Node {
         node
     }
 
+    pub(crate) fn logger(&self) -> Logger {
+        self.cx.logger.clone()
+    }
+
     pub(crate) fn config(&self) -> &Config {
         &self.cx.config
     }
 
-    /// Logs elections and leadership transfers to `sink`, which must not block.
+    /// Logs elections, leadership transfers and slow syncs to `sink`, which must not block.
     pub fn log_to(&mut self, sink: Arc<dyn LogSink>) {
         self.cx.logger = Logger::new(sink);
         self.raft.set_logger(self.cx.logger.clone());

@@ -19,6 +19,7 @@ pub async fn record(server: Arc<Server>) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let now = Cluster::of(&server.node);
+        now.log_members(&before);
         for (kind, text) in now.changes(&before) {
             if let (Some(log), EventKind::Member | EventKind::Alarm) = (&server.config.audit_log, &kind) {
                 log.write("cluster", [("message".to_owned(), text.as_str().into())].into_iter().collect());
@@ -43,6 +44,17 @@ impl Cluster {
         let (has_joined, status) = (node.is_published(), node.status());
         let leader = status.leader.map(|leader| (leader, status.term));
         Self { leader, members: node.members(), alarms: node.alarms(), has_joined }
+    }
+
+    /// Logs additions and removals with etcd's messages.
+    fn log_members(&self, before: &Self) {
+        let (old, new) = (&before.members.members, &self.members.members);
+        for (id, member) in new.iter().filter(|(id, _)| before.has_joined && !old.contains_key(id)) {
+            tracing::info!(added_peer_id = %id, added_peer_is_learner = member.is_learner, "added member");
+        }
+        for id in old.keys().filter(|id| before.has_joined && !new.contains_key(id)) {
+            tracing::info!(removed_remote_peer_id = %id, "removed member");
+        }
     }
 
     fn changes(&self, before: &Self) -> Vec<(EventKind, String)> {

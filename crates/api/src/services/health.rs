@@ -149,6 +149,9 @@ pub async fn probe(local: &Local, probe: Probe, only: Option<Check>, excluded: &
         }
         report.add(check, result.as_ref().copied().map_err(String::as_str));
     }
+    if !report.healthy {
+        tracing::warn!(path = format!("/{}", probe.name()), reason = report.lines, "Health check error");
+    }
     report
 }
 
@@ -207,6 +210,7 @@ pub async fn health(local: &Local, excluded: &BTreeSet<String>, serializable: bo
     let mut failure = first_failure(local, excluded, serializable).await;
     if let Some(failure) = &mut failure {
         failure.detail = failure.detail.take().or_else(|| conditions::evidence(&local.server, Kind::TimelineConflict));
+        tracing::warn!(reason = failure.reason, "/health error");
     }
     let stats = &local.server.health;
     if failure.is_none() {

@@ -140,6 +140,7 @@ impl Node {
             return;
         }
         self.cx.shared.metrics.snapshots_applied.add(1);
+        self.cx.info(format_args!("applied snapshot"));
         self.records.forget();
         self.cx.effects.remove.extend(db.map(ReceivedSnapshot::File));
         self.history = History::new(self.machine.store().reader());
