@@ -1,6 +1,6 @@
 //! Decides whether Dolmen is worse than etcd in a cell.
 
-use super::cell::{ABANDONED_TTLS, Cell, END, EVENT_AT, Event};
+use super::cell::{ABANDONED_TTLS, Cell, END, EVENT_AT, Event, FAULT_AT};
 use super::figures::Figures;
 use crate::run::Result;
 
@@ -15,16 +15,30 @@ pub const EVENT_MARGIN_SECONDS: f64 = 8.0;
 /// Chance also decides who wins an election, which no margin covers.
 pub const ATTEMPTS: usize = 3;
 
-/// A deliberate refusal for safety.
+/// A way in which Dolmen is worse on purpose.
 pub struct Exception {
     /// A pattern for [`Cell::matches`].
     pub cells: &'static str,
     /// The only measure that may be worse.
     pub measure: &'static str,
+    /// Whether Dolmen's figures are within what the reason explains.
+    explains: fn(&Figures) -> bool,
     pub reason: &'static str,
 }
 
-pub const EXCEPTIONS: &[Exception] = &[];
+/// A leader whose disk hangs hands over after the request timeout and an election timeout.
+const HANDOVER_AT: f64 = FAULT_AT + 8.0;
+
+pub const EXCEPTIONS: &[Exception] = &[Exception {
+    cells: "hung-disk/leader",
+    measure: "late expiry",
+    explains: |dolmen| {
+        (0..2).all(|at| dolmen.lifetimes[at] <= HANDOVER_AT + f64::from(ABANDONED_TTLS[at]) + LEASE_MARGIN_SECONDS)
+    },
+    reason: "a trade-off. etcd's leader stops working and is replaced within 2 s. Dolmen's keeps serving,\n  \
+        and hands over after 8 s, so that a merely slow disk moves no leadership. The new leader restarts the leases \
+        that much later.\n  They must end within their TTL and the margin after those 8 s.",
+}];
 
 pub struct Outcome {
     pub cell: Cell,
@@ -44,7 +58,11 @@ impl Outcome {
     }
 
     pub fn passes(&self) -> bool {
-        let excepted = |measure| EXCEPTIONS.iter().any(|it| it.measure == measure && self.cell.matches(it.cells));
+        let excepted = |measure| {
+            EXCEPTIONS
+                .iter()
+                .any(|it| it.measure == measure && self.cell.matches(it.cells) && (it.explains)(&self.dolmen))
+        };
         self.worse.iter().copied().all(excepted)
     }
 }
@@ -73,6 +91,20 @@ fn worse(event: Event, dolmen: &Figures, etcd: &Figures) -> Vec<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_exception_is_limited_to_its_cells_its_measure_and_its_bound() {
+        let passes = |name, long, lost_leases| {
+            let cells = crate::twin::cell::select(name).expect("a cell");
+            let etcd = Figures { lifetimes: [11.0, 23.0], ..Figures::default() };
+            let dolmen = Figures { lifetimes: [6.0, long], lost_leases, ..Figures::default() };
+            Outcome::new(&cells[0], 1, dolmen, etcd).expect("a valid run").passes()
+        };
+        assert!(passes("hung-disk/leader/burst", 31.0, 0));
+        assert!(!passes("hung-disk/leader/burst", 33.0, 0));
+        assert!(!passes("hung-disk/leader/burst", 31.0, 1));
+        assert!(!passes("hung-disk/follower/burst", 31.0, 0));
+    }
 
     #[test]
     fn only_a_difference_beyond_the_margin_is_worse() {
