@@ -183,8 +183,8 @@ impl World {
         let raft = running.node.raft();
         let timeout = self.plan.election_timeout();
         let long = member.clock(self.queue.now).since(member.clock(since)) >= self.plan.request_timeout() + 6 * timeout;
-        // Learners cannot take over.
-        let has_successor = raft.progress().filter(|(_, progress)| !progress.is_learner).count() > 1;
+        // The other voters must be a quorum.
+        let has_successor = raft.progress().filter(|(_, progress)| !progress.is_learner).count() > 2;
         if self.phase == Phase::Faults && long && has_successor && raft.is_leader() && raft.term() == term {
             return Err(format!("n{node} leads on although its log has hung since {since}"));
         }

@@ -20,9 +20,11 @@ use crate::world::{Event, Phase, World};
 /// The longest sync of a working disk, in election timeouts.
 const SLOWEST_SYNC: u64 = 3;
 /// Election timeouts and syncs that may pass without a write. An election takes up to two timeouts and four syncs, and may
-/// end in a split vote several times; a member that is behind may need a snapshot.
-const TIMEOUTS: u64 = 20;
-const SYNCS: u64 = 20;
+/// end in a split vote several times.
+const TIMEOUTS: u64 = 30;
+const SYNCS: u64 = 40;
+/// Further syncs if the store is as slow. A snapshot or a full backlog waits for several of its jobs, of up to twelve each.
+const STORE_SYNCS: u64 = 60;
 
 /// What the core has yet to do.
 #[derive(Default)]
@@ -46,6 +48,17 @@ pub(crate) struct Liveness {
 struct Write {
     begun: u64,
     applied: u64,
+}
+
+impl Liveness {
+    /// Records that a member has installed a snapshot, or has applied entries up to the limit of its store's backlog. That
+    /// counts as its progress, though not as the quorum's: simulated logs and backlogs are so short that the others can
+    /// outrun a slow disk for good. Such a member cannot take writes in etcd, either.
+    pub fn catches_up(&mut self, node: usize, now: u64) {
+        if let Some(write) = self.writes.get_mut(node) {
+            *write = Write { begun: now, applied: now };
+        }
+    }
 }
 
 impl World {
@@ -159,10 +172,12 @@ impl World {
         }
     }
 
-    /// The longest time without a write. It includes a request timeout, after which a disk counts as hung.
+    /// The longest time without a write. It includes two request timeouts: one until a disk counts as hung, and one
+    /// until a handover or the publication of a member is tried again.
     fn bound(&self) -> u64 {
-        let timers = self.plan.request_timeout() + TIMEOUTS * self.plan.election_timeout();
-        self.plan.on_slowest_clock(timers) + SYNCS * self.liveness.sync
+        let timers = 2 * self.plan.request_timeout() + TIMEOUTS * self.plan.election_timeout();
+        let syncs = SYNCS + if self.plan.one_disk { STORE_SYNCS } else { 0 };
+        self.plan.on_slowest_clock(timers) + syncs * self.liveness.sync
     }
 
     /// The time between two requests of a client in this phase, which is long and needs few.

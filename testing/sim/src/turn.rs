@@ -63,11 +63,17 @@ impl World {
             let installs = matches!(input, Input::Installed(_));
             running.node.step(local, input);
             if installs {
+                self.liveness.catches_up(node, now);
                 running.installed = running.node.machine().applied();
             }
         }
         running.look_ahead();
         let effects = running.node.advance(local);
+        let machine = running.node.machine();
+        if machine.applied() > running.seen && machine.store().log_ref().backlog_bytes() > self.plan.store_backlog_bytes
+        {
+            self.liveness.catches_up(node, now);
+        }
         running.patience = effects.patience;
         let next_tick = running.next_tick;
         let earlier = std::mem::replace(&mut running.wake_at, effects.wake_at);

@@ -55,8 +55,8 @@ fn a_seed_gives_one_trace() {
 }
 
 #[test]
-fn a_sole_voter_whose_log_hangs_may_go_on_leading_its_learners() {
+fn a_leader_whose_log_hangs_may_stay_if_the_other_voters_are_no_quorum() {
     let options = Options::default();
-    let report = run(205_234_071, &options);
+    let report = run(13_791, &options);
     assert!(report.failure.is_none(), "{}", report.text(&options));
 }
