@@ -204,7 +204,7 @@ impl Core {
                 // Boxed, because a login is itself a call.
                 let login = Box::pin(self.refresh_token());
                 within(deadline, login).await.unwrap_or_else(|| Err(Error::deadline()))?;
-            } else if !self.may_repeat(&error, retry) {
+            } else if !self.may_repeat(&error, retry) && !self.another_may_have_room(&error, attempt) {
                 return Err(error);
             }
             self.pause(attempt, deadline).await?;
@@ -218,6 +218,13 @@ impl Core {
             return true;
         }
         retry == Retry::Repeatable && error.code() == Code::Unavailable
+    }
+
+    /// A member with a full disk has not proposed the write. Concurrent calls share the rotation, hence several rounds.
+    fn another_may_have_room(&self, error: &Error, attempt: u32) -> bool {
+        let cause = error.message().strip_prefix(text::NO_SPACE).and_then(|rest| rest.strip_prefix(": "));
+        cause.is_some_and(|cause| cause.starts_with(dolmen_types::conditions::DISK_FULL))
+            && (attempt as usize).div_ceil(8) < self.endpoints.len()
     }
 
     /// Pauses briefly after each round through a majority of the endpoints.

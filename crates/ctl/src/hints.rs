@@ -10,8 +10,9 @@ fn make_room() -> String {
     let [compact, defrag, disarm] =
         ["etcdctl compaction REVISION", "etcdctl defrag", "etcdctl alarm disarm"].map(Suggestion::here);
     format!(
-        "reads and deletes still work: delete keys, then `{compact}`; a Dolmen lifts its alarm itself once it is below 95 % of \
-         the quota, etcd needs `{defrag}` and `{disarm}`"
+        "reads and deletes still work. For a full disk, free space on it. For a full quota, delete keys, then \
+         `{compact}`; a Dolmen lifts its alarm itself once it is below 95 % of the quota, \
+         etcd needs `{defrag}` and `{disarm}`"
     )
 }
 

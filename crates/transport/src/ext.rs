@@ -132,7 +132,7 @@ pub struct ArchiveReport {
 }
 
 /// The response at [`SPACE_PATH`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpaceReport {
     /// Whether its disk has space for writes that grow the store.
     pub room: bool,
@@ -142,6 +142,9 @@ pub struct SpaceReport {
     /// Whether it enforces the quotas of prefixes.
     #[serde(default)]
     pub prefix_quotas: bool,
+    /// From the leader: the members that it cannot reach, or that store no entries.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unable: Vec<u64>,
 }
 
 /// The response at [`CHAIN_PATH`].

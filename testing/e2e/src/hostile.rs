@@ -52,6 +52,7 @@ const SCENARIOS: &[Scenario] = &[
     disk::ALONE,
     disk::BESIDE_OTHERS,
     disk::NEARLY,
+    disk::NEEDED,
     divergent::SCENARIO,
     divergent::ALARM,
     divergent::BESIDE_GO,

@@ -68,7 +68,7 @@ pub async fn most_caught_up(config: &Config, members: &[pb::Member], leader: u64
 }
 
 /// The voting members other than `except` that respond within `limit`. Learners cannot lead, and unresponsive members
-/// should not, nor those whose log hangs.
+/// should not, nor those whose log hangs or whose full disk has stopped replication.
 pub async fn voter_progress(config: &Config, members: &[pb::Member], except: u64, limit: Duration) -> Vec<Progress> {
     let mut found = Vec::new();
     for member in members.iter().filter(|member| member.id != except && !member.is_learner) {
@@ -82,11 +82,18 @@ pub async fn voter_progress(config: &Config, members: &[pb::Member], except: u64
         if let Ok(status) = client.status().await
             && !status.is_learner
             && in_status(&status, Kind::SyncStalled).is_none()
+            && (in_status(&status, Kind::DiskFull).is_none() || replicates(&client).await)
         {
             found.push(Progress { id: member.id, applied: status.raft_applied_index, index: status.raft_index });
         }
     }
     found
+}
+
+/// Whether a member confirms a linearizable read, even if the user may not see its result.
+async fn replicates(client: &Client) -> bool {
+    let read = client.get("health").await;
+    !read.is_err_and(|error| error.is_timeout() || error.code() == dolmen_client::Code::Unavailable)
 }
 
 /// Chooses by the length of the log, then by the applied index, then by the lower id.

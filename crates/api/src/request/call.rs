@@ -106,9 +106,6 @@ impl Call {
             Some(version) => std::str::from_utf8(version.as_bytes()).map_err(|_| status::INVALID_CLIENT_API_VERSION)?,
         };
         local.stats.client_version(version, method.info().is_stream());
-        if headers.contains_key(&CLIENT_API_VERSION) {
-            transport.connection.go_calls.fetch_add(1, Relaxed);
-        }
         let caller = Caller::read(headers);
         // The clients of a leader that has died arrive during the election, and a refusal would end their watches.
         if caller.wants_leader && !local.node().follows_soon() {

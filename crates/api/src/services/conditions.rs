@@ -36,7 +36,8 @@ pub fn evidence(server: &Server, kind: Kind) -> Option<String> {
 
 /// Why this member is unhealthy although it may answer reads. Rolling restarts rely on that to keep a quorum.
 pub fn stall(server: &Server) -> Option<String> {
-    [Kind::WritesStalled, Kind::SyncStalled].into_iter().find_map(|kind| evidence(server, kind))
+    let disk = (server.node.disk_room() == DiskRoom::Out).then_some(Kind::DiskFull);
+    disk.into_iter().chain([Kind::WritesStalled, Kind::SyncStalled]).find_map(|kind| evidence(server, kind))
 }
 
 /// All conditions, by kind and reason.

@@ -243,8 +243,8 @@ async fn a_member_that_cannot_apply_is_unhealthy_and_sends_go_clients_to_another
     let member = TestMember::start();
     let client = Client::connect(member.address).await;
     member.node().set_disk_room(DiskRoom::Out, 0);
-    let (request, go) = (put("a", "1"), [("client-api-version", "3.6")]);
-    for headers in [&[][..], &[], &go] {
+    let (request, go) = (put("a", "1"), [("user-agent", "grpc-go/1.71.0")]);
+    for headers in [&[("client-api-version", "3.7")]; 2].into_iter().chain([&go]) {
         let refused = client.unary_with::<PutResponse>(PUT, headers, &request).await.unwrap_err();
         assert!(refused.message.contains("the disk of this member"), "{refused:?}");
     }
@@ -254,7 +254,10 @@ async fn a_member_that_cannot_apply_is_unhealthy_and_sends_go_clients_to_another
     assert_eq!(refused, Err(failed(&retried)));
     assert_eq!(client.unary_with::<PutResponse>(PUT, &go, &request).await, Err(failed(&retried)));
     assert_eq!(client.unary::<RangeResponse>(RANGE, &get("a")).await.unwrap().count, 0);
-    assert_eq!(http1(member.address, "GET", "/health", &[]).await.0, 503);
+    for path in ["/health", "/readyz"] {
+        let (status, _, text) = http1(member.address, "GET", path, &[]).await;
+        assert!(status == 503 && text.contains("the disk of this member"), "{path}: {text}");
+    }
 }
 
 #[tokio::test]

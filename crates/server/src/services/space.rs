@@ -6,8 +6,8 @@
 //!   110 % and 109 %. A learner raises no alarm.
 //! * The **disk** may be full of anything. Some of it is held back ([`Disk::reserve`]), so that a member can still delete,
 //!   compact, take space back and write its log. A member that has come to its reserve hands leadership over, and goes on
-//!   serving while a quorum has room. With half of it left, it takes no entries and catches up later, or, if the others
-//!   cannot do without it, raises NOSPACE.
+//!   serving while a quorum has room. With half of it left, it takes no entries and catches up later. If the others
+//!   cannot do without it, it goes on until the disk runs out, and then raises NOSPACE.
 //! * **History** makes room long before: it shrinks while less than a fifth of the disk is free, the oldest first, and is gone
 //!   where the reserve begins.
 //!
@@ -25,6 +25,7 @@ use dolmen_proto::etcdserverpb::alarm_request::AlarmAction;
 use dolmen_proto::etcdserverpb::{AlarmMember, AlarmType};
 use dolmen_transport::ext::{SPACE_PATH, SpaceReport};
 use dolmen_types::MemberId;
+use dolmen_types::quorum::{self, Voter};
 
 use super::Services;
 use crate::config::Config;
@@ -39,6 +40,8 @@ const CLOSE: Duration = Duration::from_millis(100);
 const LOG_SEGMENT: u64 = 64_000_000;
 /// Space for the next log segment, and for a segment that reclaim rewrites before removing the old one.
 const SPARE_SEGMENTS: u64 = 128 << 20;
+/// With less, deleted data could not be reclaimed: a segment of the store.
+const LAST_BYTES: u64 = 32 << 20;
 /// Upper limit for the margin, which is otherwise a hundredth of the disk.
 const MAX_MARGIN: u64 = 256 << 20;
 
@@ -160,7 +163,8 @@ pub async fn keep(services: Services, limits: Limits, reserve: Arc<Reserve>) {
         exceeded: false,
         began: Instant::now(),
         room: DiskRoom::Enough,
-        carried: None,
+        answers: None,
+        is_exhausted: false,
         raised: false,
         room_since: None,
         growth: Growth::default(),
@@ -181,8 +185,10 @@ struct Keeper {
     began: Instant,
     /// The level of this member's disk, regardless of the others.
     room: DiskRoom,
-    /// Whether the others had a quorum without this member, and when and at which level that was checked.
-    carried: Option<(Instant, DiskRoom, bool)>,
+    /// The last answers of the other members, and their time.
+    answers: Option<(Instant, Vec<(MemberId, Word)>)>,
+    /// Whether the disk has run out while the cluster needs this member.
+    is_exhausted: bool,
     /// Whether this member's alarm is raised, by this member or an operator.
     raised: bool,
     /// Since when an alarm could have been lifted.
@@ -200,15 +206,15 @@ impl Keeper {
             tokio::task::spawn_blocking(move || (Disk::tightest(&dirs), dirs.first().and_then(|dir| Disk::of(dir))));
         let (disk, of_data) = looked.await.unwrap_or_default();
         let mut pause = INTERVAL;
-        let mut has_disk = true;
         if let Some(disk) = disk {
             let was = self.services.node.disk_room();
-            let had_disk = (was, self.room) != (DiskRoom::Needed, DiskRoom::Out);
             self.room = disk.room(self.room);
-            let carried = self.room == DiskRoom::Enough || self.leave_it_to_others().await;
-            let room = if carried { self.room } else { DiskRoom::Needed };
-            has_disk = carried || self.room != DiskRoom::Out;
-            if has_disk && !had_disk && self.limits.auto_disarm && !self.exceeded {
+            let room = if self.room == DiskRoom::Enough { self.room } else { self.room_beside_others().await };
+            let was_exhausted = self.is_exhausted;
+            let is_needed = self.room == DiskRoom::Out && room != DiskRoom::Out;
+            self.is_exhausted = is_needed && (was_exhausted || disk.free < LAST_BYTES.min(disk.reserve() / 4));
+            let room = if self.is_exhausted { DiskRoom::Needed } else { room };
+            if was_exhausted && !self.is_exhausted && self.limits.auto_disarm && !self.exceeded {
                 // Now, while this member still applies entries.
                 tracing::info!("there is space again; lifting alarm NOSPACE of this member");
                 self.set_alarm(AlarmAction::Deactivate, self.services.node.status().member_id).await;
@@ -223,9 +229,9 @@ impl Keeper {
             self.services.node.set_history_room(disk.for_history());
             self.tell_dropped(disk);
         }
-        self.raise_alarm(has_disk).await;
+        self.raise_alarm().await;
         if self.limits.auto_disarm {
-            self.lift_alarms(has_disk).await;
+            self.lift_alarms().await;
         }
         pause
     }
@@ -252,28 +258,33 @@ impl Keeper {
         );
     }
 
-    /// With a full disk: whether the others have a quorum without this member. One of them is made the leader if this one is.
-    async fn leave_it_to_others(&mut self) -> bool {
-        if let Some((asked, room, carried)) = self.carried
-            && room == self.room
-            && asked.elapsed() < INTERVAL
-        {
-            return carried;
+    /// What a member in its reserve accepts. If it leads and the others can do without it, it hands over.
+    async fn room_beside_others(&mut self) -> DiskRoom {
+        let recent = self.answers.take().filter(|(asked, _)| asked.elapsed() < INTERVAL);
+        let is_new = recent.is_none();
+        let (_, words) = self.answers.insert(match recent {
+            Some(recent) => recent,
+            None => (Instant::now(), self.services.ask_others(SPACE_PATH).await),
+        });
+        let (node, members) = (&self.services.node, self.services.node.members());
+        let voters = || members.members.values().filter(|member| !member.is_learner).map(|member| member.id);
+        let word = |id| words.iter().find(|(other, _)| *other == id).map(|(_, word)| word);
+        let unable: Vec<_> =
+            words.iter().filter_map(|(_, word)| word.decode()).flat_map(|it: SpaceReport| it.unable).collect();
+        let voter = |id: MemberId| Voter {
+            is_reachable: node.voter(id).can_sync() && !unable.contains(&id.get()),
+            is_stalled: !word(id).is_some_and(has_room),
+        };
+        if quorum::can_sync(voters().map(voter)) {
+            if is_new && node.status().is_leader() {
+                tracing::warn!("handing over leadership, because the disk of this member is nearly full");
+                self.services.hand_over(&voters().filter(|id| voter(*id).can_sync()).collect::<Vec<_>>()).await;
+            }
+            return self.room;
         }
-        let members = self.services.node.members();
-        let votes = |id: &MemberId| members.members.get(id).is_some_and(|member| !member.is_learner);
-        let voters = members.members.keys().filter(|id| votes(id)).count();
-        let words = self.services.ask_others(SPACE_PATH).await;
-        let with_room: Vec<MemberId> =
-            words.iter().filter(|(id, word)| votes(id) && has_room(word)).map(|(id, _)| *id).collect();
-        if with_room.len() > voters / 2 {
-            self.services.hand_over(&with_room).await;
-        }
-        // While this member still applies entries, the restart of another is no reason to refuse writes.
-        let down = words.iter().filter(|(id, word)| votes(id) && *word == Word::Nothing && self.room == DiskRoom::Low);
-        let carried = with_room.len() + down.count() > voters / 2;
-        self.carried = Some((Instant::now(), self.room, carried));
-        carried
+        // The restart of another member is no reason to refuse writes.
+        let with_room = voters().filter_map(word).filter(|word| **word == Word::Nothing || has_room(word));
+        if with_room.count() >= quorum::majority(voters().count()) { DiskRoom::Low } else { DiskRoom::Needed }
     }
 
     /// Whether the reserve above the quota applies. A store with enough space is not searched for Kubernetes' keys.
@@ -282,7 +293,7 @@ impl Keeper {
     }
 
     /// Raises this member's alarm NOSPACE when necessary.
-    async fn raise_alarm(&mut self, has_disk: bool) {
+    async fn raise_alarm(&mut self) {
         let node = &self.services.node;
         let live_bytes = node.reader().sizes().live_bytes;
         let id = node.status().member_id;
@@ -312,14 +323,14 @@ impl Keeper {
             );
         }
         self.exceeded = exceeded;
-        if !raised && (exceeded || !has_disk) && is_voter(node) {
+        if !raised && (exceeded || self.is_exhausted) && is_voter(node) {
             self.set_alarm(AlarmAction::Activate, id).await;
         }
     }
 
     /// Clears this member's alarm once it has had room for a while. A leader also clears those of members that are down,
     /// which raise them again if they return without room, and at once those of former members.
-    async fn lift_alarms(&mut self, has_disk: bool) {
+    async fn lift_alarms(&mut self) {
         let node = &self.services.node;
         let (own, leads) = (node.status().member_id, node.status().is_leader());
         // The order matters: a member in the later list includes everyone who could have raised one of these alarms.
@@ -330,8 +341,8 @@ impl Keeper {
             present.into_iter().filter(|id| *id == own || leads && node.connected_for(*id).is_none()).collect();
         let live_bytes = node.reader().sizes().live_bytes;
         // A learner may still have an alarm from an earlier release.
-        let has_room =
-            node.status().is_learner || has_disk && self.limits.kept(live_bytes, self.has_reserve(live_bytes));
+        let has_room = node.status().is_learner
+            || !self.is_exhausted && self.limits.kept(live_bytes, self.has_reserve(live_bytes));
         self.room_since = (has_room && !waiting.is_empty()).then(|| self.room_since.unwrap_or_else(Instant::now));
         if self.room_since.take_if(|since| since.elapsed() >= SETTLED).is_some() {
             let quota_bytes = self.limits.quota;
@@ -386,10 +397,12 @@ fn log_room(was: DiskRoom, room: DiskRoom, disk: Disk) {
 
 /// The response at [`SPACE_PATH`].
 pub fn report(node: &Handle, protection: QuotaProtection) -> SpaceReport {
+    let is_unable = |id: &&MemberId| node.status().is_leader() && !node.voter(**id).can_sync();
     SpaceReport {
         room: node.disk_room() == DiskRoom::Enough,
         reserve: protection != QuotaProtection::Never || !is_voter(node),
         prefix_quotas: true,
+        unable: node.members().members.keys().filter(is_unable).map(|id| id.get()).collect(),
     }
 }
 

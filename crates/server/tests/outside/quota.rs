@@ -46,6 +46,7 @@ fn only_the_writers_that_fill_the_quota_are_refused() {
         let refusal = fill(&cluster, member, bytes, |number| format!("/k8s/configmaps/leak/{member}-{number}"));
         assert!(refusal.contains(&format!("{NO_SPACE}: the prefix /k8s/configmaps/leak/ ")), "{refusal}");
     }
+    wait_for_doctor(&servers[0], "Writes to /k8s/configmaps/leak/ are refused");
     let refusal = fill(&cluster, 1, 10_000, |number| format!("/k8s/events/{number}/e"));
     assert!(refusal.contains("the prefix /k8s/events/ "), "{refusal}");
     for member in 0..3 {
@@ -55,7 +56,9 @@ fn only_the_writers_that_fill_the_quota_are_refused() {
     }
     cluster.put(0, "/k8s/configmaps/leak/0-0", r#"{"metadata":{"deletionTimestamp":"now"}}"#);
     assert_eq!(alarms(&cluster), "");
-    wait_for_doctor(&servers[0], "Writes to /k8s/configmaps/leak/ are refused");
+    for prefix in ["/k8s/configmaps/leak/", "/k8s/events/"] {
+        wait_for_doctor(&servers[0], &format!("{prefix} has "));
+    }
 
     let deleted = wait_for("the deletion", || cluster.ctl(0, &["del", "--prefix", "/k8s/configmaps/", "-w=json"]).ok());
     let deleted: serde_json::Value = serde_json::from_str(&deleted).expect("JSON");

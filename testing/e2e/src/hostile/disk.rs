@@ -35,6 +35,14 @@ pub const NEARLY: Scenario = Scenario {
     run: nearly,
 };
 
+/// A member that has stopped replicating, and then is needed for the quorum.
+pub const NEEDED: Scenario = Scenario {
+    name: "disk-needed",
+    threshold: "a member with 35 MB free: clients use the others, drain does not count it; another is killed: it takes puts",
+    quick: true,
+    run: needed,
+};
+
 /// Less than the reserve of a [`Small`], and more than half of it.
 const LITTLE_BYTES: u64 = 70_000_000;
 const THRESHOLD: Duration = Duration::from_secs(30);
@@ -69,10 +77,10 @@ impl Small {
         Ok(())
     }
 
-    /// Like [`Small::fill`], but leaves [`LITTLE_BYTES`] free.
-    fn fill_nearly(&self) -> Result {
+    /// Like [`Small::fill`], but leaves `free` bytes.
+    fn fill_nearly(&self, free: u64) -> Result {
         let fs = rustix::fs::statvfs(&self.0).map_err(|error| error.to_string())?;
-        let bytes = fs.f_bavail * fs.f_frsize - LITTLE_BYTES;
+        let bytes = fs.f_bavail * fs.f_frsize - free;
         run::text(Command::new("fallocate").arg(format!("-l{bytes}")).arg(self.0.join("others"))).map(drop)
     }
 
@@ -127,17 +135,37 @@ fn nearly(world: &World) -> Result<String> {
     cluster.restart()?;
     let at = cluster.client(0);
     let accepted = |words: &[&str]| wait::until(THRESHOLD, || world.ctl(at, words).map(drop));
-    disks[0].fill_nearly()?;
+    disks[0].fill_nearly(LITTLE_BYTES)?;
     wait_for_condition(world, at, true)?;
     accepted(&["put", "a", "1"])?;
     accepted(&["put", LEASE, "1"])?;
 
-    disks[1..].iter().try_for_each(Small::fill_nearly)?;
+    disks[1..].iter().try_for_each(|disk| disk.fill_nearly(LITTLE_BYTES))?;
     (0..3).try_for_each(|member| named(world, cluster.client(member)))?;
     accepted(&["put", LEASE, "12"])?;
     accepted(&["put", "a", r#"{"deletionTimestamp":"now"}"#])?;
     accepted(&["del", "a"])?;
     Ok("renewed and deleted".to_owned())
+}
+
+fn needed(world: &World) -> Result<String> {
+    let dir = world.scratch.dir.join("m");
+    let mut cluster = Cluster::prepare(&world.server, &member::free_ports(9)?, &dir, &[], None)?;
+    let Some(small) = Small::mount(cluster.data(2))? else { return world.skip(CANNOT_MOUNT) };
+    cluster.restart()?;
+    lead(world, &cluster)?;
+    small.fill_nearly(LITTLE_BYTES / 2)?;
+    named(world, cluster.client(2))?;
+    for _ in 0..10 {
+        world.ctl(&format!("{},{}", cluster.client(2), cluster.client(0)), &["put", "a", "1"])?;
+    }
+    match world.ctl(cluster.client(0), &["member", "drain", "m1"]) {
+        Err(why) if why.contains("not safe to stop") => {}
+        other => return Err(format!("a drain of a member that is needed: {other:?}")),
+    }
+    cluster.kill_one(1);
+    wait::until(THRESHOLD, || world.ctl(cluster.client(2), &["put", "new", "1"]))?;
+    Ok("it took a put".to_owned())
 }
 
 fn beside_others(world: &World) -> Result<String> {
