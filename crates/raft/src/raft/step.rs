@@ -261,6 +261,8 @@ impl<S: Storage> Raft<S> {
                 self.become_follower(Term::new(message.term), message.from);
                 return self.step_follower(kind, message);
             }
+            // A late grant for the term that has begun says nothing about the next one.
+            MsgPreVoteResp if self.durable_candidacies && !message.reject && message.term == self.term.get() => {}
             MsgPreVoteResp if self.role == Role::PreCandidate => self.handle_vote_response(kind, &message),
             MsgVoteResp => self.handle_vote(&message),
             MsgTimeoutNow => log!(

@@ -226,6 +226,19 @@ fn a_leader_whose_log_hangs_tries_a_follower_that_reports_no_connections() {
 }
 
 #[test]
+fn a_repeated_pre_vote_does_not_void_a_late_vote() {
+    let (mut group, _, [to, from]) = settled(&|_| {});
+    let term = group.term().next();
+    group.members.retain(|id, _| *id == to);
+    for kind in [MessageType::MsgPreVoteResp, MessageType::MsgPreVoteResp, MessageType::MsgVoteResp] {
+        group.wait(3);
+        let answer = Message { r#type: kind as i32, from, to, term: term.get(), ..Message::default() };
+        group.members.get_mut(&to).unwrap().node.step(Mono(group.now), Input::Peer(answer));
+    }
+    assert_eq!((group.leader(), group.members[&to].node.raft().term()), (Some(to), term));
+}
+
+#[test]
 fn a_leader_whose_log_hangs_hands_over_only_if_the_others_are_a_quorum() {
     for is_own_link in [false, true] {
         let (mut group, leader, [one, other]) = settled(&|_| {});
