@@ -1,4 +1,5 @@
-//! Holds the client ports until the member serves clients, and meanwhile answers only requests for its conditions.
+//! Holds the client ports until the member serves clients, and meanwhile answers only requests for its conditions and,
+//! without TLS, its liveness.
 //!
 //! Other connections are neither read nor answered, as if they were still in the kernel's queue: a gRPC client would take a
 //! completed handshake for a usable member. They are passed to the edge with the listeners.
@@ -129,9 +130,10 @@ async fn accept(listener: Listener, state: Arc<State>, mut released: watch::Rece
     Some(Listener { socket: Bound::Resumed(Box::new(socket.leave().ok()?), waiting), ..listener })
 }
 
-/// Returns true if the client asks for the conditions, or else false once it has left.
+/// Returns true if the client asks for the conditions or liveness, or else false once it has left.
 async fn asks_or_leaves(stream: &Stream) -> bool {
-    let asks = stream.first_bytes_contain(PATH).await.unwrap_or(false);
+    let asks = stream.first_bytes_contain(PATH).await.unwrap_or(false)
+        || stream.first_bytes_contain("GET /livez").await.unwrap_or(false);
     if !asks {
         stream.closed().await;
     }
@@ -162,6 +164,9 @@ async fn answer<S: AsyncRead + AsyncWrite + Unpin>(stream: S, client: &Peer, sta
 
 impl State {
     async fn page(&self, head: &Parts, client: &Peer) -> Response<Body> {
+        if head.uri.path() == "/livez" {
+            return router::before_start(head.clone(), "");
+        }
         if head.uri.path() != PATH {
             return error(StatusCode::SERVICE_UNAVAILABLE, "this member does not serve clients yet");
         }

@@ -124,4 +124,6 @@ fn waits(server: &Server) {
         assert!(ask("/health").starts_with("HTTP/1.1 503"), "{}", server.log());
         assert!(ask("/metrics").contains("\netcd_server_has_leader 0\n"), "{}", server.log());
     }
+    let answer = dolmen_harness::member::get(&server.client[0].address.to_string(), "/livez");
+    assert!(answer.is_some_and(|answer| answer.contains(" 200 OK")), "{}", server.log());
 }
