@@ -141,7 +141,8 @@ pub fn spawn(
     })?;
     let wal_thread = spawn_named("wal").spawn(move || {
         IS_URGENT.set(true);
-        if let Err(error) = write_ahead(wal, &wal_queue, &to_node, &*to_peers, &released, &flush_slots, &logger, memory)
+        if let Err(error) =
+            write_ahead(wal, &wal_queue, &to_node, &*to_peers, (&released, &flush_slots), &logger, memory)
         {
             fail(&broken, &to_node, "writing the write-ahead log", &error);
         }
@@ -367,8 +368,7 @@ fn write_ahead(
     queue: &Receiver<WalJob>,
     shared: &Shared,
     peers: &dyn PeerSender,
-    released: &Sender<Gone>,
-    flush_slots: &SyncSender<()>,
+    (released, flush_slots): (&Sender<Gone>, &SyncSender<()>),
     logger: &Logger,
     memory: Memory,
 ) -> Result<(), dolmen_wal::WalError> {

@@ -332,7 +332,7 @@ impl Local {
             return Err(status::REQUEST_TOO_LARGE);
         }
         let kind = if command == Command::LeaseRevoke { ProposeKind::LeaseRevoke } else { ProposeKind::Normal };
-        let answer = self.mailbox.post(Request::Propose { id, data, kind, sender });
+        let answer = self.mailbox.post(Request::Propose { id, data, kind, sender }).cancelling(id);
         // As in etcd, a caller's deadline that passes while waiting for the log gives the server's own timeout error.
         match within(deadline, status::TIMEOUT, answer).await? {
             Reply::Applied(result) => result.map_err(status::of),

@@ -109,10 +109,8 @@ impl LogWriter {
         cx.effects.wal.extend(self.waiting.drain(..room.min(self.waiting.len())));
         cx.effects.store.append(&mut self.released);
         cx.shared.metrics.unsynced.set(self.bytes as u64);
-        cx.shared
-            .metrics
-            .unsynced_age
-            .set(self.in_flight.front().map_or(0, |job| cx.now.since(job.since) / 1_000_000_000));
+        let age = self.in_flight.front().map_or(0, |job| cx.now.since(job.since));
+        cx.shared.metrics.unsynced_age.set(age / 1_000_000_000);
     }
 
     /// Whether any job waits for those that the driver has.

@@ -184,7 +184,7 @@ async fn identify(
     secrets: &Secrets,
 ) -> Result<Identity, Failure> {
     restore::restore(config, disk, layout, lobby, secrets.peer_client.clone()).await?;
-    bootstrap::import(disk, layout)?;
+    bootstrap::import_etcd(config, disk, layout)?;
     bootstrap::identify(config, disk, layout, lobby, secrets.peer_client.clone()).await
 }
 
@@ -231,7 +231,8 @@ async fn start(
 ) -> Result<Parts, Failure> {
     let options = wiring::start_options(config, layout.clone(), identity.bootstrap.clone());
     let node_config = wiring::node_config(config, &identity);
-    let started = dolmen_node::start(disk.clone(), &options, node_config, RealClock::mono())?;
+    let mut started = dolmen_node::start(disk.clone(), &options, node_config, RealClock::mono())?;
+    started.node.log_to(Arc::new(crate::logging::raft::RaftLog));
     pod.as_deref().map_or(Ok(()), Pod::forget_nonce)?;
     let peer_client = secrets.peer_client.clone();
     let [client, callbacks] = [(); 2].map(|()| {
@@ -421,7 +422,7 @@ async fn advance_election(node: Handle) {
     node.advance_election();
 }
 
-/// Returns once the cluster knows this member.
+/// Returns once the cluster knows this member, and it has caught up.
 async fn published(node: &Handle) {
     while !node.is_published() {
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -2,6 +2,7 @@
 //! each member that answered. Within a round everything runs at once. Hashes come last, because they can delay a
 //! member's other answers. Each wait has a limit, and ends with the whole examination at the latest.
 
+mod leftovers;
 mod member;
 mod store;
 
@@ -21,7 +22,7 @@ use crate::cluster::conditions;
 use crate::metrics::{self, FetchError};
 
 /// Time limit for everything. The rest of the ten seconds is for starting and printing.
-const TOTAL: Duration = Duration::from_secs(8);
+const TOTAL: Duration = Duration::from_millis(8500);
 /// Time limit for a call that needs a quorum. It spans an election with the default timeouts.
 const QUORUM: Duration = Duration::from_secs(3);
 /// Time limit for connecting, for logging in, and for a call that needs no quorum.
@@ -192,6 +193,10 @@ pub async fn cluster(config: &Config, options: &Options) -> Cluster {
     let details = all(details.collect());
     let (members, (secrets, mut store), foreign) =
         tokio::join!(details, store::examine(&session, &found, options.quick), foreign(&session, &cluster));
+    cluster.leftover_users = leftovers::users(&session, &members).await;
+    if options.migration.is_some() {
+        cluster.v2 = leftovers::v2_apis(&session, &members).await;
+    }
     if let Some(store) = &mut store {
         store.hashes = store::hashes(&session, &members, options.migration.as_ref()).await;
     }
