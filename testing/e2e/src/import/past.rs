@@ -15,8 +15,6 @@ use crate::run::{self, Result};
 const TIMEOUT: Duration = Duration::from_secs(90);
 /// The variable for a folder with `etcd` and `etcdctl` of 3.4.
 const ETCD34: &str = "DOLMEN_ETCD34";
-/// More entries than etcd keeps for a slow follower.
-const FAR_BEHIND: usize = 5200;
 
 /// etcd 3.4, unpacked from the distribution's packages. Debian 12 has it.
 pub fn etcd34() -> Result<Release> {
@@ -220,10 +218,15 @@ impl<'a> Cluster<'a> {
 
     fn migrate(&mut self, dolmen: &Path) -> Result {
         self.settle()?;
-        self.members.sort_by_key(|it| member::leads(&it.client));
         let listed = self.members[2].ctl("member list")?;
         self.members[0].stop()?;
-        self.write(if self.snapshots { FAR_BEHIND } else { 1 })?;
+        self.write(150)?;
+        if self.snapshots {
+            // After a restart, etcd has no entries before its last raft snapshot, and must send the first member a snapshot.
+            self.members[1..].iter_mut().for_each(|member| member.process = None);
+            (1..3).try_for_each(|at| self.spawn(at, &self.release.program, "existing"))?;
+            self.members[1..].iter_mut().try_for_each(Member::wait)?;
+        }
         let key = |member: &Member| -> Result<Vec<String>> {
             let fields = member.ctl("get k -w fields")?;
             Ok(fields.lines().skip_while(|line| !line.starts_with(r#""Key""#)).map(str::to_owned).collect())
