@@ -24,7 +24,16 @@ pub fn is_leftover(name: &str, names: &[String]) -> bool {
         || EXTENSIONS.contains(&extension)
         || ["dpkg-", "ucf-"].iter().any(|tool| extension.starts_with(tool))
         || ENDINGS.iter().any(is_copy)
+        || name.ends_with(')') && is_copy(&"")
         || name.strip_prefix("sed").is_some_and(is_random)
+}
+
+/// Like [`is_leftover`], but also for names that may well be meant: another name with a number, a date or `old` after it.
+pub fn may_be_leftover(name: &str, names: &[String]) -> bool {
+    const SEPARATORS: [char; 4] = ['.', '-', '_', ' '];
+    let mut endings = names.iter().filter_map(|other| name.strip_prefix(other.as_str())?.strip_prefix(SEPARATORS));
+    let is_filler = |c: char| c.is_ascii_digit() || SEPARATORS.contains(&c);
+    is_leftover(name, names) || endings.any(|it| ["", "old", "orig", "copy"].contains(&it.trim_matches(is_filler)))
 }
 
 /// Whether this looks like the six characters that `mkstemp` chooses.
@@ -41,10 +50,14 @@ mod tests {
         let names = ["app".to_owned()];
         let leftovers = "app~|app.~1~|#app#|app.bak|gone.BAK|app.bak2|app.bak.2026-01-31|app.save.1|root.orig|app.swp|\
             app.rpmnew|app.dpkg-old|app.ucf-dist|app.pacsave|app.prefix~|app.prefix.txt|app.prefix-e|app.new|app copy 2|\
-            app - Copy (2)|app___jb_old___|sedX3kq9a";
+            app - Copy (2)|app___jb_old___|sedX3kq9a|app (1)";
         leftovers.split('|').for_each(|name| assert!(is_leftover(name, &names), "{name}"));
         let real =
             "app|app2|app.1|app.prefix|app.reader|app-backup|db.backup|old|jo.baker|a@example.org|sedgewick|1001";
         real.split('|').for_each(|name| assert!(!is_leftover(name, &names), "{name}"));
+        for name in ["app-old", "app.1", "app.20261230"] {
+            assert!(may_be_leftover(name, &names) && !is_leftover(name, &names), "{name}");
+        }
+        assert!(!["app", "app2", "app-reader", "db-1"].iter().any(|name| may_be_leftover(name, &names)));
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! etcd 3.5 writes member rows, but does not read them, and any part of them can be stale: several releases never update a
 //! row, and a restore by 3.4 keeps the previous cluster's. It starts from a raft snapshot, which has raft's configuration and
-//! the v2 store, and replays the log. So does this reader. Later releases start from the rows, which are therefore kept if they
+//! the v2 store, and replays the log. So does this reader. Later releases start from the rows, which are kept if they
 //! match raft's configuration.
 
 use std::collections::BTreeMap;

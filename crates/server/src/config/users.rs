@@ -66,6 +66,8 @@ fn read_folder(dir: &Path) -> Result<Folder, String> {
         names.push(name.into_string().map_err(|name| format!("the name {name:?} is not UTF-8"))?);
     }
     names.retain(|name| !name.starts_with('.'));
+    // Vim tests a folder with an empty file named 4913, or a higher number.
+    names.retain(|name| name.parse::<u32>().is_err() || dir.join(name).metadata().is_ok_and(|file| file.len() > 0));
     names.sort();
     // A prefix of its own shows that a user with such a name is meant.
     let is_ignored = |name: &String| {
@@ -137,7 +139,8 @@ mod tests {
 
     #[test]
     fn a_mounted_secret_is_read() {
-        let found = users(&[("root", "r\n"), ("app", "a"), ("app.prefix", "/app/"), ("..data", "")]).expect("users");
+        let found = users(&[("root", "r\n"), ("app", "a"), ("app.prefix", "/app/"), ("..data", ""), ("4913", "")])
+            .expect("users");
         let found: Vec<_> = found.users.iter().map(|user| [&*user.name, &user.password, &user.prefix]).collect();
         assert_eq!(found, [["app", "a", "/app/"], ["root", "r", ""]]);
     }

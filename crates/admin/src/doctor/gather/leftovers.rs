@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{STEP, Session, all};
 use crate::doctor::observations::{Member, Seen};
-use crate::leftovers::is_leftover;
+use crate::leftovers::may_be_leftover;
 use crate::v2::{self, V2Api};
 
 pub async fn users(session: &Session, members: &[Member]) -> Vec<String> {
@@ -15,7 +15,7 @@ pub async fn users(session: &Session, members: &[Member]) -> Vec<String> {
     let client = session.client(&member.url);
     let users = session.within(STEP, client.user_list()).await.unwrap_or_default().users;
     let mut found = Vec::new();
-    for name in users.iter().filter(|name| is_leftover(name, &users)) {
+    for name in users.iter().filter(|name| may_be_leftover(name, &users)) {
         let role = session.within(STEP, client.role_get(name)).await.unwrap_or_default();
         if role.perm.iter().any(|it| it.key[..] == [0] && it.range_end[..] == [0]) {
             found.push(name.clone());
