@@ -330,8 +330,7 @@ impl Node {
             self.leadership.end_transfer(&mut self.cx, Err(RequestError::TransferTimeout));
         } else if self.leads()
             && self.raft_status().transferee == 0
-            && (self.ending.is_near()
-                || !self.could_lead(self.cx.config.member_id.get()) && self.could_lead(target.get()))
+            && (self.ending.is_near() || !self.could_lead(self.cx.config.member_id.get()) && self.is_able(target.get()))
         {
             // Raft gave up after an election timeout, which a slow transferee needs more than. A leader that is stopping or
             // cannot go on tries again. Otherwise there is no retry, because nothing is proposed in the meantime, and the

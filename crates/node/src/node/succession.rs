@@ -53,22 +53,32 @@ impl Node {
             || id == self.cx.config.member_id.get() && self.is_held_up()
     }
 
-    /// The voters as `leader` would find them. One that reports no connections is taken to have those of this member,
-    /// or all if this member's log hangs: there is nothing to lose then.
+    /// The voters as `leader` would find them. One that reports no connections is taken to have those of this member.
     fn voters_under(&self, leader: u64) -> impl Iterator<Item = Voter> {
         let own = self.cx.config.member_id.get();
         let connected = self.reports.of(leader).map(|report| &report.connected).filter(|ids| !ids.is_empty());
         self.voters().map(move |id| Voter {
             is_reachable: id == leader
                 || id == own
-                || connected
-                    .map_or(self.reports.of(id).is_some() || self.log_hangs(), |connected| connected.contains(&id)),
+                || connected.map_or(self.reports.of(id).is_some(), |connected| connected.contains(&id)),
             is_stalled: self.is_blocked(id),
         })
     }
 
+    /// Whether a follower answers, and stores entries.
+    pub(super) fn is_able(&self, id: u64) -> bool {
+        self.reports.of(id).is_some() && !self.is_blocked(id)
+    }
+
     pub(super) fn could_lead(&self, id: u64) -> bool {
         !self.is_blocked(id) && quorum::can_sync(self.voters_under(id))
+    }
+
+    /// A leader whose log hangs and that commits nothing has nothing to lose. The others may be a quorum after all: it may
+    /// not know their connections, and applies no change of the members.
+    fn last_resort(&self) -> Option<MemberId> {
+        let is_stuck = self.log_hangs() && !quorum::can_sync(self.voters_under(self.cx.config.member_id.get()));
+        self.most_caught_up_voter(|id| is_stuck && self.is_able(id))
     }
 
     /// Hands over after an election timeout in which this leader could not go on, if a follower can.
@@ -80,7 +90,7 @@ impl Node {
         self.succession.blocked_ticks += 1;
         if self.succession.blocked_ticks > self.cx.config.election_ticks
             && !self.leadership.is_handing_over()
-            && let Some(target) = self.most_caught_up_voter(|id| self.could_lead(id))
+            && let Some(target) = self.most_caught_up_voter(|id| self.could_lead(id)).or_else(|| self.last_resort())
         {
             let reason = match (self.log_hangs(), self.is_held_up()) {
                 (true, _) => "the leader's write-ahead log does not finish syncing",

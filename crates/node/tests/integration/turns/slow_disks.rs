@@ -261,6 +261,19 @@ fn a_leader_whose_log_hangs_hands_over_to_a_slow_disk_under_writes() {
 }
 
 #[test]
+fn a_leader_whose_log_hangs_and_that_cannot_commit_gives_way_and_the_cluster_recovers() {
+    let (mut group, leader, [down, other]) = settled(&|_| {});
+    group.cut([other, down]);
+    group.members.remove(&down);
+    group.hang(leader);
+    group.write_for(REQUEST_TIMEOUT + 5);
+    assert_eq!(group.leader(), None);
+    group.recover(leader);
+    group.wait(1);
+    assert!(group.serves(other) && group.serves(leader));
+}
+
+#[test]
 fn every_member_knows_whose_log_hangs() {
     let (mut group, leader, [hung, slow]) = settled(&|_| {});
     let stalled = |group: &Group, id| [1, 2, 3].map(|at| group.handle(at).voter(id_of(id)).is_stalled);
