@@ -104,7 +104,9 @@ async function memberCards(signal) {
     restricted.size > 0 &&
       callout(
         "fail",
-        prose("These keys grew above the quota and may not grow further. Stop their writer, and delete what is not needed."),
+        prose(
+          "These keys grew above the quota and may not grow further. Stop their writer, and delete what is not needed.",
+        ),
         [...restricted].map(([name, bytes]) =>
           h("p", {}, h("bdi", { class: "mono" }, line(name)), `: ${size(bytes)} of the newest data`),
         ),
