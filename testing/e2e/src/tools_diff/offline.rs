@@ -211,8 +211,6 @@ const MISTAKES: &str = "
     member list --consistency x
     snapshot save
     snapshot save a b
-    snapshot status
-    snapshot restore x
     make-mirror
     make-mirror a b
     make-mirror --dest-prefix a --no-dest-prefix b
@@ -344,6 +342,8 @@ const UTL_LINES: &str = "
 
 fn offline() -> Vec<Scenario> {
     let mut mistakes = ctls(MISTAKES);
+    let removed = "it works as in 3.5; etcd's prints its help, and exits with 0";
+    mistakes.extend(["snapshot status", "snapshot restore x"].map(|words| ctl(words).kept(removed)));
     // These mistakes are only detected after waiting for a connection.
     for words in ["watch a b c", "role grant-permission a read k e x", "role revoke-permission a k e x"] {
         mistakes.push(ctl(words).until(Stop::Hangs));
