@@ -321,10 +321,12 @@ impl Node {
     }
 
     pub(super) fn check_transfer(&mut self) {
-        let Some(Transfer { target, since, .. }) = self.leadership.transfer else { return };
+        let Some(Transfer { target, since, completion }) = self.leadership.transfer else { return };
+        // Giving up would only append more for the transferee to catch up on.
+        let persists = completion.is_none() && self.leads() && self.is_last_resort(target.get());
         if self.leadership.leader == Some(target) {
             self.leadership.end_transfer(&mut self.cx, Ok(()));
-        } else if self.cx.now.since(since) > self.cx.config.request_timeout_nanos()
+        } else if self.cx.now.since(since) > self.cx.config.request_timeout_nanos() && !persists
             || (!self.leads() && self.leadership.leader.is_some())
         {
             self.leadership.end_transfer(&mut self.cx, Err(RequestError::TransferTimeout));

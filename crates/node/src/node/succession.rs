@@ -76,9 +76,8 @@ impl Node {
 
     /// A leader whose log hangs and that commits nothing has nothing to lose. The others may be a quorum after all: it may
     /// not know their connections, and applies no change of the members.
-    fn last_resort(&self) -> Option<MemberId> {
-        let is_stuck = self.log_hangs() && !quorum::can_sync(self.voters_under(self.cx.config.member_id.get()));
-        self.most_caught_up_voter(|id| is_stuck && self.is_able(id))
+    pub(super) fn is_last_resort(&self, id: u64) -> bool {
+        self.is_able(id) && self.log_hangs() && !quorum::can_sync(self.voters_under(self.cx.config.member_id.get()))
     }
 
     /// Hands over after an election timeout in which this leader could not go on, if a follower can.
@@ -90,7 +89,9 @@ impl Node {
         self.succession.blocked_ticks += 1;
         if self.succession.blocked_ticks > self.cx.config.election_ticks
             && !self.leadership.is_handing_over()
-            && let Some(target) = self.most_caught_up_voter(|id| self.could_lead(id)).or_else(|| self.last_resort())
+            && let Some(target) = self
+                .most_caught_up_voter(|id| self.could_lead(id))
+                .or_else(|| self.most_caught_up_voter(|id| self.is_last_resort(id)))
         {
             let reason = match (self.log_hangs(), self.is_held_up()) {
                 (true, _) => "the leader's write-ahead log does not finish syncing",

@@ -274,6 +274,28 @@ fn a_leader_whose_log_hangs_and_that_cannot_commit_gives_way_and_the_cluster_rec
 }
 
 #[test]
+fn a_leader_that_cannot_commit_waits_for_its_transferee_however_long_that_takes() {
+    let (mut group, leader, [slow, other]) = settled(&|_| {});
+    group.cut([leader, other]);
+    group.hang(leader);
+    group.put(leader, "k", "v");
+    group.wait(REQUEST_TIMEOUT - 10);
+    let is_cut = std::mem::replace(&mut group.lose, Box::new(|_| false));
+    group.lose = Box::new(move |message| is_cut(message) || message.r#type == MessageType::MsgAppResp as i32);
+    group.put(leader, "k", "v");
+    group.wait(15);
+    let last = group.members[&leader].node.raft().raft().last_index();
+    for _ in 0..2 * REQUEST_TIMEOUT {
+        group.put(leader, "k", "v");
+        group.wait(1);
+    }
+    assert_eq!(group.members[&leader].node.raft().raft().last_index(), last);
+    group.cut([leader, other]);
+    group.wait(3);
+    assert_eq!(group.leader(), Some(slow));
+}
+
+#[test]
 fn every_member_knows_whose_log_hangs() {
     let (mut group, leader, [hung, slow]) = settled(&|_| {});
     let stalled = |group: &Group, id| [1, 2, 3].map(|at| group.handle(at).voter(id_of(id)).is_stalled);
