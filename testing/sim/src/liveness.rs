@@ -40,6 +40,9 @@ pub(crate) struct Liveness {
     /// The last test write through each member, and through any.
     writes: Vec<Write>,
     any_write: Write,
+    /// When a member outside the core last had a term above the leader's. Without pre-vote, each of its timeouts deposes the
+    /// leader and so restarts all leases, as in etcd.
+    disrupted: Option<u64>,
     /// When each lease was first seen.
     leases: BTreeMap<LeaseId, u64>,
 }
@@ -267,7 +270,12 @@ impl World {
     /// Whether the leases have expired that existed at the last fault, or else the first ones after it.
     fn check_expiry(&mut self) -> Result<bool, String> {
         let (now, bound) = (self.queue.now, self.bound());
-        let Liveness { since, leases, .. } = &mut self.liveness;
+        let Liveness { since, leases, disrupted, .. } = &mut self.liveness;
+        let led = self.leaders.last_key_value().map(|(term, _)| *term);
+        let mut outside = self.members.iter().filter(|member| !member.in_core).filter_map(|it| it.running.as_ref());
+        if !self.plan.pre_vote && outside.any(|running| Some(running.node.raft().term()) > led) {
+            *disrupted = Some(now);
+        }
         if now <= *since || leases.is_empty() {
             leases.extend(self.model.leases.keys().map(|id| (*id, now)));
         }
@@ -278,6 +286,9 @@ impl World {
         for (id, seen) in leases.iter().filter(|(id, _)| self.model.leases.contains_key(id)) {
             let renewed = self.leases.get(id).map_or(0, |track| track.kept_until).max(*seen).max(*since);
             if now > renewed + life + bound {
+                if disrupted.is_some_and(|at| now < at + life) {
+                    continue;
+                }
                 return Err(format!("lease {id} has not expired in {} ms without a renewal", (now - renewed) / MS));
             }
             is_done = false;
