@@ -266,7 +266,8 @@ fn a_leader_whose_log_hangs_and_that_cannot_commit_gives_way_and_the_cluster_rec
     group.cut([other, down]);
     group.members.remove(&down);
     group.hang(leader);
-    group.write_for(REQUEST_TIMEOUT + 5);
+    group.put(leader, "k", "v");
+    group.wait(REQUEST_TIMEOUT + 5);
     assert_eq!(group.leader(), None);
     group.recover(leader);
     group.wait(1);
