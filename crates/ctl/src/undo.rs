@@ -72,6 +72,7 @@ pub fn failure(error: UndoError) -> Failure {
         | UndoError::NeedsMoment
         | UndoError::StillDeleting(_)
         | UndoError::NoSuchAuthor
+        | UndoError::TooManyEdits { .. }
         | UndoError::IncludesTerminating(_)
         | UndoError::Snapshot(_)
         | UndoError::ListsLost(_)

@@ -15,6 +15,9 @@ use super::request::{EditFilter, Point};
 use super::scope::Scope;
 use crate::authors::{self, FieldManagers};
 
+/// Limit for the old and the current values of all changed keys, which are held in memory.
+pub(super) const MAX_BYTES: usize = 512 << 20;
+
 /// What reverting a key takes back: its first change in the interval, and all later ones.
 #[derive(Clone, Debug, Default)]
 pub struct Edit {
@@ -59,6 +62,7 @@ pub(super) async fn read(
     after: Point,
     filter: &EditFilter,
     seen: i64,
+    max_bytes: usize,
 ) -> Result<BTreeMap<Bytes, Edit>, UndoError> {
     let (layout, to) = (&scope.layout, (seen != 0).then(|| history::revision(seen)));
     let (start, mut edits) = changed_keys(past, scope, after, to).await?;
@@ -69,19 +73,21 @@ pub(super) async fn read(
     let (runs, mut managers) = (Runs::read(past, from, to).await?, FieldManagers::default());
     // A copy, so that the rest of the response is freed.
     let copy = |kv: &KeyValue| KeyValue { key: kv.key.to_vec().into(), value: kv.value.to_vec().into(), ..*kv };
+    let (mut held, size) = (0, |kv: &Option<KeyValue>| kv.as_ref().map_or(0, |kv| kv.value.len()));
     for (key, range_end) in history::within(&scope.ranges, history::ranges_by_folder(edits.keys())) {
         past.each_known_key((key.clone(), range_end.clone()), Filter::default(), history::revision(start - 1), |kv| {
-            let Some(edit) = edits.get_mut(&kv.key) else { return };
+            let Some(edit) = edits.get_mut(&kv.key).filter(|_| held <= max_bytes) else { return };
+            held += kv.value.len();
             edit.now = Some(copy(&kv));
             managers.observe(&Change { kv: Some(kv), ..Change::default() });
         })
         .await?;
         past.each_change(ChangesRequest { key, range_end, from, to, keys_only: false }, |change| {
-            let Some((kv, edit)) = change.kv.as_ref().and_then(|kv| Some((kv, edits.get_mut(&kv.key)?))) else {
-                return;
-            };
+            let Some(kv) = change.kv.as_ref().filter(|_| held <= max_bytes) else { return };
+            let Some(edit) = edits.get_mut(&kv.key) else { return };
             let (manager, author) = (managers.observe(&change), change.author.as_ref());
             let old = std::mem::replace(&mut edit.now, (!change.deleted).then(|| copy(kv)));
+            held = held + size(&edit.now) - size(&old);
             if old.as_ref().is_some_and(|old| !change.deleted && is_equivalent(layout, old, kv)) {
                 return;
             }
@@ -98,12 +104,16 @@ pub(super) async fn read(
                 if !is_by || is_leased || is_late || runs.has(&change) {
                     return;
                 }
+                held += size(&old);
                 edit.first = edit.last;
                 (edit.before, edit.is_new) = (old, !change.deleted && kv.version == 1);
             }
             edit.authors.insert(manager.map_or_else(|| authors::describe(author), dolmen_cli::escape::name));
         })
         .await?;
+        if held > max_bytes {
+            return Err(UndoError::TooManyEdits { max_bytes });
+        }
     }
     edits.retain(|_, edit| !edit.authors.is_empty());
     edits.values_mut().for_each(|edit| edit.finish(scope));

@@ -60,6 +60,8 @@ pub enum UndoError {
     IncludesTerminating(Bytes),
     #[error("no change in this interval has that author or field manager; only the role root sees authors")]
     NoSuchAuthor,
+    #[error("the changed keys have more than {} MiB of values: give a narrower scope, or a later --since", max_bytes >> 20)]
+    TooManyEdits { max_bytes: usize },
     #[error("the snapshot cannot be read: {0}")]
     Snapshot(#[from] SnapshotError),
     #[error("the snapshot has nothing of that name")]

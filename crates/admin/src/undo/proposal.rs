@@ -54,7 +54,7 @@ impl Proposal {
         let (mut scope, mut offers) = (scope_of(&restore), Offers::new());
         let (mut deletions, mut others, mut edits, mut at) = (Vec::new(), Vec::new(), None, None);
         if let (Some(filter), Source::History(after)) = (&restore.selection.edits, &restore.source) {
-            let mut found = edits::read(past, &scope, *after, filter, seen).await?;
+            let mut found = edits::read(past, &scope, *after, filter, seen, edits::MAX_BYTES).await?;
             offers.extend(found.iter().map(|(key, edit)| (key.clone(), (Reason::Edited, edit.member()))));
             found.retain(|_, edit| !edit.is_back);
             (scope.members, edits) = (Some(Members::new()), Some(found));

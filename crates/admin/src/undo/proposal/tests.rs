@@ -100,6 +100,18 @@ fn an_edit_is_not_a_status_update_and_keeps_the_changes_of_others_before_it() {
 }
 
 #[test]
+fn edits_are_limited_by_the_values_that_they_hold_and_not_by_their_number() {
+    let mut past = Recorded::default();
+    (0..100).for_each(|at| past.write(1, &format!("/a/{}", at % 2), Some(format!("{at:10}")), 0));
+    let scope = UndoRequest::Restore(Restore::new(Target::Prefix("/a/".into()), Source::Deletion)).scope();
+    let filter = EditFilter::default();
+    let read =
+        |max_bytes| at_once(async { Ok(edits::read(&past, &scope, Point::Revision(5), &filter, 0, max_bytes).await) });
+    assert_eq!(read(40).expect("two old and two current values").len(), 2);
+    assert!(matches!(read(39), Err(UndoError::TooManyEdits { .. })));
+}
+
+#[test]
 fn an_included_namespace_is_neither_kept_silently_nor_taken_from_its_controller() {
     let mut past = Recorded::default();
     for key in ["first", "~namespaces/a", "~pods/a/web-x2k4z"] {
