@@ -72,8 +72,9 @@ impl<'a> Differences<'a> {
     }
 
     /// Whether a current object may not have existed at the moment to restore. An undo may have created its key again.
+    /// The revisions of another cluster's snapshot say nothing about that.
     pub fn is_new(&self, key: &[u8], object: &Object) -> bool {
-        if self.covers(key) { self.new.contains(key) } else { object.created > self.at }
+        if self.covers(key) { self.new.contains(key) } else { self.scope.is_foreign || object.created > self.at }
     }
 }
 

@@ -117,6 +117,16 @@ fn an_operator_is_not_made_to_scale_down_either() {
 }
 
 #[test]
+fn a_claim_may_be_newer_than_the_snapshot_of_another_cluster_whatever_its_revision() {
+    let mut changes = scaled_up("Retain");
+    let before = changes.len() as i64;
+    changes.push((WIDGET, with(object("w"), "spec", json!({"replicas": 3}))));
+    let past = recorded(&changes);
+    assert_eq!(result(&exactly(WIDGET), &past, before).0, WIDGET);
+    assert_eq!(result(&Scope { is_foreign: true, ..exactly(WIDGET) }, &past, before), skips(&[WIDGET]));
+}
+
+#[test]
 fn an_edited_set_is_reverted() {
     let revision = "~controllerrevisions/a/db-7d4b9c";
     let rollout = vec![
