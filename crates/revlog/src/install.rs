@@ -8,7 +8,7 @@ use dolmen_types::{Index, Revision, Term};
 use crate::Error;
 use crate::frame::{self, Kind, Stamp};
 use crate::jobs::{Tail, begin_file};
-use crate::record::{Head, MAX_RECORD, NewRecord, fits, put_record};
+use crate::record::{MAX_RECORD, NewRecord, fits};
 use crate::segment::{FILE_HEADER, Segment, SegmentWriter};
 use crate::store::Store;
 use crate::tables::Tables;
@@ -22,7 +22,6 @@ pub struct Builder {
     writer: Option<SegmentWriter>,
     segments: Vec<Arc<Segment>>,
     last: Option<Revision>,
-    record: Vec<u8>,
     is_paced: bool,
 }
 
@@ -59,7 +58,7 @@ pub struct Replacement {
 
 impl Builder {
     pub(crate) fn new(store: Arc<Store>, epoch: u64) -> Self {
-        Self { store, epoch, writer: None, segments: Vec::new(), last: None, record: Vec::new(), is_paced: true }
+        Self { store, epoch, writer: None, segments: Vec::new(), last: None, is_paced: true }
     }
 
     /// Writes as fast as the disk allows, which delays other syncs on it. For a member that does not serve yet.
@@ -84,10 +83,6 @@ impl Builder {
             return Err(Error::TooLarge { revision: record.rev, bytes, max: MAX_RECORD });
         }
         self.last = Some(record.rev);
-        let mut bytes = std::mem::take(&mut self.record);
-        bytes.clear();
-        put_record(&mut bytes, &record, 0);
-        let head = Head::parse(&bytes).expect("a record just encoded decodes");
         if self.writer.is_none() {
             let id = self.store.new_id();
             let trash = Arc::clone(&self.store.trash);
@@ -95,8 +90,7 @@ impl Builder {
             self.writer.insert(writer).is_paced = self.is_paced;
         }
         let writer = self.writer.as_mut().expect("made above");
-        writer.push(&head, &bytes)?;
-        self.record = bytes;
+        writer.push_new(&record)?;
         if writer.len() >= self.store.options.segment_bytes { self.end_segment() } else { Ok(()) }
     }
 

@@ -697,6 +697,16 @@ impl SegmentWriter {
         self.footer.lens = Some(Vec::new());
     }
 
+    /// Encodes a record into the file's buffer.
+    pub fn push_new(&mut self, record: &NewRecord) -> Result<(), Error> {
+        let (start, base) =
+            (self.buffer.len(), u32::try_from(self.written).expect("callers end a file long before 4 GiB"));
+        let slot = put_record(&mut self.buffer, record, base);
+        let encoded = &self.buffer[start..];
+        self.footer.push_as(&Head::parse(encoded).expect("a record just encoded decodes"), encoded, slot);
+        self.flush(self.buffer.len() / WRITE_BACK_BYTES * WRITE_BACK_BYTES)
+    }
+
     /// Appends an encoded record.
     pub fn push(&mut self, head: &Head, record: &[u8]) -> Result<(), Error> {
         self.push_as(head, record, None)
