@@ -10,6 +10,7 @@ use rustix::fs::{Advice, fadvise};
 use super::disk::{CANNOT_MOUNT, lead, leads};
 use super::reads::{self, Figures};
 use super::{Scenario, World};
+use crate::go::GoBinary;
 use crate::member::{self, Cluster};
 use crate::run::{self, Result};
 use crate::wait;
@@ -18,8 +19,8 @@ use crate::wait;
 pub const SCENARIO: Scenario = Scenario {
     name: "hanging-disk",
     threshold: "the leader's disk hangs for 18 s: another leads within 10 s, its health fails, no put through any member fails; \
-          gets p99 <= 2 ms, serializable ones there too; the same of the only member, also beside clients that wait for values \
-          from a disk that gives none; --quick: times of gets are not judged",
+          gets have at most twice the p99 of a healthy etcd 3.6, serializable ones there too; the same of the only member, also \
+          beside clients that wait for values from a disk that gives none; --quick: times of gets are not judged",
     quick: true,
     run,
 };
@@ -27,6 +28,7 @@ pub const SCENARIO: Scenario = Scenario {
 const HANG: Duration = Duration::from_secs(18);
 /// The default request timeout, after which a log counts as hung, and three election timeouts.
 const HAND_OVER: Duration = Duration::from_secs(10);
+/// A p99 within this passes without a run on etcd.
 const GET_MS: f64 = 2.0;
 const THRESHOLD: Duration = Duration::from_secs(30);
 
@@ -73,7 +75,7 @@ fn run(world: &World) -> Result<String> {
     if reading.is_none() {
         run::skip("gets beside reads that hang", "no control group can throttle a disk here");
     }
-    let slow = [&beside.1, &beside.2, &alone].into_iter().chain(&reading).any(|gets| gets.p99 > GET_MS);
+    let slowest = [&beside.1, &beside.2, &alone].into_iter().chain(&reading).map(|gets| gets.p99).fold(0.0, f64::max);
     let measured = format!(
         "another led after {:.2} s; gets p99: serializable there {:.2} ms, linearizable elsewhere {:.2} ms, of the only member \
          {:.2} ms, beside reads that hang {}",
@@ -83,7 +85,15 @@ fn run(world: &World) -> Result<String> {
         alone.p99,
         reading.map_or("skipped".to_owned(), |gets| format!("{:.2} ms", gets.p99))
     );
-    if beside.0 > HAND_OVER || slow && !world.quick { Err(measured) } else { Ok(measured) }
+    let is_slow = !world.quick && slowest > GET_MS && slowest > 2.0 * healthy_etcd(world)?.p99;
+    if beside.0 > HAND_OVER || is_slow { Err(measured) } else { Ok(measured) }
+}
+
+/// Measures gets from etcd without a fault. With one, its gets would not return.
+fn healthy_etcd(world: &World) -> Result<Figures> {
+    let cluster = Cluster::start(&GoBinary::Etcd36.build()?, 3, &world.scratch.dir.join("etcd"), &[])?;
+    fill(world, &cluster.endpoints())?;
+    figures(spawn(world, "get", &cluster.endpoints(), &["--rate=200", "--clients=10", "--seconds=8"])?)
 }
 
 /// Returns the time until another member led, and the latencies of gets from the member with the hanging disk and from

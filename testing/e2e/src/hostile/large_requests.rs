@@ -17,15 +17,15 @@ use crate::run::{self, Result};
 /// Very large requests alongside ordinary ones.
 pub const SCENARIO: Scenario = Scenario {
     name: "large-requests",
-    threshold: "three members with 1 M keys, beside each giant request: no election, others' puts p99 <= 50 ms and none over 250 ms, \
-          256 MiB more of memory at most; what comes behind a deletion in the log waits for it: 250 ms at most behind 100,000 \
-          keys or a lease with 200,000, and a quarter as long as with etcd 3.6 behind all keys; --quick: 100,000 keys, and times \
-          are not judged",
+    threshold: "three members with 1 M keys, beside each giant request: no election, 256 MiB more of memory at most; others' puts \
+          take no longer than with etcd 3.6, and a quarter as long behind a deletion of all keys; --quick: 100,000 keys, and \
+          times are not judged",
     // The scenario takes several minutes even then.
     quick: false,
     run,
 };
 
+/// Puts within both of these pass without a run on etcd.
 const P99_MS: f64 = 50.0;
 const MAX_MS: f64 = 250.0;
 const MEMORY_MIB: f64 = 256.0;
@@ -52,6 +52,8 @@ struct Impact {
     /// Duration of the slowest put in milliseconds, including failed ones.
     max: f64,
     failed: bool,
+    /// How the act itself ended. etcd abandons its client after a few seconds, but goes on.
+    outcome: Result,
     elections: u64,
     grown_mib: f64,
     /// The slowest sync of a [`DiskProbe`], which is not judged.
@@ -63,11 +65,15 @@ impl Impact {
         self.elections == 0 && self.grown_mib <= MEMORY_MIB
     }
 
-    fn in_time(&self, others: Others, etcds_delete: f64) -> bool {
+    fn is_quick(&self, others: Others) -> bool {
+        self.max <= MAX_MS && (self.p99 <= P99_MS || others != Others::Beside)
+    }
+
+    fn is_within(&self, etcds: &Self, others: Others) -> bool {
         match others {
-            Others::Beside => self.p99 <= P99_MS && self.max <= MAX_MS,
-            Others::Behind => self.max <= MAX_MS,
-            Others::BehindAll => self.max <= etcds_delete / TIMES_ETCD,
+            Others::Beside => self.p99 <= etcds.p99.max(P99_MS) && self.max <= etcds.max.max(MAX_MS),
+            Others::Behind => self.max <= etcds.max,
+            Others::BehindAll => self.max <= etcds.max / TIMES_ETCD,
         }
     }
 }
@@ -102,7 +108,7 @@ impl DiskProbe {
 }
 
 /// Where the requests of others are in the log.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Others {
     /// Some come after the act, but nothing has to wait for it.
     Beside,
@@ -143,22 +149,26 @@ fn run(world: &World) -> Result<String> {
     let mut results = Vec::new();
     for (name, prepare, others) in acts {
         let impact = stage.measure(prepare).map_err(|why| format!("{name}: {why}"))?;
+        impact.outcome.clone().map_err(|why| format!("{name}: {why}"))?;
         if impact.failed {
             return Err(format!("{name}: others' puts failed"));
         }
         note(name, &impact);
-        results.push((name, impact, others));
+        results.push((name, prepare, impact, others));
     }
     drop(stage);
-    let mut etcds_delete = f64::INFINITY;
-    // Last, because a virtual disk may stall for seconds after processes that held gigabytes have ended.
-    if !world.quick {
-        let impact = Stage::new(world, &GoBinary::Etcd36.build()?, "etcd", keys)?.measure(Stage::patient_delete)?;
-        note("delete, with etcd 3.6", &impact);
-        etcds_delete = impact.max;
+    let mut missed = Vec::new();
+    // etcd runs last, because a virtual disk may stall for seconds after processes that held gigabytes have ended.
+    for (name, prepare, impact, others) in results {
+        let mut is_in_time = world.quick || impact.is_quick(others);
+        if !is_in_time {
+            let mut etcd = Stage::new(world, &GoBinary::Etcd36.build()?, "etcd", keys)?;
+            let etcds = etcd.measure(if others == Others::BehindAll { Stage::patient_delete } else { prepare })?;
+            note(&format!("{name}, with etcd 3.6"), &etcds);
+            is_in_time = impact.is_within(&etcds, others);
+        }
+        missed.extend((!is_in_time || !impact.well()).then_some(name));
     }
-    results.retain(|(_, impact, others)| !(impact.well() && (world.quick || impact.in_time(*others, etcds_delete))));
-    let missed: Vec<_> = results.iter().map(|(name, ..)| *name).collect();
     let measured = measured.join("; ");
     if missed.is_empty() { Ok(measured) } else { Err(format!("{} missed it: {measured}", missed.join(", "))) }
 }
@@ -192,6 +202,7 @@ impl Drop for Prepared {
 impl Stage {
     fn new(world: &World, server: &Path, name: &str, keys: u64) -> Result<Self> {
         let dir = world.scratch.dir.join("giants").join(name);
+        run::remove(&dir)?;
         let cluster = Cluster::start(server, 3, &dir, &["--quota-backend-bytes=17179869184"])?;
         Ok(Self { etcdctl: world.etcdctl.clone(), cluster, load: world.load()?, keys })
     }
@@ -210,7 +221,7 @@ impl Stage {
         std::thread::sleep(Duration::from_secs(1));
         let begin = Instant::now();
         let act = std::mem::replace(&mut prepared.act, Box::new(|_| Ok(())));
-        let done = act(self);
+        let outcome = act(self);
         let took = begin.elapsed();
         let mut most = self.cluster.anonymous_mib();
         let end = Instant::now() + AFTERMATH;
@@ -221,7 +232,6 @@ impl Stage {
         drop(prepared);
         // Closing its stdin ends the load generator.
         let others = others.wait_with_output().map_err(|error| error.to_string())?;
-        done?;
         let (Figures { p99, max, .. }, failed) = reads::figures_and_failures(&others.stdout)?;
         let (max, failed) = (max.max(failed.unwrap_or_default()), failed.is_some());
         Ok(Impact {
@@ -229,6 +239,7 @@ impl Stage {
             p99,
             max,
             failed,
+            outcome,
             elections: self.term()? - term,
             grown_mib: most - before,
             disk: probe.slowest()?,

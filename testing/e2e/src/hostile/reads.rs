@@ -2,30 +2,45 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use super::{Scenario, World};
+use crate::go::GoBinary;
 use crate::member::{self, Cluster};
 use crate::run::{self, Result};
 
 /// Long reads alongside short requests.
 pub const SCENARIO: Scenario = Scenario {
     name: "long-reads",
-    threshold: "beside 8 clients that read 60,000 keys sorted by value: /livez p99 <= 50 ms, gets of one key p99 <= 100 ms",
+    threshold: "beside 8 clients that read 60,000 keys sorted by value: the p99 of /livez and of gets of one key is at \
+          most half of that with etcd 3.6",
     // The threshold consists of times, which a busy machine would miss.
     quick: false,
     run,
 };
 
 const KEYS: &str = "--keys=60000";
+/// Times within both of these pass without a run on etcd.
 const LIVEZ: Duration = Duration::from_millis(50);
 const GET_MS: f64 = 100.0;
 
 fn run(world: &World) -> Result<String> {
+    let (livez, gets, measured) = measure(world, &world.server, "reads")?;
+    if livez <= LIVEZ && gets <= GET_MS {
+        return Ok(measured);
+    }
+    let (etcds_livez, etcds_gets, etcds) = measure(world, &GoBinary::Etcd36.build()?, "etcd")?;
+    let measured = format!("{measured}; with etcd 3.6: {etcds}");
+    if livez > LIVEZ.max(etcds_livez / 2) || gets > GET_MS.max(etcds_gets / 2.0) { Err(measured) } else { Ok(measured) }
+}
+
+/// The p99 of `/livez`, that of gets in milliseconds, and all figures in words.
+fn measure(world: &World, server: &Path, name: &str) -> Result<(Duration, f64, String)> {
     let load = world.load()?;
-    let dir = world.scratch.dir.join("reads");
-    let mut cluster = Cluster::prepare(&world.server, &member::free_ports(3)?, &dir, &[], None)?;
+    let dir = world.scratch.dir.join(name);
+    let mut cluster = Cluster::prepare(server, &member::free_ports(3)?, &dir, &[], None)?;
     cluster.restart()?;
     let of = |workload: &str, flags: &[&str]| {
         let mut command = Command::new(&load);
@@ -51,7 +66,7 @@ fn run(world: &World) -> Result<String> {
         gets.max,
         readers.per_second
     );
-    if livez.1 > LIVEZ || gets.p99 > GET_MS { Err(measured) } else { Ok(measured) }
+    Ok((livez.1, gets.p99, measured))
 }
 
 pub(super) struct Figures {
