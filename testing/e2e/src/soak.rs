@@ -94,7 +94,7 @@ fn soak(server: &Path, load: &Path, minutes: u32, nodes: u32) -> Result {
         run::skip("soak growth", &format!("it needs {} minutes", usage::MIN_MINUTES));
         return Ok(());
     }
-    usage::check_growth(&samples)
+    usage::check_growth(&samples, ROUNDS.len())
 }
 
 /// The fault takes the middle third of the round.

@@ -17,9 +17,10 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const SYNC_DELAY: Duration = Duration::from_millis(300);
 /// The user of the replay.
 const USER: &str = "apiserver";
-/// Retention is short, so that history and backups are removed during the run. The archive needs an hour of history.
+/// History and backups reach their limits in the first minutes. The archive refuses a shorter `--history-keep`.
 const FLAGS: &[&str] = &[
     "--history-keep=1h",
+    "--history-max-bytes=67108864",
     "--backup-interval=1m",
     "--backup-keep=within=3m",
     "--peer-client-cert-auth",
