@@ -30,7 +30,9 @@ pub fn load(program: &Path, line: &str) -> Result<Value> {
 pub fn replay(world: &World) -> Result {
     let program = load_program(world)?;
     let replay = |name: &str, flags: &str, has_shadow: bool| {
-        let etcd = Cluster::start(&world.etcd, 3, &world.dir.join(name), &["--election-timeout=5000"])?;
+        let mut etcd = Cluster::start(&world.etcd, 3, &world.dir.join(name), &["--election-timeout=5000"])?;
+        // The replay's cost depends on which of its endpoints leads.
+        etcd.put_leader_last()?;
         let endpoints = etcd.endpoints();
         let shadow = shadow(world, &format!("{endpoints} --compare-interval=5s --data-dir={name}/shadow"), "");
         let (_process, before) = (has_shadow.then(|| shadow.start()).transpose()?, etcd.cpu_us());
