@@ -5,7 +5,7 @@ use std::process::Command;
 use crate::plan;
 use crate::run::{self, Result};
 
-const CHART: &str = "deploy/helm/dolmen";
+pub const CHART: &str = "deploy/helm/dolmen";
 /// Has the chart as its subchart `etcd`, and answers its lookups from `global.installed`.
 const PARENT: &str = "xtask/testdata/application";
 const MANIFEST: &str = "deploy/kubernetes/dolmen.yaml";

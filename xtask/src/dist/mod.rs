@@ -1,5 +1,5 @@
 //! `cargo xtask dist`: the release files. A static binary on musl as a tarball, a Debian package and two container images,
-//! with checksums.
+//! and the Helm chart, with checksums.
 //!
 //! The binary is tested in a chroot that contains nothing else, and the images' files in another. That needs root, or a
 //! kernel that allows unprivileged user namespaces.

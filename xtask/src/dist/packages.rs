@@ -1,4 +1,5 @@
-//! The tarball and the Debian package: the binary, its manual pages and completions, and a systemd unit.
+//! The tarball and the Debian package, with the binary, its manual pages and completions, and a systemd unit; and the
+//! packaged Helm chart.
 
 use std::path::Path;
 use std::process::Command;
@@ -16,7 +17,7 @@ const PAGES: [(&str, &[&str], &str); 5] = [
     ("dolmen-defrag", &["defrag", "--help"], "defragment members by rules"),
 ];
 
-/// Writes the tarball and the Debian package to `out`, and returns their names.
+/// Writes the tarball, the Debian package and the chart to `out`, and returns their names.
 pub fn write(binary: &Path, notices: &Path, out: &Path) -> Result<Vec<String>> {
     let scratch = Scratch::new("dist-tree")?;
     let name = format!("dolmen-{VERSION}-{}-linux", MACHINE.0);
@@ -66,7 +67,17 @@ pub fn write(binary: &Path, notices: &Path, out: &Path) -> Result<Vec<String>> {
     }
     debian(&scratch, &data, &out.join(&package))?;
 
-    Ok(vec![tarball, package])
+    Ok(vec![tarball, package, chart(&scratch.dir.join("chart"), out)?])
+}
+
+/// Writes what `helm package` would, but with the same bytes each time. Links become copies.
+fn chart(scratch: &Path, out: &Path) -> Result<String> {
+    let (source, name) = (run::root().join(crate::chart::CHART), format!("dolmen-{VERSION}.tgz"));
+    for file in crate::tidy::files(&source) {
+        let at = file.strip_prefix(&source).map_err(|error| error.to_string())?;
+        put(&scratch.join("dolmen"), at, Content::Copy(&file))?;
+    }
+    pack(scratch, "dolmen", &out.join(&name)).map(|()| name)
 }
 
 const UNIT: &str = "deploy/systemd/dolmen.service";
@@ -174,6 +185,7 @@ mod tests {
             (names[0].as_str(), ["/THIRD-PARTY-NOTICES", "/sbom.cdx.json"]),
             ("data.tar.gz", ["/doc/dolmen/THIRD-PARTY-NOTICES", "/doc/dolmen/sbom.cdx.json"]),
             ("control.tar.gz", ["/prerm", "/postinst"]),
+            (names[2].as_str(), ["dolmen/Chart.yaml", "dolmen/files/rules.yaml"]),
         ] {
             let listed = tool(&["tar", "-tzf", archive]).expect("a tarball");
             assert!(files.iter().all(|file| listed.lines().any(|line| line.ends_with(file))), "{listed}");
