@@ -46,7 +46,7 @@ pub fn check_growth(samples: &[Sample], cycle: usize) -> Result {
     if grown.is_empty() { Ok(()) } else { Err(format!("still growing: {}", grown.join(", "))) }
 }
 
-/// The median of the slopes between all pairs of rounds with the same fault, so that neither a fault nor one peak makes a trend.
+/// The median of the slopes between all pairs of rounds with the same fault, so that a fault or a peak makes no trend.
 fn slope(used: &[f64], cycle: usize) -> f64 {
     let pairs = (0..used.len()).flat_map(|from| (from + cycle..used.len()).step_by(cycle).map(move |to| (from, to)));
     let mut slopes: Vec<f64> = pairs.map(|(from, to)| (used[to] - used[from]) / (to - from) as f64).collect();
