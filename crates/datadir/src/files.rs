@@ -70,13 +70,17 @@ pub(crate) fn parent_of(path: &Path) -> &Path {
 /// file system has at its root.
 const NO_DATA: [&str; 3] = ["fixtures", "statefulset", "lost+found"];
 
-/// Whether `path` exists and is not empty, ignoring [`NO_DATA`] and what a killed process has left unfinished. Also
-/// true when it cannot be read.
+/// Whether `path` exists and is not empty, ignoring [`NO_DATA`], what a killed process has left unfinished, and what an
+/// import has moved aside: scripts written for etcd remove only `member` before a restore. Also true when it cannot be read.
 pub(crate) fn is_taken(disk: &dyn Disk, path: &Path) -> bool {
     match disk.exists(path) {
         Ok(false) => false,
         Ok(true) => {
-            let is_data = |name: &String| !name.contains(IN_THE_MAKING) && !NO_DATA.contains(&name.as_str());
+            let is_data = |name: &String| {
+                !name.contains(IN_THE_MAKING)
+                    && !NO_DATA.contains(&name.as_str())
+                    && crate::import::number_of(name).is_none()
+            };
             disk.read_dir(path).map_or(true, |names| names.iter().any(is_data))
         }
         Err(_) => true,

@@ -172,7 +172,7 @@ impl Way {
 const ASIDE: &str = "member.etcd";
 
 /// The number in the name of such a directory.
-fn number_of(name: &str) -> Option<u64> {
+pub(crate) fn number_of(name: &str) -> Option<u64> {
     match name.strip_prefix(ASIDE)? {
         "" => Some(1),
         rest => rest.strip_prefix('-')?.parse().ok(),

@@ -436,6 +436,18 @@ fn an_import_that_is_cut_off_begins_again_or_is_completed() {
 }
 
 #[test]
+fn what_an_import_has_moved_aside_blocks_no_restore() {
+    let disk = disk_of(&etcds_directory(3));
+    for _ in 0..2 {
+        import(&disk, &import_options(layout()), &mut Silent).expect("imports").expect("something to import");
+        restore_on(&disk, &options(), SEGMENT, &mut Silent).expect_err("a member is there");
+        disk.remove_dir_all(Path::new("/d/member")).expect("removes");
+        restore_on(&disk, &options(), SEGMENT, &mut Silent).expect("restores");
+    }
+    assert_eq!(disk.read_dir(Path::new("/d")).expect("reads"), ["member", "member.etcd", "member.etcd-2"]);
+}
+
+#[test]
 fn an_export_holds_what_was_committed_and_goes_round() {
     let sim = etcds_directory(7);
     let disk = disk_of(&sim);
