@@ -442,6 +442,7 @@ fn only_the_chosen_edits_are_reverted() {
     script(&server, "put /a/1 good;put /a/password old;put /a/1 bad;put /a/password hunter2;put /a/new bad");
     let list = ctl_at(&server, "undo --prefix /a/ --since rev:4").1;
     assert!(list.contains("/a/1  by 127.0.0.1\n    -good\n    +bad\n"), "{list}");
+    assert!(list.ends_with("only listed with --with-leased.\n"), "{list}");
     assert!(!list.contains("hunter2") && !list.contains("--apply"), "{list}");
     let line = "--since rev:4 --include /a/ --exclude /a/password";
     assert!(finish_undo(&server, line).starts_with("Restored 1 key and deleted 1."));
