@@ -50,7 +50,6 @@ pub fn measure(bench: &Bench, side: usize) -> Result<Figures> {
     let before = cluster.anonymous_mib();
     let peak = peak_of(&cluster, || impact(&mut figures, "save", bench, &cluster, || run::text(&mut save).map(drop)))?;
     figures.insert("grown_mib".into(), peak - before);
-    figures.insert("save_p99_share".into(), figures["save_p99_ms"] / figures["idle_p99_ms"]);
     cluster.stop();
     let mut restored = restore(bench, side, &away.0, &mut figures)?;
     restored.restart()?;

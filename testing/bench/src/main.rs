@@ -329,7 +329,7 @@ fn commit() -> Result<String> {
     Ok(format!("{}{}", head.trim(), if changed.trim().is_empty() { "" } else { "+" }))
 }
 
-/// Writes or prints the page, and prints the missed thresholds.
+/// Writes or prints the page, and fails if a threshold is missed.
 fn report(request: &Request, subject: Subject, results: &Results) -> Result {
     let page = page::render(results);
     if request.print {
@@ -340,10 +340,7 @@ fn report(request: &Request, subject: Subject, results: &Results) -> Result {
         run::write(&path, &page::sections::renew(&old, &page.text))?;
         println!("written to {}", path.display());
     }
-    for missed in &page.missed {
-        println!("missed threshold: {missed}");
-    }
-    Ok(())
+    if page.missed.is_empty() { Ok(()) } else { Err(format!("missed thresholds:\n{}", page.missed.join("\n"))) }
 }
 
 impl Bench {

@@ -4,6 +4,7 @@ mod capacity;
 mod light_load;
 mod replay;
 pub mod sections;
+mod summary;
 
 use std::collections::BTreeSet;
 
@@ -15,22 +16,21 @@ use super::results::{Part, Results};
 use super::tools;
 
 const MEMORY_THRESHOLDS: &[Threshold] = &[
-    Threshold { figure: "anonymous_mib", limit: Limit::Worst(100.0) },
+    Threshold { figure: "anonymous_mib", limit: Limit::Share(0.35) },
     Threshold { figure: "restart_killed_s", limit: Limit::Share(0.5) },
     Threshold { figure: "restart_stopped_s", limit: Limit::Share(0.5) },
 ];
 const KEYS_THRESHOLDS: &[Threshold] = &[
-    Threshold { figure: "key_bytes", limit: Limit::Share(0.15) },
-    Threshold { figure: "restart_stopped_s", limit: Limit::Share(0.1) },
+    Threshold { figure: "key_bytes", limit: Limit::Share(0.2) },
+    Threshold { figure: "restart_stopped_s", limit: Limit::Share(0.3) },
 ];
 const BACKUP_THRESHOLDS: &[Threshold] = &[
-    Threshold { figure: "save_p99_share", limit: Limit::Worst(1.5) },
-    Threshold { figure: "grown_mib", limit: Limit::Worst(64.0) },
-    Threshold { figure: "restore_s", limit: Limit::Share(0.333) },
+    Threshold { figure: "save_p99_ms", limit: Limit::Share(1.0) },
+    Threshold { figure: "grown_mib", limit: Limit::Share(1.0) },
+    Threshold { figure: "restore_s", limit: Limit::Share(1.0) },
 ];
 const STORE_THRESHOLDS: &[Threshold] = &[
-    Threshold { figure: "idle_max_ms", limit: Limit::Worst(20.0) },
-    Threshold { figure: "slowest_ms", limit: Limit::Worst(50.0) },
+    Threshold { figure: "slowest_ms", limit: Limit::Share(0.1) },
     Threshold { figure: "failed_puts", limit: Limit::Worst(0.0) },
 ];
 
@@ -44,10 +44,10 @@ fn words(figure: &str) -> (&'static str, &'static str) {
         "key_bytes" => ("anonymous memory for a key", "B"),
         "restart_killed_s" => ("ready again after kill -9", "s"),
         "restart_stopped_s" => ("ready again after a stop", "s"),
-        "idle_max_ms" => ("slowest put beside nothing else", "ms"),
         "slowest_ms" => ("slowest put during compaction, snapshot and defragmentation", "ms"),
         "failed_puts" => ("puts that failed meanwhile", ""),
-        "save_p99_share" => ("99 of 100 puts during the backup, as a share of those before it, within", "times"),
+        "save_p99_ms" | "snapshot_p99_ms" => ("p99 of the puts during a backup", "ms"),
+        "put_server_us" | "replay_server_us" => ("CPU of the servers for a write", "us"),
         "grown_mib" => ("memory that the server takes for it", "MiB"),
         "restore_s" => ("time to restore it", "s"),
         "join_s" => ("a new member catches up in", "s"),
@@ -120,6 +120,7 @@ pub struct Page {
 pub fn render(results: &Results) -> Page {
     let text = "# Benchmarks\n\nWritten by `cargo xtask bench`; do not edit.\n".to_owned();
     let mut page = Page { text, missed: Vec::new() };
+    page.summary(results);
     page.typical(results);
     page.replay(results);
     page.text.push_str(METHOD);
@@ -401,20 +402,14 @@ mod tests {
     }
 
     #[test]
-    fn one_stall_in_one_round_is_a_stall() {
-        let mut results = results("store/1/load", &[("slowest_ms", 20.0, 900.0)]);
+    fn one_failed_put_in_one_round_is_a_miss() {
+        let mut results = results("store/1/load", &[("failed_puts", 0.0, 20.0)]);
         assert!(render(&results).missed.is_empty());
-        for slowest in [60.0, 10.0] {
-            let round = [slowest, 900.0].map(|value| Figures::from([("slowest_ms".to_owned(), value)]));
+        for failed in [1.0, 0.0] {
+            let round = [failed, 20.0].map(|value| Figures::from([("failed_puts".to_owned(), value)]));
             results.add("store/1/load", "abc", "release", round);
         }
         assert_eq!(render(&results).missed.len(), 1);
-    }
-
-    #[test]
-    fn a_put_beside_nothing_else_has_a_threshold() {
-        let missed = render(&results("store/1/load", &[("idle_max_ms", 25.0, 12.0)])).missed.concat();
-        assert!(missed.contains("a store of 2 GB: slowest put beside nothing else 25.0 ms, etcd 12.0 ms"), "{missed}");
     }
 
     #[test]

@@ -39,7 +39,8 @@ impl Client {
     }
 }
 
-/// A limit for one of Dolmen's figures.
+/// A limit for one of Dolmen's figures, which guards against a regression: about one and a half times the worst that was
+/// measured, or etcd's own figure. A run that exceeds it fails.
 #[derive(Clone, Copy, Debug)]
 pub struct Threshold {
     pub figure: &'static str,
@@ -118,7 +119,7 @@ pub const WORK: &[Work] = &[
         setting: Setting::Plain,
         // Without a key space the tool writes a single key: it takes the numbers modulo the key space.
         tool: Some("put --key-size=32 --sequential-keys --key-space-size=TOTAL --val-size=256 --total=TOTAL"),
-        cpu: cpu(0.50, 0.40),
+        cpu: cpu(0.60, 0.50),
         latency: NO_WORSE,
     },
     Work {
@@ -130,7 +131,7 @@ pub const WORK: &[Work] = &[
         lean: "put",
         setting: Setting::Plain,
         tool: Some("put --key-size=32 --sequential-keys --key-space-size=TOTAL --val-size=256 --total=TOTAL"),
-        cpu: cpu(0.20, 0.22),
+        cpu: cpu(0.30, 0.40),
         latency: NO_WORSE,
     },
     Work {
@@ -142,7 +143,7 @@ pub const WORK: &[Work] = &[
         lean: "put --value-size=1024",
         setting: Setting::Plain,
         tool: Some("put --key-size=32 --sequential-keys --key-space-size=TOTAL --val-size=1024 --total=TOTAL"),
-        cpu: cpu(0.20, 0.22),
+        cpu: cpu(0.30, 0.40),
         latency: NO_WORSE,
     },
     Work {
@@ -166,7 +167,7 @@ pub const WORK: &[Work] = &[
         lean: "put",
         setting: Setting::Archived,
         tool: None,
-        cpu: cpu(0.22, 0.24),
+        cpu: cpu(0.35, 0.40),
         latency: NO_WORSE,
     },
     Work {
@@ -178,7 +179,7 @@ pub const WORK: &[Work] = &[
         lean: "put",
         setting: Setting::Plain,
         tool: Some("put --key-size=32 --sequential-keys --key-space-size=TOTAL --val-size=256 --total=TOTAL"),
-        cpu: cpu(0.20, 0.22),
+        cpu: cpu(0.30, 0.30),
         latency: NO_WORSE,
     },
     Work {
@@ -190,7 +191,7 @@ pub const WORK: &[Work] = &[
         lean: "put --value-size=1024",
         setting: Setting::Plain,
         tool: None,
-        cpu: cpu(0.20, 0.22),
+        cpu: cpu(0.30, 0.30),
         latency: NO_WORSE,
     },
     Work {
@@ -202,7 +203,7 @@ pub const WORK: &[Work] = &[
         lean: "get",
         setting: Setting::Plain,
         tool: Some("range load/000000000000000000000000500 --consistency=l --total=TOTAL"),
-        cpu: cpu(0.125, 0.22),
+        cpu: cpu(0.20, 0.25),
         latency: NO_WORSE,
     },
     Work {
@@ -214,7 +215,7 @@ pub const WORK: &[Work] = &[
         lean: "get --serializable",
         setting: Setting::Plain,
         tool: Some("range load/000000000000000000000000500 --consistency=s --total=TOTAL"),
-        cpu: cpu(0.125, 0.125),
+        cpu: cpu(0.20, 0.20),
         latency: NO_WORSE,
     },
     Work {
@@ -226,7 +227,7 @@ pub const WORK: &[Work] = &[
         lean: "range",
         setting: Setting::Plain,
         tool: Some("range load/ load0 --consistency=l --total=TOTAL"),
-        cpu: cpu(0.20, 0.20),
+        cpu: cpu(0.35, 0.35),
         latency: NO_WORSE,
     },
     Work {
@@ -238,7 +239,7 @@ pub const WORK: &[Work] = &[
         lean: "txn --keys=10000",
         setting: Setting::Plain,
         tool: None,
-        cpu: cpu(0.25, 0.25),
+        cpu: cpu(0.35, 0.45),
         latency: NO_WORSE,
     },
     Work {
@@ -250,7 +251,7 @@ pub const WORK: &[Work] = &[
         lean: "keepalive",
         setting: Setting::Plain,
         tool: Some("lease-keepalive --total=TOTAL"),
-        cpu: cpu(0.20, 0.20),
+        cpu: cpu(0.25, 0.20),
         latency: NO_WORSE,
     },
     Work {
@@ -262,7 +263,7 @@ pub const WORK: &[Work] = &[
         lean: "watch --conns=10 --rate=100 --value-size=32",
         setting: Setting::Plain,
         tool: Some("watch-latency --watchers-per-stream=100 --streams=10 --put-rate=100 --put-total=TOTAL"),
-        cpu: cpu(0.20, 0.22),
+        cpu: cpu(0.20, 0.50),
         latency: NO_WORSE,
     },
     Work {

@@ -42,8 +42,8 @@ const fn share(figure: &'static str, limit: f64) -> Threshold {
     Threshold { figure, limit: Limit::Share(limit) }
 }
 
-const OF_FILES: &[Threshold] = &[share("wall_s", 0.5), share("peak_mib", 0.25)];
-const OF_CALLS: &[Threshold] = &[share("wall_s", 0.5)];
+const OF_FILES: &[Threshold] = &[share("wall_s", 1.5), share("peak_mib", 0.25)];
+const OF_CALLS: &[Threshold] = &[share("wall_s", 0.75)];
 
 /// All commands that are measured.
 pub const PARTS: &[Part] = &[

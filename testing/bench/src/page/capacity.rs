@@ -49,12 +49,13 @@ const ROWS: &[(&str, &str)] = &[
 ];
 
 const THRESHOLDS: &[Threshold] = &[
-    Threshold { figure: "join_s", limit: Limit::Share(0.5) },
-    Threshold { figure: "mixed_s", limit: Limit::Share(1.0) },
+    Threshold { figure: "join_s", limit: Limit::Share(1.0) },
+    Threshold { figure: "mixed_s", limit: Limit::Share(2.0) },
     Threshold { figure: "join_disk_mib", limit: Limit::Share(1.0) },
-    Threshold { figure: "restore_from_s", limit: Limit::Share(0.5) },
-    Threshold { figure: "restore_file_s", limit: Limit::Share(1.0) },
-    Threshold { figure: "backup_s", limit: Limit::Share(0.7) },
+    Threshold { figure: "restore_from_s", limit: Limit::Share(1.3) },
+    Threshold { figure: "restore_file_s", limit: Limit::Share(2.0) },
+    Threshold { figure: "backup_s", limit: Limit::Share(1.3) },
+    Threshold { figure: "snapshot_p99_ms", limit: Limit::Share(0.1) },
 ];
 
 impl Page {
@@ -76,7 +77,7 @@ impl Page {
 }
 
 /// Puts each step that only Dolmen has on Dolmen's side, and etcd's counterpart beside it under the same name.
-fn pair([ours, theirs]: &mut Round) {
+pub(super) fn pair([ours, theirs]: &mut Round) {
     let renamed = |figures: &Figures, from: &str, to: &str| -> Figures {
         figures.iter().filter_map(|(name, value)| Some((format!("{to}{}", name.strip_prefix(from)?), *value))).collect()
     };

@@ -1,6 +1,7 @@
 //! The page's sections on a light load: alone, and beside a slow disk or a flood.
 
 use super::{Page, cell};
+use crate::parts::{Limit, Threshold};
 use crate::results::Results;
 use crate::{idle, strain, typical};
 
@@ -17,6 +18,11 @@ const TYPICAL_ROWS: [(&str, &str); 8] = [
     ("**the replay of 1,000 nodes**: CPU, us", "replay_server_us"),
     ("write median, ms", "replay_write_p50_ms"),
     ("write p99, ms", "replay_write_p99_ms"),
+];
+
+const TYPICAL_THRESHOLDS: [Threshold; 2] = [
+    Threshold { figure: "put_server_us", limit: Limit::Share(0.8) },
+    Threshold { figure: "replay_server_us", limit: Limit::Share(0.8) },
 ];
 
 const IDLE: &str = "\n## An idle cluster\n\n\
@@ -42,6 +48,7 @@ const STRAIN: &str = "\n## A slow disk or a flood\n\n\
 impl Page {
     pub(super) fn typical(&mut self, results: &Results) {
         let Some(part) = results.get(typical::KEY) else { return };
+        self.judge("typical load", part, &TYPICAL_THRESHOLDS);
         self.text.push_str(TYPICAL);
         self.figures(part, &TYPICAL_ROWS);
     }
