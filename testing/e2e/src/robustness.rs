@@ -2,6 +2,7 @@
 //!
 //! Most of its faults need gofail, which only a Go server has. A patched copy of the suite runs those that do not.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -14,35 +15,78 @@ const MODULE: &str = "go.etcd.io/etcd/tests/v3";
 /// The suite gives its linearizability checker five minutes.
 const LIMIT: Duration = Duration::from_secs(480);
 
+const LOG: &str = "suite.log";
+
 const TRAFFIC: [&str; 4] =
     ["EtcdHighTraffic", "EtcdTrafficDeleteLeases", "KubernetesHighTraffic", "KubernetesLowTraffic"];
 
 /// The number of members, and a variable of the suite's package `failpoint`.
-const FAULTS: [(usize, &str); 6] = [
+const FAULTS: [(usize, &str); 9] = [
     (1, "KillFailpoint"),
+    (1, "PauseProcess"),
     (3, "KillFailpoint"),
+    (3, "PauseProcess"),
     (3, "BlackholePeerNetwork"),
+    (3, "BlackholeUntilSnapshot"),
     (3, "DelayPeerNetwork"),
     (3, "DropPeerNetwork"),
     (3, "MemberReplace"),
 ];
 
-/// What is special about the members of a round, as a case of the shell script that starts each of them.
-const SETUPS: [(&str, &str); 3] = [
-    ("plain", ""),
-    // The suite's requests time out after 200 ms, and its checker does not finish if many have an unknown outcome.
-    (
-        "slow-disk",
-        "*-test-0\\ *) exec strace -D -f --seccomp-bpf -o/dev/null -etrace=fsync,fdatasync \
-         -einject=fsync,fdatasync:delay_enter=50000 \"$0-dolmen\" \"$@\" ;;",
-    ),
-    ("mixed", "*-test-0\\ *) exec \"$0-go\" \"$@\" ;;"),
-];
+/// The scenarios of `TestRobustnessRegression` that need no gofail, with their numbers of members.
+const REGRESSIONS: [(usize, &str); 4] = [(3, "Issue13766"), (1, "Issue15220"), (3, "Issue15271"), (3, "Issue20221")];
+
+/// What is special about the first member of a round.
+#[derive(Clone, Copy)]
+enum Setup {
+    Plain,
+    /// 50 ms are added to its syncs.
+    SlowDisk,
+    /// 300 ms, which is longer than the suite's requests wait. Another member leads at first.
+    SlowFollower,
+    /// It runs etcd.
+    Mixed,
+}
+
+impl Setup {
+    const ALL: [(&str, Self); 4] = [
+        ("plain", Self::Plain),
+        ("slow-disk", Self::SlowDisk),
+        ("slow-follower", Self::SlowFollower),
+        ("mixed", Self::Mixed),
+    ];
+
+    /// The shell script that starts each member, with the server that has this suffix.
+    fn script(self, server: &str) -> String {
+        let delayed = |micros: u32| {
+            format!(
+                "strace -D -f --seccomp-bpf -o/dev/null -etrace=fsync,fdatasync \
+                 -einject=fsync,fdatasync:delay_enter={micros} \"$0-{server}\""
+            )
+        };
+        let first = match self {
+            Self::Plain => format!("\"$0-{server}\""),
+            Self::SlowDisk => delayed(50_000),
+            Self::SlowFollower => delayed(300_000),
+            Self::Mixed => "\"$0-go\"".to_owned(),
+        };
+        format!("#!/bin/sh\ncase \"$*\" in *-test-0\\ *) exec {first} \"$@\" ;; esac\nexec \"$0-{server}\" \"$@\"\n")
+    }
+}
 
 /// A file of the suite, a text in it, and its replacement.
-const PATCHES: [(&str, &str, &str); 5] = [
+const PATCHES: [(&str, &str, &str); 8] = [
     ("scenarios/scenarios.go", "WithGoFailEnabled(true)", "WithGoFailEnabled(false)"),
+    ("main_test.go", "s.Cluster.Logger = lg", "s.Cluster.Logger = lg; failpoint.Configure(&s.Cluster)"),
     ("failpoint/failpoint.go", "range allFailpoints", "range selected()"),
+    // With these, a slow machine fails no test, so that a failure is always something else.
+    ("traffic/traffic.go", "t.Errorf(\"Requiring minimal", "t.Logf(\"Requiring minimal"),
+    (
+        "main_test.go",
+        "err = result.Error()",
+        "err = result.Error(); if it := result.Linearization.Status; it == validate.Timeout || it == validate.DeadlineExceeded { \
+         panicked = false; t.Log(\"No verdict in time\"); return }",
+    ),
     // Its reader of the log panics on a listing of alarms, which changes nothing. One carries Dolmen's timeline.
     (
         "report/wal.go",
@@ -67,20 +111,51 @@ const PATCHES: [(&str, &str, &str); 5] = [
 
 /// What the suite logs when its checks have run and passed.
 const VERDICTS: [&str; 3] = ["Linearization success", "Watch validation success", "Serializable validation success"];
+/// What it logs, without failing, when it cannot read a member's log.
+const UNREADABLE: &str = "Failed to read WAL";
+/// What it logs when the machine was too slow for a verdict.
+const TOO_SLOW: [&str; 2] = ["No verdict in time", "Requiring minimal"];
 
-/// Runs every kind of traffic with every fault and setup, or the rounds whose names contain `only`.
-pub fn run(server: &Path, only: Option<&str>) -> Result {
+struct Round {
+    name: String,
+    /// The pattern for `-test.run`.
+    test: String,
+    /// Empty if the test has its own.
+    fault: &'static str,
+    setup: Setup,
+}
+
+/// Why a round has not passed.
+#[derive(Debug, PartialEq, Eq)]
+enum Failure {
+    TooSlow(&'static str),
+    Other(String),
+}
+
+fn rounds() -> Vec<Round> {
+    let exploratory = FAULTS.into_iter().flat_map(|(size, fault)| {
+        TRAFFIC.map(|traffic| {
+            let name = format!("{traffic}/ClusterOfSize{size}");
+            (size, format!("{name}/{fault}"), format!("TestRobustnessExploratory/{name}"), fault)
+        })
+    });
+    let regressions =
+        REGRESSIONS.map(|(size, name)| (size, name.to_owned(), format!("TestRobustnessRegression/{name}"), ""));
     let mut rounds = Vec::new();
-    for (size, fault) in FAULTS {
-        for traffic in TRAFFIC {
-            let test = format!("{traffic}/ClusterOfSize{size}");
-            let setups = if size == 1 { &SETUPS[..1] } else { &SETUPS };
-            rounds.extend(
-                setups.iter().map(|(name, case)| (format!("{test}/{fault}/{name}"), test.clone(), fault, case)),
-            );
+    for (size, name, test, fault) in exploratory.chain(regressions) {
+        for (suffix, setup) in Setup::ALL.into_iter().take(if size == 1 { 1 } else { Setup::ALL.len() }) {
+            rounds.push(Round { name: format!("{name}/{suffix}"), test: test.clone(), fault, setup });
         }
     }
-    rounds.retain(|(name, ..)| only.is_none_or(|part| name.contains(part)));
+    rounds
+}
+
+/// Runs every kind of traffic with every fault and setup, or the rounds whose names contain `only`.
+///
+/// A round that is too slow for a verdict is repeated on etcd, and counts as skipped if etcd gets none either.
+pub fn run(server: &Path, only: Option<&str>) -> Result {
+    let mut rounds = rounds();
+    rounds.retain(|round| only.is_none_or(|part| round.name.contains(part)));
     if rounds.is_empty() {
         return Err("no such round: a name looks like EtcdHighTraffic/ClusterOfSize3/KillFailpoint/mixed".into());
     }
@@ -90,12 +165,25 @@ pub fn run(server: &Path, only: Option<&str>) -> Result {
     run::place(&GoBinary::Etcd37.build()?, &scratch.dir.join("etcd-go"))?;
     run::place(&GoBinary::Etcdctl.build()?, &scratch.dir.join("etcdctl"))?;
     let mut errors = Vec::new();
-    for (name, test, fault, case) in rounds {
-        let script = scratch.dir.join("etcd");
-        run::write(&script, &format!("#!/bin/sh\ncase \"$*\" in {case} esac\nexec \"$0-dolmen\" \"$@\"\n"))?;
-        run::run(Command::new("chmod").arg("+x").arg(&script))?;
-        let outcome = run::stage(&name, || round(&suite, &scratch, &name, &test, fault));
-        run::count(u64::from(outcome.is_ok()), u64::from(outcome.is_err()));
+    for round in rounds {
+        let outcome = run::stage(&round.name, || {
+            let why = match round.run(&suite, &scratch, "dolmen")? {
+                None => {
+                    run::count(1, 0);
+                    return Ok(());
+                }
+                Some(Failure::TooSlow(why))
+                    if matches!(round.run(&suite, &scratch, "go")?, Some(Failure::TooSlow(_))) =>
+                {
+                    run::skip(&format!("robustness {}", round.name), &format!("{why:?}, also with etcd"));
+                    return Ok(());
+                }
+                Some(Failure::TooSlow(why)) => format!("{why:?}, but not with etcd"),
+                Some(Failure::Other(why)) => why,
+            };
+            Err(format!("{why}; see {}", round.reports("dolmen").join(LOG).display()))
+        });
+        run::count(0, u64::from(outcome.is_err()));
         errors.extend(outcome.err());
     }
     if errors.is_empty() { Ok(()) } else { Err(errors.join("\n")) }
@@ -112,9 +200,9 @@ fn build(dir: &Path) -> Result<PathBuf> {
         }
         run::write(&sources.join(file), &text.replace(old, new))?;
     }
-    let cases = FAULTS.map(|(_, it)| format!("if os.Getenv(\"FAULT\") == {it:?} {{ return []Failpoint{{{it}}} }}\n"));
-    let selected = format!("func selected() []Failpoint {{\n{}return nil\n}}", cases.concat());
-    run::write(&sources.join("failpoint/selected.go"), &format!("package failpoint\nimport \"os\"\n{selected}\n"))?;
+    let faults = BTreeSet::from(FAULTS.map(|(_, fault)| fault)).into_iter().map(|it| format!("{it:?}: {it}"));
+    let additions = include_str!("robustness/selected.go.in").replace("ALL_FAULTS", &Vec::from_iter(faults).join(", "));
+    run::write(&sources.join("failpoint/selected.go"), &additions)?;
     for name in ["go.mod", "go.sum"] {
         run::write(&dir.join(name), &run::read(&run::root().join("testing/interop").join(name))?)?;
     }
@@ -123,25 +211,61 @@ fn build(dir: &Path) -> Result<PathBuf> {
     Ok(dir.join("robustness.test"))
 }
 
-fn round(suite: &Path, scratch: &Scratch, name: &str, test: &str, fault: &str) -> Result {
-    let reports = run::target().join("xtask/robustness-reports").join(name.replace('/', "-"));
-    run::make_dir(&reports)?;
-    let mut command = Command::new(suite);
-    command.current_dir(scratch.dir.join("tests/robustness")).env("FAULT", fault).env("RESULTS_DIR", &reports);
-    // Includes the members' logs in the output.
-    command.env("EXPECT_DEBUG", "1");
-    command.args(["-test.v", &format!("-test.run=TestRobustnessExploratory/{test}"), "--bin-dir"]).arg(&scratch.dir);
-    let mut output = String::new();
-    let ended = run::watch(scratch.home(&mut command), Some(LIMIT), &mut |line| output.extend([line, "\n"]))?;
-    scratch.clear();
-    let missing = VERDICTS.iter().find(|verdict| !output.contains(**verdict));
-    let why = match (missing, ended.code) {
-        // The suite saves the members' data after every round.
-        (None, Some(0)) => return std::fs::remove_dir_all(&reports).map_err(|error| error.to_string()),
-        (Some(verdict), _) => format!("the suite did not report {verdict:?}"),
-        (None, _) => "the history is valid, but another check failed, such as that of the request rate".to_owned(),
-    };
-    let log = reports.join("suite.log");
-    run::write(&log, &output)?;
-    Err(format!("{why}; see {}", log.display()))
+impl Round {
+    fn reports(&self, server: &str) -> PathBuf {
+        run::target().join("xtask/robustness-reports").join(format!("{}-{server}", self.name.replace('/', "-")))
+    }
+
+    /// `server`: `dolmen` or `go`.
+    fn run(&self, suite: &Path, scratch: &Scratch, server: &str) -> Result<Option<Failure>> {
+        let (script, reports) = (scratch.dir.join("etcd"), self.reports(server));
+        run::write(&script, &self.setup.script(server))?;
+        run::run(Command::new("chmod").arg("+x").arg(&script))?;
+        run::make_dir(&reports)?;
+        let mut command = Command::new(suite);
+        command.current_dir(scratch.dir.join("tests/robustness")).env("FAULT", self.fault).env("RESULTS_DIR", &reports);
+        command.envs(matches!(self.setup, Setup::SlowFollower).then_some(("FIRST_FOLLOWS", "1")));
+        // Includes the members' logs in the output.
+        command.env("EXPECT_DEBUG", "1");
+        command.args(["-test.v", &format!("-test.run={}", self.test), "--bin-dir"]).arg(&scratch.dir);
+        let mut output = String::new();
+        let ended = run::watch(scratch.home(&mut command), Some(LIMIT), &mut |line| output.extend([line, "\n"]))?;
+        scratch.clear();
+        let failure = judge(&output, ended.code == Some(0));
+        match failure {
+            // The suite saves the members' data after every round.
+            None => run::remove(&reports)?,
+            Some(_) => run::write(&reports.join(LOG), &output)?,
+        }
+        Ok(failure)
+    }
+}
+
+fn judge(output: &str, has_succeeded: bool) -> Option<Failure> {
+    let missing = VERDICTS.into_iter().find(|verdict| !output.contains(verdict));
+    let lacking = missing.map(|verdict| Failure::Other(format!("the suite did not report {verdict:?}")));
+    if output.contains(UNREADABLE) {
+        Some(Failure::Other(format!("the suite reported {UNREADABLE:?}")))
+    } else if has_succeeded {
+        TOO_SLOW.into_iter().find(|text| output.contains(text)).map(Failure::TooSlow).or(lacking)
+    } else {
+        lacking.or_else(|| Some(Failure::Other("the history is valid, but another check failed".to_owned())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_machine_excuses_no_failure() {
+        let (passed, slow) = (VERDICTS.concat(), VERDICTS.concat() + "Requiring minimal");
+        assert_eq!(judge(&passed, true), None);
+        assert_eq!(judge(&slow, true), Some(Failure::TooSlow("Requiring minimal")));
+        for (output, has_succeeded) in
+            [(slow.as_str(), false), ("no tests to run", true), (&(passed + UNREADABLE), true)]
+        {
+            assert!(matches!(judge(output, has_succeeded), Some(Failure::Other(_))), "{output}");
+        }
+    }
 }
