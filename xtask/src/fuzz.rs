@@ -1,6 +1,6 @@
 //! `cargo xtask fuzz`: runs the targets of `testing/fuzz` for a minute each, with random damage or under libFuzzer.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::plan;
@@ -46,14 +46,14 @@ pub fn run(arguments: &[String]) -> Result {
             return Ok(());
         }
         build.arg("--features=libfuzzer");
-        build.env("RUSTC_WORKSPACE_WRAPPER", run::root().join("testing/fuzz/instrument.sh"));
+        build.env("RUSTC_WORKSPACE_WRAPPER", wrapper());
     }
     run::run(&mut build)?;
     let targets = TARGETS.iter().filter(|target| only.as_deref().is_none_or(|only| only == **target));
     plan::all(targets.map(|target| {
         run::stage(&format!("fuzz {target}"), || {
             if libfuzzer {
-                return guided(target, seconds);
+                return guided(&program(), target, seconds);
             }
             run::run(Command::new(program()).args([target, "--seconds", &seconds.to_string()]))
         })
@@ -67,17 +67,22 @@ pub fn check_compiler() -> Result {
     found.map(drop).map_err(|_| "there is no C++ compiler: install g++ or clang, or set CXX".to_owned())
 }
 
+/// Adds the coverage that guides libFuzzer.
+pub fn wrapper() -> PathBuf {
+    run::root().join("testing/fuzz/instrument.sh")
+}
+
 fn program() -> PathBuf {
     run::target().join("fuzz/dolmen-fuzz")
 }
 
 /// Runs a target under libFuzzer. Its corpus is kept, so each run continues the last.
-fn guided(target: &str, seconds: u64) -> Result {
+pub fn guided(program: &Path, target: &str, seconds: u64) -> Result {
     let folder = run::target().join("libfuzzer").join(target);
     let corpus = folder.join("corpus");
     run::make_dir(&corpus)?;
     let scratch = Scratch::new("libfuzzer")?;
-    let mut fuzzer = Command::new(program());
+    let mut fuzzer = Command::new(program);
     fuzzer.env("DOLMEN_FUZZ_TARGET", target).env("DOLMEN_FUZZ_CORPUS", &corpus).current_dir(&folder);
     // To libFuzzer, 0 seconds are no limit.
     fuzzer.arg(format!("-max_total_time={}", seconds.max(1)));
@@ -92,7 +97,7 @@ fn guided(target: &str, seconds: u64) -> Result {
     run::run(scratch.home(&mut fuzzer)).map_err(|why| {
         format!(
             "{why}; repeat with `DOLMEN_FUZZ_TARGET={target} {} FILE`, on a file in {}",
-            program().display(),
+            program.display(),
             folder.display()
         )
     })

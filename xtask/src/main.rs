@@ -7,6 +7,7 @@
 // Developer tools need real clocks, files and processes; the ban protects the core.
 #![allow(clippy::disallowed_methods)]
 
+mod asan;
 mod candidate;
 mod chart;
 mod ci;
@@ -46,7 +47,8 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                             generate the pages of flags, commands and metrics, and deploy/monitoring; or compare
   chart [--check]           test the Helm chart, and write deploy/kubernetes/dolmen.yaml from it, or compare; needs helm
   interop [--quick] [--suite client|files|import|differential|gateway|kill9|common|mixed|e2e|tools|scripts|
-                             operations|metrics|encodings|certificates|old-clients|shadow|undo|buckets|kubernetes|robustness]
+                             operations|metrics|encodings|certificates|old-clients|shadow|undo|buckets|kubernetes|
+                             kubernetes-tests|robustness]
           [--run FUNCTION] [--server PATH] [--bolt PATH] [--load PATH] [--control]
                             etcd's own programs, client and tests against this server (or another), and against these tools
                             (--control: etcd's own tools); needs Go
@@ -78,11 +80,13 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   backup [--quick] [--server PATH]
                             ten minutes of backups under writes and leader changes, and what can be restored of them
   dist [--quick|--packages|--images|--layers] [--binary FILE] [--repository NAME] [--out DIR]
-                            a static binary on musl, tested in a chroot, as a tarball, a Debian package and two container images
+                            a static binary on musl, tested in a chroot, as a tarball, a Debian package and two container images;
+                            and the packaged chart
                             (--quick: only test it, not optimised; --packages, --images: only those; --layers: the images' files
                             as folders; --binary: package this one, which for images need not be static)
   fuzz [--seconds N] [--target NAME] [--libfuzzer]
                             damaged bytes to everything that reads bytes, a minute each (--libfuzzer: guided by coverage; needs C++)
+  asan [--seconds N]        hostile clients, and libFuzzer for five minutes a target, under AddressSanitizer; needs C++
   bench [tools|history|backup|console] [--only NAME,NAME] [--members 1|3] [--client load|benchmark] [--rounds N] [--scale X] [--keys N]
         [--server PATH] [--load PATH] [--profile NAME] [--load-profile NAME] [--commit NAME] [--page] [--print]
                             side by side with etcd 3.6, or with etcd's tools, and writes the benchmark page;
@@ -136,6 +140,7 @@ fn main() -> ExitCode {
         }
         "dist" => dist::run(rest),
         "fuzz" => fuzz::run(rest),
+        "asan" => asan::run(rest),
         "interop" | "controllers" | "doctor" | "hostile" | "kube" | "power-loss" | "recovery" | "soak"
         | "tools-diff" | "twin" | "upgrade" => builds::delegate("dolmen-e2e", &arguments),
         "bench" => builds::delegate("dolmen-bench", rest),

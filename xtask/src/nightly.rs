@@ -5,7 +5,7 @@ use std::process::Command;
 use crate::go::GoBinary;
 use crate::plan::{self, Need, Stage};
 use crate::run::{self, Arguments, Result};
-use crate::{builds, candidate, chart, codegen, dist, fuzz, lint, sim};
+use crate::{asan, builds, candidate, chart, codegen, dist, fuzz, lint, sim};
 
 /// The commit of the last release.
 const RELEASE: &str = "c508ef32";
@@ -39,6 +39,12 @@ pub const STAGES: &[Stage] = &[
         what: "the same under libFuzzer",
         needs: &[Need::Other(fuzz::check_compiler)],
         run: || fuzz::run(&["--libfuzzer".into()]),
+    },
+    Stage {
+        name: "asan",
+        what: "hostile clients, and every fuzz target for five minutes, under AddressSanitizer",
+        needs: &[Need::Other(fuzz::check_compiler)],
+        run: || asan::run(&[]),
     },
     Stage {
         name: "sim",
@@ -90,7 +96,7 @@ pub const STAGES: &[Stage] = &[
     },
     Stage {
         name: "hostile",
-        what: "all process scenarios, with latency limits",
+        what: "all process scenarios, with their latencies beside etcd's",
         needs: SERVER_AND_GO,
         run: || under_load("hostile"),
     },
@@ -143,6 +149,12 @@ pub const STAGES: &[Stage] = &[
         what: "a real API server on three members, a proxy and a read replica",
         needs: SERVER_AND_GO,
         run: || suite("kubernetes"),
+    },
+    Stage {
+        name: "kubernetes-tests",
+        what: "Kubernetes' integration tests of the API server, storage, encryption and garbage collection",
+        needs: SERVER_AND_GO,
+        run: || suite("kubernetes-tests"),
     },
     Stage {
         name: "undo-model",

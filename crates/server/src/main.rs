@@ -34,7 +34,8 @@ use crate::flags::values::{FlagError, Values};
 use crate::logging::LogConfig;
 use crate::process::{memory, shutdown};
 
-#[global_allocator]
+#[cfg_attr(not(feature = "system-allocator"), global_allocator)]
+#[cfg_attr(feature = "system-allocator", expect(dead_code))]
 static ALLOCATOR: memory::Allocator = memory::Allocator;
 
 fn main() -> ExitCode {

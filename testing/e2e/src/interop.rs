@@ -9,6 +9,7 @@ use crate::etcd_suites::{self, Forms};
 use crate::formats;
 use crate::go::{self, GoBinary};
 use crate::import;
+use crate::kubernetes_tests;
 use crate::metrics;
 use crate::old_clients;
 use crate::operations;
@@ -44,6 +45,7 @@ enum Suite {
     Metrics,
     Buckets,
     Kubernetes,
+    KubernetesTests,
     Robustness,
 }
 
@@ -68,6 +70,7 @@ const SUITES: &[(&str, Suite)] = &[
     ("metrics", Suite::Metrics),
     ("buckets", Suite::Buckets),
     ("kubernetes", Suite::Kubernetes),
+    ("kubernetes-tests", Suite::KubernetesTests),
     ("robustness", Suite::Robustness),
 ];
 
@@ -117,7 +120,8 @@ pub fn run(arguments: &[String]) -> Result {
     let mut failures = Vec::new();
     for (name, suite) in SUITES {
         // Kubernetes takes a quarter of an hour to build.
-        let left_out = *suite == Suite::Kubernetes || quick && NOT_QUICK.contains(suite);
+        let left_out =
+            matches!(suite, Suite::Kubernetes | Suite::KubernetesTests) || quick && NOT_QUICK.contains(suite);
         if only.map_or(left_out, |only| only != *suite) {
             continue;
         }
@@ -143,6 +147,7 @@ pub fn run(arguments: &[String]) -> Result {
             Suite::Buckets => buckets::run(&server),
             Suite::Robustness => robustness::run(&server, functions.as_deref()),
             Suite::Kubernetes => kubernetes(&server),
+            Suite::KubernetesTests => kubernetes_tests::run(&server, functions.as_deref()),
         });
         failures.extend(outcome.err());
     }

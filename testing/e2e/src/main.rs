@@ -3,7 +3,7 @@
 //!
 //! | command | module |
 //! |---|---|
-//! | `interop` | [`interop`] has its suites, most of them a module: [`buckets`], [`etcd_suites`], [`formats`], [`import`], [`metrics`], [`operations`], [`robustness`], [`scripts`], [`shadow`] |
+//! | `interop` | [`interop`] has its suites, most of them a module: [`buckets`], [`etcd_suites`], [`formats`], [`import`], [`kubernetes_tests`], [`metrics`], [`operations`], [`robustness`], [`scripts`], [`shadow`] |
 //! | `controllers` | [`controllers`] |
 //! | `doctor` | [`doctor`], one module below it a group of faults |
 //! | `hostile` | [`hostile`], one module below it a scenario |
@@ -29,6 +29,7 @@ mod hostile;
 mod import;
 mod interop;
 mod kube;
+mod kubernetes_tests;
 mod ledger;
 mod metrics;
 mod old_clients;

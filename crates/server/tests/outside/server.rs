@@ -152,6 +152,10 @@ impl Server {
     }
 
     fn status(&self, name: &str) -> u64 {
+        // AddressSanitizer keeps freed memory, so `cargo xtask asan` cannot judge its use.
+        if cfg!(feature = "system-allocator") {
+            return 0;
+        }
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.process.id())).expect("it runs");
         let line = status.lines().find_map(|line| line.strip_prefix(name)).expect("a process has memory");
         line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") * 1024

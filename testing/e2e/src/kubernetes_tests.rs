@@ -1,0 +1,136 @@
+//! Kubernetes' own integration tests of the API server, storage, encryption and garbage collection.
+//!
+//! They start the `etcd` on their `PATH`. Each test function runs on its own, and one that fails is repeated on etcd: if it
+//! fails there in the same subtests, it counts as skipped.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use crate::go::{self, GoBinary};
+use crate::member::free_ports;
+use crate::run::{self, Result, Scratch};
+
+const MODULE: &str = "k8s.io/kubernetes";
+/// The Go module that pins it.
+const PINS: &str = "testing/interop/kubernetes";
+/// Packages below `test/integration`.
+const PACKAGES: [&str; 11] = [
+    "etcd",
+    "apimachinery",
+    "apiserver",
+    "client",
+    "controlplane",
+    "controlplane/transformation",
+    "garbagecollector",
+    "metrics",
+    "namespace",
+    "staleness",
+    "storageversionmigrator",
+];
+const LIMIT: Duration = Duration::from_secs(900);
+
+/// The built tests of one package.
+struct Package<'a> {
+    scratch: &'a Scratch,
+    program: PathBuf,
+    sources: PathBuf,
+    module_cache: &'a str,
+}
+
+/// Runs all test functions, or those whose names, such as `etcd/TestEtcdStoragePath`, begin with `only`.
+pub fn run(server: &Path, only: Option<&str>) -> Result {
+    let (only, pins) = (only.unwrap_or_default(), run::root().join(PINS));
+    let scratch = Scratch::new("kubernetes-tests")?;
+    for (folder, program) in [("dolmen", server), ("control", &GoBinary::Etcd37.build()?)] {
+        run::make_dir(&scratch.dir.join(folder))?;
+        run::place(program, &scratch.dir.join(folder).join("etcd"))?;
+    }
+    let module = go::module_dir_of(PINS, MODULE)?;
+    let module_cache = run::text(go::command(&pins).args(["env", "GOMODCACHE"]))?;
+    let (before, mut failures) = (run::Tally::now(), Vec::new());
+    for name in PACKAGES.into_iter().filter(|name| name.starts_with(only) || only.starts_with(name)) {
+        let (program, path) = (scratch.dir.join("tests"), format!("test/integration/{name}"));
+        let mut build = go::command(&pins);
+        run::run(
+            build.args(["test", "-c", "-vet=off", "-ldflags=-w", "-o"]).arg(&program).arg(format!("{MODULE}/{path}")),
+        )?;
+        let package =
+            Package { scratch: &scratch, program, sources: module.join(path), module_cache: module_cache.trim() };
+        let listed = run::text(package.command("dolmen")?.arg("-test.list=^Test"))?;
+        for function in listed.lines().filter(|line| line.starts_with("Test")) {
+            let name = format!("{name}/{function}");
+            if name.starts_with(only) {
+                failures.extend(run::stage(&name, || package.judge(&name, function)).err());
+            }
+        }
+    }
+    if run::Tally::now() == before {
+        return Err(format!("no test begins with {only:?}: a name looks like etcd/TestEtcdStoragePath"));
+    }
+    if failures.is_empty() { Ok(()) } else { Err(failures.join("\n")) }
+}
+
+impl Package<'_> {
+    /// `server`: the folder with the `etcd` to start.
+    fn command(&self, server: &str) -> Result<Command> {
+        let mut command = Command::new(&self.program);
+        let path = format!("{}:{}", self.scratch.dir.join(server).display(), std::env::var("PATH").unwrap_or_default());
+        // `TMPDIR` stays as it is, because the path of a Unix socket must be short.
+        command.current_dir(&self.sources).env("PATH", path);
+        // The tests would use, and fill, an etcd that answers here. The default is port 2379.
+        command.env("KUBE_INTEGRATION_ETCD_URL", format!("http://127.0.0.1:{}", free_ports(1)?[0]));
+        // With these, a program that was built with `-trimpath` finds its certificates.
+        command.env("TEST_SRCDIR", self.module_cache).env("TEST_WORKSPACE", ".");
+        Ok(command)
+    }
+
+    /// Whether a function has succeeded, and its output.
+    fn run(&self, server: &str, function: &str) -> Result<(bool, String)> {
+        let (mut command, mut output) = (self.command(server)?, String::new());
+        command.args(["-test.v", &format!("-test.run=^{function}$")]);
+        let ended = run::watch(&mut command, Some(LIMIT), &mut |line| output.extend([line, "\n"]))?;
+        self.scratch.sweep();
+        Ok((ended.code == Some(0), output))
+    }
+
+    fn judge(&self, name: &str, function: &str) -> Result {
+        let (has_succeeded, output) = self.run("dolmen", function)?;
+        if has_succeeded {
+            match output.contains(&format!("--- PASS: {function} ")) {
+                true => run::count(1, 0),
+                false => run::skip(&format!("kubernetes-tests {name}"), "Kubernetes skips it"),
+            }
+            return Ok(());
+        }
+        let log = run::target().join("xtask").join(format!("kubernetes-{}.log", name.replace('/', "-")));
+        run::write(&log, &output)?;
+        if fails_alike(&output, &self.run("control", function)?.1) {
+            run::skip(&format!("kubernetes-tests {name}"), &format!("it fails on etcd too; see {}", log.display()));
+            return Ok(());
+        }
+        run::count(0, 1);
+        Err(format!("etcd does not fail like this; see {}", log.display()))
+    }
+}
+
+/// Whether tests have failed, and each of them also with the control.
+fn fails_alike(output: &str, control: &str) -> bool {
+    fn failed(output: &str) -> BTreeSet<&str> {
+        output.lines().filter_map(|line| line.trim_start().strip_prefix("--- FAIL: ")?.split(' ').next()).collect()
+    }
+    !failed(output).is_empty() && failed(output).is_subset(&failed(control))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_same_failure_on_etcd_is_an_excuse() {
+        let [a, b] = ["a", "b"].map(|name| format!("--- FAIL: Test (1s)\n    --- FAIL: Test/{name} (1s)\n"));
+        assert!(fails_alike(&a, &a));
+        assert!(!fails_alike(&a, &b) && !fails_alike(&a, "PASS") && !fails_alike("panic", "panic"));
+    }
+}
