@@ -553,20 +553,15 @@ fn show(link: &Link, proposal: &Proposal, may_ask: bool) -> Result<bool, Failure
         && restore.selection.include.is_empty()
     {
         let command = repeat_command(request, plan.at.revision).flag("include", "KEY");
-        let leased = (!restore.with_leased).then(|| "Keys with a lease are only listed with --with-leased.".to_owned());
         let end = match edits.len() {
-            0 if leased.is_some() => {
-                "No key without a lease in this scope differs from before the interval.".to_owned()
-            }
-            0 => "No key in this scope differs from before the interval.".to_owned(),
+            0 => "Found no key in this scope that differs from before the interval.".to_owned(),
             _ => format!(
                 "`{command}` plans to revert one. --include may be repeated, and takes a folder, PREFIX* or '*'."
             ),
         };
-        return write_stdout(
-            escape::lines(rows::edits(edits.iter()).into_iter().chain([end]).chain(leased)).as_bytes(),
-        )
-        .map(|()| false);
+        let leased = (!restore.with_leased).then(|| "Keys with a lease are only listed with --with-leased.".to_owned());
+        let lines = rows::edits(edits.iter()).into_iter().chain([end]).chain(leased);
+        return write_stdout(escape::lines(lines).as_bytes()).map(|()| false);
     }
     write_stdout(undo::plan::text(proposal).as_bytes())?;
     let is_one_key =

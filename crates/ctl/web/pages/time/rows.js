@@ -73,7 +73,7 @@ export function selectionCards(plan, selection, hasEdits, changed) {
         plan.totalEdits > edits.length && note(`The first ${edits.length} of ${number(plan.totalEdits)}`),
         edits.length
           ? table(["Revert", "When", "Authors", "Key and difference"], edits)
-          : empty("No key differs from before this period"),
+          : empty("Found no changed key. Keys that had a lease are only listed if you include them."),
       ),
   ];
 }
