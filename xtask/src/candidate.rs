@@ -8,16 +8,22 @@ use crate::builds;
 use crate::plan::{Need, Stage};
 use crate::run::{self, Result};
 
-static SERVER: OnceLock<Result<PathBuf>> = OnceLock::new();
+static CHOSEN: OnceLock<PathBuf> = OnceLock::new();
+static BUILT: OnceLock<Result<PathBuf>> = OnceLock::new();
 
 /// Makes `binary` the server under test.
 pub fn choose(binary: &Path) -> Result {
-    SERVER.set(Ok(pin(binary)?)).map_err(|_| "give --server only once".into())
+    CHOSEN.set(pin(binary)?).map_err(|_| "give --server only once".into())
+}
+
+/// The binary of `--server`.
+pub fn chosen() -> Option<&'static Path> {
+    CHOSEN.get().map(PathBuf::as_path)
 }
 
 /// The server under test: the chosen one, or else the release build.
 pub fn server() -> Result<PathBuf> {
-    SERVER.get_or_init(|| pin(&builds::release("dolmen")?)).clone()
+    chosen().map_or_else(|| BUILT.get_or_init(|| pin(&builds::release("dolmen")?)).clone(), |path| Ok(path.to_owned()))
 }
 
 /// Copies a binary into the folder of its hash, so that no later build replaces it during the run.

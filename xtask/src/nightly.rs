@@ -31,7 +31,7 @@ pub const STAGES: &[Stage] = &[
         name: "dist",
         what: "the static build, run in a bare chroot, its packages and its images",
         needs: &[Need::Other(dist::check_tools)],
-        run: || dist::run(&[]),
+        run: dist_of_candidate,
     },
     Stage { name: "fuzz", what: "every fuzz target for a minute", needs: &[], run: || fuzz::run(&[]) },
     Stage {
@@ -169,12 +169,26 @@ pub const STAGES: &[Stage] = &[
         run: || e2e(&["controllers"]),
     },
     Stage {
+        name: "controllers-next",
+        what: "the same under the API server and the controllers of Kubernetes 1.38",
+        needs: SERVER_AND_GO,
+        run: controllers_138,
+    },
+    Stage {
         name: "kube",
         what: "the Helm chart on the cluster that KUBECONFIG names",
         needs: &[Need::Other(|| kube_image().map(drop)), Need::Other(chart::check_helm)],
         run: kube,
     },
 ];
+
+/// Packages the binary of `--server`, or else builds one.
+fn dist_of_candidate() -> Result {
+    match candidate::chosen() {
+        Some(binary) => dist::run(&["--binary".into(), binary.display().to_string()]),
+        None => dist::run(&[]),
+    }
+}
 
 /// The image under test. Its variable is also the consent to use the cluster.
 fn kube_image() -> Result<String> {
@@ -189,6 +203,15 @@ fn kube() -> Result {
     let mut arguments = vec!["kube", "--image", &image];
     arguments.extend(seaweed.iter().flat_map(|image| ["--seaweed-image", image]));
     crate::e2e(&arguments)
+}
+
+fn controllers_138() -> Result {
+    GoBinary::KubeControllers138.build()?;
+    let folder = GoBinary::KubeApiserver138.build()?.with_file_name("");
+    let path = format!("{}:{}", folder.display(), std::env::var("PATH").unwrap_or_default());
+    let mut scenarios = Command::new(builds::program("dolmen-e2e")?);
+    scenarios.args(["controllers", "--server"]).arg(candidate::server()?);
+    run::run_to_total(scenarios.env("PATH", path).current_dir(run::root()))
 }
 
 fn suite(name: &str) -> Result {

@@ -77,6 +77,9 @@ pub enum GoBinary {
     KubeApiserver,
     /// Tests a cluster as the store of that API server.
     Kubernetes,
+    /// The API server of Kubernetes 1.38, in one folder with its controller manager.
+    KubeApiserver138,
+    KubeControllers138,
 }
 
 impl GoBinary {
@@ -114,6 +117,15 @@ impl GoBinary {
             GoBinary::Benchmark => ("benchmark", "benchmark", BUILD, "go.etcd.io/etcd/v3/tools/benchmark"),
             GoBinary::KubeApiserver => ("kube-apiserver", "kubernetes", BUILD, "k8s.io/kubernetes/cmd/kube-apiserver"),
             GoBinary::Kubernetes => ("kubernetes", "kubernetes", BUILD, "."),
+            GoBinary::KubeApiserver138 => {
+                ("kubernetes-1.38/kube-apiserver", "kubernetes138", BUILD, "k8s.io/kubernetes/cmd/kube-apiserver")
+            }
+            GoBinary::KubeControllers138 => (
+                "kubernetes-1.38/kube-controller-manager",
+                "kubernetes138",
+                BUILD,
+                "k8s.io/kubernetes/cmd/kube-controller-manager",
+            ),
         }
     }
 
@@ -155,6 +167,8 @@ pub fn build(binaries: &[GoBinary]) -> Result {
 pub fn command(folder: &Path) -> Command {
     let mut go = Command::new("go");
     go.current_dir(folder).env("CGO_ENABLED", "0").env("GOFLAGS", "-mod=readonly -trimpath -buildvcs=false");
+    // Kubernetes 1.38 needs a newer Go, which its `go.mod` pins.
+    go.env("GOTOOLCHAIN", "auto");
     go
 }
 
