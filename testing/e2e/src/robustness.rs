@@ -70,15 +70,25 @@ impl Setup {
             Self::SlowFollower => delayed(300_000),
             Self::Mixed => "\"$0-go\"".to_owned(),
         };
-        format!("#!/bin/sh\ncase \"$*\" in *-test-0\\ *) exec {first} \"$@\" ;; esac\nexec \"$0-{server}\" \"$@\"\n")
+        // `blockOutgoing` in `selected.go.in` tells the members apart by their groups.
+        format!(
+            "#!/bin/sh\nport=$(expr \"$*\" : '.*--listen-client-urls=[^ ]*:\\([0-9]*\\)')\n\
+             start=\"exec setpriv --clear-groups --regid=${{port:-0}}\"\n\
+             case \"$*\" in *-test-0\\ *) $start {first} \"$@\" ;; esac\n$start \"$0-{server}\" \"$@\"\n"
+        )
     }
 }
 
 /// A file of the suite, a text in it, and its replacement.
-const PATCHES: [(&str, &str, &str); 8] = [
+const PATCHES: [(&str, &str, &str); 9] = [
     ("scenarios/scenarios.go", "WithGoFailEnabled(true)", "WithGoFailEnabled(false)"),
     ("main_test.go", "s.Cluster.Logger = lg", "s.Cluster.Logger = lg; failpoint.Configure(&s.Cluster)"),
     ("failpoint/failpoint.go", "range allFailpoints", "range selected()"),
+    (
+        "failpoint/network.go",
+        "if shouldWaitTillSnapshot {",
+        "if shouldWaitTillSnapshot { defer blockOutgoing(t, member, clus)()",
+    ),
     // With these, a slow machine fails no test, so that a failure is always something else.
     ("traffic/traffic.go", "t.Errorf(\"Requiring minimal", "t.Logf(\"Requiring minimal"),
     (
@@ -111,6 +121,8 @@ const PATCHES: [(&str, &str, &str); 8] = [
 
 /// What the suite logs when its checks have run and passed.
 const VERDICTS: [&str; 3] = ["Linearization success", "Watch validation success", "Serializable validation success"];
+/// What it logs while it waits for a member to need a snapshot, and what that member must log later.
+const SNAPSHOT: [&str; 2] = ["minEntriesToGuarantee", "applied snapshot"];
 /// What it logs, without failing, when it cannot read a member's log.
 const UNREADABLE: &str = "Failed to read WAL";
 /// What it logs when the machine was too slow for a verdict.
@@ -158,6 +170,10 @@ pub fn run(server: &Path, only: Option<&str>) -> Result {
     rounds.retain(|round| only.is_none_or(|part| round.name.contains(part)));
     if rounds.is_empty() {
         return Err("no such round: a name looks like EtcdHighTraffic/ClusterOfSize3/KillFailpoint/mixed".into());
+    }
+    if !rustix::process::geteuid().is_root() {
+        run::skip("robustness", "it needs root");
+        return Ok(());
     }
     let scratch = Scratch::new("robustness")?;
     let suite = build(&scratch.dir)?;
@@ -222,7 +238,9 @@ impl Round {
         run::write(&script, &self.setup.script(server))?;
         run::run(Command::new("chmod").arg("+x").arg(&script))?;
         run::make_dir(&reports)?;
-        let mut command = Command::new(suite);
+        // The suite has fixed ports, and adds firewall rules.
+        let mut command = Command::new("unshare");
+        command.args(["--net", "sh", "-c", "ip link set lo up && exec \"$0\" \"$@\""]).arg(suite);
         command.current_dir(scratch.dir.join("tests/robustness")).env("FAULT", self.fault).env("RESULTS_DIR", &reports);
         command.envs(matches!(self.setup, Setup::SlowFollower).then_some(("FIRST_FOLLOWS", "1")));
         // Includes the members' logs in the output.
@@ -246,6 +264,8 @@ fn judge(output: &str, has_succeeded: bool) -> Option<Failure> {
     let lacking = missing.map(|verdict| Failure::Other(format!("the suite did not report {verdict:?}")));
     if output.contains(UNREADABLE) {
         Some(Failure::Other(format!("the suite reported {UNREADABLE:?}")))
+    } else if has_succeeded && SNAPSHOT.map(|text| output.contains(text)) == [true, false] {
+        Some(Failure::Other("the member that was cut off got no snapshot".to_owned()))
     } else if has_succeeded {
         TOO_SLOW.into_iter().find(|text| output.contains(text)).map(Failure::TooSlow).or(lacking)
     } else {
@@ -262,6 +282,8 @@ mod tests {
         let (passed, slow) = (VERDICTS.concat(), VERDICTS.concat() + "Requiring minimal");
         assert_eq!(judge(&passed, true), None);
         assert_eq!(judge(&slow, true), Some(Failure::TooSlow("Requiring minimal")));
+        assert!(judge(&format!("{passed}{}", SNAPSHOT[0]), true).is_some());
+        assert_eq!(judge(&format!("{passed}{}", SNAPSHOT.concat()), true), None);
         for (output, has_succeeded) in
             [(slow.as_str(), false), ("no tests to run", true), (&(passed + UNREADABLE), true)]
         {
