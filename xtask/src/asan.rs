@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use crate::run::{self, Arguments, Result, Scratch};
-use crate::{fuzz, plan};
+use crate::{dist, fuzz, plan};
 
 /// The modules of `crates/server/tests/outside` whose clients misbehave.
 const HOSTILE_CLIENTS: [&str; 5] = ["floods::", "handshakes::", "idle::", "junk::", "messages::"];
@@ -35,7 +35,7 @@ fn hostile_clients() -> Result {
 }
 
 fn triple() -> String {
-    format!("{}-unknown-linux-gnu", std::env::consts::ARCH)
+    format!("{}-unknown-linux-gnu", dist::MACHINE.0)
 }
 
 /// One build for both programs. With `--target`, the flags do not reach build scripts and procedural macros.

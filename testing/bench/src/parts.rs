@@ -56,7 +56,7 @@ pub enum Limit {
     Worst(f64),
 }
 
-const fn share(figure: &'static str, limit: f64) -> Threshold {
+pub const fn share(figure: &'static str, limit: f64) -> Threshold {
     Threshold { figure, limit: Limit::Share(limit) }
 }
 

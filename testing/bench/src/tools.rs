@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use super::parts::{Limit, Threshold};
+use super::parts::{Threshold, share};
 use super::results::Figures;
 use super::{Bench, QUOTA, lean};
 use crate::go::GoBinary;
@@ -36,10 +36,6 @@ pub struct Part {
     pub what: &'static str,
     kind: What,
     pub thresholds: &'static [Threshold],
-}
-
-const fn share(figure: &'static str, limit: f64) -> Threshold {
-    Threshold { figure, limit: Limit::Share(limit) }
 }
 
 const OF_FILES: &[Threshold] = &[share("wall_s", 1.5), share("peak_mib", 0.25)];

@@ -22,7 +22,8 @@ use std::process::Command;
 use crate::run::{self, Arguments, Result, Scratch, stage};
 
 /// Rust's and Debian's names of the target architecture, which is that of the build machine.
-const MACHINE: (&str, &str) = if cfg!(target_arch = "aarch64") { ("aarch64", "arm64") } else { ("x86_64", "amd64") };
+pub const MACHINE: (&str, &str) =
+    if cfg!(target_arch = "aarch64") { ("aarch64", "arm64") } else { ("x86_64", "amd64") };
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// What is made of the binary.

@@ -18,8 +18,8 @@ use crate::run::{self, Result};
 pub const SCENARIO: Scenario = Scenario {
     name: "large-requests",
     threshold: "three members with 1 M keys, beside each giant request: no election, 256 MiB more of memory at most; others' puts \
-          take no longer than with etcd 3.6, and a quarter as long behind a deletion of all keys; --quick: 100,000 keys, and \
-          times are not judged",
+          take 250 ms at most, or else no longer than with etcd 3.6, and a quarter as long behind a deletion of all keys; \
+          --quick: 100,000 keys, and times are not judged",
     // The scenario takes several minutes even then.
     quick: false,
     run,
