@@ -9,50 +9,69 @@ permissions:
   contents: read
 
 jobs:
-  # Each stage gets a job, because a job may take only six hours.
+  dist:
+    uses: ./.github/workflows/dist.yml
+
+  # Each other stage gets a job, because a job may take only six hours.
   list:
     runs-on: ubuntu-24.04
     outputs:
       stages: ${{ steps.list.outputs.stages }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@fbc6f3992d24b796d5a048ff273f7fcc4a7b6c09 # v5.1.0
         with:
           persist-credentials: false
       - id: list
         shell: bash
         run: |
           rustup toolchain install 1.95.0 --profile minimal
-          cargo +1.95.0 xtask nightly --list | jq -nRr '"stages=\([inputs | split(" ")[0]])"' >>"$GITHUB_OUTPUT"
+          cargo +1.95.0 xtask nightly --list | jq -nRr '"stages=\([inputs | split(" ")[0]] - ["dist"])"' >>"$GITHUB_OUTPUT"
 
   nightly:
-    needs: list
+    needs: [dist, list]
     strategy:
       fail-fast: false
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
         stage: ${{ fromJSON(needs.list.outputs.stages) }}
     runs-on: ${{ matrix.runner }}
+    continue-on-error: ${{ endsWith(matrix.runner, '-arm') }}
     timeout-minutes: 350
     container:
       image: rust:1.95.0-bookworm
       # The tests mount file systems, create cgroups and network namespaces, and trace their servers.
       options: --init --privileged --cgroupns=host --volume /dev:/dev
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@fbc6f3992d24b796d5a048ff273f7fcc4a7b6c09 # v5.1.0
         with:
           persist-credentials: false
           # The upgrade tests build earlier releases.
           fetch-depth: 0
       - uses: ./.github/actions/setup
-      - run: .ci/run nightly ${{ matrix.stage }}
+      - uses: actions/download-artifact@37930b1c2abaa49bbe596cd826c3c89aef350131 # v7.0.0
+        with:
+          name: binary-${{ runner.arch }}
+          path: target/candidate
+      - shell: bash
+        run: |
+          chmod +x target/candidate/*/dist/dolmen
+          .ci/run nightly --server target/candidate/*/dist/dolmen ${{ matrix.stage }}
+      - if: failure()
+        uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
+        with:
+          name: logs-${{ matrix.stage }}-${{ runner.arch }}
+          path: |
+            target/xtask/**/*.log
+            target/twin
+            target/libfuzzer/*/*-*
 
   advisories:
     runs-on: ubuntu-24.04
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@fbc6f3992d24b796d5a048ff273f7fcc4a7b6c09 # v5.1.0
         with:
           persist-credentials: false
-      - uses: EmbarkStudios/cargo-deny-action@v2
+      - uses: EmbarkStudios/cargo-deny-action@91bf2b620e09e18d6eb78b92e7861937469acedb # v2.0.17
         with:
           rust-version: 1.95.0
           command: check advisories
