@@ -18,6 +18,12 @@ pub const SERVER: &str = "/usr/local/bin/etcd";
 pub const VOLUME: &str = "/var/lib/etcd";
 pub const PORTS: [u16; 2] = [2379, 2380];
 
+const LABELS: [(&str, &str); 3] = [
+    ("org.opencontainers.image.title", "Dolmen"),
+    ("org.opencontainers.image.description", "etcd v3 in one binary"),
+    ("org.opencontainers.image.version", VERSION),
+];
+
 /// The packages of the time zones and of Mozilla's CA certificates.
 const DATA: [&str; 2] = ["tzdata", "ca-certificates"];
 /// The packages whose programs are in the layer `shell`. `kubectl cp` needs tar.
@@ -73,7 +79,10 @@ fn tag(versions: &str) -> Result<String> {
 fn settings() -> String {
     let ports = PORTS.map(|port| format!(r#""{port}/tcp":{{}}"#)).join(",");
     let folders = format!(r#""Volumes":{{"{VOLUME}":{{}}}}"#);
-    format!(r#"{{"Env":{ENVIRONMENT:?},"Cmd":["{SERVER}"],{folders},"ExposedPorts":{{{ports}}}}}"#)
+    let labels = LABELS.map(|(name, value)| format!("{name:?}:{value:?}")).join(",");
+    format!(
+        r#"{{"Env":{ENVIRONMENT:?},"Cmd":["{SERVER}"],{folders},"ExposedPorts":{{{ports}}},"Labels":{{{labels}}}}}"#
+    )
 }
 
 /// Creates the folders `base` and `shell` in `out`.
@@ -153,6 +162,7 @@ mod tests {
         let text = run::read(&run::root().join("deploy/Containerfile")).expect("the file");
         let all = |word: &str| -> Vec<&str> { text.lines().filter_map(|line| line.strip_prefix(word)).collect() };
         assert_eq!(all("ENV "), [ENVIRONMENT.join(" ")]);
+        assert_eq!(all("LABEL "), LABELS.map(|(name, value)| format!("{name}={value:?}")));
         assert_eq!(all("VOLUME "), [VOLUME]);
         assert_eq!(all("EXPOSE "), [PORTS.map(|port| port.to_string()).join(" ")]);
         assert_eq!(all("CMD "), [format!("[{SERVER:?}]")]);

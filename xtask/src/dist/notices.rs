@@ -25,9 +25,13 @@ const LICENCE_FILES: [&str; 6] = ["COPYING", "COPYRIGHT", "LICENCE", "LICENSE", 
 /// A jq filter from `cargo metadata` to the fields of [`Crate`]. Old manifests write `/` for `OR`.
 const CRATE_FIELDS: &str = r#".packages[] | [.name, .version, (.license // "" | gsub(" */ *"; " OR ")),
     (.authors | join(", ") | sub("^$"; "its authors")), .manifest_path, .source // ""] | join("\t")"#;
-/// A jq filter that removes from an SBOM what differs between runs, and adds the licences, which a lock file lacks.
+/// A jq filter that removes from an SBOM what differs between runs, and adds what a lock file lacks: the licences, and
+/// the C libraries.
 const FINISH_SBOM: &str = r#"del(.serialNumber, .metadata.timestamp)
-    | .components[] |= (.licenses = [{expression: $ARGS.named[.name + " " + .version]}])"#;
+    | .components[] |= (.licenses = [{expression: $ARGS.named[.name + " " + .version]}])
+    | .components += [$ARGS.positional[] | split("\t") as [$name, $version, $licence]
+        | {type: "library", name: $name, version: $version, purl: "pkg:generic/\($name)@\($version)",
+           licenses: [{expression: $licence}]}]"#;
 
 struct Crate {
     name: String,
@@ -140,11 +144,38 @@ fn sbom(crates: &[Crate], scratch: &Path) -> Result<String> {
     for Crate { name, version, licence, .. } in crates {
         jq.args(["--arg", &format!("{name} {version}"), licence]);
     }
-    let sbom = run::text(jq.args([FINISH_SBOM, "syft.json"]).current_dir(scratch))?;
-    match sbom.matches("\"purl\"").count() {
+    let libraries = c_libraries(crates)?.map(|fields| fields.join("\t"));
+    let sbom = run::text(jq.args([FINISH_SBOM, "syft.json", "--args"]).args(libraries).current_dir(scratch))?;
+    match sbom.matches("\"purl\": \"pkg:cargo/").count() {
         listed if listed == crates.len() => Ok(sbom),
         listed => Err(format!("syft lists {listed} of {} crates", crates.len())),
     }
+}
+
+/// The name, version and licence of each C library in the binary.
+fn c_libraries(crates: &[Crate]) -> Result<[[String; 3]; 4]> {
+    let find = |name: &str| crates.iter().find(|one| one.name == name).ok_or_else(|| format!("no crate {name}"));
+    // These crates end their version with the library's, as in `2.2.0+zstd.1.6.0`.
+    let suffix = |name: &str| {
+        let (_, suffix) = find(name)?.version.split_once('+').ok_or_else(|| format!("{name} names no version"))?;
+        Ok::<_, String>(suffix.trim_start_matches(|c: char| !c.is_ascii_digit()).to_owned())
+    };
+    let header = run::read(&find("libmimalloc-sys")?.folder.join("c_src/mimalloc/v3/include/mimalloc.h"))?;
+    let number = header.split_whitespace().skip_while(|word| *word != "MI_MALLOC_VERSION").nth(1);
+    let number: u32 = number.and_then(|digits| digits.parse().ok()).ok_or("mimalloc.h names no version")?;
+    let mimalloc = format!("{}.{}.{}", number / 10_000, number / 100 % 100, number % 100);
+    // The linker takes musl from Rust's toolchain, not from the system.
+    let libc = binary::sysroot()?.join("lib/rustlib").join(binary::triple()).join("lib/self-contained/libc.a");
+    let object = run::output(Command::new("ar").arg("p").arg(libc).arg("version.lo"))?.stdout;
+    let object = String::from_utf8_lossy(&object);
+    let musl = object.split('\0').find(|text| text.starts_with("1.")).ok_or("libc.a names no version")?;
+    let libraries = [
+        ("mimalloc", mimalloc, "MIT"),
+        ("musl", musl.to_owned(), "MIT"),
+        ("nghttp2", suffix("libnghttp2-sys")?, "MIT"),
+        ("zstd", suffix("zstd-sys")?, "BSD-3-Clause OR GPL-2.0-only"),
+    ];
+    Ok(libraries.map(|(name, version, licence)| [name.to_owned(), version, licence.to_owned()]))
 }
 
 #[cfg(test)]
