@@ -1,7 +1,7 @@
 //! Kubernetes' own integration tests of the API server, storage, encryption and garbage collection.
 //!
 //! They start the `etcd` on their `PATH`. Each test function runs on its own, and one that fails is repeated on etcd: if it
-//! fails there in the same subtests, it counts as skipped.
+//! fails there in the same way, it counts as skipped.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -48,6 +48,12 @@ pub fn run(server: &Path, only: Option<&str>) -> Result {
         run::place(program, &scratch.dir.join(folder).join("etcd"))?;
     }
     let module = go::module_dir_of(PINS, MODULE)?;
+    // A test reads the fixtures of the module `k8s.io/api` from their place in Kubernetes' repository.
+    let (tree, api) = (scratch.dir.join("kubernetes"), go::module_dir_of(PINS, "k8s.io/api")?);
+    run::make_dir(&tree.join("staging/src/k8s.io"))?;
+    std::os::unix::fs::symlink(api, tree.join("staging/src/k8s.io/api")).map_err(|error| error.to_string())?;
+    run::make_dir(&tree.join("test"))?;
+    run::copy_tree(&module.join("test/integration"), &tree.join("test/integration"))?;
     let module_cache = run::text(go::command(&pins).args(["env", "GOMODCACHE"]))?;
     let (before, mut failures) = (run::Tally::now(), Vec::new());
     for name in PACKAGES.into_iter().filter(|name| name.starts_with(only) || only.starts_with(name)) {
@@ -57,7 +63,7 @@ pub fn run(server: &Path, only: Option<&str>) -> Result {
             build.args(["test", "-c", "-vet=off", "-ldflags=-w", "-o"]).arg(&program).arg(format!("{MODULE}/{path}")),
         )?;
         let package =
-            Package { scratch: &scratch, program, sources: module.join(path), module_cache: module_cache.trim() };
+            Package { scratch: &scratch, program, sources: tree.join(path), module_cache: module_cache.trim() };
         let listed = run::text(package.command("dolmen")?.arg("-test.list=^Test"))?;
         for function in listed.lines().filter(|line| line.starts_with("Test")) {
             let name = format!("{name}/{function}");
@@ -115,12 +121,15 @@ impl Package<'_> {
     }
 }
 
-/// Whether tests have failed, and each of them also with the control.
+/// Whether tests have failed, and the control has failed the same tests, with messages from the same lines.
 fn fails_alike(output: &str, control: &str) -> bool {
-    fn failed(output: &str) -> BTreeSet<&str> {
-        output.lines().filter_map(|line| line.trim_start().strip_prefix("--- FAIL: ")?.split(' ').next()).collect()
+    fn marks(output: &str) -> [BTreeSet<&str>; 2] {
+        let lines = || output.lines().map(str::trim_start);
+        let failed = lines().filter_map(|line| line.strip_prefix("--- FAIL: ")?.split(' ').next());
+        let places = lines().filter_map(|line| line.split(' ').next().filter(|word| word.contains("_test.go:")));
+        [failed.collect(), places.collect()]
     }
-    !failed(output).is_empty() && failed(output).is_subset(&failed(control))
+    !marks(output)[0].is_empty() && marks(output) == marks(control)
 }
 
 #[cfg(test)]
@@ -131,6 +140,8 @@ mod tests {
     fn only_the_same_failure_on_etcd_is_an_excuse() {
         let [a, b] = ["a", "b"].map(|name| format!("--- FAIL: Test (1s)\n    --- FAIL: Test/{name} (1s)\n"));
         assert!(fails_alike(&a, &a));
+        assert!(!fails_alike("--- FAIL: Test (1s)\n", &a));
+        assert!(!fails_alike(&format!("    a_test.go:1: x\n{a}"), &format!("    a_test.go:2: x\n{a}")));
         assert!(!fails_alike(&a, &b) && !fails_alike(&a, "PASS") && !fails_alike("panic", "panic"));
     }
 }
