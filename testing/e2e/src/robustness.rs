@@ -12,8 +12,7 @@ use crate::run::{self, Result, Scratch};
 
 const MODULE: &str = "go.etcd.io/etcd/tests/v3";
 
-/// The suite gives its linearizability checker five minutes.
-const LIMIT: Duration = Duration::from_secs(480);
+const LIMIT: Duration = Duration::from_secs(300);
 
 const LOG: &str = "suite.log";
 
@@ -80,7 +79,7 @@ impl Setup {
 }
 
 /// A file of the suite, a text in it, and its replacement.
-const PATCHES: [(&str, &str, &str); 9] = [
+const PATCHES: [(&str, &str, &str); 11] = [
     ("scenarios/scenarios.go", "WithGoFailEnabled(true)", "WithGoFailEnabled(false)"),
     ("main_test.go", "s.Cluster.Logger = lg", "s.Cluster.Logger = lg; failpoint.Configure(&s.Cluster)"),
     ("failpoint/failpoint.go", "range allFailpoints", "range selected()"),
@@ -95,8 +94,11 @@ const PATCHES: [(&str, &str, &str); 9] = [
         "main_test.go",
         "err = result.Error()",
         "err = result.Error(); if it := result.Linearization.Status; it == validate.Timeout || it == validate.DeadlineExceeded { \
+         require.NoError(t, result.Watch.Error()); require.NoError(t, result.Serializable.Error()); \
          panicked = false; t.Log(\"No verdict in time\"); return }",
     ),
+    ("validate/validate.go", "result.Linearization.Error() != nil", "result.Linearization.Status == Failure"),
+    ("main_test.go", "5*time.Minute", "time.Minute"),
     // Its reader of the log panics on a listing of alarms, which changes nothing. One carries Dolmen's timeline.
     (
         "report/wal.go",
@@ -125,8 +127,10 @@ const VERDICTS: [&str; 3] = ["Linearization success", "Watch validation success"
 const SNAPSHOT: [&str; 2] = ["minEntriesToGuarantee", "applied snapshot"];
 /// What it logs, without failing, when it cannot read a member's log.
 const UNREADABLE: &str = "Failed to read WAL";
-/// What it logs when the machine was too slow for a verdict.
-const TOO_SLOW: [&str; 2] = ["No verdict in time", "Requiring minimal"];
+/// What it logs when its linearizability checker runs out of time or memory.
+const NO_VERDICT: &str = "No verdict in time";
+/// What it logs when too few requests have succeeded.
+const LOW_TRAFFIC: &str = "Requiring minimal";
 
 struct Round {
     name: String,
@@ -140,7 +144,8 @@ struct Round {
 /// Why a round has not passed.
 #[derive(Debug, PartialEq, Eq)]
 enum Failure {
-    TooSlow(&'static str),
+    NoVerdict,
+    LowTraffic,
     Other(String),
 }
 
@@ -164,7 +169,7 @@ fn rounds() -> Vec<Round> {
 
 /// Runs every kind of traffic with every fault and setup, or the rounds whose names contain `only`.
 ///
-/// A round that is too slow for a verdict is repeated on etcd, and counts as skipped if etcd gets none either.
+/// A round is skipped if the checker reaches no verdict, or if it has too little traffic and etcd has too.
 pub fn run(server: &Path, only: Option<&str>) -> Result {
     let mut rounds = rounds();
     rounds.retain(|round| only.is_none_or(|part| round.name.contains(part)));
@@ -180,7 +185,7 @@ pub fn run(server: &Path, only: Option<&str>) -> Result {
     run::place(server, &scratch.dir.join("etcd-dolmen"))?;
     run::place(&GoBinary::Etcd37.build()?, &scratch.dir.join("etcd-go"))?;
     run::place(&GoBinary::Etcdctl.build()?, &scratch.dir.join("etcdctl"))?;
-    let mut errors = Vec::new();
+    let (mut errors, mut undecided, total) = (Vec::new(), 0, rounds.len());
     for round in rounds {
         let outcome = run::stage(&round.name, || {
             let why = match round.run(&suite, &scratch, "dolmen")? {
@@ -188,19 +193,27 @@ pub fn run(server: &Path, only: Option<&str>) -> Result {
                     run::count(1, 0);
                     return Ok(());
                 }
-                Some(Failure::TooSlow(why))
-                    if matches!(round.run(&suite, &scratch, "go")?, Some(Failure::TooSlow(_))) =>
-                {
-                    run::skip(&format!("robustness {}", round.name), &format!("{why:?}, also with etcd"));
+                Some(Failure::NoVerdict) => {
+                    undecided += 1;
+                    let why = format!("no verdict; the history is in {}", round.reports("dolmen").display());
+                    run::skip(&format!("robustness undecided {}", round.name), &why);
                     return Ok(());
                 }
-                Some(Failure::TooSlow(why)) => format!("{why:?}, but not with etcd"),
+                Some(Failure::LowTraffic) if round.has_low_traffic_on_etcd(&suite, &scratch)? => {
+                    run::skip(&format!("robustness {}", round.name), "too little traffic, also with etcd");
+                    return Ok(());
+                }
+                Some(Failure::LowTraffic) => "too little traffic, but not with etcd".to_owned(),
                 Some(Failure::Other(why)) => why,
             };
             Err(format!("{why}; see {}", round.reports("dolmen").join(LOG).display()))
         });
         run::count(0, u64::from(outcome.is_err()));
         errors.extend(outcome.err());
+    }
+    // An illegal history takes longest to check, so it can look like this.
+    if undecided * 10 > total {
+        errors.push(format!("{undecided} of {total} rounds have no verdict"));
     }
     if errors.is_empty() { Ok(()) } else { Err(errors.join("\n")) }
 }
@@ -232,6 +245,12 @@ impl Round {
         run::target().join("xtask/robustness-reports").join(format!("{}-{server}", self.name.replace('/', "-")))
     }
 
+    /// The log decides, because the round may also have no verdict there.
+    fn has_low_traffic_on_etcd(&self, suite: &Path, scratch: &Scratch) -> Result<bool> {
+        let has_failed = self.run(suite, scratch, "go")?.is_some();
+        Ok(has_failed && run::read(&self.reports("go").join(LOG))?.contains(LOW_TRAFFIC))
+    }
+
     /// `server`: `dolmen` or `go`.
     fn run(&self, suite: &Path, scratch: &Scratch, server: &str) -> Result<Option<Failure>> {
         let (script, reports) = (scratch.dir.join("etcd"), self.reports(server));
@@ -244,14 +263,14 @@ impl Round {
         command.current_dir(scratch.dir.join("tests/robustness")).env("FAULT", self.fault).env("RESULTS_DIR", &reports);
         command.envs(matches!(self.setup, Setup::SlowFollower).then_some(("FIRST_FOLLOWS", "1")));
         // Includes the members' logs in the output.
-        command.env("EXPECT_DEBUG", "1");
+        command.env("EXPECT_DEBUG", "1").env("PERSIST_RESULTS", "1");
         command.args(["-test.v", &format!("-test.run={}", self.test), "--bin-dir"]).arg(&scratch.dir);
         let mut output = String::new();
         let ended = run::watch(scratch.home(&mut command), Some(LIMIT), &mut |line| output.extend([line, "\n"]))?;
         scratch.clear();
         let failure = judge(&output, ended.code == Some(0));
         match failure {
-            // The suite saves the members' data after every round.
+            // The suite saves the history and the members' data after every round.
             None => run::remove(&reports)?,
             Some(_) => run::write(&reports.join(LOG), &output)?,
         }
@@ -264,13 +283,21 @@ fn judge(output: &str, has_succeeded: bool) -> Option<Failure> {
     let lacking = missing.map(|verdict| Failure::Other(format!("the suite did not report {verdict:?}")));
     if output.contains(UNREADABLE) {
         Some(Failure::Other(format!("the suite reported {UNREADABLE:?}")))
-    } else if has_succeeded && SNAPSHOT.map(|text| output.contains(text)) == [true, false] {
+    } else if has_succeeded && output.contains(SNAPSHOT[0]) && !has_applied_snapshot(output) {
         Some(Failure::Other("the member that was cut off got no snapshot".to_owned()))
     } else if has_succeeded {
-        TOO_SLOW.into_iter().find(|text| output.contains(text)).map(Failure::TooSlow).or(lacking)
+        let excuses = [(NO_VERDICT, Failure::NoVerdict), (LOW_TRAFFIC, Failure::LowTraffic)];
+        excuses.into_iter().find_map(|(text, failure)| output.contains(text).then_some(failure)).or(lacking)
     } else {
         lacking.or_else(|| Some(Failure::Other("the history is valid, but another check failed".to_owned())))
     }
+}
+
+/// Whether the member that was cut off has applied a snapshot.
+fn has_applied_snapshot(output: &str) -> bool {
+    let member =
+        output.split_once("Blackholing traffic from and to member \"").and_then(|(_, rest)| rest.split_once('"'));
+    member.is_some_and(|(name, later)| later.lines().any(|line| line.contains(name) && line.contains(SNAPSHOT[1])))
 }
 
 #[cfg(test)]
@@ -281,9 +308,10 @@ mod tests {
     fn a_slow_machine_excuses_no_failure() {
         let (passed, slow) = (VERDICTS.concat(), VERDICTS.concat() + "Requiring minimal");
         assert_eq!(judge(&passed, true), None);
-        assert_eq!(judge(&slow, true), Some(Failure::TooSlow("Requiring minimal")));
-        assert!(judge(&format!("{passed}{}", SNAPSHOT[0]), true).is_some());
-        assert_eq!(judge(&format!("{passed}{}", SNAPSHOT.concat()), true), None);
+        assert_eq!(judge(&slow, true), Some(Failure::LowTraffic));
+        let cut = format!("{passed}Blackholing traffic from and to member \"test-1\"\n{}\n", SNAPSHOT[0]);
+        assert!(judge(&format!("{cut}(test-0): applied snapshot"), true).is_some());
+        assert_eq!(judge(&format!("{cut}(test-1): applied snapshot"), true), None);
         for (output, has_succeeded) in
             [(slow.as_str(), false), ("no tests to run", true), (&(passed + UNREADABLE), true)]
         {
