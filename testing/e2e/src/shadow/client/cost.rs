@@ -31,7 +31,7 @@ pub fn replay(world: &World) -> Result {
     let program = load_program(world)?;
     let replay = |name: &str, flags: &str, has_shadow: bool| {
         let mut etcd = Cluster::start(&world.etcd, 3, &world.dir.join(name), &["--election-timeout=5000"])?;
-        // The replay's cost depends on which of its endpoints leads.
+        // So that all runs have the same leader.
         etcd.put_leader_last()?;
         let endpoints = etcd.endpoints();
         let shadow = shadow(world, &format!("{endpoints} --compare-interval=5s --data-dir={name}/shadow"), "");
