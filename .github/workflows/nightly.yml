@@ -12,7 +12,7 @@ jobs:
   dist:
     uses: ./.github/workflows/dist.yml
 
-  # Each other stage gets a job, because a job may take only six hours.
+  # Each other stage gets a job, because a job may take only six hours. `kube` needs a cluster, and does not run.
   list:
     runs-on: ubuntu-24.04
     outputs:
@@ -25,10 +25,12 @@ jobs:
         shell: bash
         run: |
           rustup toolchain install 1.95.0 --profile minimal
-          cargo +1.95.0 xtask nightly --list | jq -nRr '"stages=\([inputs | split(" ")[0]] - ["dist"])"' >>"$GITHUB_OUTPUT"
+          cargo +1.95.0 xtask nightly --list | jq -nRr '"stages=\([inputs | split(" ")[0]] - ["dist", "kube"])"' >>"$GITHUB_OUTPUT"
 
   nightly:
     needs: [dist, list]
+    # One architecture's failed build does not stop the other's tests.
+    if: ${{ !cancelled() && needs.list.result == 'success' }}
     strategy:
       fail-fast: false
       matrix:
@@ -56,12 +58,13 @@ jobs:
         run: |
           chmod +x target/candidate/*/dist/dolmen
           .ci/run nightly --server target/candidate/*/dist/dolmen ${{ matrix.stage }}
-      - if: failure()
+      - if: failure() || cancelled()
         uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
         with:
           name: logs-${{ matrix.stage }}-${{ runner.arch }}
           path: |
             target/xtask/**/*.log
+            target/xtask/robustness-reports
             target/twin
             target/libfuzzer/*/*-*
 
