@@ -29,6 +29,13 @@ const PACKAGES: [&str; 11] = [
     "staleness",
     "storageversionmigrator",
 ];
+/// The folder with the files that the tests read, and sometimes write.
+const TREE: &str = "kubernetes";
+/// The certificates of the test servers: a module, and a folder in it.
+const CERTIFICATES: [(&str, &str); 2] = [
+    (MODULE, "cmd/kube-apiserver/app/testing/testdata"),
+    ("k8s.io/apiextensions-apiserver", "pkg/cmd/server/testing/testdata"),
+];
 const LIMIT: Duration = Duration::from_secs(900);
 
 /// The built tests of one package.
@@ -36,38 +43,33 @@ struct Package<'a> {
     scratch: &'a Scratch,
     program: PathBuf,
     sources: PathBuf,
-    module_cache: &'a str,
 }
 
-/// Runs all test functions, or those whose names, such as `etcd/TestEtcdStoragePath`, begin with `only`.
+/// Runs all test functions, or those whose names, such as `etcd/TestEtcdStoragePath`, begin with one of the
+/// comma-separated texts in `only`.
 pub fn run(server: &Path, only: Option<&str>) -> Result {
-    let (only, pins) = (only.unwrap_or_default(), run::root().join(PINS));
+    let (only, pins) = (Vec::from_iter(only.unwrap_or_default().split(',')), run::root().join(PINS));
     let scratch = Scratch::new("kubernetes-tests")?;
     for (folder, program) in [("dolmen", server), ("control", &GoBinary::Etcd37.build()?)] {
         run::make_dir(&scratch.dir.join(folder))?;
         run::place(program, &scratch.dir.join(folder).join("etcd"))?;
     }
-    let module = go::module_dir_of(PINS, MODULE)?;
-    // A test reads the fixtures of the module `k8s.io/api` from their place in Kubernetes' repository.
-    let (tree, api) = (scratch.dir.join("kubernetes"), go::module_dir_of(PINS, "k8s.io/api")?);
-    run::make_dir(&tree.join("staging/src/k8s.io"))?;
-    std::os::unix::fs::symlink(api, tree.join("staging/src/k8s.io/api")).map_err(|error| error.to_string())?;
-    run::make_dir(&tree.join("test"))?;
-    run::copy_tree(&module.join("test/integration"), &tree.join("test/integration"))?;
-    let module_cache = run::text(go::command(&pins).args(["env", "GOMODCACHE"]))?;
+    let tree = scratch.dir.join(TREE);
+    copy_fixtures(&tree)?;
     let (before, mut failures) = (run::Tally::now(), Vec::new());
-    for name in PACKAGES.into_iter().filter(|name| name.starts_with(only) || only.starts_with(name)) {
+    let is_wanted =
+        |name: &&str| only.iter().any(|start| name.starts_with(start) || start.starts_with(&format!("{name}/")));
+    for name in PACKAGES.into_iter().filter(is_wanted) {
         let (program, path) = (scratch.dir.join("tests"), format!("test/integration/{name}"));
         let mut build = go::command(&pins);
         run::run(
             build.args(["test", "-c", "-vet=off", "-ldflags=-w", "-o"]).arg(&program).arg(format!("{MODULE}/{path}")),
         )?;
-        let package =
-            Package { scratch: &scratch, program, sources: tree.join(path), module_cache: module_cache.trim() };
+        let package = Package { scratch: &scratch, program, sources: tree.join(path) };
         let listed = run::text(package.command("dolmen")?.arg("-test.list=^Test"))?;
         for function in listed.lines().filter(|line| line.starts_with("Test")) {
             let name = format!("{name}/{function}");
-            if name.starts_with(only) {
+            if only.iter().any(|start| name.starts_with(start)) {
                 failures.extend(run::stage(&name, || package.judge(&name, function)).err());
             }
         }
@@ -76,6 +78,22 @@ pub fn run(server: &Path, only: Option<&str>) -> Result {
         return Err(format!("no test begins with {only:?}: a name looks like etcd/TestEtcdStoragePath"));
     }
     if failures.is_empty() { Ok(()) } else { Err(failures.join("\n")) }
+}
+
+fn copy_fixtures(tree: &Path) -> Result {
+    let copy = |module: &str, folder: &str, to: &str| {
+        run::copy_tree(&go::module_dir_of(PINS, module)?.join(folder), &tree.join(to).join(folder))
+    };
+    copy(MODULE, "test/integration", "")?;
+    // Go's modules keep no file modes.
+    run::run(Command::new("chmod").arg("+x").arg(tree.join("test/integration/client/testdata/exec-plugin.sh")))?;
+    copy("k8s.io/api", "testdata", "staging/src/k8s.io/api")?;
+    for (module, folder) in CERTIFICATES {
+        // The folder's name with `-trimpath`, which has the version from before a `replace`.
+        let list = ["list", "-m", "-f", "{{.Path}}@{{.Version}}", module];
+        copy(module, folder, run::text(go::command(&run::root().join(PINS)).args(list))?.trim())?;
+    }
+    Ok(())
 }
 
 impl Package<'_> {
@@ -88,7 +106,7 @@ impl Package<'_> {
         // The tests would use, and fill, an etcd that answers here. The default is port 2379.
         command.env("KUBE_INTEGRATION_ETCD_URL", format!("http://127.0.0.1:{}", free_ports(1)?[0]));
         // With these, a program that was built with `-trimpath` finds its certificates.
-        command.env("TEST_SRCDIR", self.module_cache).env("TEST_WORKSPACE", ".");
+        command.env("TEST_SRCDIR", self.scratch.dir.join(TREE)).env("TEST_WORKSPACE", ".");
         Ok(command)
     }
 
