@@ -48,3 +48,14 @@ fn cargo(subcommand: &str) -> Command {
     cargo.env("RUSTC_WORKSPACE_WRAPPER", fuzz::wrapper());
     cargo
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_filter_names_a_module() {
+        let folder = run::root().join("crates/server/tests/outside");
+        assert!(HOSTILE_CLIENTS.iter().all(|filter| folder.join(filter.replace("::", ".rs")).is_file()));
+    }
+}

@@ -29,9 +29,10 @@ const CRATE_FIELDS: &str = r#".packages[] | [.name, .version, (.license // "" | 
 /// the C libraries.
 const FINISH_SBOM: &str = r#"del(.serialNumber, .metadata.timestamp)
     | .components[] |= (.licenses = [{expression: $ARGS.named[.name + " " + .version]}])
-    | .components += [$ARGS.positional[] | split("\t") as [$name, $version, $licence]
+    | .components += [$ARGS.positional[] | split("\t") as [$name, $version, $licence, $product]
         | {type: "library", name: $name, version: $version, purl: "pkg:generic/\($name)@\($version)",
-           licenses: [{expression: $licence}]}]"#;
+           "bom-ref": $name, cpe: "cpe:2.3:a:\($product):\($version):*:*:*:*:*:*:*", licenses: [{expression: $licence}]}]
+    | .metadata.component.type = "application""#;
 
 struct Crate {
     name: String,
@@ -152,8 +153,8 @@ fn sbom(crates: &[Crate], scratch: &Path) -> Result<String> {
     }
 }
 
-/// The name, version and licence of each C library in the binary.
-fn c_libraries(crates: &[Crate]) -> Result<[[String; 3]; 4]> {
+/// The name, version, licence and CPE name of each C library in the binary. Scanners match these by the last.
+fn c_libraries(crates: &[Crate]) -> Result<[[String; 4]; 4]> {
     let find = |name: &str| crates.iter().find(|one| one.name == name).ok_or_else(|| format!("no crate {name}"));
     // These crates end their version with the library's, as in `2.2.0+zstd.1.6.0`.
     let suffix = |name: &str| {
@@ -170,12 +171,12 @@ fn c_libraries(crates: &[Crate]) -> Result<[[String; 3]; 4]> {
     let object = String::from_utf8_lossy(&object);
     let musl = object.split('\0').find(|text| text.starts_with("1.")).ok_or("libc.a names no version")?;
     let libraries = [
-        ("mimalloc", mimalloc, "MIT"),
-        ("musl", musl.to_owned(), "MIT"),
-        ("nghttp2", suffix("libnghttp2-sys")?, "MIT"),
-        ("zstd", suffix("zstd-sys")?, "BSD-3-Clause OR GPL-2.0-only"),
+        ("mimalloc", mimalloc, "MIT", "microsoft:mimalloc"),
+        ("musl", musl.to_owned(), "MIT", "musl-libc:musl"),
+        ("nghttp2", suffix("libnghttp2-sys")?, "MIT", "nghttp2:nghttp2"),
+        ("zstd", suffix("zstd-sys")?, "BSD-3-Clause OR GPL-2.0-only", "facebook:zstandard"),
     ];
-    Ok(libraries.map(|(name, version, licence)| [name.to_owned(), version, licence.to_owned()]))
+    Ok(libraries.map(|(name, version, licence, product)| [name.into(), version, licence.into(), product.into()]))
 }
 
 #[cfg(test)]
