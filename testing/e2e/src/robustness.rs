@@ -69,7 +69,7 @@ impl Setup {
             Self::SlowFollower => delayed(300_000),
             Self::Mixed => "\"$0-go\"".to_owned(),
         };
-        // `blockOutgoing` in `selected.go.in` tells the members apart by their groups.
+        // `cutOff` in `selected.go.in` tells the members apart by their groups.
         format!(
             "#!/bin/sh\nport=$(expr \"$*\" : '.*--listen-client-urls=[^ ]*:\\([0-9]*\\)')\n\
              start=\"exec setpriv --clear-groups --regid=${{port:-0}}\"\n\
@@ -86,7 +86,7 @@ const PATCHES: [(&str, &str, &str); 11] = [
     (
         "failpoint/network.go",
         "if shouldWaitTillSnapshot {",
-        "if shouldWaitTillSnapshot { defer blockOutgoing(t, member, clus)()",
+        "if shouldWaitTillSnapshot { defer cutOff(t, member, clus)()",
     ),
     // With these, a slow machine fails no test, so that a failure is always something else.
     ("traffic/traffic.go", "t.Errorf(\"Requiring minimal", "t.Logf(\"Requiring minimal"),
