@@ -107,7 +107,7 @@ impl Runaway {
         });
         // A controller keeps trying.
         for _ in 0..3 {
-            let refusal = refusals.next().ok_or("the writer is not refused")?;
+            let refusal = refusals.next().ok_or("the writer is not refused; it must fill the quota within a minute")?;
             if !refusal.contains(&format!("{NO_SPACE}: {} ", self.restricted)) {
                 return Err(format!("the refusal does not name {}: {refusal}", self.restricted));
             }
