@@ -20,7 +20,7 @@ const USER: &str = "apiserver";
 /// History and backups reach their limits in the first minutes. The archive refuses a shorter `--history-keep`.
 const FLAGS: &[&str] = &[
     "--history-keep=1h",
-    "--history-max-bytes=67108864",
+    "--history-max-bytes=16777216",
     "--backup-interval=1m",
     "--backup-keep=within=3m",
     "--peer-client-cert-auth",
