@@ -106,8 +106,10 @@ async fn a_deletion_outlasts_the_churn_and_thinned_values_are_named() {
     says(ctl(&["history", "/busy/1"]), 0, "were thinned out");
     says(ctl(&["restore", "points"]), 0, "more puts than are counted");
     says(ctl(&["get", "/busy/1", "--at", "rev:40"]), 1, "The nearest ones of /busy/1");
-    // On a nearly full disk, the limit shrinks, and only a few revisions stay complete.
-    says(ctl(&["get", "/busy/1", "--at", &format!("rev:{}", last - 1), "--keys-only"]), 0, "/busy/1");
+    // With less than a fifth of the disk free, the limit shrinks, and fewer revisions stay complete.
+    let disk = rustix::fs::statvfs(cluster.data("m0")).expect("the disk's size");
+    let complete = if disk.f_bavail * 100 > disk.f_blocks * 21 { 5 } else { 1 };
+    says(ctl(&["get", "/busy/1", "--at", &format!("rev:{}", last - complete), "--keys-only"]), 0, "/busy/1");
     says(ctl(&["undo", "--exact", "/busy/1", "--at", "rev:40"]), 3, "not reverted: /busy/1");
     says(apply(&["rewind", "--at", "rev:40"]), 3, "thinned out of the history");
     says(ctl(&["undo", "list"]), 0, &format!("1 of {} keys", BUSY + 1));
