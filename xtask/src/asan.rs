@@ -28,7 +28,8 @@ pub fn run(arguments: &[String]) -> Result {
 /// A server's report is looked for apart from the tests, which may have ended before it.
 fn hostile_clients() -> Result {
     let (reports, mut tests) = (Scratch::new("asan")?, cargo("test"));
-    tests.env("ASAN_OPTIONS", format!("log_path={}", reports.tmp().join("report").display()));
+    // The servers are killed, so only the test program would be checked for leaks.
+    tests.env("ASAN_OPTIONS", format!("detect_leaks=0:log_path={}", reports.tmp().join("report").display()));
     let passed = run::run(tests.args(["--test=outside", "--"]).args(HOSTILE_CLIENTS));
     let found = crate::tidy::files(&reports.tmp()).into_iter().map(|report| Err(run::read(&report)?));
     plan::all(found.chain([passed]))
