@@ -141,13 +141,14 @@ impl Package<'_> {
 
 /// Whether tests have failed, and the control has failed the same tests, with messages from the same lines.
 fn fails_alike(output: &str, control: &str) -> bool {
-    fn marks(output: &str) -> [BTreeSet<&str>; 2] {
+    fn marks(output: &str) -> (BTreeSet<&str>, BTreeSet<&str>) {
         let lines = || output.lines().map(str::trim_start);
         let failed = lines().filter_map(|line| line.strip_prefix("--- FAIL: ")?.split(' ').next());
         let places = lines().filter_map(|line| line.split(' ').next().filter(|word| word.contains("_test.go:")));
-        [failed.collect(), places.collect()]
+        (failed.collect(), places.collect())
     }
-    !marks(output)[0].is_empty() && marks(output) == marks(control)
+    let (failed, places) = marks(output);
+    !failed.is_empty() && (failed, places) == marks(control)
 }
 
 #[cfg(test)]

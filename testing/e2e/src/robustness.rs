@@ -123,8 +123,8 @@ const PATCHES: [(&str, &str, &str); 11] = [
 
 /// What the suite logs when its checks have run and passed.
 const VERDICTS: [&str; 3] = ["Linearization success", "Watch validation success", "Serializable validation success"];
-/// What it logs while it waits for a member to need a snapshot, and what that member must log later.
-const SNAPSHOT: [&str; 2] = ["minEntriesToGuarantee", "applied snapshot"];
+/// What it logs while it waits for a member to need a snapshot.
+const AWAITS_SNAPSHOT: &str = "minEntriesToGuarantee";
 /// What it logs, without failing, when it cannot read a member's log.
 const UNREADABLE: &str = "Failed to read WAL";
 /// What it logs when its linearizability checker runs out of time or memory.
@@ -283,7 +283,7 @@ fn judge(output: &str, has_succeeded: bool) -> Option<Failure> {
     let lacking = missing.map(|verdict| Failure::Other(format!("the suite did not report {verdict:?}")));
     if output.contains(UNREADABLE) {
         Some(Failure::Other(format!("the suite reported {UNREADABLE:?}")))
-    } else if has_succeeded && output.contains(SNAPSHOT[0]) && !has_applied_snapshot(output) {
+    } else if has_succeeded && output.contains(AWAITS_SNAPSHOT) && !has_applied_snapshot(output) {
         Some(Failure::Other("the member that was cut off got no snapshot".to_owned()))
     } else if has_succeeded {
         let excuses = [(NO_VERDICT, Failure::NoVerdict), (LOW_TRAFFIC, Failure::LowTraffic)];
@@ -297,7 +297,8 @@ fn judge(output: &str, has_succeeded: bool) -> Option<Failure> {
 fn has_applied_snapshot(output: &str) -> bool {
     let member =
         output.split_once("Blackholing traffic from and to member \"").and_then(|(_, rest)| rest.split_once('"'));
-    member.is_some_and(|(name, later)| later.lines().any(|line| line.contains(name) && line.contains(SNAPSHOT[1])))
+    member
+        .is_some_and(|(name, later)| later.lines().any(|line| line.contains(name) && line.contains("applied snapshot")))
 }
 
 #[cfg(test)]
@@ -309,7 +310,7 @@ mod tests {
         let (passed, slow) = (VERDICTS.concat(), VERDICTS.concat() + "Requiring minimal");
         assert_eq!(judge(&passed, true), None);
         assert_eq!(judge(&slow, true), Some(Failure::LowTraffic));
-        let cut = format!("{passed}Blackholing traffic from and to member \"test-1\"\n{}\n", SNAPSHOT[0]);
+        let cut = format!("{passed}Blackholing traffic from and to member \"test-1\"\n{AWAITS_SNAPSHOT}\n");
         assert!(judge(&format!("{cut}(test-0): applied snapshot"), true).is_some());
         assert_eq!(judge(&format!("{cut}(test-1): applied snapshot"), true), None);
         for (output, has_succeeded) in
