@@ -30,7 +30,8 @@ pub fn server() -> Result<PathBuf> {
 fn pin(binary: &Path) -> Result<PathBuf> {
     let sum = run::text(Command::new("sha256sum").args(["--zero", "--"]).arg(binary))?;
     let folder = run::target().join("nightly").join(sum.split(' ').next().unwrap_or_default());
-    let (partial, copy) = (folder.join("partial"), folder.join("dolmen"));
+    // Several runs may test one binary at once.
+    let (partial, copy) = (folder.join(format!("partial-{}", std::process::id())), folder.join("dolmen"));
     run::make_dir(&folder)?;
     let copied = std::fs::copy(binary, &partial).and_then(|_| std::fs::rename(&partial, &copy));
     copied.map_err(|error| format!("cannot copy {}: {error}", binary.display()))?;
@@ -39,14 +40,15 @@ fn pin(binary: &Path) -> Result<PathBuf> {
 }
 
 /// The file with the result of a stage: beside the server if it starts that, and otherwise by the commit. There is none
-/// for sources with uncommitted changes.
+/// for sources with uncommitted changes. A chosen binary has its own commits, since `dist` packages it with the sources.
 pub fn record(stage: &Stage) -> Option<PathBuf> {
     let git = |arguments: [&str; 2]| run::text(Command::new("git").args(arguments).current_dir(run::root())).ok();
     let folder = if stage.needs.iter().any(|need| matches!(need, Need::Server)) {
         server().ok()?.parent()?.to_owned()
     } else {
         git(["status", "--porcelain"]).filter(String::is_empty)?;
-        run::target().join("nightly").join(format!("commit-{}", git(["rev-parse", "HEAD"])?.trim()))
+        let parent = chosen().and_then(Path::parent).map_or_else(|| run::target().join("nightly"), Path::to_owned);
+        parent.join(format!("commit-{}", git(["rev-parse", "HEAD"])?.trim()))
     };
     run::make_dir(&folder).ok()?;
     Some(folder.join(stage.name).with_extension("txt"))
