@@ -100,7 +100,7 @@ func run(server string, members int, flags []string, seed int64, dir string, o o
 			return err
 		}
 		defer client.Close()
-		watchers = append(watchers, ledger.Watch(watching, client, i))
+		watchers = append(watchers, ledger.Watch(watching, client, i, o.change))
 	}
 	var writing sync.WaitGroup
 	for i := range o.writers {

@@ -120,7 +120,7 @@ func run(server string, flags []string, dir string, o options) error {
 			// As the API server of Kubernetes does.
 			ctx = clientv3.WithRequireLeader(ctx)
 		}
-		watchers = append(watchers, ledger.Watch(ctx, client, i))
+		watchers = append(watchers, ledger.Watch(ctx, client, i, false))
 	}
 	leases, err := keepLeases(load, client, l, o.leases)
 	if err != nil {

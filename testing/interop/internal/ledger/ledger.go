@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"dolmen.invalid/interop/internal/cluster"
@@ -119,12 +120,24 @@ type Watcher struct {
 }
 
 // Watch follows all keys from the first revision on, until the context ends.
-func Watch(ctx context.Context, client *clientv3.Client, number int) *Watcher {
+//
+// A learner refuses a watch, in etcd too, and the client does not retry that. If learners may appear at the client's
+// endpoints, such a watch is started again after its last event.
+func Watch(ctx context.Context, client *clientv3.Client, number int, learners bool) *Watcher {
 	w := &Watcher{name: fmt.Sprintf("watcher %d", number)}
-	channel := client.Watch(ctx, Prefix, clientv3.WithPrefix(), clientv3.WithRev(1))
 	go func() {
-		for response := range channel {
-			w.take(response)
+		for next, refused := int64(1), true; refused && ctx.Err() == nil; time.Sleep(20 * time.Millisecond) {
+			refused = false
+			for response := range client.Watch(ctx, Prefix, clientv3.WithPrefix(), clientv3.WithRev(next)) {
+				if learners && rpctypes.ErrorDesc(response.Err()) == rpctypes.ErrorDesc(rpctypes.ErrGRPCNotSupportedForLearner) {
+					refused = true
+					continue
+				}
+				w.take(response)
+				if count := len(response.Events); count > 0 {
+					next = response.Events[count-1].Kv.ModRevision + 1
+				}
+			}
 		}
 		if ctx.Err() == nil {
 			w.fault("the watch ended by itself")
