@@ -202,7 +202,10 @@ impl Drop for Prepared {
 impl Stage {
     fn new(world: &World, server: &Path, name: &str, keys: u64) -> Result<Self> {
         let dir = world.scratch.dir.join("giants").join(name);
-        run::remove(&dir)?;
+        // etcd gets a fresh cluster for each act.
+        if dir.exists() {
+            run::remove(&dir)?;
+        }
         let cluster = Cluster::start(server, 3, &dir, &["--quota-backend-bytes=17179869184"])?;
         Ok(Self { etcdctl: world.etcdctl.clone(), cluster, load: world.load()?, keys })
     }
