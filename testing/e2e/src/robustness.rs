@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use dolmen_harness::netns;
+
 use crate::go::{self, GoBinary};
 use crate::run::{self, Result, Scratch};
 
@@ -258,8 +260,7 @@ impl Round {
         run::run(Command::new("chmod").arg("+x").arg(&script))?;
         run::make_dir(&reports)?;
         // The suite has fixed ports, and adds firewall rules.
-        let mut command = Command::new("unshare");
-        command.args(["--net", "sh", "-c", "ip link set lo up && exec \"$0\" \"$@\""]).arg(suite);
+        let mut command = netns::command(suite);
         command.current_dir(scratch.dir.join("tests/robustness")).env("FAULT", self.fault).env("RESULTS_DIR", &reports);
         command.envs(matches!(self.setup, Setup::SlowFollower).then_some(("FIRST_FOLLOWS", "1")));
         // Includes the members' logs in the output.

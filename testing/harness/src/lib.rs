@@ -5,6 +5,7 @@
 //! | [`process`] | one server process: its log, readiness, signals and exit |
 //! | [`member`] | a cluster of Dolmen or etcd members on loopback |
 //! | [`ports`] | free ports |
+//! | [`netns`] | runs a program in its own network namespace |
 //! | [`wait`] | polling with a timeout |
 //! | [`go`] | builds etcd, its tools and the Go test programs |
 //! | [`run`] | runs programs to their end, counts results, and provides temporary folders |
@@ -16,6 +17,7 @@
 pub mod builds;
 pub mod go;
 pub mod member;
+pub mod netns;
 pub mod ports;
 pub mod process;
 pub mod run;

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
+use dolmen_harness::netns;
 use dolmen_harness::process::{Process, READY};
 use rcgen::{BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
 
@@ -162,7 +163,7 @@ pub fn users(suite: &Suite) -> Result {
 
 /// The members listen on all addresses, so they get a network namespace of their own.
 pub fn exposure(suite: &Suite) -> Result {
-    if run::text(Command::new("unshare").args(["--net", "ip", "link", "set", "lo", "up"])).is_err() {
+    if !rustix::process::geteuid().is_root() || run::text(&mut netns::command("true")).is_err() {
         for fault in ["an open client port", "passwords in plain text", "an open peer port"] {
             run::skip(fault, "a network namespace needs root, unshare and ip");
         }
@@ -170,8 +171,7 @@ pub fn exposure(suite: &Suite) -> Result {
     }
     let start = |name: &str, client_host: &str, peer_host: &str| {
         let ports = free_ports(2)?;
-        let mut command = Command::new("unshare");
-        command.args(["--net", "sh", "-c", r#"ip link set lo up && exec "$@""#, "sh"]).arg(&suite.world.server);
+        let mut command = netns::command(&suite.world.server);
         command.arg("--data-dir").arg(suite.dir().join(name)).arg("--bcrypt-cost=4");
         command.arg(format!("--listen-client-urls=http://{client_host}:{}", ports[0]));
         command.arg(format!("--advertise-client-urls=http://127.0.0.1:{}", ports[0]));

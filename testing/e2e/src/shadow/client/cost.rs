@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
-use dolmen_harness::builds;
 use dolmen_harness::ports::free_ports;
+use dolmen_harness::{builds, netns};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -66,12 +66,8 @@ pub fn replay(world: &World) -> Result {
 pub fn stalled(world: &World) -> Result {
     let program = load_program(world)?;
     if std::env::var_os(INSIDE).is_none() {
-        let mut again = Command::new("unshare");
-        again
-            .args(["--net", "--map-root-user", "sh", "-c", r#"ip link set lo up && exec "$@""#, "sh"])
-            .env(INSIDE, "1");
-        again.arg(std::env::current_exe().map_err(|error| error.to_string())?);
-        again.args(["interop", "--suite=shadow", "--run"]).args(world.dir.file_name());
+        let mut again = netns::command(std::env::current_exe().map_err(|error| error.to_string())?);
+        again.env(INSIDE, "1").args(["interop", "--suite=shadow", "--run"]).args(world.dir.file_name());
         let said = run::text(again.arg("--server").arg(&world.server).arg("--load").arg(program))?;
         said.lines().filter(|line| line.contains(" shadow: ")).for_each(|line| println!("{line}"));
         return contains(&said, "unplugged shadow: ");
