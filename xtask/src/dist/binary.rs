@@ -32,6 +32,8 @@ pub fn build(quick: bool) -> Result<PathBuf> {
     let target = run::target().join("musl");
     let mut cargo = run::cargo(["build", "-q", "--locked", "-p", "dolmen", "--target", &triple, "--target-dir"]);
     cargo.arg(&target);
+    // mimalloc embeds the time of its compilation, which would give every build another hash.
+    cargo.env("SOURCE_DATE_EPOCH", "0");
     if !quick {
         cargo.arg("--profile=dist");
     }
