@@ -70,9 +70,9 @@ pub(crate) fn parent_of(path: &Path) -> &Path {
 /// file system has at its root.
 const NO_DATA: [&str; 3] = ["fixtures", "statefulset", "lost+found"];
 
-/// Whether `path` exists and is not empty, ignoring [`NO_DATA`], what a killed process has left unfinished, and what an
+/// Whether `path` exists and is not empty, ignoring `NO_DATA`, what a killed process has left unfinished, and what an
 /// import has moved aside: scripts written for etcd remove only `member` before a restore. Also true when it cannot be read.
-pub(crate) fn is_taken(disk: &dyn Disk, path: &Path) -> bool {
+pub fn is_taken(disk: &dyn Disk, path: &Path) -> bool {
     match disk.exists(path) {
         Ok(false) => false,
         Ok(true) => {

@@ -4,7 +4,7 @@ use std::io;
 use std::pin::pin;
 
 use futures_util::FutureExt;
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime};
 
 /// Number of concurrent requests.
 pub(crate) const AT_ONCE: usize = 8;
@@ -12,7 +12,8 @@ pub(crate) const AT_ONCE: usize = 8;
 const FILE_THREADS: usize = 2;
 
 pub(crate) struct Driver {
-    runtime: Runtime,
+    /// `None` only while it is dropped.
+    runtime: Option<Runtime>,
     /// Outside a runtime, a directory accesses its files on the calling thread. That takes far less than starting another
     /// thread and waiting for it, which only pays for a full batch.
     is_for_files: bool,
@@ -21,12 +22,12 @@ pub(crate) struct Driver {
 impl Driver {
     pub(crate) fn for_network() -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().max_blocking_threads(FILE_THREADS).build()?;
-        Ok(Self { runtime, is_for_files: false })
+        Ok(Self { runtime: Some(runtime), is_for_files: false })
     }
 
     pub(crate) fn for_files() -> io::Result<Self> {
         let runtime = Builder::new_current_thread().max_blocking_threads(FILE_THREADS).build()?;
-        Ok(Self { runtime, is_for_files: true })
+        Ok(Self { runtime: Some(runtime), is_for_files: true })
     }
 
     pub(crate) fn run<F: Future>(&self, request: F) -> F::Output {
@@ -42,6 +43,15 @@ impl Driver {
         {
             return output;
         }
-        self.runtime.block_on(requests)
+        self.runtime.as_ref().expect("not dropped yet").block_on(requests)
+    }
+}
+
+impl Drop for Driver {
+    /// A task drops its repository when it fails or is cancelled. There, waiting for the runtime's threads would panic.
+    fn drop(&mut self) {
+        if let Some(runtime) = self.runtime.take_if(|_| Handle::try_current().is_ok()) {
+            runtime.shutdown_background();
+        }
     }
 }

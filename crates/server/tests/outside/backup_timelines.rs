@@ -1,6 +1,7 @@
 //! Several histories in one repository: which of them a restore gets, and what members say about that.
 
 use std::collections::BTreeSet;
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -273,6 +274,32 @@ fn a_restore_that_was_cut_off_is_begun_again_or_completed() {
         assert_eq!(names.filter(|name| name != "fixtures").collect::<Vec<_>>(), ["member"]);
         std::fs::rename(lab.at("data/member"), lab.at("data/member.imported")).expect("renamed");
     }
+}
+
+#[test]
+fn a_restore_ignores_folders_that_are_no_member() {
+    let lab = Lab::new();
+    save(&lab.start("old", Port::free(), &[]), "good");
+    let left = ["lost+found", "member.etcd", "fixtures"].map(|name| lab.at(&format!("data/{name}")));
+    left.iter().for_each(|folder| std::fs::create_dir_all(folder).expect("a folder"));
+    for wanted in [0, 4] {
+        let (code, said) = lab.backup(&format!("restore latest --data-dir {}", lab.at("data")));
+        assert_eq!(code, wanted, "{said}");
+    }
+    assert!(left.iter().all(|folder| Path::new(folder).is_dir()));
+}
+
+#[test]
+fn a_member_that_waits_for_the_others_before_a_restore_stops_cleanly() {
+    let (lab, ports) = (Lab::new(), [(); 3].map(|()| Port::free()));
+    // It waits only if there are several timelines.
+    for data in ["first", "second"] {
+        save(&lab.start(data, Port::free(), &[]), data);
+    }
+    let flags = ["--name", "m0", "--initial-cluster", &initial_cluster(&ports), "--restore-from", &lab.repo];
+    let mut server = lab.spawn("data", ports[0], &flags);
+    server.wait_until_it_says("waiting for other members");
+    assert_eq!(server.stop().signal(), Some(15), "{}", server.log());
 }
 
 #[test]

@@ -13,7 +13,7 @@ use dolmen_cli::progress::Bar;
 use dolmen_cli::shell::Suggestion;
 use dolmen_cli::{Args, Call, Command, Failure, Flag, complain, escape, humanize, note, print, stdio};
 use dolmen_datadir::RestoreOptions;
-use dolmen_env::RealClock;
+use dolmen_env::{RealClock, RealDisk};
 use jiff::ZonedDateTime;
 
 use super::backup::{IDENTITY, REPO, TIMELINE, open_selected, resolve, tell_of, unsupported, warn};
@@ -173,11 +173,8 @@ fn restore_point(call: &Call) -> Result<(), Failure> {
     }
     let site = open_selected(call)?;
     let plan_only = call.boolean("plan");
-    // Checked before the work, not after it. Leftovers of an interrupted restore do not count.
-    let entries = std::fs::read_dir(&options.data_dir).into_iter().flatten().flatten();
-    if !plan_only
-        && entries.map(|entry| entry.file_name()).any(|name| !name.as_encoded_bytes().ends_with(b".restoring"))
-    {
+    // Checked before the work, not after it.
+    if !plan_only && options.data_dir.is_dir() && dolmen_datadir::is_taken(&RealDisk, &options.data_dir) {
         let failure = Failure::new(4, format!("data-dir {:?} not empty or could not be read", options.data_dir));
         return Err(failure.hint("it has files: stop its member and move it away, or give another --data-dir"));
     }
