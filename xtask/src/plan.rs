@@ -139,9 +139,11 @@ impl Progress {
         for stage in stages {
             let record = (self.records)(stage);
             let earlier = record.as_ref().filter(|_| self.resumes).and_then(|record| run::read(record).ok());
-            if let Some(line) = earlier.as_ref().and_then(|earlier| earlier.strip_prefix("passed\n")) {
-                run::count(1, 0);
-                self.summary.push_str(&format!("{}  (in an earlier run)\n", line.trim_end()));
+            if let Some((line, skips)) = earlier.as_ref().and_then(|it| it.strip_prefix("passed\n")?.split_once('\n')) {
+                // `.ci/run` judges them again.
+                print!("{skips}");
+                Tally { passed: 1, failed: 0, skipped: skips.lines().count() as u64 }.record();
+                self.summary.push_str(&format!("{line}  (in an earlier run)\n"));
                 continue;
             }
             let (before, begin) = (Tally::now(), Instant::now());
@@ -150,7 +152,8 @@ impl Progress {
             let (seconds, tally) = (begin.elapsed().as_secs_f64(), Tally::now().since(before));
             let line = format!("{:14} {seconds:6.0} s  {tally}{note}\n", stage.name);
             let verdict = if succeeded && tally.passed > 0 && tally.failed == 0 { "passed" } else { "not passed" };
-            if let Some(Err(why)) = record.map(|record| run::write(&record, &format!("{verdict}\n{line}"))) {
+            let skips: String = run::take_skips().into_iter().map(|skip| skip + "\n").collect();
+            if let Some(Err(why)) = record.map(|record| run::write(&record, &format!("{verdict}\n{line}{skips}"))) {
                 println!("{why}");
             }
             self.summary.push_str(&line);
@@ -272,5 +275,16 @@ mod tests {
             progress.summary.lines().map(|line| line.contains("earlier run")).collect::<Vec<_>>()
         });
         assert_eq!(kept, [[false; 3], [true, false, false], [false; 3]]);
+
+        let partly = || {
+            run::count(1, 0);
+            run::skip("a check", "no tool");
+            Ok(())
+        };
+        let (before, stage) = (Tally::now(), Stage { name: "partly", what: "", needs: &[], run: partly });
+        let mut progress = Progress { summary: String::new(), built: false, records, resumes: true };
+        progress.run(&[&stage, &stage]);
+        assert!(progress.summary.contains("earlier run"));
+        assert_eq!(Tally::now().since(before), Tally { passed: 2, failed: 0, skipped: 2 });
     }
 }

@@ -101,9 +101,26 @@ pub fn count(passed: u64, failed: u64) {
     Tally { passed, failed, skipped: 0 }.record();
 }
 
+/// Stands between a skipped check and the reason.
+const SKIPPED: &str = ": SKIPPED: ";
+
+static SKIPS: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
+/// The lines of [`skip`] since the last call, from this process and the programs of [`run_to_total`].
+pub fn take_skips() -> Vec<String> {
+    std::mem::take(&mut SKIPS.lock().unwrap_or_else(PoisonError::into_inner))
+}
+
+fn print_and_note_skip(line: &str) {
+    println!("{line}");
+    if line.contains(SKIPPED) {
+        SKIPS.lock().unwrap_or_else(PoisonError::into_inner).extend(line.lines().next().map(str::to_owned));
+    }
+}
+
 /// Reports and counts a check that could not run. `.ci/run` looks up `what` in `.ci/skips.txt`.
 pub fn skip(what: &str, why: &str) {
-    println!("{what}: SKIPPED: {why}");
+    print_and_note_skip(&format!("{what}{SKIPPED}{why}"));
     Tally { skipped: 1, ..Tally::default() }.record();
 }
 
@@ -114,7 +131,7 @@ pub fn skip(what: &str, why: &str) {
 pub fn run_to_total(command: &mut Command) -> Result {
     let mut total = Tally::default();
     let ended = watch(command, None, &mut |line| {
-        println!("{line}");
+        print_and_note_skip(line);
         // The last such line has the total.
         total = test_result(line).unwrap_or(total);
     })?;
