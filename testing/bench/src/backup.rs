@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use super::big::{VALUE_BYTES, etcdctl, impact};
 use super::results::Figures;
-use super::{Bench, QUOTA, lean};
+use super::{Bench, QUOTA, disk, lean};
 use crate::go::GoBinary;
 use crate::member::{Cluster, Restored};
 use crate::run::{self, Result};
@@ -35,7 +35,7 @@ pub fn measure(bench: &Bench, side: usize) -> Result<Figures> {
     let mut cluster = Cluster::start(&bench.servers[side], 1, &bench.data(), &flags[..if is_ours { 2 } else { 1 }])?;
     lean::fill(bench, &cluster, 2 * bench.request.keys, VALUE_BYTES)?;
     // Writeback from the load must not count against the backup.
-    rustix::fs::sync();
+    disk::settle(cluster.data(0));
     let pause = || {
         std::thread::sleep(Duration::from_secs(3));
         Ok(())

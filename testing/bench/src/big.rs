@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use super::lean::{self, Probe};
 use super::results::Figures;
-use super::{Bench, QUOTA};
+use super::{Bench, QUOTA, disk};
 use crate::go::GoBinary;
 use crate::member::{Cluster, disk_mib};
 use crate::run::{self, Result};
@@ -99,7 +99,7 @@ fn store(bench: &Bench, side: usize) -> Result<Figures> {
     let endpoints = cluster.endpoints();
     let revision = revision(&endpoints)?.to_string();
     // Writeback from the load must not count against the steps.
-    rustix::fs::sync();
+    disk::settle(cluster.data(0));
     let away = Path::new("/dev/shm").join(format!("dolmen-bench-{}", std::process::id()));
     let (away, here) = (away.display().to_string(), bench.scratch.tmp().join("snapshot.db").display().to_string());
     impact(&mut figures, "idle", bench, &cluster, || {

@@ -26,6 +26,7 @@ const KEYS_THRESHOLDS: &[Threshold] = &[
 ];
 const BACKUP_THRESHOLDS: &[Threshold] = &[
     Threshold { figure: "save_p99_ms", limit: Limit::Share(1.0) },
+    Threshold { figure: "save_failed", limit: Limit::Worst(0.0) },
     Threshold { figure: "grown_mib", limit: Limit::Share(1.0) },
     Threshold { figure: "restore_s", limit: Limit::Share(1.0) },
 ];
@@ -46,6 +47,9 @@ fn words(figure: &str) -> (&'static str, &'static str) {
         "restart_stopped_s" => ("ready again after a stop", "s"),
         "slowest_ms" => ("slowest put during compaction, snapshot and defragmentation", "ms"),
         "failed_puts" => ("puts that failed meanwhile", ""),
+        "save_failed" | "backup_failed" | "snapshot_failed" => ("puts that failed during a backup", ""),
+        "join_failed" => ("puts that failed while a member joined", ""),
+        "failed" => ("calls that failed", ""),
         "save_p99_ms" | "snapshot_p99_ms" => ("p99 of the puts during a backup", "ms"),
         "put_server_us" | "replay_server_us" => ("CPU of the servers for a write", "us"),
         "grown_mib" => ("memory that the server takes for it", "MiB"),

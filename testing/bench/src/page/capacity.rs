@@ -56,6 +56,9 @@ const THRESHOLDS: &[Threshold] = &[
     Threshold { figure: "restore_file_s", limit: Limit::Share(2.0) },
     Threshold { figure: "backup_s", limit: Limit::Share(1.3) },
     Threshold { figure: "snapshot_p99_ms", limit: Limit::Share(0.1) },
+    Threshold { figure: "join_failed", limit: Limit::Worst(0.0) },
+    Threshold { figure: "backup_failed", limit: Limit::Worst(0.0) },
+    Threshold { figure: "snapshot_failed", limit: Limit::Worst(0.0) },
 ];
 
 impl Page {
@@ -92,6 +95,15 @@ pub(super) fn pair([ours, theirs]: &mut Round) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_failed_put_misses_a_threshold() {
+        for figure in ["join_failed", "backup_failed", "snapshot_failed"] {
+            let mut results = Results::default();
+            results.add("capacity/half/1", "a", "release", [Figures::from([(figure.into(), 1.0)]), Figures::new()]);
+            assert_eq!(super::super::render(&results).missed.len(), 1, "{figure}");
+        }
+    }
 
     #[test]
     fn a_dolmen_member_that_joins_etcd_counts_for_dolmen() {

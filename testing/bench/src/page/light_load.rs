@@ -68,6 +68,7 @@ impl Page {
         let (mut rows, mut parts) = (String::new(), Vec::new());
         for (name, strain) in strain::PARTS {
             let Some(part) = results.get(&strain::key(name)) else { continue };
+            self.judge(&strain.to_string(), part, &[Threshold { figure: "failed", limit: Limit::Worst(0.0) }]);
             let cells = ["put_p99_ms", "get_p99_ms", "failed", "flood_per_second", "flood_failed"]
                 .map(|figure| [0, 1].map(|side| cell(part, side, figure)));
             rows.push_str(&format!("| {strain} | {} |\n", cells.as_flattened().join(" | ")));

@@ -1,7 +1,7 @@
 //! The page's section on the replay.
 
 use super::{Page, cell, number, range};
-use crate::replay::{DISTURBANCES, LOADS, NEXT_MISSED, SEARCHES, faster_etcd, key, largest, missed_bar};
+use crate::replay::{DISTURBANCES, LOADS, NEXT_MISSED, SEARCHES, failures, faster_etcd, key, largest, missed_bar};
 use crate::results::{Figures, Part, Results, Round};
 
 /// Thresholds for Dolmen's nodes and its CPU, as multiples of etcd's.
@@ -127,8 +127,7 @@ impl Page {
         for (piece, _, what) in DISTURBANCES {
             let Some(part) = results.get(&key(piece, 3)) else { continue };
             let [.., before, during] = FIGURES.map(|figure| part.median(0, figure).unwrap_or(f64::NAN));
-            let failures = part.rounds.iter().flat_map(|[ours, _]| [ours.get("errors"), ours.get("cancelled_watches")]);
-            let failures: f64 = failures.flatten().sum();
+            let failures: f64 = part.rounds.iter().map(|[ours, _]| failures(ours)).sum();
             let ratio = match before <= UNDISTURBED_LIMIT_MS {
                 true => format!("{:.2}", during / before),
                 false => "none: overloaded before".to_owned(),

@@ -6,7 +6,7 @@ use crate::results::{Part, Results};
 /// What is measured, the beginning of its part's key, and the figure.
 const ROWS: [(&str, &str, &str); 10] = [
     ("CPU for a write in the traffic of 1,000 nodes, three members, us", "typical/", "replay_server_us"),
-    ("its p99, ms", "typical/", "replay_write_p99_ms"),
+    ("p99 latency of those writes, ms", "typical/", "replay_write_p99_ms"),
     ("median of 100 puts a second, three members, ms", "typical/", "put_p50_ms"),
     ("CPU for a put from 100 clients, three members, us", "put-100/3/load", "server_us"),
     ("p99 of a quiet client's puts beside a flood, ms", "strain/small-at-follower", "put_p99_ms"),
@@ -18,7 +18,9 @@ const ROWS: [(&str, &str, &str); 10] = [
 ];
 
 const INTRODUCTION: &str = "\n## Summary\n\n\
-    Less is better in every row, so Dolmen loses where the ratio is above 1. The sections below have the methods and sizes.\n\n\
+    Less is better in every row, so Dolmen loses where the ratio is above 1. The sections below have the methods and sizes. \
+    Memory is higher right after a restart. etcd's time for a new member can be that of a 7 s timeout, which \
+    flatters Dolmen: see [Capacity](#capacity).\n\n\
     | | Dolmen | etcd 3.6.18 | ratio |\n|---|---|---|---|\n";
 
 impl Page {
@@ -58,6 +60,6 @@ mod tests {
         }
         let text = render(&results).text;
         assert_eq!(text.find("\n## "), text.find("\n## Summary"));
-        assert!(text.contains("| its p99, ms | 3.00 | 2.00 | 1.50 |"), "{text}");
+        assert!(text.contains("| p99 latency of those writes, ms | 3.00 | 2.00 | 1.50 |"), "{text}");
     }
 }

@@ -22,7 +22,7 @@ use super::{Bench, results};
 use crate::run::{self, Result};
 use search::LADDER;
 use trial::Disturbance;
-pub use trial::{Trial, missed_bar};
+pub use trial::{Trial, failures, missed_bar};
 
 /// The pieces that search, each with its server's name. Their positions number the servers.
 pub const SEARCHES: [(&str, &str); 3] = [("dolmen", "Dolmen"), ("etcd36", "etcd 3.6.18"), ("etcd37", "etcd 3.7.5")];

@@ -47,6 +47,11 @@ pub fn missed_bar(figures: &Figures) -> Option<&str> {
     figures.keys().find_map(|name| name.strip_prefix(MISSED))
 }
 
+/// The number of failed requests, cancelled watches and missed events in a run.
+pub fn failures(figures: &Figures) -> f64 {
+    ["errors", "cancelled_watches", "missed_events"].into_iter().filter_map(|name| figures.get(name)).sum()
+}
+
 impl Trial {
     /// Runs until the end, or until the run can no longer pass.
     ///
@@ -56,12 +61,18 @@ impl Trial {
         self.reported(bench, self.costs(bench, &[]))
     }
 
-    /// Runs until the end, whatever bars it misses.
+    /// Runs until the end, however slow the server is.
     ///
     /// # Errors
-    /// A server or the generator fails.
+    /// A server or the generator fails, or Dolmen has [`failures`].
     pub fn measure(&self, bench: &Bench) -> Result<Figures> {
-        self.reported(bench, self.costs(bench, &["--keep-going".to_owned()]))
+        let figures = self.reported(bench, self.costs(bench, &["--keep-going".to_owned()]))?;
+        match failures(&figures) {
+            count if count > 0.0 && self.server == 0 => {
+                Err(format!("replay: {count} errors, cancelled watches or missed events"))
+            }
+            _ => Ok(figures),
+        }
     }
 
     /// Runs undisturbed for the trial's length, and then for as long as the disturbance lasts.
