@@ -257,7 +257,8 @@ impl Drop for Standstill {
 /// `None`: not run.
 fn beside_reads(world: &World) -> Result<Option<Figures>> {
     let dir = world.scratch.dir.join("reads");
-    let mut cluster = Cluster::prepare(&world.server, &member::free_ports(3)?, &dir, &[], None)?;
+    // The scrub starts at a random place, and what it has read stays in memory.
+    let mut cluster = Cluster::prepare(&world.server, &member::free_ports(3)?, &dir, &["--scrub-interval=0"], None)?;
     let disk = Disk::mount(cluster.data(0))?.ok_or("mounted before, and not now")?;
     cluster.restart()?;
     let at = cluster.client(0).to_owned();
