@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use super::{ETCD_37, SEARCHES};
+use super::{DOLMEN, ETCD_37, SEARCHES};
 use crate::backup::{self, InMemory};
 use crate::go::GoBinary;
 use crate::member::Cluster;
@@ -68,7 +68,7 @@ impl Trial {
     pub fn measure(&self, bench: &Bench) -> Result<Figures> {
         let figures = self.reported(bench, self.costs(bench, &["--keep-going".to_owned()]))?;
         match failures(&figures) {
-            count if count > 0.0 && self.server == 0 => {
+            count if count > 0.0 && self.server == DOLMEN => {
                 Err(format!("replay: {count} errors, cancelled watches or missed events"))
             }
             _ => Ok(figures),
