@@ -44,16 +44,23 @@ struct Mark {
     end: u32,
 }
 
+/// Not a copy: that compiles to a call of `memcpy`, which in musl costs more than the rest of a search.
 fn head(suffix: &[u8]) -> u32 {
-    let mut head = [0; 4];
-    for (into, byte) in head.iter_mut().zip(suffix) {
-        *into = *byte;
-    }
-    u32::from_be_bytes(head)
+    let byte = |at: usize| suffix.get(at).copied().unwrap_or(0);
+    u32::from_be_bytes([byte(0), byte(1), byte(2), byte(3)])
 }
 
+/// The length of the common prefix.
 fn shared(a: &[u8], b: &[u8]) -> usize {
-    a.iter().zip(b).take_while(|(a, b)| a == b).count()
+    let words = a.as_chunks::<8>().0.iter().zip(b.as_chunks::<8>().0);
+    let same = 8 * words.take_while(|(a, b)| a == b).count();
+    same + a[same..].iter().zip(&b[same..]).take_while(|(a, b)| a == b).count()
+}
+
+/// `a.cmp(b)` without `memcmp`, which in musl takes one byte at a time.
+fn compare(a: &[u8], b: &[u8]) -> Ordering {
+    let at = shared(a, b);
+    a.get(at).cmp(&b.get(at))
 }
 
 impl Keys {
@@ -99,7 +106,7 @@ impl Keys {
         let mut high = low + self.marks[low..].iter().take_while(|mark| mark.head == head).count();
         while low < high {
             let middle = (low + high) / 2;
-            match self.suffix(middle).cmp(suffix) {
+            match compare(self.suffix(middle), suffix) {
                 Ordering::Less => low = middle + 1,
                 Ordering::Equal => return Ok(middle),
                 Ordering::Greater => high = middle,
@@ -113,7 +120,7 @@ impl Keys {
         if self.marks.is_empty() {
             return Err(0);
         }
-        match key[..key.len().min(self.prefix)].cmp(self.prefix()) {
+        match compare(&key[..key.len().min(self.prefix)], self.prefix()) {
             Ordering::Less => Err(0),
             Ordering::Equal => self.search(&key[self.prefix..]),
             Ordering::Greater => Err(self.len()),
@@ -153,8 +160,10 @@ impl Keys {
         }
         let old = self.bytes.len();
         self.bytes.extend_from_slice(suffix);
-        self.bytes.copy_within(start..old, start + suffix.len());
-        self.bytes[start..start + suffix.len()].copy_from_slice(suffix);
+        if start < old {
+            self.bytes.copy_within(start..old, start + suffix.len());
+            self.bytes[start..start + suffix.len()].copy_from_slice(suffix);
+        }
         grow(&mut self.marks);
         self.marks.insert(at, Mark { head: head(suffix), end: start as u32 });
         for mark in &mut self.marks[at..] {
@@ -278,5 +287,27 @@ fn len_u32(len: usize) -> u32 {
 pub(crate) fn grow<T>(vec: &mut Vec<T>) {
     if vec.len() == vec.capacity() {
         vec.reserve_exact(GROWTH);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_compare_like_slices_wherever_they_differ() {
+        let mut keys = vec![Vec::new()];
+        for len in 1..=25 {
+            for (at, byte) in (0..len).flat_map(|at| [0, 1, 0xff].map(|byte| (at, byte))) {
+                let mut key = vec![1; len];
+                key[at] = byte;
+                keys.push(key);
+            }
+        }
+        for (a, b) in keys.iter().flat_map(|a| keys.iter().map(move |b| (a, b))) {
+            assert_eq!(compare(a, b), a.cmp(b), "{a:?} {b:?}");
+            assert_eq!(shared(a, b), a.iter().zip(b).take_while(|(a, b)| a == b).count());
+            assert!(a > b || head(a) <= head(b), "{a:?} {b:?}");
+        }
     }
 }
