@@ -1,14 +1,16 @@
 //! Several histories in one repository: which of them a restore gets, and what members say about that.
 
 use std::collections::BTreeSet;
-use std::os::unix::process::ExitStatusExt;
+use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
 use crate::backups::{PUBLIC, initial_cluster, json, restore, start_cluster, tool};
-use crate::server::{PATIENCE, Port, Server, Start, wait_for};
+use crate::server::{NOBODY, PATIENCE, Port, Server, Start, give_to_nobody, is_root, wait_for};
 
 struct Lab {
     scratch: tempfile::TempDir,
@@ -287,6 +289,25 @@ fn a_restore_ignores_folders_that_are_no_member() {
         assert_eq!(code, wanted, "{said}");
     }
     assert!(left.iter().all(|folder| Path::new(folder).is_dir()));
+}
+
+#[test]
+fn a_restore_into_an_unreadable_directory_names_the_permission() {
+    let lab = Lab::new();
+    save(&lab.start("old", Port::free(), &[]), "good");
+    std::fs::DirBuilder::new().mode(0o000).create(lab.at("data")).expect("a folder");
+    // The build's folder may be closed to other users. A copy made by this process could be busy in a fork of it.
+    assert!(Command::new("cp").args([env!("CARGO_BIN_EXE_dolmen"), &lab.at("dolmen")]).status().expect("cp").success());
+    give_to_nobody(lab.scratch.path());
+    let mut restore = Command::new(lab.at("dolmen"));
+    if is_root() {
+        restore.uid(NOBODY).gid(NOBODY);
+    }
+    let output = restore.args(["restore", "--repo", &lab.repo, "--data-dir", &lab.at("data")]).output().expect("runs");
+    std::fs::remove_dir(lab.at("data")).expect("still empty");
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(4), "{said}");
+    assert!(said.contains("Permission denied") && !said.contains("it has files"), "{said}");
 }
 
 #[test]

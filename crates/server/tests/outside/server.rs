@@ -15,7 +15,7 @@ use crate::wire::Wire;
 /// How long anything may take on a machine that is busy with something else.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 /// A user that owns nothing.
-const NOBODY: u32 = 65_534;
+pub const NOBODY: u32 = 65_534;
 
 /// One way in.
 #[derive(Clone, Copy, Debug)]

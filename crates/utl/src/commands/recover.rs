@@ -176,7 +176,11 @@ fn restore_point(call: &Call) -> Result<(), Failure> {
     // Checked before the work, not after it.
     if !plan_only && options.data_dir.is_dir() && dolmen_datadir::is_taken(&RealDisk, &options.data_dir) {
         let failure = Failure::new(4, format!("data-dir {:?} not empty or could not be read", options.data_dir));
-        return Err(failure.hint("it has files: stop its member and move it away, or give another --data-dir"));
+        let remedy = match std::fs::read_dir(&options.data_dir) {
+            Ok(_) => "it has files: stop its member and move it away".to_owned(),
+            Err(error) => format!("{error}: run this as the directory's owner"),
+        };
+        return Err(failure.hint(format!("{remedy}, or give another --data-dir")));
     }
     let recovery =
         Recovery::plan(&site, &wanted, is_practice, options.bump_revision).map_err(|error| refused(&error))?;
