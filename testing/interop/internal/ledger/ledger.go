@@ -125,10 +125,16 @@ type Watcher struct {
 // endpoints, such a watch is started again after its last event.
 func Watch(ctx context.Context, client *clientv3.Client, number int, learners bool) *Watcher {
 	w := &Watcher{name: fmt.Sprintf("watcher %d", number)}
+	next := int64(1)
+	open := func() clientv3.WatchChan {
+		return client.Watch(ctx, Prefix, clientv3.WithPrefix(), clientv3.WithRev(next))
+	}
+	// Before the caller's first write, which must arrive live and not as history.
+	channel := open()
 	go func() {
-		for next, refused := int64(1), true; refused && ctx.Err() == nil; time.Sleep(20 * time.Millisecond) {
-			refused = false
-			for response := range client.Watch(ctx, Prefix, clientv3.WithPrefix(), clientv3.WithRev(next)) {
+		for {
+			refused := false
+			for response := range channel {
 				if learners && rpctypes.ErrorDesc(response.Err()) == rpctypes.ErrorDesc(rpctypes.ErrGRPCNotSupportedForLearner) {
 					refused = true
 					continue
@@ -138,6 +144,11 @@ func Watch(ctx context.Context, client *clientv3.Client, number int, learners bo
 					next = response.Events[count-1].Kv.ModRevision + 1
 				}
 			}
+			if !refused || ctx.Err() != nil {
+				break
+			}
+			time.Sleep(20 * time.Millisecond)
+			channel = open()
 		}
 		if ctx.Err() == nil {
 			w.fault("the watch ended by itself")
