@@ -85,7 +85,7 @@ pub fn run(server: &Path, load: Option<&Path>, quick: bool, only: Option<&str>) 
             let world = World { server: server.to_owned(), load, etcd: etcd.to_owned(), dir };
             let outcome = run::stage(name, || run::make_dir(&world.dir).and_then(|()| scenario(&world)));
             run::count(outcome.is_ok().into(), outcome.is_err().into());
-            if outcome.is_ok() {
+            if outcome.is_ok() && !scratch.keep {
                 // Each leaves hundreds of megabytes. What stays is removed with the scratch folder.
                 let _stays = std::fs::remove_dir_all(&world.dir);
             }

@@ -334,7 +334,8 @@ pub fn flush() {
 /// this folder (a copy of the server, or a link in a temporary folder below), which is how they are found.
 pub struct Scratch {
     pub dir: PathBuf,
-    keep: bool,
+    /// Whether the folder stays after the run.
+    pub keep: bool,
 }
 
 impl Scratch {
