@@ -13,6 +13,8 @@ const PROGRESS: u64 = 4 * SECOND;
 const SETTLE: u64 = 4 * SECOND;
 /// Time limit while segments are rewritten for a purge.
 const PURGE: u64 = 60 * SECOND;
+/// The same for each of many purges: they pass over the segments one after another.
+const PURGE_PASS: u64 = 10 * SECOND;
 /// Time limit for fencing members, which may need elections.
 const FENCE: u64 = 30 * SECOND;
 
@@ -80,9 +82,10 @@ impl World {
             // As in etcd, a new member whose name was lost on its way to the log proposes it again after a request timeout.
             self.deadline += self.plan.on_slowest_clock(self.plan.request_timeout());
         }
-        let purges = |op: &Issued| matches!(&op.what, What::Propose(request) if request.purge.is_some());
-        if self.ops.iter().any(purges) {
-            self.deadline += PURGE;
+        let purges = |op: &&Issued| matches!(&op.what, What::Propose(request) if request.purge.is_some());
+        let count = self.ops.iter().filter(purges).count() as u64;
+        if count > 0 {
+            self.deadline += PURGE.max(count * PURGE_PASS);
         }
         self.queue.after(MS, Event::Look);
     }
