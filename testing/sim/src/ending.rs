@@ -79,8 +79,7 @@ impl World {
         }
         let is_unnamed = |member: &Member| !member.dead && !self.model.roster.is_named(member.id);
         if self.members.iter().any(is_unnamed) {
-            // As in etcd, a new member whose name was lost on its way to the log proposes it again after a request timeout.
-            self.deadline += self.plan.on_slowest_clock(self.plan.request_timeout());
+            self.wait_for_name();
         }
         let purges = |op: &&Issued| matches!(&op.what, What::Propose(request) if request.purge.is_some());
         let count = self.ops.iter().filter(purges).count() as u64;
@@ -88,6 +87,13 @@ impl World {
             self.deadline += PURGE.max(count * PURGE_PASS);
         }
         self.queue.after(MS, Event::Look);
+    }
+
+    /// As in etcd, a new member whose name was lost on its way to the log proposes it again after a request timeout.
+    pub(crate) fn wait_for_name(&mut self) {
+        if self.phase == Phase::Settle {
+            self.deadline += self.plan.on_slowest_clock(self.plan.request_timeout());
+        }
     }
 
     fn unsettled(&self) -> Option<String> {

@@ -93,6 +93,7 @@ impl World {
         } else if self.members[node].absent && (voters.contains(&id) || learners.contains(&id)) {
             (self.members[node].absent, self.members[node].dead) = (false, false);
             self.members[node].restarting = true;
+            self.wait_for_name();
             let delay = self.rng.range(MS, 100 * MS);
             self.queue.after(delay, Event::Restart(node));
         }
