@@ -1,4 +1,4 @@
-//! `cargo xtask bench`: Dolmen compared with Go etcd 3.6.18, which is faster than 3.7; `bench tools`: their tools;
+//! `cargo xtask bench`: Dolmen compared with Go etcd 3.6.18, which is mostly faster than 3.7; `bench tools`: their tools;
 //! `bench history`: Dolmen with history compared with Dolmen without; `bench backup`: backups compared with etcd's
 //! snapshots; `bench console`: the console on a large store; `bench replay`: only the replay of Kubernetes' traffic, with
 //! which the default run begins; `bench capacity`: a store of many gigabytes; `bench compare`: Dolmen compared with
