@@ -13,7 +13,7 @@ pub enum Error {
     Port { port: String },
     #[error("lookup {host}: no such host")]
     Lookup { host: String, source: Option<io::Error> },
-    #[error("no address has the family of the source address")]
+    #[error("the host has no address in the same family (IPv4 or IPv6) as the source address")]
     Family,
     #[error("dial tcp {address}: connect: {}", os_text(cause))]
     Connect { address: SocketAddr, cause: io::Error },

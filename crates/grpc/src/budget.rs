@@ -22,8 +22,8 @@ use crate::status::Status;
 /// response.
 pub const IN_FLIGHT_EXHAUSTED: Status = Status::new(
     Code::ResourceExhausted,
-    "etcdserver: requests and answers in flight hold all the memory they may; try again later, or ask for less \
-     (if this was a write, it may have been done)",
+    "etcdserver: requests and responses in flight have reached the memory limit; retry later, or request less data \
+     (if this was a write, it may have been applied)",
 )
 .because(dolmen_net::Reason::Memory);
 /// Smaller messages are not counted.

@@ -86,7 +86,7 @@ impl Buf for Output {
     }
 
     fn advance(&mut self, mut count: usize) {
-        assert!(count <= self.unread, "no more can be read than there is");
+        assert!(count <= self.unread, "cannot advance past the end of the output");
         self.unread -= count;
         while count > 0 {
             let part = self.chunk().len().min(count);

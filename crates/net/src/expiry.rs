@@ -47,14 +47,14 @@ impl ExpiryWarnings {
             let not_after = date::rfc3339(u64::try_from(expiry.not_after).unwrap_or(0));
             let (kind, file, days_left) = (expiry.kind, expiry.file.display(), left / 86_400);
             if left <= 0 {
-                tracing::error!(kind, %file, not_after, "a TLS file has expired; a new one is taken up without a restart");
+                tracing::error!(kind, %file, not_after, "a TLS file has expired; replace it (no restart is needed)");
             } else {
                 tracing::warn!(
                     kind,
                     %file,
                     not_after,
                     days_left,
-                    "a TLS file expires soon; a new one is taken up without a restart"
+                    "a TLS file expires soon; replace it (no restart is needed)"
                 );
             }
         }

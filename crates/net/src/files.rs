@@ -44,12 +44,17 @@ pub(crate) fn trust(path: &Path) -> Result<Trust, TlsError> {
     let (certificates, others): (Vec<_>, Vec<_>) =
         sections.into_iter().partition(|section| Certificate::parse(&section.der).is_some());
     if certificates.is_empty() {
-        return Err(wrong(path, "holds no certificate that can be read"));
+        return Err(wrong(path, "holds no certificate that can be parsed"));
     }
     unreadable.extend(others.iter().map(|section| section.line));
     if !unreadable.is_empty() {
         unreadable.sort_unstable();
-        tracing::warn!(security = true, file = %path.display(), lines = ?unreadable, "trusted CAs: passed over what is no certificate");
+        tracing::warn!(
+            security = true,
+            file = %path.display(),
+            lines = ?unreadable,
+            "trusted CAs: skipped PEM blocks that are not certificates"
+        );
     }
     Ok(Trust::lenient(certificates.into_iter().map(|section| section.der.into()).collect()))
 }

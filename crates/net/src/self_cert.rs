@@ -59,7 +59,7 @@ impl TlsInfo {
 }
 
 fn set_aside(pair: &(PathBuf, PathBuf), error: &TlsError) -> Result<(), TlsError> {
-    tracing::warn!(path = %pair.0.display(), %error, "cannot use the certificate that is there; making another");
+    tracing::warn!(path = %pair.0.display(), %error, "cannot use the existing certificate; generating a new one");
     for path in [&pair.0, &pair.1] {
         let mut aside = path.clone().into_os_string();
         aside.push(".unused");

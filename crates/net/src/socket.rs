@@ -59,7 +59,7 @@ pub fn bind_tcp_shared(host: &str, port: u16) -> io::Result<Bound> {
 fn bind_any(host: &str, port: u16, shared: bool) -> io::Result<Bound> {
     let mut addresses: Vec<SocketAddr> = (host, port).to_socket_addrs()?.collect();
     addresses.sort_by_key(SocketAddr::is_ipv6);
-    let mut last = io::Error::new(io::ErrorKind::AddrNotAvailable, "the name has no address");
+    let mut last = io::Error::new(io::ErrorKind::AddrNotAvailable, "the host name resolves to no address");
     for address in addresses {
         match listen_on(address, shared) {
             Ok(fd) => return Ok(Bound::Tcp(fd.into())),
@@ -191,7 +191,7 @@ impl Listener {
                             ?remote,
                             capacity,
                             refused,
-                            "refused a connection: all that are open are in use"
+                            "refused a connection: the connection limit is reached, and no connection is idle"
                         );
                     }
                 }

@@ -300,11 +300,7 @@ impl TlsInfo {
             return Err(error);
         }
         for name in self.cipher_suites.iter().filter(|name| SUITES_NOT_OFFERED.contains(&name.as_str())) {
-            tracing::warn!(
-                security = true,
-                cipher_suite = name,
-                "a TLS cipher suite is not offered here; it is left out"
-            );
+            tracing::warn!(security = true, cipher_suite = name, "ignoring an unsupported TLS cipher suite");
         }
         Ok(())
     }

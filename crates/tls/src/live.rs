@@ -105,7 +105,7 @@ impl<T> Live<T> {
                 *self.value.write() = Arc::new(value);
                 look.stamps = found;
                 look.refused = None;
-                tracing::info!(files = ?self.paths, "{} changed; read again and in force for new connections", self.what);
+                tracing::info!(files = ?self.paths, "{} changed; reloaded and in force for new connections", self.what);
             }
             Err(error) if look.refused.as_ref() != Some(&found) => {
                 let files = &self.paths;
@@ -113,7 +113,7 @@ impl<T> Live<T> {
                     security = true,
                     ?files,
                     error,
-                    "{} changed and cannot be used; what was read before stays",
+                    "{} changed and cannot be used; keeping the previous version",
                     self.what
                 );
                 look.refused = Some(found);

@@ -216,9 +216,9 @@ impl Encoder {
 pub(crate) enum DecodeError {
     #[error("the stream ended")]
     Ended,
-    #[error("nothing came for {0:?}")]
+    #[error("no data received for {0:?}")]
     TimedOut(std::time::Duration),
-    #[error("length {0} is over the limit")]
+    #[error("message length {0} is over the limit")]
     TooLong(u64),
     #[error("type {0} is unknown in a msgappv2 stream")]
     UnknownForm(u8),
@@ -311,7 +311,7 @@ pub(crate) enum Refusal {
     RemovedSender,
     #[error("cannot process message to mismatch member")]
     WrongAddressee,
-    #[error("message type is not one that members send each other")]
+    #[error("message type is not allowed between members")]
     Type,
 }
 

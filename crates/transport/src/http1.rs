@@ -122,10 +122,10 @@ pub enum RequestError {
     Http { url: String, source: hyper::Error },
     #[error("request to {url} timed out")]
     TimedOut { url: String },
-    #[error("cannot read the answer of {url}")]
+    #[error("cannot read the response from {url}")]
     Body { url: String, source: Box<dyn std::error::Error + Send + Sync> },
     /// The response is not valid for this endpoint.
-    #[error("unexpected answer {status} of {url}: {body}")]
+    #[error("unexpected response {status} from {url}: {body}")]
     Unexpected { url: String, status: u16, body: String },
 }
 

@@ -176,9 +176,9 @@ impl Peer {
 pub(crate) enum DialError {
     #[error(transparent)]
     Request(#[from] RequestError),
-    #[error("cannot read the answer")]
+    #[error("cannot read the response")]
     Io(#[from] std::io::Error),
-    #[error("no answer within {IO_TIMEOUT:?}")]
+    #[error("no response within {IO_TIMEOUT:?}")]
     TimedOut,
     /// The peer's version does not have this stream, or is invalid.
     #[error("unsupported stream type")]
@@ -414,7 +414,7 @@ pub(crate) enum PostError {
     Status(StatusCode),
     #[error("cannot read the store")]
     Source(#[source] Box<dyn std::error::Error + Send + Sync>),
-    #[error("no answer")]
+    #[error("no response")]
     TimedOut,
 }
 

@@ -92,7 +92,7 @@ async fn probe(peer: &Peer) -> Result<(Duration, Duration), String> {
         return Err(format!("status {}", response.status));
     }
     let text = String::from_utf8_lossy(&response.body);
-    let theirs = time_in(&text).ok_or_else(|| format!("no time in {text:?}"))?;
+    let theirs = time_in(&text).ok_or_else(|| format!("no timestamp in the probe response {text:?}"))?;
     let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
     let before = peer.stats.smoothed_round_trip_nanos.load(Relaxed);
     let smoothed = if before == 0 { nanos } else { before - before / 8 + nanos / 8 };

@@ -38,7 +38,7 @@ pub(crate) fn told(shared: &Arc<Shared>, url: &PeerUrl) {
             Err(error) => tracing::warn!(
                 remote_peer_url = url.as_str(),
                 %error,
-                "a peer says that this member was removed, but no quorum stands behind it"
+                "a peer says that this member was removed, but no quorum has confirmed the removal"
             ),
         }
         tokio::time::sleep(PAUSE).await;

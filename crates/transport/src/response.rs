@@ -53,7 +53,7 @@ impl StreamResponse {
         let mut read = Vec::with_capacity(1024);
         loop {
             if connection.io().take((BUFFER - read.len()) as u64).read_buf(&mut read).await? == 0 {
-                return Err(io::Error::other("the head of the response is incomplete or too long"));
+                return Err(io::Error::other("the response headers are incomplete or too long"));
             }
             let mut fields = [httparse::EMPTY_HEADER; MAX_HEADERS];
             let mut head = httparse::Response::new(&mut fields);

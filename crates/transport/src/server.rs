@@ -356,7 +356,7 @@ async fn snapshot_body(shared: &Arc<Shared>, request: Request<Incoming>, format:
     };
     shared.begin_upload(from, upload.abort_handle());
     let Ok(received) = upload.await else {
-        return error(StatusCode::SERVICE_UNAVAILABLE, "a later snapshot of the same sender took its place");
+        return error(StatusCode::SERVICE_UNAVAILABLE, "replaced by a later snapshot from the same sender");
     };
     match received {
         Ok(()) => no_content(),

@@ -80,7 +80,7 @@ impl Transport {
     pub fn start(&self, lobby: Lobby, sink: Arc<dyn RaftSink>, api: Arc<dyn PeerApi>) -> io::Result<()> {
         snapshot::remove_leftovers(&self.config.snap_dir)?;
         let Some(receiver) = self.receiver.lock().take() else {
-            return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the transport was started before"));
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the transport was already started"));
         };
         let shared = Shared::new(self.config.clone(), Arc::clone(&self.stats), Arc::clone(&self.inbound), sink, api);
         self.shared.get_or_init(|| Arc::clone(&shared));

@@ -30,8 +30,8 @@ pub(crate) const MEMBER_ID_MISMATCH: &str = "to field mismatch";
 /// The body of a 410 response.
 pub(crate) const REMOVED_MEMBER: &str = "removed member";
 /// Explains a different cluster in the log, on both sides.
-pub(crate) const TWO_CLUSTERS: &str = "one of the two has another cluster's data directory, or was first started with another \
-     --initial-cluster or --initial-cluster-token: stop it, and start it on the directory that belongs here";
+pub(crate) const TWO_CLUSTERS: &str = "one of the two members has another cluster's data directory, or was first started with another \
+     --initial-cluster or --initial-cluster-token: stop it, and start it with this cluster's data directory";
 
 /// Major and minor version; the patch version does not matter between peers.
 pub(crate) type MajorMinor = (u64, u64);

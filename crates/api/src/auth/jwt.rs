@@ -83,9 +83,9 @@ impl SignedTokens {
 pub enum TokenError {
     #[error("not a signed token")]
     Malformed,
-    #[error("signed by another method")]
+    #[error("signed with a method other than the one in --auth-token")]
     WrongMethod,
-    #[error("signed by another key")]
+    #[error("the signature does not match the key in --auth-token")]
     WrongKey,
     #[error("the claim {0} is missing or has the wrong type")]
     Claim(&'static str),

@@ -80,7 +80,7 @@ async fn answer(
     body: RequestBody,
 ) -> Result<Response<Body>, Status> {
     let shape = Shape::find(method.info().path)
-        .ok_or_else(|| Status::new(Code::Internal, "etcdserver: a route without messages"))?;
+        .ok_or_else(|| Status::new(Code::Internal, "etcdserver: the JSON gateway has no schema for this route"))?;
     let deadline = deadline(headers)?;
     let mut requests = Requests::new(body, shape.takes, local);
     let (body, mut rest) = if method.info().kind == Kind::BidiStream {
@@ -133,7 +133,7 @@ fn json(before: &str, schema: &Message, message: &[u8], after: &str) -> Result<S
 }
 
 fn unreadable() -> Status {
-    Status::new(Code::Internal, "etcdserver: an answer that has no form in JSON")
+    Status::new(Code::Internal, "etcdserver: cannot convert the response to JSON")
 }
 
 /// Converts the responses of a stream to JSON, one line each.

@@ -112,7 +112,7 @@ fn versions(page: &mut Page, server_version: &str) {
     page.family(name, Type::Gauge, "Which version is running. 1 for 'server_version' label.");
     page.sample(name, &[("server_version", server_version)], 1.0);
     let name = "etcd_server_go_version";
-    page.family(name, Type::Gauge, "Which Go version it was built with; this server is no Go program.");
+    page.family(name, Type::Gauge, "Exists for compatibility with etcd: this server is not built with Go.");
     page.sample(name, &[("server_go_version", "none")], 1.0);
     let name = "dolmen_build_info";
     page.family(name, Type::Gauge, "Always 1; the label has the version of Dolmen that this member runs.");
@@ -185,7 +185,7 @@ fn store(page: &mut Page, server: &Server) {
         page.sample("dolmen_no_space", &[("of", of)], f64::from(u8::from(lacking)));
     }
     let size = db_size(&sizes) as f64;
-    page.single("etcd_mvcc_db_total_size_in_bytes", Gauge, "Bytes the store occupies, history left out.", size);
+    page.single("etcd_mvcc_db_total_size_in_bytes", Gauge, "Size of the store in bytes, excluding history.", size);
     let live = sizes.live_bytes as f64;
     page.single("etcd_mvcc_db_total_size_in_use_in_bytes", Gauge, "Bytes of the store that are in use.", live);
     let history = sizes.history_bytes as f64;
@@ -193,7 +193,7 @@ fn store(page: &mut Page, server: &Server) {
     page.single(
         "dolmen_store_history_dropped_bytes_total",
         Counter,
-        "Bytes of history dropped before --history-keep was over, for lack of room.",
+        "Bytes of history dropped before --history-keep had elapsed, for lack of space.",
         sizes.history_dropped as f64,
     );
     let ranges: u64 = server.stats.iter().flat_map(|stats| &stats.ranges).map(|ranges| ranges.count()).sum();
@@ -215,8 +215,8 @@ fn store(page: &mut Page, server: &Server) {
     page.single("dolmen_auth_failed_logins_total", Counter, "Logins with a wrong name or password.", failed);
     let damage = &server.damage;
     let name = "dolmen_store_damaged_reads_total";
-    page.single(name, Counter, "Reads that met a damaged record.", damage.reads.get() as f64);
-    page.single("dolmen_store_damaged_records", Gauge, "Damaged records known of.", damage.known() as f64);
+    page.single(name, Counter, "Reads that found a damaged record.", damage.reads.get() as f64);
+    page.single("dolmen_store_damaged_records", Gauge, "Known damaged records.", damage.known() as f64);
 }
 
 /// Writes the metrics of the node, according to its own table.
@@ -283,7 +283,7 @@ fn edge(page: &mut Page, server: &Server) {
     let open = sum(&|stats| stats.connections.get()) - sum(&|stats| stats.connections_closed.get());
     page.single("dolmen_client_connections", Gauge, "Open client connections.", open.max(0.0));
     let used = server.budget.used() as f64;
-    page.single("dolmen_in_flight_bytes", Gauge, "Bytes that requests and answers in flight hold.", used);
+    page.single("dolmen_in_flight_bytes", Gauge, "Bytes of memory used by in-flight requests and responses.", used);
     let refused = server.budget.refused() as f64;
     page.single(
         "dolmen_in_flight_refused_total",
@@ -354,25 +354,25 @@ fn handling(page: &mut Page, server: &Server) {
 fn durations(page: &mut Page, server: &Server) {
     type Read = fn(&Stats) -> &Histogram;
     let families: [(&str, &str, Read); 7] = [
-        ("etcd_mvcc_hash_duration_seconds", "Latency of hashing everything.", |stats| &stats.hash),
+        ("etcd_mvcc_hash_duration_seconds", "Latency of hashing the whole store.", |stats| &stats.hash),
         ("etcd_mvcc_hash_rev_duration_seconds", "Latency of hashing by revision.", |stats| &stats.hash_kv),
         ("etcd_disk_backend_snapshot_duration_seconds", "Latency of snapshots for clients.", |stats| &stats.snapshot),
-        ("etcd_disk_backend_defrag_duration_seconds", "Latency of asking for a defragmentation.", |stats| {
+        ("etcd_disk_backend_defrag_duration_seconds", "Latency of defragmentation requests.", |stats| {
             &stats.defragment
         }),
         (
             "etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds",
-            "Time until a connection has taken a response with events.",
+            "Time until a connection has accepted a response with events.",
             |stats| &stats.watch_events,
         ),
         (
             "etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds",
-            "Time until a connection has taken a watch response, per event.",
+            "Time until a connection has accepted a watch response, per event.",
             |stats| &stats.watch_event,
         ),
         (
             "etcd_debugging_server_watch_send_loop_control_stream_duration_seconds",
-            "Time until a connection has taken a response without events.",
+            "Time until a connection has accepted a response without events.",
             |stats| &stats.watch_control,
         ),
     ];

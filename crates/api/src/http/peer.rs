@@ -232,7 +232,7 @@ impl PeerHttp {
             }
             Reply::LeaseRenewed(Ok(_)) => PeerResponse::error(StatusCode::NOT_FOUND, LEASE_NOT_FOUND),
             Reply::LeaseRenewed(Err(error)) => lease_error(error, StatusCode::BAD_REQUEST),
-            _ => PeerResponse::error(StatusCode::INTERNAL_SERVER_ERROR, "unexpected answer"),
+            _ => PeerResponse::error(StatusCode::INTERNAL_SERVER_ERROR, "unexpected internal reply"),
         }
     }
 
@@ -252,7 +252,7 @@ impl PeerHttp {
                 .await
                 .unwrap_or_else(|status| PeerResponse::error(StatusCode::INTERNAL_SERVER_ERROR, &status.message)),
             Reply::LeaseTimeToLive(Err(error)) => lease_error(error, StatusCode::INTERNAL_SERVER_ERROR),
-            _ => PeerResponse::error(StatusCode::INTERNAL_SERVER_ERROR, "unexpected answer"),
+            _ => PeerResponse::error(StatusCode::INTERNAL_SERVER_ERROR, "unexpected internal reply"),
         }
     }
 

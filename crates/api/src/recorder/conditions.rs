@@ -44,7 +44,7 @@ pub async fn record(server: Arc<Server>) {
         ] {
             server
                 .conditions
-                .set(&[kind], grown.map(|by| Condition::new(kind, format!("{by} more {what}, and no decline"))));
+                .set(&[kind], grown.map(|by| Condition::new(kind, format!("{by} more {what}, with no decrease"))));
         }
 
         let asleep = Instant::now();
@@ -58,10 +58,10 @@ pub async fn record(server: Arc<Server>) {
 
 fn log_changes(before: &[Condition], now: &[Condition]) {
     for began in now.iter().filter(|condition| !before.contains(condition)) {
-        tracing::warn!(condition = ?began.kind, error = began.evidence, "a stall has begun");
+        tracing::warn!(condition = ?began.kind, error = began.evidence, "this member has stalled");
     }
     for ended in before.iter().filter(|ended| now.iter().all(|condition| condition.kind != ended.kind)) {
-        tracing::info!(condition = ?ended.kind, "a stall has ended");
+        tracing::info!(condition = ?ended.kind, "this member has recovered from a stall");
     }
 }
 

@@ -58,7 +58,7 @@ fn backup_changes(before: &BackupRepository, now: &BackupRepository, started: i6
 fn damage_change(before: usize, now: usize, was_read: bool) -> Option<String> {
     match (before, now) {
         _ if now > before => Some(format!("the store has damaged records: {now}")),
-        (0, 0) if was_read => Some("a read of the store met damage".to_owned()),
+        (0, 0) if was_read => Some("a read of the store found a damaged record".to_owned()),
         (1.., 0) => Some("the damaged records were repaired, or compacted".to_owned()),
         _ => None,
     }

@@ -64,7 +64,7 @@ impl std::fmt::Display for Shortage {
                  and compact, or raise the quota"
             ),
             Self::Disk => {
-                write!(f, "{DISK_FULL}, whatever its quota: free some space on it; the member recovers by itself")
+                write!(f, "{DISK_FULL}, regardless of its quota: free some space on it; the member recovers by itself")
             }
         }
     }

@@ -268,10 +268,10 @@ impl Future for Answer {
             }
             State::Answered(_) => match slots.remove(self.slot) {
                 Some(State::Answered(reply)) => Poll::Ready(reply),
-                _ => unreachable!("looked at under the same lock"),
+                _ => unreachable!("the state was checked under the same lock"),
             },
             State::Round(_) | State::Notifier { .. } => {
-                unreachable!("an answer's slot is one or the other of the above")
+                unreachable!("the slot of a request is either waiting or answered")
             }
         }
     }

@@ -38,9 +38,9 @@ pub struct Receiver<T>(Arc<Shared<T>>);
 /// The reason why the pipe accepts no more pieces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Closed {
-    #[error("the caller has gone")]
+    #[error("the client has disconnected or cancelled the call")]
     Gone,
-    #[error("the caller took nothing for {} s", STALLED.as_secs())]
+    #[error("the client has read nothing for {} s", STALLED.as_secs())]
     Stalled,
 }
 

@@ -229,8 +229,10 @@ pub async fn purge(call: &Call, message: Bytes) -> Result<Answer, Status> {
         return Err(status::EMPTY_KEY);
     }
     if local.node().purges().list().len() >= MAX_PURGES {
-        let text =
-            format!("dolmen: the history has {MAX_PURGES} purges in it: purge longer prefixes, or wait until it ends");
+        let text = format!(
+            "dolmen: the limit of {MAX_PURGES} purges is reached: wait until older purges expire with the history, \
+             and cover more keys with each purge"
+        );
         return Err(Status::owned(Code::ResourceExhausted, text));
     }
     let who = call.identify().await?;
@@ -254,7 +256,7 @@ pub async fn announce(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let user = who.as_ref().map(|who| who.user.as_str());
     let remote = call.transport.peer.map(tracing::field::display);
     let command: String = command.chars().take(MAX_COMMAND).collect();
-    tracing::warn!(user, remote, command, "a part of the past is brought back");
+    tracing::warn!(user, remote, command, "a client is restoring keys: a part of the past is brought back");
     let user = user.unwrap_or_default().to_owned();
     Ok(Answer::new(&AnnounceResponse { header: Some(call.local.header(0)), user }))
 }

@@ -212,13 +212,15 @@ pub async fn snapshot(call: &Call, message: Bytes, answers: &Answers) -> Result<
             && !output.is_abandoned()
         {
             let client = transport.peer.map(tracing::field::display);
-            tracing::warn!(client, error = error_chain(&**error), "a snapshot was not sent to its end");
+            tracing::warn!(client, error = error_chain(&**error), "failed to send a complete snapshot to a client");
         }
         drop((source, permit, output));
         // The call may have ended.
         let _unheard = sender.send(result);
     });
-    writing.map_err(|error| Status::owned(Code::ResourceExhausted, format!("etcdserver: no thread: {error}")))?;
+    writing.map_err(|error| {
+        Status::owned(Code::ResourceExhausted, format!("etcdserver: cannot start a thread: {error}"))
+    })?;
     while let Some(piece) = pieces.take().await {
         answers.send(piece).await?;
     }

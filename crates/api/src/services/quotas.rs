@@ -36,7 +36,7 @@ pub async fn set(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let SetQuotaRequest { prefix, max_bytes, max_keys, keep_bytes, keep_keys } = decode(message)?;
     if !(1..=MAX_PREFIX_BYTES).contains(&prefix.len()) {
         let text = format!(
-            "dolmen: the prefix of a quota has 1 to {MAX_PREFIX_BYTES} bytes; --quota-backend-bytes limits the whole store"
+            "dolmen: a quota's prefix must have 1 to {MAX_PREFIX_BYTES} bytes; --quota-backend-bytes limits the whole store"
         );
         return Err(Status::owned(Code::InvalidArgument, text));
     }

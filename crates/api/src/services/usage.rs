@@ -43,7 +43,7 @@ const NONE: &[u8] = b"(none)";
 pub async fn usage(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let request: UsageRequest = decode(message)?;
     let by = Grouping::try_from(request.by)
-        .map_err(|_| Status::new(Code::InvalidArgument, "dolmen: unknown way to group keys"))?;
+        .map_err(|_| Status::new(Code::InvalidArgument, "dolmen: unknown key grouping in the request"))?;
     let local = &*call.local;
     let mut hold = local.server.budget.hold();
     hold.set(HELD)?;

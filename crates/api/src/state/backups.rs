@@ -10,7 +10,7 @@ use crate::state::server::BoxFuture;
 /// Why a request about backups failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {
-    #[error("{url} is none of this member's repositories, which are {}", known.join(", "))]
+    #[error("{url} is not one of this member's repositories, which are {}", known.join(", "))]
     UnknownRepository { url: String, known: Vec<String> },
     /// The work itself failed, for the reason that the member has logged.
     #[error("{0}")]

@@ -102,7 +102,11 @@ impl Damage {
     /// Forgets a record that has been repaired or is gone.
     pub fn mended(&self, revision: Revision) {
         if self.records.lock().remove(&revision).is_some() {
-            tracing::info!(main = revision.main, sub = revision.sub, "a damaged record is well again, or gone");
+            tracing::info!(
+                main = revision.main,
+                sub = revision.sub,
+                "a damaged record is well again: it was repaired or removed"
+            );
         }
     }
 

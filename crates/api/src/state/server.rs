@@ -410,5 +410,5 @@ pub fn refusal(reply: Reply) -> Status {
 
 /// The error for a reply of the node that does not match the request.
 pub fn unexpected_reply() -> Status {
-    Status::new(Code::Internal, "etcdserver: unexpected answer")
+    Status::new(Code::Internal, "etcdserver: unexpected internal reply")
 }

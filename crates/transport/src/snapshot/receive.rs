@@ -171,9 +171,9 @@ enum UploadError {
     Read(#[from] DecodeError),
     #[error(transparent)]
     Size(#[from] SizeError),
-    #[error("the database comes at less than {SLOWEST} bytes a second")]
+    #[error("the snapshot transfer is slower than {SLOWEST} bytes per second")]
     TooSlow,
-    #[error("the disk has taken nothing for {GRACE:?}")]
+    #[error("writing the snapshot to disk has made no progress for {GRACE:?}")]
     Stalled,
     #[error(transparent)]
     Write(AnyError),
@@ -285,7 +285,7 @@ impl Read for Parts {
             if !bytes.is_empty() {
                 return bytes.reader().read(buffer);
             }
-            let broke_off = || io::Error::new(io::ErrorKind::UnexpectedEof, "the transfer broke off");
+            let broke_off = || io::Error::new(io::ErrorKind::UnexpectedEof, "the transfer was interrupted");
             self.current = self.receiver.blocking_recv().ok_or_else(broke_off)?;
         }
         Ok(0)

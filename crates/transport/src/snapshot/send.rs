@@ -169,7 +169,7 @@ fn write_body(
     sender: &mpsc::Sender<io::Result<Bytes>>,
     sink: &dyn RaftSink,
 ) {
-    let gone = |_| io::Error::new(io::ErrorKind::BrokenPipe, "the connection is gone");
+    let gone = |_| io::Error::new(io::ErrorKind::BrokenPipe, "the connection was closed");
     let mut parts = Pieces::new(PART, |part| sender.blocking_send(Ok(part)).map_err(gone));
     let written = match plan {
         Some(plan) => BoltWriter::new(&mut parts).write(plan, source).map(drop),

@@ -42,7 +42,10 @@ pub async fn activity(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let intervals = count("intervals", request.intervals, 60, MAX_INTERVALS)?;
     let delimiter = delimiter(request.delimiter)?;
     if request.from < 0 || request.to < 0 || (1..=request.from).contains(&request.to) {
-        return Err(Status::new(Code::InvalidArgument, "dolmen: from must be before to, and neither negative"));
+        return Err(Status::new(
+            Code::InvalidArgument,
+            "dolmen: `from` must be before `to`, and neither may be negative",
+        ));
     }
     let keys = call.readable_keys().await?.under(&request.prefix);
     let _admitted = server.pace.admit()?;
