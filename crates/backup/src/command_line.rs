@@ -53,7 +53,7 @@ fn ambiguous(wanted: &str, choices: &[String], url: &str) -> Failure {
         .iter()
         .fold(failure, |failure, choice| failure.hint(format!("timeline {choice}")))
         .hint("to choose for this command, add --timeline ID (undo and rescue: add ?timeline=ID to the repository)")
-        .hint(format!("to choose for good, run `{choose}`"))
+        .hint(format!("to choose permanently, run `{choose}`"))
 }
 
 /// As [`refused`], for an error while a state is read.

@@ -37,29 +37,34 @@ pub enum Error {
     NoTimeline { id: String, known: Vec<String> },
     #[error("timeline {timeline} was not removed, because {why}")]
     Needed { timeline: String, why: String },
-    #[error("{url} holds another timeline of cluster {cluster_id} in the place of {ours}: copy to a path of its own")]
+    #[error(
+        "{url} holds another timeline of cluster {cluster_id} where {ours} would be stored: copy to a path of its own"
+    )]
     OtherTimeline { url: String, cluster_id: String, ours: String },
     /// The requested state is out of reach, because the archive is damaged or has a gap.
     #[error("{what}")]
     Incomplete { what: String, last_good: Option<LastGood> },
     #[error(
-        "{object} is of format {found}, and this program knows format {known}: use the release that wrote it, or a later one"
+        "{object} has format {found}, but this release supports format {known}: use the release that wrote it, or \
+         a later one"
     )]
     Format { object: String, found: u32, known: u32 },
-    #[error("the repository is in use: {by} has until {until}; try again then")]
+    #[error("the repository is in use: {by} holds the lock until {until}; try again then")]
     Busy { by: &'static str, until: String },
-    #[error(
-        "the repository was left alone for too long ({seconds} seconds between two writes); nothing is lost, begin again"
-    )]
+    #[error("the repository lock expired ({seconds} seconds between two writes); nothing is lost, try again")]
     Lapsed { seconds: u64 },
     #[error(
-        "the repository gives back other keys than the store has at revision {revision}: HashKV {found}, not {ours}; no backup was made"
+        "the keys read back from the repository differ from the store at revision {revision}: HashKV {found}, not \
+         {ours}; no backup was made"
     )]
     OtherKeys { revision: i64, found: u32, ours: u32 },
     #[error("there is no base {id} in the repository")]
     NoBase { id: String },
     /// The archive has a gap, and can only continue after a new base.
-    #[error("the archive cannot go on from where the repository ends: {why}; it begins again behind the next base")]
+    #[error(
+        "the archive cannot continue from where the repository ends: {why}; archiving resumes after the next \
+        base backup"
+    )]
     NeedsBase { why: String },
     #[error("{wanted} cannot be restored: {known}")]
     NoPoint {
@@ -74,7 +79,7 @@ pub enum Error {
     Damaged { object: String, what: String },
     #[error("{object} is encrypted: name the file with the secret key (--identity, or identity= in the URL)")]
     NoKey { object: String },
-    #[error("{object} is encrypted to others: none of the keys given opens it")]
+    #[error("{object} is encrypted for other recipients: none of the given keys can decrypt it")]
     WrongKey { object: String },
     /// An error of the object store. Its message already includes the causes.
     #[error("cannot read or write {object}: {why}")]
@@ -83,8 +88,8 @@ pub enum Error {
     Full { object: String, why: String },
     /// Some stores count freed space only later.
     #[error(
-        "the repository has no room for the empty files of a pruning, after {deleted} old segments were deleted. \
-         No base was removed. Free a few files or raise the quota, and prune again: {why}"
+        "the repository has no space for the lock and marker files that pruning needs, even after {deleted} old \
+         segments were deleted. No base was removed. Free a few files or raise the quota, and prune again: {why}"
     )]
     TooFullToPrune { deleted: usize, why: String },
     #[error("cannot read the store that is to be backed up")]
@@ -93,9 +98,9 @@ pub enum Error {
     Export(#[source] io::Error),
     #[error(transparent)]
     Stage(Box<dolmen_datadir::StageError>),
-    #[error("cannot write by way of {}", folder.display())]
+    #[error("cannot use the temporary directory {}", folder.display())]
     Temporary { folder: PathBuf, source: io::Error },
-    #[error("no thread for the repository's requests")]
+    #[error("cannot start a thread for repository requests")]
     Thread(#[source] io::Error),
 }
 

@@ -39,7 +39,7 @@ impl Rooms {
             open_files_limit,
             max_client_connections = clients,
             max_peer_connections = peers,
-            "shared out the open files"
+            "divided the open file limit between clients and peers"
         );
         Self { clients: Room::new(clients), peers: Room::new(peers) }
     }
@@ -223,7 +223,7 @@ pub fn bind(url: &Url, shared: bool) -> Result<Bound, String> {
                 "; this machine has no such address: listen on one it has, or on 0.0.0.0",
             ),
             ErrorKind::PermissionDenied => {
-                ("permission denied".to_owned(), "; choose a place where this server's user may listen")
+                ("permission denied".to_owned(), "; choose a port or socket path that this server's user may use")
             }
             _ => (error.to_string(), ""),
         };

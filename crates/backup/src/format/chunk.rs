@@ -80,7 +80,9 @@ impl TryFrom<String> for Name {
 
 /// Appends a row.
 pub(crate) fn put_row(rows: &mut Vec<u8>, key: &[u8], value: &[u8]) -> io::Result<()> {
-    let len = |bytes: &[u8]| u32::try_from(bytes.len()).map_err(|_| io::Error::other("a row of 4 GiB or more"));
+    let len = |bytes: &[u8]| {
+        u32::try_from(bytes.len()).map_err(|_| io::Error::other("cannot back up a key or value of 4 GiB or more"))
+    };
     rows.extend_from_slice(&len(key)?.to_le_bytes());
     rows.extend_from_slice(&len(value)?.to_le_bytes());
     rows.extend_from_slice(key);
@@ -114,7 +116,7 @@ pub(crate) fn rows(mut rest: &[u8]) -> impl Iterator<Item = Result<(&[u8], &[u8]
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("does not hold whole rows")]
+#[error("contains a truncated row")]
 pub(crate) struct NotRows;
 
 fn split_row(bytes: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
@@ -142,7 +144,7 @@ pub(crate) fn seal(rows: &[u8]) -> io::Result<Bytes> {
 /// Describes the problem.
 pub(crate) fn open(object: &[u8], name: Option<Name>, len: u64) -> Result<Vec<u8>, String> {
     if len > MAX_LEN {
-        return Err(format!("is said to hold {len} bytes, more than a chunk can"));
+        return Err(format!("has a declared size of {len} bytes, above the limit for a chunk"));
     }
     let rows = unseal(object, len)?;
     if rows.len() as u64 != len || name.is_some_and(|name| Name::of(&rows) != name) {
@@ -157,11 +159,11 @@ pub(crate) fn open(object: &[u8], name: Option<Name>, len: u64) -> Result<Vec<u8
 /// Describes the problem.
 pub(crate) fn unseal(object: &[u8], limit: u64) -> Result<Vec<u8>, String> {
     if object.len() < HEAD_LEN {
-        return Err(format!("has {} bytes, fewer than any chunk", object.len()));
+        return Err(format!("has {} bytes, too few for a chunk header", object.len()));
     }
     let (head, packed) = object.split_at(HEAD_LEN);
     if head[..8] != HEAD {
-        return Err("does not begin as a chunk does".into());
+        return Err("has an invalid chunk header".into());
     }
     if head[8..] != Sha256::digest(packed) {
         return Err(format!("its {} bytes are not those that were written: their SHA-256 differs", object.len()));

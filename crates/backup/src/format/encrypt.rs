@@ -79,14 +79,14 @@ impl Recipients {
                 let file = std::fs::read_to_string(text).map_err(|error| format!("cannot read {text}: {error}"))?;
                 keys.extend(lines(&file).map(|(at, line)| (line.to_owned(), format!("line {at} of {text}"))));
             } else {
-                keys.insert((*text).to_owned(), "what was given; a file of keys needs an absolute path".to_owned());
+                keys.insert((*text).to_owned(), "the given value; a file of keys needs an absolute path".to_owned());
             }
         }
         let mut names = Sha256::new_with_prefix("dolmen backup chunk names\n");
         let mut all = Vec::new();
         for (key, from) in &keys {
             // The text may be a secret key, which must not appear in a log.
-            let wrong = || format!("encrypt-to is a public key of age (age1...), not {from}");
+            let wrong = || format!("encrypt-to must be an age public key (age1...), not {from}");
             all.push(recipient(key).ok_or_else(wrong)?);
             names.update(key);
             names.update("\n");
@@ -177,7 +177,7 @@ pub(crate) struct Sealed<'o> {
 /// `Damaged`.
 pub(crate) fn check<'o>(object: &str, stored: &'o [u8]) -> Result<Sealed<'o>, Error> {
     let Some((head, rest)) = stored.split_at_checked(HEAD_LEN).filter(|(head, _)| head.starts_with(&HEAD)) else {
-        return Err(Error::damaged(object, "does not begin as an encrypted object does"));
+        return Err(Error::damaged(object, "has an invalid header for an encrypted object"));
     };
     if head[8..] != sum(object, rest) {
         let what = format!("its {} bytes are not those that were written there: their SHA-256 differs", stored.len());
@@ -186,7 +186,7 @@ pub(crate) fn check<'o>(object: &str, stored: &'o [u8]) -> Result<Sealed<'o>, Er
     let Some(framed) = rest.strip_prefix(&OUTLINE) else { return Ok(Sealed { outline: &[], file: rest }) };
     let framed =
         framed.split_first_chunk().and_then(|(len, rest)| rest.split_at_checked(u32::from_le_bytes(*len) as usize));
-    let (outline, file) = framed.ok_or_else(|| Error::damaged(object, "has an outline without an end"))?;
+    let (outline, file) = framed.ok_or_else(|| Error::damaged(object, "has a truncated metadata frame"))?;
     Ok(Sealed { outline, file })
 }
 
@@ -200,10 +200,10 @@ impl FromStr for Identities {
     fn from_str(text: &str) -> Result<Self, String> {
         // The error does not include the line, which may contain a key.
         let key = |(number, line): (usize, &str)| {
-            identity(line).ok_or_else(|| format!("line {number} is no key of age (AGE-SECRET-KEY-1...)"))
+            identity(line).ok_or_else(|| format!("line {number} is not an age secret key (AGE-SECRET-KEY-1...)"))
         };
         let keys = lines(text).map(key).collect::<Result<Vec<_>, _>>()?;
-        if keys.is_empty() { Err("has no key of age (AGE-SECRET-KEY-1...)".into()) } else { Ok(Self(keys)) }
+        if keys.is_empty() { Err("contains no age secret key (AGE-SECRET-KEY-1...)".into()) } else { Ok(Self(keys)) }
     }
 }
 
@@ -317,8 +317,11 @@ mod tests {
     #[test]
     fn files_without_a_key_are_told_what_they_lack() {
         let wrong = |text: &str| text.parse::<Identities>().map(drop).expect_err("no key");
-        assert!(wrong("# a comment\n").contains("has no key"));
-        assert_eq!(wrong("\u{feff}# created: today\r\nsecret"), "line 2 is no key of age (AGE-SECRET-KEY-1...)");
-        assert_eq!(wrong("\nsecret\n"), "line 2 is no key of age (AGE-SECRET-KEY-1...)");
+        assert!(wrong("# a comment\n").contains("no age secret key"));
+        assert_eq!(
+            wrong("\u{feff}# created: today\r\nsecret"),
+            "line 2 is not an age secret key (AGE-SECRET-KEY-1...)"
+        );
+        assert_eq!(wrong("\nsecret\n"), "line 2 is not an age secret key (AGE-SECRET-KEY-1...)");
     }
 }

@@ -246,11 +246,11 @@ pub(crate) fn decrypt(id: &str, stored: &[u8], with: Option<&Identities>) -> Res
     let damaged = |what: String| Error::damaged(&object, what);
     let outline = encrypt::check(&object, stored)?.outline;
     let outline: Outline =
-        serde_json::from_slice(outline).map_err(|error| damaged(format!("has no outline: {error}")))?;
+        serde_json::from_slice(outline).map_err(|error| damaged(format!("has invalid metadata: {error}")))?;
     let chunk = |(sha256, len): (Name, u64)| ChunkRef { sha256, len, last: 0, sealed: true };
     let chunks: Arc<[ChunkRef]> = outline.chunks.into_iter().map(chunk).collect();
     let (Some(place), Some(list)) = (Place::parse(id), chunks.first().copied()) else {
-        return Err(damaged("has a name or an outline that no base has".into()));
+        return Err(damaged("has an invalid name or invalid metadata for a base backup".into()));
     };
     let content = match with.map(|keys| keys.open(&object, stored, MANIFEST_LIMIT)) {
         None | Some(Err(Error::WrongKey { .. })) => {
@@ -259,7 +259,8 @@ pub(crate) fn decrypt(id: &str, stored: &[u8], with: Option<&Identities>) -> Res
         Some(content) => content?,
     };
     format_of(&object, &content)?;
-    let base: Base = serde_json::from_slice(&content).map_err(|error| damaged(format!("is no manifest: {error}")))?;
+    let base: Base =
+        serde_json::from_slice(&content).map_err(|error| damaged(format!("is not a valid manifest: {error}")))?;
     Ok(Base { id: id.into(), sealed: Some(chunks), ..base })
 }
 
@@ -322,8 +323,8 @@ pub(crate) fn parse(id: &str, bytes: &[u8]) -> Result<Base, Error> {
         return Err(Error::damaged(&object, "its content does not match its name"));
     }
     format_of(&object, bytes)?;
-    let mut base: Base =
-        serde_json::from_slice(bytes).map_err(|error| Error::damaged(&object, format!("is no manifest: {error}")))?;
+    let mut base: Base = serde_json::from_slice(bytes)
+        .map_err(|error| Error::damaged(&object, format!("is not a valid manifest: {error}")))?;
     base.id = self::id(&base, bytes);
     if base.id != id {
         return Err(Error::damaged(&object, format!("is the manifest of base {}", base.id)));
@@ -341,7 +342,7 @@ pub(crate) fn format_of(object: &str, bytes: &[u8]) -> Result<(), Error> {
         format: u32,
     }
     let read = serde_json::from_slice::<Versioned>(bytes);
-    let found = read.map_err(|error| Error::damaged(object, format!("has no format: {error}")))?.format;
+    let found = read.map_err(|error| Error::damaged(object, format!("has no format version: {error}")))?.format;
     if found == FORMAT { Ok(()) } else { Err(Error::Format { object: object.into(), found, known: FORMAT }) }
 }
 

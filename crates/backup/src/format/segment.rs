@@ -247,15 +247,16 @@ impl Content {
         let rows = chunk::unseal(object, chunk::MAX_LEN).map_err(|what| damaged(&what))?;
         let head = match chunk::rows(&rows).next() {
             Some(Ok((HEAD, head))) => head,
-            _ => return Err(damaged("does not begin as a segment does")),
+            _ => return Err(damaged("does not start with a segment header")),
         };
         manifest::format_of(&name, head)?;
-        let head: Head = serde_json::from_slice(head).map_err(|error| damaged(&format!("has no head: {error}")))?;
+        let head: Head =
+            serde_json::from_slice(head).map_err(|error| damaged(&format!("has an invalid header: {error}")))?;
         if head.name != name {
-            return Err(damaged(&format!("is another segment: {}", head.name)));
+            return Err(damaged(&format!("contains a different segment: {}", head.name)));
         }
         if cluster_id.is_some_and(|id| id != head.cluster_id) {
-            return Err(damaged(&format!("is of cluster {}", head.cluster_id)));
+            return Err(damaged(&format!("belongs to cluster {}", head.cluster_id)));
         }
         let content = Self { head, rows };
         content.check(segment).map_err(damaged)?;
@@ -266,10 +267,10 @@ impl Content {
     fn check(&self, segment: &Segment) -> Result<(), &'static str> {
         let (mut at, mut hash, mut any) = (segment.from, RecordsHash::new(None), false);
         for row in self.records() {
-            let (key, value) = row.map_err(|_| "does not hold whole rows")?;
+            let (key, value) = row.map_err(|_| "contains a truncated row")?;
             let (revision, _) = Revision::from_bolt_key(key).ok_or("holds a record without a revision")?;
             if revision != at && !(any && revision == Revision::new(at.main + 1, 0)) {
-                return Err("leaves a record out");
+                return Err("has a gap in its records");
             }
             any = true;
             at = Revision::new(revision.main, revision.sub + 1);
@@ -278,11 +279,11 @@ impl Content {
         let whole = at == segment.end || any && Revision::new(at.main + 1, 0) == segment.end;
         // The hash of an encrypted segment depends on the recipients, and its name was verified when it was decrypted.
         if !whole || !segment.sealed && hash.finish() != segment.hash {
-            return Err("does not hold the records that its name says");
+            return Err("has records that do not match its name");
         }
         let of_table = |key: &[u8]| self.head.tables.iter().any(|table| of(table, key).is_some());
         let sound = self.table_rows().all(|row| row.is_ok_and(|(key, _)| of_table(key)));
-        if sound { Ok(()) } else { Err("has rows of no table") }
+        if sound { Ok(()) } else { Err("has rows that belong to no listed table") }
     }
 
     /// The records in order, as pairs of key and value in etcd's form.

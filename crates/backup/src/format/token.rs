@@ -26,7 +26,7 @@ pub struct Token {
 
 /// A text that is not a [`Token`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("invalid restore token: copy the whole word that `restore --plan` prints")]
+#[error("invalid restore token: copy the complete token that `restore --plan` prints")]
 pub struct InvalidToken;
 
 impl Token {

@@ -296,7 +296,7 @@ impl Archive {
                 Ok(_) | Err(_) => (),
             }
         }
-        Err(Error::damaged(name, "is not what was written, right after it was"))
+        Err(Error::damaged(name, "had different content when read back after writing"))
     }
 
     /// The tables that have changed since this writer last wrote them, including those that were changed back, because

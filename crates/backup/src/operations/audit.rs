@@ -119,7 +119,8 @@ impl Repository {
         bases.retain(|base| is_meant(base.generation));
         audit.findings.extend(findings.into_iter().filter(|one| place_of(one).is_none_or(|(of, _)| is_meant(of))));
         let catalog = Catalog::new(bases.clone(), segments);
-        let what = || "cannot be restored: no base leads to it, as something is missing before it".into();
+        let what =
+            || "cannot be restored: no base leads to it, because an earlier segment or base backup is missing".into();
         audit.findings.extend(catalog.cut_off().map(|segment| Finding { object: segment.object(), what: what() }));
         audit.findings.extend(lost(&catalog));
         let claims = self.claims()?.into_iter().filter(|claim| is_meant(claim.generation));

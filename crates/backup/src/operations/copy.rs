@@ -314,7 +314,7 @@ fn put_and_read(turn: &mut Turn<'_>, objects: Vec<(String, Bytes)>) -> Result<()
             Err(error) if !error.is_damage() => return Err(error),
             // The damage is in the other repository, not in this one.
             Ok(_) | Err(_) => {
-                let why = format!("{} returned other bytes than were written", to.url());
+                let why = format!("{} returned data that differs from what was written", to.url());
                 return Err(Error::Store { object: name.clone(), why });
             }
         }

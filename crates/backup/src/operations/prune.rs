@@ -336,12 +336,12 @@ impl Site {
         let needed = |why: String| Error::Needed { timeline: timeline.id.clone(), why };
         // Without its backups, `latest` would go back to another timeline, or to none.
         if matches!(timeline.standing, Standing::Latest | Standing::Disputed) {
-            return Err(needed("`latest` can mean it: first choose the timeline that replaces it".into()));
+            return Err(needed("`latest` can refer to it: first choose the timeline that replaces it".into()));
         }
         let repository = self.repository_of(timeline);
         let labelled = repository.labelled(timeline.catalog.bases())?;
         if let Some(base) = labelled.first() {
-            return Err(needed(format!("its base {base} has a label: first release that")));
+            return Err(needed(format!("its base {base} has a label: release the label first")));
         }
         repository.remove_generation(timeline.generation, apply)
     }

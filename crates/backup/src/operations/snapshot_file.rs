@@ -173,7 +173,7 @@ impl Resolved<'_> {
                     warn(&if other.base.position() > self.point.base.position() {
                         format!("{error}; the revision is taken from the later base {id}")
                     } else {
-                        format!("{error}; the same state is made of the earlier base {id} and the archive")
+                        format!("{error}; the same state is restored from the earlier base {id} and the archive")
                     });
                     return read;
                 }
@@ -257,7 +257,7 @@ impl Seek for Steady<'_, '_> {
 impl Write for Steady<'_, '_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if bytes.len() as u64 > self.room {
-            return Err(io::Error::new(io::ErrorKind::StorageFull, "the disk has too little room for it"));
+            return Err(io::Error::new(io::ErrorKind::StorageFull, "not enough free disk space for the snapshot"));
         }
         // If the other thread is busy, the next one syncs this part.
         if self.unsynced >= SYNCED && self.syncing.as_ref().is_none_or(ScopedJoinHandle::is_finished) {

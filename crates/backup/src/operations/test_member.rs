@@ -76,7 +76,7 @@ impl<'s> TestMember<'s> {
             let late = (begin.elapsed() > TIMEOUT).then(|| "does not answer".to_owned());
             if let Some(what) = refused.or(ended).or(late) {
                 let log = std::fs::read_to_string(self.scratch.join("log")).unwrap_or_default();
-                let last = log.lines().next_back().unwrap_or("it said nothing");
+                let last = log.lines().next_back().unwrap_or("(empty log)");
                 let message = format!("the member that was restored {what}; its log ends with: {last}");
                 return Err(DrillError { kind: DrillErrorKind::Damaged, message });
             }

@@ -44,7 +44,7 @@ impl Repository {
         };
         let mut findings = proof.findings;
         if findings.is_empty() && proof.hash_kv != base.hash_kv {
-            let what = format!("says HashKV {}, and its records make {}", base.hash_kv, proof.hash_kv);
+            let what = format!("declares HashKV {}, but its records hash to {}", base.hash_kv, proof.hash_kv);
             findings.push(Finding { object: manifest::object(&base.id), what });
         }
         if !findings.is_empty() && self.pruned()?.contains(&base.id) {
@@ -166,7 +166,8 @@ pub(crate) fn hash_kv_of(source: &dyn Source, compact: i64) -> io::Result<u32> {
     let mut hash = KvHash::new(compact);
     for take in [KvHash::take_above, KvHash::take_below] {
         source.for_each(b"key", &mut |key, value| {
-            let record = Record::parse(key, value).ok_or_else(|| io::Error::other("a record is none"))?;
+            let record = Record::parse(key, value)
+                .ok_or_else(|| io::Error::other("the store contains an invalid key record"))?;
             take(&mut hash, &record);
             Ok(())
         })?;
@@ -242,7 +243,7 @@ impl KvHash {
 fn each_record(chunk: &ChunkRef, rows: &[u8], mut visit: impl FnMut(&Record<'_>)) -> Result<(), Finding> {
     for row in chunk::rows(rows) {
         let record = row.ok().and_then(|(key, value)| Record::parse(key, value));
-        let none = || Finding { object: chunk.object(), what: "holds no records of keys".into() };
+        let none = || Finding { object: chunk.object(), what: "contains invalid key records".into() };
         visit(&record.ok_or_else(none)?);
     }
     Ok(())

@@ -140,7 +140,7 @@ impl Draft<'_> {
         if repository.objects.get(&object, MANIFEST_LIMIT)? == bytes {
             return Ok(self.base);
         }
-        Err(Error::damaged(&object, "is not what was written, right after it was"))
+        Err(Error::damaged(&object, "had different content when read back after writing"))
     }
 }
 
@@ -254,10 +254,15 @@ impl Seen {
     }
 
     fn row(&mut self, bucket: &[u8], key: &[u8], value: &[u8]) -> io::Result<()> {
-        let number = || value.try_into().map(u64::from_be_bytes).map_err(|_| io::Error::other("meta holds no number"));
+        let number = || {
+            value
+                .try_into()
+                .map(u64::from_be_bytes)
+                .map_err(|_| io::Error::other("the store's meta bucket contains an invalid number"))
+        };
         let revision = |bytes: &[u8]| {
             let revision = Revision::from_bolt_key(bytes).map(|(revision, _)| revision.main);
-            revision.ok_or_else(|| io::Error::other("a revision is none"))
+            revision.ok_or_else(|| io::Error::other("the store contains an invalid revision"))
         };
         match (bucket, key) {
             (b"key", _) => {

@@ -30,7 +30,8 @@ pub struct Retention {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RetentionError {
     #[error(
-        "{0:?} is no rule of what to keep; these are: within=48h, hourly=24, daily=14, weekly=8, monthly=12, max-bytes=200GiB"
+        "{0:?} is not a valid retention rule; examples: within=48h, hourly=24, daily=14, weekly=8, monthly=12, \
+         max-bytes=200GiB"
     )]
     Rule(String),
     #[error("invalid rule {rule:?}: {why}")]

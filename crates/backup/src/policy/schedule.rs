@@ -40,10 +40,10 @@ impl Schedule {
             }
         };
         let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed).build();
-        let cron = parser.parse(fields).map_err(|error| format!("{text:?} is no line of cron: {error}"))?;
+        let cron = parser.parse(fields).map_err(|error| format!("{text:?} is not a valid cron expression: {error}"))?;
         let line = Line { text: text.into(), cron, zone };
         // The 30th of February is valid syntax.
-        line.next(0).ok_or_else(|| format!("{text:?} never comes"))?;
+        line.next(0).ok_or_else(|| format!("{text:?} never matches any date"))?;
         Ok(Self::Cron(Box::new(line)))
     }
 
@@ -140,12 +140,12 @@ mod tests {
     #[test]
     fn lines_that_cannot_be_are_told() {
         for (text, told) in [
-            ("", "is no line of cron"),
-            ("0 4 * *", "is no line of cron"),
-            ("61 * * * *", "is no line of cron"),
-            ("0 0 4 * * *", "is no line of cron"),
+            ("", "is not a valid cron expression"),
+            ("0 4 * *", "is not a valid cron expression"),
+            ("61 * * * *", "is not a valid cron expression"),
+            ("0 0 4 * * *", "is not a valid cron expression"),
             ("CRON_TZ=Mars/Base 0 4 * * *", "Mars/Base"),
-            ("0 4 30 2 *", "never comes"),
+            ("0 4 30 2 *", "never matches any date"),
         ] {
             let error = Schedule::cron(text).map(drop).expect_err(text);
             assert!(error.contains(told), "{text}: {error}");

@@ -144,9 +144,10 @@ impl Catalog {
         let mut lost = self.cut_off();
         let first = lost.next()?;
         let what = match lost.count() {
-            0 => "cannot be restored: no base leads to it, as something is missing before it".into(),
+            0 => "cannot be restored: no base leads to it, because an earlier segment or base backup is missing".into(),
             more => format!(
-                "and {more} segments behind it cannot be restored: no base leads there, as something is missing before them"
+                "and {more} segments after it cannot be restored: no base leads to them, because an earlier \
+                 segment or base backup is missing"
             ),
         };
         Some(Finding { object: first.object(), what })
@@ -275,7 +276,7 @@ impl Catalog {
             self.segments.iter().filter(is_beyond).find(|segment| Some(segment.last()) >= last_good).map(|segment| {
                 let last = self.newest_revision();
                 format!(
-                    "a part of the archive is missing before {}, so the revisions up to {last} are out of reach",
+                    "a part of the archive is missing before {}, so the revisions up to {last} cannot be restored",
                     segment.object()
                 )
             });
@@ -363,7 +364,11 @@ impl Catalog {
             (Some(before), None) => format!("the last that can is {}", told(before)),
             (None, Some(after)) => format!("the first that can is {}", told(after)),
             (Some(before), Some(after)) => {
-                format!("there is a gap between {} and {}, and both of these can", told(before), told(after))
+                format!(
+                    "there is a gap between {} and {}, and both of these can be restored",
+                    told(before),
+                    told(after)
+                )
             }
         };
         Error::NoPoint { wanted, known }
@@ -505,7 +510,7 @@ mod tests {
         let torn =
             Catalog::new(bases.to_vec(), vec![segment(26, 30, 2, 40), segment(32, 33, 2, 45), segment(34, 40, 2, 50)]);
         let gap = torn.gap().expect("revision 31 is missing");
-        assert!(gap.what.starts_with("and 1 segments behind it"), "{gap}");
+        assert!(gap.what.starts_with("and 1 segments after it"), "{gap}");
     }
 
     #[test]

@@ -70,7 +70,8 @@ impl Repository {
     pub(crate) fn list_of(&self, base: &Base) -> Result<List, Error> {
         let object = base.list.object();
         let rows = self.rows_of(&base.list, self.objects.get(&object, chunk::MAX_LEN)?)?;
-        serde_json::from_slice(&rows).map_err(|error| Error::damaged(&object, format!("is no list of chunks: {error}")))
+        serde_json::from_slice(&rows)
+            .map_err(|error| Error::damaged(&object, format!("is not a valid chunk list: {error}")))
     }
 
     /// Passes the rows of chunks to `visit`, in order, or their damage instead.

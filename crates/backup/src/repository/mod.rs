@@ -293,7 +293,7 @@ impl Repository {
             if may_follow_expired(base, &bases) {
                 continue;
             }
-            let what = format!("is missing: base {} was written after it, and nobody pruned it", base.id);
+            let what = format!("is missing: base {} was written after it, and it was not pruned", base.id);
             findings.push((base.previous.clone(), Finding { object: manifest::object(&base.previous), what }));
         }
         let head = self.head_damage.clone().filter(|_| self.head().is_err());
@@ -313,7 +313,7 @@ impl Repository {
         if base.is_locked() || self.certain_cluster_id().is_none_or(|id| id == base.cluster_id) {
             return Ok(base);
         }
-        let what = format!("is of cluster {}, and the repository of {}", base.cluster_id, self.cluster_id);
+        let what = format!("belongs to cluster {}, but the repository belongs to {}", base.cluster_id, self.cluster_id);
         Err(Error::damaged(&manifest::object(id), what))
     }
 

@@ -101,7 +101,7 @@ impl Access {
             let file = open_unless_link(path)?;
             file.set_permissions(Permissions::from_mode(found.mode() & 0o7777 & !unwanted))?;
             if file.metadata()?.mode() & unwanted != 0 {
-                return Err(io::Error::other("the file system ignores modes"));
+                return Err(io::Error::other("the file system ignores permission changes"));
             }
             Ok(true)
         });

@@ -185,8 +185,11 @@ mod tests {
             ("gs://my bucket", "invalid bucket name"),
             (&format!("{bucket}&zone=1"), "unknown option \"zone\""),
             (&format!("{bucket}&ca-file=/nowhere"), "cannot read /nowhere"),
-            (&format!("{bucket}&encrypt-to=age1x"), "encrypt-to is a public key of age (age1...), not what was given"),
-            ("/x?encrypt-to=AGE", "encrypt-to is a public key of age"),
+            (
+                &format!("{bucket}&encrypt-to=age1x"),
+                "encrypt-to must be an age public key (age1...), not the given value",
+            ),
+            ("/x?encrypt-to=AGE", "encrypt-to must be an age public key"),
             ("/x?identity=/nowhere", "cannot read /nowhere"),
             ("/x?region=y", "a directory takes only encrypt-to and identity"),
         ] {

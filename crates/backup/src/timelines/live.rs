@@ -77,7 +77,9 @@ impl<'m> Live<'m> {
     pub(crate) fn position(&self) -> Result<(u64, u64), Error> {
         let number = |key| {
             let bytes = self.meta(key)?.and_then(|bytes| bytes.try_into().ok());
-            bytes.map(u64::from_be_bytes).ok_or_else(|| Error::Source(io::Error::other("meta has no position")))
+            bytes.map(u64::from_be_bytes).ok_or_else(|| {
+                Error::Source(io::Error::other("the store's meta bucket has no valid raft term or index"))
+            })
         };
         Ok((number("term")?, number("consistent_index")?))
     }

@@ -48,11 +48,7 @@ static START: Command = Command {
         Flag::text("discovery-srv", "", "Find the endpoints in this domain's SRV records"),
         Flag::text("discovery-srv-name", "", "Suffix of the service name in the SRV records"),
         Flag::boolean("insecure-discovery", "Do not verify the endpoints that --discovery-srv finds"),
-        Flag::text(
-            "trusted-ca-file",
-            "",
-            "Authorities that the endpoints found by --discovery-srv are checked against",
-        ),
+        Flag::text("trusted-ca-file", "", "CA certificates that verify the endpoints found by --discovery-srv"),
         Flag::list("endpoints", "127.0.0.1:2379", "Client addresses of the members, separated by commas"),
         Flag::duration("retry-delay", "1m0s", "Time after which an unreachable member is tried again"),
     ],

@@ -207,7 +207,8 @@ fn introduce(plan: &Plan) {
     let count = if plan.members == 1 { "One member is".to_owned() } else { format!("{} members are", plan.members) };
     let program = std::env::args_os().next().unwrap_or_default();
     let (program, endpoints, dir) = (program.display(), plan.endpoints(), plan.dir.display());
-    let failover = if plan.members == 3 { "\nKill one of them to see a failover: the other two go on.\n" } else { "" };
+    let failover =
+        if plan.members == 3 { "\nKill one of them to see a failover: the other two keep serving.\n" } else { "" };
     say(&format!(
         "{count} ready. Data and logs are in {dir}.\n\n  endpoints  {endpoints}\n  try        {program} ctl \
          --endpoints={endpoints} put greeting hello\n  console    {program} console \

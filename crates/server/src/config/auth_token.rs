@@ -25,7 +25,7 @@ pub fn parse(text: &str) -> Result<Option<Arc<SignedTokens>>, String> {
         let (name, value) = part
             .split_once('=')
             .filter(|(_, value)| !value.contains('='))
-            .ok_or_else(|| format!("{INVALID}: {part:?} is no name=value"))?;
+            .ok_or_else(|| format!("{INVALID}: {part:?} is not in the form name=value"))?;
         if options.insert(name, value).is_some() {
             return Err(format!("{INVALID}: {name} is given twice"));
         }
@@ -33,7 +33,7 @@ pub fn parse(text: &str) -> Result<Option<Arc<SignedTokens>>, String> {
     match kind {
         "simple" => Ok(None),
         "jwt" => signed(options).map(Some),
-        other => Err(format!("{INVALID}: unknown token type {other:?}; there are simple and jwt")),
+        other => Err(format!("{INVALID}: unknown token type {other:?}; expected simple or jwt")),
     }
 }
 
@@ -42,7 +42,7 @@ fn signed(mut options: BTreeMap<&str, &str>) -> Result<Arc<SignedTokens>, String
     let ttl = match take("ttl") {
         None => DEFAULT_TTL,
         Some(text) => {
-            let nanos = parse_duration(text).map_err(|_| format!("{INVALID}: ttl {text:?} is no duration"))?;
+            let nanos = parse_duration(text).map_err(|_| format!("{INVALID}: ttl {text:?} is not a valid duration"))?;
             Duration::from_nanos(u64::try_from(nanos).unwrap_or(0))
         }
     };

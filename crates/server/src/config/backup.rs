@@ -87,10 +87,18 @@ mod tests {
         assert_eq!(line.interval(0), Duration::from_secs(12 * 3600));
         for (urls, flags, told) in [
             (&["backups"][..], good, "--backup-repo: backups: a repository is a folder"),
-            (&["/b"], Flags { keep: "all", ..good }, "--backup-keep: \"all\" is no rule"),
+            (&["/b"], Flags { keep: "all", ..good }, "--backup-keep: \"all\" is not a valid retention rule"),
             (&["/b"], Flags { interval: Duration::ZERO, ..good }, "--backup-interval must be >0"),
-            (&["/b"], Flags { schedule: "daily", ..good }, "--backup-schedule: \"daily\" is no line of cron"),
-            (&["/b"], Flags { drill_schedule: "x", ..good }, "--backup-drill-schedule: \"x\" is no line of cron"),
+            (
+                &["/b"],
+                Flags { schedule: "daily", ..good },
+                "--backup-schedule: \"daily\" is not a valid cron expression",
+            ),
+            (
+                &["/b"],
+                Flags { drill_schedule: "x", ..good },
+                "--backup-drill-schedule: \"x\" is not a valid cron expression",
+            ),
         ] {
             let error = parse(urls, flags).expect_err("wrong");
             assert!(error.starts_with(told), "{error}");

@@ -44,14 +44,14 @@ const fn no_effect(name: &'static str, stage: Stage, default: bool, why: &'stati
 /// All feature gates of etcd 3.7.
 pub const GATES: &[Gate] = &[
     gate("CompactHashCheck", Stage::Alpha, false),
-    no_effect("FastLeaseKeepAlive", Stage::Beta, true, "renewing never waits for what is applied"),
+    no_effect("FastLeaseKeepAlive", Stage::Beta, true, "lease renewals never wait for entries to be applied"),
     gate("InitialCorruptCheck", Stage::Alpha, false),
     gate("LeaseCheckpoint", Stage::Alpha, false),
-    no_effect("LeaseCheckpointPersist", Stage::Alpha, false, "what a checkpoint says is always kept"),
+    no_effect("LeaseCheckpointPersist", Stage::Alpha, false, "lease checkpoints are always persisted"),
     gate("PriorityRequest", Stage::Alpha, false),
     gate("SetMemberLocalAddr", Stage::Alpha, false),
     no_effect("StopGRPCServiceOnDefrag", Stage::Alpha, false, "requests are served while space is reclaimed"),
-    no_effect("TxnModeWriteWithSharedBuffer", Stage::Beta, true, "there is no such buffer"),
+    no_effect("TxnModeWriteWithSharedBuffer", Stage::Beta, true, "transactions do not use a shared buffer"),
 ];
 
 /// The value of each gate.

@@ -51,7 +51,9 @@ fn of_manifest(invocation: Invocation, review: &mut FlagReview) -> Result<Values
     review.unchecked.extend(unresolved.iter().map(|name| format!("{name} gets its value when the pod starts")));
     let names = environment.iter().map(|(name, _)| name).chain(&unresolved);
     for name in names.filter(|name| OWN_VARIABLES.iter().any(|own| name.starts_with(own))) {
-        review.unchecked.push(format!("Dolmen may read {name} as its own setting: rename it if it is a script's"));
+        review.unchecked.push(format!(
+            "Dolmen may read {name} as its own setting: rename the variable if it is meant for a script"
+        ));
     }
     let mut values = Values::of_arguments(arguments).map_err(|error| error.to_string())?;
     if let Some(file) = values.config_file(&environment) {

@@ -141,8 +141,8 @@ impl StatefulSet {
         if self.allows_insecure_peers || is_tls && tls.trusted_ca_file.is_some() {
             return Ok(());
         }
-        Err("whoever reaches the peer port could change the cluster: use https peer URLs with --statefulset-peer-ca or \
-             --peer-trusted-ca-file, or accept this with --statefulset-insecure-peers"
+        Err("anyone who can reach the peer port could change the cluster: use https peer URLs with \
+            --statefulset-peer-ca or --peer-trusted-ca-file, or accept this with --statefulset-insecure-peers"
             .into())
     }
 }

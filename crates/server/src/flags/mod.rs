@@ -77,14 +77,14 @@ const fn no_effect(
 }
 
 const NO_BBOLT: &str = "the store is not bbolt";
-const NO_PAUSE: &str = "Skipping defragmentation: reclaim works beside requests";
+const NO_PAUSE: &str = "Skipping defragmentation: space is reclaimed in the background";
 
 /// All flags, in the order of the help. [`crate::flags::old`] has those of older releases.
 pub const FLAGS: &[Group] = &[
     Group {
         title: "Member",
         flags: &[
-            flag("name", FlagKind::Text, "default", "This member's name, as --initial-cluster has it."),
+            flag("name", FlagKind::Text, "default", "This member's name, as listed in --initial-cluster."),
             flag(
                 "config-file",
                 FlagKind::Text,
@@ -102,12 +102,13 @@ pub const FLAGS: &[Group] = &[
                 "keep-imported",
                 FlagKind::Bool,
                 "true",
-                "Keep etcd's files after importing its data directory. Those of an unused restore stay only if this is given.",
+                "Keep etcd's files after importing its data directory. The files of a freshly restored snapshot \
+                 are kept only if this flag is set explicitly.",
             ),
-            flag("listen-client-urls", FlagKind::Urls, "http://localhost:2379", "Where clients are served."),
-            flag("listen-client-http-urls", FlagKind::Urls, "", "Where HTTP is served to clients, apart from gRPC."),
+            flag("listen-client-urls", FlagKind::Urls, "http://localhost:2379", "URLs to listen on for clients."),
+            flag("listen-client-http-urls", FlagKind::Urls, "", "URLs for client HTTP requests, separate from gRPC."),
             flag("listen-metrics-urls", FlagKind::Urls, "", "Additional URLs that serve only health and metrics."),
-            flag("listen-peer-urls", FlagKind::Urls, "http://localhost:2380", "Where other members are served."),
+            flag("listen-peer-urls", FlagKind::Urls, "http://localhost:2380", "URLs to listen on for peers."),
             flag("heartbeat-interval", FlagKind::Uint, "100", "Milliseconds between two heartbeats of a leader."),
             flag("election-timeout", FlagKind::Uint, "1000", "Milliseconds without a leader before an election."),
             flag(
@@ -123,16 +124,21 @@ pub const FLAGS: &[Group] = &[
                 "5000",
                 "Entries kept after a snapshot for slow followers.",
             ),
-            flag("quota-backend-bytes", FlagKind::Int, "0", "Live bytes above which nothing is written; 0 is 2 GiB."),
+            flag(
+                "quota-backend-bytes",
+                FlagKind::Int,
+                "0",
+                "Live data size above which writes are refused; 0 is 2 GiB.",
+            ),
             flag(
                 "quota-protection",
                 FlagKind::Text,
                 "auto",
                 "Compact early and refuse only the keys that fill the quota: always, never, auto (for Kubernetes).",
             ),
-            flag("auto-disarm", FlagKind::Bool, "true", "Lift this member's alarm NOSPACE when there is space again."),
-            flag("max-txn-ops", FlagKind::Uint, "128", "Operations in one transaction at most."),
-            flag("max-request-bytes", FlagKind::Uint, "1572864", "Bytes of one request at most."),
+            flag("auto-disarm", FlagKind::Bool, "true", "Clear this member's NOSPACE alarm when space is available."),
+            flag("max-txn-ops", FlagKind::Uint, "128", "Maximum number of operations in a transaction."),
+            flag("max-request-bytes", FlagKind::Uint, "1572864", "Maximum size of a request, in bytes."),
             flag(
                 "client-threads",
                 FlagKind::Uint,
@@ -143,7 +149,7 @@ pub const FLAGS: &[Group] = &[
                 "max-in-flight-bytes",
                 FlagKind::Size,
                 "0",
-                "Bytes that requests and answers under way may hold; 0: a quarter of memory.",
+                "Memory limit for requests and responses in flight; 0: a quarter of memory.",
             ),
             flag(
                 "scrub-interval",
@@ -167,7 +173,8 @@ pub const FLAGS: &[Group] = &[
                 "backup-repo",
                 FlagKind::List,
                 "",
-                "Where backups are kept: /folder, s3://bucket/path, gs://bucket/path or az://container/path; several by commas.",
+                "Where backups are kept: /folder, s3://bucket/path, gs://bucket/path or az://container/path; \
+                 separate several with commas.",
             ),
             flag(
                 "backup-encrypt-to",
@@ -206,13 +213,13 @@ pub const FLAGS: &[Group] = &[
                 "within=48h,daily=14,weekly=8,monthly=12",
                 "Retention policy for backups; also hourly=N, max-bytes=200GiB.",
             ),
-            flag("max-concurrent-streams", FlagKind::Uint, "4294967295", "Streams of one client connection at most."),
+            flag("max-concurrent-streams", FlagKind::Uint, "4294967295", "Maximum streams per client connection."),
             no_effect(
                 "grpc-keepalive-min-time",
                 FlagKind::Duration,
                 "5s",
                 "Minimum interval between a client's pings.",
-                "pings are answered, never punished",
+                "clients are never disconnected for frequent pings",
             ),
             flag(
                 "grpc-keepalive-interval",
@@ -248,7 +255,7 @@ pub const FLAGS: &[Group] = &[
                 FlagKind::Bool,
                 "false",
                 "Listen on a port that is in TIME_WAIT.",
-                "it is always so",
+                "address reuse is always enabled",
             ),
             no_effect(
                 "raft-read-timeout",
@@ -286,7 +293,7 @@ pub const FLAGS: &[Group] = &[
             flag("advertise-client-urls", FlagKind::Urls, "http://localhost:2379", "Where clients reach this member."),
             flag("pre-vote", FlagKind::Bool, "true", "Ask whether an election could be won before calling it."),
             flag("strict-reconfig-check", FlagKind::Bool, "true", "Refuse member changes that would cost the quorum."),
-            flag("max-learners", FlagKind::Int, "1", "Learners at a time at most."),
+            flag("max-learners", FlagKind::Int, "1", "Maximum number of learners in the cluster."),
             flag("read-replica", FlagKind::Bool, "false", "Serve all calls while this member is a learner."),
             flag(
                 "leader-priority",
@@ -301,7 +308,7 @@ pub const FLAGS: &[Group] = &[
                 "How --auto-compaction-retention is read: periodic or revision.",
             ),
             flag("auto-compaction-retention", FlagKind::Text, "0", "What auto-compaction keeps: a time, or revisions."),
-            flag("force-new-cluster", FlagKind::Bool, "false", "Make a cluster of this member alone out of its data."),
+            flag("force-new-cluster", FlagKind::Bool, "false", "Start a one-member cluster from this member's data."),
             flag("discovery-token", FlagKind::Text, "", "Token of the discovery service."),
             flag("discovery-endpoints", FlagKind::List, "", "Endpoints of the discovery service."),
             flag("discovery-dial-timeout", FlagKind::Duration, "2s", "Connection timeout for the discovery service."),
@@ -382,7 +389,7 @@ pub const FLAGS: &[Group] = &[
         flags: &[
             flag("cert-file", FlagKind::Text, "", "Certificate of this server."),
             flag("key-file", FlagKind::Text, "", "Private key of --cert-file."),
-            flag("client-cert-auth", FlagKind::Bool, "false", "Demand certificates of clients."),
+            flag("client-cert-auth", FlagKind::Bool, "false", "Require certificates from clients."),
             flag(
                 "trusted-ca-file",
                 FlagKind::Text,
@@ -390,11 +397,11 @@ pub const FLAGS: &[Group] = &[
                 "CA certificates that verify clients; makes client certificates required.",
             ),
             flag("client-crl-file", FlagKind::Text, "", "Certificates of clients that are revoked."),
-            flag("client-cert-allowed-hostname", FlagKind::List, "", "Host names of clients that are let in."),
+            flag("client-cert-allowed-hostname", FlagKind::List, "", "Allowed host names in client certificates."),
             flag("client-cert-file", FlagKind::Text, "", "Certificate this server shows when it is a client itself."),
             flag("client-key-file", FlagKind::Text, "", "Private key of --client-cert-file."),
             flag("auto-tls", FlagKind::Bool, "false", "Create a self-signed certificate if --cert-file is not set."),
-            flag("cors", FlagKind::Text, "*", "Origins that browsers may come from; * is any."),
+            flag("cors", FlagKind::Text, "*", "Allowed origins of browser requests (CORS); * is any."),
             flag("host-whitelist", FlagKind::Text, "*", "Hosts that plain HTTP requests may name; * is any."),
         ],
     },
@@ -403,7 +410,7 @@ pub const FLAGS: &[Group] = &[
         flags: &[
             flag("peer-cert-file", FlagKind::Text, "", "Certificate shown to other members."),
             flag("peer-key-file", FlagKind::Text, "", "Private key of --peer-cert-file."),
-            flag("peer-client-cert-auth", FlagKind::Bool, "false", "Demand certificates of other members."),
+            flag("peer-client-cert-auth", FlagKind::Bool, "false", "Require certificates from other members."),
             flag(
                 "peer-trusted-ca-file",
                 FlagKind::Text,
@@ -411,8 +418,8 @@ pub const FLAGS: &[Group] = &[
                 "CA certificates that verify other members; makes their certificates required.",
             ),
             flag("peer-crl-file", FlagKind::Text, "", "Certificates of members that are revoked."),
-            flag("peer-cert-allowed-cn", FlagKind::List, "", "Common names of members that are let in."),
-            flag("peer-cert-allowed-hostname", FlagKind::List, "", "Host names of members that are let in."),
+            flag("peer-cert-allowed-cn", FlagKind::List, "", "Allowed common names in peer certificates."),
+            flag("peer-cert-allowed-hostname", FlagKind::List, "", "Allowed host names in peer certificates."),
             flag("peer-client-cert-file", FlagKind::Text, "", "Certificate shown when dialling other members."),
             flag("peer-client-key-file", FlagKind::Text, "", "Private key of --peer-client-cert-file."),
             flag(
@@ -432,7 +439,7 @@ pub const FLAGS: &[Group] = &[
                 "cipher-suites",
                 FlagKind::List,
                 "",
-                "Suites of TLS 1.2, by Go's names; all that are safe if not given.",
+                "TLS 1.2 cipher suites, by their Go names; default: all secure suites.",
             ),
             flag("tls-min-version", FlagKind::Text, "TLS1.2", "Lowest TLS version: TLS1.2 or TLS1.3."),
             flag("tls-max-version", FlagKind::Text, "", "Highest TLS version: TLS1.2 or TLS1.3; any if not given."),
@@ -455,7 +462,7 @@ pub const FLAGS: &[Group] = &[
                 "false",
                 "Keep applying new users, passwords and prefixes from the folder of --initial-users. Deletes no user.",
             ),
-            flag("bcrypt-cost", FlagKind::Uint, "10", "What hashing a password costs, 4 to 31."),
+            flag("bcrypt-cost", FlagKind::Uint, "10", "bcrypt cost for hashing passwords, 4 to 31."),
         ],
     },
     Group {
@@ -471,7 +478,7 @@ pub const FLAGS: &[Group] = &[
                 "",
                 "Where to log changes, logins and denied requests as JSON lines: a file, stderr, stdout or systemd/journal.",
             ),
-            flag("enable-log-rotation", FlagKind::Bool, "false", "Begin new log files as they grow."),
+            flag("enable-log-rotation", FlagKind::Bool, "false", "Rotate log files when they reach a size limit."),
             flag(
                 "log-rotation-config-json",
                 FlagKind::Text,
@@ -533,23 +540,23 @@ pub const FLAGS: &[Group] = &[
                 FlagKind::Int,
                 "0",
                 "Revisions that a compaction deletes at once.",
-                "compaction moves a mark",
+                "compaction only advances the compact revision",
             ),
             no_effect(
                 "compaction-sleep-interval",
                 FlagKind::Duration,
                 "0s",
                 "Pause between the batches of a compaction.",
-                "compaction moves a mark",
+                "compaction only advances the compact revision",
             ),
-            flag("version", FlagKind::Bool, "false", "Show the versions, and end."),
+            flag("version", FlagKind::Bool, "false", "Print the versions and exit."),
         ],
     },
 ];
 
 /// A setting that etcd has only in the configuration file, as `allowed-cn` of `client-transport-security`.
 pub const CLIENT_ALLOWED_CN: Flag =
-    flag("client-cert-allowed-cn", FlagKind::List, "", "Common names of clients that are let in.");
+    flag("client-cert-allowed-cn", FlagKind::List, "", "Allowed common names in client certificates.");
 
 /// All flags without their groups.
 pub fn all() -> impl Iterator<Item = &'static Flag> {

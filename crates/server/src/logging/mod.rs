@@ -131,7 +131,7 @@ impl Sink {
         let (level, line) = match item {
             Item::Line(level, line) => (level, line),
             Item::Dropped(count) => {
-                let message = "dropped log lines while this output did not take them".to_owned();
+                let message = "dropped log lines while this log output was blocked".to_owned();
                 let fields = Fields { message, rest: Map::from_iter([("lines".to_owned(), count.into())]) };
                 (Level::WARN, format(Level::WARN, format!("dolmen/logging.rs:{}", line!()), fields))
             }

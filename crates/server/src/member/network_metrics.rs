@@ -36,7 +36,7 @@ pub fn families(local: MemberId, stats: Arc<NetworkStats>, rooms: Rooms) -> Extr
 fn connections(page: &mut Page, rooms: &Rooms) {
     type Value = fn(&Room) -> f64;
     let families: [(&str, Type, &str, Value); 3] = [
-        ("dolmen_connections_limit", Type::Gauge, "Connections that a port holds at most.", |room| {
+        ("dolmen_connections_limit", Type::Gauge, "Maximum number of connections on a port.", |room| {
             room.capacity() as f64
         }),
         (

@@ -43,7 +43,7 @@ impl PeerPort {
             ext::CONFIRM_PATH if self.auth.confirm(&request.headers) => {
                 response(StatusCode::OK, "application/json", ext::CONFIRMED)
             }
-            ext::CONFIRM_PATH => forbidden("this member has no such request open"),
+            ext::CONFIRM_PATH => forbidden("this member has no pending request with this proof"),
             ext::RECORD_PATH | ext::PAST_PATH | ext::AUTHORS_PATH => self.read_store(request).await,
             // etcd stops all writes if a member's hash differs, and skips a member that gives none.
             "/members/hashkv" if self.node.is_shadow() => forbidden("a shadow takes no part in corruption checks"),

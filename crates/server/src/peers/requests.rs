@@ -99,7 +99,7 @@ async fn hash(
         reason = match client.get_hashkv(&url, cluster, revision, limit).await {
             Ok(answer) if answer.status == 200 => match parse(&answer.body) {
                 Some(hash) => return Ok(hash),
-                None => format!("{text} gave no hash"),
+                None => format!("{text} did not return a hash"),
             },
             Ok(answer) => String::from_utf8_lossy(&answer.body).trim().to_owned(),
             Err(error) => error.to_string(),

@@ -90,7 +90,7 @@ fn remedy(kind: ErrorKind) -> &'static str {
              --data-dir"
         }
         ErrorKind::ReadOnlyFilesystem => "; make the file system writable, or choose another --data-dir",
-        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => "; make room on the disk and start again",
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => "; free some disk space and start again",
         ErrorKind::NotADirectory | ErrorKind::IsADirectory | ErrorKind::AlreadyExists => {
             "; something else lies where the member keeps its files: move it away, or choose another --data-dir"
         }

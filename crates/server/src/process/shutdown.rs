@@ -81,7 +81,7 @@ pub fn report(name: &str, outcome: Outcome, stopped_by: Option<SignalKind>) -> E
             ExitCode::SUCCESS
         }
         Some(Ok(StopReason::Fatal(error))) => {
-            tracing::error!(error, "the state machine cannot go on; restore this member from its peers or a backup");
+            tracing::error!(error, "the state machine cannot continue; restore this member from its peers or a backup");
             ExitCode::from(EXIT_DATA)
         }
         // It was logged when it happened.

@@ -298,7 +298,8 @@ impl RepositoryWorker {
         let mut archive = match held.take() {
             Some(archive) => archive,
             None => {
-                let ended = || Error::NeedsBase { why: "another attempt has just found that out".into() };
+                let ended =
+                    || Error::NeedsBase { why: "a concurrent attempt found that a new base backup is needed".into() };
                 let archive = Archive::open(&repository, known.ok_or_else(ended)?, &live)?;
                 self.archiving.state.lock().asked = None;
                 archive
@@ -360,7 +361,7 @@ pub fn families(backups: Arc<Backups>) -> ExtraMetrics {
         (
             "dolmen_archive_lag_seconds",
             Type::Gauge,
-            "How old the oldest change may be that is not in the repository yet; 0 where this member does not archive.",
+            "Upper bound on the age of the oldest unarchived change; 0 where this member does not archive.",
             |state| state.synced.map_or(0.0, |synced| synced.elapsed().as_secs_f64()),
         ),
         ("dolmen_archive_last_revision", Type::Gauge, "The last revision that this member has archived.", |state| {

@@ -250,7 +250,7 @@ async fn accuse(services: &Services, member: Option<MemberId>) {
     if !has_go_member(services).await {
         tracing::warn!(
             member = shown(member),
-            "no alarm is raised: a member that a majority holds for wrong stops by itself, and the others go on"
+            "no alarm is raised: a member whose data differs from the majority stops serving, and the others continue"
         );
         return;
     }

@@ -160,12 +160,12 @@ async fn fetch(services: &Services, source: &Other, to: i64, limit: u64) -> Resu
     let (mut next, mut fits) = (Some(Revision::default()), true);
     while let Some(from) = next {
         let path = HistoryQuery { from, to }.path();
-        let page: PastPage = ask(services, &source.1, &path).await?.ok_or("it has become a Go member")?;
+        let page: PastPage = ask(services, &source.1, &path).await?.ok_or("the source member now runs etcd")?;
         copied.floor = copied.floor.max(oldest(&page));
         copied.thinned_to = copied.thinned_to.max(if page.thinned_from > 0 { page.floor } else { 0 });
         copied.routine_to = copied.routine_to.max(if page.routine_from > 0 { page.thinned_from } else { 0 });
         if copied.floor >= to {
-            return Err("it has forgotten meanwhile what is missing here".into());
+            return Err("the source member has since dropped the missing history".into());
         }
         next = Some(Revision::new(page.next_main, page.next_sub)).filter(|next| next.main > 0);
         let before = batch.len();
@@ -202,7 +202,7 @@ async fn written(reader: &Reader, records: u64) -> Result<(), String> {
             sleep(POLL).await;
         }
     };
-    timeout(WRITTEN, done).await.map_err(|_| "the store does not write it: is the disk full?".into())
+    timeout(WRITTEN, done).await.map_err(|_| "timed out writing the copied history: is the disk full?".into())
 }
 
 /// Adds records after checking that they are in order, from `from` on and before `next`.
@@ -212,7 +212,7 @@ fn take(records: Vec<PastRecord>, from: Revision, next: Revision, batch: &mut Ve
         let rev = Revision::new(main, sub);
         let is_sound = rev >= least && rev < next && u32::try_from(sub).is_ok();
         let record = dolmen_mvcc::record(rev, tombstone, payload).filter(|_| is_sound);
-        batch.push(record.ok_or_else(|| format!("it sent something else than a record at revision {main}"))?);
+        batch.push(record.ok_or_else(|| format!("the source member sent an invalid record at revision {main}"))?);
         least = Revision::new(main, sub + 1);
     }
     Ok(())
@@ -224,7 +224,7 @@ pub(super) async fn ask<M: Message + Default>(
     urls: &[String],
     path: &str,
 ) -> Result<Option<M>, String> {
-    let mut error = "it has no peer URL".to_owned();
+    let mut error = "the member has no peer URL".to_owned();
     for url in urls.iter().filter_map(|url| PeerUrl::parse(url).ok()) {
         match services.auth.get(&services.client, &url, path, TIMEOUT).await {
             Ok(page) => return page.map(M::decode).transpose().map_err(|error| error.to_string()),

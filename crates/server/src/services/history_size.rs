@@ -107,7 +107,8 @@ impl Round {
             tracing::info!(
                 bytes,
                 complete_from,
-                "thinned out routine objects, or old versions of the keys that change most"
+                "thinned out the history: dropped routine objects such as Events, or old versions of frequently \
+                 changed keys"
             );
         }
         // Compression, or the previous round's request, may have made it smaller meanwhile.

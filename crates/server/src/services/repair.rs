@@ -55,7 +55,7 @@ pub async fn keep(services: Services, damage: Arc<Damage>) {
                 Err(why) => {
                     let what = format!("the record of revision {}.{} is damaged: {why}", revision.main, revision.sub);
                     if damage.explain(revision, &what) {
-                        tracing::error!(error = what, "a record of the store cannot be mended");
+                        tracing::error!(error = what, "a record of the store cannot be repaired");
                     }
                 }
             }
@@ -89,11 +89,9 @@ async fn mend(services: &Services, revision: Revision) -> Result<(), String> {
     };
     let damaged = tokio::task::spawn_blocking(beside).await.map_err(|error| error.to_string())?;
     if damaged.is_empty() {
-        return Err(
-            "it is in the file that is still written; it can be mended once that is sealed, which a compaction and \
-                    etcdctl defrag bring about"
-                .to_owned(),
-        );
+        return Err("it is in the active segment, and can be repaired once that segment is sealed: compact, then run \
+             etcdctl defrag"
+            .to_owned());
     }
     let mut records = Vec::with_capacity(damaged.len());
     for (at, lost) in damaged {
@@ -117,7 +115,7 @@ async fn mend(services: &Services, revision: Revision) -> Result<(), String> {
             sleep(POLL).await;
         }
     };
-    timeout(REWRITTEN, well).await.map_err(|_| "its segment could not be written anew: is the disk full?".to_owned())
+    timeout(REWRITTEN, well).await.map_err(|_| "its segment could not be rewritten: is the disk full?".to_owned())
 }
 
 /// Fetches the lost payload from the first member that has it. The error says what an operator can do.
@@ -145,13 +143,14 @@ fn remedy(revision: Revision, key: &[u8], silent: &[String]) -> String {
     let what = format!("value of key \"{}\" at revision {}", key.escape_ascii(), revision.main);
     if silent.is_empty() {
         return format!(
-            "no other member has its {what}; put or delete the key, unless that was done since, and compact up to the \
-             revision that this gives, which lets go of the record; or restore a backup"
+            "no other member has its {what}; put or delete the key, unless that was done since, and compact up to \
+             the revision of that write, which removes the damaged record; or restore a backup"
         );
     }
     format!(
-        "no member has told its {what} yet, and some could not be asked ({}); it is mended once one of them tells it. If \
-         they never do, read the key from one of them, put that value again, and compact up to the revision that this gives",
+        "no member has returned its {what} yet, and some could not be asked ({}); it is repaired as soon as one \
+         of them returns the value. If they never do, read the key from one of them, put that value again, and \
+         compact up to the revision of that write",
         silent.join("; ")
     )
 }

@@ -152,7 +152,7 @@ impl Keeper {
                 live_bytes,
                 quota_bytes,
                 reason = if self.is_exhausted { "disk" } else { "quota" },
-                remedy = "delete keys and compact, or make room on the disk; the alarm is lifted by itself then",
+                remedy = "delete keys and compact, or free some disk space; the alarm is then cleared automatically",
                 "no space is left: alarm NOSPACE is raised for this member"
             );
         }
@@ -203,14 +203,14 @@ impl Keeper {
             }
         }
         for id in former.into_iter().filter(|_| leads) {
-            tracing::info!(member = id.to_string(), "lifting alarm NOSPACE of what is no member any more");
+            tracing::info!(member = id.to_string(), "lifting alarm NOSPACE of a removed member");
             self.set_alarm(AlarmAction::Deactivate, id).await;
         }
     }
 
     async fn set_alarm(&self, action: AlarmAction, id: MemberId) {
         if let Err(error) = self.services.alarm(action, Some(id), AlarmType::Nospace).await {
-            tracing::warn!(error = error.to_string(), "the alarm stays as it is for now");
+            tracing::warn!(error = error.to_string(), "cannot raise or clear the NOSPACE alarm; will retry");
         }
     }
 }

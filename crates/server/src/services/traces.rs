@@ -131,10 +131,10 @@ impl Sender {
                 tracing::warn!(
                     collector,
                     error,
-                    "spans cannot be sent; they are dropped until the collector takes them"
+                    "spans cannot be sent; they are dropped until the collector accepts them"
                 );
             }
-            None if !self.taken => tracing::info!(collector, "the collector takes spans again"),
+            None if !self.taken => tracing::info!(collector, "the trace collector accepts spans again"),
             _ => {}
         }
         self.taken = failed.is_none();

@@ -226,7 +226,8 @@ async fn catch_up(node: &Handle, transport: &Transport) -> Result<(), String> {
             "etcd's leader {leader} does not connect to the shadow; check --peer-url, the addresses in --peer-cert-file, \
              and that the firewall lets every member reach that port"
         ),
-        None => "the shadow hears from no leader; check that etcd has one, and the firewall of its peer ports".into(),
+        None => "the shadow receives no messages from a leader; check that etcd has one, and the firewall of its \
+            peer ports".into(),
     })?;
     let mut waited = Duration::ZERO;
     while !node.is_published() {

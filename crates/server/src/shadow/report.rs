@@ -30,7 +30,7 @@ const PROMOTION_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The stored report, or an empty one.
 pub(super) fn load(file: &Path) -> ShadowReport {
     ShadowReport::decode(&*RealDisk.read(file).unwrap_or_default()).unwrap_or_else(|error| {
-        tracing::warn!(%error, path = %file.display(), "the shadow's report is damaged, and begins again");
+        tracing::warn!(%error, path = %file.display(), "the shadow's report is damaged; starting a new report");
         ShadowReport::default()
     })
 }
@@ -68,7 +68,10 @@ impl Shadow {
                     lag,
                 );
                 page.single("dolmen_shadow_last_gap_revision", Type::Gauge, "The end of the newest gap.", gap as f64);
-                let (help, earlier) = ("Histories that etcd did not continue.", report.earlier_timelines.len() as f64);
+                let (help, earlier) = (
+                    "Earlier timelines, which ended when etcd was restored or replaced.",
+                    report.earlier_timelines.len() as f64,
+                );
                 page.single("dolmen_shadow_earlier_timelines", Type::Gauge, help, earlier);
             }
         })
@@ -182,7 +185,10 @@ async fn own_failure(error: &Error, node: &Handle, etcd: Option<&Client>) -> Str
     {
         return "etcd no longer lists this shadow, as after a restore; start it on an empty --data-dir".into();
     }
-    format!("etcd answers, but it does not ({}); check its log, its disk, and its connections to etcd", explain(error))
+    format!(
+        "etcd answers, but the shadow does not ({}); check its log, its disk, and its connections to etcd",
+        explain(error)
+    )
 }
 
 fn record(report: &mut ShadowReport, round: Round, endpoint: &str, is_complete: bool, time: i64) {

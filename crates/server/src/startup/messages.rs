@@ -12,7 +12,7 @@ use crate::config::Config;
 pub fn describe(config: &Config, own: Option<&Newcomer>, answer: &Answer) -> String {
     let named = config.initial_cluster.len();
     match (answer, own) {
-        (Answer::Newcomer { revision: RESTORING, .. }, _) => "restores a backup".to_owned(),
+        (Answer::Newcomer { revision: RESTORING, .. }, _) => "is restoring a backup".to_owned(),
         (Answer::Newcomer { revision: JOINING, .. }, _) => {
             "waits for a running cluster, as --initial-cluster-state=existing says".to_owned()
         }
@@ -25,16 +25,20 @@ pub fn describe(config: &Config, own: Option<&Newcomer>, answer: &Answer) -> Str
             "begins at revision {revision}, and this member at {}: restore the same snapshot on all members",
             own.revision
         ),
-        (Answer::Newcomer { .. }, _) => "has not started yet itself".to_owned(),
+        (Answer::Newcomer { .. }, _) => "is also waiting for its first start".to_owned(),
         (Answer::Running(roster), Some(own)) if own.succeeds(roster) => {
-            format!("runs in another cluster ({}): stop it, if this one takes its place", hex_id(roster.cluster_id))
+            format!(
+                "runs in another cluster ({}): stop it, if this cluster replaces that one",
+                hex_id(roster.cluster_id)
+            )
         }
         (Answer::Running(roster), _) if roster.confirmed => "runs".to_owned(),
         (Answer::Running(roster), _) if roster.members.len() != named => format!(
-            "runs, has no leader that could vouch for what it knows, and lists {} members, where --initial-cluster names {named}",
+            "runs, has no leader to confirm its member list, and lists {} members, where --initial-cluster names \
+             {named}",
             roster.members.len()
         ),
-        (Answer::Running(_), _) => "runs, and has no leader that could vouch for what it knows".to_owned(),
+        (Answer::Running(_), _) => "runs, and has no leader to confirm its member list".to_owned(),
     }
 }
 
@@ -51,9 +55,10 @@ pub fn refused(config: &Config, own: Option<&Newcomer>, refusal: &Refusal) -> St
     };
     match refusal {
         Refusal::Published { id } if own.is_some_and(|own| own.revision > FIRST_REVISION) => format!(
-            "member {id} has already been bootstrapped: its cluster runs, and {dir} holds a restored snapshot, which begins a \
-             new one; if only this member lost its data, delete {dir}, {}; if the snapshot is to take the cluster's place, stop \
-             all of its members first, or restore with another --initial-cluster-token, which waits for that",
+            "member {id} has already been bootstrapped: its cluster runs, and {dir} holds a restored snapshot, \
+             which begins a new one; if only this member lost its data, delete {dir}, {}; if the snapshot is to \
+             take the cluster's place, stop all of its members first, or restore with another \
+             --initial-cluster-token, so that the restored members wait until the old ones stop",
             add_again(id),
         ),
         Refusal::Published { id } => format!(
@@ -75,8 +80,9 @@ pub fn refused(config: &Config, own: Option<&Newcomer>, refusal: &Refusal) -> St
         Refusal::Founders { cluster_id, members } => {
             let member = |member: &Member| format!("{}={}", member.name, member.peer_urls.join(","));
             format!(
-                "the members of --initial-cluster run as cluster {}, which was founded by others than --initial-cluster names (or \
-                 with another --initial-cluster-token): correct it; the cluster has {}",
+                "the members of --initial-cluster run as cluster {}, which was founded by different members than \
+                 those in --initial-cluster (or with another --initial-cluster-token): correct it; the cluster has \
+                 {}",
                 hex_id(*cluster_id),
                 members.iter().map(member).collect::<Vec<_>>().join(" ")
             )

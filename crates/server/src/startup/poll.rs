@@ -110,10 +110,11 @@ pub async fn ask<T>(
                 .collect();
             let has_answered = |found: &Result<Answer, NoAnswer>| matches!(found, Ok(Answer::Newcomer { .. }));
             let remedy = if config.existing && found.iter().all(has_answered) {
-                "nobody runs this cluster yet: if it is new, start all of its members with --initial-cluster-state=new"
+                "no member of this cluster is running yet: if it is new, start all of its members with \
+                 --initial-cluster-state=new"
             } else if config.existing {
-                "start the members that are missing; check --initial-cluster, --data-dir and the network; if the quorum is lost \
-                 for good, run dolmen rescue, then add this member again"
+                "start the members that are missing; check --initial-cluster, --data-dir and the network; if the \
+                 quorum is lost permanently, run dolmen rescue, then add this member again"
             } else {
                 "start the members that are missing; check --initial-cluster, --data-dir and the network"
             };
@@ -165,7 +166,7 @@ fn roster_of(urls: &[String], cluster_id: u64, members: Vec<Member>, confirmed: 
 }
 
 fn newcomer_of(report: &MemberReport) -> Result<Answer, NoAnswer> {
-    let cluster_id = report.cluster_id().ok_or_else(|| NoAnswer::failed("it does not say which cluster it founds"))?;
+    let cluster_id = report.cluster_id().ok_or_else(|| NoAnswer::failed("its response has no cluster ID"))?;
     Ok(Answer::Newcomer { cluster_id, revision: report.revision.unwrap_or(FIRST_REVISION) })
 }
 

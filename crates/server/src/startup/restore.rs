@@ -164,9 +164,9 @@ impl RestoreFrom {
             };
             if let Some(later) = Recovery::continued_in(site, &other) {
                 return Err(format!(
-                    "this repository was restored before, and that cluster has made its backups in {}: timeline {}. To continue \
-                     with its newest state, name that repository in --restore-from, with to=latest. To go back all the same, \
-                     restore each member with `dolmen restore`",
+                    "this repository was restored before, and that cluster has made its backups in {}: timeline \
+                     {}. To continue with its newest state, name that repository in --restore-from, with \
+                     to=latest. To restore the older state anyway, restore each member with `dolmen restore`",
                     without_keys(url),
                     other.describe(later)
                 ));
@@ -194,9 +194,9 @@ impl RestoreFrom {
             && let Some(earlier) = recovery.restored_before(site, &request)
         {
             return Err(format!(
-                "this was restored before, and that cluster has made backups: timeline {}. Restoring it again would drop what \
-                 was written since. To continue with the newest state, use to=latest without timeline=. To go back all the \
-                 same, restore each member with `dolmen restore`",
+                "this was restored before, and that cluster has made backups: timeline {}. Restoring it again \
+                 would drop what was written since. To continue with the newest state, use to=latest without \
+                 timeline=. To restore the older state anyway, restore each member with `dolmen restore`",
                 site.describe(earlier)
             ));
         }
@@ -229,7 +229,7 @@ impl RestoreFrom {
         tracing::warn!(
             repository = self.url,
             cluster_id = hex_id(running.cluster_id),
-            "--restore-from is ignored: the other members run a cluster, which this one is to be a part of"
+            "--restore-from is ignored: the other members run a cluster, which this member will join"
         );
         Ok(())
     }
@@ -257,8 +257,8 @@ impl Prepared {
         let Summary { time_ms, keys, newer_revisions, lost_writes, outdated_token, .. } =
             recovery.summary(site, wanted);
         let time = moment::describe(time_ms as i64, &ZonedDateTime::now());
-        tracing::info!(time, keys, newer_revisions, "the state that is restored");
-        let warn = |warning: &str| tracing::warn!(repository, warning, "about the backup that is restored");
+        tracing::info!(time, keys, newer_revisions, "selected the state to restore");
+        let warn = |warning: &str| tracing::warn!(repository, warning, "the backup being restored has a warning");
         state.warnings.iter().chain(&lost_writes).chain(&outdated_token).for_each(|warning| warn(warning));
         // A restore by hand or by an earlier release may have been killed, and its files take the room that this one needs.
         dolmen_backup::remove_snapshot(&options.snapshot)

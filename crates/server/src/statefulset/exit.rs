@@ -119,5 +119,5 @@ pub fn restart() -> Failure {
         Ok(program) => Command::new(program).arg0(name).args(arguments).exec(),
         Err(error) => error,
     };
-    Failure { what: "cannot start again", text: error.to_string(), code: 1 }
+    Failure { what: "cannot restart the process", text: error.to_string(), code: 1 }
 }

@@ -35,7 +35,7 @@ pub enum ApiError {
     Token(#[source] std::io::Error),
     #[error("the Kubernetes API answers {status} for {path}: {message}")]
     Status { path: String, status: StatusCode, message: String },
-    #[error("the answer for {path} is no {kind}")]
+    #[error("the answer for {path} is not a valid {kind}")]
     Malformed { path: String, kind: &'static str },
     #[error("the cluster record in the ConfigMap {name} cannot be used")]
     Record { name: String, source: RecordError },

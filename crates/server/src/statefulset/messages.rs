@@ -15,7 +15,7 @@ use crate::process::failure::{EXIT_DATA, Failure};
 /// The message of a pod that has no running member.
 pub const CANNOT_START: &str = "this pod cannot start yet";
 /// The remedy for what passes by itself.
-pub const NONE: &str = "none; this is tried again";
+pub const NONE: &str = "no action needed; this is retried automatically";
 
 /// How long a wait lasts before it is logged, and the time between two equal lines.
 const SILENCE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(30));
@@ -133,7 +133,7 @@ pub fn occupied(set: &StatefulSet, pods: &[Ordinal]) -> Notice {
 pub fn wait(set: &StatefulSet, wait: &Wait, round: &Round) -> Notice {
     match wait {
         Wait::NotWanted => {
-            (format!("the StatefulSet has {} replicas", round.seen.replicas), "none; this pod is going".into())
+            (format!("the StatefulSet has {} replicas", round.seen.replicas), "no action needed; this pod is being removed".into())
         }
         Wait::Duplicate => (
             format!("another pod answers at {}", set.url(set.ordinal)),
@@ -157,7 +157,7 @@ pub fn wait(set: &StatefulSet, wait: &Wait, round: &Round) -> Notice {
         ),
         Wait::Silent(pods) => silent(set, pods, round),
         Wait::Founding => {
-            ("the founders have not started yet".into(), "if this lasts, see the logs of the other pods".into())
+            ("the initial members have not started yet".into(), "if this lasts, see the logs of the other pods".into())
         }
     }
 }
@@ -170,9 +170,9 @@ pub fn silent(set: &StatefulSet, pods: &[Ordinal], round: &Round) -> Notice {
     if needed > round.seen.replicas {
         return (reason, format!("scale back up, and down again once all are ready: {}", scale(set, needed)));
     }
-    let remedy = "see why they do not run or cannot be reached. If the volume of one is lost for good, delete its \
-                  PersistentVolumeClaim and the pod. The StatefulSet needs podManagementPolicy: Parallel, and its Service \
-                  publishNotReadyAddresses";
+    let remedy = "see why they do not run or cannot be reached. If a pod's volume is permanently lost, delete its \
+        PersistentVolumeClaim and the pod. The StatefulSet needs podManagementPolicy: Parallel, and its Service \
+        publishNotReadyAddresses";
     (reason, remedy.into())
 }
 
@@ -252,8 +252,8 @@ pub fn other_cluster(set: &StatefulSet, own: ClusterId, other: ClusterId) -> Not
 pub fn failed(set: &StatefulSet, failure: &Failure) -> Notice {
     let remedy = match failure.code {
         EXIT_DATA => format!(
-            "to give up this volume, delete the PersistentVolumeClaim of {} and the pod. It then joins again; if the others have no \
-             quorum, their log says how to go on",
+            "to give up this volume, delete the PersistentVolumeClaim of {} and the pod. It then joins again; if \
+             the others have no quorum, their log says what to do next",
             set.pod(set.ordinal)
         ),
         _ => "remove the cause, and keep the volume; the pod tries again by itself".to_owned(),

@@ -70,7 +70,9 @@ async fn follow(pod: &Pod, name: &str, issuer: &mut Option<Authority>) -> Result
         .ok_or_else(|| invalid(format!("the Secret {name} must have both {CERTIFICATE} and {KEY}, or neither")))?;
     if issuer.as_ref() != Some(&ca) {
         issue(&ca, &pod.set, &PeerFiles::of(&pod.volume.data_dir)).map_err(|error| match error {
-            TlsError::Write { .. } => (explained(&error), "make the volume writable; this is tried again".into()),
+            TlsError::Write { .. } => {
+                (explained(&error), "make the volume writable; the pod retries automatically".into())
+            }
             _ => invalid(explained(&error)),
         })?;
         tracing::info!(secret = name, "issued a peer certificate");

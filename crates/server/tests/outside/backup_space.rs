@@ -156,7 +156,7 @@ fn a_drill_leaves_room_although_the_archive_is_compressed() {
         // The headroom is 294 MiB, and an empty member takes 384 MiB. The rest holds the store only once.
         let others = fill(volume, "others", 720 * MIB);
         let refused = member.backup(&["drill"]).expect_err("no room");
-        assert!(refused.contains("too little room"), "{refused}");
+        assert!(refused.contains("not enough free disk space"), "{refused}");
         fs::remove_file(others).expect("removed");
         member.backup(&["drill"]).expect("room");
     });

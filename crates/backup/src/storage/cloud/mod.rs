@@ -79,7 +79,7 @@ impl<'u> Bucket<'u> {
             Service::S3 => s3::lifecycle_request(self.name, options, environment).await?,
             Service::Gcs => gcs::lifecycle_request(self.name, options, environment).await?,
             Service::Azure => {
-                return Err("Azure shows them only in the management policy of the storage account".into());
+                return Err("Azure shows lifecycle rules only in the management policy of the storage account".into());
             }
         };
         lifecycle::age_limit(&client, &request, self.path).await

@@ -146,11 +146,11 @@ impl Service {
                 let problem = format!("systemd ignores the line `{name}` in {path}");
                 self.mistakes.push(Mistake { problem, fix: "Remove the word `export` from each line" });
             } else if name.starts_with("ETCD_") && value.contains(" #") {
-                let problem = format!("systemd takes the comment after {name} in {path} for a part of its value");
+                let problem = format!("systemd reads the comment after {name} in {path} as part of its value");
                 self.mistakes.push(Mistake { problem, fix: "Move each comment to a line of its own" });
             } else if name.starts_with("ETCD_") && (value.contains("${") || value.contains("$(")) {
                 let problem = format!("systemd does not expand the `$` in {name} in {path}");
-                self.mistakes.push(Mistake { problem, fix: "Write the value itself" });
+                self.mistakes.push(Mistake { problem, fix: "Replace the variable with its value" });
             }
         }
         self.start.variables.extend(Variable::all(assigned, path));

@@ -16,8 +16,8 @@ use super::error::ThreadError;
 use super::worker::{RepositoryWorker, State, on_thread};
 use super::{Backups, WorkerError};
 
-const EMPTIED: &str = "all backups are gone, and new ones were begun in their place. Mount the disk again; if they were \
-     deleted on purpose, run `dolmen backup now` for this member and repository";
+const EMPTIED: &str = "all backups are gone, and new backups were started in the same directory. Mount the disk \
+    again; if they were deleted on purpose, run `dolmen backup now` for this member and repository";
 
 fn timelines(site: &Site, own: Option<&str>) -> Vec<BackupTimeline> {
     let message = |timeline: &Timeline| BackupTimeline {
@@ -222,7 +222,7 @@ pub fn families(backups: Arc<Backups>) -> ExtraMetrics {
         (
             "dolmen_backup_last_success_timestamp_seconds",
             Type::Gauge,
-            "When the newest backup that is known of was begun, in seconds since 1970; 0: there is none.",
+            "Start time of the newest known backup, in seconds since 1970; 0: there is none.",
             |state| state.newest.as_ref().map_or(0.0, |base| (base.time_ms / 1000) as f64),
         ),
         ("dolmen_backup_last_revision", Type::Gauge, "The revision of the newest backup.", |state| {
@@ -289,11 +289,7 @@ pub fn families(backups: Arc<Backups>) -> ExtraMetrics {
     }
     Box::new(move |page: &mut Page| {
         let name = "dolmen_backup_due_timestamp_seconds";
-        page.family(
-            name,
-            Type::Gauge,
-            "When the backup after the newest is due, in seconds since 1970; 0: none was made yet.",
-        );
+        page.family(name, Type::Gauge, "When the next backup is due, in seconds since 1970; 0: none was made yet.");
         for worker in &backups.workers {
             let newest = worker.state.lock().newest.as_ref().map(|base| base.time_ms);
             let due = newest.and_then(|newest| backups.schedule.next(newest));

@@ -17,11 +17,11 @@ pub(in crate::services) enum WorkerError {
     Fenced(#[from] Fenced),
     #[error("this member may be behind: {0}")]
     Behind(RequestError),
-    #[error("this member stops, or cannot read its store")]
+    #[error("this member is stopping, or cannot read its store")]
     NoStore,
     #[error("this cluster has no backup in the repository yet")]
     NoBackup,
-    #[error("this member does not know yet which backups are its cluster's: try again in a moment")]
+    #[error("this member does not know yet which backups belong to its cluster: try again in a moment")]
     NotSurveyed,
     #[error("another member archives with other encryption keys")]
     OtherRecipients,
@@ -47,9 +47,9 @@ pub(in crate::services) enum Fenced {
 /// Work on another thread has given no result.
 #[derive(Debug, thiserror::Error)]
 pub enum ThreadError {
-    #[error("no thread for backups")]
+    #[error("cannot start a backup thread")]
     NotStarted(#[source] io::Error),
-    #[error("the work on the repository was broken off")]
+    #[error("the repository operation was aborted")]
     BrokenOff,
 }
 

@@ -56,7 +56,7 @@ impl Seen {
         }
         let written = serde_json::to_vec(&*newest).map_err(std::io::Error::from);
         if let Err(error) = written.and_then(|bytes| RealDisk.write_atomic(&self.path, &bytes)) {
-            tracing::warn!(path = %self.path.display(), %error, "cannot note which backups there are");
+            tracing::warn!(path = %self.path.display(), %error, "cannot save the list of known backups");
         }
     }
 }

@@ -145,10 +145,10 @@ fn log_room(was: DiskRoom, room: DiskRoom, measured: &Measurement) {
     let reserve = disk.warning_level();
     let text = match room {
         _ if was == room => return,
-        DiskRoom::Enough => return tracing::info!(%dir, free, total, reserve, "the disk has room again"),
+        DiskRoom::Enough => return tracing::info!(%dir, free, total, reserve, "the disk has free space again"),
         DiskRoom::Low => "the disk is nearly full: free some space on it",
-        DiskRoom::Needed => "the disk is full: this member refuses writes that add data until there is room",
-        DiskRoom::Out => "the disk is full: this member stops replicating, and catches up once there is room",
+        DiskRoom::Needed => "the disk is full: this member refuses writes that add data until space is freed",
+        DiskRoom::Out => "the disk is full: this member stops replicating, and catches up once space is freed",
     };
     tracing::warn!(%dir, free, total, reserve, "{text}");
 }

@@ -50,7 +50,7 @@ enum Stop {
     Log(#[from] dolmen_node::RequestError),
     #[error("the shadow's disk is nearly full; free some space on it")]
     NoSpace,
-    #[error("the watch has left out revision {0}")]
+    #[error("the watch skipped revision {0}")]
     Skipped(i64),
     #[error("etcd does not continue the shadow's history: {0}")]
     Diverged(String),
@@ -96,7 +96,9 @@ pub(super) fn check_kind(dir: &Path, is_client: bool) -> Result<(), String> {
         (true, false) => Err(format!("{shown} belongs to a shadow without --peer-url; choose another --data-dir")),
         (true, true) => match RealDisk.read(&file) {
             Ok(format) if format == FORMAT => Ok(()),
-            Ok(_) => Err(format!("a later release has written {shown}; use that, or choose another --data-dir")),
+            Ok(_) => {
+                Err(format!("a later release has written {shown}; use that release, or choose another --data-dir"))
+            }
             Err(error) => Err(format!("cannot read {}: {error}", file.display())),
         },
         (false, true) if dir.join("member").exists() => Err(format!(

@@ -93,7 +93,8 @@ impl Settings {
         let settings = Self::new(account, endpoint, credentials)?;
         match option(options, "account") {
             Some(wanted) if wanted != account => Err(format!(
-                "{CONNECTION_STRING} is for account {account:?}, not {wanted:?}: unset it, or name others with credentials-file="
+                "{CONNECTION_STRING} is for account {account:?}, not {wanted:?}: unset it, or give other \
+                 credentials with credentials-file="
             )),
             _ => Ok(settings),
         }

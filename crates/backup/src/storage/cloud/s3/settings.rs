@@ -215,7 +215,8 @@ impl<'s> Sources<'s> {
 
     fn is_virtual_hosted(&self) -> Result<bool, String> {
         if let Some(value) = option(self.options, "path-style") {
-            let path_style: bool = value.parse().map_err(|_| format!("path-style is true or false, not {value:?}"))?;
+            let path_style: bool =
+                value.parse().map_err(|_| format!("path-style must be true or false, not {value:?}"))?;
             return Ok(!path_style);
         }
         Ok(match self.environment.get("AWS_VIRTUAL_HOSTED_STYLE_REQUEST") {
@@ -228,7 +229,7 @@ impl<'s> Sources<'s> {
     fn with_encryption(&self, builder: AmazonS3Builder) -> Result<AmazonS3Builder, String> {
         let (kind, key) = (option(self.options, SSE), option(self.options, SSE_KEY));
         if let Some(kind) = kind.filter(|kind| *kind != "AES256" && !KMS.contains(kind)) {
-            return Err(format!("{SSE} is AES256, aws:kms or aws:kms:dsse, not {kind:?}"));
+            return Err(format!("{SSE} must be AES256, aws:kms or aws:kms:dsse, not {kind:?}"));
         }
         let inherited = self.environment.get("AWS_SERVER_SIDE_ENCRYPTION");
         let kind = kind.or(inherited.filter(|kind| key.is_none() || KMS.contains(kind)));
@@ -387,11 +388,11 @@ mod tests {
     fn wrong_settings_are_named() {
         for (options, variables, expected) in [
             ("zone=1", "", "unknown option \"zone\""),
-            ("sse=kms", "", "sse is AES256, aws:kms or aws:kms:dsse"),
+            ("sse=kms", "", "sse must be AES256, aws:kms or aws:kms:dsse"),
             ("sse-kms-key-id=", "", "option sse-kms-key-id is empty"),
             ("sse-kms-key-id=a&sse-kms-key-id=b", "", "has two values"),
             ("sse=AES256&sse-kms-key-id=a", "", "takes no sse-kms-key-id"),
-            ("path-style=x", "", "path-style is true or false"),
+            ("path-style=x", "", "path-style must be true or false"),
             ("endpoint=127.0.0.1:9000", "", "invalid endpoint"),
             ("credentials-file=/nowhere", "", "cannot read /nowhere"),
             ("credentials-file=~/.aws/credentials&profile=half", "", "has no aws_access_key_id and"),

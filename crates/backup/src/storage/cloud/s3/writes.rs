@@ -49,8 +49,8 @@ impl WriteHooks for Writes {
         let confirmed = headers.get("x-amz-server-side-encryption").and_then(|kind| kind.to_str().ok());
         if self.required_encryption.as_deref().is_some_and(|kind| confirmed != Some(kind)) {
             return Err(
-                "the store took the object, but did not confirm server-side encryption: enable that in the store, \
-                        or use encrypt-to instead of sse and sse-kms-key-id",
+                "the store accepted the object, but did not confirm server-side encryption: enable that in the \
+                 store, or use encrypt-to instead of sse and sse-kms-key-id",
             );
         }
         Ok(())

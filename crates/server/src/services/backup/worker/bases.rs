@@ -151,13 +151,17 @@ impl RepositoryWorker {
                         repository = self.url,
                         objects,
                         bytes,
-                        "old backups stay: the store lets this member delete nothing of them"
+                        "cannot remove old backups: the object store does not allow this member to delete them"
                     );
                 }
             }
             // Tried again after the next base.
             Err(error @ Error::Busy { .. }) => {
-                tracing::info!(repository = self.url, reason = error_chain(&error), "old backups stay for now");
+                tracing::info!(
+                    repository = self.url,
+                    reason = error_chain(&error),
+                    "removal of old backups is postponed until the next backup"
+                );
             }
             Err(error) => {
                 tracing::warn!(repository = self.url, error = error_chain(&error), "cannot remove old backups");

@@ -33,7 +33,12 @@ impl RepositoryWorker {
             match drilled {
                 Ok(drill) => {
                     let (revision, seconds) = (drill.revision, drill.took_ms as f64 / 1000.0);
-                    tracing::info!(repository = self.url, revision, seconds, "restored a backup, and it was equal");
+                    tracing::info!(
+                        repository = self.url,
+                        revision,
+                        seconds,
+                        "backup drill passed: the restored data matches the original"
+                    );
                     state.drill_error.clear();
                     state.drill = Some(drill);
                     Ok(drill)
@@ -43,7 +48,7 @@ impl RepositoryWorker {
                     // A request for a state that does not exist does not mean that a backup is bad.
                     if failure.kind == DrillErrorKind::Damaged || base.is_empty() && revision == 0 {
                         let error = &failure.message;
-                        tracing::error!(repository = self.url, error, "a backup could not be restored and proved");
+                        tracing::error!(repository = self.url, error, "a backup could not be restored and verified");
                         error.clone_into(&mut state.drill_error);
                     }
                     Err(WorkerError::Drill(failure))

@@ -266,7 +266,9 @@ impl RepositoryWorker {
         let repository = &self.url;
         match dolmen_backup::restrict_access(repository) {
             Ok(0) => {}
-            Ok(files) => tracing::warn!(repository, files, "other users could read the backups; they no longer can"),
+            Ok(files) => {
+                tracing::warn!(repository, files, "other users could read the backups; removed their permissions")
+            }
             Err(error) => tracing::warn!(
                 repository,
                 %error,

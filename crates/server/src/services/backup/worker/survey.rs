@@ -132,8 +132,8 @@ impl RepositoryWorker {
         if missing.is_empty() {
             return;
         }
-        let error =
-            "the newest backup has lost objects: does a lifecycle rule or a script delete them? A new base is made";
+        let error = "the newest backup has lost objects: does a lifecycle rule or a script delete them? A new base backup \
+             will be made";
         tracing::error!(repository = self.url, objects = missing.len(), error, "backups have been deleted");
         self.note_verified(missing, false);
         let mut state = self.state.lock();
@@ -161,7 +161,11 @@ impl RepositoryWorker {
         }
         let report = |known: &mut String, error: String| {
             if known.is_empty() && !error.is_empty() {
-                tracing::error!(repository = self.url, error, "backups go on, but need a decision");
+                tracing::error!(
+                    repository = self.url,
+                    error,
+                    "backups continue, but a problem needs an operator's decision"
+                );
             }
             *known = error;
         };
@@ -197,7 +201,7 @@ impl RepositoryWorker {
     /// Called when there is no backup; reports an error if there was one before.
     fn report_loss(&self) {
         let Some(newest) = self.seen.newest(&self.url) else { return };
-        let error = "all backups are gone: were they deleted, or is a disk not mounted? New ones are begun";
+        let error = "all backups are gone: were they deleted, or is a disk not mounted? Starting new backups";
         tracing::error!(repository = self.url, newest, error, "a repository has been lost");
         self.seen.note(&self.url, None);
         self.archiving.begin_anew();

@@ -37,7 +37,7 @@ impl RepositoryWorker {
             self.state.lock().sample_ms = now + if read.is_ok() { SAMPLE_MS } else { FIRST_SAMPLE_MS };
             let read = read.inspect_err(|error| {
                 let error = error_chain(error);
-                tracing::warn!(repository = self.url, error, "cannot read old backups again; trying later");
+                tracing::warn!(repository = self.url, error, "cannot verify old backups; will retry later");
             })?;
             self.note_verified(read.findings, true);
             Ok(())
