@@ -1,4 +1,4 @@
-//! A bbolt file from the command line: what Go's readers are tried on, and what Go's files are tried with.
+//! Writes bbolt files to test Go's readers, and checks files that Go has written.
 //!
 //! ```text
 //! bolt write FILE SEED PAIRS   a file with several buckets made from a seed

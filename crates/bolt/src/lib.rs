@@ -2,7 +2,7 @@
 //!
 //! etcd keeps its state in one bbolt file (`member/snap/db`), and that file is also what a snapshot is: the bytes that
 //! `etcdctl snapshot save` stores and that a leader sends to a member far behind. Dolmen keeps its state in another form,
-//! so this crate is the border: [`BoltReader`] takes such a file apart, [`PagePlan`] and [`BoltWriter`] build one.
+//! so this crate converts: [`BoltReader`] parses such a file, [`PagePlan`] and [`BoltWriter`] build one.
 //!
 //! # The file format
 //!
@@ -31,9 +31,9 @@
 //!
 //! [`PagePlan::new`] goes over the lengths of keys and values once and lays out every page, so the length of the file is
 //! known before its first byte. [`BoltWriter::write`] then goes over the pairs and emits pages strictly in file order.
-//! Into a file [`BoltWriter::write_once`] writes the same in a single pass, with the metas last.
-//! All hold one page for each level of the tree (and the pair in hand), whatever the size of the store. The file has no
-//! free list (the form etcd itself keeps on disk), so a reader rebuilds it by walking the tree: every page is in use.
+//! For a seekable file, [`BoltWriter::write_once`] writes the same bytes in a single pass, with the metas last. Each of
+//! them holds one page per level of the tree and the current pair, whatever the size of the store. The file has no free
+//! list (the form etcd itself keeps on disk), so a reader rebuilds it by walking the tree: every page is in use.
 //!
 //! # The trailer
 //!

@@ -121,8 +121,8 @@ impl<W: Write> BoltWriter<W> {
     /// Writes exactly [`PagePlan::file_len`] bytes and returns the sink, flushed.
     ///
     /// # Errors
-    /// [`WriteError::SourceChanged`] when the source is not what it was when `plan` was made (the sink then holds a part
-    /// of a file, fit for nothing), [`WriteError::Order`] when its keys do not ascend, and those of source and sink.
+    /// [`WriteError::SourceChanged`] when the source has changed since `plan` was made (the sink then holds an unusable
+    /// partial file), [`WriteError::Order`] when its keys do not ascend, and errors of the source and the sink.
     pub fn write(mut self, plan: &PagePlan, source: &dyn Source) -> Result<W, WriteError> {
         self.high_water = plan.high_water;
         self.sink.write_all(&plan.metas())?;

@@ -1,4 +1,4 @@
-//! The library by hand: `datadir restore SNAPSHOT DIR [PEER-URL [BUMP]]`, `datadir export DIR TO [X.Y]`,
+//! A command line for the library: `datadir restore SNAPSHOT DIR [PEER-URL [BUMP]]`, `datadir export DIR TO [X.Y]`,
 //! `datadir migrate DIR X.Y`, `datadir import DIR`.
 
 use std::sync::Arc;

@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said_in_the_servers_words() {
+    fn invalid_flags_have_the_servers_error_texts() {
         let dup = "a=http://127.0.0.1:1,b=http://127.0.0.1:1";
         for (name, advertised, cluster, wanted) in [
             ("x", "http://a:1", "a=http://a:1", r#"couldn't find local name "x" in the initial cluster configuration"#),

@@ -1,13 +1,13 @@
 //! Where a restored or rescued cluster continues. Caches rely on revisions never being used twice, and some clients refuse a
 //! lower term than they have seen.
 
-/// The margins cover what was served, but is in no backup and on no surviving member.
+/// The margins cover revisions and terms that clients have seen, but that are in no backup and on no surviving member.
 const REVISION_MARGIN: i64 = 1_000_000_000;
 const TERM_MARGIN: u64 = 1_000;
 /// The first revision is a multiple of this, so that it seldom depends on how far a running cluster has got.
 const REVISION_STEP: i64 = 1_000_000;
 
-/// The numbers in a response's header that must never go back.
+/// The numbers in a response header that must never decrease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     pub revision: i64,
@@ -21,7 +21,7 @@ impl Counters {
         all.into_iter().fold(Self::default(), max)
     }
 
-    /// Where to continue if these are the highest known ones.
+    /// The revision and term at which a cluster continues, if `self` has the highest known ones.
     #[must_use]
     pub fn with_margin(self) -> Self {
         Self {

@@ -51,7 +51,7 @@ pub fn defragment_on(disk: &Arc<dyn Disk>, data_dir: &Path) -> Result<(Sizes, Si
             log.finish_job(job.run()?);
             hint = Hint::Normal;
         }
-        // Pauses are only useful when others need the disk.
+        // Skip the pauses of the rate limit: no server competes for the disk.
         match log.next_due() {
             Some(due) if due > now => now = due,
             _ => return Ok((before, log.sizes())),

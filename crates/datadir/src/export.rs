@@ -115,7 +115,7 @@ pub fn export_on(
         let warning = "the end of the log is missing, as in a copy of a running member; exporting without those writes";
         report.log(Level::Warn, warning, &[]);
     }
-    // Both releases start from 3.6, and a sole member has no peers whose cluster version it must match.
+    // Both etcd 3.6 and 3.7 start from 3.6 data, and a sole member has no peers whose cluster version it must match.
     let membership = machine.membership();
     let is_sole_at_3_7 = membership.members.len() == 1 && membership.cluster_version.as_deref() == Some("3.7.0");
     let target = target.or(is_sole_at_3_7.then_some(Version::V3_6));
@@ -145,7 +145,8 @@ pub fn export_on(
 /// Number of entries that are applied before the machine forms a batch.
 const RUN: usize = 1000;
 
-/// The log of a member, from where its store is or before, and whether its end is missing.
+/// Reads a member's log from a snapshot record at or before the store's position. Also returns whether the end of the
+/// log is missing.
 pub(crate) fn read_log(disk: &dyn Disk, member: &Closed) -> Result<(Recovered, bool), ExportError> {
     let (dir, applied) = (&member.layout.wal, member.machine.applied());
     let mut log = Wal::read_ignoring_slots(disk, dir, applied)?.ok_or(ExportError::MissingLog { applied })?;
@@ -159,7 +160,8 @@ pub(crate) fn read_log(disk: &dyn Disk, member: &Closed) -> Result<(Recovered, b
     Ok((log, is_accepted || Wal::is_incomplete(disk, dir)?))
 }
 
-/// Applies what is not in the store, up to an index. In memory only: nobody carries out the store's jobs.
+/// Applies the entries that the store lacks, up to index `last`. The changes stay in memory, because the store's disk
+/// jobs are never run.
 pub(crate) fn apply(machine: &mut Machine, entries: &[Entry], last: Index) -> Result<(), ExportError> {
     let mut waiting = 0;
     for entry in entries {
@@ -204,7 +206,7 @@ impl Build<'_> {
             };
             let mut meta = set("meta", STORAGE_VERSION)?;
             if target == Version::V3_5 {
-                // That release has no such field.
+                // etcd 3.5 has no such field.
                 meta.remove(STORAGE_VERSION);
             }
             replaced.insert(Bytes::from_static(b"meta"), meta);

@@ -112,7 +112,8 @@ pub enum PlaceError {
 const LOCK: &str = "building.lock";
 
 impl Place {
-    /// Prepares a place, and removes what a killed process has left there. `data_dir` must be empty or not exist.
+    /// Creates the build directory, and removes what a killed process has left there. `data_dir` must be empty or not
+    /// exist.
     pub(crate) fn prepare(disk: &dyn Disk, data_dir: &Path) -> Result<Self, PlaceError> {
         let there = disk.exists(data_dir).doing("look at", data_dir)?;
         let to = if there { data_dir.join("member") } else { data_dir.to_owned() };
@@ -145,12 +146,12 @@ impl Place {
         }
     }
 
-    /// Where to build something whose final place is `path`, if it is moved there together with the rest.
+    /// The temporary path for the final path `path`; `None` if that is outside the directory that is renamed.
     pub(crate) fn within(&self, path: &Path) -> Option<PathBuf> {
         path.strip_prefix(&self.to).ok().map(|rest| self.from.join(rest))
     }
 
-    /// Moves the result to its final name. All files in it are already durable; their names become so here.
+    /// Renames the result to its final name. The content of its files is already durable; this syncs their directories.
     pub(crate) fn finish(&mut self, disk: &dyn Disk) -> Result<(), DiskError> {
         self.lock = None;
         let lock = self.from.join(LOCK);

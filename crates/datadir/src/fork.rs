@@ -25,10 +25,10 @@ pub struct StoredPeers {
     pub last: LogPosition,
 }
 
-/// Reads them without applying the log.
+/// Reads the peer URLs of a stopped member without applying its log.
 ///
 /// # Errors
-/// The member runs, or its store or log cannot be read.
+/// The member is running, or its store or log cannot be read.
 pub fn stored_peers(disk: &Arc<dyn Disk>, data_dir: &Path, config: Config) -> Result<StoredPeers, ExportError> {
     let member = Closed::open(disk, data_dir, None, config)?;
     let ((log, _is_incomplete), applied) = (read_log(&**disk, &member)?, member.machine.position());
@@ -46,7 +46,7 @@ pub fn stored_peers(disk: &Arc<dyn Disk>, data_dir: &Path, config: Config) -> Re
     Ok(StoredPeers { urls, last: unapplied().next_back().map_or(stored, Entry::position) })
 }
 
-/// Why no cluster was made.
+/// Why the new cluster could not be created.
 #[derive(Debug, thiserror::Error)]
 pub enum ForkError {
     #[error(transparent)]
@@ -68,7 +68,7 @@ pub fn fork(
     report: &mut dyn Report,
 ) -> Result<(), ForkError> {
     let mut member = Closed::open(disk, data_dir, None, config).map_err(ExportError::from)?;
-    // A copy of a running member may lack the end of its log. Under new ids, it has no votes to forget.
+    // A copy of a running member may lack the end of its log. That is safe: lost votes do not matter under new ids.
     let (log, _is_incomplete) = read_log(&**disk, &member)?;
     apply(&mut member.machine, &log.entries, Index::new(u64::MAX))?;
     let source = member.machine.snapshot_source().map_err(ExportError::from)?;

@@ -158,7 +158,7 @@ impl Way {
 
     fn has_etcds(&self, disk: &dyn Disk) -> Result<bool, DiskError> {
         let exists = |path: PathBuf| disk.exists(&path).doing("look at", &path);
-        // With both, an etcd was started on a Dolmen member; the start rejects that later.
+        // If both exist, etcd was started on a Dolmen member's directory; a later startup check rejects that.
         Ok(exists(self.member.join("snap/db"))? && !exists(self.member.join("store"))?)
     }
 
@@ -173,7 +173,7 @@ impl Way {
 
 const ASIDE: &str = "member.etcd";
 
-/// The number in the name of such a directory.
+/// The sequence number in a name such as `member.etcd-2`.
 pub(crate) fn number_of(name: &str) -> Option<u64> {
     match name.strip_prefix(ASIDE)? {
         "" => Some(1),
@@ -283,7 +283,7 @@ pub fn import(
     Ok(imported)
 }
 
-/// Whether etcd's files hold nothing but a snapshot that the new store has, too.
+/// Whether etcd's files are only a restored snapshot, all of whose data is in the new store.
 fn is_redundant(
     disk: &Arc<dyn Disk>,
     options: &ImportOptions,
@@ -397,7 +397,8 @@ pub(crate) fn append(wal: &mut Wal, entries: &[Entry]) -> Result<(), WalError> {
     Ok(())
 }
 
-/// Completes the import once etcd's files are moved aside: moves Dolmen's into place. `None` if there were none of etcd's.
+/// Completes the import once etcd's files are moved aside: moves Dolmen's files into place. `None` if there were no
+/// etcd files.
 pub(crate) fn finish(disk: &dyn Disk, way: &Way, report: &mut dyn Report) -> Result<Option<Imported>, ImportError> {
     let name = way.asides(disk, &way.data_dir)?.pop().unwrap_or_else(|| ASIDE.to_owned());
     let aside = way.data_dir.join(&name);

@@ -10,14 +10,14 @@
 //!
 //! * [`restore`]: turns a snapshot file into the data directory of a new cluster (`etcdutl snapshot restore`).
 //! * [`import`]: converts an etcd data directory for Dolmen at startup, and moves etcd's files aside.
-//! * [`stage`]: gives the result of those two without etcd's files in between (`--restore-from`).
+//! * [`stage`]: has the result of a restore and an import, without writing etcd's files (`--restore-from`).
 //! * [`SnapshotFile`]: restores a file in either of these ways, with a raised revision (`dolmen restore FILE`).
 //! * [`export`]: converts a Dolmen member's directory into one that etcd can start from.
 //! * [`branch`]: makes a scratch copy of a member at any moment, with a cluster of its own (`dolmen branch`).
 //! * [`fork`]: makes a new cluster from everything that a stopped member holds.
-//! * [`survivor`]: tells what a member holds whose cluster has lost its quorum, and [`Survivor::rescue`] has it go on
+//! * [`survivor`]: inspects a member whose cluster has lost its quorum, and [`Survivor::rescue`] lets it continue
 //!   without the others (`dolmen rescue`).
-//! * [`defragment`]: gives back the unused space of a Dolmen member's store (`etcdutl defrag`).
+//! * [`defragment`]: frees the unused space of a Dolmen member's store (`etcdutl defrag`).
 //! * [`migrate`]: changes the storage version of an etcd data directory (`etcdutl migrate`).
 //!
 //! Each operation is atomic: killed at any moment, it leaves either the state before or the state after, and nothing that a

@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn targets_are_refused_in_etcds_words() {
+    fn invalid_targets_have_etcds_error_texts() {
         for (text, wanted) in [
             ("3", "wrong target version format, expected \"X.Y\", got \"3\""),
             ("3.6.0", "wrong target version format, expected \"X.Y\", got \"3.6.0\""),
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_no_data_directory() {
+    fn a_file_is_refused_as_a_data_directory() {
         let file = std::env::current_exe().unwrap();
         let options = MigrateOptions { data_dir: file.clone(), target_version: "3.6".to_owned(), force: false };
         let error = migrate(&options, &mut crate::report::Silent).unwrap_err();
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn plans_lead_step_by_step_and_not_beyond_what_is_known() {
+    fn plans_have_one_step_per_version_and_refuse_unknown_versions() {
         let shown = |from: &str, to: &str, newest: &str| match plan(version(from), version(to), version(newest)) {
             Ok(steps) => steps.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "),
             Err(error) => error.to_string(),

@@ -1,4 +1,4 @@
-//! Gives a data directory that root has written to the user whose member will run on it.
+//! Changes the owner of a data directory that root has written to the user who will run the member.
 
 use std::ffi::OsStr;
 use std::os::fd::OwnedFd;
@@ -11,7 +11,8 @@ use rustix::io::Result;
 use crate::files::parent_of;
 use crate::report::{Level, Report};
 
-/// Lower ids belong to services. A person does not get the data merely because root works in their home.
+/// Lower user ids belong to system accounts. A regular user does not become the owner merely because root writes into
+/// their home directory.
 const FIRST_PERSON: u32 = 1000;
 
 /// A directory that is about to be written, and who is to own it.
@@ -24,8 +25,8 @@ pub(crate) struct NewOwner {
 }
 
 impl NewOwner {
-    /// For each directory, its present owner; or if it is new, the service that owns its parent. Empty unless this process
-    /// is root.
+    /// The new owner of each directory: its present owner or, if it is new, the system account that owns its parent.
+    /// Empty unless this process runs as root.
     pub(crate) fn find(data_dir: &Path, wal_dir: Option<&Path>) -> Vec<Self> {
         let written = if fs::stat(data_dir).is_ok() { data_dir.join("member") } else { data_dir.to_owned() };
         let data = owner_of(data_dir).and_then(|owner| Self::new(&written, &owner));
@@ -54,7 +55,7 @@ impl NewOwner {
         }
     }
 
-    /// Follows no link, and changes a directory after its files.
+    /// Changes the owner recursively, that of a directory after its files. Does not follow symbolic links.
     fn change(&self, parent: &OwnedFd, name: &OsStr) -> Result<()> {
         let file = fs::openat(parent, name, OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?;
         let found = fs::fstat(&file)?;

@@ -1,7 +1,7 @@
-//! What the members of a cluster that has lost its quorum have left, and which of them holds most.
+//! Inspects the surviving members of a cluster that has lost its quorum, and finds the most up-to-date one.
 //!
-//! A member that goes on alone keeps its whole log ([`dolmen_node::alone`]), so that is what is looked at: the store, brought
-//! up to the log's end in memory. The directories are not changed.
+//! A member that continues alone keeps its whole log ([`dolmen_node::alone`]), so the whole log is applied to the
+//! store, in memory, before it is inspected. The directories are not changed.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::closed::{Closed, KeepOwner};
 use crate::counters::Counters;
 use crate::export::{ExportError, apply, read_log};
 
-/// What one member has left.
+/// The stored state of one surviving member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Survivor {
     pub data_dir: PathBuf,
@@ -31,17 +31,17 @@ pub struct Survivor {
     pub timeline: Option<Timeline>,
     /// All members, as this one knows them.
     pub members: Vec<Member>,
-    /// It was told before to go on alone, and has not started since.
+    /// An earlier rescue chose this member to continue alone, and it has not started since.
     pub is_chosen: bool,
     /// The end of its log is missing, as in a copy of a running member.
     pub is_incomplete: bool,
     /// The term of its hard state.
     term: u64,
-    /// The entries of its log that its store may lack, and whether each holds anything.
+    /// The entries of its log that its store may lack, and whether each has data.
     log: Vec<(LogPosition, bool)>,
 }
 
-/// Why a member cannot go on.
+/// Why a member cannot be rescued.
 #[derive(Debug, thiserror::Error)]
 pub enum RescueError {
     #[error(transparent)]
@@ -52,7 +52,7 @@ pub enum RescueError {
     Start(#[from] StartError),
 }
 
-/// Looks at what a stopped member has left.
+/// Inspects the data of a stopped member.
 ///
 /// # Errors
 /// See [`RescueError`].
@@ -60,7 +60,7 @@ pub fn survivor(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Survivor, Res
     survivor_on(&(Arc::new(RealDisk) as Arc<dyn Disk>), data_dir, wal_dir)
 }
 
-/// As [`survivor`], on a disk.
+/// As [`survivor`], on any disk.
 ///
 /// # Errors
 /// As [`survivor`].
@@ -97,12 +97,12 @@ pub fn survivor_on(disk: &Arc<dyn Disk>, data_dir: &Path, wal_dir: Option<&Path>
 }
 
 impl Survivor {
-    /// The one whose log raft would elect: it has all that was agreed on and that any of them holds. Of equals the first.
+    /// The survivor that raft would elect: it has every committed entry that any survivor has. On a tie, the first one.
     pub fn best(survivors: &[Survivor]) -> Option<&Survivor> {
         survivors.iter().rev().max_by_key(|one| (one.last.term, one.last.index))
     }
 
-    /// Its name, or its id where it has never told one.
+    /// The member's name, or its id if it has never published a name.
     pub fn name(&self) -> String {
         let own = self.members.iter().find(|member| member.id == self.member_id);
         let name = own.map(|member| member.name.clone()).filter(|name| !name.is_empty());
@@ -116,18 +116,19 @@ impl Survivor {
             at.is_ok_and(|at| self.log[at].0 == *position)
         };
         let begin = |one: &Survivor| one.log.first().map_or(one.last.index, |(first, _)| first.index.previous());
-        // Logs that agree on an entry agree on all before it. What is before a log is in its store, and was agreed on.
+        // Logs that agree on an entry agree on all earlier ones. Entries before the start of a log are committed, and
+        // are in its store.
         let common = other.log.iter().rev().map(|(position, _)| position).find(|position| has(position));
         let common = common.map_or_else(|| begin(self).min(other.last.index), |position| position.index);
         let later = other.log.iter().filter(|(position, holds)| position.index > common && *holds).count() as u64;
         later + begin(other).get().saturating_sub(self.last.index.get())
     }
 
-    /// Has the next start of this member make it the only one of its cluster, above its own revision and term and above
-    /// those that are `known` from elsewhere. Returns where it will continue.
+    /// Makes this member the only one of its cluster at its next start. Returns the revision and term at which it will
+    /// continue, which are above its own and above those `known` from other sources.
     ///
     /// # Errors
-    /// The member runs; the disk.
+    /// The member is running, or the disk fails.
     pub fn rescue(&self, disk: &dyn Disk, known: Counters) -> Result<Counters, RescueError> {
         let member = KeepOwner(Layout::new(&self.data_dir, None));
         let pending = alone::pending_jump(disk, &member.0)?;
@@ -148,7 +149,7 @@ impl Survivor {
 mod tests {
     use super::*;
 
-    /// A log of these terms from `first` on; 0 is an entry that holds nothing, of the term before it.
+    /// A log with entries of these terms from index `first` on; 0 stands for an empty entry of the previous term.
     fn with_log(first: u64, terms: &[u64]) -> Survivor {
         let (mut log, mut last) = (Vec::new(), 1);
         for (index, term) in (first..).zip(terms) {
@@ -173,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn the_best_lacks_nothing_that_was_agreed_on() {
+    fn the_best_survivor_has_all_committed_entries() {
         let (long, new) = (with_log(1, &[1, 1, 1, 1, 1]), with_log(1, &[1, 1, 2, 0]));
         let all = [long.clone(), new.clone(), new.clone()];
         assert!(std::ptr::eq(Survivor::best(&all).expect("one"), &raw const all[1]));
@@ -181,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_before_a_log_is_in_the_store() {
+    fn entries_before_the_log_count_as_stored() {
         let (ahead, behind) = (with_log(8, &[1, 1, 1]), with_log(1, &[1, 1, 1]));
         assert_eq!((ahead.lacks(&behind), behind.lacks(&ahead)), (0, 7));
     }

@@ -163,7 +163,7 @@ pub fn restore_on(
     ];
     report.log(Level::Info, "restoring snapshot", &fields);
     let mut place = Place::prepare(&**disk, &options.data_dir)?;
-    // If it is below the directory that is renamed last, it is moved along.
+    // A log directory inside the build directory is moved by the same rename.
     let along = place.within(wal_dir.as_ref().unwrap_or(&inside));
     let apart = wal_dir.filter(|_| along.is_none());
     let log = if apart.is_some() { None } else { Some(along.unwrap_or_else(|| place.member.join("wal"))) };
@@ -184,7 +184,7 @@ pub fn restore_on(
             Ok(file.sync_data().doing("sync", &db)?)
         });
         if finished.is_err() {
-            // No server starts from it.
+            // Leftovers are harmless: no server starts from the incomplete directory.
             let _best_effort = disk.remove_dir_all(&built);
         }
         finished?;
@@ -248,7 +248,7 @@ impl Build<'_> {
         file.set_len(patch.len).doing("cut", &db)?;
         let mut metas = patch.metas();
         if self.log.is_none() {
-            // They are written last: see the module documentation.
+            // The meta pages are written last: see the module documentation.
             metas.iter_mut().for_each(|(_, bytes)| *bytes = vec![0; bytes.len()].into());
         }
         write_all(&*file, &metas, &db)?;
@@ -383,7 +383,7 @@ pub(crate) fn begin_cluster(meta: &mut BTreeMap<Bytes, Bytes>, bootstrap: &Boots
     bootstrap.members.values().map(|member| (member.id.to_string().into(), member_json(member))).collect()
 }
 
-/// What the log of a new cluster has beside its entries.
+/// The metadata, snapshot record and hard state for the log of a new cluster.
 pub(crate) fn log_start(bootstrap: &Bootstrap) -> (Metadata, walpb::Snapshot, HardState) {
     let commit = bootstrap.members.len() as u64;
     let first = bootstrap.members.keys().next().map_or(0, |id| id.get());

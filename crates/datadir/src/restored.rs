@@ -33,14 +33,14 @@ pub(crate) fn has_only_files_of_restore(disk: &dyn Disk, layout: &Layout, found:
         Err(error) => error.kind() == io::ErrorKind::NotFound,
     };
     let inner_wal = layout.member.join("wal");
-    // Beside a separate log directory, a log in `member` has not been read.
+    // If the log directory is separate, a log inside `member` was not imported, and must be kept.
     let segments: &[&str] = if layout.wal == inner_wal { &["0000000000000000-0000000000000000.wal"] } else { &[] };
     has_only(&layout.member, &["snap", "wal"])
         && has_only(&layout.snap(), &["db", &crate::snap::file_name(found.base.position())])
         && has_only(&inner_wal, segments)
 }
 
-/// Opens the store in `dir` anew, and compares its records and tables with the database that it was built from.
+/// Reopens the store in `dir`, and compares its records and tables with the database that it was built from.
 ///
 /// # Errors
 /// They differ, or cannot be read.

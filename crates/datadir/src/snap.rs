@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_snapshot_file_comes_back_unless_it_is_damaged() {
+    fn a_snapshot_file_round_trips_unless_it_is_damaged() {
         let disk = SimDisk::new(1);
         let dir = Path::new("/snap");
         disk.create_dir_all(dir).unwrap();

@@ -38,7 +38,7 @@ impl SnapshotFile {
     /// Reads a few pages of `options.snapshot`. A `bump_revision` of 0 means the default margin.
     ///
     /// # Errors
-    /// The file is no snapshot, or its revision cannot be raised.
+    /// The file is not a snapshot, or its revision cannot be raised.
     pub fn open(disk: Arc<dyn Disk>, options: &RestoreOptions) -> Result<Self, RestoreError> {
         let path = &options.snapshot;
         let open = || disk.open(path, OpenMode::Read).map_err(|cause| RestoreError::Open { path: path.clone(), cause });
@@ -129,7 +129,7 @@ impl SnapshotFile {
             // A simulated disk counts its calls, so they must be sequential.
             (build(), self.verify())
         };
-        // Damage also explains a failed build.
+        // Report a damaged file first, because it also explains a failed build.
         verified?;
         Ok(staged?.install()?)
     }

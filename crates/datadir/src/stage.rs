@@ -77,7 +77,7 @@ pub fn stage_on(
     Target::at_start(disk, options)?.build(source, first_revision, wal, store, report)
 }
 
-/// An empty data directory, and the cluster whose member it gets.
+/// An empty data directory, and the cluster of the member that is built in it.
 pub(crate) struct Target<'a> {
     disk: &'a Arc<dyn Disk>,
     options: &'a RestoreOptions,
@@ -88,14 +88,15 @@ pub(crate) struct Target<'a> {
 }
 
 impl<'a> Target<'a> {
-    /// For a member that restores itself. After a kill, its next start does that again.
+    /// The target of a member that restores itself at startup. If it is killed, its next start repeats the restore.
     fn at_start(disk: &'a Arc<dyn Disk>, options: &'a RestoreOptions) -> Result<Self, RestoreError> {
         let (bootstrap, _) = restore::check_target(&**disk, options)?;
         let layout = Layout::new(&options.data_dir, options.wal_dir.as_deref());
         Ok(Self { disk, options, bootstrap, unfinished: Way::new(&layout).staged, layout })
     }
 
-    /// For a command. After a kill, a start is refused: it would found an empty cluster.
+    /// The target of a restore command. If that is killed, a server refuses to start, because it would create an empty
+    /// cluster.
     pub(crate) fn by_hand(disk: &'a Arc<dyn Disk>, options: &'a RestoreOptions) -> Result<Self, RestoreError> {
         let target = Self::at_start(disk, options)?;
         Ok(Self { unfinished: in_the_making(&target.layout.member), ..target })
@@ -125,10 +126,10 @@ impl<'a> Target<'a> {
 }
 
 impl Staged {
-    /// Makes it the member of its data directory; durable on return.
+    /// Moves the staged member into its data directory; durable on return.
     ///
     /// # Errors
-    /// The disk fails, or the data directory has got another member.
+    /// The disk fails, or another member was created in the data directory meanwhile.
     pub fn install(mut self) -> Result<(), ImportError> {
         self.place.finish(&*self.disk)?;
         if self.place.to == self.way.ready {

@@ -25,7 +25,8 @@ use crate::closed::Closed;
 use crate::files::{DiskError, FileReader, parent_of, rename};
 use crate::report::{Level, Report};
 
-/// Renames the database `db` if its etcd never served. In any doubt, it stays. The caller holds its lock.
+/// Renames the database `db` if the etcd that created it never served clients. If that is uncertain, the file stays.
+/// The caller holds its lock.
 pub(crate) fn put_aside_if_unused(
     disk: &Arc<dyn Disk>,
     layout: &Layout,
@@ -43,7 +44,7 @@ pub(crate) fn put_aside_if_unused(
     Ok(())
 }
 
-/// `None` if something cannot be read.
+/// Whether etcd never served from `db`; `None` if the files cannot be read.
 fn is_unused(disk: &Arc<dyn Disk>, layout: &Layout, db: &Path) -> Option<bool> {
     let applied = applied_index(&**disk, db)?;
     let config = dolmen_machine::Config::default();
@@ -77,7 +78,8 @@ fn has_served<'a>(member: MemberId, applied: Index, entries: impl Iterator<Item 
         request.cluster_member_attr_set.as_ref().is_some_and(|set| set.member_id == member.get())
     };
     let Some((start, _)) = requests.find(|(_, request)| announces(request)) else { return false };
-    // etcd commits its database only every 100 ms, so a client's write may be the only trace of a short life.
+    // etcd commits its database only every 100 ms, so a client's write in the log may be the only evidence of a short
+    // run.
     applied >= start || requests.any(|(_, request)| is_write_through(member, &request))
 }
 

@@ -1,5 +1,5 @@
-//! What it costs the store to keep the past, beside one that keeps none: memory, and processor time a put with all that
-//! follows from it, compaction and reclaim included.
+//! Measures the cost of keeping history, compared with a store that keeps none: memory, and CPU time per put, including
+//! compaction and reclaim.
 //!
 //! `cargo run --release -p dolmen-mvcc --example history keep|forget [revisions] [folder]`: a process for each side, since
 //! allocators keep what was freed.
@@ -15,9 +15,9 @@ use dolmen_mvcc::Store;
 use dolmen_revlog::{Hint, Log, Options};
 use dolmen_types::{Index, Term};
 
-/// Overwritten again and again.
+/// Number of keys, which are overwritten repeatedly.
 const KEYS: u64 = 10_000;
-/// Compactions, evenly among the puts.
+/// Number of compactions, spread evenly among the puts.
 const STEPS: u64 = 10;
 /// Puts in a batch.
 const BATCH: u64 = 64;
@@ -29,14 +29,14 @@ fn anonymous() -> u64 {
     line.split_whitespace().nth(1).and_then(|word| word.parse::<u64>().ok()).unwrap_or_default() * 1024
 }
 
-/// Nanoseconds this thread has been on a processor.
+/// CPU time of this thread in nanoseconds.
 fn cpu() -> u64 {
     let stat = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     stat.split_whitespace().next().and_then(|word| word.parse().ok()).unwrap_or_default()
 }
 
 fn work(store: &mut Store, now: &mut u64, hint: Hint) {
-    // As the node does it: a little with each batch.
+    // As in the node, a little background work follows each batch.
     *now += 1_000_000;
     store.compact_step(512);
     while let Some(job) = store.log().next_job(Mono(*now), hint) {

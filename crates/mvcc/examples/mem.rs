@@ -1,4 +1,4 @@
-//! What the index costs: bytes of memory a key, and nanoseconds a put, get, count and prune, at a million keys.
+//! Measures the index at a million keys: bytes of memory per key, and nanoseconds per put, get, count and prune.
 //!
 //! `cargo run --release -p dolmen-mvcc --example mem [keys]`
 
@@ -20,11 +20,11 @@ fn resident() -> u64 {
 }
 
 fn key(n: u64) -> Bytes {
-    // 20 bytes, in no order.
+    // A key of 20 bytes; consecutive keys are not sorted.
     Bytes::from(format!("{:020}", n.wrapping_mul(0x9e37_79b9_7f4a_7c15)))
 }
 
-/// Nanoseconds this thread has been on a processor: other programs on the machine do not count.
+/// CPU time of this thread in nanoseconds, which does not depend on other programs.
 fn cpu() -> u64 {
     let stat = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     stat.split_whitespace().next().and_then(|word| word.parse().ok()).unwrap_or_default()

@@ -91,7 +91,7 @@ impl Reader {
         let read = self.read();
         let compact = read.compact_revision().unwrap_or(0);
         let mut deaths = Deaths::new(floor, compact);
-        // For each key, the record that its next one supersedes.
+        // For each key, the last record seen, which the key's next record supersedes.
         let mut open: BTreeMap<Bytes, Revision> = BTreeMap::new();
         for record in read.capture.records(0, compact) {
             let record = record?;

@@ -31,8 +31,8 @@ impl Budget {
     }
 
     /// The same budget for a thread that must not wait for a disk. A read that would have to wait fails with
-    /// [`RangeError::is_cold`](crate::RangeError::is_cold), and can continue from there with a [patient](Self::patient)
-    /// budget.
+    /// [`RangeError::is_cold`](crate::RangeError::is_cold), and can continue from there with a budget from
+    /// [`Self::patient`].
     pub fn at_hand(self) -> Self {
         Self { may_wait: false, ..self }
     }

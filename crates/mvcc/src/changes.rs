@@ -26,9 +26,9 @@ type Records = Box<dyn Iterator<Item = Result<RecordMeta, dolmen_revlog::Error>>
 pub struct NewestChanges {
     read: ReadTxn,
     asked: RangeInclusive<i64>,
-    /// The revisions from this one on have been counted, and fit.
+    /// The revisions from this one on have been counted, and their records are within the limit.
     first: i64,
-    /// Number of records that still fit.
+    /// Number of records that the limit still allows.
     room: usize,
     window: i64,
     /// The rest of the window before `first`, and the number of its records so far.

@@ -16,7 +16,7 @@ const NAME_BYTES: usize = 1 << 20;
 const VALUE_BYTES: usize = 16 << 20;
 /// The cost of counting one range with nothing changed in it, in visited keys.
 const COUNT_COST: usize = 32;
-/// A folder may take this fraction of [`ChildrenOptions::count_keys`].
+/// Counting one folder may use [`ChildrenOptions::count_keys`] divided by this number.
 const FOLDER_SHARE: usize = 32;
 
 /// What to list, and how much work a page may take.
@@ -29,7 +29,7 @@ pub struct ChildrenOptions {
     pub from: Bytes,
     /// Maximum number of children; at least 1.
     pub limit: usize,
-    /// 0 for the current one.
+    /// The revision to list; 0 for the current one.
     pub revision: i64,
     /// The page ends after this many turns.
     pub turns: usize,

@@ -23,7 +23,7 @@ pub struct KeyInfo {
     pub value_size: usize,
 }
 
-/// Superseded revisions are kept while this value exists.
+/// A position in a set of keys. Superseded revisions are kept while this value exists.
 pub(crate) struct Cursor {
     pub(crate) read: ReadTxn,
     pub(crate) at: Revision,

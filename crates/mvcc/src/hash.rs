@@ -114,7 +114,8 @@ pub struct CompactionHash {
     capture: Capture,
     _pin: Option<Pin>,
     revision: i64,
-    /// The compaction has been carried out: what the store held at the one before can no longer be told.
+    /// Whether the hash is recomputed after the compaction has completed, so that the index no longer has the state at
+    /// the previous one.
     anew: bool,
 }
 
@@ -123,7 +124,7 @@ impl CompactionHash {
         Self { shared, capture, _pin: pin, revision, anew: false }
     }
 
-    /// Of a compaction that has been carried out; `capture` has the compact revision before it.
+    /// Recomputes the hash of a completed compaction; `capture` has the previous compact revision.
     pub(crate) fn anew(shared: Arc<Shared>, capture: Capture, pin: Pin, revision: i64) -> Self {
         Self { anew: true, ..Self::new(shared, capture, Some(pin), revision) }
     }
@@ -131,8 +132,8 @@ impl CompactionHash {
     /// Reads the store up to the compaction's revision, and stores the hash. Call it on a background thread.
     ///
     /// # Errors
-    /// `Compacted` when a snapshot was installed meanwhile and nothing had been compacted before, and when a hash cannot be
-    /// made anew; anything else means the store is damaged.
+    /// `Compacted` when a snapshot was installed meanwhile and nothing had been compacted before, and when a hash
+    /// cannot be recomputed; anything else means the store is damaged.
     pub fn run(self) -> Result<HashKv, RangeError> {
         let revision = self.revision;
         // etcd's compaction keeps a tombstone at exactly its revision, so any change at that revision makes the keep set

@@ -44,7 +44,8 @@ struct Mark {
     end: u32,
 }
 
-/// Not a copy: that compiles to a call of `memcpy`, which in musl costs more than the rest of a search.
+/// The first four bytes as a number. Avoids a slice copy, which compiles to a call of `memcpy`: in musl, that costs
+/// more than the rest of a search.
 fn head(suffix: &[u8]) -> u32 {
     let byte = |at: usize| suffix.get(at).copied().unwrap_or(0);
     u32::from_be_bytes([byte(0), byte(1), byte(2), byte(3)])

@@ -1,7 +1,7 @@
-//! Revisions of which a copy of another store has only the result.
+//! Ranges of revisions that a copy of another store has missed: it has only the state at the end of each range.
 //!
-//! Among them, the store has the puts that still stood at their end, and tombstones for the keys that were gone by then.
-//! So no state in between can be read.
+//! Within a range, the store has the puts that were still current at its end, and tombstones for the keys that were
+//! deleted by then. So no state in between can be read.
 
 use crate::reader::Reader;
 use crate::store::Store;
@@ -33,7 +33,7 @@ impl Reader {
         self.shared.missed.lock().clone()
     }
 
-    /// The missed revisions among which `revision` lies.
+    /// The range of missed revisions that contains `revision`.
     pub fn missed_at(&self, revision: i64) -> Option<Missed> {
         self.shared.missed.lock().iter().copied().find(|it| it.after < revision && revision < it.before)
     }

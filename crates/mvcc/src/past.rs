@@ -51,7 +51,7 @@ impl PastFilter {
 struct Standing {
     version: Version,
     alive: bool,
-    /// Whether no record that is missing below the floor could change this.
+    /// Whether this state is certain, even if records below the floor are missing.
     sure: bool,
     /// Whether the key's next record has been seen.
     is_followed: bool,
@@ -144,7 +144,7 @@ impl Reader {
     pub fn past_changes(&self, filter: PastFilter, from: i64, to: i64) -> Result<PastChanges, RangeError> {
         let (read, _, thinned_to) = self.past(from)?;
         let to = to.min(read.revision());
-        // A gap shows in the versions around it, which may lie outside the revisions.
+        // A gap is detected from the versions around it, which may lie outside the requested revisions.
         let (first, last) = if thinned_to > 0 { (0, to.max(thinned_to)) } else { (from, to) };
         let records = Box::new(read.capture.records_of(&filter.range, first, last));
         let gaps = self.routine_gaps(&filter, from);
@@ -181,13 +181,14 @@ impl Reader {
         })
     }
 
-    /// Where the changes from a revision on may lack routine objects. Call it after taking the view.
+    /// The gaps in which the changes from revision `from` on may lack routine objects. Call it after taking the view.
     fn routine_gaps(&self, filter: &PastFilter, from: i64) -> Vec<Gap> {
         let routine_to = self.sizes().routine_to;
         if from < routine_to { folder_gaps(&filter.range, routine_to, |_| false) } else { Vec::new() }
     }
 
-    /// A view, the floor, and how far versions are thinned out; 0 if none are missing from `at` on.
+    /// Returns a view, the history floor, and the revision up to which versions are thinned out (0 if none are missing
+    /// from `at` on).
     fn past(&self, at: i64) -> Result<(ReadTxn, i64, i64), RangeError> {
         // The order matters: anything dropped after this is still in the view.
         let read = self.read();
@@ -259,7 +260,7 @@ impl PastState {
             self.insert(next.key, Standing { version, alive: false, sure: true, is_followed: true });
         } else if let Some(standing) = standing {
             if !standing.sure && self.at < floor {
-                // Records between the two may have gone with a routine object.
+                // Records between the two may have been dropped as part of a routine object.
                 standing.alive = if next.tombstone && next.rev.main <= floor {
                     self.work += VALUE_COST;
                     !is_routine(&self.read.payload(standing.version.rev)?)
@@ -364,7 +365,7 @@ impl PastChanges {
         Ok(page)
     }
 
-    /// The gap that ends at a record, if changes of the revisions are missing in it.
+    /// The gap that ends at a record, if it hides changes in the requested revisions.
     fn gap_before(&mut self, record: &RecordMeta) -> Option<Gap> {
         if record.rev.main > self.thinned_to {
             return None;

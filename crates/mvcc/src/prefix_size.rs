@@ -9,19 +9,19 @@ use crate::key_set::prefix_end;
 use crate::range::RangeError;
 use crate::reader::{ReadTxn, Reader};
 
-/// What a prefix held at a revision.
+/// The number and size of the keys under a prefix at a revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PrefixSize {
-    /// 0: it has not been counted.
+    /// 0 if the prefix has not been counted.
     pub revision: i64,
     pub keys: u64,
-    /// Of the encoded `KeyValue`s.
+    /// Total size of the encoded `KeyValue`s.
     pub bytes: u64,
 }
 
 impl Reader {
-    /// The current size of a prefix. Takes time by the changes since its `earlier` size, or by the number of its keys if
-    /// those are compacted or damaged. May wait for a disk.
+    /// The current size of a prefix. Takes time proportional to the changes since its `earlier` size, or to the number
+    /// of its keys if those changes are compacted or damaged. May wait for a disk.
     ///
     /// # Errors
     /// The store was replaced meanwhile, or is damaged.
@@ -67,7 +67,7 @@ fn add_changes(read: &ReadTxn, range: &KeyRange, mut size: PrefixSize) -> Result
 fn payload_len(read: &ReadTxn, rev: Revision) -> Result<u64, RangeError> {
     match read.capture.view.payload_len(rev) {
         Some(len) => Ok(len.into()),
-        // It is not in the log yet.
+        // The record is not in the log yet.
         None => read.payload(rev).map(|payload| payload.len() as u64),
     }
 }

@@ -108,8 +108,8 @@ impl RangeError {
         matches!(self, Self::Log(dolmen_revlog::Error::Cold(_)))
     }
 
-    /// The record that could not be read, if that may change: it is on disk and not in memory, or damaged, and may be
-    /// repaired.
+    /// The record that could not be read, if a retry may succeed: it is on disk and not in memory, or it is damaged and
+    /// may be repaired.
     pub fn record(&self) -> Option<Revision> {
         match self {
             Self::Log(dolmen_revlog::Error::Cold(revision) | dolmen_revlog::Error::Record { revision, .. }) => {
@@ -646,7 +646,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_goes_on_at_the_record_that_was_not_at_hand() {
+    fn a_read_resumes_at_the_record_that_was_not_in_memory() {
         let by_value = RangeOptions { sort_target: SortTarget::Value, ..RangeOptions::default() };
         let descending = RangeOptions { sort_order: SortOrder::Descend, ..RangeOptions::default() };
         for (options, order) in [(by_value, [2, 3, 4, 5, 6]), (descending, [6, 5, 4, 3, 2])] {

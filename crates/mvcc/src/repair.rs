@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_payload_that_was_lost_is_taken() {
+    fn only_the_original_payload_is_accepted() {
         let key = Bytes::from_static(b"key");
         let kv = KeyValueRef { key: &key, create_revision: 3, mod_revision: 7, version: 2, value: b"value", lease: 5 };
         let payload = kv.encode();

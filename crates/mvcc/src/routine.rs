@@ -1,9 +1,9 @@
-//! Chooses the routine objects of Kubernetes, which leave a history that is too large first: those that are deleted and
-//! [disposable](dolmen_kubernetes::disposable).
+//! Chooses the routine objects of Kubernetes: those that are deleted and [disposable](dolmen_kubernetes::disposable).
+//! They are dropped first when the history is too large.
 //!
-//! Such an object goes as a whole, with its deletion, so no record reveals that it is missing. The log records the revision
-//! before which that can be so, and an earlier read of their folders gets one [`Gap`] for each folder. Reclaim takes one
-//! segment at a time, so any of the object's records may still be there.
+//! All records of such an object are dropped, including its tombstone, so no record reveals that it is missing. The log
+//! stores the revision before which objects may be missing, and a read of their folders at an earlier revision gets one
+//! [`Gap`] for each folder. Reclaim rewrites one segment at a time, so any of the object's records may still exist.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use crate::thinning::{CHOSEN, Gap, Records, TURN};
 
 /// Maximum number of keys in a pass, in some 60 MB. Further ones wait for the next pass.
 const MAX_KEYS: usize = 1 << 18;
-/// Maximum number of versions that a pass tracks, in 32 MB. The objects of further ones stay.
+/// Maximum number of versions that a pass tracks, in 32 MB. Objects with versions beyond this limit are kept.
 const MAX_VERSIONS: usize = 1 << 21;
 
 /// Whether a key is in one of the folders of routine objects.
@@ -111,7 +111,8 @@ impl Routine {
             versions.push(record.rev);
             self.versions += 1;
         } else {
-            // Later objects of this name stay too: readers trust the record that follows a version which is not routine.
+            // Later objects with this key are kept too: after a version that is not routine, readers assume that the
+            // next record is its real successor.
             self.versions -= versions.len();
             self.keys.remove(&record.key);
         }

@@ -22,7 +22,7 @@ pub struct SearchOptions {
     pub from: Bytes,
     /// Maximum number of matches; at least 1.
     pub limit: usize,
-    /// 0 for the current one.
+    /// The revision to search; 0 for the current one.
     pub revision: i64,
 }
 

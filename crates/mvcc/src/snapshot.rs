@@ -234,7 +234,7 @@ impl Restore {
         let (rev, tombstone) = Revision::from_bolt_key(bolt_key).ok_or_else(foreign)?;
         let record = record(rev, tombstone, value).ok_or_else(foreign)?;
         let NewRecord { create, version, lease, .. } = record;
-        // Many heads wait until they are sorted, so none may keep the buffer of its value.
+        // Copy the key: many heads are buffered for sorting, and must not keep their values in memory.
         let key = Bytes::copy_from_slice(&record.key);
         let head = Head { rev, tombstone, create, version, lease: LeaseId::new(lease), key };
         self.replay.push(head).map_err(RestoreError::Order)?;

@@ -60,7 +60,7 @@ impl Ord for Slot {
     }
 }
 
-/// The put before a slot, as a distance: nearly all fit into four bytes.
+/// The revision of the previous put, stored as its distance from a slot. Nearly all distances fit into four bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Before(NonZeroU32);
 
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn the_example_of_etcds_key_index_compacts_as_there() {
+    fn etcds_key_index_example_compacts_as_in_etcd() {
         // put 1, put 2, tombstone 3, put 4, tombstone 5.
         let mut state = State::first(put(1), 1, 1);
         state.put(put(2));
@@ -460,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn the_put_before_is_kept_inline_or_not_but_kept() {
+    fn the_previous_put_is_kept_inline_or_on_the_heap() {
         let far = i64::from(u32::MAX >> SUB_BITS);
         for (distance, sub, inline) in
             [(0, 0, true), (1, 63, true), (far - 1, 63, true), (far, 0, false), (1, 64, false), (1 << 40, 0, false)]

@@ -44,7 +44,7 @@ pub(crate) struct Pending {
 }
 
 impl Pending {
-    /// The metadata in the form of a footer's.
+    /// The record's metadata, as a footer would store it.
     fn meta(&self) -> Option<RecordMeta> {
         let kv = KeyValueRef::decode(&self.payload)?;
         Some(RecordMeta {
@@ -185,15 +185,17 @@ impl Capture {
         })
     }
 
-    /// Like [`Capture::records`], for a range of keys, at a cost that follows the number of its records. Callers count items
-    /// to end a turn, so work that finds nothing shows as records outside the range, which they must skip.
+    /// Like [`Capture::records`], for a range of keys, at a cost proportional to the number of its records. Callers
+    /// count items to end a turn, so work that finds nothing yields placeholder records outside the range, which they
+    /// must skip.
     pub(crate) fn records_of(
         &self,
         keys: &KeyRange,
         from: i64,
         to: i64,
     ) -> impl Iterator<Item = Result<RecordMeta, dolmen_revlog::Error>> + use<> {
-        // The empty key, or else the first one after the range. A range that has both leaves out no record.
+        // The placeholder has the empty key, or else the first key after the range. A range of all keys skips no
+        // record, and needs no placeholder.
         let key = if keys.contains(&[]) { keys.end() } else { Some(Bytes::new()) };
         let rev = Revision::default();
         let outside = key.map(|key| RecordMeta { rev, tombstone: false, create: 0, version: 0, lease: 0, key, len: 0 });
@@ -204,7 +206,8 @@ impl Capture {
         log.chain(tail.filter_map(Pending::meta).map(Ok).collect::<Vec<_>>())
     }
 
-    /// Like [`Capture::records`], with the other records that have to be read on the way, up to a segment of them.
+    /// Like [`Capture::records`], but also yields the records outside the revisions that have to be read anyway, up to
+    /// a segment of them.
     pub(crate) fn records_around(
         &self,
         from: i64,
@@ -390,7 +393,7 @@ pub struct Store {
     floor: i64,
     epoch: u64,
     compacted: Option<i64>,
-    /// As of the opening.
+    /// The last compaction before the store was opened.
     last_compaction: Option<LastCompaction>,
     prune: Prune,
 }
@@ -505,8 +508,8 @@ impl Store {
         Ok((Self { shared, log, writer, floor, epoch: 0, compacted: None, last_compaction, prune }, report))
     }
 
-    /// The hash of the last compaction, which the process before this one took with it, to be made anew. To be asked for
-    /// before anything is written; `None` where the log no longer has all that it needs.
+    /// A job that recomputes the hash of the last compaction, which was lost with the previous process. Call it before
+    /// anything is written. `None` if the log no longer has all the records that it needs.
     pub fn last_compaction(&self) -> Option<CompactionHash> {
         let LastCompaction { revision, before } = self.last_compaction?;
         let inner = self.shared.inner.read();
@@ -589,7 +592,7 @@ impl Store {
         Ok(())
     }
 
-    /// Skips the revisions up to `rev`, and compacts there. Does nothing if the store has got that far.
+    /// Skips the revisions up to `rev`, and compacts there. Does nothing if the store has already reached it.
     pub fn raise(&mut self, rev: i64) {
         let mut inner = self.shared.inner.write();
         if rev > inner.current {
@@ -667,7 +670,7 @@ impl Store {
     /// Ends an apply run: writes everything since the last commit, with the table changes and the raft position, to the log
     /// as one atomic batch.
     pub fn commit(&mut self, index: RaftIndex, term: Term, tables: Vec<TableOp>) {
-        // Under load, one batch is much like the next.
+        // Under load, the next batch has about the same size as this one.
         let next = Vec::with_capacity(self.writer.records.len().next_power_of_two().min(512));
         let (records, compact) = (std::mem::replace(&mut self.writer.records, next), self.compacted.take());
         let pending = !records.is_empty();

@@ -1,10 +1,10 @@
-//! Chooses the versions that a history which is too large can do without, and finds where they are missing.
+//! Chooses the versions to drop from a history that is too large, and detects where versions are missing.
 //!
 //! Only intermediate versions of keys that change often are chosen. These always stay:
 //!
 //! - the first [`FIRST_KEPT`] versions of a key, its last one, and its deletion;
 //! - the last [`LAST_KEPT`] versions of a key that has been deleted;
-//! - all versions of the keys that the caller spares by their last value;
+//! - all versions of the keys that the caller exempts, based on their last value;
 //! - in each of four to eight periods of the history, the first and the last version of a key. So a value that has stood for
 //!   a period stays, together with the revision that replaced it.
 //!
@@ -113,7 +113,7 @@ pub struct Thinning {
     period: i64,
     /// By create revision and key.
     lives: BTreeMap<(i64, Bytes), Life>,
-    /// The create revisions of those that are not deleted.
+    /// The create revisions of the tracked keys that are not deleted.
     living: BTreeMap<Bytes, i64>,
     /// Records read since rarely changing keys were last forgotten.
     read: usize,
@@ -205,7 +205,7 @@ impl Thinning {
         }
     }
 
-    /// Leaves out the keys whose last value is one to spare. Call it after the count.
+    /// Exempts the keys for whose last value `is_spared` is true. Call it after [`Thinning::count`] is done.
     pub fn spare(&mut self, is_spared: impl Fn(&[u8]) -> bool) {
         self.lives.retain(|_, life| {
             let payload = self.reader.payload(life.last_rev).ok().flatten();
@@ -213,7 +213,7 @@ impl Thinning {
         });
     }
 
-    /// Turns to the keys that change most, of those that have not had their turn. Returns false if there are none.
+    /// Selects the most frequently changed keys among those not thinned yet. Returns false if there are none.
     pub fn next_rank(&mut self) -> bool {
         let ranks = self.lives.values().filter_map(Life::rank);
         let Some(rank) = ranks.filter(|rank| self.rank.is_none_or(|done| *rank < done)).max() else { return false };
@@ -222,7 +222,7 @@ impl Thinning {
         true
     }
 
-    /// Adds the next versions of those keys that can go to `chosen`, oldest first; returns true when all are done.
+    /// Adds the next droppable versions of the selected keys to `chosen`, oldest first; returns true when all are done.
     ///
     /// # Errors
     /// The store is damaged.

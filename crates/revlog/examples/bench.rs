@@ -1,7 +1,7 @@
 //! Loads, reads, reopens and reclaims a million records on the real disk. Run with
 //! `cargo run --release -p dolmen-revlog --example bench [records] [value bytes]`.
 
-// A program at the edge: it measures, so it needs the clock and the real file system.
+// This program measures performance, so it needs the real clock and file system.
 #![allow(clippy::disallowed_methods)]
 
 use std::path::Path;
@@ -48,7 +48,7 @@ fn disk_bytes(dir: &Path) -> u64 {
     entries.filter_map(|entry| entry.metadata().ok()).map(|meta| meta.len()).sum()
 }
 
-/// Nanoseconds this thread was on a processor: what counts on a machine that others use too.
+/// CPU time of this thread in nanoseconds, which does not depend on other programs.
 fn cpu() -> u64 {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     text.split(' ').next().and_then(|field| field.parse().ok()).unwrap_or(0)

@@ -226,7 +226,7 @@ impl Inner {
 struct Found {
     slots: Vec<Slot>,
     mapped: Mapping,
-    /// The frames of those that are not in the mapping, in order; once for neighbours in the same frame.
+    /// The frames of the records that are not in the mapping, in order. A frame shared by neighbours is listed once.
     frames: Vec<Frame>,
 }
 
@@ -254,7 +254,7 @@ impl Found {
     }
 }
 
-/// The place of the whole record, in its frame or the file. Does not verify the checksum.
+/// The byte range of the whole record, in its frame or the file. Does not verify the checksum.
 fn record<'b>(slot: &Slot, mapped: &'b Mapping, frame: Option<&'b Frame>) -> Option<(&'b Bytes, Range<usize>)> {
     let Some((offset, bytes)) = frame else { return Some((&**mapped, load(mapped, slot)?)) };
     let start = (slot.offset - offset) as usize;
@@ -268,7 +268,7 @@ mod tests {
     use crate::record::{NewRecord, put_record};
 
     #[test]
-    fn what_is_settled_is_read_from_the_file_and_the_rest_from_memory() {
+    fn mapped_frames_are_read_from_the_file_and_the_rest_from_memory() {
         let active = Active::new(7, PathBuf::from("/7"));
         let mut file = b"header".to_vec();
         let mut ends = Vec::new();

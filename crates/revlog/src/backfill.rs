@@ -53,9 +53,9 @@ impl Log {
     }
 
     /// Ends the backfill. `deaths`: all dead records that now exist. `floor`: the revision from which none of them is
-    /// missing, or `None` if some are. The others are the source's [`Log::thinned_to`] and [`Log::routine_to`].
-    /// Returns whether the history now reaches back to `floor`. This survives a crash once
-    /// the next appended batch is durable, which contains the matching tables.
+    /// missing, or `None` if some are. The other arguments are [`Log::thinned_to`] and [`Log::routine_to`] of the
+    /// source member. Returns whether the history now reaches back to `floor`. This survives a crash once the next
+    /// appended batch, which contains the matching tables, is durable.
     pub fn end_backfill(&mut self, deaths: Deaths, floor: Option<i64>, thinned_to: i64, routine_to: i64) -> bool {
         let Some(Backfill { floor: before, waiting, lost }) = self.backfill.take() else { return false };
         let whole = !lost && waiting.is_empty() && self.reclaim.adding == 0 && before == self.history.floor();

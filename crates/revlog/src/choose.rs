@@ -22,12 +22,13 @@ const ALWAYS_PERCENT: u64 = 50;
 /// A growing segment that is mostly garbage is sealed early after this time without appends, in nanoseconds.
 const QUIET: u64 = 2_000_000_000;
 
-/// The bytes of dead records, of those that may be dropped, the number of sealed segments, and whether all replaced ones are
-/// released. Without a task, a segment only becomes worth rewriting when one of them changes.
+/// The bytes of dead records, the bytes of droppable records, the number of sealed segments, and whether all replaced
+/// segments are released. While no task runs, a segment only becomes worth rewriting when one of these values changes.
 pub(crate) type Marked = (u64, u64, usize, bool);
 
 impl Log {
-    /// Tolerates less garbage from now on, or no longer. That costs more writes, and is for a disk that is nearly full.
+    /// Turns eager reclaim on or off. It tolerates less garbage at the cost of more writes, for a disk that is nearly
+    /// full.
     pub fn reclaim_eagerly(&mut self, is_eager: bool) {
         if std::mem::replace(&mut self.reclaim.is_eager, is_eager) != is_eager {
             self.reclaim.idle_at = None;
@@ -76,23 +77,25 @@ impl Log {
         (self.garbage.total().dead, self.garbage.total().gone, state.sealed.len(), self.rubbish.retired.is_empty())
     }
 
-    /// Whether the segments need not be looked at again. There may be thousands, and the writer asks in every turn.
+    /// Whether the search for a segment to rewrite can be skipped. There may be thousands of segments, and the writer
+    /// calls this in every iteration of its loop.
     fn is_idle(&self, state: &State) -> bool {
         !self.reclaim.pass && self.reclaim.idle_at == Some(self.marked(state))
     }
 
-    /// Whether the compaction behind the marks is durable. If a power loss could still undo it, no record may be dropped.
+    /// Whether the compaction that made records dead is durable. If a power loss could still undo it, no record may be
+    /// dropped.
     pub(crate) fn marks_are_durable(&self) -> bool {
         self.durability.has_compacted()
     }
 
-    /// Begins to give space back: by dropping garbage, or else by compressing history.
+    /// Begins a task that frees space: by dropping garbage, or else by compressing history.
     fn begin_unasked(&mut self) -> Option<Task> {
         let state = self.published.state();
         if !self.marks_are_durable() || self.is_idle(&state) {
             return None;
         }
-        // This is taken back if a task begins.
+        // This is cleared again if a task begins.
         self.reclaim.idle_at = Some(self.marked(&state));
         self.begin_reclaim().or_else(|| self.begin_compress())
     }
@@ -159,9 +162,9 @@ impl Log {
     }
 
     /// Extends the range with neighbours that have enough garbage or are too small, as long as the result fits into one
-    /// segment. Sizes are those before compression, which the cost of a rewrite follows.
+    /// segment. Uses uncompressed sizes, because they determine the cost of a rewrite.
     fn widen(&self, sealed: &[Arc<Segment>], at: usize, over: bool) -> (usize, usize) {
-        // The result needs its space before the sources give up theirs.
+        // The output needs disk space before the source files are removed.
         let limit = self.store.options.segment_bytes / if self.reclaim.is_eager { 4 } else { 1 };
         let (mut from, mut to) = (at, at + 1);
         if self.reclaim.tight {

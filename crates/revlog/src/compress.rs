@@ -13,20 +13,21 @@ use crate::reclaim::{Source, Task};
 use crate::record::{COMPRESSED, KEY_INSIDE, Slot};
 use crate::segment::Segment;
 
-/// A history below this share of its limit is left alone.
+/// A history smaller than its limit divided by this number is not compressed.
 const SMALL_SHARE: u64 = 8;
-/// The same while a reader, such as a snapshot, keeps replaced segments. Until it ends, a rewrite only takes space and CPU.
+/// The same divisor while a reader, such as a snapshot, keeps replaced segments. Until the reader ends, a rewrite frees
+/// nothing, and only costs space and CPU.
 const SMALL_SHARE_WHILE_READ: u64 = 2;
-/// A segment is only rewritten to save at least this share of its records' bytes.
+/// A segment is only rewritten if that saves at least its records' bytes divided by this number.
 const GAIN_SHARE: u64 = 5;
-/// A dictionary has this share of the bytes to compress, up to a limit.
+/// The size of a dictionary is the number of bytes to compress divided by this number, up to a limit.
 const DICTIONARY_SHARE: u64 = 32;
 const DICTIONARY_BYTES: u64 = 128 << 10;
 /// Longer payloads gain little from a dictionary, and would fill it.
 const SAMPLE_BYTES: u64 = 32 << 10;
-/// Number of bytes that are compressed on trial.
+/// Number of bytes that are compressed to estimate the saving.
 const TRIAL_BYTES: u64 = 256 << 10;
-/// Compression must not be what fills a disk: so many times the size of its source must be free.
+/// Compression must not fill the disk: the free space must be at least this multiple of the source's size.
 const ROOM: u64 = 4;
 
 /// What a rewrite does with the dead records that it keeps.
@@ -35,7 +36,7 @@ pub(crate) enum Compression {
     Off,
     /// Compresses them, because a source is compressed.
     Keep,
-    /// Compresses them, and has no other purpose: it ends without a change if that does not pay.
+    /// Compression is the only purpose of the rewrite, which ends without a change if it would save too little.
     Try,
 }
 
@@ -80,7 +81,7 @@ struct Candidate<'t> {
 }
 
 impl Source {
-    /// The weight of the records at the positions that are `wanted`.
+    /// The total size of the records at the positions that are `wanted`.
     fn weight(&self, wanted: impl Fn(usize) -> bool) -> u64 {
         self.segment.slots().iter(0).enumerate().filter(|(at, _)| wanted(*at)).map(|(_, slot)| slot.weight()).sum()
     }

@@ -10,7 +10,8 @@ use zstd::zstd_safe::{CParameter, DCtx};
 
 use crate::record::Head;
 
-/// The first bytes of a dictionary. They also keep zstd from taking the rest, which clients choose, for its own tables.
+/// The first bytes of a dictionary. They also prevent zstd from parsing the rest, which is client data, as its own
+/// tables.
 pub(crate) const DICTIONARY_MAGIC: [u8; 8] = *b"DOLMENZD";
 /// Longer payloads are not compressed, which bounds the time and memory for reading a record.
 pub(crate) const MAX_PAYLOAD: usize = 4 << 20;
@@ -42,7 +43,7 @@ impl Encoder {
     pub fn new(samples: &[u8]) -> Option<Self> {
         let dictionary = [&DICTIONARY_MAGIC[..], samples].concat();
         let mut compressor = Compressor::new(LEVEL).ok()?;
-        // The head has the length.
+        // The record's head already stores the length.
         compressor.set_parameter(CParameter::ContentSizeFlag(false)).ok()?;
         compressor.set_dictionary(LEVEL, &dictionary).ok()?;
         Some(Self { dictionary, compressor })
@@ -53,7 +54,7 @@ impl Encoder {
         &self.dictionary
     }
 
-    /// The frame for a payload; `None` unless it saves more than the footer's entry grows.
+    /// The zstd frame for a payload; `None` unless it saves more bytes than compression adds to the footer entry.
     pub fn frame(&mut self, payload: &[u8]) -> Option<Vec<u8>> {
         self.compressor.compress(payload).ok().filter(|frame| frame.len() + 4 < payload.len())
     }
@@ -62,7 +63,7 @@ impl Encoder {
     pub fn compress(&mut self, head: &Head, record: &[u8]) -> Option<Vec<u8>> {
         let (fields, payload) = record.split_at(head.head);
         let stored = [fields, &self.frame(payload)?].concat();
-        // The plain record is about to be removed, so it must be certain that it can be had back.
+        // The uncompressed record is about to be removed, so verify that decompression reproduces it.
         (decompress(&stored, &self.dictionary)? == record).then_some(stored)
     }
 }

@@ -53,7 +53,7 @@ struct Records(Vec<u8>);
 struct Item {
     /// See [`Records::digit`].
     digit: u64,
-    /// The place of the key in [`Records`].
+    /// The offset of the key in [`Records`].
     start: u32,
     len: u32,
 }
@@ -71,15 +71,16 @@ impl Records {
         std::array::from_fn(|at| i64::from_le_bytes(self.word(item.start as usize + item.len as usize + 8 * at)))
     }
 
-    /// The bytes of a key at a depth, as a number of the same order. Its lowest byte counts them, and is one more if others
-    /// follow.
+    /// The bytes of a key at offset `depth`, as a number that sorts like them. Its lowest byte is the number of those
+    /// bytes, plus one if the key continues.
     fn digit(&self, item: &Item, depth: usize) -> u64 {
         let left = item.len as usize - depth;
         let bytes = u64::from_be_bytes(self.word(item.start as usize + depth));
         bytes & !(u64::MAX >> (8 * left.min(DIGIT))) | left.min(DIGIT + 1) as u64
     }
 
-    /// Loads records into the processor's cache. These loads overlap, while those of the actual work would each wait alone.
+    /// Loads records into the CPU cache. These cache misses overlap, while those of the sort itself would stall one by
+    /// one.
     fn prefetch(&self, items: &[Item]) {
         let ends = |item: &Item| {
             let (start, len) = (item.start as usize, item.len as usize + Row::BYTES);
@@ -88,8 +89,8 @@ impl Records {
         std::hint::black_box(items.iter().map(ends).fold(0, |a, b| a ^ b));
     }
 
-    /// Passes the items to `visit`, ordered by key and then as they were. Keys have long common prefixes, which a sort by
-    /// comparison would read again and again; this one reads each byte once.
+    /// Passes the items to `visit` in key order, and equal keys in their original order. Keys have long common
+    /// prefixes, which a comparison sort would read repeatedly; this radix sort reads each byte once.
     fn sort(&self, items: &mut [Item], mut visit: impl FnMut(&Item)) {
         // Groups of keys that are equal up to a depth, or entirely; the lowest group on top.
         let (mut groups, mut prefetched) = (vec![(0..items.len(), Some(0))], 0);
@@ -174,7 +175,7 @@ fn put_entry(out: &mut Vec<u8>, (key, row): Entry<'_>, before: Option<Entry<'_>>
     }
 }
 
-/// The checksum of a block also covers its place, so that the table of blocks needs none.
+/// The checksum of a block also covers its position, so the table of blocks needs no checksum.
 fn checksum(id: u64, number: usize, blocks: usize, entries: &[u8]) -> u32 {
     let place = [id, number as u64, blocks as u64].map(u64::to_le_bytes);
     crc32c::crc32c_append(crc32c::crc32c(place.as_flattened()), entries)
@@ -209,7 +210,7 @@ impl Directory {
         self.blocks
     }
 
-    /// Whether all of it is as it was written.
+    /// Whether all blocks match their checksums.
     pub fn is_intact(&self) -> bool {
         self.load(0..MAGIC.len()) == Some(&MAGIC[..]) && (0..self.blocks).all(|number| self.block(number).is_some())
     }
@@ -317,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn every_bit_counts() {
+    fn every_flipped_bit_is_detected() {
         let (bytes, _) = directory(130);
         assert!(!open(8, bytes.clone()).unwrap().is_intact(), "that of another segment");
         for bit in 0..bytes.len() * 8 {

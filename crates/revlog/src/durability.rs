@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_are_claimed_with_their_batch() {
+    fn parts_count_as_durable_only_with_their_batch() {
         let mut durability = Durability::new(1, Index::new(5));
         durability.append();
         durability.reach(2, Index::new(5));

@@ -6,7 +6,7 @@ use crate::bits::Bits;
 
 /// The marks of one segment's records, by position.
 ///
-/// Invariants: every record in `gone` is in `dead`; the sums are those of the marked records' weights.
+/// Invariants: every record in `gone` is in `dead`; the sums are those of the marked records' weights (sizes in bytes).
 #[derive(Default)]
 pub(crate) struct Marks {
     /// Records that are superseded and below the compact revision.
@@ -25,7 +25,7 @@ pub(crate) struct Sum {
 }
 
 impl Marks {
-    /// The marks of a segment whose records weigh `records` in total, and `dead_weight` for the dead ones.
+    /// The marks of a segment with `records` bytes of records, of which `dead_weight` bytes are dead.
     pub fn new(records: u64, dead: Bits, dead_weight: u64) -> Self {
         Self { dead, gone: Bits::default(), sum: Sum { records, dead: dead_weight, gone: 0 } }
     }
@@ -45,7 +45,7 @@ impl Marks {
         self.sum
     }
 
-    /// The percentage of the records' weight that reclaim may drop.
+    /// The percentage of the records' bytes that reclaim may drop.
     pub fn garbage_percent(&self) -> u64 {
         self.sum.gone * 100 / self.sum.records.max(1)
     }
@@ -94,7 +94,7 @@ impl Garbage {
         self.total
     }
 
-    /// Counts records of this weight that were added to a segment.
+    /// Counts `weight` bytes of records that were added to a segment.
     pub fn add_records(&mut self, id: u64, weight: u64) {
         self.segments.entry(id).or_default().sum.records += weight;
         self.total.records += weight;

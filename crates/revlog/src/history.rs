@@ -1,5 +1,5 @@
-//! Dead records that are kept for a while, in the order in which they died, and the revision from which the past is
-//! known.
+//! Tracks the dead records (superseded and compacted) that are kept as history, in the order in which they died, and
+//! the history floor: the lowest revision that can still be reconstructed.
 //!
 //! The order is only kept in memory. After a start, all records seem to have died at once, until [`Deaths`] restores the
 //! order.
@@ -20,18 +20,18 @@ pub(crate) struct History {
     groups: VecDeque<Group>,
     /// The configured size in bytes.
     most: u64,
-    /// The size that the disk has room for, as things stand.
+    /// The current size limit in bytes, which is lower than the configured size when disk space is short.
     limit: u64,
     /// See [`Options::trims_history`].
     trims: bool,
     /// Bytes that are still to be dropped on request.
     to_drop: u64,
-    /// Bytes that went for lack of room, and not because nobody wanted them any longer.
+    /// Bytes that were dropped to meet a size limit, before they had expired.
     dropped: u64,
-    /// What compactions up to this revision superseded is no longer wanted.
+    /// Records superseded by compactions up to this revision have expired.
     forgotten: i64,
     floor: i64,
-    /// Whether a group may be worth a sweep.
+    /// Whether [`Self::sweep`] may find a group to shrink.
     may_sweep: bool,
 }
 
@@ -80,8 +80,8 @@ pub struct Deaths {
     from: i64,
 }
 
-/// After so many groups, each spans twice as many revisions. The history floor moves by one group at a time. Equal spans
-/// would put everything before a jump of the revision into one group.
+/// After this many groups, each spans twice as many revisions. The history floor moves by one group at a time. Equal
+/// spans would put everything before a revision bump into one group.
 const GROUPS: usize = 512;
 
 impl Deaths {
@@ -113,27 +113,28 @@ impl History {
         Self { groups, most, limit: most, trims, to_drop: 0, dropped: 0, forgotten: floor, floor, may_sweep: false }
     }
 
-    /// That of a store which begins anew with a state, and has nothing from before it.
+    /// An empty history with the same limits, for a store whose content was replaced by a snapshot.
     pub fn anew(&self, floor: i64) -> Self {
         Self { groups: VecDeque::new(), to_drop: 0, forgotten: floor, floor, may_sweep: false, ..*self }
     }
 
-    /// Leaves room for other things: so many thousandths are kept of what may be at most.
+    /// Limits the history to `thousandths` of its configured size, to leave disk space for other data.
     pub fn limit(&mut self, thousandths: u64) {
         self.limit = (u128::from(self.most) * u128::from(thousandths.min(1000)) / 1000) as u64;
     }
 
-    /// The configured size in bytes, as far as the disk has room for it.
+    /// The current size limit in bytes.
     pub fn room(&self) -> u64 {
         self.limit
     }
 
-    /// Whether the disk has room for less than a quarter of the configured size, so that nothing can wait for the caller.
+    /// Whether the limit is below a quarter of the configured size. The log then trims the history without waiting for
+    /// the caller.
     pub fn is_urgent(&self) -> bool {
         self.limit < self.most / 4
     }
 
-    /// Has the oldest records of this size dropped.
+    /// Schedules the oldest `bytes` bytes of records to be dropped.
     pub fn drop_oldest(&mut self, bytes: u64) {
         self.to_drop = if self.groups.is_empty() { 0 } else { bytes };
     }
@@ -182,8 +183,8 @@ impl History {
         self.groups.front().is_some_and(|group| is_too_large || self.to_drop > 0 || group.compact <= self.forgotten)
     }
 
-    /// Passes the record that has been dead for the longest time to `drop`, which returns its size, if it should be dropped.
-    /// Returns whether it did.
+    /// If the record that has been dead longest should be dropped, passes it to `drop`, which returns its size. Returns
+    /// whether a record was dropped.
     pub fn pop(&mut self, bytes: u64, drop: impl FnOnce(Revision) -> u64) -> bool {
         let is_over = self.is_over(bytes);
         let Some(group) = self.groups.front_mut().filter(|_| is_over) else { return false };
@@ -199,7 +200,7 @@ impl History {
         true
     }
 
-    /// Notes that a record was thinned out which main revision `by` superseded.
+    /// Counts a record that was thinned out; `by` is the main revision that superseded it.
     pub fn note_thinned(&mut self, by: i64) {
         let at = self.groups.partition_point(|group| group.compact < by);
         self.groups.get_mut(at).into_iter().for_each(|group| group.thinned += 1);
@@ -211,8 +212,8 @@ impl History {
         self.may_sweep
     }
 
-    /// Frees the memory of thinned records: moves those for which `is_kept` holds, of the next `records`, from a group that
-    /// has lost half of them to one before it.
+    /// Frees the memory of thinned records. Takes the next `records` entries of a group that has lost half of its
+    /// records, and moves those for which `is_kept` is true to a preceding group.
     pub fn sweep(&mut self, records: usize, mut is_kept: impl FnMut(Revision) -> bool) {
         let Some(at) = self.groups.iter().position(|group| group.thinned * 2 >= group.len) else {
             self.may_sweep = false;
@@ -270,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_dead_go_first_and_move_the_floor() {
+    fn the_earliest_superseded_records_are_dropped_first_and_raise_the_floor() {
         let mut history = of(100, 0);
         // The order of death, independent of the records' revisions.
         for (compact, main) in [(10, 9), (10, 2), (20, 1), (20, 15), (30, 21)] {
@@ -290,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn little_room_costs_the_oldest_and_room_that_comes_back_is_used() {
+    fn a_lower_limit_drops_the_oldest_records_and_a_raised_limit_is_used() {
         let mut history = of(100, 0);
         for compact in 1..=5 {
             history.push(compact * 10, Revision::new(compact, 0));
@@ -330,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn the_history_before_a_jump_of_the_revision_goes_bit_by_bit() {
+    fn the_history_before_a_revision_bump_is_dropped_gradually() {
         let (mut history, mut deaths) = (of(u64::MAX, 0), Deaths::new(0, 1_001_000_000));
         (2..100_000).for_each(|by| deaths.push(Some(by), Revision::new(by - 1, 0)));
         history.remember(deaths, None);

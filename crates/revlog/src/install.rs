@@ -74,7 +74,7 @@ impl Builder {
         self
     }
 
-    /// Waits for space on a full disk, for a content that the member cannot go on without.
+    /// Makes writes wait for space on a full disk, because the member cannot continue without this content.
     pub fn required(mut self) -> Self {
         self.need = Need::Required;
         self

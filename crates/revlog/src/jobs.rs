@@ -17,7 +17,8 @@ use crate::store::{Store, unlink};
 
 /// Number of removed files that a job keeps open for [`Job::run_with`]. Further ones are freed as they are removed.
 ///
-/// A snapshot releases at once all segments that were rewritten while it ran. So many hold at least half the default quota.
+/// When a snapshot ends, it releases all segments that were rewritten while it ran. This many segments hold at least
+/// half the default quota.
 const MAX_HANDLES: usize = 32;
 /// Each removal needs a sync, and the writes of the store wait behind the job.
 const FILES_PER_JOB: usize = 8;
@@ -136,7 +137,8 @@ pub(crate) struct Tail {
 /// Number of bytes that are written and synced at a time. A sync of the raft log waits for whatever the disk is writing, so
 /// this bounds how long the store delays callers.
 const PIECE: usize = 1 << 20;
-/// But a sync covers at least a byte for so much of its duration, which lets the store write 100 MB/s at any latency.
+/// On a slow disk, a sync covers at least one byte per this many nanoseconds of its latency, which lets the store write
+/// 100 MB/s at any latency.
 const SYNC_NANOS_PER_BYTE: u64 = 10;
 /// Number of bytes on disk that are also kept in memory before the file is mapped again.
 const SETTLE: u64 = 1 << 20;
@@ -147,7 +149,7 @@ impl Tail {
         let total: usize = frames.iter().map(Bytes::len).sum();
         self.reserve(store, self.written + total as u64)?;
         let mut buffer = Vec::with_capacity(total.min(PIECE));
-        // The quickest sync counts: a later one may be slow only because it covers more.
+        // Use the latency of the fastest sync: a later one may be slow only because it covers more bytes.
         let (mut sync_at, mut quickest) = (0, u64::MAX);
         for part in frames.iter().flat_map(|frame| frame.chunks(PIECE)) {
             if buffer.len() + part.len() > PIECE {

@@ -31,7 +31,8 @@
 //! remains readable, and its files remain on disk. It finds the records of a few keys in the key directories of the sealed
 //! segments.
 //!
-//! Dead records that are kept as history may be compressed. Reading one of those returns a copy.
+//! A record is *dead* once a compaction has superseded it. Dead records that are kept as history may be compressed.
+//! Reading one of those returns a copy.
 //!
 //! Stored data may be damaged later. [`Reader::verify`] checks all sealed records, and [`Log::mend`] rewrites a segment with
 //! payloads obtained from another member.

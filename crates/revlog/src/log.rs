@@ -42,11 +42,11 @@ pub struct Recovered {
     pub last_compaction: Option<LastCompaction>,
 }
 
-/// The newest compaction, if every record since the one before is still there, dead or not.
+/// The newest compaction, if every record since the previous compaction still exists, dead or not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LastCompaction {
     pub revision: i64,
-    /// The compact revision until then.
+    /// The previous compact revision.
     pub before: Option<i64>,
 }
 
@@ -121,7 +121,7 @@ fn locate(published: &Published, rev: Revision) -> Option<(u64, usize, Slot)> {
     segment.find(rev).map(|(at, slot)| (segment.id, at, slot))
 }
 
-/// Neighbouring records of a thinned-out segment.
+/// A cache of decoded neighbouring slots of one segment whose slots are packed.
 #[derive(Default)]
 pub(crate) struct Near {
     id: u64,
@@ -188,12 +188,12 @@ pub(crate) struct ReclaimState {
     pub is_eager: bool,
     /// The state in which no segment was worth rewriting, if no task has begun since.
     pub idle_at: Option<Marked>,
-    /// Records to mend; see [`Log::mend`].
+    /// Records to repair; see [`Log::mend`].
     pub mends: BTreeMap<Revision, Option<Bytes>>,
     pub purges: Purges,
     /// Number of records that the task adds; see [`Log::backfill`].
     pub adding: usize,
-    /// Set while the MANIFEST still has to be told that the history floor is lower, which happens once this frame is
+    /// Set while a lowered history floor still has to be written to the MANIFEST, which happens once this frame is
     /// durable.
     pub lowers_floor: Option<u64>,
 }
@@ -611,7 +611,7 @@ impl Log {
                 match source {
                     Some(id) => self.published.note_damaged(id, error),
                     None => {
-                        // The past is less important than the present.
+                        // Drop the history to free disk space for current data.
                         self.history.forget(self.superseded());
                         self.reclaim.tight = true;
                         self.reclaim.not_before = Mono(self.reclaim.not_before.0 + FULL_PAUSE);

@@ -18,9 +18,10 @@ use crate::segment::{FooterEntries, Segment};
 const CHUNK: usize = 256;
 /// The cost of searching a directory, in record heads.
 const SEARCH_COST: usize = 64;
-/// Bytes of a footer whose checksum costs as much as one record head.
+/// Number of footer bytes that can be checksummed in the time that it takes to read one record head.
 const CHECKED_PER_HEAD: usize = 512;
-/// The footer is read instead of the directory if a range has more than one in so many blocks, because it needs no sorting.
+/// If a range covers more than 1/`SHARE` of the blocks, the footer is read instead of the directory, because it needs
+/// no sorting.
 const SHARE: usize = 8;
 /// The directory is always used for a range of up to `start` blocks, and never for more than `end`, which limits the
 /// memory for sorting to a few megabytes.
@@ -31,20 +32,21 @@ pub struct KeyRecords {
     keys: KeyRange,
     mains: RangeInclusive<i64>,
     sealed: std::vec::IntoIter<Arc<Segment>>,
-    /// Each with the number of its records that belong to the view.
+    /// The growing segments, each with the number of its records that belong to the view.
     growing: std::vec::IntoIter<(Arc<Active>, usize)>,
     stage: Option<Stage>,
     ready: VecDeque<RecordMeta>,
-    /// Number of empty items that stand for the last step.
+    /// Number of empty items still to return, which account for the work of the last step.
     pauses: usize,
 }
 
-/// Records from a directory, the first position on top.
+/// Records found in a key directory, as a min-heap by position.
 type Found = BinaryHeap<Reverse<(Row, Bytes)>>;
 
 /// The progress within one segment.
 enum Stage {
-    /// Reads blocks of the directory. Nothing is returned before all are read, so the footer can still take over.
+    /// Reads blocks of the directory. Nothing is returned before all are read, so that damage allows a fallback to the
+    /// footer.
     Collect {
         segment: Arc<Segment>,
         directory: Directory,
@@ -52,7 +54,7 @@ enum Stage {
         wanted: Range<usize>,
         found: Found,
     },
-    /// Returns what the directory had, in revision order.
+    /// Returns the records found in the directory, in revision order.
     Return {
         segment: Arc<Segment>,
         found: Found,
@@ -97,7 +99,7 @@ impl KeyRecords {
             (blocks.len() <= most).then_some((directory, blocks))
         });
         let Some((directory, blocks)) = searched else { return Some(self.begin_footer(segment)) };
-        // This also leaves out the records of a segment that was cut.
+        // This also excludes records that were truncated from the end of the segment.
         let slots = segment.slots();
         let wanted = self.positions(|rev| slots.lower_bound(rev).map_or(slots.len(), |(at, _)| at));
         Some(Ok(Stage::Collect { segment, directory, blocks, wanted, found: Found::new() }))

@@ -74,7 +74,8 @@ impl Manifest {
             (self.history_floor.unwrap_or(i64::MAX), self.thinned_to.max(self.routine_to));
         let is_thinned = thinned_to > floor.max(0);
         if self.routine_to > floor.max(0) {
-            // A release that would not miss routine objects takes the complete part for the whole history.
+            // Older releases cannot detect that routine objects are missing. With the values swapped, they use only the
+            // complete part of the history.
             std::mem::swap(&mut floor, &mut thinned_to);
         }
         out.extend_from_slice(&if is_thinned { VERSION } else { UNTHINNED }.to_le_bytes());
@@ -175,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn round_trips_and_every_bit_counts() {
+    fn round_trips_and_detects_every_flipped_bit() {
         let segment = |id, main, dead| SegmentEntry {
             id,
             len: 77,
@@ -219,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_version_is_named_as_such() {
+    fn a_newer_version_is_reported_as_unsupported() {
         let mut bytes = Manifest::default().encode();
         bytes[8] = 5;
         let error = Manifest::decode(Path::new("MANIFEST"), &bytes).unwrap_err();

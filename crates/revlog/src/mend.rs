@@ -10,9 +10,9 @@ use crate::reclaim::Task;
 use crate::record::RecordMeta;
 
 /// Maximum number of damaged records that are reported at a time. If a segment has more, verify it again after these are
-/// mended.
+/// repaired.
 const MAX_DAMAGED: usize = 64;
-/// Maximum number of plain records of a segment that are mended together; with more, it stays damaged. One unreadable page
+/// Maximum number of plain records of a segment that are repaired together; with more, it stays damaged. One unreadable page
 /// may hold hundreds.
 const MAX_MENDED: usize = 4096;
 
@@ -21,7 +21,7 @@ const MAX_MENDED: usize = 4096;
 pub struct Damaged {
     /// The revision of the record, or for a footer, the last revision that it covers.
     pub revision: Revision,
-    /// Whether the footer or the key directory is damaged. This loses no data before the next start, and is mended by
+    /// Whether the footer or the key directory is damaged. This loses no data before the next start, and is repaired by
     /// rewriting the segment.
     pub footer: bool,
     pub error: Error,
@@ -65,7 +65,7 @@ impl Reader {
         out
     }
 
-    /// The damaged records of the segment that contains a revision. All of them must be mended together.
+    /// The damaged records of the segment that contains a revision. All of them must be repaired together.
     pub fn damaged_beside(&self, rev: Revision) -> Vec<Revision> {
         let state = self.published.state();
         let Some(segment) = state.sealed_at(rev).filter(|segment| segment.last() >= rev) else { return Vec::new() };
@@ -73,7 +73,8 @@ impl Reader {
             let slots = segment.slots().iter(0).filter(move |slot| slot.is_compressed() == is_compressed);
             slots.filter(|slot| segment.record(slot).is_err()).take(max).map(|slot| slot.rev())
         };
-        // The many victims of a damaged dictionary must not hide a live record.
+        // A damaged dictionary makes many compressed records unreadable, which must not push a live record out of the
+        // list.
         let mut damaged: Vec<_> = damaged(false, MAX_MENDED).chain(damaged(true, MAX_DAMAGED)).collect();
         damaged.sort_unstable();
         damaged
@@ -99,7 +100,7 @@ impl Log {
         self.reclaim.mends.extend(records);
     }
 
-    /// Begins to rewrite the first segment with records to mend.
+    /// Begins to rewrite the first segment with records to repair.
     pub(crate) fn begin_mend(&mut self) -> Option<Task> {
         if self.reclaim.mends.is_empty() || !self.marks_are_durable() {
             return None;

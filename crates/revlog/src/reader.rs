@@ -73,12 +73,13 @@ pub struct Take {
 }
 
 impl Take {
-    /// Payloads of at least `bytes` bytes, of which only the last one exceeds that. Unless `may_wait`, only those in memory.
+    /// Reads payloads until they add up to `bytes` bytes; the last one may exceed that. Unless `may_wait` is set, reads
+    /// only those in memory.
     pub fn new(bytes: usize, may_wait: bool) -> Self {
         Self { bytes: bytes.max(1), may_wait }
     }
 
-    /// Whether to read what is not in memory, too.
+    /// Whether the read may wait for the disk.
     pub fn may_wait(&self) -> bool {
         self.may_wait
     }
@@ -105,7 +106,7 @@ pub(crate) struct Published {
     history_dropped: AtomicU64,
     backfilled: AtomicU64,
     backfilling: AtomicU64,
-    /// A damaged record of each segment, by segment id. Reclaim skips these segments until they are mended.
+    /// A damaged record of each segment, by segment id. Reclaim skips these segments until they are repaired.
     damaged: RwLock<BTreeMap<u64, Arc<Error>>>,
 }
 
@@ -204,7 +205,7 @@ pub struct Sizes {
     pub live_bytes: u64,
     /// Bytes of dead records that are kept as history, as they are stored: after compression.
     pub history_bytes: u64,
-    /// Their share of footers, key directories and dictionaries, as of the last change to the set of files.
+    /// The history's share of footers, key directories and dictionaries, as of the last change to the set of files.
     pub history_overhead: u64,
     /// See [`crate::Log::history_floor`].
     pub history_floor: i64,
@@ -212,7 +213,7 @@ pub struct Sizes {
     pub thinned_to: i64,
     /// See [`crate::Log::routine_to`].
     pub routine_to: i64,
-    /// Bytes of dead records that went for lack of room since the start, before nobody wanted them any longer.
+    /// Bytes of history that were dropped since the start to meet a size limit, before they had expired.
     pub history_dropped: u64,
 }
 
@@ -240,7 +241,7 @@ impl Reader {
         self.published.state().get(rev, may_wait, |_| usize::MAX)
     }
 
-    /// Known damaged records, one per segment, until they are mended. They were found by rewriting segments, or reported
+    /// Known damaged records, one per segment, until they are repaired. They were found by rewriting segments, or reported
     /// with [`Reader::note_damaged`].
     pub fn damaged(&self) -> Vec<Arc<Error>> {
         let mut known: Vec<_> = self.published.damaged.read().values().cloned().collect();
@@ -256,7 +257,7 @@ impl Reader {
         let growing = state.growing_at(*revision).map(|growing| growing.id);
         // A file keeps its id when it is sealed.
         let Some(id) = growing.or_else(|| Some(state.sealed_at(*revision)?.id)) else { return };
-        // Reads of a damaged record are repeated often, and one record is enough to have the whole segment mended.
+        // Reads of a damaged record are repeated often, and one record is enough to have the whole segment repaired.
         if !self.published.is_damaged(id) && self.get(*revision).is_err() {
             let record = Error::Record { file: file.clone(), offset: *offset, revision: *revision };
             self.published.note_damaged(id, record);

@@ -58,7 +58,7 @@ pub(crate) struct Progress {
     has_begun: bool,
     /// Set if dead records are compressed.
     encoder: Option<Encoder>,
-    /// Whether compressed records are written plain, and may so fill several segments.
+    /// Whether compressed records are written uncompressed, so that they may fill several segments.
     expands: bool,
     source: usize,
     /// The slots of the current source, while it is being processed.
@@ -155,8 +155,8 @@ impl Task {
                 Ok(found) => found,
                 Err(error) => {
                     let mend = self.mends.get(&slot.rev());
-                    // The history goes with the first one. A damaged dictionary costs more records than one mend names, and
-                    // those that it names may all be garbage.
+                    // Once one dead record is lost, the history is dropped, so others may be omitted too. A damaged
+                    // dictionary affects more records than one repair lists, and the listed ones may all be garbage.
                     let has_loss = || self.progress.has_hole || self.mends.values().any(Option::is_none);
                     let is_lost = mend.map_or_else(has_loss, Option::is_none);
                     if is_lost && source.dead.contains(at) {
@@ -255,7 +255,7 @@ impl Task {
         }
     }
 
-    /// Ends a task that nothing depends on. Unlike an abandoned one, it costs no history.
+    /// Ends a task that only compresses. Unlike an abandoned task, this does not drop any history.
     fn give_up_compression(&self) -> Outcome {
         self.sources.iter().for_each(Source::give_up_compression);
         Outcome::Clean { generation: self.generation }

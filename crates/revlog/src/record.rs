@@ -186,7 +186,7 @@ pub(crate) fn is_at_hand(map: &Mapping, slot: &Slot) -> bool {
         && slot.total(&map[start..]).is_none_or(|total| start + total == end || map.is_at_hand(end..start + total))
 }
 
-/// Brings a record into memory, and returns its place; `None` if it cannot be read. Does not verify the checksum.
+/// Brings a record into memory, and returns its byte range; `None` if it cannot be read. Does not verify the checksum.
 pub(crate) fn load(map: &Mapping, slot: &Slot) -> Option<std::ops::Range<usize>> {
     let start = slot.offset as usize;
     let payload_end = start + slot.weight() as usize;

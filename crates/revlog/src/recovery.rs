@@ -210,8 +210,8 @@ fn read_active(store: &Store, manifest: &Manifest, sealed: &mut Vec<Segment>) ->
     Ok(Tip { active: Arc::new(active), tail, tables, seq, index, term, compact, last_compaction, last, record_bytes })
 }
 
-/// The last compaction that the active file shows. `sealed`: the last main revision of the files before. Those may have been
-/// written anew without what is dead, the active one never is.
+/// The last compaction recorded in the active file. `sealed`: the last main revision of the sealed segments. Those may
+/// have been rewritten without their dead records; the active file never is.
 fn last_compaction(frames: &[Frame], sealed: i64) -> Option<LastCompaction> {
     let compact = frames.last()?.stamp.compact;
     let before = frames.iter().rev().map(|frame| frame.stamp.compact).find(|before| *before != compact)?;
@@ -237,7 +237,7 @@ impl ActiveFile {
         };
         let length = || file.len().map_err(Error::io(&path, "read the length"));
         let free = store.disk.free_bytes(&store.dir).map_err(Error::io(&store.dir, "ask for free space"))?;
-        // There must also be room for the MANIFEST that names a copy.
+        // There must also be space for the MANIFEST that names a copy.
         let is_reloaded = free < length()?.saturating_add(COPY_MARGIN);
         if is_reloaded {
             file.reload().map_err(Error::io(&path, "sync"))?;
@@ -255,7 +255,8 @@ impl ActiveFile {
         Ok(Self { id, path, file: file.into(), bytes, is_reloaded })
     }
 
-    /// The file in which to continue, with everything that is kept durable: this one, or a new one if that would be unsafe.
+    /// The file to append to, in which all kept frames are durable: this file, or a new one if reusing it would be
+    /// unsafe.
     fn continued(self, store: &Store, kept: &Kept, tables: &Tables) -> Result<(u64, Tail), Error> {
         if kept.begun_before.is_some() {
             begin_anew(store, &kept.stamp, tables)

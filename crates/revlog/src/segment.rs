@@ -294,7 +294,7 @@ impl Segment {
         self.parts.version == VERSION
     }
 
-    /// The weight of the dead records that are compressed, or that are known not to be worth it.
+    /// The bytes of the dead records that are compressed, or that are known not to be worth compressing.
     pub fn tried(&self) -> u64 {
         self.held.tried.load(Ordering::Relaxed)
     }
@@ -309,7 +309,7 @@ impl Segment {
         self.parts.lens.get(at).copied().unwrap_or(slot.len)
     }
 
-    /// The place of the dictionary: between the header and the first record.
+    /// The byte range of the dictionary: between the header and the first record.
     fn dictionary(&self) -> Range<usize> {
         FILE_HEADER..self.slots().get(0).map_or(FILE_HEADER, |first| first.offset as usize)
     }
@@ -696,7 +696,7 @@ impl SegmentWriter {
         })
     }
 
-    /// Reserves the first `len` bytes. If that takes an allocation, it tries for `ahead` more.
+    /// Reserves the first `len` bytes. If that requires an allocation, tries to reserve `ahead` more bytes.
     pub fn reserve(&mut self, len: u64, ahead: u64) -> Result<(), Error> {
         let extended = self.store.disk.extend(&*self.file, &self.path, self.reserved..len, ahead, self.need);
         self.reserved = extended.map_err(Error::io(&self.path, "reserve space"))?;

@@ -13,7 +13,7 @@ const DROPPED_AT_ONCE: usize = 4096;
 /// Maximum number of records that one call sweeps.
 const SWEPT_AT_ONCE: usize = 1024;
 
-/// A dead record to drop before its time.
+/// A dead record to drop before it leaves the history window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Thinned {
     pub rev: Revision,
@@ -28,13 +28,13 @@ impl Log {
         self.history.forget(compact);
     }
 
-    /// Keeps so many thousandths of [`crate::Options::history_bytes`], the newest, until it is told otherwise. Takes effect as
-    /// [`Log::forget_history`] does.
+    /// Limits the history to the newest `thousandths` of [`crate::Options::history_bytes`], until the next call. Takes
+    /// effect as [`Log::forget_history`] does.
     pub fn limit_history(&mut self, thousandths: u64) {
         self.history.limit(thousandths);
     }
 
-    /// Drops so many bytes of the oldest history. Takes effect as [`Log::forget_history`] does.
+    /// Drops `bytes` bytes of the oldest history. Takes effect as [`Log::forget_history`] does.
     pub fn drop_oldest_history(&mut self, bytes: u64) {
         self.history.drop_oldest(bytes);
     }
@@ -55,7 +55,7 @@ impl Log {
         for Thinned { rev, by } in records {
             let weight = mark_gone(&mut self.near_gone, &self.published, &mut self.garbage, &mut self.reclaim, *rev);
             if weight > 0 {
-                // Only a later reclaim removes the record, and its MANIFEST will have this.
+                // Only a later reclaim removes the record, and it writes this value to the MANIFEST.
                 self.store.thinned_to.fetch_max(*by, Ordering::Relaxed);
                 if are_routine {
                     self.store.routine_to.fetch_max(*by, Ordering::Relaxed);
@@ -90,7 +90,7 @@ impl Log {
         self.history.is_over(self.counted_history()) || self.history.may_sweep()
     }
 
-    /// Does a bounded part of that work.
+    /// Drops and sweeps a bounded number of history records.
     pub(crate) fn shrink_history(&mut self) {
         self.trim_history(DROPPED_AT_ONCE);
         if self.history.may_sweep() {
@@ -111,7 +111,8 @@ impl Log {
             if !history.pop(bytes, |rev| mark_gone(near_gone, published, garbage, reclaim, rev)) {
                 break;
             }
-            // The floor stays if the record died at it, so it does not tell a backfill of the loss.
+            // Dropping a record that died at the floor does not move the floor, so a backfill would not notice the
+            // loss.
             self.abandon_backfill();
         }
     }

@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn the_guessing_search_finds_what_the_plain_one_finds() {
+    fn interpolation_search_agrees_with_binary_search() {
         for spread in [1, 2, 7, 1000] {
             let mut main = 5;
             let mut slots = Vec::new();

@@ -73,7 +73,8 @@ pub struct TableOp {
 }
 
 impl TableOp {
-    /// Adds bytes to the end of [`APPENDABLE_ROW`], if it exists. To older releases, this deletes a key that does not exist.
+    /// Adds bytes to the end of [`APPENDABLE_ROW`], if it exists. Older releases read this as the deletion of a key
+    /// that does not exist.
     pub fn append(bytes: &[u8]) -> Self {
         Self { table: Table::Meta, key: [&[APPEND], bytes].concat().into(), value: None }
     }

@@ -1,4 +1,4 @@
-//! Prints every record of a log, then what the log adds up to: `dump_wal <dir> [--quiet]`.
+//! Prints every record of a log, then a summary: `dump_wal <dir> [--quiet]`.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

@@ -41,7 +41,7 @@ impl Preallocator {
         self.next.try_lock().map_or(true, |next| next.is_some())
     }
 
-    /// Creates the segment, if it was requested and the disk has room.
+    /// Creates the segment, if it was requested and the disk has enough space.
     ///
     /// # Errors
     /// `Io`: the log must not be used any more.
@@ -56,7 +56,7 @@ impl Preallocator {
         Ok(())
     }
 
-    /// The segment, which is created now if need be; `None` if not even a small one can be.
+    /// Takes the segment, and creates it first if necessary; `None` if there is no space even for a small one.
     pub(crate) fn take(&self) -> Result<Option<Next>, WalError> {
         let mut next = self.next.lock().unwrap_or_else(PoisonError::into_inner);
         self.is_requested.store(false, Ordering::Release);
@@ -105,7 +105,8 @@ pub(crate) fn preallocate(
     }
 }
 
-/// Whether as much stays free as the file at `path` would take. An allocation that fails takes all free blocks while it runs.
+/// Whether at least twice `bytes` are free for the file at `path`. An allocation that fails takes all free blocks while
+/// it runs.
 pub(crate) fn can_spare(disk: &dyn Disk, path: &Path, bytes: u64) -> Result<bool, WalError> {
     let dir = crate::names::parent_of(path);
     Ok(disk.free_bytes(dir).context("measure the free space of", dir)? / 2 >= bytes)

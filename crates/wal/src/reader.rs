@@ -14,7 +14,7 @@ use crate::error::{Context, WalError};
 use crate::names::{self, SegmentName};
 use crate::record::{self, Bad, Record, RecordKind};
 
-/// Reads a log from a given entry on, one stretch at a time. It takes no lock and keeps no file open between calls.
+/// Reads a log from a given entry on, one batch at a time. It takes no lock and keeps no file open between calls.
 pub struct LogReader {
     disk: Arc<dyn Disk>,
     dir: PathBuf,

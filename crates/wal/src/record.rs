@@ -523,7 +523,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_bound_to_its_bytes_and_its_place() {
+    fn the_checksum_covers_a_records_bytes_and_position() {
         let bytes = placed(&one(|e| e.entry(&Entry { term: 1, index: 2, data: Bytes::from(vec![3; 40]), r#type: 0 })));
         assert!(decode(&bytes, 3, 4096).is_ok());
         assert_eq!(decode(&bytes, 4, 4096).unwrap_err(), Bad::Check);
@@ -565,7 +565,7 @@ mod tests {
     }
 
     #[test]
-    fn a_zero_sector_is_told_along_the_file() {
+    fn zero_sectors_are_detected_by_file_offset() {
         let mut bytes = placed(&one(|e| e.entry(&Entry { term: 1, index: 2, data: vec![3; 2000].into(), r#type: 0 })));
         assert!(!has_zero_sector(&bytes, 4096));
         bytes[4096 + 600..4096 + 1100].fill(0);

@@ -331,7 +331,7 @@ static ZEROES: [u8; 4096] = [0; 4096];
 /// Bytes that are read at a time.
 const BLOCK: usize = 256 << 10;
 
-/// Reads a segment. Its preallocated part stays untouched memory, which costs no time to provide.
+/// Reads a segment. The memory for its preallocated zeroes is never written, so it causes no page faults.
 fn load(file: &dyn DiskFile, path: &Path, bytes: &mut Vec<u8>) -> Result<(), WalError> {
     let len = file.len().context("read", path)?;
     // `vec!` would abort on a damaged length.
@@ -419,7 +419,8 @@ fn used_len(bytes: &[u8]) -> usize {
     len
 }
 
-/// Judges the end of the log: `Corrupt`, or the offset up to which the last segment is known to have been durable.
+/// Checks the end of the log. Returns `Corrupt`, or the offset up to which the last segment is known to have been
+/// durable.
 fn judge(
     dir: &Path,
     scan: &Scan,

@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_round_trips_and_any_flipped_bit_unmakes_it() {
+    fn a_slot_round_trips_and_any_flipped_bit_invalidates_it() {
         let slot = Acked { generation: 5, ..acked(u64::MAX) };
         let bytes = slot.encode();
         assert_eq!(Acked::decode(&bytes), Some(slot));
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_durable_word_survives_every_crash() {
+    fn the_last_synced_slot_survives_every_crash() {
         let wal_dir = Path::new("/m/wal");
         for shape in PowerLoss::ALL {
             for calls in 0..12 {
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn another_members_slot_says_nothing() {
+    fn another_members_slot_is_ignored() {
         let other = Metadata { node_id: MemberId::new(8).unwrap(), cluster_id: 9 };
         let slots =
             [Some(Acked { generation: 2, metadata: other, ..acked(9) }), Some(Acked { generation: 1, ..acked(4) })];

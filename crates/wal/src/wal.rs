@@ -24,7 +24,7 @@ const NEXT: &str = "0.tmp";
 /// More than enough for the records that every segment begins with.
 const HEAD_BYTES: u64 = 4096;
 
-/// More than enough for a founding: an entry for each of the first members.
+/// More than enough for the bootstrap entries: one for each initial member.
 const FOUNDING_BYTES: u64 = 1 << 20;
 
 /// The snapshot mark to start from is nearly always in one of this many segments at the end.
@@ -46,7 +46,7 @@ pub struct WalOptions {
 }
 
 impl WalOptions {
-    /// The size of segments on a disk that cannot spare a whole one. They are released sooner.
+    /// The size of segments on a disk with too little space for a full-size one. They are released sooner.
     fn small_segment_bytes(self) -> u64 {
         self.segment_bytes / 16
     }
@@ -99,7 +99,7 @@ pub struct Wal {
     progress: Arc<AtomicU64>,
     written: u64,
     synced: u64,
-    /// Index of the last entry below `synced`, for the slots; its term follows.
+    /// Index of the last entry below `synced`, for the slots, which also record `durable_term`.
     durable_index: Index,
     durable_term: Term,
     /// Whether anything but a mark was appended since the last sync.
@@ -291,8 +291,8 @@ impl Wal {
         Ok((wal, recovered))
     }
 
-    /// If the disk cannot spare a copy of the last segment, makes sure that all that can be read from it is durable,
-    /// and returns true. [`Wal::open`] does this; call it earlier if other reads must agree with that one.
+    /// If the disk has too little space for a copy of the last segment, makes all readable data of that segment
+    /// durable, and returns true. [`Wal::open`] does this; call it earlier if other reads must see the same data.
     ///
     /// # Errors
     /// `Io`.
@@ -329,9 +329,9 @@ impl Wal {
         Err(WalError::Corrupt { file: path, offset, index: name.first, what, is_incomplete: false })
     }
 
-    /// Whether the log contains only a founding, all in the first term, as left by a first start or a restored
-    /// snapshot. Its member has then neither voted nor acknowledged anything. The cost does not depend on the size of
-    /// the log.
+    /// Whether the log contains only the bootstrap entries, all in the first term, as left by a first start or a
+    /// restored snapshot. Its member has then neither voted nor acknowledged anything. The cost does not depend on the
+    /// size of the log.
     ///
     /// # Errors
     /// `Io`. Damage is left for [`Wal::open`] to report.
@@ -346,7 +346,7 @@ impl Wal {
         loop {
             let found = match record::decode(&head, name.seq, offset) {
                 Ok(found) => found,
-                // If the log does not end here, it has more than a founding, or an incomplete one.
+                // If the log does not end here, it has more than the bootstrap entries, or they are incomplete.
                 Err(bad) => return Ok(matches!(bad, record::Bad::End | record::Bad::Zero)),
             };
             let is_founding = match found.kind {
@@ -556,7 +556,8 @@ impl Wal {
         self.slots.flush().and_then(|()| self.preallocator.run()).inspect_err(|_| self.failed = true)
     }
 
-    /// A counter that rises between the several syncs that begin or remove a segment. It tells a slow disk from a hung one.
+    /// A counter that increases between the syncs that create or remove a segment. It distinguishes a slow disk from a
+    /// hung one.
     pub fn progress(&self) -> Arc<AtomicU64> {
         self.progress.clone()
     }
@@ -565,12 +566,12 @@ impl Wal {
         self.progress.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// What writes the positions of [`Wal::stage_acked`].
+    /// A handle that writes the positions staged by [`Wal::stage_acked`].
     pub fn slot_writer(&self) -> SlotWriter {
         self.slots.clone()
     }
 
-    /// What creates the next segment after [`Wal::stage_acked`].
+    /// A handle that creates the next segment after [`Wal::stage_acked`].
     pub fn preallocator(&self) -> Arc<Preallocator> {
         self.preallocator.clone()
     }
@@ -605,7 +606,7 @@ impl Wal {
         Ok(())
     }
 
-    /// The next segment, if this one is full and the disk has room.
+    /// The next segment, if this one is full and the disk has enough space.
     fn next_if_full(&mut self) -> Result<Option<Next>, WalError> {
         let is_whole = self.tail_segment().bytes >= self.options.segment_bytes;
         let size = if is_whole { self.options.segment_bytes } else { self.options.small_segment_bytes() };
@@ -641,8 +642,8 @@ impl Wal {
         self.released
     }
 
-    /// Deletes the oldest released segment. Only one per call, because it costs a sync of the directory, and more where
-    /// the result is dropped.
+    /// Deletes the oldest released segment. Only one per call, because it costs a sync of the directory, and dropping
+    /// the result takes more time.
     ///
     /// # Errors
     /// As [`Wal::append`].
@@ -664,7 +665,7 @@ impl Wal {
         // Without an open descriptor, removing the name would free the space at once.
         let file = self.disk.open(&path, OpenMode::ReadWrite).ok();
         match self.disk.remove_file(&path) {
-            // An operator has made room.
+            // An operator has deleted the file to free space.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             result => result.context("remove", &path)?,
         }

@@ -110,7 +110,7 @@ fn free_lists_are_checked() {
     assert_eq!(fault_of(&file(1, &[1, 4])), (1, Fault::OutOfRange));
     let mut long = file(1, &[4]);
     long[3 * PAGE + 10..3 * PAGE + 12].copy_from_slice(&0xffffu16.to_le_bytes());
-    // The count stands in the first number now: 4, of which there is room for, and which are zeroes.
+    // The first word is now read as the count: 4 entries, which fit in the page and are zeroes.
     assert_eq!(fault_of(&long), (3, Fault::FreeList));
     long[3 * PAGE + 16..3 * PAGE + 24].copy_from_slice(&u64::MAX.to_le_bytes());
     assert_eq!(fault_of(&long), (3, Fault::Count));

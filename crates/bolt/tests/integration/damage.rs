@@ -1,4 +1,4 @@
-//! Any bytes at all: an answer or an error, soon, and never a panic.
+//! Any input quickly yields a result or an error, and never a panic.
 
 use crate::common;
 
@@ -60,7 +60,7 @@ fn random_flips_never_panic() {
         }
         refused += usize::from(exercise(&damaged).is_err());
     }
-    // Most bytes are values and padding, which nothing covers. A good part of the rest must be noticed.
+    // Most bytes are values and padding, which no checksum covers. Many flips in the other bytes must be detected.
     assert!(refused > 300, "only {refused} of 10000 damaged files refused");
 }
 
@@ -94,7 +94,7 @@ fn random_numbers_in_headers_never_panic() {
 }
 
 #[test]
-fn noise_is_no_file() {
+fn random_bytes_are_refused() {
     let mut random = Seeded(3);
     for len in [0, 1, 15, 16, 79, 80, 4096, 8192, 20_000] {
         let noise = random.bytes(len);
@@ -128,7 +128,7 @@ fn cycles_and_shared_pages_are_named() {
     let mut cycle = file.clone();
     put(&mut cycle, child(0), (branch / PAGE_SIZE) as u64);
     assert_eq!(fault_of(&cycle), Fault::UsedTwice);
-    // A plain walk has no page set: the bounds of the keys end it,
+    // A plain walk does not track visited pages: the key bounds detect the cycle.
     let first_of = |file: &[u8]| {
         let reader = BoltReader::open(file).unwrap();
         let bucket = reader.bucket(b"key").unwrap().unwrap();
@@ -136,7 +136,7 @@ fn cycles_and_shared_pages_are_named() {
         first.unwrap_err()
     };
     assert!(matches!(first_of(&cycle), Error::Page { fault: Fault::Order, .. }));
-    // or the depth, where one element leaves no bounds.
+    // A branch with one element sets no bounds, so the depth limit detects the cycle.
     cycle[branch + 10] = 1;
     assert!(matches!(first_of(&cycle), Error::Page { fault: Fault::Depth, .. }));
 

@@ -1,4 +1,4 @@
-//! What the writer writes, the reader reads.
+//! The reader returns what the writer wrote.
 
 #![allow(clippy::disallowed_methods, reason = "a test has the real clock and real files")]
 
@@ -25,7 +25,7 @@ fn read_all<R: ReadAt>(reader: &BoltReader<R>) -> MemorySource {
 }
 
 #[test]
-fn random_sources_come_back() {
+fn random_sources_round_trip() {
     for seed in 0..150 {
         let source = random_source(seed, 400);
         let file = file_of(&source);
@@ -95,7 +95,7 @@ fn pages(file: &[u8]) -> Vec<(u16, u16)> {
 }
 
 #[test]
-fn long_keys_make_deep_trees_and_no_branch_is_alone() {
+fn long_keys_make_deep_trees_and_no_branch_has_a_single_child() {
     // Keys of 1500 bytes: two elements a branch. 300 pairs make a tree of more than six levels.
     for count in 1..=300usize {
         if count > 40 && count % 13 != 0 {
@@ -160,13 +160,13 @@ fn one_meta_is_enough() {
 }
 
 #[test]
-fn unlawful_sources_are_refused() {
+fn invalid_sources_are_refused() {
     let long_key = one_bucket([(vec![1; 32_769], vec![])]);
     assert!(matches!(PagePlan::new(&long_key), Err(WriteError::KeyLen(32_769))));
     let no_key = one_bucket([(vec![], vec![])]);
     assert!(matches!(PagePlan::new(&no_key), Err(WriteError::KeyLen(0))));
 
-    /// Says one thing to the plan and another to the writer.
+    /// A source that gives different data to the plan and to the writer.
     struct Fickle {
         first: Vec<(&'static [u8], &'static [u8])>,
         second: Vec<(&'static [u8], &'static [u8])>,
@@ -195,7 +195,7 @@ fn unlawful_sources_are_refused() {
 }
 
 #[test]
-fn errors_of_the_sink_come_out() {
+fn errors_of_the_sink_are_returned() {
     struct Full(usize);
     impl io::Write for Full {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
@@ -222,7 +222,7 @@ fn errors_of_the_sink_come_out() {
 }
 
 #[test]
-fn trailers_are_proved() {
+fn trailers_are_verified() {
     let source = random_source(8, 30);
     let plan = PagePlan::new(&source).unwrap();
     let sink = BoltWriter::new(HashingWriter::new(Vec::new())).write(&plan, &source).unwrap();

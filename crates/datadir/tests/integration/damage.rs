@@ -1,7 +1,7 @@
-//! A snapshot with a flipped bit, or cut at some length: its restore is refused, or gives what the whole one gives.
+//! Restoring a snapshot that has a flipped bit or is truncated either fails, or has the same result as the intact one.
 //!
-//! The quick form takes some hundred of each. With `DOLMEN_DAMAGE=full` in the environment it is 10,000 flips and every
-//! length.
+//! By default, a few hundred cases of each kind run. With `DOLMEN_DAMAGE=full` in the environment, 10,000 flips and
+//! every length do.
 
 use crate::common;
 
@@ -26,8 +26,8 @@ fn is_full() -> bool {
     std::env::var("DOLMEN_DAMAGE").is_ok_and(|form| form == "full")
 }
 
-/// Restores a file; `None`: refused. A refusal leaves nothing; what is restored can be imported or is refused there, and
-/// `imported` says which.
+/// Restores a file; `None` if it is refused, which leaves no files. The import of a restored directory may still fail;
+/// `imported` says whether it succeeded.
 fn restored(file: &[u8], skip_hash_check: bool) -> Option<(MemorySource, bool)> {
     let sim = SimDisk::new(1);
     let disk = disk_of(&sim);
@@ -46,7 +46,7 @@ fn restored(file: &[u8], skip_hash_check: bool) -> Option<(MemorySource, bool)> 
     Some((found, imported))
 }
 
-/// Numbers that repeat: flips of every run are the same.
+/// Deterministic random numbers, so that every run flips the same bits.
 struct Draw(u64);
 
 impl Draw {
@@ -56,7 +56,8 @@ impl Draw {
     }
 }
 
-/// Files with one bit flipped, the metas and the SHA-256 oftener than their size; `len`: what is left of the file.
+/// Copies of the first `len` bytes of the file with one bit flipped, disproportionately often in the metas and the
+/// SHA-256.
 fn flips(seed: u64, len: usize) -> impl Iterator<Item = (usize, Vec<u8>)> {
     let mut draw = Draw(seed);
     (0..if is_full() { 10_000 } else { 400 }).map(move |round| {
@@ -72,7 +73,7 @@ fn flips(seed: u64, len: usize) -> impl Iterator<Item = (usize, Vec<u8>)> {
     })
 }
 
-/// Lengths below that of `len`, the last hundred among them always.
+/// Lengths below `len`, always including the last hundred.
 fn cuts(len: usize) -> impl Iterator<Item = usize> {
     (0..len).filter(move |at| is_full() || at % 251 == 0 || at % 512 == 32 || *at > len - 100)
 }
@@ -86,14 +87,14 @@ fn every_flip_is_refused_by_the_hash() {
 }
 
 #[test]
-fn every_cut_is_refused_by_the_hash() {
+fn every_truncation_is_refused_by_the_hash() {
     for len in cuts(WHOLE.len()) {
         assert!(restored(&WHOLE[..len], false).is_none(), "cut at {len}");
     }
 }
 
 #[test]
-fn a_cut_is_refused_without_the_hash_unless_only_that_is_gone() {
+fn without_the_hash_check_a_truncation_is_refused_unless_only_the_hash_is_lost() {
     let (whole, _) = restored(WHOLE, true).expect("whole");
     for len in cuts(WHOLE.len()) {
         match restored(&WHOLE[..len], true) {
@@ -106,12 +107,12 @@ fn a_cut_is_refused_without_the_hash_unless_only_that_is_gone() {
     }
 }
 
-/// Without the hash nothing covers the bytes of a value. What is restored is what the file says then: all the pairs, of which
-/// one at most is another than before, by the one bit, or by where it ends; or a server refuses to start from it.
+/// Without the hash, no checksum covers values. Either all pairs are restored, and at most one differs, in one bit or
+/// in its length; or a server refuses to start from the result.
 #[test]
 fn without_the_hash_a_flip_changes_one_pair_or_nothing() {
     let whole = pairs(&restored(WHOLE, true).expect("whole").0);
-    // A restore writes some pairs itself; where the flip is in the key of such a one, the old one stays beside it.
+    // A restore writes some pairs itself. If the flip is in the key of one of them, the damaged pair remains too.
     let mut known = whole.clone();
     let sim = SimDisk::new(1);
     let disk = disk_of(&sim);
@@ -142,13 +143,13 @@ fn without_the_hash_a_flip_changes_one_pair_or_nothing() {
     assert!(refused > 0 && same > 0 && other > 0);
 }
 
-/// Bucket, key and value of each, in one.
+/// Bucket, key and value of each pair, concatenated.
 fn pairs(all: &MemorySource) -> BTreeSet<Bytes> {
     let each = all.iter().flat_map(|(bucket, pairs)| pairs.iter().map(move |(key, value)| (bucket, key, value)));
     each.map(|(bucket, key, value)| [&bucket[..], key, value].concat().into()).collect()
 }
 
-/// Bits in which two differ; all of them when one is longer.
+/// The number of bits in which two byte strings differ; all bits if their lengths differ.
 fn bits(a: &[u8], b: &[u8]) -> u32 {
     if a.len() == b.len() { a.iter().zip(b).map(|(a, b)| (a ^ b).count_ones()).sum() } else { u32::MAX }
 }

@@ -107,7 +107,7 @@ pub fn machine(disk: &Arc<dyn Disk>, dir: &Path) -> Machine {
     Machine::open(disk.clone(), dir, config).expect("opens")
 }
 
-/// Everything that an import has to have taken over.
+/// Everything that an import must preserve.
 fn check_imported(disk: &Arc<dyn Disk>, layout: &Layout) {
     let mut machine = machine(disk, &layout.store());
     assert_eq!(
@@ -131,10 +131,10 @@ fn check_imported(disk: &Arc<dyn Disk>, layout: &Layout) {
     assert_eq!(machine.store().revision(), 24);
 }
 
-/// A log directory below the data directory, in its `member` or beside it, whether the data directory is there or not. When it
-/// is cut off anywhere, a second restore finds nothing in its way.
+/// The log directory is inside the data directory, in or beside `member`, and the data directory may already exist.
+/// Wherever the restore is interrupted, its leftovers do not block a second one.
 #[test]
-fn a_restore_with_its_log_below_the_data_directory_can_be_cut_off_and_begun_again() {
+fn an_interrupted_restore_with_its_log_in_the_data_directory_can_be_repeated() {
     for wal in ["/d/wal", "/d/member/log", "/d/a/b"] {
         for there in [false, true] {
             let fresh = || {
@@ -153,7 +153,7 @@ fn a_restore_with_its_log_below_the_data_directory_can_be_cut_off_and_begun_agai
             let calls = whole.calls() - before;
             assert!(Wal::exists(&whole, Path::new(wal)).expect("reads"), "{wal} {there}");
             for cut in 0..calls {
-                // What has its own name may be there already, and then it is a whole one.
+                // The result may already have its final name, and is then complete.
                 if there && wal == "/d/a/b" {
                     continue;
                 }
@@ -169,7 +169,7 @@ fn a_restore_with_its_log_below_the_data_directory_can_be_cut_off_and_begun_agai
     }
 }
 
-/// An etcd went on for a while with a log directory that was ours, and the slots beside it stayed.
+/// etcd has used a log directory that was Dolmen's before, and Dolmen's slots are still beside it.
 #[test]
 fn slots_that_have_outlived_their_log_do_not_make_an_import_refuse() {
     let sim = etcds_directory(1);
@@ -190,7 +190,8 @@ fn slots_that_have_outlived_their_log_do_not_make_an_import_refuse() {
     check_imported(&disk, &layout);
 }
 
-/// On the way back to etcd, our log is set aside in its own directory; it is the only one that belongs to `member.dolmen`.
+/// On a return to etcd, Dolmen's log is moved aside within its directory; it is the only log that matches
+/// `member.dolmen`.
 #[test]
 fn an_import_leaves_alone_what_is_not_etcds_in_a_log_directory() {
     let disk = disk_of(&etcds_directory(1));
@@ -207,8 +208,8 @@ fn an_import_leaves_alone_what_is_not_etcds_in_a_log_directory() {
     check_imported(&disk, &layout);
 }
 
-/// A member of ours with its store at index 1 and its log at 4, on which an etcd has run: it appended `requests` from index 5
-/// on, and left the database `file`. Returns whether the next start puts that aside.
+/// A Dolmen member with its store at index 1 and its log at 4, on which etcd has run: it appended `requests` from index
+/// 5 on, and left the database `file`. Returns whether the next start moves that file aside.
 fn is_put_aside(requests: &[InternalRaftRequest], file: &[u8]) -> bool {
     let disk = disk_of(&etcds_directory(1));
     import(&disk, &import_options(layout()), &mut Silent).expect("imports").expect("something to import");
@@ -301,7 +302,7 @@ fn a_restore_changes_what_belongs_to_the_cluster_and_nothing_else() {
     wanted.insert("members_removed".into(), BTreeMap::new());
     assert_eq!(content(&*disk, Path::new("/d/member/snap/db")), Some(wanted));
 
-    // What was made above can be taken over: the bumped revision is compacted and stands.
+    // The restored directory can be imported: the bumped revision is both the current and the compact revision.
     import(&disk, &import_options(layout()), &mut Silent).expect("imports").expect("something to import");
     let machine = machine(&disk, &layout().store());
     assert_eq!((machine.store().revision(), machine.store().compact_revision()), (1021, Some(1021)));
@@ -340,7 +341,7 @@ fn damaged_snapshots_are_refused() {
     assert_eq!(refused(plain, true), None);
 }
 
-/// Runs `work` on forks of `start`, stopped after each of its disk calls in every shape of a power loss.
+/// Runs `work` on forks of `start`, stopped after each of its disk calls by every kind of power loss.
 pub fn stop_everywhere(start: &SimDisk, work: impl Fn(&SimDisk) -> bool, after: impl Fn(&SimDisk, String)) {
     for shape in PowerLoss::ALL {
         for calls in 0.. {
@@ -358,7 +359,7 @@ pub fn stop_everywhere(start: &SimDisk, work: impl Fn(&SimDisk) -> bool, after: 
 }
 
 #[test]
-fn a_restore_that_is_cut_off_leaves_nothing_to_start_from() {
+fn an_interrupted_restore_leaves_nothing_to_start_from() {
     let elsewhere = Some(PathBuf::from("/w/log"));
     let places = [(false, None), (true, None), (false, elsewhere.clone()), (true, elsewhere)];
     for (takes_snapshot, (exists, wal_dir)) in
@@ -372,7 +373,7 @@ fn a_restore_that_is_cut_off_leaves_nothing_to_start_from() {
         }
         put(&*disk, "/s.db", &snapshot);
         if exists {
-            // Mount points, maybe.
+            // Existing directories, which could be mount points.
             for dir in [Some(PathBuf::from("/d")), wal_dir.clone()].iter().flatten() {
                 disk.create_dir_all(dir).expect("makes");
             }
@@ -400,7 +401,7 @@ fn a_restore_that_is_cut_off_leaves_nothing_to_start_from() {
 }
 
 #[test]
-fn an_import_that_is_cut_off_begins_again_or_is_completed() {
+fn an_interrupted_import_is_repeated_or_completed() {
     for wal_dir in [None, Some(PathBuf::from("/w"))] {
         let start = etcds_directory(5);
         let disk = disk_of(&start);
@@ -444,7 +445,7 @@ fn what_an_import_has_moved_aside_blocks_no_restore() {
 }
 
 #[test]
-fn an_export_holds_what_was_committed_and_goes_round() {
+fn an_export_has_the_committed_entries_and_can_be_imported() {
     let sim = etcds_directory(7);
     let disk = disk_of(&sim);
     import(&disk, &import_options(layout()), &mut Silent).expect("imports").expect("something to import");
@@ -478,7 +479,7 @@ fn an_export_holds_what_was_committed_and_goes_round() {
     assert_eq!(found[&b"meta"[..]][&b"storageVersion"[..]], "3.6.0");
     assert_eq!(found[&b"cluster"[..]][&b"clusterVersion"[..]], "3.6.0");
 
-    // And back in again.
+    // Import the export again.
     let again = Layout::new(Path::new("/e"), None);
     import(&disk, &import_options(again.clone()), &mut Silent).expect("imports").expect("something to import");
     assert_eq!(machine(&disk, &again.store()).store().revision(), 23);
@@ -515,12 +516,12 @@ fn with_a_past() -> SimDisk {
         machine.store_mut().log().finish_job(done);
     }
     drop(machine);
-    // Only what is durable is there to be compared.
+    // Only durable data is compared.
     sim.power_loss(PowerLoss::ALL[0]);
     sim
 }
 
-/// Every file below a folder, but for those that lock it.
+/// Every file below a directory, except lock files.
 fn files(disk: &SimDisk, folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
     for name in disk.read_dir(folder).expect("a folder") {
@@ -535,7 +536,7 @@ fn files(disk: &SimDisk, folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 #[test]
-fn a_branch_is_whole_or_not_there_and_its_original_is_as_it_was() {
+fn a_branch_is_atomic_and_leaves_the_original_unchanged() {
     let start = with_a_past();
     let before = files(&start, Path::new("/d"));
     let branched = |disk: &SimDisk, at| {
@@ -594,7 +595,7 @@ fn a_members_store_is_the_same_when_it_is_defragmented() {
 }
 
 #[test]
-fn what_cannot_be_carried_out_is_refused_by_name() {
+fn an_import_names_the_unsupported_data_that_it_refuses() {
     let refused = |prepare: &dyn Fn(&mut MemorySource)| {
         let sim = SimDisk::new(9);
         let disk = disk_of(&sim);
@@ -631,7 +632,7 @@ fn what_cannot_be_carried_out_is_refused_by_name() {
 }
 
 #[test]
-fn a_migration_that_is_cut_off_leaves_one_version_or_the_other() {
+fn an_interrupted_migration_leaves_the_old_or_the_new_version() {
     let start = etcds_directory(11);
     let options = MigrateOptions { data_dir: "/d".into(), target_version: "3.7".into(), force: false };
     let migrated = |disk: &SimDisk| migrate_on(&*disk_of(disk), &options, &mut Silent).is_ok();

@@ -1,4 +1,4 @@
-//! A member that is built directly is the one that a restore and an import give, wherever its building is cut off.
+//! A member that is built directly equals the result of a restore and an import, wherever the build is interrupted.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! A store that began with a snapshot is told the past by another one, and can then tell it as well.
+//! A store that began with a snapshot copies the history of another store, and can then serve it too.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ fn open(disk: &SimDisk) -> Store {
 }
 
 fn work(store: &mut Store) {
-    /// Time never goes back, and always far enough for the next job.
+    /// Advances the time monotonically, always far enough for the next job to be due.
     static NOW: AtomicU64 = AtomicU64::new(0);
     while store.compact_step(1000) {}
     loop {
@@ -34,7 +34,7 @@ fn work(store: &mut Store) {
     }
 }
 
-/// Puts and deletions, and compactions behind them.
+/// Puts and deletions, followed by compactions.
 fn live(store: &mut Store, rng: &mut Rng, changes: u64) {
     for at in 0..changes {
         let key = Bytes::from(format!("key{}", rng.below(30)));
@@ -53,7 +53,7 @@ fn live(store: &mut Store, rng: &mut Rng, changes: u64) {
     }
 }
 
-/// Every key as it stood at a revision.
+/// The state of every key at a revision.
 fn state(reader: &Reader, at: i64) -> Vec<Bytes> {
     let mut state = reader.past_state(KeyRange::From(Bytes::new()).into(), at).expect("within the history");
     while !state.turn().expect("readable") {}
@@ -61,7 +61,7 @@ fn state(reader: &Reader, at: i64) -> Vec<Bytes> {
 }
 
 #[test]
-fn what_another_store_tells_makes_the_past_whole() {
+fn a_backfill_from_another_store_completes_the_history() {
     for seed in 0..20 {
         let mut rng = Rng::new(seed);
         let disks = [SimDisk::new(seed), SimDisk::new(seed + 100)];
@@ -74,7 +74,7 @@ fn what_another_store_tells_makes_the_past_whole() {
         new.install(restored).expect("a healthy disk");
         let missing = new.reader().history_floor();
         assert!(missing > 300 && old.reader().history_floor() == 1);
-        // Both go on, and the one that tells has compacted more by then.
+        // Both stores keep running, and the source has compacted further by then.
         let (mut again, from) = (rng.clone(), old.revision());
         live(&mut old, &mut rng, 90);
         live(&mut new, &mut again, 90);
@@ -102,7 +102,7 @@ fn what_another_store_tells_makes_the_past_whole() {
         };
         check(&new, 1);
 
-        // After a start, what died last still goes last.
+        // After a restart, the records that were superseded last are still dropped last.
         drop(new);
         let mut new = open(&disks[1]);
         assert_eq!(new.reader().history_floor(), 1);

@@ -1,4 +1,4 @@
-//! Readers on other threads while the writer writes, compacts and gives space back.
+//! Readers on other threads while the writer writes, compacts and reclaims space.
 
 use crate::common;
 
@@ -13,7 +13,7 @@ use dolmen_revlog::Hint;
 use dolmen_types::{Index, KeyRange, Term};
 
 const GROUP: usize = 5;
-/// More keys than one hold of the lock covers.
+/// More keys than a reader visits without releasing the lock.
 const MANY: usize = 5_000;
 
 /// Every request sets all keys of a group to one value, so any read that shows two values has seen half a request.

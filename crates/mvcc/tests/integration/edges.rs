@@ -29,7 +29,7 @@ fn value_at(reader: &Reader, key: &'static str, revision: i64) -> Option<Vec<u8>
 }
 
 #[test]
-fn what_crosses_threads_may_cross_them() {
+fn shared_types_can_be_sent_between_threads() {
     fn send<T: Send>() {}
     fn sync<T: Sync>() {}
     send::<Store>();
@@ -94,7 +94,7 @@ fn a_txn_checks_a_ranges_revision_as_etcd_does() {
         Err(RangeError::Compacted) => "compacted",
         Err(_) => "future",
     };
-    // Never compacted stands at -1.
+    // Without a compaction, the compact revision is -1.
     assert_eq!([0, -1, -2, 5, 6].map(|rev| check(&mut store, rev)), ["ok", "ok", "compacted", "ok", "future"]);
     store.compact(3).expect("not compacted yet");
     assert_eq!([0, -1, 2, 3, 6].map(|rev| check(&mut store, rev)), ["ok", "compacted", "compacted", "ok", "future"]);
@@ -107,7 +107,7 @@ fn a_txn_checks_a_ranges_revision_as_etcd_does() {
 }
 
 #[test]
-fn each_record_is_told_what_it_is_good_for() {
+fn usage_classifies_each_record() {
     let (mut store, _) = open(&SimDisk::new(1), small_options());
     for (key, value) in [("a", "1"), ("a", "2"), ("b", "1"), ("a", "3")] {
         put(&mut store, key, value);
@@ -117,7 +117,7 @@ fn each_record_is_told_what_it_is_good_for() {
     txn.finish();
     store.compact(4).expect("not compacted yet");
     store.commit(Index::new(1), Term::new(1), Vec::new());
-    // One that is not in the log yet.
+    // A record that is not in the log yet.
     put(&mut store, "c", "1");
     let (mut usage, mut seen) = (store.reader().usage(), Vec::new());
     while !usage.turn(|record, standing| seen.push((record.rev.main, standing))).expect("a sound store") {}
@@ -196,7 +196,7 @@ fn bucket(pairs: &[(Revision, bool, &str)]) -> MemorySource {
 }
 
 #[test]
-fn a_restored_store_never_stands_below_its_compact_revision() {
+fn a_restored_store_is_never_below_its_compact_revision() {
     // The highest revision was a tombstone, compacted away; only the mark of the scheduled compaction is left of it.
     let mut source = bucket(&[(Revision::new(4, 0), false, "a")]);
     let (key, len) = Revision::new(1_000_000_009, 0).to_bolt_key(false);
@@ -362,7 +362,7 @@ fn a_read_in_turns_stays_at_its_revision_whatever_happens_in_between() {
         store.commit(Index::new(index), Term::new(1), Vec::new());
     };
     for (case, options) in [RangeOptions::default(), sorted, filtered].into_iter().enumerate() {
-        // What is asked is in the past, so nothing may be counted by the sums of the present.
+        // The requested revision is in the past, so the index's current totals must not be used for the count.
         let at = store.revision();
         let options = RangeOptions { revision: at, ..options };
         let reader = store.reader();

@@ -1,4 +1,4 @@
-//! Histories that etcd's own store was made to play, with its answers: `golden/generate.go` tells how.
+//! Replays operations that were run on etcd's own store, and compares the results. `golden/generate.go` records them.
 
 use crate::common;
 

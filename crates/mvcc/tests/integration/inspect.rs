@@ -154,7 +154,7 @@ fn pages_of_children_add_up_to_the_readable_keys() {
 }
 
 #[test]
-fn a_folder_is_skipped_and_deleted_keys_are_work() {
+fn a_folder_is_skipped_and_deleted_keys_use_the_budget() {
     let (mut store, _) = open(&SimDisk::new(1), small_options());
     let mut txn = store.begin();
     for key in (0..20_000).map(|number| format!("/a/{number:05}")).chain(["/b".into()]) {

@@ -1,4 +1,4 @@
-//! Random histories against a model that keeps every record and looks things up the slow way.
+//! Compares random histories with a model that keeps every record and searches them linearly.
 
 use crate::common;
 
@@ -26,9 +26,9 @@ struct World {
     now: u64,
     keys: u64,
     options: Options,
-    /// What compactions have left, whether or not somebody made it.
+    /// The expected hashes of compactions, whether or not the store computed them.
     hashes: Vec<HashKv>,
-    /// Hashes that were made anew after a restart.
+    /// Number of hashes that were recomputed after a restart.
     anew: u64,
 }
 
@@ -45,7 +45,7 @@ impl World {
     fn new(seed: u64, keys: u64) -> Self {
         println!("seed {seed}");
         let disk = SimDisk::new(seed);
-        // Nothing of the past is kept, some, and all.
+        // Keep no history, some, or all of it.
         let history_bytes = [0, 3_000, u64::MAX][(seed % 3) as usize];
         let options = Options { history_bytes, ..small_options() };
         let (store, report) = open(&disk, options.clone());
@@ -147,7 +147,7 @@ impl World {
                 self.hashes.push(hash);
                 let Some(job) = job else { return };
                 if self.rng.chance(700) {
-                    // Whatever happens meanwhile, the job sees the moment it was made.
+                    // Whatever happens meanwhile, the job sees the state at its creation.
                     if self.rng.chance(500) {
                         self.request();
                         self.commit();
@@ -200,7 +200,7 @@ impl World {
         self.check_past();
     }
 
-    /// What was compacted can be told as far back as the store says, and no further.
+    /// Compacted revisions can be read back to the history floor, and no further.
     fn check_past(&mut self) {
         let reader = self.store.reader();
         let (floor, current) = (reader.history_floor(), self.model.current);
@@ -238,7 +238,7 @@ impl World {
         let told: Vec<_> = told.map(|(record, payload)| (record.rev, record.tombstone, payload.to_vec())).collect();
         let expected =
             self.model.records.iter().filter(|record| record.rev.main >= at && range.contains(&record.kv.key));
-        // The floor's own revision may have been superseded within itself.
+        // A record at the floor may have been superseded within its own revision.
         let expected: Vec<_> = expected
             .map(|record| (record.rev, record.tombstone, record.payload()))
             .filter(|record| record.0.main > floor || told.contains(record))
@@ -280,7 +280,7 @@ impl World {
             assert!(matches!(compacted, Err(RangeError::Compacted)));
             return;
         }
-        // Read in pieces that end behind a revision.
+        // Read in pieces that end at revision boundaries.
         let piece = self.rng.range(1, 20) as usize;
         let (mut next, mut events) = (from, Vec::new());
         loop {
@@ -394,7 +394,7 @@ impl World {
             assert_eq!(self.store.log().durable_index(), Index::new(self.index));
         }
         let durable = self.store.log().durable_index();
-        // The store must go before the disk's lock does.
+        // The store must be dropped before the disk's lock is released.
         let empty = SimDisk::new(1);
         let old = std::mem::replace(&mut self.store, open(&empty, small_options()).0);
         drop(old);
@@ -422,12 +422,12 @@ impl World {
         assert!(!self.store.compact_step(10), "opening compacts");
     }
 
-    /// Other members compare with it what they made at the compaction.
+    /// Other members compare this hash with the one that they computed at the compaction.
     fn check_made_anew(&mut self, anew: &HashKv) {
         assert_eq!(anew.hash_revision, self.model.compact);
         let same =
             |hash: &&HashKv| (hash.hash_revision, hash.compact_revision) == (anew.hash_revision, anew.compact_revision);
-        // Two compactions in one commit are one there.
+        // The log records two compactions in one commit as one.
         if let Some(hash) = self.hashes.iter().rev().find(same) {
             assert_eq!(anew.hash, hash.hash);
             self.anew += 1;
@@ -455,7 +455,7 @@ fn check_changes(changes: &[Change], expected: &[Record], before: &Model) {
     }
 }
 
-/// Returns how many hashes were made anew.
+/// Returns how many hashes were recomputed.
 fn history(seed: u64, keys: u64, steps: u64) -> u64 {
     let mut world = World::new(seed, keys);
     for _ in 0..steps {

@@ -92,7 +92,7 @@ fn request(store: &mut Store, budget: usize, stop: usize) -> (Vec<Change>, bool)
 }
 
 #[test]
-fn a_request_ends_the_same_however_it_is_cut() {
+fn a_request_has_the_same_result_for_any_slice_size() {
     let disk = SimDisk::new(1);
     let (mut whole, _) = open(&disk, small_options());
     fill(&mut whole);
@@ -136,7 +136,7 @@ fn a_crash_between_two_slices_leaves_nothing_of_the_request() {
             let before = seen(&store);
             let (_, done) = request(&mut store, 100, stop);
             assert!(!done);
-            // Written, or lost on the way.
+            // The parts are either written or lost in the crash.
             if stop % 2 == 0 {
                 sync(&mut store);
             }
@@ -145,7 +145,7 @@ fn a_crash_between_two_slices_leaves_nothing_of_the_request() {
             let (mut store, report) = open(&disk, options.clone());
             assert_eq!(report.index, Index::new(1));
             assert_eq!(seen(&store), before, "{DIR} after {stop} slices");
-            // And it can be done anew.
+            // The request can be repeated.
             let (changes, done) = request(&mut store, 1000, usize::MAX);
             assert!(done && changes[0].rev == Revision::new(before.0 + 1, 0));
             store.commit(Index::new(2), Term::new(1), Vec::new());
@@ -187,7 +187,7 @@ fn a_record_is_read_once_while_it_moves_to_the_log() {
     assert_eq!(read(), before);
 }
 
-/// Any read: a range, and how to read it.
+/// A random range with random options.
 fn any_read(rng: &mut Rng) -> (KeyRange, RangeOptions) {
     let orders = [SortOrder::None, SortOrder::Ascend, SortOrder::Descend];
     let targets = [SortTarget::Key, SortTarget::Version, SortTarget::Create, SortTarget::Mod, SortTarget::Value];
@@ -210,7 +210,8 @@ fn any_read(rng: &mut Rng) -> (KeyRange, RangeOptions) {
     (range, options)
 }
 
-/// What a request sees between two of its changes is what is read for it after the last, in slices of any size.
+/// A read between two changes of a request has the same result when it runs after the last change, in slices of any
+/// size.
 #[test]
 fn what_a_request_sees_can_be_read_after_it() {
     let disk = SimDisk::new(1);
@@ -243,7 +244,7 @@ fn what_a_request_sees_can_be_read_after_it() {
             txn.finish();
         }
         let after = store.reader().read();
-        // Whatever comes next is not seen.
+        // Later changes are not visible.
         store.begin().delete_range(&KeyRange::Range(key(0), key(rng.below(20))));
         store.commit(Index::new(index), Term::new(1), Vec::new());
         while store.compact_step(1000) {}
@@ -266,7 +267,7 @@ fn what_a_request_sees_can_be_read_after_it() {
     }
 }
 
-/// One key of many revisions is let go of a few at a time, oldest first, and reads the same meanwhile.
+/// The many revisions of one key are pruned a few at a time, oldest first, and reads have the same results meanwhile.
 #[test]
 fn a_key_of_many_revisions_is_pruned_in_slices() {
     let disk = SimDisk::new(1);

@@ -236,7 +236,7 @@ fn what_undo_needs_stays_and_the_busiest_keys_go_first() {
             world.change("terminating", Some(if round > 7000 { SPARED } else { 10 }));
             world.change("node", Some(10));
         }
-        // It stands for a long time between two bursts.
+        // The key keeps one value for a long time between two bursts of changes.
         if round < 30 || (6000..6030).contains(&round) {
             world.change("rollout", Some(10));
         }

@@ -1,4 +1,4 @@
-//! A store that began with a snapshot gets back what others still have of the past, or is as it was.
+//! A store that began with a snapshot either gets the whole history that other members still have, or stays unchanged.
 
 use crate::common;
 
@@ -9,7 +9,7 @@ use dolmen_env::{Fault, Mono, PowerLoss, Rng, SimDisk};
 use dolmen_revlog::{Batch, Deaths, Error, Log, NewRecord, Options, Tables};
 use dolmen_types::{Index, Revision, Term};
 
-/// The snapshot is compacted up to here, and the others can tell everything from `FLOOR` on.
+/// The snapshot is compacted at this revision, and the other members have the history from `FLOOR` on.
 const COMPACT: i64 = 300;
 const FLOOR: i64 = 40;
 
@@ -17,7 +17,7 @@ fn options() -> Options {
     Options { history_bytes: 1 << 20, ..small() }
 }
 
-/// Everything that ever was, and what of it was superseded by which revision.
+/// All records ever written, and the revisions that superseded them.
 struct Past {
     records: Vec<NewRecord>,
     dead: Vec<Revision>,
@@ -44,7 +44,7 @@ impl Past {
         self.dead.binary_search(&record.rev).is_ok()
     }
 
-    /// Puts a store in place that has what a snapshot holds.
+    /// Installs a store with the content of a snapshot.
     fn install(&self, log: &mut Log) -> Result<(), Error> {
         let mut builder = log.replace();
         for record in self.records.iter().filter(|record| !self.is_dead(record)) {
@@ -54,7 +54,7 @@ impl Past {
         log.install(replacement).map(drop)
     }
 
-    /// Brings everything that the store lacks, some records at a time, while it goes on.
+    /// Backfills all missing records, a few at a time, while the store keeps running.
     fn bring(&self, log: &mut Log, some: usize) -> Result<bool, Error> {
         log.begin_backfill();
         let missing: Vec<_> = self.records.iter().filter(|record| self.is_dead(record)).cloned().collect();
@@ -78,7 +78,7 @@ impl Past {
         Ok(is_whole)
     }
 
-    /// Whether a store has all of it, or else only what it had.
+    /// Whether a store has the whole history; otherwise it must have only what it had before.
     fn is_in(&self, log: &Log) -> bool {
         let view = log.reader().view();
         let there: Vec<_> = view.scan(Revision::default(), COMPACT).map(Result::unwrap).collect();
@@ -136,7 +136,7 @@ fn a_failed_installation_keeps_the_files_that_the_manifest_may_name() {
 }
 
 #[test]
-fn the_past_of_others_is_there_and_stays() {
+fn backfilled_history_is_readable_and_durable() {
     for (seed, some) in [(1, 7), (2, 60), (3, 1000)] {
         let (disk, past) = (SimDisk::new(seed), Past::new(seed));
         let mut log = open(&disk).unwrap().0;
@@ -147,7 +147,7 @@ fn the_past_of_others_is_there_and_stays() {
         let alive = past.records.len() - past.dead.len();
         let added = log.last_revision().unwrap().main - (COMPACT + 5);
         drop(log);
-        // Nobody takes the dead for the living.
+        // Backfilled dead records do not appear as live ones.
         let (log, records) = open(&disk).unwrap();
         assert!(past.is_in(&log));
         assert_eq!(records as i64, alive as i64 + added);
@@ -155,7 +155,7 @@ fn the_past_of_others_is_there_and_stays() {
 }
 
 #[test]
-fn what_died_first_goes_first_and_the_floor_follows() {
+fn backfilled_records_are_dropped_oldest_first_and_raise_the_floor() {
     let (disk, past) = (SimDisk::new(5), Past::new(5));
     let mut log = open(&disk).unwrap().0;
     past.install(&mut log).unwrap();
@@ -168,7 +168,7 @@ fn what_died_first_goes_first_and_the_floor_follows() {
 }
 
 #[test]
-fn what_is_not_whole_lowers_no_floor() {
+fn an_incomplete_backfill_does_not_lower_the_floor() {
     let (disk, past) = (SimDisk::new(6), Past::new(6));
     let mut log = open(&disk).unwrap().0;
     past.install(&mut log).unwrap();
@@ -178,7 +178,7 @@ fn what_is_not_whole_lowers_no_floor() {
     log.begin_backfill();
     past.install(&mut log).unwrap();
     assert!(!log.end_backfill(Deaths::new(FLOOR, COMPACT), Some(FLOOR), 0, 0), "this is another store");
-    // What was superseded since has gone meanwhile.
+    // Records that were superseded later have been dropped meanwhile.
     log.begin_backfill();
     log.append(Batch { index: Index::new(1001), compact: Some(COMPACT + 5), ..Batch::default() });
     log.mark_dead(&[past.records.iter().find(|record| !past.is_dead(record)).unwrap().rev]);

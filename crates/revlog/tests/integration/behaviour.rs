@@ -1,4 +1,4 @@
-//! What callers rely on, one matter a test.
+//! The behaviour that callers rely on, one property per test.
 
 use crate::common;
 
@@ -84,9 +84,9 @@ fn tables_survive_rolls_and_reclaim() {
     assert!(log.reader().get(rev(199)).unwrap().is_some());
 }
 
-/// The goal: four fifths deleted and compacted, nothing else asked for.
+/// Four fifths of the keys are deleted and compacted; their space must be freed without a request.
 #[test]
-fn space_comes_back_by_itself() {
+fn space_is_reclaimed_automatically() {
     let options = Options {
         segment_bytes: 256 << 10,
         reclaim_bytes_per_second: 256 << 10,
@@ -121,7 +121,7 @@ fn space_comes_back_by_itself() {
     let live_bytes = log.sizes().live_bytes;
     assert!(before > 5 * live_bytes && live_bytes > 1_000_000);
     assert!(disk.used_bytes() * 10 <= live_bytes * 13, "{} for {live_bytes}", disk.used_bytes());
-    // At the budget: about as many seconds as it copied quarters of a megabyte.
+    // The rate limit applies: about one second per quarter of a megabyte copied.
     assert!(now.as_millis() > 2000, "faster than the budget: {} ms", now.as_millis());
     let reader = log.reader();
     assert!(kept.iter().all(|rev| reader.get(*rev).unwrap().is_some()));
@@ -240,7 +240,7 @@ fn the_caller_frees_the_files_that_a_view_has_kept() {
 }
 
 #[test]
-fn history_keeps_what_died_last() {
+fn history_keeps_the_most_recently_superseded_records() {
     let disk = SimDisk::new(1);
     let options = Options { history_bytes: 2000, ..small() };
     let mut log = open(&disk, options);
@@ -298,7 +298,7 @@ fn what_is_purged_is_in_no_file() {
         let key = key(main);
         assert_eq!(found(&key) == 0, secrets(main) && main < 150, "{key}");
     }
-    // The past of the others is as it was, and nothing has risen.
+    // The history of the other keys is unchanged, and no deleted key has reappeared.
     let others = deleted.iter().filter(|main| !secrets(**main)).count();
     assert_eq!(log.reader().view().metas(rev(0), i64::MAX).count(), 2 * others + (150..200).count());
     drop(log);
@@ -338,7 +338,7 @@ fn a_full_disk_still_gives_space_back() {
 }
 
 #[test]
-fn a_disk_with_no_room_at_all_stops_the_writer_and_loses_nothing() {
+fn a_completely_full_disk_stops_the_writer_and_loses_nothing() {
     let disk = SimDisk::new(1);
     let mut log = open(&disk, small());
     for main in 2..30 {
@@ -405,7 +405,7 @@ fn an_abandoned_or_superseded_content_leaves_no_file() {
     settle(&mut log, Mono(0), Hint::Normal);
     assert_eq!(disk.read_dir(&dir()).unwrap(), files);
 
-    // Jobs of the old content that are still out change nothing.
+    // Outstanding jobs of the old content change nothing.
     log.append(batch(2, vec![put(3, 0, "k", b"v")]));
     let write = log.next_job(Mono(0), Hint::Sync).unwrap();
     let mut builder = log.replace();
@@ -464,7 +464,7 @@ fn readers_on_other_threads_see_every_appended_record() {
 }
 
 #[test]
-fn values_travel_between_threads() {
+fn public_types_can_be_sent_between_threads() {
     fn send<T: Send>() {}
     fn sync<T: Sync>() {}
     send::<(Log, dolmen_revlog::Job, dolmen_revlog::JobDone, dolmen_revlog::Builder, dolmen_revlog::Replacement)>();
@@ -501,7 +501,7 @@ fn the_real_disk_works_the_same() {
     dolmen_env::RealDisk.remove_dir_all(&root).unwrap();
 }
 
-/// A tombstone may go before the put it hides, when that lies in a segment not worth rewriting.
+/// A tombstone may be reclaimed before the put that it deletes, if the put is in a segment not worth rewriting.
 #[test]
 fn a_put_whose_tombstone_was_reclaimed_stays_dead_after_a_start() {
     let disk = SimDisk::new(1);
@@ -532,14 +532,14 @@ fn a_put_whose_tombstone_was_reclaimed_stays_dead_after_a_start() {
         let revs: Vec<_> = recovered.records.map(|meta| meta.unwrap().rev.main).collect();
         assert_eq!(revs, (3..40).chain([79]).collect::<Vec<_>>());
         assert_eq!(log.sizes().live_bytes, sizes.live_bytes);
-        // Marking again what is known changes nothing.
+        // Marking the same records again changes nothing.
         log.mark_dead(&[rev(2), rev(40)]);
         assert_eq!(log.sizes().live_bytes, sizes.live_bytes);
     }
 }
 
 #[test]
-fn an_orderly_end_saves_the_copy_and_witnesses_the_last_frame() {
+fn a_clean_close_avoids_the_copy_and_records_the_last_frame_as_durable() {
     let disk = SimDisk::new(1);
     let mut log = open(&disk, small());
     for main in 2..10 {

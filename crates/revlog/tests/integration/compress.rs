@@ -1,4 +1,4 @@
-//! Compressed history: when it is written, and that nothing else notices.
+//! Compressed history: when it is written, and that it changes no other behaviour.
 
 use crate::common;
 
@@ -248,7 +248,7 @@ fn a_crash_or_a_full_disk_anywhere_costs_no_history() {
 }
 
 #[test]
-fn compression_does_not_take_the_last_room_on_a_disk() {
+fn compression_does_not_fill_the_disk() {
     let (disk, mut log) = compacted(options(), record);
     disk.set_capacity(Some(disk.used_bytes() + 50_000));
     finish(&mut log);
@@ -282,7 +282,7 @@ fn a_flipped_bit_is_refused_or_harmless() {
 }
 
 #[test]
-fn a_compressed_record_is_mended_by_its_plain_payload() {
+fn a_compressed_record_is_repaired_from_its_plain_payload() {
     let (disk, log) = compressed();
     drop(log);
     let (path, frame) = find(&disk, &[0x28, 0xb5, 0x2f, 0xfd]).unwrap();
@@ -319,7 +319,7 @@ fn a_damaged_dictionary_costs_the_history_and_no_live_record() {
 }
 
 #[test]
-fn a_damaged_dictionary_is_mended_even_if_the_records_that_are_named_are_garbage() {
+fn a_damaged_dictionary_is_repaired_even_if_the_listed_records_are_garbage() {
     let (disk, log) = compressed();
     drop(log);
     disk.flip_bit(&find(&disk, &record(75).payload).unwrap().0, 32 * 8).unwrap();

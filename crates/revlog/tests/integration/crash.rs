@@ -1,5 +1,5 @@
-//! Random histories on a disk that stops anywhere and loses power in every shape; what opens again is compared with a
-//! model.
+//! Random workloads on a disk that stops at any call, with every kind of power loss. The reopened store is compared
+//! with a model.
 
 use crate::common;
 
@@ -110,9 +110,9 @@ fn sampled_crash_points_of_many_histories() {
     }
 }
 
-/// A failed call ends the process, not the machine: the page cache may show what the medium will never have.
+/// A failed call ends the process, not the machine: the page cache may show data that never reaches the disk.
 #[test]
-fn a_failed_call_costs_nothing_durable() {
+fn a_failed_disk_call_loses_no_durable_data() {
     let mut rng = Rng::new(7);
     for seed in 500..700 {
         let all = calls(seed, &small());

@@ -1,4 +1,4 @@
-//! Files changed behind the store's back: every change is refused by name, or costs nothing that was read.
+//! Damaged files: every change either causes an error that names the file, or affects no data that is read.
 
 use crate::common;
 
@@ -94,7 +94,7 @@ impl Made {
             .collect()
     }
 
-    /// Which file grows: the one that opening rewrites.
+    /// The active file is the one that opening rewrites.
     fn active(&self) -> String {
         let names = |disk: &SimDisk| disk.read_dir(&dir()).unwrap();
         let fork = self.disk.fork(0);
@@ -103,7 +103,7 @@ impl Made {
         names(&self.disk).into_iter().find(|name| !after.contains(name)).expect("the tail is copied at open")
     }
 
-    /// Opens a changed disk and compares all that can be read. Whether anything was refused.
+    /// Opens a damaged disk and compares all that can be read. Returns whether there was an error.
     fn judge(&self, disk: &SimDisk, active: bool, what: &str) -> bool {
         let (log, recovered) = match open(disk) {
             Ok(opened) => opened,
@@ -161,7 +161,7 @@ fn every_flipped_bit_is_refused_or_harmless() {
     let mut rng = Rng::new(3);
     let (mut refused, mut tried) = (0, 0);
     for (name, len) in files {
-        // All of the MANIFEST and of every end and beginning, a sample of the rest.
+        // The whole MANIFEST, the start and end of every file, and a sample of the rest.
         let whole = name == "MANIFEST";
         for bit in 0..len * 8 {
             let byte = bit / 8;
@@ -180,7 +180,7 @@ fn every_flipped_bit_is_refused_or_harmless() {
 }
 
 #[test]
-fn every_cut_is_refused_or_an_earlier_point() {
+fn every_truncation_is_refused_or_recovers_an_earlier_state() {
     let made = make();
     let active = made.active();
     for (name, len) in made.files() {
@@ -218,7 +218,7 @@ fn a_durable_frame_that_is_broken_is_damage_and_not_a_torn_end() {
             assert_eq!((file, *offset), (&path, *at as u64));
         }
     }
-    // The last frame has no witness: it counts as torn, and the raft log has it.
+    // No later frame proves that the last one was durable: it counts as torn, and the raft log has its entries.
     let fork = made.disk.fork(0);
     fork.flip_bit(&path, (*frames.last().unwrap() as u64 + 90) * 8).unwrap();
     let (log, recovered) = open(&fork).unwrap();
@@ -227,11 +227,12 @@ fn a_durable_frame_that_is_broken_is_damage_and_not_a_torn_end() {
 }
 
 #[test]
-fn a_value_that_looks_like_a_later_frame_does_not_keep_a_torn_store_shut() {
+fn a_value_that_looks_like_a_later_frame_does_not_prevent_recovery() {
     let made = make();
     let bytes = made.disk.read(&dir().join(made.active())).unwrap();
     let last = (0..bytes.len() - 3).rfind(|at| bytes[*at..*at + 4] == *b"DLF2").unwrap();
-    // A client that knows the format writes a whole header that claims a great deal.
+    // A client that knows the format writes a value with a valid frame header, which claims that many frames are
+    // durable.
     let disk = made.disk.fork(0);
     let (mut log, _) = open(&disk).unwrap();
     let mut forged = bytes[last..last + 104].to_vec();
@@ -255,7 +256,7 @@ fn refused(disk: &SimDisk) -> Error {
 }
 
 #[test]
-fn what_is_missing_foreign_or_locked_is_named() {
+fn errors_name_missing_foreign_and_locked_files() {
     let made = make();
     for (name, _) in made.files() {
         let fork = made.disk.fork(0);
@@ -307,10 +308,10 @@ fn reclaim_leaves_a_damaged_segment_alone_and_says_so() {
     }
 }
 
-/// The last batch moved the compact revision, and reclaim took what it let go. Were that batch taken for a torn tail, the
-/// store would stand at a time whose records are gone.
+/// The last batch moved the compact revision, and reclaim dropped the superseded records. If that batch were treated as
+/// a torn tail, the store would return to a state whose records are gone.
 #[test]
-fn what_reclaim_took_vouches_for_the_batch_that_let_it_go() {
+fn a_reclaim_proves_that_its_compaction_was_durable() {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk).unwrap();
     for main in 2..60 {
@@ -351,7 +352,7 @@ fn verify(log: &Log) -> Vec<Revision> {
 }
 
 #[test]
-fn damaged_records_are_found_and_mended_by_the_payloads_that_were_lost() {
+fn damaged_records_are_found_and_repaired_from_their_original_payloads() {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk).unwrap();
     let record = |main: i64| match main % 5 {
@@ -379,14 +380,14 @@ fn damaged_records_are_found_and_mended_by_the_payloads_that_were_lost() {
     };
     flip(&record(9).payload);
     flip(&record(12).payload);
-    // A tombstone's payload is its key, and so is in many places: the head in front of it tells which.
+    // A tombstone's payload is its key, which occurs many times in the file: the head before it identifies the record.
     let head = [&[3_u8, 10, 0][..], &[0, 0, 0, 3, 5], &record(10).payload].concat();
     flip(&head);
     let (mut log, _) = open(&disk).unwrap();
     assert_eq!(verify(&log), lost);
     assert_eq!(log.reader().damaged_beside(lost[1]), lost);
 
-    // Not all of them, or with a payload that is another: nothing changes.
+    // A repair of only some records, or with a wrong payload, changes nothing.
     let payload = |main: i64| Some(record(main).payload);
     log.mend([(lost[0], payload(9))]);
     settle(&mut log, Mono(1 << 40), Hint::Normal);
@@ -409,7 +410,7 @@ fn damaged_records_are_found_and_mended_by_the_payloads_that_were_lost() {
 }
 
 #[test]
-fn a_lost_record_that_only_history_wanted_takes_the_past_with_it() {
+fn losing_a_history_record_drops_the_history() {
     let disk = SimDisk::new(1);
     let options = dolmen_revlog::Options { history_bytes: 1 << 20, ..small() };
     let open = || Log::open(Arc::new(disk.clone()), &dir(), options.clone()).unwrap().0;
@@ -431,26 +432,26 @@ fn a_lost_record_that_only_history_wanted_takes_the_past_with_it() {
     settle(&mut log, Mono(1 << 40), Hint::Normal);
     assert_eq!(verify(&log), []);
     assert_eq!(log.reader().get(lost[0]).unwrap(), None);
-    // With a hole in it, it could show a key that was deleted.
+    // A history with a missing record could show a key that was deleted.
     assert_eq!(log.history_floor(), 79);
     assert!(log.reader().get(Revision::new(79, 0)).unwrap().is_some(), "the present is whole");
 }
 
-/// As [`settle`], when a segment stays damaged: a purge waits for it, and so is never at its end.
+/// As [`settle`], for a segment that stays damaged: a purge waits for its repair, and so never ends.
 fn settle_but_for(log: &mut Log, damaged: usize) {
     settle(log, Mono(1 << 40), Hint::Normal);
     assert_eq!(log.reader().damaged().len(), damaged);
 }
 
-/// On the real disk, where what is mapped changes below the store.
+/// Uses the real disk, where a mapped file can change while the store is open.
 #[test]
-fn what_rots_in_a_footer_while_the_store_serves_costs_no_record() {
+fn footer_damage_in_an_open_store_loses_no_record() {
     let root = std::env::temp_dir().join(format!("dolmen-revlog-footers-{}", std::process::id()));
     let _ = RealDisk.remove_dir_all(&root);
     let options = dolmen_revlog::Options { segment_bytes: 30_000, history_bytes: 1 << 20, ..small() };
     let open = || Log::open(Arc::new(RealDisk), &root.join("store"), options.clone()).unwrap();
     let mut log = open().0;
-    // Little but history: nine of ten records die.
+    // Mostly history: nine of ten records die.
     let is_live = |main: i64| main % 10 == 0 || main >= 900;
     for main in 2..1000 {
         let key = if is_live(main) { format!("live/{main}") } else { "hot".to_owned() };
@@ -486,7 +487,7 @@ fn what_rots_in_a_footer_while_the_store_serves_costs_no_record() {
     same(&log);
     let damaged = log.reader().verify(Revision::default(), u64::MAX).damaged;
     assert!(damaged.len() == sealed.len() && damaged.iter().all(|damaged| damaged.footer));
-    // By footers keys are told: rather nothing than another.
+    // Keys are read from footers: a damaged footer must yield no key rather than a wrong one.
     assert!(log.reader().view().records(0, 1000).any(|record| matches!(record, Err(Error::Corrupt { .. }))));
     log.mend(damaged.iter().map(|damaged| (damaged.revision, None)));
     settle(&mut log, Mono(1 << 40), Hint::Normal);
@@ -500,7 +501,7 @@ fn what_rots_in_a_footer_while_the_store_serves_costs_no_record() {
     RealDisk.remove_dir_all(&root).unwrap();
 }
 
-/// A deletion of which nobody knows any more would make a key rise from the dead.
+/// Losing a tombstone would make a deleted key reappear.
 #[test]
 fn a_rewrite_leaves_out_no_damaged_record_unless_the_history_goes_with_it() {
     let disk = SimDisk::new(1);

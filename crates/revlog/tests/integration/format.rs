@@ -11,8 +11,9 @@ use dolmen_env::{Disk, Mono, OpenMode, PowerLoss, SimDisk};
 use dolmen_revlog::{Batch, Error, Hint, Log, NewRecord, Options, Recovered, Table};
 use dolmen_types::{Index, KeyRange, Revision, Term};
 
-/// What `tests/data/v1` was made of, by a release that knew no other version: revision r writes `key/(r % 10)`, every
-/// fifth deletes it, each fourth writes `other/(r % 7)` as well; 20 is compacted, and what it killed was reclaimed.
+/// The records of `tests/data/v1`, which a release with only that format wrote: revision r writes `key/(r % 10)`, every
+/// fifth deletes it, and every fourth also writes `other/(r % 7)`. The store is compacted at 20, and its dead records
+/// were reclaimed.
 fn old_record(main: i64, sub: i64) -> NewRecord {
     let key = if sub == 0 { format!("key/{}", main % 10) } else { format!("other/{}", main % 7) };
     let tombstone = sub == 0 && main % 5 == 0;
@@ -45,7 +46,7 @@ const V1: [(&str, &[u8]); 8] = [
     ("0000000000000008.seg", include_bytes!("../data/v1/0000000000000008.seg")),
 ];
 
-/// The same records by a release of version 2, all of them still there.
+/// The same records in format version 2, of which none was reclaimed.
 const V2: [(&str, &[u8]); 9] = [
     ("MANIFEST", include_bytes!("../data/v2/MANIFEST")),
     ("0000000000000001.seg", include_bytes!("../data/v2/0000000000000001.seg")),
@@ -87,7 +88,7 @@ fn scan(log: &Log) -> Vec<(Revision, bool, Bytes)> {
 }
 
 #[test]
-fn a_directory_of_version_1_opens_and_goes_on_in_todays() {
+fn a_directory_of_version_1_opens_and_continues_in_the_current_format() {
     let disk = version_1();
     let mut now = Mono(1);
     let mut expected: Vec<_> = (2..=60)
@@ -115,7 +116,7 @@ fn a_directory_of_version_1_opens_and_goes_on_in_todays() {
         if life == 0 {
             assert_eq!(log.reader().described(Revision::new(30, 0)).and_then(|(_, crc)| crc), None);
         }
-        // Written on: more than a segment in each life, so that files of both versions are sealed and reclaimed.
+        // Append more than a segment after each start, so that files of both versions are sealed and reclaimed.
         let main = 61 + life;
         let records: Vec<_> = (0..20).map(|sub| put(main, sub, "more", &[7; 90])).collect();
         expected.extend(records.iter().cloned());
@@ -153,7 +154,7 @@ fn a_batch_in_parts_counts_when_its_last_frame_does() {
             log.append_part(part);
             sync(&mut log, Mono(0));
         }
-        // Readable for who knows of it, and nothing the raft log may be released for.
+        // The parts can be read by revision, but do not allow the raft log to be released.
         assert_eq!(
             (log.index(), log.durable_index(), log.sizes().live_bytes > 0),
             (Index::new(1), Index::new(1), true)
@@ -196,7 +197,7 @@ fn a_batch_in_parts_counts_when_its_last_frame_does() {
 }
 
 #[test]
-fn what_reclaim_commits_meanwhile_promises_no_part() {
+fn a_reclaim_does_not_record_an_unfinished_batch_as_durable() {
     let options = Options { segment_bytes: 1000, ..small() };
     let disk = SimDisk::new(3);
     let (mut log, _) = open(&disk, options.clone());
@@ -223,7 +224,7 @@ fn what_reclaim_commits_meanwhile_promises_no_part() {
 }
 
 #[test]
-fn a_directory_of_version_2_opens_and_has_no_past() {
+fn a_directory_of_version_2_opens_and_has_no_history() {
     let disk = disk_with(&V2);
     for _ in 0..2 {
         let (log, recovered) = open(&disk, options());

@@ -59,7 +59,7 @@ fn a_lookup_finds_what_reading_everything_finds() {
 }
 
 #[test]
-fn the_steps_of_a_lookup_follow_the_answer() {
+fn the_cost_of_a_lookup_depends_on_the_size_of_its_result() {
     let (_, log) = store();
     let (view, to) = (log.reader().view(), last_sealed(&log));
     let (found, steps) = check_lookup(&view, &rare(), 0, to);

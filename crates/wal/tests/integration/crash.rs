@@ -1,5 +1,5 @@
-//! The machine or the process stops at every single disk call, in every shape a power loss has; then the log is opened
-//! and compared with a model. Whatever a returned sync covered is there, and nothing else than was written.
+//! The machine or the process stops at every single disk call, with every kind of power loss; then the log is opened
+//! and compared with a model. It must contain all that a completed sync covered, and nothing that was not written.
 
 use crate::common;
 
@@ -9,7 +9,7 @@ use dolmen_wal::{Wal, WalError};
 
 const STEPS: usize = 40;
 
-/// Lives through `STEPS` steps, or until the disk refuses. `None`: it refused before there was a log.
+/// Runs `STEPS` steps, or until the disk fails. `None` if it failed before the log was created.
 fn live(disk: &SimDisk, history: &mut History) -> Option<Result<(), WalError>> {
     let mut wal = match Wal::create(arc(disk), dir(), common::IDS, common::OPTIONS) {
         Ok(wal) => wal,
@@ -25,7 +25,7 @@ fn live(disk: &SimDisk, history: &mut History) -> Option<Result<(), WalError>> {
     Some(Ok(()))
 }
 
-/// Opens after a crash, checks against the model, and returns the log for more.
+/// Opens the log after a crash, checks it against the model, and returns it.
 fn check(disk: &SimDisk, history: &mut History, what: &str) -> Wal {
     let (wal, recovered, from) = open_newest(disk).unwrap_or_else(|e| panic!("{what}: {e}"));
     let count = history.model.explains(&recovered, from).unwrap_or_else(|| {
@@ -124,10 +124,10 @@ fn a_crash_during_recovery_loses_nothing_either() {
     }
 }
 
-/// A failed sync leaves pages that read back and never reach the medium. The process dies, the machine does not; the
-/// next process must not take what it reads for durable.
+/// A failed sync leaves pages that can be read but never reach the disk. The process dies, the machine does not; the
+/// next process must not assume that what it reads is durable.
 #[test]
-fn a_process_that_dies_of_an_error_is_followed_by_one_that_trusts_no_page_cache() {
+fn recovery_after_an_io_error_does_not_trust_the_page_cache() {
     let mut errors = 0;
     for seed in 0..6 {
         for after in 0..calls_of(seed) {
@@ -143,7 +143,8 @@ fn a_process_that_dies_of_an_error_is_followed_by_one_that_trusts_no_page_cache(
             disk.kill();
             let mut wal = check(&disk, &mut history, &what);
             let acked = history.model.clone();
-            // Everything the new process was told counts as durable now: it may vote and answer on the strength of it.
+            // Everything that the new process has recovered must be durable now, because it may vote and reply based on
+            // it.
             disk.power_loss(PowerLoss::LoseAll);
             drop(wal);
             wal = check(&disk, &mut history, &format!("{what}, power lost right after opening"));
@@ -172,9 +173,9 @@ fn a_full_disk_is_an_error_and_not_a_loss() {
     }
 }
 
-/// Long lives: many crashes after each other on one disk, with seeds that can be given by hand.
+/// Long runs with many consecutive crashes on one disk. The seeds can be set manually.
 #[test]
-fn random_lives_lose_nothing() {
+fn repeated_random_crashes_lose_nothing() {
     let first = std::env::var("WAL_SEED").ok().map(|seed| seed.parse().expect("WAL_SEED is a number"));
     let seeds = first.map_or(1_000..1_060, |seed: u64| seed..seed + 1);
     for seed in seeds {

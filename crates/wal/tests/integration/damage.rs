@@ -1,5 +1,5 @@
-//! Damage to a log at rest: every cut, flipped bits, lost sectors, missing and swapped segments. Either the log is
-//! refused, naming the place, or nothing but what was never durable is gone.
+//! Damage to a closed log: every truncation, flipped bits, lost sectors, missing and swapped segments. Either the log
+//! is refused with the position of the damage, or only data that was never durable is lost.
 
 use crate::common;
 
@@ -11,8 +11,8 @@ use dolmen_proto::raftpb::Entry;
 use dolmen_types::Index;
 use dolmen_wal::{Recovered, Wal, WalError, inspect};
 
-/// A log of several segments. Returns the model and how many records are known durable by more than their own word:
-/// all of them, after a close.
+/// A log of several segments. Returns the model, and how many records a later record or a slot proves durable: all of
+/// them, after a close.
 fn build(closed: bool) -> (SimDisk, Model) {
     let disk = new_disk(1);
     let mut wal = common::create(&disk);
@@ -85,8 +85,8 @@ fn forget_slots(disk: &SimDisk) {
     disk.sync_dir("/m".as_ref()).unwrap();
 }
 
-/// The log must be whole, or refused with a place in the damaged file (or, for damage that only the next segment can
-/// tell, at the end of the one before).
+/// The log must be complete, or be refused with a position in the damaged file (or, for damage that only the next
+/// segment reveals, at the end of the previous one).
 fn whole_or_refused(disk: &SimDisk, model: &Model, what: &str) -> Option<(PathBuf, u64)> {
     match open(disk, (0, 0)) {
         Ok((_, recovered)) => {
@@ -109,7 +109,7 @@ fn assert_whole(recovered: &Recovered, model: &Model, what: &str) {
 }
 
 #[test]
-fn every_cut_of_a_closed_log_is_refused() {
+fn every_truncation_of_a_closed_log_is_refused() {
     let (disk, model) = build(true);
     let paths = segments(&disk);
     for (seq, path) in paths.iter().enumerate() {
@@ -128,9 +128,9 @@ fn every_cut_of_a_closed_log_is_refused() {
     }
 }
 
-/// A file that simply ends leaves no record behind the cut to object. This is what the slots are for.
+/// A truncated file has no later record that could reveal the loss. This is what the slots are for.
 #[test]
-fn a_cut_of_a_log_without_slots_may_go_unseen_but_invents_nothing() {
+fn a_truncated_log_without_slots_is_refused_or_yields_a_prefix() {
     let (disk, model) = build(false);
     forget_slots(&disk);
     let tail = segments(&disk).pop().unwrap();
@@ -186,7 +186,7 @@ fn every_flipped_bit_is_found_or_harmless() {
     println!("{refused} refused");
 }
 
-/// Without the slots, the records behind a flipped bit have to tell that it was durable.
+/// Without the slots, the records after a flipped bit have to prove that it was durable.
 #[test]
 fn a_flipped_bit_without_slots_costs_at_most_the_last_batch() {
     let (disk, model) = build(false);
@@ -267,7 +267,7 @@ fn swapped_stale_and_missing_pieces_are_refused() {
         assert!(whole_or_refused(&damaged, &model, "misplaced segment").is_some());
     }
 
-    // A segment of an earlier time: the tail as it was some records ago.
+    // An older copy of the last segment, without its newest records.
     let tail = paths.last().unwrap();
     let (offsets, end) = frames(&disk, paths.len() as u64 - 1);
     let damaged = disk.fork(3);
@@ -293,7 +293,7 @@ fn swapped_stale_and_missing_pieces_are_refused() {
     assert!(matches!(created.map(drop), Err(WalError::Vanished { index, .. }) if index > Index::new(100)));
 }
 
-/// The measured loss this design answers: one damaged length, and etcd takes the rest for unwritten.
+/// The data loss that this design prevents: after one damaged length, etcd was seen to treat the rest as unwritten.
 #[test]
 fn the_refusal_says_where_and_what_to_do() {
     let (disk, _) = build(true);
@@ -307,9 +307,9 @@ fn the_refusal_says_where_and_what_to_do() {
     }
 }
 
-/// Lengths and indexes from the disk are not believed: no allocation beyond the file, no panic.
+/// Lengths and indexes from the disk are not trusted: no allocation is larger than the file, and nothing panics.
 #[test]
-fn noise_for_a_log_is_refused() {
+fn a_log_of_random_bytes_is_refused() {
     let (disk, _) = build(true);
     let paths = segments(&disk);
     let mut rng = Rng::new(30);
@@ -335,7 +335,7 @@ fn noise_for_a_log_is_refused() {
 
 /// Damage above the last sync is a torn tail, whatever it looks like; it is reported, and gone after the restart.
 #[test]
-fn what_was_never_synced_may_be_anything() {
+fn any_damage_after_the_last_sync_is_a_torn_tail() {
     let disk = new_disk(9);
     let mut wal = common::create(&disk);
     wal.append(Some(&state(1, 1, 1)), &entries(1, 3, 1, 100)).unwrap();
@@ -363,10 +363,10 @@ fn what_was_never_synced_may_be_anything() {
     }
 }
 
-/// Our own record, torn, must not pass for one that etcd has written and that has rotted: where noise begins at the length
-/// of its data, one byte in 256 makes the data swallow the fields that only ours have.
+/// A torn Dolmen record must not be mistaken for a damaged etcd record. If random bytes begin at the length of its
+/// data, one value in 256 makes the data include the fields that only Dolmen writes.
 #[test]
-fn no_byte_of_noise_makes_a_torn_record_of_ours_one_of_etcds() {
+fn a_torn_dolmen_record_is_never_mistaken_for_an_etcd_record() {
     let base = new_disk(1);
     let mut wal = common::create(&base);
     wal.append(Some(&state(1, 2, 1)), &entries(1, 3, 1, 20)).unwrap();
@@ -401,8 +401,8 @@ fn no_byte_of_noise_makes_a_torn_record_of_ours_one_of_etcds() {
     }
 }
 
-/// A log directory that was put back from an older copy and has grown longer since reaches as far as the slots say. What it
-/// has forgotten, a vote for one, shows by the term.
+/// A log directory that was restored from an older copy, and has grown since, reaches the position in the slots. Only
+/// its term reveals that it has lost data, such as a vote.
 #[test]
 fn an_older_copy_of_the_log_that_is_as_long_is_refused() {
     let disk = new_disk(1);

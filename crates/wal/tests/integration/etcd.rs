@@ -1,5 +1,5 @@
-//! Logs written by etcd, which leaves out our two fields, and logs both programs have written to. Where only etcd has
-//! been, its own rules decide; where we have been, ours hold.
+//! Logs written by etcd, which omits Dolmen's two fields, and logs that both programs have written to. etcd's recovery
+//! rules apply to its records, and Dolmen's rules to Dolmen's.
 
 use crate::common;
 
@@ -97,7 +97,7 @@ fn two_segments(disk: &SimDisk) -> (u64, u64) {
 }
 
 #[test]
-fn an_etcd_log_is_read_and_written_on() {
+fn an_etcd_log_can_be_read_and_appended_to() {
     let disk = new_disk(1);
     two_segments(&disk);
     let (mut wal, recovered) = open(&disk, (0, 0)).unwrap();
@@ -174,7 +174,7 @@ fn damage_to_an_etcd_log_is_refused_where_etcd_refuses_it() {
         disk.flip_bit(&file, bit).unwrap();
         match open(&disk, (0, 0)) {
             Err(WalError::Corrupt { .. }) => {}
-            // A length that grew beyond the file with nothing behind it: etcd calls it torn, and nobody can tell.
+            // A length beyond the end of the file, with no records after it, looks like a torn write, also to etcd.
             // Also the type of a record, which etcd's checksum leaves out, may turn into another.
             Ok((_, recovered)) => {
                 let in_last = second && bit / 8 >= last;
@@ -185,9 +185,10 @@ fn damage_to_an_etcd_log_is_refused_where_etcd_refuses_it() {
     }
 }
 
-/// etcd cuts the log at a length that has rotted, and calls it repaired. The records behind it say otherwise.
+/// etcd truncates the log at a damaged length, and reports it as repaired. The later records prove that this loses
+/// data.
 #[test]
-fn a_rotten_length_in_an_etcd_log_is_not_the_end_of_it() {
+fn a_damaged_length_does_not_truncate_an_etcd_log() {
     let disk = new_disk(1);
     two_segments(&disk);
     let mut offsets = Vec::new();
@@ -202,7 +203,7 @@ fn a_rotten_length_in_an_etcd_log_is_not_the_end_of_it() {
     assert_eq!(corrupt_at(open(&disk, (0, 0))), at);
 }
 
-/// Our first batch behind etcd's records is torn by noise. Nothing of it was durable, so nothing is refused.
+/// Dolmen's first batch after etcd's records is torn, with random bytes. None of it was durable, so the log opens.
 #[test]
 fn our_own_torn_batch_behind_etcds_records_is_judged_by_our_rules() {
     let mut torn_at_once = 0;
@@ -224,8 +225,8 @@ fn our_own_torn_batch_behind_etcds_records_is_judged_by_our_rules() {
     assert!(torn_at_once > 20, "{torn_at_once}");
 }
 
-/// We were here, then etcd went on for long, then its first record rots. Our rules alone would call it torn and cut
-/// everything etcd has written.
+/// Dolmen wrote to the log, then etcd appended many records, and the first of those is damaged. Dolmen's rules alone
+/// would treat it as torn, and truncate everything that etcd has written.
 #[test]
 fn etcds_records_behind_ours_are_judged_by_etcds_rules() {
     let disk = new_disk(1);
@@ -282,7 +283,7 @@ fn entries_that_leave_a_gap_are_refused() {
 
 /// etcd died before its first segment was whole, and left a directory with nothing in it.
 #[test]
-fn an_empty_directory_is_no_log() {
+fn an_empty_directory_is_not_a_log() {
     let disk = new_disk(1);
     disk.create_dir_all(dir()).unwrap();
     disk.write_atomic(&dir().join("0.tmp"), b"junk").unwrap();

@@ -1,4 +1,4 @@
-//! What a log is for: what goes in comes out, in every order raft may ask for.
+//! The log returns what was written, for every order of operations that raft may use.
 
 use crate::common;
 
@@ -112,9 +112,9 @@ fn the_log_opens_from_any_snapshot_it_has_and_from_no_other() {
     }
 }
 
-/// The leader's snapshot replaces a log that does not hold its entry. What the log had beyond it must stay dead.
+/// The leader's snapshot replaces a log that does not hold its entry. The old entries after it must not reappear.
 #[test]
-fn a_received_snapshot_begins_the_log_anew() {
+fn a_received_snapshot_restarts_the_log() {
     let disk = new_disk(1);
     let mut wal = create(&disk);
     wal.append(Some(&state(1, 1, 3)), &entries(1, 12, 1, 10)).unwrap();
@@ -170,10 +170,10 @@ fn release_drops_whole_segments_in_front() {
     assert_eq!(wal.segments(), 1);
 }
 
-/// Whoever appends next waits for what giving segments up costs: that is nothing, and taking them off the disk is one file
-/// and one sync of the directory a call, whose space is not freed before the caller says so.
+/// The next append waits for a release, so releasing does no I/O. Each call to remove a segment deletes one file and
+/// syncs the directory once, and the caller decides when its space is freed.
 #[test]
-fn segments_that_were_given_up_go_one_at_a_time() {
+fn released_segments_are_removed_one_at_a_time() {
     let disk = new_disk(1);
     let mut wal = create(&disk);
     for index in 1..=100 {
@@ -199,10 +199,10 @@ fn segments_that_were_given_up_go_one_at_a_time() {
     assert_eq!(disk.calls(), calls);
 }
 
-/// The disk is full when the next segment is to be reserved, and half of this one is free: the log goes on in it, and where
-/// there is space again by its end nobody notices.
+/// The disk is full when the next segment is to be reserved, and half of this one is free. The log continues in it, and
+/// has no error if there is space again when it is full.
 #[test]
-fn a_full_disk_is_no_end_while_there_is_room_in_the_segment() {
+fn a_full_disk_is_not_fatal_while_the_segment_has_space() {
     let disk = new_disk(1);
     let mut wal = create(&disk);
     wal.append(Some(&state(1, 1, 1)), &entries(1, 2, 1, 20)).unwrap();
@@ -233,7 +233,7 @@ fn a_full_disk_is_no_end_while_there_is_room_in_the_segment() {
 const SEGMENT_BYTES: u64 = common::OPTIONS.segment_bytes;
 
 #[test]
-fn a_log_is_cut_and_released_on_a_disk_without_room_for_a_whole_segment() {
+fn segments_are_rotated_and_released_without_space_for_a_whole_one() {
     let disk = new_disk(1);
     let mut wal = create(&disk);
     wal.append(Some(&state(1, 1, 1)), &entries(1, 2, 1, 20)).unwrap();
@@ -272,7 +272,7 @@ fn an_operator_may_delete_the_next_segment_and_released_ones() {
     assert!(wal.remove_released().unwrap().is_some());
 }
 
-/// A full disk whose log has two entries that are known to be durable, and three more whose sync meets `fault`.
+/// A full disk whose log has two entries that are known to be durable, and three more whose sync is hit by `fault`.
 fn killed_on_a_full_disk(seed: u64, fault: Option<Fault>) -> dolmen_env::SimDisk {
     let disk = new_disk(seed);
     let mut wal = create(&disk);
@@ -309,9 +309,9 @@ fn a_start_on_a_full_disk_returns_nothing_that_a_failed_sync_has_lost() {
     }
 }
 
-/// A directory in which no file can be made is refused at the start, not at the first cut, hours later.
+/// A directory in which no file can be created is refused at startup, not hours later when the first segment is full.
 #[test]
-fn a_log_directory_that_takes_no_file_is_refused_at_the_start() {
+fn an_unwritable_log_directory_is_refused_at_startup() {
     let disk = new_disk(1);
     create(&disk).close().unwrap();
     disk.create_dir_all(&dir().join("0.tmp")).unwrap();
@@ -320,7 +320,7 @@ fn a_log_directory_that_takes_no_file_is_refused_at_the_start() {
 }
 
 #[test]
-fn a_log_has_one_user() {
+fn an_open_log_is_locked() {
     let disk = new_disk(1);
     let wal = create(&disk);
     assert!(matches!(open(&disk, (0, 0)).map(drop), Err(WalError::Locked { .. })));
@@ -331,7 +331,7 @@ fn a_log_has_one_user() {
 }
 
 #[test]
-fn a_segment_in_the_making_is_locked_from_its_first_moment() {
+fn a_preallocated_segment_is_locked_from_its_creation() {
     let disk = new_disk(1);
     let mut wal = create(&disk);
     wal.append(None, &entries(1, 30, 1, 200)).unwrap();
@@ -342,7 +342,7 @@ fn a_segment_in_the_making_is_locked_from_its_first_moment() {
 }
 
 #[test]
-fn syncs_are_paid_for_once() {
+fn redundant_syncs_are_skipped() {
     let disk = new_disk(1);
     let mut wal = create(&disk);
     let cost = |wal: &mut Wal, act: &dyn Fn(&mut Wal)| {
@@ -377,7 +377,7 @@ fn an_idle_log_says_how_far_it_is_durable() {
     assert_eq!(synced, Some(mark), "everything before the mark");
     assert_eq!(seen[0].2, seen[2].2, "the head speaks for itself");
     drop(wal);
-    // The mark may go; a restart does not rewrite a segment for it.
+    // The mark may be dropped; a restart does not rewrite a segment to keep it.
     disk.kill();
     let path = dir().join("0000000000000000-0000000000000000.wal");
     let before = disk.open(&path, dolmen_env::OpenMode::ReadWrite).unwrap();
@@ -457,7 +457,7 @@ fn a_log_may_move_between_threads() {
     send::<Wal>();
 }
 
-/// The slots of another member's log stand in the directory already, so nothing has to be made beside the new one.
+/// The directory already has the slots of another member's log, so no file has to be created beside the new log.
 #[test]
 fn a_created_log_is_durable_by_its_own_syncs() {
     let disk = new_disk(1);
@@ -470,7 +470,7 @@ fn a_created_log_is_durable_by_its_own_syncs() {
     assert_eq!(open(&disk, (0, 0)).unwrap().1.metadata, metadata);
 }
 
-/// What a new leader has replaced stays dead for a reader that starts above the first replaced entry.
+/// Entries that a new leader has replaced do not reappear for a reader that starts above the first of them.
 #[test]
 fn entries_replaced_below_the_snapshot_take_those_above_it_along() {
     let disk = new_disk(1);
@@ -484,13 +484,13 @@ fn entries_replaced_below_the_snapshot_take_those_above_it_along() {
 }
 
 #[test]
-fn a_log_tells_whose_it_is_when_its_older_marks_can_no_longer_be_opened_from() {
+fn a_log_is_identified_even_if_its_older_snapshot_records_are_unusable() {
     let disk = new_disk(5);
     let options = WalOptions { segment_bytes: 4096 };
     let dir = Path::new("/member/wal");
     let metadata = Metadata { node_id: MemberId::new(7).unwrap(), cluster_id: 9 };
     let mut wal = Wal::create(Arc::new(disk.clone()), dir, metadata, options).expect("create");
-    // Marks trail the entries, as they wait for the store: each may lie segments behind the entries it is about.
+    // Snapshot records wait for the store, so each may be several segments after the entries that it covers.
     for index in 1..=400u64 {
         let entry = Entry { index, term: 1, data: vec![b'x'; 100].into(), ..Entry::default() };
         let state = HardState { term: 1, vote: 7, commit: index };
@@ -519,7 +519,7 @@ fn what_is_committed_is_read_back_while_the_log_is_written() {
         for _ in 0..60 {
             history.step(&mut wal).unwrap();
         }
-        // What was once committed, and what still may be replaced.
+        // The committed entries, and those that may still be replaced.
         let (mut log, mut settled, mut commit) = (BTreeMap::new(), BTreeMap::new(), 0);
         for record in &history.model.records {
             match record {
@@ -560,7 +560,7 @@ fn what_is_committed_is_read_back_while_the_log_is_written() {
 }
 
 #[test]
-fn a_reader_goes_on_past_a_record_that_it_met_half_written() {
+fn a_reader_resumes_at_a_record_that_was_partly_written() {
     let disk = new_disk(1);
     let mut wal = create(&disk);
     let path = dir().join("0000000000000000-0000000000000000.wal");

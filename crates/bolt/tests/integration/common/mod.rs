@@ -8,7 +8,7 @@ use std::io::Cursor;
 use bytes::Bytes;
 use dolmen_bolt::{BoltWriter, MemorySource, PagePlan};
 
-/// A small generator (splitmix64): the same seed, the same numbers.
+/// A small deterministic random number generator (splitmix64).
 pub struct Seeded(pub u64);
 
 impl Seeded {

@@ -13,14 +13,14 @@ use dolmen_wal::WalOptions;
 
 /// Segments that fit the simulated disk.
 pub const SEGMENT: WalOptions = WalOptions { segment_bytes: 16 << 10 };
-/// Where the one member of a restored cluster is.
+/// The peer URL of the only member of a restored cluster.
 pub const PEER: &str = "http://localhost:2380";
 
 pub fn disk_of(disk: &SimDisk) -> Arc<dyn Disk> {
     Arc::new(disk.clone())
 }
 
-/// A durable file.
+/// Writes a durable file.
 pub fn put(disk: &dyn Disk, path: &str, bytes: &[u8]) {
     let file = disk.open(Path::new(path), OpenMode::Truncate).expect("opens");
     file.write_all_at(bytes, 0).expect("writes");
@@ -54,7 +54,7 @@ pub fn options() -> RestoreOptions {
     }
 }
 
-/// Everything in a database; `None` when it is absent or none.
+/// The content of a database; `None` if the file is missing or invalid.
 pub fn content(disk: &dyn Disk, path: &Path) -> Option<MemorySource> {
     let reader = BoltReader::open(Bytes::from(disk.read(path).ok()?)).ok()?;
     reader.check().expect("sound");

@@ -1,4 +1,4 @@
-//! A store that keeps everything and looks everything up the slow way.
+//! A reference model of the store, which keeps every record and searches them linearly.
 
 // Each test crate uses its own part of this.
 #![allow(dead_code)]
@@ -37,7 +37,7 @@ pub struct Model {
     pub compact: i64,
 }
 
-/// What a range may answer besides a result.
+/// The errors of a range read.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Refused {
     Compacted,
@@ -49,7 +49,7 @@ impl Model {
         Self { records: Vec::new(), current: 1, compact: -1 }
     }
 
-    /// The current and the compact revision, as the store tells them.
+    /// The current and the compact revision, as the store reports them.
     pub fn stands(&self) -> (i64, Option<i64>) {
         (self.current, Some(self.compact).filter(|compact| *compact >= 0))
     }
@@ -118,7 +118,7 @@ impl Model {
             SortTarget::Value => kvs.sort_by_key(|kv| kv.value.clone()),
         }
         if order == SortOrder::Descend {
-            // Ties keep key order, as the store under test has it: etcd leaves them open.
+            // Ties keep key order, as in the store under test; etcd leaves their order unspecified.
             kvs.reverse();
             if target != SortTarget::Key {
                 kvs = ties_ascending(kvs, target);
@@ -279,7 +279,7 @@ pub fn options_of(rng: &mut Rng, model: &Model) -> RangeOptions {
         max_mod_revision,
         min_create_revision,
         max_create_revision,
-        // All that a simulated disk holds is.
+        // All data on a simulated disk counts as being in memory.
         at_hand: rng.chance(500),
     }
 }

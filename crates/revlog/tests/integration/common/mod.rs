@@ -18,7 +18,7 @@ pub fn dir() -> PathBuf {
     PathBuf::from(DIR)
 }
 
-/// Everything small, so that short histories roll, reclaim and merge.
+/// Small limits, so that even short runs seal, reclaim and merge segments.
 pub fn small() -> Options {
     Options {
         segment_bytes: 3000,
@@ -80,7 +80,7 @@ pub fn settle(log: &mut Log, now: Mono, hint: Hint) {
     panic!("jobs never end");
 }
 
-/// Lets time pass only as far as the log says it matters, to at most `until`; answers when it had no more to do.
+/// Advances the time from one due job to the next, at most to `until`. Returns the time at which the log became idle.
 pub fn live(log: &mut Log, from: Mono, until: Mono) -> Result<Mono, Error> {
     let mut now = from;
     loop {
@@ -122,7 +122,7 @@ pub struct Point {
     /// -1: never compacted.
     pub compact: i64,
     pub tables: Tables,
-    /// Records up to here, of the model's list.
+    /// The number of records in the model's list at this point.
     pub records: usize,
 }
 
@@ -150,12 +150,12 @@ pub struct World {
     pub log: Option<Log>,
     pub now: Mono,
     pub rng: Rng,
-    /// Points of the content the log is in, oldest first.
+    /// The expected states since the log's current content was installed, oldest first.
     pub points: Vec<Point>,
     pub records: Vec<NewRecord>,
     /// A content whose installation had begun when the machine stopped.
     pub installing: Option<(Point, Vec<NewRecord>)>,
-    /// Jobs handed out and not run, results not handed in.
+    /// Jobs that were taken but not run, and results not yet returned to the log.
     pub jobs: Vec<Job>,
     pub done: Vec<JobDone>,
     pub durable: u64,
@@ -239,7 +239,8 @@ impl World {
         self.check_reads(log, &metas.iter().map(|meta| meta.rev).collect::<Vec<_>>());
     }
 
-    /// At every readable revision, what is left shows each key as the full history does: nothing lost, nothing risen.
+    /// At every readable revision, the remaining records show each key as the full history does: none is lost or
+    /// resurrected.
     fn same_visible(&self, metas: &[RecordMeta], compact: i64) {
         let mut full: BTreeMap<&[u8], Vec<(Revision, bool)>> = BTreeMap::new();
         let mut left = full.clone();
@@ -400,7 +401,7 @@ impl World {
         self.log.as_mut().unwrap().mark_dead(&marks);
     }
 
-    /// Hands out, runs and hands in jobs, in any interleaving.
+    /// Takes, runs and finishes jobs, in any interleaving.
     pub fn work(&mut self) -> Result<(), Error> {
         if self.below(3) == 0 {
             self.mark_all();
@@ -430,7 +431,7 @@ impl World {
         Ok(())
     }
 
-    /// Finishes what is out, then does all that is due.
+    /// Finishes the outstanding jobs, then runs all that are due.
     pub fn drain(&mut self, hint: Hint) -> Result<(), Error> {
         self.mark_all();
         let mut hint = hint;
@@ -486,7 +487,7 @@ impl World {
         for record in &records {
             builder.push(record.clone())?;
             if self.rng.below(40) == 0 {
-                // Given up half way.
+                // The replacement is abandoned halfway.
                 return Ok(());
             }
         }

@@ -1,4 +1,4 @@
-//! A model of a raft log ten lines long, and random histories for it and the real one.
+//! A minimal model of a raft log, and random workloads for both the model and the real log.
 
 #![allow(dead_code)]
 
@@ -35,12 +35,12 @@ pub fn create(disk: &SimDisk) -> Wal {
     Wal::create(arc(disk), dir(), IDS, OPTIONS).unwrap()
 }
 
-/// From a snapshot of this index and term.
+/// Opens the log from a snapshot of this index and term.
 pub fn open(disk: &SimDisk, (index, term): (u64, u64)) -> Result<(Wal, Recovered), WalError> {
     Wal::open(arc(disk), dir(), LogPosition::new(index, term), OPTIONS)
 }
 
-/// As a member starts: from the newest snapshot the log has committed.
+/// Opens the log as a starting member does: from the newest committed snapshot.
 pub fn open_newest(disk: &SimDisk) -> Result<(Wal, Recovered, (u64, u64)), WalError> {
     let snapshots = Wal::snapshots(disk, dir())?;
     let from = snapshots.last().map_or((0, 0), |snapshot| (snapshot.index, snapshot.term));
@@ -87,7 +87,7 @@ pub struct View {
 }
 
 impl Model {
-    /// What the first `count` records add up to for a member that starts from `from`.
+    /// The state that the first `count` records yield for a member that starts from `from`.
     pub fn view(&self, count: usize, from: (u64, u64)) -> View {
         let mut log: BTreeMap<u64, Entry> = BTreeMap::new();
         let mut view = View::default();
@@ -112,7 +112,8 @@ impl Model {
         view
     }
 
-    /// The most records that explain what was recovered; fewer than are synced, or none, is a loss or an invention.
+    /// The longest prefix of the records that matches the recovered state. If it is shorter than what was synced, data
+    /// was lost; if there is none, the log returned data that was never written.
     pub fn explains(&self, recovered: &Recovered, from: (u64, u64)) -> Option<usize> {
         (self.synced..=self.records.len()).rev().find(|&count| {
             let view = self.view(count, from);
@@ -124,7 +125,7 @@ impl Model {
 }
 
 impl Model {
-    /// Whether some number of records explains what was recovered, synced or not.
+    /// Whether any prefix of the records, synced or not, matches the recovered state.
     pub fn has_prefix(&self, recovered: &Recovered, from: (u64, u64)) -> bool {
         (0..=self.records.len()).rev().any(|count| {
             let view = self.view(count, from);
@@ -133,7 +134,7 @@ impl Model {
     }
 }
 
-/// Gives segments up and removes them at once.
+/// Releases segments and removes them at once.
 pub fn release(wal: &mut Wal, index: u64) -> Result<(), WalError> {
     wal.release(Index::new(index), 0);
     while wal.remove_released()?.is_some() {}
@@ -145,7 +146,7 @@ pub fn brief(entries: &[Entry]) -> Vec<(u64, u64, usize)> {
     entries.iter().map(|entry| (entry.index, entry.term, entry.data.len())).collect()
 }
 
-/// A member's life with its log: what raft would ask for, drawn at random.
+/// A random sequence of the operations that raft would perform on a member's log.
 pub struct History {
     pub model: Model,
     pub rng: Rng,
@@ -153,8 +154,8 @@ pub struct History {
     hard_state: HardState,
     terms: BTreeMap<u64, u64>,
     snapshot: u64,
-    /// The last snapshot a leader sent. What it covers is committed, so nothing else may ever be committed there: when
-    /// a crash takes it back before the hard state has followed, the leader sends it again.
+    /// The last snapshot that a leader sent. The entries that it covers are committed, so no others may ever be
+    /// committed at their indexes: if a crash loses it before the hard state is written, the leader sends it again.
     received: Snapshot,
 }
 
@@ -171,12 +172,12 @@ impl History {
         }
     }
 
-    /// The same past, another future.
+    /// A copy with the same state and another random seed.
     pub fn fork(&self, seed: u64) -> Self {
         Self { model: self.model.clone(), received: self.received.clone(), ..Self::new(seed) }
     }
 
-    /// Goes on from what a reopened log told.
+    /// Continues from the state that a reopened log has recovered.
     pub fn resume(&mut self, recovered: &Recovered, from: (u64, u64)) {
         self.terms = recovered.entries.iter().map(|entry| (entry.index, entry.term)).collect();
         self.terms.insert(from.0, from.1);
@@ -186,7 +187,7 @@ impl History {
         self.snapshot = from.0;
     }
 
-    /// One step. The model takes in what is about to be written before the disk may refuse it.
+    /// One step. The model records a write before the disk can fail it.
     pub fn step(&mut self, wal: &mut Wal) -> Result<(), WalError> {
         if self.received.index > self.hard_state.commit {
             self.install(wal)?;
