@@ -29,11 +29,7 @@ static RESTORE: Command = Command {
             "default=http://localhost:2380",
             "All members of the new cluster, as NAME=PEER_URL,...",
         ),
-        Flag::text(
-            "initial-cluster-token",
-            "etcd-cluster",
-            "Word that sets the new cluster's ids apart from other clusters'",
-        ),
+        Flag::text("initial-cluster-token", "etcd-cluster", "Token that makes the new cluster's IDs unique"),
         Flag::text(
             "initial-advertise-peer-urls",
             "http://localhost:2380",

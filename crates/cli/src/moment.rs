@@ -60,7 +60,7 @@ impl fmt::Display for MomentError {
             Self::Age(error) => error.fmt(f),
             Self::UnknownZone(zone) => write!(
                 f,
-                "cannot tell the offset of time zone {} at that time: write UTC, an offset such as +01:00, or a name in this \
+                "cannot determine the offset of time zone {} at that time: write UTC, an offset such as +01:00, or a name in this \
                  machine's time zone database such as Europe/Berlin",
                 golang::quote(zone)
             ),

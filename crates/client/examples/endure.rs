@@ -88,7 +88,7 @@ fn report(written: &Written, seen: &[u64]) -> Result<(), Error> {
     let happened = written.unknown.intersection(&distinct).count();
     println!("{acknowledged} acknowledged, {unknown} unknown ({happened} happened), {} seen", seen.len());
     if missing + strange + repeated == 0 {
-        println!("whole: nothing missing, nothing repeated");
+        println!("complete: nothing missing, nothing repeated");
         Ok(())
     } else {
         Err(Error::client(format!("{missing} missing, {repeated} repeated, {strange} never sent")))

@@ -543,5 +543,7 @@ async fn within<T>(deadline: Option<Instant>, call: impl Future<Output = T>) -> 
 }
 
 fn header(token: &str) -> Result<HeaderValue, Error> {
-    HeaderValue::from_str(token).map_err(|_| Error::client("the auth token cannot be sent: it has odd characters"))
+    HeaderValue::from_str(token).map_err(|_| {
+        Error::client("the auth token cannot be sent: it has characters that are invalid in an HTTP header")
+    })
 }

@@ -198,7 +198,7 @@ pub(crate) async fn shake_hands<S: Stream>(
     const STEP: &str = "transport: authentication handshake failed";
     let name = security.server_name.as_deref().unwrap_or(endpoint.host()).to_owned();
     let server_name = ServerName::try_from(name.clone()).map_err(|_| {
-        Failure::new(ConnectionReason::Configuration, format!("{name:?} is no name of a server")).during(STEP)
+        Failure::new(ConnectionReason::Configuration, format!("{name:?} is not a valid TLS server name")).during(STEP)
     })?;
     let connected = TlsConnector::from(security.config).connect(server_name, stream).await;
     connected.map_err(|error| handshake_failure(&error, &name).during(STEP))

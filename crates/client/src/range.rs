@@ -111,7 +111,7 @@ impl<'a> RangeIntake<'a> {
     fn field(&mut self, field: &[u8]) -> Result<(), Malformed> {
         match Fields(field).next().flatten().ok_or(INVALID)? {
             (KVS, Value::Bytes(kv)) => self.to.key_value(key_value(kv)?),
-            (KVS, _) => return Err("kvs are no messages"),
+            (KVS, _) => return Err("field kvs has the wrong wire type"),
             _ => self.rest.merge(field).map_err(|_| INVALID)?,
         }
         Ok(())

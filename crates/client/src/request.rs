@@ -173,7 +173,7 @@ impl Watch {
 
 impl Txn {
     /// A transaction without conditions or operations.
-    #[allow(clippy::new_without_default, reason = "there is nothing to be had by default")]
+    #[allow(clippy::new_without_default, reason = "an empty transaction is not a useful default")]
     pub fn new() -> Self {
         Request { message: pb::TxnRequest::default(), client: () }
     }

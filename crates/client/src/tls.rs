@@ -116,7 +116,7 @@ fn check_anonymous(chain: &[CertificateDer<'_>], file: &Path) -> Result<(), Erro
     match own.ok_or_else(|| Error::client(format!("x509: malformed certificate: {file}")))?.common_name {
         None => Ok(()),
         Some(name) => Err(Error::client(format!(
-            "cert has non empty Common Name ({name}): {file}; the cluster would take every client without a token for that \
+            "cert has non empty Common Name ({name}): {file}; the cluster would authenticate every client without a token as that \
              user, so use a certificate without one"
         ))),
     }

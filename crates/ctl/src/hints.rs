@@ -11,7 +11,7 @@ fn make_room() -> String {
         ["etcdctl compaction REVISION", "etcdctl defrag", "etcdctl alarm disarm"].map(Suggestion::here);
     format!(
         "reads and deletes still work. For a full disk, free space on it. For a full quota, delete keys, then \
-         `{compact}`; a Dolmen lifts its alarm itself once it is below 95 % of the quota, \
+         `{compact}`; Dolmen clears the alarm itself once usage is below 95 % of the quota, \
          etcd needs `{defrag}` and `{disarm}`"
     )
 }
@@ -58,7 +58,7 @@ pub fn advice(finding: Finding) -> Vec<String> {
     match finding {
         Finding::DiskFull(disk) => vec![format!("NOSPACE: {disk}"), make_room()],
         Finding::NoSpace(Some((used, quota))) => {
-            vec![format!("NOSPACE: {FULL}; the one asked has {used} bytes in use of {quota}"), make_room()]
+            vec![format!("NOSPACE: {FULL}; the queried member has {used} bytes in use of {quota}"), make_room()]
         }
         Finding::NoSpace(None) => {
             vec![format!("{FULL}: `{}` says which", Suggestion::here("etcdctl alarm list")), make_room()]
@@ -72,7 +72,7 @@ pub fn advice(finding: Finding) -> Vec<String> {
         Finding::LoginRequired => vec!["authentication is on: give --user name[:password]".to_owned()],
         Finding::NoLeader => {
             let status = Suggestion::here("etcdctl endpoint status --cluster");
-            vec![format!("the member sees no leader; `{status}` shows who answers")]
+            vec![format!("the member sees no leader; `{status}` shows which members respond")]
         }
         Finding::Unreachable { endpoint, reason, detail } => vec![connection_hint(&endpoint, reason, &detail)],
     }
@@ -80,14 +80,16 @@ pub fn advice(finding: Finding) -> Vec<String> {
 
 fn connection_hint(endpoint: &str, reason: ConnectionReason, detail: &str) -> String {
     match reason {
-        ConnectionReason::Refused => format!("connection refused: nobody listens at {endpoint}"),
-        ConnectionReason::UnknownHost => format!("the host of {endpoint} has no address: {detail}"),
-        ConnectionReason::Timeout => format!("{endpoint} does not answer; a firewall may swallow the packets"),
+        ConnectionReason::Refused => format!("connection refused: no server is listening at {endpoint}"),
+        ConnectionReason::UnknownHost => format!("cannot resolve the host name of {endpoint}: {detail}"),
+        ConnectionReason::Timeout => format!("{endpoint} does not answer; a firewall may be dropping the packets"),
         ConnectionReason::ServerCertificate => {
-            format!("the certificate of {endpoint} is not accepted; look at --cacert, and at the name in it: {detail}")
+            format!(
+                "the certificate of {endpoint} is not accepted; check --cacert, and the host names in the certificate: {detail}"
+            )
         }
         ConnectionReason::ClientCertificate => {
-            format!("{endpoint} does not accept this client's certificate; look at --cert and --key: {detail}")
+            format!("{endpoint} does not accept this client's certificate; check --cert and --key: {detail}")
         }
         ConnectionReason::Protocol => other_scheme(endpoint),
         ConnectionReason::Configuration => detail.to_owned(),
@@ -98,13 +100,13 @@ fn connection_hint(endpoint: &str, reason: ConnectionReason, detail: &str) -> St
 fn other_scheme(endpoint: &str) -> String {
     // A certificate that is revoked or has a disallowed name is refused without an explanation.
     let refused = if endpoint.starts_with("https://") {
-        " Or has it refused this client's certificate? Its log says so."
+        " The server may also have refused this client's certificate: check its log."
     } else {
         ""
     };
     format!(
-        "{endpoint} does not speak as a client port would; is it https:// instead of http://, or the reverse, or the port for \
-         members?{refused}"
+        "{endpoint} does not respond like a client port; is it https:// instead of http://, or the reverse, or the peer \
+         port?{refused}"
     )
 }
 

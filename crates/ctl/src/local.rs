@@ -144,7 +144,7 @@ fn only(found: &[Result<Cluster, String>]) -> Result<Option<Cluster>, Failure> {
         [Ok(cluster)] => Ok(Some(cluster.clone())),
         [Err(why)] => {
             let step = if rustix::process::geteuid().is_root() {
-                "correct that file or what generates it"
+                "correct that file or the tool that generates it"
             } else {
                 "try as root"
             };

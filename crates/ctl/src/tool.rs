@@ -114,7 +114,7 @@ pub static GLOBAL_FLAGS: &[Flag] = &[
         .default("true")
         .carry(Carry::Value)
         .hidden(),
-    Flag::boolean("insecure-skip-tls-verify", "Accept any server certificate, even an impostor's")
+    Flag::boolean("insecure-skip-tls-verify", "Accept any server certificate without verifying it (insecure)")
         .carry(Carry::Value)
         .hidden(),
     Flag::text("cert", "", "Client certificate file").carry(Carry::Value).hidden(),

@@ -36,7 +36,7 @@ pub fn failure(error: UndoError) -> Failure {
             "Events and controllers' pods that were deleted before revision {} were thinned out of the history",
             first.before
         ))
-        .hint("choose a later moment or other keys; a backup may have these"),
+        .hint("choose a later time or other keys, or restore these keys from a backup"),
         UndoError::Thinned { first, .. } => Failure::error(&error).hint(format!(
             "old versions of keys that change often are thinned out. The nearest ones of {} are at rev:{} and rev:{}; \
              `{}` shows from when the history is complete, and a backup may have the rest",

@@ -124,10 +124,10 @@ impl Survey {
     fn record(&mut self, key: &[u8], value: &[u8]) -> Result<(), String> {
         let revision = Revision::parse(key)?;
         if self.last.is_some_and(|last| (last.main, last.sub) >= (revision.main, revision.sub)) {
-            return Err(format!("revision {}_{} stands twice", revision.main, revision.sub));
+            return Err(format!("revision {}_{} occurs twice", revision.main, revision.sub));
         }
         self.last = Some(revision);
-        let kv = KeyValueRef::decode(value).ok_or("the value is no KeyValue")?;
+        let kv = KeyValueRef::decode(value).ok_or("the value is not a KeyValue")?;
         // A restore that bumps the revision writes an empty value that is not a deletion.
         if revision.tombstone || !value.is_empty() {
             check_key_value(revision, &kv)?;
@@ -243,16 +243,18 @@ pub fn status(file: &File, progress: &(dyn Fn(u64, u64) + Sync)) -> Result<Statu
     });
     walked.map_err(failed)?;
     if let Some(joined) = sha {
-        let got = joined.map_err(|_| "the thread that makes the SHA-256 ended".to_owned())?.map_err(reading)?;
+        let got = joined.map_err(|_| "the thread that computes the SHA-256 panicked".to_owned())?.map_err(reading)?;
         let told = file.bytes_at(body.len, TRAILER_LEN as usize).map_err(reading)?;
         if got[..] != told[..] {
             let (told, got, at) = (hex(&told), hex(&got), body.len);
-            return Err(failed(format_args!("SHA-256 of the first {at} bytes is {got}, at offset {at} stands {told}")));
+            return Err(failed(format_args!(
+                "SHA-256 of the first {at} bytes is {got}, but the checksum at offset {at} is {told}"
+            )));
         }
     }
     for (name, there) in [("key", survey.has_key), ("meta", survey.has_meta)] {
         if !there {
-            return Err(failed(format_args!("no bucket \"{name}\": not a database of etcd")));
+            return Err(failed(format_args!("no bucket \"{name}\": not an etcd database")));
         }
     }
     Ok(Status {

@@ -105,7 +105,9 @@ fn refused(error: &Error) -> Failure {
     if error.code() == Code::FailedPrecondition && error.message() == NO_REPOSITORY {
         let failure = Failure::new(10, failure.text().unwrap_or_default());
         let points = Suggestion::here("dolmen restore points");
-        failure.hint(format!("what was deleted within --history-keep comes back without one: `{points}`, then `undo`"))
+        failure.hint(format!(
+            "keys deleted within --history-keep can be restored without a backup: run `{points}`, then `undo`"
+        ))
     } else {
         failure
     }
@@ -185,13 +187,13 @@ fn repository_line(endpoint: &str, repository: &BackupRepository) -> String {
         line.push_str(&format!(", archived up to revision {revision}, {lag}s ago"));
     }
     if repository.practice {
-        line.push_str(", for practice: latest never means these backups");
+        line.push_str(", for practice: 'latest' never selects these backups");
     }
     if *running {
-        line.push_str(", making one now");
+        line.push_str(", backup in progress");
     }
     if *same_disk {
-        line.push_str(", ON THE DISK OF THE DATA: keep one elsewhere, too");
+        line.push_str(", ON THE DISK OF THE DATA: add a repository on another disk");
     }
     match drill {
         Some(BackupDrill { time, took, .. }) => {
@@ -204,7 +206,7 @@ fn repository_line(endpoint: &str, repository: &BackupRepository) -> String {
         line.push_str(&format!(", DRILL FAILED: {drill_error}"));
     }
     if repository.verified > 0 {
-        line.push_str(&format!(", read again {}", past::shown(repository.verified)));
+        line.push_str(&format!(", last verified {}", past::shown(repository.verified)));
     }
     if !repository.damage.is_empty() {
         line.push_str(&format!(", DAMAGED: {}", repository.damage));
@@ -288,7 +290,7 @@ fn verify(call: &Call) -> Result<(), Failure> {
     let base = call.args().first().cloned().unwrap_or_default();
     let all = call.boolean("all");
     if all && !base.is_empty() {
-        return Err(Failure::new(2, "name a base, or give --all"));
+        return Err(Failure::new(2, "give either the ID of a base backup or --all, not both"));
     }
     let request = BackupVerifyRequest { repository: call.text("repo").to_owned(), base, all };
     connect::run(call, Limit::IfGiven, async |link| {
@@ -322,14 +324,15 @@ fn drill(call: &Call) -> Result<(), Failure> {
     }
     let revision = at.map_or(call.int("to-rev"), |at| at.revision);
     if revision < 0 || revision > 0 && !base.is_empty() || at.is_some() && call.changed("to-rev") {
-        return Err(Failure::new(2, "name a base, or give --at or --to-rev, and only one of them"));
+        return Err(Failure::new(2, "give only one of these: the ID of a base backup, --at or --to-rev"));
     }
     let request = BackupDrillRequest { repository: call.text("repo").to_owned(), base, revision };
     connect::run(call, Limit::IfGiven, async |link| {
         let answer = link.client.backup_drill(request).await.map_err(|error| refused(&error))?;
         let drill = answer.drill.unwrap_or_default();
         let seconds = drill.took as f64 / 1000.0;
-        let text = || format!("revision {} came back in {seconds:.1} seconds, and was equal\n", drill.revision);
+        let text =
+            || format!("revision {} came back in {seconds:.1} seconds, and was equal to the backup\n", drill.revision);
         show(&link, text, || drill_object(&drill))
     })
 }
@@ -354,8 +357,7 @@ mod tests {
         assert_eq!(repository_line("e", &repository), "e  /b  no backup yet\n");
         repository =
             BackupRepository { newest: Some(base), failures: 2, error: "full".into(), same_disk: true, ..repository };
-        let wanted =
-            "e  /b  revision 45 of , ON THE DISK OF THE DATA: keep one elsewhere, too, FAILED (2 times so far): full\n";
+        let wanted = "e  /b  revision 45 of , ON THE DISK OF THE DATA: add a repository on another disk, FAILED (2 times so far): full\n";
         assert_eq!(repository_line("e", &repository), wanted);
         let unknown = BackupRepository { unknown: true, ..Default::default() };
         assert_eq!(repository_line("e", &unknown), "e    not known yet: the member has not read the repository\n");

@@ -33,7 +33,7 @@ const AUTO_DEFRAG: Flag = Flag::boolean("auto-defrag", "Afterwards, defragment t
 
 static PERF: Command = Command {
     usage: "perf [options]",
-    short: "Write for a minute, and judge throughput and latency",
+    short: "Write for a minute, and check throughput and latency",
     flags: &[
         Flag::text("load", "s", "Size of the load, which sets the clients and the write rate: s, m, l or xl")
             .choices(&["small", "medium", "large", "xLarge"]),

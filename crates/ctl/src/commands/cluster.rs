@@ -42,7 +42,9 @@ fn run(call: &Call) -> Result<(), Failure> {
     }
     if call.boolean("apply") {
         let failure = Failure::new(2, "--apply needs the data directories of members that are stopped");
-        return Err(failure.hint("without both, this command says which member to stop"));
+        return Err(
+            failure.hint("run this command without --apply and without directories to see which member to stop")
+        );
     }
     connect::block_on(async {
         let options = Options::read(call).await?;
@@ -105,14 +107,14 @@ fn peer_errors(asked: &[Asked]) -> String {
     lines.collect()
 }
 
-const CONFIRM: &str = "Before a rescue, confirm on their machines that the other members are stopped and stay so. If they are only cut off,\n\
+const CONFIRM: &str = "Before a rescue, confirm on their machines that the other members are stopped and stay stopped. If they are only unreachable,\n\
                        they may still accept writes, and a rescue splits the cluster in two. Writes that only they hold are lost.\n";
 
 fn failure(error: RescueError) -> Failure {
     match &error {
         RescueError::Request(error) => hints::failure(error),
         RescueError::LoginUnavailable(cause) => hints::advise(Failure::error(&error), cause).hint(
-            "if the quorum is lost for good, stop the remaining members and run `dolmen rescue DATA-DIR...`, which needs no login",
+            "if the quorum is permanently lost, stop the remaining members and run `dolmen rescue DATA-DIR...`, which needs no login",
         ),
     }
 }
@@ -135,7 +137,7 @@ fn advice(asked: &[Asked]) -> String {
         let [remove, add] =
             ["etcdctl member remove NAME", "etcdctl member add NAME --peer-urls=URL"].map(Suggestion::here);
         return format!(
-            "The cluster has a leader, {name}, and so a majority: nothing has to be rescued. A member that is lost is replaced with \
+            "The cluster has a leader, {name}, and so a majority: nothing has to be rescued. Replace a lost member with \
              `{remove}` and `{add}`.\n"
         );
     }
@@ -164,7 +166,7 @@ fn advice(asked: &[Asked]) -> String {
             "The cluster has no leader, and the disk of {name} hangs. Do not stop {name}: it may hold acknowledged writes only in\n\
              memory. Start the members that do not answer, if you can. Otherwise save its data to another disk:\n  \
              etcdctl --endpoints URL-OF-THAT-MEMBER snapshot save FILE\n\
-             Then restore that snapshot, or run this command again once the disk writes.\n",
+             Then restore that snapshot, or run this command again when the disk accepts writes.\n",
             name = escape::name(&member.name)
         );
     }
@@ -172,16 +174,16 @@ fn advice(asked: &[Asked]) -> String {
         return if verdict == Verdict::NoAnswer {
             "No member answers. Compare their data directories with: dolmen rescue DATA-DIR...\n".to_owned()
         } else {
-            "The cluster has no leader. Start the members that do not answer, if you can: then nothing is lost. If they are gone for\n\
-             good, stop the others and compare their logs. INDEX above is the commit index, which can hide acknowledged writes.\n  \
+            "The cluster has no leader. Start the members that do not answer, if you can: then nothing is lost. If they are permanently\n\
+             lost, stop the others and compare their logs. INDEX above is the commit index, which can hide acknowledged writes.\n  \
              dolmen rescue DATA-DIR...    (or on each machine: choose the highest TERM, then the highest INDEX)\n".to_owned() + CONFIRM
         };
     };
     format!(
-        "The cluster has no leader. Start the members that do not answer, if that can be done: nothing is lost then. If more than\n\
-         half of them are gone for good, let {name} go on alone; only it answers. On its machine, with its server stopped:\n  \
-         dolmen rescue DATA-DIR            (what it holds)\n  \
-         dolmen rescue DATA-DIR --apply    (start {name} again then; it says how the others come back)\n{CONFIRM}",
+        "The cluster has no leader. Start the members that do not answer, if you can: then nothing is lost. If more than\n\
+         half of them are permanently lost, let {name} go on alone: no other member answers. On its machine, with its server stopped:\n  \
+         dolmen rescue DATA-DIR            (shows the member's data)\n  \
+         dolmen rescue DATA-DIR --apply    (then start {name} again; the output says how to add the others)\n{CONFIRM}",
         name = escape::name(&best.name)
     )
 }

@@ -118,12 +118,13 @@ fn listening(call: &Call) -> Result<(SocketAddr, Option<TlsInfo>), Failure> {
         if given.contains(&true) {
             return Err(Failure::bad_args("--listen-cert, --listen-key and --host need --listen"));
         }
-        let port = u16::try_from(call.int("port")).map_err(|_| Failure::bad_args("--port is from 0 to 65535"))?;
+        let port =
+            u16::try_from(call.int("port")).map_err(|_| Failure::bad_args("--port must be between 0 and 65535"))?;
         return Ok(((Ipv4Addr::LOCALHOST, port).into(), None));
     }
     if given.contains(&false) || call.changed("port") {
         return Err(Failure::bad_args("--listen needs --listen-cert, --listen-key and --host, and replaces --port")
-            .hint("for yourself alone, leave out --listen; from another machine, forward --port with ssh -L"));
+            .hint("for a single user, leave out --listen; from another machine, forward --port with ssh -L"));
     }
     if let Some(host) = call.list("host").into_iter().find(|host| !Hosts::is_name(host)) {
         return Err(Failure::bad_args(format!("invalid --host {host:?}: expected a name without scheme or port")));
@@ -137,7 +138,7 @@ fn listening(call: &Call) -> Result<(SocketAddr, Option<TlsInfo>), Failure> {
 fn team(options: &Options, config: Config) -> Result<Entry, Failure> {
     if options.local.is_some() && !options.secure.cert.is_empty() {
         return Err(Failure::bad_args("--listen cannot use this machine's client certificate")
-            .hint("name a port that needs none with --endpoints and --cacert; or leave out --listen, and use ssh -L"));
+            .hint("give --endpoints and --cacert for a port that needs no client certificate; or leave out --listen, and use ssh -L"));
     }
     if options.auth.is_some() || !options.secure.cert.is_empty() {
         return Err(Failure::bad_args("--listen cannot be combined with --cert, --user or --auth-jwt-token")

@@ -111,8 +111,9 @@ fn migration(call: &Call) -> Result<Option<Migration>, Failure> {
         _ if call.boolean("quick") => Err(Failure::bad_args("--migration compares hashes, which --quick leaves out")),
         (true, false) => Ok(Some(Migration::default())),
         (true, true) => {
-            let review =
-                REVIEWER.get().ok_or_else(|| Failure::bad_feature("this program has no server to check flags"))?;
+            let review = REVIEWER.get().ok_or_else(|| {
+                Failure::bad_feature("this build lacks the server's flag parser, which --flags-from needs")
+            })?;
             let flags = Some(review(call.text("flags-from")).map_err(Failure::io)?);
             Ok(Some(Migration { flags, ..Migration::default() }))
         }
@@ -155,7 +156,7 @@ fn lines(report: &Report, all: bool, is_migration: bool) -> Vec<String> {
     let more = match (all, unknown, passed) {
         (true, ..) | (_, 0, 0) => "",
         (_, 0, _) => " Add --all for the evidence of each.",
-        _ => " Add --all to see each, and what the members cannot tell.",
+        _ => " Add --all to see every check, including those with an unknown result.",
     };
     lines.push(format!("Checks: {failed} fail, {warned} warn, {unknown} unknown, {passed} pass.{more}"));
     if is_migration {

@@ -18,7 +18,7 @@ pub static COMMAND: Command = Command {
 
 static VALIDATE: Command = Command {
     usage: "validate <TARGET_VERSION>",
-    short: "Check whether the cluster can go down to a version",
+    short: "Check whether the cluster can be downgraded to a version",
     run: Some(validate),
     ..Command::NEW
 };

@@ -107,8 +107,9 @@ fn run(call: &Call) -> Result<(), Failure> {
         keys_only: !view.values && !view.field_managers,
     };
     if request.from.zip(request.to).is_some_and(|(from, to)| is_reversed(from, to)) {
-        return Err(Failure::bad_args("--since is later than --until")
-            .hint("give the earlier moment as --since; a time of day without a date is its most recent occurrence"));
+        return Err(Failure::bad_args("--since is later than --until").hint(
+            "give the earlier time or revision as --since; a time of day without a date is its most recent occurrence",
+        ));
     }
     connect::run(call, Limit::IfGiven, async |link| show(&link, request, view).await)
 }
@@ -212,7 +213,7 @@ async fn show(link: &Link, request: ChangesRequest, view: View<'_>) -> Result<()
         note(format!("(and {others} more gaps like these)"));
     }
     if is_empty && link.printer.format() == Format::Simple {
-        let more = if one_key { "; --prefix takes in all keys that begin so" } else { "" };
+        let more = if one_key { "; --prefix includes all keys that begin with this one" } else { "" };
         note(format!("(no changes{})", if view.author.is_some() { " by this author" } else { more }));
         if view.author.is_some() && view.has_objects {
             note(
@@ -248,7 +249,7 @@ fn run_diff(call: &Call, now: &ZonedDateTime) -> Result<(), Failure> {
     let (from, to) = match call.args() {
         [_] => (moment(call.text("diff"))?, Moment::default()),
         [_, to] => (moment(call.text("diff"))?, moment(to)?),
-        _ => return Err(Failure::bad_args("history --diff needs a key, and takes two moments")),
+        _ => return Err(Failure::bad_args("history --diff needs a key, and takes at most two times or revisions")),
     };
     if let Some(flag) =
         ["prefix", "since", "until", "values", "author", "field-managers"].iter().find(|flag| call.changed(flag))

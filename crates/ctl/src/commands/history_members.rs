@@ -145,7 +145,9 @@ fn purge(call: &Call) -> Result<(), Failure> {
             let endpoint = source.endpoint.clone();
             let why = match superseded.wait(source, &keys, link.options.command_timeout).await {
                 Ok(true) => None,
-                Ok(false) => Some("its release cannot purge; upgrade it, and purge again".to_owned()),
+                Ok(false) => {
+                    Some("its version does not support purging; upgrade the member, and purge again".to_owned())
+                }
                 Err(error) => Some(unconfirmed(&error)),
             };
             members.push((endpoint, why));
@@ -174,7 +176,7 @@ fn shown(superseded: &Superseded, link: &Link, members: &[(String, Option<String
         return object.list("members", members.iter().map(member)).end() + "\n";
     }
     if superseded.keys.is_empty() {
-        return "Nothing to forget: the history tells of no earlier value.\n".to_owned();
+        return "Nothing to forget: the history has no earlier values of these keys.\n".to_owned();
     }
     let counted = |count: u64, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
     let mut out = String::new();
@@ -195,7 +197,7 @@ fn shown(superseded: &Superseded, link: &Link, members: &[(String, Option<String
 fn unconfirmed(error: &Error) -> String {
     match error.code() {
         _ if error.is(text::NOT_SUPPORTED_FOR_LEARNER) => {
-            "it is a learner, which purges like the others but cannot be asked".to_owned()
+            "it is a learner, which purges like the others but cannot confirm it".to_owned()
         }
         Code::Unimplemented => {
             "it is etcd and keeps no history; run `etcdctl defrag` on it to remove compacted values from its file"

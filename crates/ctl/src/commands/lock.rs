@@ -17,7 +17,7 @@ pub static COMMAND: Command = Command {
     usage: "lock <lockname> [exec-command arg1 arg2 ...]",
     short: "Hold a lock until interrupted, or while a command runs",
     group: CONCURRENCY,
-    flags: &[Flag::int("ttl", "10", "Seconds for which the lock outlives a lost client")],
+    flags: &[Flag::int("ttl", "10", "Seconds after which the lock is released if the client is lost")],
     run: Some(run),
     ..Command::NEW
 };

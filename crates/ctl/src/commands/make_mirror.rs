@@ -29,7 +29,7 @@ pub static COMMAND: Command = Command {
     flags: &[
         Flag::text("prefix", "", "Copy only the keys with this prefix"),
         Flag::int64("rev", "0", "Skip the initial copy, and send the changes from this revision on"),
-        Flag::uint64("max-txn-ops", "128", "Most changes to send in one transaction"),
+        Flag::uint64("max-txn-ops", "128", "Maximum number of changes to send in one transaction"),
         Flag::text("dest-prefix", "", "Replace --prefix by this one in the copied keys"),
         Flag::boolean("no-dest-prefix", "Remove --prefix from the copied keys"),
         Flag::text("dest-cert", "", "Client certificate file for the destination"),

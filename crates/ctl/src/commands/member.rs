@@ -25,7 +25,7 @@ static ADD: Command = Command {
     usage: "add <memberName> [options]",
     short: "Register a new member, before you start it",
     flags: &[
-        Flag::text("peer-urls", "", "URLs at which the others reach it, separated by commas"),
+        Flag::text("peer-urls", "", "URLs at which the other members reach the new one, separated by commas"),
         Flag::boolean("learner", "Add it as a learner, which has no vote until it is promoted"),
     ],
     run: Some(add),
@@ -34,7 +34,7 @@ static ADD: Command = Command {
 
 static REMOVE: Command = Command {
     usage: "remove <memberID>",
-    short: "Take a member out of the cluster for good",
+    short: "Take a member out of the cluster permanently",
     run: Some(remove),
     ..Command::NEW
 };

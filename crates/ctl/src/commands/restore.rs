@@ -40,7 +40,7 @@ static POINTS: Command = Command {
         Flag::text(
             "at",
             "",
-            "Time to look at (14:03, 14:03:11, -20m, a date and time); default: now, or the end of the repository",
+            "Time to show (14:03, 14:03:11, -20m, a date and time); default: now, or the end of the repository",
         )
         .alias("around"),
         Flag::new("within", ValueKind::OwnDuration, "10m", "Period to show before and after that time"),
@@ -200,7 +200,10 @@ fn of_timeline(
         timeline.catalog.covered().into_iter().filter(|run| run.last_ms as i64 >= from && run.first_ms as i64 <= to);
     let select = if site.timelines().len() > 1 { format!(", with --timeline {}", timeline.id) } else { String::new() };
     let covered = covered.map(|run| {
-        format!("(revisions {} to {} can be restored; `restore` takes one as --at rev:N{select})", run.first, run.last)
+        format!(
+            "(revisions {} to {} can be restored; choose one for `restore` with --at rev:N{select})",
+            run.first, run.last
+        )
     });
     let notes = std::iter::once(format!("(from the archive of {})", site.describe(timeline))).chain(covered);
     Ok((points?, notes.collect()))

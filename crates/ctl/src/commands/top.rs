@@ -18,8 +18,8 @@ use crate::output::{Format, write_stdout};
 pub static COMMAND: Command = Command {
     usage: "top [options]",
     short: "Shows which keys take the space, and which are written and watched",
-    long: "Shows which keys take the space, and which are written and watched: by Kubernetes' resource or namespace, or by the first parts of\n\
-           their names, which is the default where nothing is Kubernetes'. WRITES/S are puts and deletions of the last minute,\n\
+    long: "Shows which keys take the space, and which are written and watched: grouped by Kubernetes resource or namespace, or by\n\
+           key prefix, the default without Kubernetes objects. WRITES/S are puts and deletions of the last minute,\n\
            WATCHERS the watches on all members. SUPERSEDED are old versions, which count for the quota until compacted.\n\
            Rows are ordered by BYTES plus SUPERSEDED.\n",
     // etcdctl has no such command, and its help is compared with ours.
@@ -42,10 +42,10 @@ fn run(call: &Call) -> Result<(), Failure> {
         "resource" => Grouping::Resource,
         "namespace" => Grouping::Namespace,
         "prefix" => Grouping::Prefix,
-        _ => return Err(Failure::bad_args("--by is resource, namespace or prefix")),
+        _ => return Err(Failure::bad_args("--by must be resource, namespace or prefix")),
     };
     let depth = Some(call.int("depth")).filter(|depth| *depth > 0);
-    let depth = depth.ok_or_else(|| Failure::bad_args("--depth is 1 or more"))?;
+    let depth = depth.ok_or_else(|| Failure::bad_args("--depth must be 1 or more"))?;
     let limit = usize::try_from(call.int("limit")).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
     let mut headings = [call.text("by"), "keys", "bytes", "writes/s", "watchers", "superseded"];
     connect::run(call, Limit::Command, async |link| {
@@ -57,9 +57,9 @@ fn run(call: &Call) -> Result<(), Failure> {
         match Finder::new(link.client.clone(), &link.options.config()?).find().await {
             Ok(members) => match watchers::add_other_members(&mut usage, request, &members, link.limit).await {
                 0 => {}
-                uncounted => {
-                    note(format!("(watchers are not counted on {uncounted} of the members: no response, or etcd)"))
-                }
+                uncounted => note(format!(
+                    "(watchers are not counted on {uncounted} of the members: they did not respond, or run etcd)"
+                )),
             },
             Err(error) => note(format!("(watchers are counted on one member only: {error})")),
         }

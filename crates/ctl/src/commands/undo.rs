@@ -166,9 +166,9 @@ fn run(call: &Call) -> Result<(), Failure> {
     match call.text("continue") {
         _ if manifests::is_wanted(call) => manifests::run(call),
         _ if call.changed("until") && !call.changed("since") => Err(Failure::bad_args("--until needs --since")),
-        _ if is_selecting && (call.changed("continue") || call.changed("revert")) => {
-            Err(Failure::bad_args("--continue and --revert take a whole run, without --include or --exclude"))
-        }
+        _ if is_selecting && (call.changed("continue") || call.changed("revert")) => Err(Failure::bad_args(
+            "--continue and --revert apply to a whole run, and cannot be combined with --include or --exclude",
+        )),
         "" if !selects_keys(call)
             && !["continue", "revert", "prefix", "apply", "include", "exclude"]
                 .iter()
@@ -496,7 +496,7 @@ async fn plan_and_apply(
             if !driver.is_outdated(&proposal).await.map_err(failure)? {
                 break;
             }
-            note("the deletion has gone on meanwhile, so the plan is made again");
+            note("the deletion has continued in the meantime; making a new plan");
             proposal = driver.propose(request.clone(), None).await.map_err(failure)?;
         }
         until_signal(apply(link, &mut driver, proposal)).await?.map(Some).map_err(failure)
@@ -545,7 +545,7 @@ async fn cancel_deletion(
         ));
         let second = driver.propose_rest(first).await.map_err(&failure)?;
         if second.plan.steps.is_empty() {
-            write_stdout(b"The deletion is cancelled, and nothing more is to be written.\n")?;
+            write_stdout(b"The deletion is cancelled, and there is nothing more to restore.\n")?;
             return report::without_steps(&second.request, &second.plan, false).map(|()| None);
         }
         write_stdout(undo::plan::text(&second).as_bytes())?;
@@ -553,7 +553,7 @@ async fn cancel_deletion(
         let (answer, answered) = tokio::sync::oneshot::channel();
         std::thread::spawn(move || answer.send(process::confirm("Apply this plan?")));
         if !answered.await.unwrap_or(Ok(false))? {
-            return Err(Failure::error("the deletion is cancelled, but these keys are not back"));
+            return Err(Failure::error("the deletion is cancelled, but these keys are not restored"));
         }
         apply(link, driver, second).await.map(Some).map_err(&failure)
     };
@@ -659,7 +659,7 @@ fn check_hash(call: &Call, plan: &Plan) -> Result<(), Failure> {
     let own = plan.hash();
     let text = match call.text("plan-hash") {
         given if given == own => return Ok(()),
-        "" => "--apply needs --plan-hash: look at the plan first, and give its hash".to_owned(),
+        "" => "--apply needs --plan-hash: review the plan first, and give its hash".to_owned(),
         _ if plan.steps.is_empty() => "nothing is left to write: this plan may have been applied already".to_owned(),
         _ => {
             format!("the keys changed after this plan was made, or the hash is wrong: the current plan has hash {own}")
@@ -668,7 +668,7 @@ fn check_hash(call: &Call, plan: &Plan) -> Result<(), Failure> {
     let failure = Failure::error(text).hint("the same command without --apply shows the plan");
     if call.text("at").starts_with('-') {
         return Err(
-            failure.hint("an age in --at moves with the clock: give the plan's revision instead, as --at rev:N")
+            failure.hint("a relative time in --at selects a later state on each run: give the plan's revision instead, as --at rev:N")
         );
     }
     Err(failure)
@@ -776,7 +776,7 @@ fn resume(call: &Call, id: i64) -> Result<(), Failure> {
             if dropped > 0 {
                 let (keys, list) = (deletions::count(dropped as usize, "key"), Suggestion::here("dolmen undo"));
                 note(format!(
-                    "warning: this plan lacks {keys} of the first one; afterwards, `{list}` lists what is still missing"
+                    "warning: this plan lacks {keys} of the original plan; afterwards, `{list}` lists what is still missing"
                 ));
             }
             if remainder.is_new && call.boolean("apply") {

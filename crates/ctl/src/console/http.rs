@@ -100,7 +100,7 @@ async fn connection(console: Rc<Console>, stream: impl AsyncRead + AsyncWrite + 
 
 async fn answer(console: Rc<Console>, request: Request<Incoming>) -> Answer {
     if !console.hosts.admit(request.headers()) {
-        return refusal(StatusCode::MISDIRECTED_REQUEST, "this is not the console's host name");
+        return refusal(StatusCode::MISDIRECTED_REQUEST, "the Host header does not match the console's host name");
     }
     let (head, body) = request.into_parts();
     let Some(name) = head.uri.path().strip_prefix("/api/") else {
@@ -110,7 +110,7 @@ async fn answer(console: Rc<Console>, request: Request<Incoming>) -> Answer {
         };
     };
     if head.method != Method::POST || !console.hosts.admit_call(&head.headers) {
-        return refusal(StatusCode::FORBIDDEN, "a call is a POST of JSON from the console's own pages");
+        return refusal(StatusCode::FORBIDDEN, "an API call must be a POST of JSON from the console's own pages");
     }
     let token = guard::only(&head.headers, "authorization").and_then(|value| value.strip_prefix("Bearer "));
     let session = token.and_then(|token| console.sessions.find(token));

@@ -101,7 +101,7 @@ impl Sessions {
         let session = match &self.shared {
             Some(shared) if self.code.borrow().as_deref().map(hash) == Some(hash(&login.code)) => shared.clone(),
             Some(_) => {
-                return Err(Problem::new(Kind::Denied, "this link was used already, or is that of another console"));
+                return Err(Problem::new(Kind::Denied, "this link was used already, or belongs to another console"));
             }
             None => self.authenticate(login).await?,
         };

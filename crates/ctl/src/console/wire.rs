@@ -45,7 +45,7 @@ impl TryFrom<String> for Revision {
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
         let number = if text.is_empty() { Some(0) } else { text.parse().ok().filter(|number| *number >= 0) };
-        number.map(Self).ok_or("a revision is a positive number")
+        number.map(Self).ok_or("a revision must be a positive number")
     }
 }
 
@@ -127,7 +127,7 @@ impl From<EditError> for Problem {
             EditError::Conflict => Self::new(Kind::Conflict, error),
             EditError::Kubernetes => Self::new(Kind::Failed, error),
             EditError::Client(error) if matches!(error.code(), Code::Unavailable | Code::DeadlineExceeded) => {
-                Self::from(error).hint("the change may have been made all the same: look before you repeat it")
+                Self::from(error).hint("the change may have been applied anyway: check before you repeat it")
             }
             EditError::Client(error) => error.into(),
         }

@@ -19,7 +19,13 @@ const ROWS: [Row; 28] = [
     ("cert", None, ValueKind::Text, "", "Client certificate file"),
     ("key", None, ValueKind::Text, "", "Private key file of --cert"),
     ("insecure-transport", None, ValueKind::Bool, "true", "Allow connections without TLS"),
-    ("insecure-skip-tls-verify", None, ValueKind::Bool, "false", "Accept any server certificate, even an impostor's"),
+    (
+        "insecure-skip-tls-verify",
+        None,
+        ValueKind::Bool,
+        "false",
+        "Accept any server certificate without verifying it (insecure)",
+    ),
     ("cluster", None, ValueKind::Bool, "false", "Include every member, not only those in --endpoints"),
     ("discovery-srv", Some('d'), ValueKind::Text, "", "Find the endpoints in this domain's SRV records"),
     ("discovery-srv-name", None, ValueKind::Text, "", "Suffix of the service name in the SRV records"),
@@ -27,7 +33,7 @@ const ROWS: [Row; 28] = [
     ("user", None, ValueKind::Text, "", "Log in as NAME or NAME:PASSWORD; asks for a missing password"),
     ("password", None, ValueKind::Text, "", "Password of --user, which is then only a name"),
     ("compaction", None, ValueKind::Bool, "true", "Compact to the newest revision first"),
-    ("continue-on-error", None, ValueKind::Bool, "true", "Go on with the other members after a failure"),
+    ("continue-on-error", None, ValueKind::Bool, "true", "Continue with the other members after a failure"),
     (
         "defrag-rule",
         None,
@@ -38,7 +44,7 @@ const ROWS: [Row; 28] = [
     ("dry-run", None, ValueKind::Bool, "false", "Only report which members would be defragmented"),
     (QUOTA, None, ValueKind::Int64, "2147483648", "The members' quota, for the rule and --auto-disalarm"),
     ("exclude-localhost", None, ValueKind::Bool, "false", "Skip endpoints with a loopback address"),
-    ("move-leader", None, ValueKind::Bool, "false", "Make another member the leader before the leader's turn"),
+    ("move-leader", None, ValueKind::Bool, "false", "Transfer leadership before defragmenting the leader"),
     ("wait-between-defrags", None, ValueKind::Duration, "0s", "Pause between members, and after moving the leader"),
     (
         "skip-healthcheck-cluster-endpoints",
@@ -47,7 +53,7 @@ const ROWS: [Row; 28] = [
         "false",
         "Check the health of --endpoints only, not of all members",
     ),
-    ("auto-disalarm", None, ValueKind::Bool, "false", "Clear NOSPACE alarms once all went well"),
+    ("auto-disalarm", None, ValueKind::Bool, "false", "Clear NOSPACE alarms after a successful defragmentation"),
     (
         "disalarm-threshold",
         None,

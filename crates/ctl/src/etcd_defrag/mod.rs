@@ -194,7 +194,7 @@ impl Defragmentation<'_> {
         if std::io::stderr().is_terminal() {
             let (endpoints, limit) = (self.settings.endpoints.join(","), self.settings.command_timeout);
             complain(format!(
-                "hint: no answer from {endpoints} so far; it is waited for until {} are over (--command-timeout)\n",
+                "hint: no answer from {endpoints} so far; waiting for up to {} (--command-timeout)\n",
                 golang::format_duration(limit)
             ));
         }

@@ -175,7 +175,7 @@ async fn options_for(shadow: &Found, need: Need, options: &Options) -> Result<Op
     }
     let endpoint = shadow.verified_endpoint().await.map_err(|error| match error.kind() {
         ErrorKind::PermissionDenied => "only root and its own user can verify it; try as root".to_owned(),
-        _ => format!("its socket fails: {error}"),
+        _ => format!("cannot connect to its socket: {error}"),
     })?;
     let mut secure = Secure { insecure_transport: true, ..Secure::default() };
     if record.is_tls {

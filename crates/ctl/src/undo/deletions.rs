@@ -55,7 +55,7 @@ pub fn routine(listing: &Listing) -> Option<String> {
         Routine::Undo => format!("{keys} by undo"),
     };
     let parts: Vec<String> = listing.routine.iter().map(part).collect();
-    (!parts.is_empty()).then(|| format!("Keys removed routinely, in no deletion: {}.", parts.join(", ")))
+    (!parts.is_empty()).then(|| format!("Keys removed routinely, not listed as deletions: {}.", parts.join(", ")))
 }
 
 /// The list as a table.

@@ -120,9 +120,9 @@ fn explain(remark: &Remark) -> String {
         Remark::HasObjects => {
             "kubectl finds no match for the objects of these CRDs until the CRDs exist. If it says so, run it a second time."
         }
-        Remark::AddressDropped => "these Services get new cluster IPs, although somebody had chosen the old ones.",
+        Remark::AddressDropped => "these Services get new cluster IPs, although the old ones were set explicitly.",
         Remark::NodePortsKept => {
-            "these Services keep the node ports that somebody had chosen. If one is taken, remove it from the manifest."
+            "these Services keep the node ports that were set explicitly. If one is in use, remove it from the manifest."
         }
         Remark::DefaultAccount { namespace, patch } => &format!(
             "Kubernetes creates this ServiceAccount by itself, without your settings. If it already exists, run `{}`, and \
@@ -135,7 +135,7 @@ fn explain(remark: &Remark) -> String {
             "Kubernetes puts new tokens into these Secrets. Give them to the clients that had the old ones."
         }
         Remark::HelmRecord => {
-            "Helm goes by the record with the highest number. Exclude these if their release was installed again."
+            "Helm uses the release record with the highest revision. Exclude these records if their release was installed again."
         }
         Remark::ManagerChanged => {
             "kubectl becomes the field manager of these objects. If `helm upgrade` or another tool later reports a conflict \

@@ -85,7 +85,7 @@ pub fn text(proposal: &Proposal) -> String {
     if plan.may_be_early {
         let (next, history) = (plan.at.revision + 1, Suggestion::here("dolmen history --prefix").arg(""));
         lines.push(format!(
-            "Warning: changes are dated to the second, so some from revision {next} on may be older than that time. \
+            "Warning: times of changes are only accurate to one second, so some from revision {next} on may be older than that time. \
              `{}` lists them; --at rev:N is exact.",
             history.flag("since", &format!("rev:{next}"))
         ));
@@ -249,7 +249,7 @@ pub fn explain(request: &UndoRequest, plan: &Plan, warning: &Warning) -> (&'stat
         Warning::NoHistory => (
             "no_history",
             "undo cannot tell what has finished, or was changed or deleted on purpose, since that state. Check the \
-             rows, above all any that grant access, and drop rows or keys with --exclude."
+             rows, especially any that grant access, and drop rows or keys with --exclude."
                 .to_owned(),
         ),
         Warning::Unreadable(why) => {
@@ -275,7 +275,7 @@ pub fn explain(request: &UndoRequest, plan: &Plan, warning: &Warning) -> (&'stat
             "terminating",
             format!(
                 "these objects are being deleted or uninstalled. `{exact_key}` cancels that for one, by writing its old \
-                 version. Do not remove its finalizers: Kubernetes would delete all that it owns. If they go first, run \
+                 version. Do not remove its finalizers: Kubernetes would delete all that it owns. If their deletion finishes first, run \
                  `{again}`."
             ),
         ),
@@ -309,7 +309,7 @@ pub fn explain(request: &UndoRequest, plan: &Plan, warning: &Warning) -> (&'stat
         ),
         Warning::NewerRecords => (
             "newer_records",
-            "these records of a later installation remain, so Helm may show two revisions as deployed, and goes by the newer \
+            "these records of a later installation remain, so Helm may show two revisions as deployed, and uses the newer \
              one. Afterwards, find the restored revision with `helm history NAME`, and run `helm rollback NAME REVISION`."
                 .to_owned(),
         ),
@@ -321,7 +321,7 @@ pub fn explain(request: &UndoRequest, plan: &Plan, warning: &Warning) -> (&'stat
                 format!("`{}` shows the revision before the deletion", Suggestion::here("dolmen restore points --within 1d"))
             };
             let text = format!(
-                "this was already being deleted at that moment, so some of its objects may be missing or have failed. {remedy}."
+                "this namespace or CRD was already being deleted at that moment, so some of its objects may be missing or have failed. {remedy}."
             );
             ("inside_deletion", text)
         }
@@ -355,14 +355,14 @@ pub fn explain(request: &UndoRequest, plan: &Plan, warning: &Warning) -> (&'stat
         }
         Warning::StillDeleting => (
             "still_deleting",
-            "this is still being deleted, and the undo cancels that. Any ReplicaSets, DaemonSets and Jobs that lost pods \
-             to it are deleted and written again, so that their controllers start anew."
+            "this object is still being deleted, and the undo cancels that. Any ReplicaSets, DaemonSets and Jobs that lost pods \
+             to it are deleted and written again, so that their controllers create new pods."
                 .to_owned(),
         ),
         Warning::MaybeDeleting => (
             "maybe_deleting",
             format!(
-                "this is encrypted and was written since, perhaps to mark it for deletion. If kubectl shows it as \
+                "this namespace or CRD is encrypted and was written since, perhaps to mark it for deletion. If kubectl shows it as \
                  Terminating, Kubernetes will delete its objects again: let the deletion finish, and run `{again}`."
             ),
         ),
@@ -376,7 +376,7 @@ pub fn explain(request: &UndoRequest, plan: &Plan, warning: &Warning) -> (&'stat
         ),
         Warning::DeletedMeanwhile => (
             "deleted_meanwhile",
-            format!("these objects went after the deletion was cancelled, perhaps on purpose. To restore one: `{undo_any}`."),
+            format!("these objects were deleted after the deletion was cancelled, perhaps on purpose. To restore one: `{undo_any}`."),
         ),
         Warning::StaysMarked => (
             "stays_marked",
@@ -451,7 +451,7 @@ pub fn explain(request: &UndoRequest, plan: &Plan, warning: &Warning) -> (&'stat
                  disk of a claim that is deleted, replaced or scaled away. Change them with kubectl. If the claims are the \
                  old ones and only their StatefulSet is new, delete that with --cascade=orphan, and run `{again}`. To have a \
                  claim removed or replaced, make sure that its volume's reclaim policy is Retain, stop its pods, delete it with \
-                 kubectl, and run the same."
+                 kubectl, and run that undo command."
             ),
         ),
         Warning::ClaimGone => (
@@ -500,7 +500,7 @@ pub fn explain(request: &UndoRequest, plan: &Plan, warning: &Warning) -> (&'stat
             };
             let text = format!(
                 "this {kind} is skipped, because {} now has its {address}. `{manifest}` prints it for `kubectl create`, \
-                 which gets it a new one{unless}.",
+                 which assigns a new one{unless}.",
                 name(holder)
             );
             ("address_taken", text)

@@ -134,7 +134,7 @@ impl Report {
         notes.list_with_hint(
             "left out, because it may repeat its last run at once",
             offered.filter(is_cron_job).collect(),
-            &format!("`{manifest}` prints one for `kubectl create`, which waits for its next time; `{undo}` restores the old one"),
+            &format!("`{manifest}` prints one for `kubectl create`, which waits for its next scheduled time; `{undo}` restores the old one"),
         );
         let released = plan.warnings.iter().filter(|(warning, _)| matches!(warning, Warning::VolumeGone(_)));
         notes.list_with_hint(
@@ -172,7 +172,7 @@ impl Report {
         }
         if !self.0.applied.withheld.is_empty() {
             notes.add(format!(
-                "hint: `{}` plans the rest anew",
+                "hint: `{}` makes a new plan for the remaining keys",
                 repeat_command(&self.0.request, self.0.plan.at.revision)
             ));
         }

@@ -238,7 +238,7 @@ fn is_unscoped(restore: &Restore) -> bool {
 fn unsearched(found: &Removals) -> Option<String> {
     (found.searched_after > found.oldest).then(|| {
         format!(
-            "to spare etcd, revisions {} to {} were not searched in full. --at rev:N reaches them, and so does a search \
+            "to limit the load on etcd, revisions {} to {} were not searched in full. --at rev:N reaches them, and so does a search \
              in a snapshot: run `{}`, and add --from {}",
             found.oldest,
             found.searched_after,

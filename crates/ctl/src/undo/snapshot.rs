@@ -51,7 +51,9 @@ fn failure(path: &Path, error: &SnapshotError) -> Failure {
         SnapshotError::InUse => {
             failure.hint("give a snapshot, or the file of a member that was stopped before the deletion")
         }
-        SnapshotError::Unpack(..) => failure.hint("if that folder has no room, set TMPDIR to another one"),
+        SnapshotError::Unpack(..) => {
+            failure.hint("if that directory has too little free space, set TMPDIR to another one")
+        }
         SnapshotError::Archive(_) => failure.hint("unpack it, and give the snapshot or member/snap/db"),
         SnapshotError::NoRevision { .. } => {
             failure.hint("without --at, the command names the revisions before deletions")
@@ -68,7 +70,7 @@ pub async fn warn(link: &Link, request: &UndoRequest, snapshot: Option<&Snapshot
     {
         note(format!(
             "warning: the source is at revision {}, and this cluster at {current}, so restored keys get lower revisions than \
-             their clients have seen. Restart all that watch or cache them; for Kubernetes: API servers, controllers and kubelets",
+             their clients have seen. Restart all clients that watch or cache them; for Kubernetes: API servers, controllers and kubelets",
             saved.revision
         ));
     }
@@ -79,14 +81,14 @@ pub async fn warn(link: &Link, request: &UndoRequest, snapshot: Option<&Snapshot
         note(NO_CHECKSUM);
     }
     let why = match missing::mismatch(&link.client, snapshot, &request.scope().layout).await {
-        Some(Mismatch::SystemNamespace) => "its namespace kube-system is not the one of this cluster",
+        Some(Mismatch::SystemNamespace) => "its namespace kube-system differs from this cluster's",
         // A repository outlives restores, which change both.
         _ if matches!(source, Source::Repository { .. }) => return,
         Some(Mismatch::Members) => "none of its members is in this cluster, as is also the case after a restore",
         Some(Mismatch::Revisions) => "it has revisions that this cluster has not had",
         None => return,
     };
-    note(format!("warning: the snapshot seems to be of another cluster: {why}. Check --from and --endpoints"));
+    note(format!("warning: the snapshot seems to be from another cluster: {why}. Check --from and --endpoints"));
 }
 
 /// Prints what the snapshot has and the cluster lacks.

@@ -22,7 +22,7 @@ export function problemOf(error) {
 function disconnected(name) {
   const isChange = ["put", "delete", "import", "undo"].includes(name);
   const hints = ["check that `dolmen console` is still running"];
-  if (isChange) hints.push("the change may have been made all the same: look before you repeat it");
+  if (isChange) hints.push("the change may have been applied anyway: check before you repeat it");
   return new Refusal({ kind: "unavailable", message: "the console's process does not answer", hints });
 }
 

@@ -161,7 +161,7 @@ export const needsDolmen = (what) =>
   blank(
     "unknown",
     "Not available on etcd",
-    prose(`${what} This tells whether Dolmen can take over this cluster:`),
+    prose(`${what} This command checks whether Dolmen can take over this cluster:`),
     command(state.cluster?.migration ?? ""),
   );
 
@@ -183,7 +183,7 @@ export const loading = () =>
 const PROBLEMS = {
   denied: ["leases", "No permission"],
   unavailable: ["warn", "The cluster does not answer"],
-  unsupported: ["unknown", "These members cannot tell"],
+  unsupported: ["unknown", "Not supported by these members"],
   conflict: ["warn", "Changed meanwhile"],
   deleting: ["time", "Waiting for the deletion to end"],
   failed: ["fail", "This did not work"],
@@ -192,7 +192,7 @@ const PROBLEMS = {
 /** @param {Problem} problem @param {Content} [more] */
 export function problemView({ kind, message, hints }, more) {
   const [symbol, title] = PROBLEMS[kind];
-  const text = kind === "unsupported" ? "they are etcd's, or of an older Dolmen" : message;
+  const text = kind === "unsupported" ? "they run etcd or an older version of Dolmen" : message;
   return blank(symbol, title, [text, ...hints].map(prose), more);
 }
 

@@ -85,7 +85,7 @@ export function access(root, { key = "" }, signal) {
       card(
         "Who may read a key",
         ask,
-        key ? whoMay(directory, key) : note("Type a key to see which users reach it, and through which roles."),
+        key ? whoMay(directory, key) : note("Type a key to see which users can access it, and through which roles."),
       ),
       h(
         "div",
@@ -110,5 +110,5 @@ export function access(root, { key = "" }, signal) {
       ),
     ];
   });
-  fill(root, heading("Access", "Users, roles, and what they reach."), element);
+  fill(root, heading("Access", "Users, roles, and their permissions."), element);
 }

@@ -45,7 +45,7 @@ function confirm(title, about, text, action, done) {
     h("div", { class: "stack", role: "status" }),
   ];
   const run = async () => {
-    fill(outcome, note("Working. It goes on if you close this."));
+    fill(outcome, note("Working. The operation continues if you close this dialog."));
     fill(outcome, await action().finally(done));
     submit.hidden = true;
     if (!outcome.isConnected) notice(outcome);
@@ -71,7 +71,10 @@ function actions({ url: repository, commands }, done) {
   };
   const drill = async () => {
     const { revision, took } = await call("backup-drill", { repository });
-    return callout("pass", prose(`Revision ${revision} came back in ${duration(took / 1000)}, and was equal.`));
+    return callout(
+      "pass",
+      prose(`Revision ${revision} came back in ${duration(took / 1000)}, and was equal to the backup.`),
+    );
   };
   const backUp = () => {
     const label = input({});
@@ -181,7 +184,9 @@ function repositoryCard(repository, schedule, reload, signal) {
     sameDisk &&
       callout(
         "warn",
-        prose("this repository is on the disk of the data, and would be lost with it. Keep one elsewhere, too."),
+        prose(
+          "this repository is on the same disk as the data, and would be lost with it. Add a repository on another disk.",
+        ),
       ),
     h(
       "div",
@@ -192,7 +197,7 @@ function repositoryCard(repository, schedule, reload, signal) {
         archive ? duration(archive.lag) : "No archive",
         archive && `up to revision ${archive.revision}`,
       ),
-      figure("Read again", verified ? ago(verified) : "Not yet", "each base is verified when it is made"),
+      figure("Last verified", verified ? ago(verified) : "Not yet", "each base is verified when it is made"),
       figure("Last drill", drill ? ago(drill.time) : "Never", drill && `recovered in ${duration(drill.took / 1000)}`),
     ),
     region(signal, (own) => content(repository, own)).element,
@@ -201,7 +206,7 @@ function repositoryCard(repository, schedule, reload, signal) {
 
 /** @type {import("../lib/route.js").Page} */
 export function backups(root, _, signal) {
-  const about = "What can be restored, and the proof that it can.";
+  const about = "What can be restored, and when it was last tested.";
   if (isEtcd())
     return fill(
       root,
@@ -218,7 +223,7 @@ export function backups(root, _, signal) {
       "warn",
       "This cluster makes no backups",
       prose(
-        "start the members with `--backup-repo` and a directory or a bucket's URL. Undo needs none, but it does not survive the loss of the disks.",
+        "start the members with `--backup-repo` and a directory or a bucket's URL. Undo needs no backup, but its history does not survive the loss of the disks.",
       ),
     );
     const when = schedule ? `schedule: ${schedule}` : `one every ${duration(interval)}`;

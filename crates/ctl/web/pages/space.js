@@ -94,7 +94,7 @@ async function memberCards(signal) {
           ? "at the last day's growth"
           : fullest.usage
             ? "no growth, or under an hour of data"
-            : "the member does not tell",
+            : "not reported by the member",
       ),
       fullest.usage && figure("Keys", number(fullest.usage.keys)),
       Boolean(first) &&
@@ -177,7 +177,8 @@ async function groupTable(asked, depth, signal) {
     tabs("Grouping", choices),
     rows.length ? table(["Group", "Size", "Superseded>", "Keys>", "Writes/s>", "Watchers>"], rows) : empty("No keys"),
     total > groups.length && note(`And ${count(total - groups.length, "smaller group")}.`),
-    uncounted > 0 && note(`Watchers are not counted on ${count(uncounted, "member")}: no response, or etcd.`),
+    uncounted > 0 &&
+      note(`Watchers are not counted on ${count(uncounted, "member")} that did not respond or run etcd.`),
     command(text),
     quotas ? quotas.length > 0 && quotaTable(quotas) : note("The quotas of prefixes could not be read."),
   ];
@@ -187,11 +188,11 @@ async function groupTable(asked, depth, signal) {
 export function space(root, { by = "", depth = "1" }, signal) {
   const levels = Math.min(9, Math.max(1, parseInt(depth) || 1));
   const groups = isEtcd()
-    ? needsDolmen("Dolmen's members tell which keys take the space, and when the quota will be full.")
+    ? needsDolmen("Dolmen's members report which keys use the space, and when the quota will be full.")
     : region(signal, (own) => groupTable(by, levels, own)).element;
   fill(
     root,
-    heading("Space", "What takes it, and how long it will last."),
+    heading("Space", "What uses the space, and when the quota will be full."),
     region(signal, memberCards).element,
     card("Largest groups of keys", null, groups),
   );

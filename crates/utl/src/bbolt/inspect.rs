@@ -35,7 +35,7 @@ impl Inspect<'_> {
     /// Writes a bucket and those nested in it as an object, starting at the current position.
     fn bucket(&mut self, name: &[u8], root: &Root, depth: usize) -> Result<(), String> {
         if depth > MAX_NESTED {
-            return Err(format!("more than {MAX_NESTED} buckets in each other"));
+            return Err(format!("more than {MAX_NESTED} levels of nested buckets"));
         }
         if let Root::Page(id) = root
             && !self.seen.insert(*id)

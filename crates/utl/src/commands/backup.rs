@@ -30,7 +30,7 @@ pub(super) const IDENTITY: Flag =
 
 /// Read by [`open_selected`].
 pub(super) const TIMELINE: Flag =
-    Flag::text("timeline", "", "Use this timeline and its ancestors (default: the one that latest means)");
+    Flag::text("timeline", "", "Use this timeline and its ancestors (default: the one that 'latest' selects)");
 
 pub(super) static COMMAND: Command = Command {
     usage: "backup <subcommand>",
@@ -196,7 +196,7 @@ fn ls(call: &Call) -> Result<(), Failure> {
     findings.dedup();
     warn_of_conflict(&site);
     if !matches!(format, Format::Simple) && !newer(&site).is_empty() {
-        note(format!("latest means the backups in {}", newer(&site)));
+        note(format!("'latest' selects the backups in {}", newer(&site)));
     }
     let bases = || timelines.iter().flat_map(|timeline| timeline.catalog.bases());
     match format {
@@ -287,7 +287,7 @@ fn verify(call: &Call) -> Result<(), Failure> {
         ([], true) => verify_all(&site),
         ([], false) => verify_base(call, &site, &Wanted::Latest),
         ([id], false) => verify_base(call, &site, &Wanted::Base(id.clone())),
-        _ => return Err(Failure::new(2, "name a base, or give --all")),
+        _ => return Err(Failure::new(2, "give either the ID of a base backup or --all, not both")),
     }?;
     match format {
         Format::Json => {
@@ -297,7 +297,7 @@ fn verify(call: &Call) -> Result<(), Failure> {
         Format::Simple => {
             let line = |base: &Base| match base.is_locked() {
                 true => format!(
-                    "{} is as it was written: revision {}; to decrypt it takes --identity",
+                    "{} is intact: revision {}; give --identity to decrypt it and verify its contents",
                     base.id, base.revision
                 ),
                 false => format!("{} is good: revision {}, HashKV {}", base.id, base.revision, base.hash_kv),
@@ -336,7 +336,7 @@ fn verify_base(call: &Call, site: &Site, wanted: &Wanted) -> Result<(Vec<Base>, 
             site.base_id(word).and_then(|id| catalog.base(id)).map_err(|error| refused(&error))?
         }
         (_, Some(newest)) => newest,
-        (_, None) => return Err(Failure::new(DAMAGED, "the timeline has no base that can be read")),
+        (_, None) => return Err(Failure::new(DAMAGED, "the timeline has no readable base backup")),
     };
     if base.is_locked() && !call.text("identity").is_empty() {
         return Err(refused(&Error::WrongKey { object: format!("base {}", base.id) }));
@@ -397,7 +397,10 @@ pub(super) fn print_pruning(format: Format, done: &Pruning, apply: bool) -> Resu
         _ => return Err(unsupported()),
     }
     if done.denied > 0 {
-        note(format!("warning: {} objects stay, as the store lets nobody delete them with these keys", done.denied));
+        note(format!(
+            "warning: {} objects were not deleted, because the storage denies deletion with these credentials",
+            done.denied
+        ));
     }
     Ok(())
 }

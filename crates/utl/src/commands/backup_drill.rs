@@ -75,14 +75,14 @@ fn drill(call: &Call, format: Format) -> Result<(), Failure> {
     let drill = Drill { revision: point.revision, time_ms: RealClock::unix_millis(), took_ms: took.as_millis() as u64 };
     // Without write access the drill is still valid; it is just not recorded.
     if let Err(error) = repository.remember(&drill) {
-        note(format!("warning: the repository does not remember this drill: {error}"));
+        note(format!("warning: cannot record this drill in the repository: {error}"));
     }
     match format {
         Format::Json => {
             print_report(&DrillReport::Passed { repository: repository.url().into(), hash_kv: hash, drill })?
         }
         _ => print(format!(
-            "revision {} of {} came back in {:.1} seconds, with HashKV {hash} as it was\n",
+            "revision {} of {} came back in {:.1} seconds, with HashKV {hash} as expected\n",
             point.revision,
             dolmen_backup::rfc3339(point.time_ms()),
             took.as_secs_f64()
@@ -108,7 +108,7 @@ impl Scratch {
         let folder = if folder.is_empty() { std::env::temp_dir() } else { PathBuf::from(folder) };
         remove_leftovers(&folder);
         let path = folder.join(format!("{PREFIX}{}{SUFFIX}", std::process::id()));
-        let wrong = |error| failed(format!("cannot make {}: {error}", path.display()));
+        let wrong = |error| failed(format!("cannot create {}: {error}", path.display()));
         std::fs::DirBuilder::new().mode(0o700).create(&path).map_err(wrong)?;
         let free = RealDisk.free_bytes(&path).unwrap_or(u64::MAX);
         let spare = headroom.saturating_add(EMPTY_MEMBER_BYTES);
@@ -117,8 +117,8 @@ impl Scratch {
         let needed = spare.saturating_add(2 * (point.base.bytes + 3 * archived));
         if free < needed {
             let (free, needed) = (humanize::bytes(free), humanize::bytes(needed));
-            let told = format!("{} has room for {free}, and a drill takes {needed}", folder.display());
-            return Err(Failure::new(4, told).hint("name a larger place with --scratch-dir"));
+            let told = format!("{} has {free} free, but a drill needs {needed}", folder.display());
+            return Err(Failure::new(4, told).hint("give a directory with more free space as --scratch-dir"));
         }
         Ok(scratch)
     }
@@ -144,7 +144,7 @@ fn remove_leftovers(folder: &Path) {
 impl Drop for Scratch {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.path) {
-            note(format!("warning: {} is left over: {error}", self.path.display()));
+            note(format!("warning: cannot remove {}: {error}", self.path.display()));
         }
     }
 }
@@ -159,7 +159,10 @@ fn restore_and_hash(state: &Resolved<'_>, scratch: &Path, max_store_bytes: u64) 
     let archived = crate::hashkv::hash_kv(&file, 0).map_err(failed)?.hash;
     drop(file);
     let differs = |found: u64, wanted: u32| {
-        Failure::new(DAMAGED, format!("revision {} came back with HashKV {found}, and not {wanted}", point.revision))
+        Failure::new(
+            DAMAGED,
+            format!("revision {} was restored with HashKV {found}, expected {wanted}", point.revision),
+        )
     };
     // For a base backup, the recorded hash is the original cluster's.
     if point.segments.is_empty() && archived != point.base.hash_kv {

@@ -61,7 +61,7 @@ fn copy(call: &Call) -> Result<(), Failure> {
     let there = Site::open(&to, None).map_err(|error| refused(&error))?;
     let (newer, newer_copy) = (newer(&from), newer(&there));
     if !newer.is_empty() {
-        note(format!("latest means the backups in {newer}; their copy is in {newer_copy}"));
+        note(format!("'latest' selects the backups in {newer}; their copy is in {newer_copy}"));
     }
     match format {
         Format::Json => {
@@ -85,14 +85,16 @@ fn check(call: &Call) -> Result<(), Failure> {
     let url = match (call.args(), call.text("repo")) {
         ([url], "") => url,
         ([], url) if !url.is_empty() => url,
-        _ => return Err(Failure::new(2, "name one folder or URL")),
+        _ => return Err(Failure::new(2, "give exactly one directory or URL")),
     };
     require_utf8(&[url])?;
     let mut abilities = Repository::probe(&absolute(url)).map_err(|error| refused(&error))?;
     if abilities.iter().any(|ability| ability.works) {
         match Repository::probe_lifecycle(&absolute(url), &abilities) {
             Ok(rule) => abilities.extend(rule),
-            Err(error) => note(format!("note: {error}; check that none deletes backups which you want to keep")),
+            Err(error) => {
+                note(format!("note: {error}; check that no lifecycle rule deletes backups which you want to keep"))
+            }
         }
     }
     match format {
@@ -106,7 +108,7 @@ fn check(call: &Call) -> Result<(), Failure> {
         }
         Format::Simple | Format::Table => {
             let rows: Vec<_> = abilities.iter().map(row).collect();
-            print(table::draw(&["the store can", "", "took", "what that means"], &rows));
+            print(table::draw(&["capability", "", "took", "explanation"], &rows));
         }
         _ => return Err(unsupported()),
     }

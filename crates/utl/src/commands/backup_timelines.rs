@@ -15,7 +15,7 @@ pub static TIMELINE: Command = Command {
     aliases: &["timelines"],
     short: "List, choose and remove the timelines in a repository",
     long: "List, choose and remove the timelines in a repository.\n\n\
-           Every founding, restore and rescue of a cluster begins a timeline, which has backups of its own.\n",
+           Every bootstrap, restore and rescue of a cluster begins a timeline, which has backups of its own.\n",
     commands: &[&LIST, &CHOOSE, &REMOVE],
     ..Command::NEW
 };
@@ -23,7 +23,7 @@ pub static TIMELINE: Command = Command {
 static LIST: Command = Command {
     usage: "list",
     aliases: &["ls"],
-    short: "List the timelines, oldest first, and show which one latest means",
+    short: "List the timelines, oldest first, and show which one 'latest' selects",
     flags: &[REPO, IDENTITY],
     args: Args::None,
     run: Some(list),
@@ -32,7 +32,7 @@ static LIST: Command = Command {
 
 static CHOOSE: Command = Command {
     usage: "choose <timeline>",
-    short: "Make latest mean this timeline from now on; nothing is deleted",
+    short: "Make 'latest' select this timeline from now on; nothing is deleted",
     flags: &[REPO, IDENTITY],
     args: Args::Exactly(1),
     run: Some(choose),
@@ -152,6 +152,6 @@ fn release(call: &Call) -> Result<(), Failure> {
         }
     }
     let ls = Suggestion::here("dolmen backup ls").flag("repo", call.text("repo"));
-    let failure = Failure::error(format!("no base that is kept for its label has the id or label {word:?}"));
+    let failure = Failure::error(format!("no labelled base backup has the id or label {word:?}"));
     Err(failure.hint(format!("`{ls}` lists the bases; the labels of encrypted ones need --identity")))
 }

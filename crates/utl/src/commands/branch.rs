@@ -29,7 +29,7 @@ pub static COMMAND: Command = Command {
     hidden: true,
     flags: &[
         Flag::text("data-dir", "", "Path to the data directory of a Dolmen member").dir(),
-        Flag::text("repo", "", "Folder or URL of a backup repository, instead"),
+        Flag::text("repo", "", "Directory or URL of a backup repository, instead of --data-dir"),
         IDENTITY,
         TIMELINE,
         Flag::text(
@@ -37,7 +37,7 @@ pub static COMMAND: Command = Command {
             "",
             "Time or revision to copy (rev:N, 14:03, 14:03:11, -20m, a date and time); default: the latest",
         ),
-        Flag::text("to", "", "Path to the data directory to make").required().dir(),
+        Flag::text("to", "", "Path to the data directory to create").required().dir(),
     ],
     args: Args::None,
     run: Some(run),
@@ -67,7 +67,7 @@ fn run(call: &Call) -> Result<(), Failure> {
         .flag("listen-peer-urls", "http://localhost:12380");
     let time = moment::shown(time as i64);
     print(escape::lines([
-        format!("{to} holds revision {revision} {time}. To look at it, on ports that are free:"),
+        format!("{to} holds revision {revision} {time}. To inspect it, start a member on free ports:"),
         format!("  {start}"),
     ]));
     Ok(())

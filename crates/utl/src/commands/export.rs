@@ -17,11 +17,11 @@ pub(super) static COMMAND: Command = Command {
     flags: &[
         Flag::text("data-dir", "", "Path to the data directory of a stopped Dolmen member").required().dir(),
         Flag::text("wal-dir", "", "Its WAL directory, if that is outside the data directory").dir(),
-        Flag::text("to", "", "Path to the etcd data directory to make").required().dir(),
+        Flag::text("to", "", "Path to the etcd data directory to create").required().dir(),
         Flag::text(
             "target-version",
             "",
-            "etcd version it is for: 3.5 to 3.7 (default: the cluster's; 3.6 for a sole member)",
+            "Target etcd version: 3.5 to 3.7 (default: the cluster's; 3.6 for a single member)",
         ),
     ],
     args: Args::None,
@@ -42,7 +42,7 @@ fn run(call: &Call) -> Result<(), Failure> {
     told.finish();
     outcome.map_err(|error| failed(with_causes(&error)))?;
     if options.wal_dir.is_some() {
-        note("warning: the export has its log inside, in member/wal: start etcd without --wal-dir");
+        note("warning: the exported WAL is inside the data directory, in member/wal: start etcd without --wal-dir");
     }
     Ok(())
 }

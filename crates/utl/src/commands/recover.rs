@@ -80,7 +80,8 @@ const RESTORE_FLAGS: [Flag; restore::FLAGS.len() + 8] = {
     flags[at + 3] = Flag { required: false, ..REPO };
     flags[at + 4] = IDENTITY;
     flags[at + 5] = TIMELINE;
-    flags[at + 6] = Flag::boolean("practice", "Mark the new cluster as a test, so that latest never means its backups");
+    flags[at + 6] =
+        Flag::boolean("practice", "Mark the new cluster as a test, so that 'latest' never selects its backups");
     flags[at + 7] = restore_file::DIRECT;
     flags
 };
@@ -94,12 +95,14 @@ pub(super) fn wanted(call: &Call, word: &str) -> Result<Wanted, Failure> {
         (LATEST, true, false) if revision > 0 => Ok(Wanted::Revision(revision)),
         (LATEST, true, false) => Err(Failure::new(2, format!("--to-rev {revision}: there is no such revision"))),
         (LATEST, false, true) => Ok(Some(Moment::read("at", call.text("at"), &ZonedDateTime::now())?).into()),
-        _ => Err(Failure::new(2, "name a base or a token, or give --at or --to-rev, and only one of them")),
+        _ => Err(Failure::new(2, "give only one of these: a base backup, a restore token, --at or --to-rev")),
     }
 }
 
 fn export(call: &Call) -> Result<(), Failure> {
-    let [id, file] = call.args() else { return Err(Failure::new(2, "name a base and a file")) };
+    let [id, file] = call.args() else {
+        return Err(Failure::new(2, "expected two arguments: a base backup and the file to write"));
+    };
     require_utf8(&[file])?;
     if file == STDOUT && io::stdout().is_terminal() {
         return Err(Failure::new(2, "a snapshot is binary: stdout must be a file or a pipe, not a terminal"));
@@ -114,15 +117,15 @@ fn export(call: &Call) -> Result<(), Failure> {
         let path = snapshot.path();
         reading(point, &path, |progress| state.write_snapshot(&path, progress, &warn))?;
         let copied = File::open(&path).and_then(|mut file| io::copy(&mut file, &mut stdio::stdout()));
-        copied.map_err(|error| failed(format!("cannot hand on {}: {error}", path.display())))?;
+        copied.map_err(|error| failed(format!("cannot copy {} to stdout: {error}", path.display())))?;
         return snapshot.remove().map_err(|error| refused(&error));
     }
     if Path::new(file).exists() {
-        return Err(Failure::new(4, format!("{file} exists, and is left alone")));
+        return Err(Failure::new(4, format!("{file} exists, and was not overwritten")));
     }
     let part = PathBuf::from(format!("{file}.part"));
     reading(point, &part, |progress| state.write_snapshot(&part, progress, &warn))?;
-    std::fs::rename(&part, file).map_err(|error| failed(format!("cannot name the snapshot {file}: {error}")))?;
+    std::fs::rename(&part, file).map_err(|error| failed(format!("cannot rename the snapshot to {file}: {error}")))?;
     let hash = if point.segments.is_empty() { format!(", HashKV {}", point.base.hash_kv) } else { String::new() };
     print(escape::lines([format!("Snapshot saved at {file}: revision {}{hash}", point.revision)]));
     Ok(())
@@ -157,7 +160,7 @@ pub(super) fn prepare(data_dir: &Path) -> Result<PathBuf, Failure> {
 pub(super) fn restore_written(options: &RestoreOptions) -> Result<(), Failure> {
     let restored = restore::from_snapshot(options);
     if let Err(error) = dolmen_backup::remove_snapshot(&options.snapshot) {
-        warn(&format!("{} is left over: {error}", options.snapshot.display()));
+        warn(&format!("cannot remove {}: {error}", options.snapshot.display()));
     }
     restored
 }
@@ -177,7 +180,8 @@ fn restore_point(call: &Call) -> Result<(), Failure> {
     if let Wanted::Token(token) = &wanted
         && (is_practice && !token.is_practice || options.bump_revision > 0 || call.changed("timeline"))
     {
-        let failure = Failure::new(2, "a token decides --practice, --bump-revision and --timeline by itself");
+        let failure =
+            Failure::new(2, "a restore token cannot be combined with --practice, --bump-revision or --timeline");
         return Err(failure.hint("give these flags to `restore --plan`, and use the token that it prints"));
     }
     let site = open_selected(call)?;
@@ -215,7 +219,7 @@ pub(super) fn refuse_used_directory(options: &RestoreOptions) -> Result<(), Fail
     if options.data_dir.is_dir() && dolmen_datadir::is_taken(&RealDisk, &options.data_dir) {
         let failure = Failure::new(4, format!("data-dir {:?} not empty or could not be read", options.data_dir));
         let remedy = match std::fs::read_dir(&options.data_dir) {
-            Ok(_) => "it has files: stop its member and move it away".to_owned(),
+            Ok(_) => "it has files: stop the member that uses it, and rename the directory".to_owned(),
             Err(error) => format!("{error}: run this as the directory's owner"),
         };
         return Err(failure.hint(format!("{remedy}, or give another --data-dir")));
@@ -239,7 +243,7 @@ fn advise(site: &Site, summary: &Summary, cluster_id: Option<String>) {
         };
         let rivals = summary.rivals.join(" and ");
         note(format!(
-            "note: a new cluster with this state will be in conflict with timeline {rivals}, so latest will be refused"
+            "note: a new cluster with this state will be in conflict with timeline {rivals}, so restoring 'latest' will be refused"
         ));
         note(format!("  after its first backup, run {command}"));
     }

@@ -25,7 +25,7 @@ pub static RESCUE: Command = Command {
     usage: "rescue {data dir or backup repository}...",
     short: "Finds the surviving member with the most data, and makes it a single-member cluster",
     long: "Finds the surviving member with the most data, and makes it a single-member cluster.\n\n\
-           Use it when the quorum is lost for good. Stop the remaining members and name their data directories; add a backup\n\
+           Use it when the quorum is permanently lost. Stop the remaining members and name their data directories; add a backup\n\
            repository to compare it with them. Nothing changes without --apply. The other members must rejoin with empty directories.\n",
     // etcdutl has no such command, and its help is compared with ours.
     hidden: true,
@@ -70,7 +70,7 @@ fn run(call: &Call) -> Result<(), Failure> {
     let mut archives =
         repositories.iter().map(|word| archive(call, word, &mut known)).collect::<Result<Vec<_>, _>>()?;
     let Some(best) = Survivor::best(&survivors) else {
-        return Err(Failure::new(2, "no data directory given: name at least one of a surviving member")
+        return Err(Failure::new(2, "no data directory given: give the directory of at least one surviving member")
             .hint("if no member has survived, restore a new cluster from the repository with `dolmen restore`"));
     };
     if let Some(other) = survivors.iter().find(|one| one.cluster_id != best.cluster_id) {

@@ -99,7 +99,7 @@ async fn repositories(link: &Link) -> Result<(Client, Vec<String>), Failure> {
 /// Fails if the first repository has no new base, or with `needs_all` if any has none.
 fn report(link: &Link, outcomes: &[Outcome], needs_all: bool) -> Result<(), Failure> {
     let first = match outcomes {
-        [] => return Err(Failure::error("the member names no backup repository")),
+        [] => return Err(Failure::error("the member reports no backup repository")),
         [Outcome { made: Err(error), .. }] => return Err(refused(error)),
         [first, ..] => &first.made,
     };
@@ -112,7 +112,7 @@ fn report(link: &Link, outcomes: &[Outcome], needs_all: bool) -> Result<(), Fail
         }
     }
     let problem = format!(
-        "no backup was made in {} of {} repositories; repeat it for each with --repo: {}",
+        "no backup was made in {} of {} repositories; repeat the command with --repo for each of these: {}",
         errors.len(),
         outcomes.len(),
         errors.join("; ")

@@ -64,7 +64,7 @@ async function review(modal, key, value, revision, back, wrote) {
   back.autofocus = true;
   modal.show(
     h("p", {}, keyText(key)),
-    isConflict && callout("warn", prose(`${conflict} This is the difference to what it holds now.`)),
+    isConflict && callout("warn", prose(`${conflict} The difference from its current value is shown below.`)),
     plan.invalidJson && callout("warn", prose(`This value is not valid JSON: ${plan.invalidJson}.`)),
     diffView(plan),
     command(plan.command),

@@ -112,7 +112,7 @@ export function importKeys(prefix, wrote) {
       h(
         "p",
         {},
-        `${number(plan.created)} new, ${number(plan.replaced)} replaced, ${number(plan.unchanged)} equal already.`,
+        `${number(plan.created)} new, ${number(plan.replaced)} replaced, ${number(plan.unchanged)} unchanged.`,
       ),
       plan.kept > 0 &&
         callout("warn", prose(`Kept, because they exist with another value: ${count(plan.kept, "key")}.`)),

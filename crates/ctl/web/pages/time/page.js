@@ -118,7 +118,7 @@ function byName() {
 
 /** @type {import("../../lib/route.js").Page} */
 export function timePage(root, params, signal) {
-  const about = "What changed when, and the way back.";
+  const about = "What changed when, and how to undo it.";
   if (isEtcd()) {
     return fill(
       root,
