@@ -100,7 +100,7 @@ impl Fault {
             Self::WrongId => "header carries another page number",
             Self::WrongKind => "wrong kind of page",
             Self::Count => "element table does not fit",
-            Self::Bounds => "element lies outside the page or over another",
+            Self::Bounds => "element lies outside the page or overlaps another",
             Self::KeyLen => "impossible key length",
             Self::Flags => "unknown element flags",
             Self::Order => "keys out of order",
@@ -186,7 +186,7 @@ impl fmt::Display for WriteError {
             Self::KeyLen(len) => write!(f, "a key of {len} bytes cannot be stored"),
             Self::ValueLen(len) => write!(f, "a value of {len} bytes cannot be stored"),
             Self::Order => f.write_str("the source's keys are not strictly ascending"),
-            Self::SourceChanged => f.write_str("the source changed after the plan was made"),
+            Self::SourceChanged => f.write_str("the source data changed while the database file was written"),
         }
     }
 }

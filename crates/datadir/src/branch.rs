@@ -57,16 +57,16 @@ pub enum BranchError {
     Untimed(dolmen_types::marks::Untimed),
     #[error("data-dir {dir:?} not empty or could not be read")]
     DataDir { dir: PathBuf },
-    #[error("{} holds no Dolmen member", dir.display())]
+    #[error("{} is not the data directory of a Dolmen member", dir.display())]
     NoMember { dir: PathBuf },
-    #[error("that moment is before the history of the store, which begins at revision {floor}")]
+    #[error("the requested point is before the history of the store, which begins at revision {floor}")]
     TooEarly { floor: i64 },
     #[error(
-        "at that moment, the values of {keys} keys were thinned out of the history: choose revision {complete} or a \
-         later one, or restore a backup"
+        "the values of {keys} keys at the requested point were thinned out of the history: choose revision \
+         {complete} or a later one, or restore a backup"
     )]
     Thinned { keys: usize, complete: i64 },
-    #[error("the store ends at revision {last} so far")]
+    #[error("the requested point is after the store's latest revision, {last}")]
     TooLate { last: i64 },
     #[error("reading the store")]
     Store(#[from] dolmen_revlog::Error),
@@ -99,7 +99,7 @@ pub fn branch_on(disk: &Arc<dyn Disk>, options: &BranchOptions, wal: WalOptions)
         return Err(BranchError::DataDir { dir: options.to.clone() });
     }
     let store = Layout::new(&options.data_dir, None).store();
-    if !disk.exists(&store).doing("look at", &store)? {
+    if !disk.exists(&store).doing("stat", &store)? {
         return Err(BranchError::NoMember { dir: options.data_dir.clone() });
     }
     let mut place = Place::prepare(&**disk, &options.to)?;

@@ -13,7 +13,7 @@ use crate::files::{DiskError, Doing};
 /// Why a member's store cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum MemberError {
-    #[error("{} holds no Dolmen member", dir.display())]
+    #[error("{} is not the data directory of a Dolmen member", dir.display())]
     NoMember { dir: PathBuf },
     #[error("{} is in use by another process: stop the server first", dir.display())]
     Locked { dir: PathBuf },
@@ -53,7 +53,7 @@ impl Closed {
     ) -> Result<Self, MemberError> {
         let layout = Layout::new(data_dir, wal_dir);
         let store = layout.store();
-        if !disk.exists(&store).doing("look at", &store)? {
+        if !disk.exists(&store).doing("stat", &store)? {
             return Err(MemberError::NoMember { dir: data_dir.to_owned() });
         }
         let lock_path = layout.member.join("LOCK");

@@ -47,11 +47,11 @@ pub enum ExportError {
     DataDir { dir: PathBuf },
     #[error(transparent)]
     Member(#[from] MemberError),
-    #[error("target version {got:?} not supported: 3.5, 3.6 or 3.7")]
+    #[error("target version {got:?} not supported: use 3.5, 3.6 or 3.7")]
     Target { got: String },
-    #[error("reading the log; if it is kept elsewhere, say where with --wal-dir")]
+    #[error("reading the log; if the WAL is in a separate directory, pass --wal-dir")]
     Wal(#[from] WalError),
-    #[error("the store is at index {applied}, but no log begins at or below it")]
+    #[error("the store is at index {applied}, but no log begins at or below that index: WAL files are missing")]
     MissingLog { applied: Index },
     #[error(
         "the end of the log of {dir:?} is missing, as in a copy of a running member, so it must not vote in its cluster: \

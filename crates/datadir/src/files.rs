@@ -41,7 +41,7 @@ pub(crate) fn sync_parent(disk: &dyn Disk, path: &Path) -> Result<(), DiskError>
 
 /// Removes a directory if it exists.
 pub(crate) fn remove_dir(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
-    if disk.exists(path).doing("look at", path)? {
+    if disk.exists(path).doing("stat", path)? {
         disk.remove_dir_all(path).doing("remove", path)?;
     }
     Ok(())
@@ -115,7 +115,7 @@ impl Place {
     /// Creates the build directory, and removes what a killed process has left there. `data_dir` must be empty or not
     /// exist.
     pub(crate) fn prepare(disk: &dyn Disk, data_dir: &Path) -> Result<Self, PlaceError> {
-        let there = disk.exists(data_dir).doing("look at", data_dir)?;
+        let there = disk.exists(data_dir).doing("stat", data_dir)?;
         let to = if there { data_dir.join("member") } else { data_dir.to_owned() };
         let from = in_the_making(&to);
         let member = if there { from.clone() } else { from.join("member") };
@@ -132,7 +132,7 @@ impl Place {
 
     /// Removes what a killed process has built in `from`.
     pub(crate) fn remove_abandoned(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), PlaceError> {
-        if disk.exists(from).doing("look at", from)? {
+        if disk.exists(from).doing("stat", from)? {
             drop(Self::lock(disk, from, to)?);
             disk.remove_dir_all(from).doing("remove", from)?;
         }

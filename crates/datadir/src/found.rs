@@ -138,7 +138,7 @@ fn database(
         return Ok(current);
     }
     let received = layout.snap().join(format!("{:016x}.snap.db", mark.index));
-    if disk.exists(&received).doing("look at", &received)? { open(received) } else { Ok(current) }
+    if disk.exists(&received).doing("stat", &received)? { open(received) } else { Ok(current) }
 }
 
 fn term_at(log: &Recovered, base: &walpb::Snapshot, index: Index) -> Term {

@@ -67,32 +67,40 @@ pub struct Imported {
 /// Why an etcd directory was not imported. Nothing in it was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
-    #[error("{} is in use by an etcd: stop it first", path.display())]
+    #[error("{} is in use by an etcd process: stop it first", path.display())]
     Locked { path: PathBuf },
-    #[error("reading etcd's log; if it is kept elsewhere, say where with --wal-dir")]
+    #[error("reading etcd's log; if the WAL is in a separate directory, pass --wal-dir")]
     Wal(#[from] WalError),
-    #[error("{} is no sound etcd database: start etcd on it to see whether it can be used, or restore a snapshot", path.display())]
+    #[error("{} is not a valid etcd database: start etcd on it to see whether it can be used, or restore a snapshot", path.display())]
     Database { path: PathBuf, source: dolmen_bolt::Error },
-    #[error("{}: {key} does not hold what etcd stores there", path.display())]
+    #[error("{}: the value of {key} in bucket meta is not in etcd's format", path.display())]
     Meta { path: PathBuf, key: &'static str },
     #[error(
-        "{} has storage version {version}, which this release does not know: it takes over 3.5, 3.6 and 3.7; \
+        "{} has storage version {version}, which this release does not know: it can import 3.5, 3.6 and 3.7; \
          downgrade the cluster with etcdctl first, or use a newer release", path.display()
     )]
     Newer { path: PathBuf, version: Version },
     #[error("{} is from etcd 3.4 or older: upgrade the cluster to etcd 3.5 first", path.display())]
     Older { path: PathBuf },
-    #[error("{} is applied to index {applied}, behind the log's snapshot at {mark}: the two do not belong together", path.display())]
+    #[error(
+        "{} has applied index {applied}, behind the log's snapshot at {mark}: the database and the log do not \
+         belong together",
+        path.display()
+    )]
     Behind { path: PathBuf, applied: Index, mark: Index },
-    #[error("{} is applied to index {applied}, but the log ends at {last}: the two do not belong together", path.display())]
+    #[error(
+        "{} has applied index {applied}, but the log ends at {last}: the database and the log do not belong together",
+        path.display()
+    )]
     Ahead { path: PathBuf, applied: Index, last: Index },
     #[error(
-        "{} is applied to index {applied} of term {term}, but the log has it in term {told}: the two do not belong together",
+        "{} has applied index {applied} of term {term}, but the log has that entry in term {told}: the \
+         database and the log do not belong together",
         path.display()
     )]
     Terms { path: PathBuf, applied: Index, term: Term, told: Term },
     #[error(
-        "log entry {index}, not yet applied, is a request of kind {kind}, which this release does not carry out: start etcd \
+        "log entry {index}, not yet applied, is a request of kind {kind}, which this release cannot apply: start etcd \
          once more and stop it cleanly, so that it applies its log"
     )]
     Kind { index: Index, kind: &'static str },
@@ -116,11 +124,11 @@ pub enum ImportError {
     #[error("building the store")]
     Open(#[from] OpenError),
     #[error(
-        "{} was imported and not yet put in the place of {}, where something else is now: remove one of the two",
+        "cannot finish the import by renaming {} to {}, which already exists: remove one of the two directories",
         ready.display(), member.display()
     )]
     Both { ready: PathBuf, member: PathBuf },
-    #[error("a restore into {} was cut off: remove {}, and restore again", dir.display(), part.display())]
+    #[error("a restore into {} was interrupted: remove {}, and restore again", dir.display(), part.display())]
     CutOff { dir: PathBuf, part: PathBuf },
     #[error(transparent)]
     Place(#[from] PlaceError),
@@ -157,7 +165,7 @@ impl Way {
     }
 
     fn has_etcds(&self, disk: &dyn Disk) -> Result<bool, DiskError> {
-        let exists = |path: PathBuf| disk.exists(&path).doing("look at", &path);
+        let exists = |path: PathBuf| disk.exists(&path).doing("stat", &path);
         // If both exist, etcd was started on a Dolmen member's directory; a later startup check rejects that.
         Ok(exists(self.member.join("snap/db"))? && !exists(self.member.join("store"))?)
     }
@@ -196,7 +204,7 @@ pub fn import(
     report: &mut dyn Report,
 ) -> Result<Option<Imported>, ImportError> {
     let way = Way::new(&options.layout);
-    let exists = |path: &Path| disk.exists(path).doing("look at", path);
+    let exists = |path: &Path| disk.exists(path).doing("stat", path);
     if !exists(&way.data_dir)? {
         return Ok(None);
     }
@@ -257,7 +265,7 @@ pub fn import(
     }
     if let Some(torn) = &found.log.repaired {
         let fields = [("offset", json!(torn.offset)), ("bytes", json!(torn.bytes)), ("what", json!(torn.what))];
-        report.log(Level::Warn, "left out a torn end of the log", &fields);
+        report.log(Level::Warn, "ignored an incomplete write at the end of the log", &fields);
     }
     build(disk, options, &way, &found, report)?;
     let is_redundant = options.removes_restored && is_redundant(disk, options, &way, &found, report);
@@ -408,7 +416,7 @@ pub(crate) fn finish(disk: &dyn Disk, way: &Way, report: &mut dyn Report) -> Res
     rename(disk, &way.ready, &way.member)?;
     // The marker has served its purpose, and is ignored in its new place.
     let _gone = disk.remove_file(&way.member.join(LOG_MOVED));
-    if !disk.exists(&aside).doing("look at", &aside)? {
+    if !disk.exists(&aside).doing("stat", &aside)? {
         return Ok(None);
     }
     let mut fields: Vec<(&str, Value)> = vec![("etcd-files", json!(aside.display().to_string()))];
@@ -432,14 +440,14 @@ fn move_log(disk: &dyn Disk, way: &Way, dir: &Path, name: &str) -> Result<(), Im
     // over.
     Wal::remove_slots(disk, dir)?;
     let marker = way.ready.join(LOG_MOVED);
-    if !disk.exists(&marker).doing("look at", &marker)? {
+    if !disk.exists(&marker).doing("stat", &marker)? {
         let aside = dir.join(name);
         let files = disk.read_dir(dir).doing("read", dir)?;
         for file in files.iter().filter(|file| is_etcds(file)) {
             disk.create_dir_all(&aside).doing("create", &aside)?;
             disk.rename(&dir.join(file), &aside.join(file)).doing("move", &dir.join(file))?;
         }
-        if disk.exists(&aside).doing("look at", &aside)? {
+        if disk.exists(&aside).doing("stat", &aside)? {
             disk.sync_dir(&aside).doing("sync", &aside)?;
         }
         disk.sync_dir(dir).doing("sync", dir)?;
@@ -447,7 +455,7 @@ fn move_log(disk: &dyn Disk, way: &Way, dir: &Path, name: &str) -> Result<(), Im
         disk.sync_dir(&way.ready).doing("sync", &way.ready)?;
     }
     let ours = way.ready.join("wal");
-    if !disk.exists(&ours).doing("look at", &ours)? {
+    if !disk.exists(&ours).doing("stat", &ours)? {
         return Ok(());
     }
     for file in disk.read_dir(&ours).doing("read", &ours)?.iter().filter(|file| file.ends_with(".wal")) {

@@ -48,7 +48,7 @@ pub enum MigrateError {
     Dolmen { dir: PathBuf },
     #[error("{} is in use by another process: stop it first", path.display())]
     Locked { path: PathBuf },
-    #[error("{} is no sound etcd database", path.display())]
+    #[error("{} is not a valid etcd database", path.display())]
     Database { path: PathBuf, source: dolmen_bolt::Error },
     #[error("missing term information")]
     NoTerm,
@@ -137,7 +137,7 @@ pub fn migrate_on(disk: &dyn Disk, options: &MigrateOptions, report: &mut dyn Re
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
             return Err(MigrateError::NoDatabase { path, why: "not a directory" });
         }
-        there => there.doing("look at", &path)?,
+        there => there.doing("stat", &path)?,
     };
     if !there {
         if disk.exists(&Layout::new(&options.data_dir, None).store()).is_ok_and(|there| there) {

@@ -43,12 +43,12 @@ impl NewOwner {
     pub(crate) fn apply(&self, report: &mut dyn Report) {
         let mut fields = vec![("path", self.path.display().to_string().into()), ("uid", self.user.as_raw().into())];
         match self.change(&self.parent, self.path.file_name().unwrap_or_default()) {
-            Ok(()) => report.log(Level::Info, "gave the files to the owner of their directory", &fields),
+            Ok(()) => report.log(Level::Info, "changed the owner of the files to that of their directory", &fields),
             Err(error) => {
                 fields.push(("error", error.to_string().into()));
                 report.log(
                     Level::Warn,
-                    "the files belong to root: give them to the member's user with chown -R",
+                    "the files belong to root: use chown -R to make the member's user their owner",
                     &fields,
                 );
             }

@@ -79,11 +79,11 @@ pub enum RestoreError {
     NoHash,
     #[error("expected sha256 {}, got {}", byte_list(expected), byte_list(found))]
     Hash { expected: Vec<u8>, found: Vec<u8> },
-    #[error("{} is no sound etcd database", path.display())]
+    #[error("{} is not a valid etcd database", path.display())]
     Database { path: PathBuf, source: dolmen_bolt::Error },
     #[error("the snapshot's last revision {} cannot be raised by {by}", found.main)]
     Revision { found: Revision, by: u64 },
-    #[error("the snapshot's bucket key has a key that is no revision")]
+    #[error("the snapshot's bucket \"key\" has a key that is not a revision")]
     NotARevision,
     #[error(transparent)]
     Place(#[from] PlaceError),
@@ -245,7 +245,7 @@ impl Build<'_> {
 
         let file = self.disk.open(&db, OpenMode::ReadWrite).doing("open", &db)?;
         file.write_all_at(&patch.pages, patch.offset).doing("write", &db)?;
-        file.set_len(patch.len).doing("cut", &db)?;
+        file.set_len(patch.len).doing("truncate", &db)?;
         let mut metas = patch.metas();
         if self.log.is_none() {
             // The meta pages are written last: see the module documentation.

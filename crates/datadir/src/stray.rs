@@ -39,7 +39,7 @@ pub(crate) fn put_aside_if_unused(
     let unused = db.with_file_name("db.unused");
     rename(&**disk, db, &unused)?;
     let fields = [("path", json!(unused.display().to_string()))];
-    let text = "an etcd was started on this member's data and never served; its database was put aside";
+    let text = "etcd was started on this member's data and never served clients; its database was moved aside";
     report.log(Level::Warn, text, &fields);
     Ok(())
 }

@@ -152,7 +152,7 @@ impl Inner {
                 into.separators.append(&right.separators);
                 into.children.extend(right.children);
             }
-            _ => unreachable!("all leaves stand at one depth"),
+            _ => unreachable!("all leaves are at the same depth"),
         }
         into.totals = into.node.totals();
         self.separators.remove(left);
@@ -633,7 +633,7 @@ impl Index {
             match inner.children.len() {
                 0 => self.root = Node::default(),
                 1 => {
-                    let only = inner.children.pop().expect("there is one");
+                    let only = inner.children.pop().expect("the root has one child");
                     self.root = *only.node;
                 }
                 _ => return,

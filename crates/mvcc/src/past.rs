@@ -299,7 +299,7 @@ impl PastState {
     ///
     /// # Errors
     /// The store is damaged.
-    #[expect(clippy::should_implement_trait, reason = "it is a result of the walk, and only there after it")]
+    #[expect(clippy::should_implement_trait, reason = "results are only available after the scan")]
     pub fn next(&mut self) -> Option<Result<Bytes, RangeError>> {
         let (key, standing) = self.found.pop_first()?;
         self.held -= key.len() + KEY_OVERHEAD;

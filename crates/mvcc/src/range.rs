@@ -95,7 +95,7 @@ pub enum RangeError {
     #[error("required revision is a future revision")]
     FutureRevision,
     /// The log does not have a record that the index refers to. The store is damaged, and must not be used any further.
-    #[error("the index names revision {}.{}, which the log does not hold", .0.main, .0.sub)]
+    #[error("the store is damaged: revision {}.{} is in the key index, but missing from the revision log", .0.main, .0.sub)]
     Lost(Revision),
     /// The log could not be read.
     #[error("cannot read the revision log")]

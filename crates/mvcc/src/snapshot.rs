@@ -177,9 +177,9 @@ impl Source for SnapshotSource {
 pub enum RestoreError {
     #[error("cannot read the snapshot")]
     Source(#[source] io::Error),
-    #[error("bucket {bucket}: key {key:02x?} does not hold what etcd stores there")]
+    #[error("bucket {bucket}: key {key:02x?} or its value is not in etcd's format")]
     Foreign { bucket: &'static str, key: Vec<u8> },
-    #[error("bucket key is out of order")]
+    #[error("the revisions in the snapshot's bucket \"key\" are out of order")]
     Order(#[source] OpenError),
     #[error("cannot write the store")]
     Log(#[from] dolmen_revlog::Error),

@@ -82,7 +82,7 @@ impl Before {
     }
 
     fn slot(self, next: Slot) -> Slot {
-        Slot::new(self.rev(next), false).expect("it was one")
+        Slot::new(self.rev(next), false).expect("the revision came from a valid slot")
     }
 }
 

@@ -546,14 +546,14 @@ impl Store {
     /// Begins a request. Readers wait until it is finished, suspended or dropped, so nothing slow may happen in the
     /// meantime.
     pub fn begin(&mut self) -> Txn<'_> {
-        assert!(self.writer.open.is_none(), "one request after the other");
+        assert!(self.writer.open.is_none(), "no request begins while another is suspended");
         Txn::new(self.shared.inner.write(), &mut self.writer)
     }
 
     /// Continues the suspended request.
     pub fn resume(&mut self) -> Txn<'_> {
         let open = self.writer.open.take().expect("a request was suspended");
-        assert!(open.records.is_empty(), "the log has what it has written by now");
+        assert!(open.records.is_empty(), "a request's records are appended before it resumes");
         Txn::resume(self.shared.inner.write(), &mut self.writer, &open)
     }
 

@@ -249,7 +249,7 @@ impl<'s> Txn<'s> {
     pub fn delete_range(&mut self, range: &KeyRange) -> Vec<Bytes> {
         let before = self.changes.len();
         let left = self.delete_some(range, None, &mut Budget::unlimited());
-        debug_assert!(left.is_none(), "the budget has no end");
+        debug_assert!(left.is_none(), "the budget is unlimited");
         self.changes[before..].iter().map(|change| change.key.clone()).collect()
     }
 

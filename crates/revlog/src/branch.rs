@@ -54,7 +54,7 @@ fn link_once(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), Error> {
     copy(disk, &from.join(file_name(manifest.active)), &to.join(file_name(manifest.active)))?;
     for segment in &manifest.segments {
         let (from, to) = (from.join(file_name(segment.id)), to.join(file_name(segment.id)));
-        if !disk.exists(&to).map_err(Error::io(&to, "look at"))? {
+        if !disk.exists(&to).map_err(Error::io(&to, "stat"))? {
             disk.link(&from, &to).map_err(Error::io(&from, "link"))?;
         }
     }

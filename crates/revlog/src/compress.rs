@@ -118,7 +118,7 @@ impl Task {
         }
         let (dir, is_optional) = (&self.store.dir, self.compression == Compression::Try);
         if is_optional
-            && self.store.disk.free_bytes(dir).map_err(Error::io(dir, "ask for free space"))? < self.kept * ROOM
+            && self.store.disk.free_bytes(dir).map_err(Error::io(dir, "measure the free space"))? < self.kept * ROOM
         {
             return Ok(None);
         }

@@ -55,8 +55,8 @@ impl Durability {
 
     /// Records that everything up to this frame is durable.
     pub fn reach(&mut self, seq: u64, index: Index) {
-        assert!((self.durable..=self.appended).contains(&seq), "what is durable was appended, and stays");
-        assert!((self.durable_index..=self.index).contains(&index), "what is durable was appended, and stays");
+        assert!((self.durable..=self.appended).contains(&seq), "must advance within what was appended");
+        assert!((self.durable_index..=self.index).contains(&index), "must advance within what was appended");
         (self.durable, self.durable_index) = (seq, index);
         while let Some(end) = self.ends.pop_front_if(|end| *end <= seq) {
             self.claimed = end;

@@ -169,7 +169,7 @@ impl Header {
     /// `Corrupt` if the body is invalid although its checksum matches.
     pub fn replay(&self, file: &Path, at: usize, body: &Bytes, tables: &mut Tables) -> Result<Vec<Slot>, Error> {
         let base = at + self.size;
-        let broken = |at: usize| Error::corrupt(file, (base + at) as u64, "a frame's content has no known form");
+        let broken = |at: usize| Error::corrupt(file, (base + at) as u64, "a frame's content is malformed");
         let mut at = 0;
         let mut slots = Vec::with_capacity((self.records as usize).min(body.len()));
         for _ in 0..self.records {

@@ -72,7 +72,7 @@ impl Garbage {
         self.total.dead += marks.sum.dead;
         self.total.gone += marks.sum.gone;
         let before = self.segments.insert(id, marks);
-        assert!(before.is_none(), "a segment comes once");
+        assert!(before.is_none(), "a segment is inserted only once");
     }
 
     /// Removes a segment.

@@ -291,7 +291,7 @@ impl SealJob {
         let (bytes, parts) = footer.finish(self.active.id, self.tail.written);
         self.tail.write(&self.store, &[bytes.into()], clock)?;
         let len = self.tail.written;
-        self.tail.file.set_len(len).map_err(Error::io(&self.tail.path, "cut"))?;
+        self.tail.file.set_len(len).map_err(Error::io(&self.tail.path, "truncate"))?;
         self.tail.sync()?;
         let map = self.tail.file.map(len).map_err(Error::io(&self.tail.path, "map"))?;
         Ok(Segment::new(self.active.id, self.tail.path.clone(), map, parts, Arc::clone(&self.store.trash)))

@@ -114,10 +114,10 @@ impl Manifest {
             return Err(Error::corrupt(file, bytes.len() as u64, "MANIFEST ends inside its header"));
         }
         if bytes[..8] != MAGIC {
-            return Err(Error::Foreign { file: file.to_owned(), what: "it does not start as a MANIFEST does" });
+            return Err(Error::Foreign { file: file.to_owned(), what: "wrong magic number for a MANIFEST" });
         }
         let mut get = Get::new(bytes, 8);
-        let bad = |at: usize| Error::corrupt(file, at as u64, "MANIFEST has no known form");
+        let bad = |at: usize| Error::corrupt(file, at as u64, "MANIFEST is malformed");
         let (version, crc) = (get.u32().ok_or_else(|| bad(8))?, get.u32().ok_or_else(|| bad(12))?);
         if !(1..=VERSION).contains(&version) {
             return Err(Error::Version { file: file.to_owned(), found: version, supported: VERSION });

@@ -48,7 +48,7 @@ pub(crate) struct Tip {
 /// Opens the store: the MANIFEST, then the sealed segments that it names, then the active file. The result is written to a
 /// new MANIFEST before any file is removed.
 pub(crate) fn open(disk: Arc<dyn Disk>, dir: &Path, options: Options) -> Result<Opened, Error> {
-    disk.create_dir_all(dir).map_err(Error::io(dir, "make the directory"))?;
+    disk.create_dir_all(dir).map_err(Error::io(dir, "create the directory"))?;
     let lock = match disk.lock(&dir.join(LOCK)) {
         Err(e) if e.kind() == io::ErrorKind::WouldBlock => return Err(Error::Locked { dir: dir.to_owned() }),
         result => result.map_err(Error::io(&dir.join(LOCK), "lock"))?,
@@ -96,7 +96,7 @@ fn open_sealed(store: &Store, manifest: &Manifest) -> Result<Vec<Segment>, Error
         let segment = store.open_segment(entry)?;
         let words = segment.slots().len().div_ceil(64);
         if segment.first() != entry.first || segment.last() != entry.last || entry.dead.len() > words {
-            let what = "the footer covers other revisions than MANIFEST says";
+            let what = "the revisions in the footer do not match MANIFEST";
             return Err(Error::corrupt(&segment.path, segment.parts.footer.start as u64, what));
         }
         sealed.push(segment);
@@ -236,7 +236,7 @@ impl ActiveFile {
             result => result.map_err(Error::io(&path, "open"))?,
         };
         let length = || file.len().map_err(Error::io(&path, "read the length"));
-        let free = store.disk.free_bytes(&store.dir).map_err(Error::io(&store.dir, "ask for free space"))?;
+        let free = store.disk.free_bytes(&store.dir).map_err(Error::io(&store.dir, "measure the free space"))?;
         // There must also be space for the MANIFEST that names a copy.
         let is_reloaded = free < length()?.saturating_add(COPY_MARGIN);
         if is_reloaded {
@@ -322,7 +322,7 @@ fn read_frames(
         let follows = header.filter(|header| follows(&header.stamp, before, manifest.epoch));
         let Some((header, body)) = follows.and_then(|header| Some((header, header.body(bytes, at)?))) else {
             let Some(before) = before else {
-                return Err(Error::corrupt(path, at as u64, "the first frame, once durable, is not there"));
+                return Err(Error::corrupt(path, at as u64, "the first frame is damaged or missing"));
             };
             // A valid header tells where the next frame would be. Then values, which clients choose, are not searched for
             // something that looks like a frame.
@@ -331,7 +331,7 @@ fn read_frames(
             let claimed =
                 seq <= manifest.durable_seq || frame::claimed_durable(bytes, next, seq, before.epoch..=manifest.epoch);
             if claimed {
-                let what = format!("frame {seq} was durable and is broken or gone");
+                let what = format!("frame {seq} was synced to disk, but is damaged or missing");
                 return Err(Error::corrupt(path, at as u64, what));
             }
             return Ok(frames);
@@ -339,7 +339,7 @@ fn read_frames(
         let slots = header.replay(path, at, &body, tables)?;
         for slot in &slots {
             if last.is_some_and(|last| last >= slot.rev()) {
-                return Err(Error::corrupt(path, u64::from(slot.offset), "a revision does not come after the last"));
+                return Err(Error::corrupt(path, u64::from(slot.offset), "revisions are out of order"));
             }
             last = Some(slot.rev());
         }
@@ -376,7 +376,7 @@ fn copy_active(store: &Store, bytes: &[u8]) -> Result<(u64, Tail), Error> {
 /// Keeps the active file, and truncates it after its last frame, so that the rest cannot reappear after later writes.
 fn settle_in_place(path: PathBuf, file: Arc<dyn DiskFile>, bytes: &[u8], end: usize) -> Result<Tail, Error> {
     if end < bytes.len() {
-        file.set_len(end as u64).map_err(Error::io(&path, "cut"))?;
+        file.set_len(end as u64).map_err(Error::io(&path, "truncate"))?;
     }
     file.sync_data().map_err(Error::io(&path, "sync"))?;
     Ok(Tail { path, file, written: end as u64, reserved: end as u64 })

@@ -84,7 +84,7 @@ pub(crate) fn check_header(file: &Path, bytes: &[u8], id: u64) -> Result<Content
         return Err(Error::corrupt(file, bytes.len() as u64, "the file ends inside its header"));
     };
     if header[..8] != FILE_MAGIC {
-        return Err(Error::Foreign { file: file.to_owned(), what: "it does not start as a segment does" });
+        return Err(Error::Foreign { file: file.to_owned(), what: "wrong magic number for a segment" });
     }
     let word = |at: usize| u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
     if word(28) != crc32c::crc32c(&header[..28]) {
@@ -274,7 +274,7 @@ impl Segment {
         check_header(&path, &map, id)?;
         let parts = read_footer(&path, &map, id)?;
         if parts.footer_crc != footer_crc {
-            let what = "the footer is whole but not the one MANIFEST names";
+            let what = "the footer is valid, but its checksum differs from the one in MANIFEST";
             return Err(Error::corrupt(&path, parts.footer.start as u64, what));
         }
         let mut segment = Self::new(id, path, map, parts, trash);
@@ -501,7 +501,7 @@ fn read_footer(path: &Path, map: &Bytes, id: u64) -> Result<FooterParts, Error> 
     let mut get = Get::new(trailer, 0);
     let fields = (|| Some((get.u64()?, get.u64()?, get.u32()?, get.u32()?, get.u32()?, get.u32()?)))();
     let Some((offset, len, footer_crc, version, directory_len, crc)) = fields else {
-        return Err(corrupt(trailer_at, "the trailer is cut"));
+        return Err(corrupt(trailer_at, "the trailer is truncated"));
     };
     if trailer[32..] != TRAILER_MAGIC || crc != crc32c::crc32c(&trailer[..28]) {
         return Err(corrupt(trailer_at, "the trailer does not match its checksum"));
@@ -519,7 +519,7 @@ fn read_footer(path: &Path, map: &Bytes, id: u64) -> Result<FooterParts, Error> 
     if crc32c::crc32c(&footer) != footer_crc {
         return Err(corrupt(start, "the footer does not match its checksum"));
     }
-    let bad = || corrupt(start, "the footer has no known form");
+    let bad = || corrupt(start, "the footer is malformed");
     let mut get = Get::new(&footer, 8);
     let (found, count) = (get.u64().ok_or_else(bad)?, get.u64().ok_or_else(bad)?);
     if footer[..8] != FOOTER_MAGIC || found != id {
@@ -764,7 +764,7 @@ impl SegmentWriter {
         let (footer, parts) = std::mem::take(&mut self.footer).finish(self.id, offset);
         self.buffer.extend_from_slice(&footer);
         self.flush(self.buffer.len())?;
-        self.file.set_len(self.written).map_err(Error::io(&self.path, "cut"))?;
+        self.file.set_len(self.written).map_err(Error::io(&self.path, "truncate"))?;
         self.file.sync_data().map_err(Error::io(&self.path, "sync"))?;
         let map = self.file.map(self.written).map_err(Error::io(&self.path, "map"))?;
         self.finished = true;

@@ -30,7 +30,7 @@ pub enum WalError {
     /// No snapshot record allows reading the log from this position.
     #[error(
         "the log records no snapshot of index {index}, term {term}: the store and the log do not belong together, or the \
-         log has been cut above it; restore both from the same backup"
+         log was truncated past that index; restore both from the same backup"
     )]
     NoSnapshot { index: Index, term: Term },
     /// There is no log to open.

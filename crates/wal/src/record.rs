@@ -216,7 +216,7 @@ pub(crate) enum Bad {
 }
 
 impl Bad {
-    /// A description for errors: `a record does not match its check`.
+    /// A description for errors: `a record does not match its checksum`.
     pub fn what(self) -> &'static str {
         match self {
             Self::End => "the file ends",
@@ -225,7 +225,7 @@ impl Bad {
             Self::Overlong => "a record is longer than the rest of the file",
             Self::Padding => "a record header is malformed",
             Self::Malformed => "a record does not parse",
-            Self::Check => "a record does not match its check",
+            Self::Check => "a record does not match its checksum",
             Self::UnknownKind => "a record has an unknown type",
             Self::Chain => "a record breaks the chain of checksums",
         }

@@ -135,7 +135,7 @@ impl Replay<'_> {
 
     fn take_metadata(&mut self, data: &[u8]) -> Result<(), String> {
         match &self.metadata_bytes {
-            Some(known) if known != data => Err("this segment names another member than the one before".into()),
+            Some(known) if known != data => Err("this segment and the previous one belong to different members".into()),
             Some(_) => Ok(()),
             None => {
                 self.metadata = Some(record::decode_metadata(data).ok_or("the metadata does not parse")?);
@@ -284,8 +284,7 @@ pub(crate) fn read(
     let synced = judge(dir, &scan, &bytes, used, acked, replay)?;
     if let Some(acked) = acked.filter(|acked| acked.term.get() > replay.hard_state.term) {
         let (wanted, found) = (acked.term, replay.hard_state.term);
-        let what =
-            format!("the log stands in term {found}, though it was durable in term {wanted}: it is an older copy");
+        let what = format!("the log is at term {found}, but was synced at term {wanted}: it is an older copy");
         return Err(incomplete(&path, scan.end, replay, what));
     }
     let torn = (used as u64).checked_sub(scan.end).filter(|len| *len > 0).map(|len| TornTail {
@@ -382,7 +381,8 @@ fn scan(
             }
             match before {
                 Some(before) if record.crc != scan.chain => {
-                    let what = format!("the segment ends here, but {} goes on from another place", name.file_name());
+                    let what =
+                        format!("the segment ends here, but {} does not continue its checksum", name.file_name());
                     return Err(corrupt(&before.name.path(dir), before.end, replay, &what));
                 }
                 _ => scan.chain = record.crc,

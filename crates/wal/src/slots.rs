@@ -132,7 +132,7 @@ impl Slots {
                 }
                 result => result.context("open", &path),
             }?;
-            if file.len().context("look at", &path)? < LEN as u64 {
+            if file.len().context("stat", &path)? < LEN as u64 {
                 file.write_all_at(&[0; LEN], 0).context("write", &path)?;
                 file.sync_data().context("sync", &path)?;
             }

@@ -534,7 +534,7 @@ impl Wal {
         let next = self.next_if_full()?;
         let path = self.tail_name().path(&self.dir);
         if next.is_some() {
-            self.tail.set_len(self.written).context("cut", &path)?;
+            self.tail.set_len(self.written).context("truncate", &path)?;
             self.tail_segment().bytes = self.written;
         }
         self.tail.sync_data().context("sync", &path)?;
@@ -878,7 +878,7 @@ fn secure(
         return Ok(Secured { file, lock: Some(lock), allocated, end, chain });
     }
     if torn || end < tail.end {
-        tail.file.set_len(end).context("cut", &path)?;
+        tail.file.set_len(end).context("truncate", &path)?;
     }
     let allocated = preallocate(disk, &*tail.file, &path, options)?;
     tail.file.sync_data().context("sync", &path)?;

@@ -576,8 +576,8 @@ fn a_branch_is_atomic_and_leaves_the_original_unchanged() {
         let options = BranchOptions { data_dir: "/d".into(), at, to: "/f".into() };
         branch_on(&disk_of(&start), &options, SEGMENT).expect_err("no such moment").to_string()
     };
-    assert_eq!(refused(Moment::Revision(26)), "the store ends at revision 25 so far");
-    let before = "that moment is before the history of the store, which begins at revision 1";
+    assert_eq!(refused(Moment::Revision(26)), "the requested point is after the store's latest revision, 25");
+    let before = "the requested point is before the history of the store, which begins at revision 1";
     assert_eq!(refused(Moment::Time(5)), before);
     assert!(!start.exists(Path::new("/f")).expect("looks"));
 }
@@ -591,7 +591,7 @@ fn a_members_store_is_the_same_when_it_is_defragmented() {
     assert!(is.total_bytes <= was.total_bytes && is.live_bytes == was.live_bytes, "{was:?} {is:?}");
     assert_eq!(machine(&disk, &layout().store()).store().reader().hash_kv(0).expect("sound"), before);
     let nobody = defragment_on(&disk, Path::new("/nowhere")).expect_err("no member").to_string();
-    assert_eq!(nobody, "/nowhere holds no Dolmen member");
+    assert_eq!(nobody, "/nowhere is not the data directory of a Dolmen member");
 }
 
 #[test]
