@@ -7,7 +7,7 @@ use dolmen_types::{Index, MemberId, Term};
 use serde::{Deserialize, Serialize};
 
 /// A difference counts after being seen this many times in a row.
-const SEEN: u32 = 2;
+const CONFIRMATIONS: u32 = 2;
 
 /// The result of a comparison.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,7 +69,7 @@ impl Findings {
         let times = finding.take().filter(|(last, _)| *last == outcome).map_or(1, |(_, times)| times.saturating_add(1));
         *finding = Some((outcome.clone(), times));
         let all_agree = self.0.iter().flatten().all(|(last, _)| !last.differs());
-        (all_agree || outcome.differs() && times == SEEN).then_some(outcome)
+        (all_agree || outcome.differs() && times == CONFIRMATIONS).then_some(outcome)
     }
 }
 

@@ -42,7 +42,7 @@ static ALLOCATOR: memory::Allocator = memory::Allocator;
 fn main() -> ExitCode {
     // Before the memory contains any secrets.
     memory::keep_out_of_core_files();
-    shutdown::outlive_signals();
+    shutdown::ignore_harmless_signals();
     shutdown::abort_on_panic();
     let called_as = std::env::args_os().next().unwrap_or_default();
     let called_as = Path::new(&called_as).file_name().unwrap_or_default().to_string_lossy().into_owned();

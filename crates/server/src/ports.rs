@@ -19,18 +19,18 @@ use crate::version;
 pub struct Ports {
     pub peer: Vec<PeerListener>,
     pub client: Vec<ClientPort>,
-    pub secrets: Secrets,
-    pub rooms: Rooms,
+    pub secrets: TlsConfigs,
+    pub rooms: ConnectionLimits,
 }
 
 /// The limits on the number of connections.
 #[derive(Clone)]
-pub struct Rooms {
+pub struct ConnectionLimits {
     pub clients: Arc<Room>,
     pub peers: Arc<Room>,
 }
 
-impl Rooms {
+impl ConnectionLimits {
     /// Raises the limit on open files as far as possible, and divides it between clients and peers.
     fn of_system() -> Self {
         let open_files_limit = raise_descriptors();
@@ -69,7 +69,7 @@ impl Ports {
     /// The problem with a certificate or a port.
     pub fn open(config: &Config) -> Result<Self, String> {
         let secrets = secrets(config)?;
-        let rooms = Rooms::of_system();
+        let rooms = ConnectionLimits::of_system();
         for warning in config.unused_tls_settings() {
             tracing::warn!(security = true, "{warning}");
         }
@@ -233,14 +233,14 @@ pub fn bind(url: &Url, shared: bool) -> Result<Bound, String> {
 
 /// The TLS settings of the client and peer ports; `None` if no URL uses TLS.
 #[derive(Clone)]
-pub struct Secrets {
+pub struct TlsConfigs {
     pub client_server: Option<ServerTls>,
     pub peer_server: Option<ServerTls>,
     /// For connecting to members with `https` URLs.
     pub peer_client: Option<ClientTls>,
 }
 
-fn secrets(config: &Config) -> Result<Secrets, String> {
+fn secrets(config: &Config) -> Result<TlsConfigs, String> {
     let hosts = |urls: &[Url]| urls.iter().map(|url| url.address.clone()).collect::<Vec<_>>();
     let secured = |urls: &[Url]| urls.iter().any(|url| url.scheme.is_tls());
     let fixtures = config.data_dir.join("fixtures");
@@ -284,7 +284,7 @@ fn secrets(config: &Config) -> Result<Secrets, String> {
     let dials_tls = secured(&config.advertise_peer)
         || (config.discovery.is_some() && !peer.is_empty())
         || config.initial_cluster.values().flatten().any(|url| url.starts_with("https"));
-    Ok(Secrets {
+    Ok(TlsConfigs {
         client_server: server(&client, Port::Client, &clients)?,
         peer_server: server(&peer, Port::Peer, &config.listen_peer)?,
         peer_client: dials_tls.then(|| peer.client()).transpose().map_err(|error| error_chain(&error))?,

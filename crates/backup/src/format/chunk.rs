@@ -18,9 +18,9 @@ use serde::{Deserialize, Serialize};
 
 /// Average size of a chunk in bytes of rows. Small enough that a change costs little, and large enough that a repository of
 /// some gigabytes has thousands of objects instead of millions.
-const AVERAGE: u64 = 512 << 10;
+const AVERAGE_CHUNK_BYTES: u64 = 512 << 10;
 /// A chunk ends at the latest with the row that makes it reach this size.
-const FULL: usize = 4 << 20;
+const MAX_CHUNK_BYTES: usize = 4 << 20;
 /// Maximum size of a chunk that is read: a value has at most 2 GiB.
 pub(crate) const MAX_LEN: u64 = 3 << 30;
 const LEVEL: i32 = 3;
@@ -97,7 +97,7 @@ pub(crate) fn push(rows: &mut Vec<u8>, key: &[u8], value: &[u8]) -> io::Result<b
     // Keys are consecutive; the multiplication distributes their checksums evenly.
     let spread = u64::from(crc32c::crc32c(key)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
     let row = (8 + key.len() + value.len()) as u64;
-    Ok(spread * AVERAGE < row.min(AVERAGE) << 32 || rows.len() >= FULL)
+    Ok(spread * AVERAGE_CHUNK_BYTES < row.min(AVERAGE_CHUNK_BYTES) << 32 || rows.len() >= MAX_CHUNK_BYTES)
 }
 
 /// The rows of a chunk as pairs of key and value.
@@ -170,7 +170,7 @@ pub(crate) fn unseal(object: &[u8], limit: u64) -> Result<Vec<u8>, String> {
     }
     // A frame of the usual size is decompressed directly into its buffer, which saves copying it from the decoder's window.
     if let Ok(Some(len)) = zstd::zstd_safe::get_frame_content_size(packed)
-        && len <= limit.min(2 * FULL as u64)
+        && len <= limit.min(2 * MAX_CHUNK_BYTES as u64)
         && let Ok(rows) = zstd::bulk::decompress(packed, len as usize)
     {
         return Ok(rows);

@@ -180,7 +180,7 @@ impl List {
 
 /// The name of a base's manifest.
 pub(crate) fn object(id: &str) -> String {
-    format!("base/{id}{}", if Place::parse(id).is_some() { encrypt::SUFFIX } else { ".json" })
+    format!("base/{id}{}", if EncryptedId::parse(id).is_some() { encrypt::SUFFIX } else { ".json" })
 }
 
 /// The id of the base whose manifest is stored as `object`.
@@ -190,14 +190,14 @@ pub(crate) fn id_of(object: &str) -> Option<&str> {
 }
 
 /// The generation and the revision in the id of a base.
-pub(crate) fn place_of(id: &str) -> Option<(u64, i64)> {
+pub(crate) fn generation_and_revision(id: &str) -> Option<(u64, i64)> {
     let mut parts = id.split('-');
     let revision = parts.next()?.parse().ok()?;
     Some((parse_term(parts.next()?)?.0, revision))
 }
 
 /// The data in the id of an encrypted base.
-struct Place {
+struct EncryptedId {
     revision: i64,
     generation: u64,
     term: u64,
@@ -205,7 +205,7 @@ struct Place {
     time_ms: u64,
 }
 
-impl Place {
+impl EncryptedId {
     fn parse(id: &str) -> Option<Self> {
         let parts: Vec<&str> = id.split('-').collect();
         let [revision, term, index, time, _hash] = parts[..] else { return None };
@@ -249,7 +249,7 @@ pub(crate) fn decrypt(id: &str, stored: &[u8], with: Option<&Identities>) -> Res
         serde_json::from_slice(outline).map_err(|error| damaged(format!("has invalid metadata: {error}")))?;
     let chunk = |(sha256, len): (Name, u64)| ChunkRef { sha256, len, last: 0, sealed: true };
     let chunks: Arc<[ChunkRef]> = outline.chunks.into_iter().map(chunk).collect();
-    let (Some(place), Some(list)) = (Place::parse(id), chunks.first().copied()) else {
+    let (Some(place), Some(list)) = (EncryptedId::parse(id), chunks.first().copied()) else {
         return Err(damaged("has an invalid name or invalid metadata for a base backup".into()));
     };
     let content = match with.map(|keys| keys.open(&object, stored, MANIFEST_LIMIT)) {
@@ -265,8 +265,8 @@ pub(crate) fn decrypt(id: &str, stored: &[u8], with: Option<&Identities>) -> Res
 }
 
 impl Base {
-    fn locked(id: &str, place: Place, list: ChunkRef, chunks: Arc<[ChunkRef]>, previous: String) -> Self {
-        let Place { revision, generation, term, index, time_ms } = place;
+    fn locked(id: &str, place: EncryptedId, list: ChunkRef, chunks: Arc<[ChunkRef]>, previous: String) -> Self {
+        let EncryptedId { revision, generation, term, index, time_ms } = place;
         Self {
             id: id.into(),
             bytes: chunks.iter().map(|chunk| chunk.len).sum(),

@@ -174,7 +174,7 @@ impl Segment {
     }
 
     /// Whether it has anything newer than a base: revisions, complete or in part, or the tables of a later state.
-    pub(crate) fn leads_on_from(&self, base: &Base) -> bool {
+    pub(crate) fn is_newer_than(&self, base: &Base) -> bool {
         let later = self.generation == base.generation && self.position() > base.position();
         later && self.end >= Revision::new(base.revision + 1, 0)
     }
@@ -282,8 +282,8 @@ impl Content {
             return Err("has records that do not match its name");
         }
         let of_table = |key: &[u8]| self.head.tables.iter().any(|table| of(table, key).is_some());
-        let sound = self.table_rows().all(|row| row.is_ok_and(|(key, _)| of_table(key)));
-        if sound { Ok(()) } else { Err("has rows that belong to no listed table") }
+        let valid = self.table_rows().all(|row| row.is_ok_and(|(key, _)| of_table(key)));
+        if valid { Ok(()) } else { Err("has rows that belong to no listed table") }
     }
 
     /// The records in order, as pairs of key and value in etcd's form.
@@ -337,7 +337,7 @@ impl RecordsHash {
     }
 
     /// Whether equal records would result in the hash of `segment`.
-    pub(crate) fn can_tell(&self, segment: &Segment) -> bool {
+    pub(crate) fn is_comparable_to(&self, segment: &Segment) -> bool {
         segment.sealed != self.begin.is_empty() && segment.hash.starts_with(&self.begin)
     }
 

@@ -22,9 +22,9 @@ use crate::timelines::live::{Live, follows};
 
 /// A segment ends with the record that makes its rows reach this size in bytes. Writers and readers hold a segment in
 /// memory.
-const FULL: usize = 8 << 20;
+const MAX_SEGMENT_BYTES: usize = 8 << 20;
 /// Number of own segments that a writer remembers, to detect other writers.
-const OWN: usize = 64;
+const REMEMBERED_SEGMENTS: usize = 64;
 /// Number of attempts to write a segment before the repository is considered broken.
 const ATTEMPTS: u32 = 2;
 
@@ -68,7 +68,7 @@ impl Checkpoint {
         let is_there = |own: &Segment| {
             catalog.segments().iter().any(|there| there.position() == own.position() && there.object() == own.object())
         };
-        latest.revision >= self.revision && self.recent.iter().filter(|own| own.leads_on_from(newest)).all(is_there)
+        latest.revision >= self.revision && self.recent.iter().filter(|own| own.is_newer_than(newest)).all(is_there)
     }
 }
 
@@ -106,7 +106,7 @@ impl Archive {
         // If the newest base was made while nothing was archived, it hides a gap before it, which can still be filled.
         let earlier = match catalog.chain_before(newest) {
             Some(earlier) => earlier.segments.last().map(|last| (earlier.end, last.index)),
-            None => catalog.twin_of(newest).map(|twin| (catalog.chain(twin).end, twin.index)),
+            None => catalog.concurrent_first_base(newest).map(|twin| (catalog.chain(twin).end, twin.index)),
         };
         if let Some((from, earlier_index)) = earlier {
             index = index.min(earlier_index);
@@ -123,7 +123,7 @@ impl Archive {
             pending: None,
             tables: None,
             is_stopping: false,
-            full: FULL,
+            full: MAX_SEGMENT_BYTES,
             own: VecDeque::new(),
             mark,
             found: (chain.end.main - 1, catalog.end_of(newest).time_ms()),
@@ -211,7 +211,7 @@ impl Archive {
         let mut part = begin(self.at);
         for record in records {
             let (revision, tombstone, payload) = record.map_err(|error| Error::Source(std::io::Error::other(error)))?;
-            if !part.goes_on_with(revision) {
+            if !part.continues_with(revision) {
                 return Err(gone(part.next.main));
             }
             if part.rows.len() >= self.full {
@@ -221,7 +221,7 @@ impl Archive {
             part.push(revision, tombstone, &payload, time_of).map_err(Error::Source)?;
         }
         let end = Revision::new(source.revision() + 1, 0);
-        if !part.goes_on_with(end) {
+        if !part.continues_with(end) {
             return Err(gone(part.next.main));
         }
         let changed = self.changed(source)?;
@@ -287,7 +287,7 @@ impl Archive {
                     written.segments += 1;
                     written.bytes += object.len() as u64;
                     self.own.extend(self.pending.take().map(|done| done.segment));
-                    if self.own.len() > OWN {
+                    if self.own.len() > REMEMBERED_SEGMENTS {
                         self.mark = self.own.pop_front().map_or(self.mark, |first| first.position());
                     }
                     return Ok(());
@@ -371,7 +371,7 @@ impl Part {
     }
 
     /// Whether there is no gap before `revision`.
-    fn goes_on_with(&self, revision: Revision) -> bool {
+    fn continues_with(&self, revision: Revision) -> bool {
         follows(self.next, revision)
     }
 

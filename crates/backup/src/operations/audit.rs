@@ -13,7 +13,7 @@ use crate::format::chunk::{self, Name};
 use crate::format::encrypt;
 use crate::format::manifest::{self, Base, ChunkRef};
 use crate::format::segment::{Links, Segment};
-use crate::repository::catalog::{Catalog, place_of};
+use crate::repository::catalog::{Catalog, generation_and_revision};
 use crate::repository::{Progress, Repository};
 use crate::storage::objects::{Listed, batches};
 use crate::timelines::site::Site;
@@ -117,7 +117,9 @@ impl Repository {
         let (mut bases, findings) = self.bases()?;
         segments.retain(|segment| is_meant(segment.generation));
         bases.retain(|base| is_meant(base.generation));
-        audit.findings.extend(findings.into_iter().filter(|one| place_of(one).is_none_or(|(of, _)| is_meant(of))));
+        audit
+            .findings
+            .extend(findings.into_iter().filter(|one| generation_and_revision(one).is_none_or(|(of, _)| is_meant(of))));
         let catalog = Catalog::new(bases.clone(), segments);
         let what =
             || "cannot be restored: no base leads to it, because an earlier segment or base backup is missing".into();
@@ -148,8 +150,8 @@ impl Repository {
             }
             audit.findings.extend(lost);
         }
-        let mut told = BTreeSet::new();
-        audit.findings.retain(|finding| told.insert(finding.object.clone()));
+        let mut reported = BTreeSet::new();
+        audit.findings.retain(|finding| reported.insert(finding.object.clone()));
         Ok(audit)
     }
 
@@ -193,8 +195,8 @@ fn lost(catalog: &Catalog) -> Option<Finding> {
             others().map(|(other, _)| other).filter(|next| next.revision > first).min_by_key(|next| next.revision);
         // What a shadow has missed was never here.
         let next = next.filter(|next| next.missed_until < first).map(|next| next.revision);
-        let goes_on = archived().any(|(other, _)| other.generation == base.generation && other.revision > first);
-        gaps.extend(next.filter(|_| !is_there && goes_on).map(|next| (first, next - 1)));
+        let continues = archived().any(|(other, _)| other.generation == base.generation && other.revision > first);
+        gaps.extend(next.filter(|_| !is_there && continues).map(|next| (first, next - 1)));
     }
     let (first, last) = gaps.first()?;
     let more = match gaps.len() {

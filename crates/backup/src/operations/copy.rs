@@ -16,7 +16,7 @@ use crate::operations::expiry::OldChunks;
 use crate::operations::prune::newest_of_each;
 use crate::policy::retention::Retention;
 use crate::repository::catalog::Catalog;
-use crate::repository::lock::{Role, Turn};
+use crate::repository::lock::{RepositoryLock, Role};
 use crate::repository::record::{self, claim_of};
 use crate::repository::{Progress, Repository};
 use crate::storage::objects::batches;
@@ -94,7 +94,7 @@ impl Repository {
                        they are, or add this URL to the members' --backup-repo";
             return Err(Error::Url { url: to.url().into(), why: why.into() });
         }
-        let mut turn = to.enter(Role::Writer)?;
+        let mut guard = to.enter(Role::Writer)?;
         to.is_still_ours()?;
         self.copy_records(to)?;
         let mut copied = Copied { findings, ..Copied::default() };
@@ -104,11 +104,11 @@ impl Repository {
         let pruned_there = if keep.is_some() { to.pruned()? } else { BTreeSet::new() };
         let is_wanted = |base: &Base| wanted.contains(&base.id) && !pruned_there.contains(&base.id);
         let (wanted, omitted): (Vec<Base>, Vec<Base>) = bases.into_iter().partition(is_wanted);
-        self.copy_bases(&wanted, omitted, now_ms, &mut turn, &mut copied, progress)?;
+        self.copy_bases(&wanted, omitted, now_ms, &mut guard, &mut copied, progress)?;
         let starts: Vec<&Base> = wanted.iter().filter(|base| with_archive.contains(&base.id)).collect();
-        let needed = |segment: &Segment| starts.iter().any(|base| segment.leads_on_from(base));
+        let needed = |segment: &Segment| starts.iter().any(|base| segment.is_newer_than(base));
         let afters =
-            self.copy_segments(segments.into_iter().filter(needed).collect(), &mut turn, &mut copied, progress)?;
+            self.copy_segments(segments.into_iter().filter(needed).collect(), &mut guard, &mut copied, progress)?;
         copied.findings.extend(catalog.gap().into_iter().chain(broken_links(&catalog, &afters)));
         Ok(copied)
     }
@@ -167,26 +167,26 @@ impl Repository {
         bases: &[Base],
         omitted: Vec<Base>,
         now_ms: u64,
-        turn: &mut Turn<'_>,
+        guard: &mut RepositoryLock<'_>,
         copied: &mut Copied,
         progress: &Progress<'_>,
     ) -> Result<(), Error> {
-        let to = turn.repository;
+        let to = guard.repository;
         let (there, damaged) = to.bases()?;
         let mut there: HashSet<String> = there.into_iter().map(|base| base.id).collect();
         let listed = to.chunks()?;
         let mut old = OldChunks::among(&listed, now_ms);
         let new = bases.iter().filter(|base| !there.contains(&base.id));
         for base in new.chain(newest_of_each(bases).into_values()) {
-            old.renew(self.known_chunks(base)?.iter(), turn)?;
+            old.renew(self.known_chunks(base)?.iter(), guard)?;
         }
         let listed: HashSet<Name> = listed.into_iter().map(|(name, _)| name).collect();
         let mut good = HashSet::new();
         for base in bases {
             let object = manifest::object(&base.id);
-            let outcome = self.copy_chunks(base, &listed, &mut good, turn, copied, progress).and_then(|()| {
+            let outcome = self.copy_chunks(base, &listed, &mut good, guard, copied, progress).and_then(|()| {
                 if !there.contains(&base.id) {
-                    put_and_read(turn, vec![(object.clone(), self.objects.get(&object, MANIFEST_LIMIT)?)])?;
+                    put_and_read(guard, vec![(object.clone(), self.objects.get(&object, MANIFEST_LIMIT)?)])?;
                     copied.repaired.extend(damaged.iter().find(|finding| finding.object == object).cloned());
                     there.insert(base.id.clone());
                     copied.bases.push(base.clone());
@@ -217,18 +217,18 @@ impl Repository {
         base: &Base,
         listed: &HashSet<Name>,
         good: &mut HashSet<Name>,
-        turn: &mut Turn<'_>,
+        guard: &mut RepositoryLock<'_>,
         copied: &mut Copied,
         progress: &Progress<'_>,
     ) -> Result<(), Error> {
-        let to = turn.repository;
+        let to = guard.repository;
         let mut needed = self.needed_by(base)?;
         needed.retain(|chunk| !good.contains(&chunk.sha256));
         let (there, mut new): (Vec<ChunkRef>, Vec<ChunkRef>) =
             needed.iter().partition(|chunk| listed.contains(&chunk.sha256));
         let damaged = to.check(&there, &mut |bytes| {
             progress(bytes);
-            turn.go_on()
+            guard.keep_alive()
         })?;
         new.extend(there.iter().filter(|chunk| damaged.iter().any(|finding| finding.object == chunk.object())));
         for some in batches(&new, |chunk| chunk.len) {
@@ -241,7 +241,7 @@ impl Repository {
                 progress(chunk.len);
                 objects.push((chunk.object(), object));
             }
-            put_and_read(turn, objects)?;
+            put_and_read(guard, objects)?;
         }
         // Those that were there may be from a writer that has not finished its base.
         to.objects.sync_folder("chunk")?;
@@ -254,16 +254,16 @@ impl Repository {
     fn copy_segments(
         &self,
         mut segments: Vec<Segment>,
-        turn: &mut Turn<'_>,
+        guard: &mut RepositoryLock<'_>,
         copied: &mut Copied,
         progress: &Progress<'_>,
     ) -> Result<HashMap<String, u64>, Error> {
-        let (to, mut afters) = (turn.repository, HashMap::new());
+        let (to, mut afters) = (guard.repository, HashMap::new());
         let listed: BTreeSet<String> = to.segments()?.iter().map(Segment::object).collect();
         // In this order, the copied archive never has a gap.
         segments.sort_by_key(Segment::position);
         for some in batches(&segments, |segment| segment.bytes) {
-            turn.go_on()?;
+            guard.keep_alive()?;
             let (there, mut new): (Vec<&Segment>, Vec<&Segment>) =
                 some.iter().partition(|segment| listed.contains(&segment.object()));
             for (segment, read) in there.iter().zip(to.read_checked(&there, &mut afters)) {
@@ -284,7 +284,7 @@ impl Repository {
             progress(some.iter().map(|segment| segment.bytes).sum());
             copied.segments += objects.len();
             copied.bytes += objects.iter().map(|(_, object)| object.len() as u64).sum::<u64>();
-            put_and_read(turn, objects)?;
+            put_and_read(guard, objects)?;
         }
         Ok(afters)
     }
@@ -303,9 +303,9 @@ impl Repository {
     }
 }
 
-fn put_and_read(turn: &mut Turn<'_>, objects: Vec<(String, Bytes)>) -> Result<(), Error> {
-    turn.go_on()?;
-    let to = turn.repository;
+fn put_and_read(guard: &mut RepositoryLock<'_>, objects: Vec<(String, Bytes)>) -> Result<(), Error> {
+    guard.keep_alive()?;
+    let to = guard.repository;
     let names: Vec<String> = objects.iter().map(|(name, _)| name.clone()).collect();
     to.objects.put_all(objects.clone())?;
     for ((name, wanted), found) in objects.iter().zip(to.objects.get_all(&names, chunk::MAX_LEN)) {

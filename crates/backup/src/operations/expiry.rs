@@ -9,7 +9,7 @@ use crate::error::{Error, Finding};
 use crate::format::chunk::{self, Name};
 use crate::format::manifest::{ChunkRef, MANIFEST_LIMIT, REPO};
 use crate::repository::catalog::{Catalog, Run};
-use crate::repository::lock::Turn;
+use crate::repository::lock::RepositoryLock;
 use crate::repository::{Head, RENEWAL_AGE_MS, Repository, record};
 use crate::storage::objects::{Listed, Objects, batches};
 use crate::timelines::site::{CHOICES, Site, cluster_folders};
@@ -30,29 +30,29 @@ impl OldChunks {
     pub(super) fn renew<'c>(
         &mut self,
         needed: impl Iterator<Item = &'c ChunkRef>,
-        turn: &mut Turn<'_>,
+        guard: &mut RepositoryLock<'_>,
     ) -> Result<(), Error> {
         let old: Vec<&ChunkRef> = needed.filter(|chunk| self.0.remove(&chunk.sha256)).collect();
         for some in batches(&old, |chunk| chunk.len) {
-            turn.go_on()?;
+            guard.keep_alive()?;
             let names = some.iter().map(|chunk| chunk.object()).collect();
-            rewrite(&turn.repository.objects, names, |at, stored| some[at].check(stored).is_ok())?;
+            rewrite(&guard.repository.objects, names, |at, stored| some[at].check(stored).is_ok())?;
         }
         Ok(())
     }
 }
 
-/// Writes those objects again that `is_sound` accepts. It gets their position in `names`.
-fn rewrite(objects: &Objects, names: Vec<String>, is_sound: impl Fn(usize, &[u8]) -> bool) -> Result<(), Error> {
-    let mut sound = Vec::new();
+/// Writes those objects again that `is_valid` accepts. It gets their position in `names`.
+fn rewrite(objects: &Objects, names: Vec<String>, is_valid: impl Fn(usize, &[u8]) -> bool) -> Result<(), Error> {
+    let mut valid = Vec::new();
     for (at, (stored, name)) in objects.get_all(&names, chunk::MAX_LEN).into_iter().zip(names).enumerate() {
         match stored {
-            Ok(stored) if is_sound(at, &stored) => sound.push((name, stored)),
+            Ok(stored) if is_valid(at, &stored) => valid.push((name, stored)),
             Err(error) if !error.is_damage() => return Err(error),
             Ok(_) | Err(_) => {}
         }
     }
-    objects.put_all(sound)
+    objects.put_all(valid)
 }
 
 impl Site {

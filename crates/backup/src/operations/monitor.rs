@@ -51,8 +51,8 @@ enum Listing {
 impl Listing {
     fn bases_of(timeline: &Timeline) -> Self {
         let catalog = &timeline.catalog;
-        let sound = catalog.bases().iter().map(|base| manifest::object(&base.id));
-        let known = sound.chain(catalog.findings().iter().map(|finding| finding.object.clone())).collect();
+        let valid = catalog.bases().iter().map(|base| manifest::object(&base.id));
+        let known = valid.chain(catalog.findings().iter().map(|finding| finding.object.clone())).collect();
         Self::Bases { generation: timeline.generation, from: catalog.newest().map_or(0, |base| base.revision), known }
     }
 
@@ -69,7 +69,7 @@ impl Listing {
             Self::Bases { generation, from, known } => {
                 let listed = objects.list_after("base", &format!("base/{from:012}"), NAMES)?;
                 let new = listed.iter().filter(|object| !known.contains(&object.name));
-                new.filter_map(|object| manifest::place_of(manifest::id_of(&object.name)?))
+                new.filter_map(|object| manifest::generation_and_revision(manifest::id_of(&object.name)?))
                     .any(|(of, _)| of == *generation)
             }
             Self::Segments { generation, last } => {

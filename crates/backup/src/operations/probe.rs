@@ -29,7 +29,7 @@ impl Repository {
     /// # Errors
     /// `Url` and `Thread`. Missing capabilities are not errors.
     pub fn probe(url: &str) -> Result<Vec<Ability>, Error> {
-        Ok(Probe::run(Objects::open_anew(url, true)?))
+        Ok(Probe::run(Objects::open_uncached(url, true)?))
     }
 
     /// Reads the lifecycle rules of a bucket. Returns a failed test if one of them deletes backups. `abilities`: the
@@ -153,7 +153,7 @@ impl Probe {
     }
 
     fn create_if_absent(&self) -> Result<(), String> {
-        if self.objects.keeps_conditions().map_err(message)? {
+        if self.objects.supports_conditional_writes().map_err(message)? {
             return Ok(());
         }
         Err("conditional writes (such as If-None-Match) are not supported; backups work, and restoring a member takes a few seconds longer"

@@ -18,7 +18,7 @@ use crate::format::chunk::Name;
 use crate::format::manifest::{self, Base, ChunkRef, REPO};
 use crate::format::segment::Segment;
 use crate::policy::retention::Retention;
-use crate::repository::lock::{Role, Turn};
+use crate::repository::lock::{RepositoryLock, Role};
 use crate::repository::{Progress, Repository};
 use crate::storage::objects::Listed;
 use crate::timelines::site::Site;
@@ -57,7 +57,7 @@ impl Pruning {
     }
 
     /// Objects that were to go are still there.
-    fn stay<'o>(&mut self, objects: impl Iterator<Item = &'o Listed>) {
+    fn count_undeleted<'o>(&mut self, objects: impl Iterator<Item = &'o Listed>) {
         let bytes: u64 = objects.map(|object| object.bytes).sum();
         self.bytes -= bytes;
         self.left_bytes += bytes;
@@ -143,13 +143,13 @@ impl Repository {
                 return Err(Error::Damaged { object: finding.object, what });
             }
         }
-        let (turn, early) = self.enter_to_prune(&first)?;
+        let (guard, early) = self.enter_to_prune(&first)?;
         let plan = self.plan(scope)?;
         if newest_of_each(&plan.pruning.kept) != newest_of_each(&first.pruning.kept) {
             let (by, until) = ("a backup that was just written", "the next pruning".into());
             return Err(Error::Busy { by, until });
         }
-        Ok(self.carry_out(plan, turn)?.and(early))
+        Ok(self.carry_out(plan, guard)?.and(early))
     }
 
     /// Removes all bases and segments of a generation, or only plans that.
@@ -158,21 +158,25 @@ impl Repository {
         if !apply {
             return Ok(first.pruning);
         }
-        let (turn, early) = self.enter_to_prune(&first)?;
-        Ok(self.carry_out(self.plan(Scope::Remove { generation })?, turn)?.and(early))
+        let (guard, early) = self.enter_to_prune(&first)?;
+        Ok(self.carry_out(self.plan(Scope::Remove { generation })?, guard)?.and(early))
     }
 
     /// Takes the lock, and returns what had to be deleted for that.
-    fn enter_to_prune(&self, plan: &Plan) -> Result<(Turn<'_>, Pruning), Error> {
-        let (turn, deleted) = self.with_room(plan, || self.enter(Role::Pruner))?;
+    fn enter_to_prune(&self, plan: &Plan) -> Result<(RepositoryLock<'_>, Pruning), Error> {
+        let (guard, deleted) = self.retry_freeing_space(plan, || self.enter(Role::Pruner))?;
         let bytes = plan.objects[..deleted].iter().map(|segment| segment.bytes).sum();
-        Ok((turn, Pruning { segments: deleted, bytes, ..Pruning::default() }))
+        Ok((guard, Pruning { segments: deleted, bytes, ..Pruning::default() }))
     }
 
     /// Runs `write`, and deletes some of the plan's segments whenever that finds the repository full: no writer and no
     /// base relies on them. Also returns their number.
-    fn with_room<T>(&self, plan: &Plan, mut write: impl FnMut() -> Result<T, Error>) -> Result<(T, usize), Error> {
-        let (mut batches, mut deleted) = (plan.objects[..plan.pruning.segments].chunks(DELETED_AT_ONCE), 0);
+    fn retry_freeing_space<T>(
+        &self,
+        plan: &Plan,
+        mut write: impl FnMut() -> Result<T, Error>,
+    ) -> Result<(T, usize), Error> {
+        let (mut batches, mut deleted) = (plan.objects[..plan.pruning.segments].chunks(DELETE_BATCH), 0);
         loop {
             let written = write();
             let (Err(Error::Full { .. }), Some(batch)) = (&written, batches.next()) else {
@@ -186,38 +190,38 @@ impl Repository {
         }
     }
 
-    fn carry_out(&self, mut plan: Plan, mut turn: Turn<'_>) -> Result<Pruning, Error> {
+    fn carry_out(&self, mut plan: Plan, mut guard: RepositoryLock<'_>) -> Result<Pruning, Error> {
         let (marked, removed) = (self.pruned()?, &plan.pruning.removed);
         let unmarked = removed.iter().filter(|base| !marked.contains(&base.id));
         let marks: Vec<_> = unmarked.map(|base| (format!("pruned/{}", base.id), Bytes::new())).collect();
         // Marks, manifests, chunks: after an interruption, no base counts as lost, and each listed one is whole.
-        self.with_room(&plan, || turn.go_on().and_then(|()| self.objects.put_all(marks.clone())))?;
-        turn.go_on()?;
+        self.retry_freeing_space(&plan, || guard.keep_alive().and_then(|()| self.objects.put_all(marks.clone())))?;
+        guard.keep_alive()?;
         let manifests = plan.pruning.removed.iter().map(|base| manifest::object(&base.id)).collect();
         let kept = self.objects.delete_all(manifests)?;
         plan.pruning.denied = kept.len();
-        self.spare(&mut plan, &kept)?;
+        self.keep_undeletable(&mut plan, &kept)?;
         let mut is_refused = false;
-        for some in plan.objects.chunks(DELETED_AT_ONCE) {
-            turn.go_on()?;
+        for some in plan.objects.chunks(DELETE_BATCH) {
+            guard.keep_alive()?;
             let names: Vec<String> = some.iter().map(|object| object.name.clone()).collect();
             // Without the permission to delete, the objects pile up, and so would the requests.
             let kept = if is_refused { names } else { self.objects.delete_all(names)? };
             is_refused = kept.len() == some.len();
             plan.pruning.denied += kept.len();
-            plan.pruning.stay(some.iter().filter(|object| kept.contains(&object.name)));
+            plan.pruning.count_undeleted(some.iter().filter(|object| kept.contains(&object.name)));
         }
         plan.pruning.denied += self.objects.delete_all(plan.marks)?.len();
         Ok(plan.pruning)
     }
 
     /// Lets bases be whose manifests the store keeps, with the chunks that they need.
-    fn spare(&self, plan: &mut Plan, manifests: &[String]) -> Result<(), Error> {
+    fn keep_undeletable(&self, plan: &mut Plan, manifests: &[String]) -> Result<(), Error> {
         let is_there = |base: &mut Base| manifests.contains(&manifest::object(&base.id));
         for base in plan.pruning.removed.extract_if(.., is_there).collect::<Vec<_>>() {
             let needed: HashSet<String> = self.known_chunks(&base)?.iter().map(ChunkRef::object).collect();
             let chunks: Vec<Listed> = plan.objects.extract_if(.., |object| needed.contains(&object.name)).collect();
-            plan.pruning.stay(chunks.iter());
+            plan.pruning.count_undeleted(chunks.iter());
             plan.pruning.kept.push(base);
         }
         plan.pruning.kept.sort_by_key(|base| base.time_ms);
@@ -230,7 +234,9 @@ impl Repository {
         for Finding { object, what } in findings.into_iter().filter(|finding| finding.object != REPO) {
             let id = manifest::id_of(&object).unwrap_or_default();
             match scope {
-                Scope::Remove { generation } if manifest::place_of(id).is_some_and(|place| place.0 == generation) => {
+                Scope::Remove { generation }
+                    if manifest::generation_and_revision(id).is_some_and(|place| place.0 == generation) =>
+                {
                     damaged.push(object);
                 }
                 _ => {
@@ -270,7 +276,7 @@ impl Repository {
                 let new: HashSet<Name> = names.filter(|name| !needed.contains(name)).collect();
                 // The segments between this base and the next one.
                 let mut has_segments = is_newest || at >= *leading.start() && !is_full;
-                let archived = log.iter().filter(|segment| has_segments && segment.leads_on_from(base));
+                let archived = log.iter().filter(|segment| has_segments && segment.is_newer_than(base));
                 let mut archived: u64 = archived.map(|segment| segment.bytes).sum();
                 let bytes = new.iter().filter_map(|name| sizes.get(name)).sum::<u64>();
                 is_full |= max_bytes > 0 && own_bytes + bytes + archived > max_bytes && !is_newest;
@@ -280,7 +286,7 @@ impl Repository {
                 if must_stay || !is_full {
                     needed.extend(new);
                     own_bytes += bytes + archived;
-                    log.retain(|segment| !(has_segments && segment.leads_on_from(base)));
+                    log.retain(|segment| !(has_segments && segment.is_newer_than(base)));
                     kept.insert(base.id.clone());
                 }
             }
@@ -324,7 +330,7 @@ pub(crate) fn newest_of_each(bases: &[Base]) -> BTreeMap<u64, &Base> {
 }
 
 /// Number of objects that are deleted before the time is checked again.
-const DELETED_AT_ONCE: usize = 256;
+const DELETE_BATCH: usize = 256;
 
 impl Site {
     /// Deletes the backups of a timeline, or only plans that. Its record stays, for the timelines that descend from it.

@@ -161,11 +161,11 @@ impl Resolved<'_> {
             Err(error) if error.is_damage() => error,
             read => return read,
         };
-        let detours = self.timeline.catalog.detours(&self.point, &error);
+        let fallbacks = self.timeline.catalog.fallbacks(&self.point, &error);
         let (refused, usable): (Vec<Point>, Vec<Point>) =
-            detours.into_iter().partition(|other| other.has_later_tables() && !self.is_for_keys);
+            fallbacks.into_iter().partition(|other| other.has_later_tables() && !self.is_for_keys);
         for other in usable {
-            match self.check_detour(&other).and_then(|()| read(&other)) {
+            match self.check_fallback(&other).and_then(|()| read(&other)) {
                 // What is wrong with a detour says nothing about the last good state.
                 Err(error) if error.is_damage() => {}
                 read => {
@@ -188,7 +188,7 @@ impl Resolved<'_> {
 
     /// Refuses a detour that would have to guess users, roles or leases which the damaged way knows, as one through revisions
     /// that were archived again after a restart. Releases without timelines never knew them, and only get a warning.
-    fn check_detour(&self, other: &Point) -> Result<(), Error> {
+    fn check_fallback(&self, other: &Point) -> Result<(), Error> {
         if self.is_for_keys
             || self.point.base.timeline.is_empty()
             || other.segments.last() == self.point.segments.last()
@@ -236,38 +236,38 @@ fn with_last_good(point: &Point, error: Error) -> Error {
 
 /// Number of bytes written between two concurrent syncs. Without them, the disk would be idle until the end, and then
 /// have to write everything.
-const SYNCED: usize = 32 << 20;
+const SYNC_INTERVAL_BYTES: usize = 32 << 20;
 
 /// A file that another thread syncs while it is written.
-struct Steady<'s, 'f> {
+struct SyncingWriter<'s, 'f> {
     file: &'f File,
     /// How many more bytes may be written.
-    room: u64,
+    remaining_bytes: u64,
     unsynced: usize,
     scope: &'s Scope<'s, 'f>,
     syncing: Option<ScopedJoinHandle<'s, io::Result<()>>>,
 }
 
-impl Seek for Steady<'_, '_> {
+impl Seek for SyncingWriter<'_, '_> {
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
         self.file.seek(to)
     }
 }
 
-impl Write for Steady<'_, '_> {
+impl Write for SyncingWriter<'_, '_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if bytes.len() as u64 > self.room {
+        if bytes.len() as u64 > self.remaining_bytes {
             return Err(io::Error::new(io::ErrorKind::StorageFull, "not enough free disk space for the snapshot"));
         }
         // If the other thread is busy, the next one syncs this part.
-        if self.unsynced >= SYNCED && self.syncing.as_ref().is_none_or(ScopedJoinHandle::is_finished) {
+        if self.unsynced >= SYNC_INTERVAL_BYTES && self.syncing.as_ref().is_none_or(ScopedJoinHandle::is_finished) {
             self.flush()?;
             let file = self.file;
             (self.syncing, self.unsynced) = (Some(self.scope.spawn(move || file.sync_data())), 0);
         }
         let written = self.file.write(bytes)?;
         self.unsynced += written;
-        self.room -= written as u64;
+        self.remaining_bytes -= written as u64;
         Ok(written)
     }
 
@@ -293,7 +293,7 @@ fn write_file(
         std::thread::scope(|scope| {
             let steady = BufWriter::with_capacity(
                 1 << 20,
-                Steady { file: &file, room: max_bytes, unsynced: 0, scope, syncing: None },
+                SyncingWriter { file: &file, remaining_bytes: max_bytes, unsynced: 0, scope, syncing: None },
             );
             let (mut steady, exported) = repository.export_with(point, meta, steady, progress)?;
             steady.flush().and_then(|()| file.sync_all()).map(|()| exported).map_err(Error::Export)

@@ -6,9 +6,9 @@ use std::thread::{Builder, Scope, ScopedJoinHandle};
 use crate::error::Error;
 use crate::format::chunk;
 use crate::repository::Repository;
-use crate::storage::driver::AT_ONCE;
+use crate::storage::driver::MAX_CONCURRENT_REQUESTS;
 
-/// A batch ends with the chunk that makes its rows reach this size in bytes, or with [`AT_ONCE`] chunks.
+/// A batch ends with the chunk that makes its rows reach this size in bytes, or with [`MAX_CONCURRENT_REQUESTS`] chunks.
 const BATCH_BYTES: usize = 4 << 20;
 /// Number of batches in progress at which the reader of the store waits: two are compressed while one waits for its writes.
 const IN_PROGRESS: usize = 3;
@@ -34,7 +34,7 @@ impl<'s, 'r> Uploads<'s, 'r> {
     pub(super) fn push(&mut self, object: String, rows: Vec<u8>) -> Result<(), Error> {
         self.batch.push((object, rows));
         let bytes: usize = self.batch.iter().map(|(_, rows)| rows.len()).sum();
-        if bytes >= BATCH_BYTES || self.batch.len() >= AT_ONCE {
+        if bytes >= BATCH_BYTES || self.batch.len() >= MAX_CONCURRENT_REQUESTS {
             self.wait_until(IN_PROGRESS - 1)?;
             let (repository, batch) = (self.repository, std::mem::take(&mut self.batch));
             let thread = Builder::new().spawn_scoped(self.scope, move || upload(repository, batch));

@@ -18,7 +18,7 @@ use crate::repository::chunk_reader::Step;
 use crate::repository::{Progress, Repository};
 
 /// The result of verifying a base.
-pub(crate) struct Proof {
+pub(crate) struct Verification {
     pub(crate) findings: Vec<Finding>,
     /// Only valid if there are no findings.
     pub(crate) hash_kv: u32,
@@ -36,11 +36,11 @@ impl Repository {
             Ok(())
         };
         let proof = match (self.list_of(base), &base.sealed) {
-            (Ok(list), _) => self.prove(&list, base.compact_revision, &mut step)?,
+            (Ok(list), _) => self.verify_chunks(&list, base.compact_revision, &mut step)?,
             (Err(Error::NoKey { .. } | Error::WrongKey { .. }), Some(chunks)) => {
-                Proof { findings: self.check(chunks, &mut step)?, hash_kv: base.hash_kv }
+                Verification { findings: self.check(chunks, &mut step)?, hash_kv: base.hash_kv }
             }
-            (Err(error), _) => Proof { findings: vec![Finding::of(error)?], hash_kv: base.hash_kv },
+            (Err(error), _) => Verification { findings: vec![Finding::of(error)?], hash_kv: base.hash_kv },
         };
         let mut findings = proof.findings;
         if findings.is_empty() && proof.hash_kv != base.hash_kv {
@@ -57,7 +57,7 @@ impl Repository {
     ///
     /// # Errors
     /// Errors of `step`, and of the object store except for damage.
-    pub(crate) fn prove(&self, list: &List, compact: i64, step: &mut Step<'_>) -> Result<Proof, Error> {
+    pub(crate) fn verify_chunks(&self, list: &List, compact: i64, step: &mut Step<'_>) -> Result<Verification, Error> {
         let (mut findings, mut hash) = (Vec::new(), KvHash::new(compact));
         for bucket in &list.buckets {
             let records = bucket.name == "key";
@@ -77,7 +77,7 @@ impl Repository {
             }
         }
         findings.extend(hash.boundary().err());
-        Ok(Proof { findings, hash_kv: hash.finish() })
+        Ok(Verification { findings, hash_kv: hash.finish() })
     }
 }
 

@@ -12,8 +12,8 @@ use crate::format::chunk::{self, Name};
 use crate::format::manifest::{self, Base, BucketList, ChunkRef, FORMAT, List, MANIFEST_LIMIT};
 use crate::operations::expiry::OldChunks;
 use crate::operations::upload::Uploads;
-use crate::operations::verify::{self, Proof};
-use crate::repository::lock::{Role, Turn};
+use crate::operations::verify::{self, Verification};
+use crate::repository::lock::{RepositoryLock, Role};
 use crate::repository::{Progress, Repository};
 use crate::timelines::live::Live;
 
@@ -36,7 +36,7 @@ pub struct Origin {
 /// until they are used by the next base or removed by the next pruning.
 pub struct Draft<'r> {
     repository: &'r Repository,
-    turn: Turn<'r>,
+    guard: RepositoryLock<'r>,
     base: Base,
     /// Size of the chunks that were not in the repository before, as stored.
     pub new_bytes: u64,
@@ -52,7 +52,7 @@ impl Repository {
     /// `Source`; `Busy` during a pruning; `Damaged` if the data read back is different, twice in a row; and errors of the
     /// object store.
     pub fn write(&self, source: &dyn Source, origin: &Origin, progress: &Progress<'_>) -> Result<Draft<'_>, Error> {
-        let mut turn = self.enter(Role::Writer)?;
+        let mut guard = self.enter(Role::Writer)?;
         let listed = self.chunks()?;
         let mut old = OldChunks::among(&listed, origin.time_ms);
         let mut known: HashSet<Name> = listed.into_iter().map(|(name, _)| name).collect();
@@ -61,19 +61,19 @@ impl Repository {
             let (list, mut base, new_bytes) = std::thread::scope(|scope| {
                 let mut uploads = Uploads::new(scope, self);
                 let upload = &mut |object, rows| uploads.push(object, rows);
-                let (list, base) = Writer { turn: &mut turn, known: &mut known, progress, upload }.store(source)?;
+                let (list, base) = Writer { guard: &mut guard, known: &mut known, progress, upload }.store(source)?;
                 uploads.finish().map(|new_bytes| (list, base, new_bytes))
             })?;
             // Also without new chunks: the others may be from a writer that did not get this far.
             self.objects.sync_folder("chunk")?;
-            old.renew(list.chunks().chain([&base.list]), &mut turn)?;
+            old.renew(list.chunks().chain([&base.list]), &mut guard)?;
             let mut step = |bytes| {
                 progress(bytes);
-                turn.go_on()
+                guard.keep_alive()
             };
             let proof = match &base.sealed {
-                None => self.prove(&list, base.compact_revision, &mut step)?,
-                Some(chunks) => Proof {
+                None => self.verify_chunks(&list, base.compact_revision, &mut step)?,
+                Some(chunks) => Verification {
                     findings: self.check(chunks, &mut step)?,
                     hash_kv: verify::hash_kv_of(source, base.compact_revision).map_err(Error::Source)?,
                 },
@@ -97,7 +97,7 @@ impl Repository {
             (base.member, base.version) = (origin.member.clone(), origin.version.clone());
             (base.label, base.time_ms) = (origin.label.clone(), origin.time_ms);
             base.generation = origin.generation;
-            return Ok(Draft { repository: self, turn, base, new_bytes });
+            return Ok(Draft { repository: self, guard, base, new_bytes });
         }
     }
 }
@@ -131,7 +131,7 @@ impl Draft<'_> {
             None => manifest::seal(&mut self.base).map(Bytes::from).map_err(io::Error::from),
         };
         let (bytes, object) = (bytes.map_err(Error::Source)?, manifest::object(&self.base.id));
-        self.turn.go_on()?;
+        self.guard.keep_alive()?;
         repository.is_still_ours()?;
         if !self.base.label.is_empty() {
             repository.mark_labelled(&self.base)?;
@@ -145,7 +145,7 @@ impl Draft<'_> {
 }
 
 struct Writer<'w, 'r> {
-    turn: &'w mut Turn<'r>,
+    guard: &'w mut RepositoryLock<'r>,
     known: &'w mut HashSet<Name>,
     progress: &'w Progress<'w>,
     /// Takes the object name and the rows of a new chunk.
@@ -226,11 +226,11 @@ impl Writer<'_, '_> {
     }
 
     fn chunk(&mut self, rows: &[u8], last: i64) -> Result<ChunkRef, Error> {
-        let keys = &self.turn.repository.keys;
+        let keys = &self.guard.repository.keys;
         let sha256 = keys.recipients.as_ref().map_or_else(|| Name::of(rows), |to| to.name(rows));
         let chunk = ChunkRef { sha256, len: rows.len() as u64, last, sealed: keys.recipients.is_some() };
         if self.known.insert(chunk.sha256) {
-            self.turn.go_on()?;
+            self.guard.keep_alive()?;
             (self.upload)(chunk.object(), rows.to_vec())?;
         }
         (self.progress)(chunk.len);

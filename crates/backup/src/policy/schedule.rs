@@ -7,7 +7,7 @@ use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 
 /// Followers wait longer by this part of the interval, so that the leader comes first.
-const LATER: u32 = 10;
+const FOLLOWER_DELAY_DIVISOR: u32 = 10;
 
 /// When something is due.
 #[derive(Clone, Debug)]
@@ -79,7 +79,7 @@ impl Schedule {
     /// in the future comes from a wrong clock, and counts as equally far in the past.
     pub fn is_due(&self, last_ms: u64, now_ms: u64, leads: bool) -> bool {
         let last_ms = now_ms.saturating_sub(now_ms.abs_diff(last_ms));
-        let later = if leads { Duration::ZERO } else { self.interval(last_ms) / LATER };
+        let later = if leads { Duration::ZERO } else { self.interval(last_ms) / FOLLOWER_DELAY_DIVISOR };
         self.next(last_ms).is_some_and(|next| next + later.as_millis() as u64 <= now_ms)
     }
 }
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn lines_that_cannot_be_are_told() {
-        for (text, told) in [
+        for (text, expected) in [
             ("", "is not a valid cron expression"),
             ("0 4 * *", "is not a valid cron expression"),
             ("61 * * * *", "is not a valid cron expression"),
@@ -148,7 +148,7 @@ mod tests {
             ("0 4 30 2 *", "never matches any date"),
         ] {
             let error = Schedule::cron(text).map(drop).expect_err(text);
-            assert!(error.contains(told), "{text}: {error}");
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 }

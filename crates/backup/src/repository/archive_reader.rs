@@ -155,7 +155,7 @@ impl Repository {
         segment: &Segment,
     ) -> Result<Option<&'c Base>, Error> {
         let next = catalog.bases().iter().find(|base| base.index > known.index);
-        let Some(next) = next.filter(|next| next.revision == known.revision && segment.leads_on_from(next)) else {
+        let Some(next) = next.filter(|next| next.revision == known.revision && segment.is_newer_than(next)) else {
             return Ok(None);
         };
         Ok((!self.has_same_tables(known, next)?).then_some(next))

@@ -24,7 +24,7 @@ pub struct Catalog {
 }
 
 /// Maximum time between two first bases, made by members that did not know of each other's.
-const TWINS_MS: u64 = 60_000;
+const CONCURRENT_BASES_MS: u64 = 60_000;
 
 /// A range of revisions, all of which can be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,14 +77,14 @@ impl Catalog {
     /// The generations of which there is any base or segment.
     pub fn generations(&self) -> BTreeSet<u64> {
         let (bases, segments) = (self.bases.iter(), self.segments.iter());
-        let lost = self.findings.iter().filter_map(|finding| Some(place_of(finding)?.0));
+        let lost = self.findings.iter().filter_map(|finding| Some(generation_and_revision(finding)?.0));
         bases.map(|base| base.generation).chain(segments.map(|segment| segment.generation)).chain(lost).collect()
     }
 
     /// The part that belongs to one generation.
     #[must_use]
     pub fn of_generation(&self, generation: u64) -> Self {
-        let concerns = |finding: &&Finding| place_of(finding).is_none_or(|(of, _)| of == generation);
+        let concerns = |finding: &&Finding| generation_and_revision(finding).is_none_or(|(of, _)| of == generation);
         Self {
             bases: self.bases.iter().filter(|base| base.generation == generation).cloned().collect(),
             segments: self.segments.iter().filter(|segment| segment.generation == generation).cloned().collect(),
@@ -155,7 +155,7 @@ impl Catalog {
 
     /// Other ways to the keys of a state that `error` has kept from being read: from earlier bases, and for the commit of
     /// a revision, from later bases of that very revision. See [`Point::has_later_tables`].
-    pub(crate) fn detours(&self, point: &Point, error: &Error) -> Vec<Point> {
+    pub(crate) fn fallbacks(&self, point: &Point, error: &Error) -> Vec<Point> {
         let own = self.bases.iter().filter(|base| base.generation == point.base.generation).collect::<Vec<_>>();
         let Some(at) = own.iter().position(|base| base.id == point.base.id) else { return Vec::new() };
         // Earlier bases need the same part of the archive.
@@ -169,7 +169,7 @@ impl Catalog {
     pub(crate) fn last_ms(&self) -> u64 {
         let bases = self.bases.iter().map(|base| base.time_ms);
         // Other segments may be pruned, which must not change the result.
-        let later = self.segments.iter().filter(|segment| self.newest().is_none_or(|base| segment.leads_on_from(base)));
+        let later = self.segments.iter().filter(|segment| self.newest().is_none_or(|base| segment.is_newer_than(base)));
         bases.chain(later.map(|segment| segment.time_ms)).max().unwrap_or(0)
     }
 
@@ -197,10 +197,10 @@ impl Catalog {
     }
 
     /// The first base of a cluster, if `base` was made moments later, because two members each made the first one.
-    pub(crate) fn twin_of(&self, base: &Base) -> Option<&Base> {
+    pub(crate) fn concurrent_first_base(&self, base: &Base) -> Option<&Base> {
         let first = self.bases.iter().find(|other| other.generation == base.generation)?;
         let apart = base.time_ms.saturating_sub(first.time_ms);
-        (first.id != base.id && apart <= TWINS_MS).then_some(first)
+        (first.id != base.id && apart <= CONCURRENT_BASES_MS).then_some(first)
     }
 
     /// The segments that continue from `base`, which must be in this catalog.
@@ -230,7 +230,7 @@ impl Catalog {
     pub(crate) fn cut_off(&self) -> impl Iterator<Item = &Segment> {
         let ends: Vec<_> = self.bases.iter().map(|base| (base, self.chain(base).end)).collect();
         self.segments.iter().filter(move |segment| {
-            let mut before = ends.iter().filter(|(base, _)| segment.leads_on_from(base)).peekable();
+            let mut before = ends.iter().filter(|(base, _)| segment.is_newer_than(base)).peekable();
             // A new writer begins with the tables, even if a base has that very state.
             let repeats_base =
                 segment.from == segment.end && self.bases.iter().any(|base| base.position() == segment.position());
@@ -259,7 +259,7 @@ impl Catalog {
         let last_good = self.latest().ok().map(|point| point.revision);
         self.findings.iter().find(|finding| {
             let is_followed = self.bases.iter().any(|base| manifest::object(&base.previous) == finding.object);
-            place_of(finding).is_some_and(|(_, revision)| Some(revision) >= last_good && !is_followed)
+            generation_and_revision(finding).is_some_and(|(_, revision)| Some(revision) >= last_good && !is_followed)
         })
     }
 
@@ -358,16 +358,16 @@ impl Catalog {
             Some((chain.end.main - 1, chain.segments.last()?.time_ms.min(last_ms)))
         });
         let (after, before): (Vec<_>, Vec<_>) = bases.chain(ends).partition(|point| is_after(*point));
-        let told = |(revision, time): (i64, u64)| format!("revision {revision} of {}", rfc3339(time));
+        let describe = |(revision, time): (i64, u64)| format!("revision {revision} of {}", rfc3339(time));
         let known = match (before.into_iter().max(), after.into_iter().min()) {
             (None, None) => "the repository has no base".into(),
-            (Some(before), None) => format!("the last that can is {}", told(before)),
-            (None, Some(after)) => format!("the first that can is {}", told(after)),
+            (Some(before), None) => format!("the last that can is {}", describe(before)),
+            (None, Some(after)) => format!("the first that can is {}", describe(after)),
             (Some(before), Some(after)) => {
                 format!(
                     "there is a gap between {} and {}, and both of these can be restored",
-                    told(before),
-                    told(after)
+                    describe(before),
+                    describe(after)
                 )
             }
         };
@@ -377,13 +377,15 @@ impl Catalog {
     /// The highest revision that any object names, whether or not it can be restored.
     pub fn newest_revision(&self) -> i64 {
         let last = self.bases.iter().map(|base| base.revision).chain(self.segments.iter().map(Segment::last));
-        last.chain(self.findings.iter().filter_map(|finding| Some(place_of(finding)?.1))).max().unwrap_or(0)
+        last.chain(self.findings.iter().filter_map(|finding| Some(generation_and_revision(finding)?.1)))
+            .max()
+            .unwrap_or(0)
     }
 }
 
 /// The generation and revision of the base that a finding is about.
-pub(crate) fn place_of(finding: &Finding) -> Option<(u64, i64)> {
-    manifest::place_of(manifest::id_of(&finding.object)?)
+pub(crate) fn generation_and_revision(finding: &Finding) -> Option<(u64, i64)> {
+    manifest::generation_and_revision(manifest::id_of(&finding.object)?)
 }
 
 /// Whether an archive that ends at `end` and `end_index` has everything for a revision and an index.
@@ -500,11 +502,11 @@ mod tests {
         let catalog = Catalog::new(bases.to_vec(), segments);
         let latest = catalog.latest().expect("there is a base");
         let damaged = |object: &str| Error::damaged(object, "is not what was written");
-        let [other] = &catalog.detours(&latest, &damaged("chunk/00/ff"))[..] else { panic!("by way of the first") };
+        let [other] = &catalog.fallbacks(&latest, &damaged("chunk/00/ff"))[..] else { panic!("by way of the first") };
         assert_eq!((other.base.revision, other.revision, other.segments.len()), (10, 40, 3));
-        assert_eq!(catalog.detours(other, &damaged("chunk/00/ff")), []);
+        assert_eq!(catalog.fallbacks(other, &damaged("chunk/00/ff")), []);
         assert_eq!(latest.before(&damaged(&latest.segments[1].object())), Some(30));
-        assert_eq!(catalog.detours(&latest, &Error::Incomplete { what: String::new(), last_good: None }), []);
+        assert_eq!(catalog.fallbacks(&latest, &Error::Incomplete { what: String::new(), last_good: None }), []);
         assert_eq!(latest.before(&damaged("chunk/00/ff")), None);
         assert_eq!(catalog.gap(), None);
         let torn =

@@ -20,28 +20,28 @@ impl Repository {
     ///
     /// # Errors
     /// `Busy`, and errors of the object store.
-    pub(crate) fn enter(&self, role: Role) -> Result<Turn<'_>, Error> {
-        let mut turn = Turn { repository: self, role, name: String::new(), until_ms: 0 };
-        turn.announce()?;
+    pub(crate) fn enter(&self, role: Role) -> Result<RepositoryLock<'_>, Error> {
+        let mut guard = RepositoryLock { repository: self, role, name: String::new(), until_ms: 0 };
+        guard.announce()?;
         let now = RealClock::unix_millis();
         let listed = self.objects.list("busy")?;
         let done: HashSet<&str> = listed.iter().filter_map(|object| object.name.strip_prefix(DONE)).collect();
         for other in &listed {
             let Some((at_work, until_ms)) = announced(&other.name) else { continue };
             let over = until_ms + SKEW_MS < now
-                || turn_of(&other.name).is_some_and(|turn| done.contains(turn))
+                || lock_id(&other.name).is_some_and(|guard| done.contains(guard))
                 || Process::parse(&other.name).is_some_and(|process| has_left(process, &other.name));
-            if other.name != turn.name && !over && (role == Role::Pruner || at_work == Role::Pruner) {
+            if other.name != guard.name && !over && (role == Role::Pruner || at_work == Role::Pruner) {
                 let until = rfc3339(until_ms + SKEW_MS + 1000);
-                return Err(Error::Busy { by: at_work.words(), until: format!("{until} at the latest") });
+                return Err(Error::Busy { by: at_work.text(), until: format!("{until} at the latest") });
             }
         }
-        Ok(turn)
+        Ok(guard)
     }
 }
 
 /// How long an announcement is valid. If a process is killed, pruners on other machines have to wait for this long.
-const TURN_MS: u64 = 3_600_000;
+const LOCK_TTL_MS: u64 = 3_600_000;
 /// Maximum difference between the clocks of two machines.
 pub(crate) const SKEW_MS: u64 = 300_000;
 /// How often an announcement is renewed.
@@ -62,7 +62,7 @@ impl Role {
         }
     }
 
-    fn words(self) -> &'static str {
+    fn text(self) -> &'static str {
         match self {
             Self::Writer => "a backup that is being written",
             Self::Pruner => "a pruning",
@@ -81,7 +81,7 @@ fn held() -> MutexGuard<'static, BTreeSet<String>> {
 }
 
 /// What the name of an announcement has behind the role.
-fn turn_of(name: &str) -> Option<&str> {
+fn lock_id(name: &str) -> Option<&str> {
     Some(name.strip_prefix("busy/")?.split_once('-')?.1)
 }
 
@@ -94,30 +94,30 @@ fn announced(name: &str) -> Option<(Role, u64)> {
 }
 
 /// The announcement of a process, which is removed when this is dropped.
-pub(crate) struct Turn<'r> {
+pub(crate) struct RepositoryLock<'r> {
     pub(crate) repository: &'r Repository,
     role: Role,
     name: String,
     until_ms: u64,
 }
 
-impl Turn<'_> {
+impl RepositoryLock<'_> {
     /// Renews the announcement if necessary. Call this between steps of the work, before anything that must not happen
     /// concurrently.
     ///
     /// # Errors
     /// `Lapsed` if the announcement is no longer valid, and errors of the object store.
-    pub(crate) fn go_on(&mut self) -> Result<(), Error> {
+    pub(crate) fn keep_alive(&mut self) -> Result<(), Error> {
         let now = RealClock::unix_millis();
         if now > self.until_ms {
-            return Err(Error::Lapsed { seconds: TURN_MS / 1000 });
+            return Err(Error::Lapsed { seconds: LOCK_TTL_MS / 1000 });
         }
-        if now + TURN_MS < self.until_ms + RENEW_MS { Ok(()) } else { self.announce() }
+        if now + LOCK_TTL_MS < self.until_ms + RENEW_MS { Ok(()) } else { self.announce() }
     }
 
     fn announce(&mut self) -> Result<(), Error> {
-        let until_ms = RealClock::unix_millis() + TURN_MS;
-        let process = Process::own().map_or_else(|| "x".into(), Process::words);
+        let until_ms = RealClock::unix_millis() + LOCK_TTL_MS;
+        let process = Process::own().map_or_else(|| "x".into(), Process::text);
         let name = random_name(&format!("busy/{}-{until_ms}-{process}", self.role.name()));
         held().insert(name.clone());
         if let Err(error) = self.repository.objects.put(&name, Bytes::new()) {
@@ -125,27 +125,27 @@ impl Turn<'_> {
             return Err(error);
         }
         let before = std::mem::replace(&mut self.name, name);
-        self.take_back(&before);
+        self.withdraw(&before);
         self.until_ms = until_ms;
         Ok(())
     }
 
     /// Out of reach, an announcement stays, and runs out by itself.
-    fn take_back(&self, name: &str) {
+    fn withdraw(&self, name: &str) {
         if !held().remove(name) {
             return;
         }
         let objects = &self.repository.objects;
         let stays = objects.delete_all(vec![name.to_owned()]).is_ok_and(|kept| !kept.is_empty());
-        if let Some(turn) = turn_of(name).filter(|_| stays) {
-            let _runs_out = objects.put(&format!("{DONE}{turn}"), Bytes::new());
+        if let Some(guard) = lock_id(name).filter(|_| stays) {
+            let _runs_out = objects.put(&format!("{DONE}{guard}"), Bytes::new());
         }
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for RepositoryLock<'_> {
     fn drop(&mut self) {
-        self.take_back(&self.name);
+        self.withdraw(&self.name);
     }
 }
 
@@ -165,14 +165,14 @@ mod tests {
     #[test]
     fn a_turn_ends_where_nobody_may_delete() {
         let repository = Repository::open_or_create_on(Arc::new(InMemory::new()), "memory", "1").expect("new");
-        let until = RealClock::unix_millis() + TURN_MS;
+        let until = RealClock::unix_millis() + LOCK_TTL_MS;
         let put = |name: String| repository.objects.put(&name, Bytes::new()).expect("healthy");
         let enter = || repository.enter(Role::Writer).map(drop);
         put(format!("busy/pruner-{until}-x-00ff"));
         assert!(matches!(enter(), Err(Error::Busy { .. })));
         put(format!("busy/done-{until}-x-00ff"));
         enter().expect("it says that it is over");
-        put(format!("busy/pruner-{until}-{}-00ff", Process::own().expect("Linux says").words()));
+        put(format!("busy/pruner-{until}-{}-00ff", Process::own().expect("Linux says").text()));
         enter().expect("this process does nothing of the kind");
         assert!(announced("busy/pruner-1234-0a.1.2-00ff") == Some((Role::Pruner, 1234)));
     }

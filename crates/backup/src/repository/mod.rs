@@ -78,8 +78,8 @@ impl Head {
         if read.as_ref().is_none_or(|head| Self::new(&head.cluster_id, head.created_ms).sha256 != head.sha256) {
             manifest::format_of(REPO, bytes)?;
         }
-        let sound = read.filter(|head| Self::new(&head.cluster_id, head.created_ms).to_bytes() == bytes);
-        sound.ok_or_else(|| Error::damaged(REPO, "is not what was written"))
+        let valid = read.filter(|head| Self::new(&head.cluster_id, head.created_ms).to_bytes() == bytes);
+        valid.ok_or_else(|| Error::damaged(REPO, "is not what was written"))
     }
 }
 

@@ -25,7 +25,7 @@ impl Process {
         Some(Self { host, id, started: started(id)? })
     }
 
-    pub(super) fn words(self) -> String {
+    pub(super) fn text(self) -> String {
         format!("{:016x}.{}.{}", self.host, self.id, self.started)
     }
 
@@ -64,7 +64,7 @@ mod tests {
         let own = Process::own().expect("Linux says");
         let mut child = Command::new("sleep").arg("60").spawn().expect("there is a sleep");
         let other = Process { id: child.id(), started: started(child.id()).expect("it runs"), ..own };
-        let name = format!("busy/pruner-1234-{}-00ff", other.words());
+        let name = format!("busy/pruner-1234-{}-00ff", other.text());
         assert!(Process::parse(&name).is_some_and(|read| read == other && !read.is_gone()));
         child.kill().expect("it runs");
         child.wait().expect("it ends");

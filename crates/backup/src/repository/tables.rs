@@ -138,13 +138,13 @@ impl Repository {
             if is_whole || !is_exact && content.has_tables() && segment.last() == point.revision {
                 compact = compact.max(content.head.compact_revision);
                 tables.take(segment, &content);
-                leases.forget_if_told(&content);
+                leases.forget_if_recorded(&content);
             } else {
                 // A known change may rest on lost ones, as the auth switch does on the user root.
                 let changes = content.head.changes.iter().filter(|change| point.includes_change(change));
-                let (unfounded, sound): (Vec<_>, Vec<_>) =
+                let (unfounded, valid): (Vec<_>, Vec<_>) =
                     changes.partition(|change| !is_exact && AUTH.contains(&change.table.as_str()));
-                for change in sound {
+                for change in valid {
                     apply(tables.table(&change.table), change);
                 }
                 if !unfounded.is_empty() {
@@ -197,7 +197,7 @@ impl Leases {
         self.seen.extend(leases);
     }
 
-    fn forget_if_told(&mut self, content: &Content) {
+    fn forget_if_recorded(&mut self, content: &Content) {
         if content.has_table("lease") {
             self.seen.clear();
         }

@@ -48,12 +48,12 @@ impl Directory {
             source: format!("cannot list {}: {error}", path.display()).into(),
         };
         let (mut common_prefixes, mut objects) = (Vec::new(), Vec::new());
-        for entry in if_there(fs::read_dir(&path)).map_err(failed)?.into_iter().flatten() {
+        for entry in if_exists(fs::read_dir(&path)).map_err(failed)?.into_iter().flatten() {
             let entry = entry.map_err(failed)?;
             let name = entry.file_name().into_string().ok().filter(|name| !is_temporary(name));
             // What is no name of an object is not ours.
             let Some(location) = name.and_then(|name| Name::parse(format!("{folder}/{name}")).ok()) else { continue };
-            let metadata = match if_there(entry.metadata()).map_err(failed)? {
+            let metadata = match if_exists(entry.metadata()).map_err(failed)? {
                 Some(link) if link.is_symlink() => fs::metadata(entry.path()).ok(),
                 metadata => metadata,
             };
@@ -155,7 +155,7 @@ impl ObjectStore for Directory {
 }
 
 /// `None` for what does not exist, or no longer does.
-pub(crate) fn if_there<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+pub(crate) fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),
         result => result.map(Some),

@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 use tokio::runtime::{Builder, Handle, Runtime};
 
 /// Number of concurrent requests.
-pub(crate) const AT_ONCE: usize = 8;
+pub(crate) const MAX_CONCURRENT_REQUESTS: usize = 8;
 /// Number of threads that access files. Each one keeps some memory allocated for chunks.
 const FILE_THREADS: usize = 2;
 
@@ -38,7 +38,7 @@ impl Driver {
     pub(crate) fn run_batch<F: Future>(&self, count: usize, requests: F) -> F::Output {
         let mut requests = pin!(requests);
         if self.is_for_files
-            && count < AT_ONCE
+            && count < MAX_CONCURRENT_REQUESTS
             && let Some(output) = requests.as_mut().now_or_never()
         {
             return output;

@@ -193,8 +193,8 @@ mod tests {
             ("/x?identity=/nowhere", "cannot read /nowhere"),
             ("/x?region=y", "a directory takes only encrypt-to and identity"),
         ] {
-            let told = store(url, false).expect_err("wrong").to_string();
-            assert!(told.starts_with(&format!("{url}: ")) && told.contains(why), "{told}");
+            let message = store(url, false).expect_err("wrong").to_string();
+            assert!(message.starts_with(&format!("{url}: ")) && message.contains(why), "{message}");
         }
         assert!(matches!(store("/nowhere/at/all", false), Err(Error::NoRepository { .. })));
         assert!(store(&format!("{bucket}&region=eu-central-1&path-style=true"), false).is_ok());

@@ -16,15 +16,15 @@ use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions,
 use crate::error::Error;
 use crate::storage::access::sync_directory;
 use crate::storage::cloud::{Environment, SettingsFile};
-use crate::storage::directory::{NoFolderSync, if_there};
-use crate::storage::driver::{AT_ONCE, Driver};
+use crate::storage::directory::{NoFolderSync, if_exists};
+use crate::storage::driver::{Driver, MAX_CONCURRENT_REQUESTS};
 use crate::storage::headroom::Headroom;
 use crate::storage::location;
 use crate::storage::store_errors::{is_full, is_missing_bucket, is_name_taken, refuses_change, refuses_conditions};
 
 /// Limits for objects that are read together: their number, and their total size in bytes.
-const TOGETHER: usize = 8;
-const TOGETHER_BYTES: u64 = 8 << 20;
+const READ_BATCH: usize = 8;
+const READ_BATCH_BYTES: u64 = 8 << 20;
 
 /// The stores of the buckets that this process has opened: as many for each as were ever in use at once.
 static RECENT: Mutex<Vec<Recent>> = Mutex::new(Vec::new());
@@ -41,9 +41,9 @@ pub(crate) fn batches<T>(mut objects: &[T], size: impl Fn(&T) -> u64) -> impl It
         let mut bytes = 0;
         let fits = |object: &&T| {
             bytes += size(object);
-            bytes <= TOGETHER_BYTES
+            bytes <= READ_BATCH_BYTES
         };
-        let count = objects.iter().take(TOGETHER).take_while(fits).count().max(1);
+        let count = objects.iter().take(READ_BATCH).take_while(fits).count().max(1);
         let (batch, rest) = objects.split_at_checked(count)?;
         objects = rest;
         Some(batch)
@@ -89,7 +89,7 @@ impl Objects {
     /// store that is idle is used again, with its token and its connections, until a file with its settings changes.
     pub(crate) fn open(url: &str, create: bool) -> Result<Self, Error> {
         if location::folder(url).is_some() {
-            return Self::open_anew(url, create);
+            return Self::open_uncached(url, create);
         }
         let mut recent = RECENT.lock().unwrap_or_else(PoisonError::into_inner);
         let expired: Vec<Recent> =
@@ -109,7 +109,7 @@ impl Objects {
     }
 
     /// As [`Objects::open`], with the settings and credentials as they are now.
-    pub(crate) fn open_anew(url: &str, create: bool) -> Result<Self, Error> {
+    pub(crate) fn open_uncached(url: &str, create: bool) -> Result<Self, Error> {
         let driver = if location::folder(url).is_some() { Driver::for_files() } else { Driver::for_network() };
         let objects = Self::with(location::store(url, create)?, url, driver.map_err(Error::Thread)?);
         Ok(Self { directory: location::folder(url).map(PathBuf::from), ..objects })
@@ -143,7 +143,7 @@ impl Objects {
     /// Like [`Objects::get`], for several objects at a time. The results are in the order of the names.
     pub(crate) fn get_all(&self, names: &[String], limit: u64) -> Vec<Result<Bytes, Error>> {
         let gets = stream::iter(names.iter().map(|name| self.fetch(name, limit)));
-        self.driver.run_batch(names.len(), gets.buffered(AT_ONCE).collect())
+        self.driver.run_batch(names.len(), gets.buffered(MAX_CONCURRENT_REQUESTS).collect())
     }
 
     async fn fetch(&self, name: &str, limit: u64) -> Result<Bytes, Error> {
@@ -191,7 +191,7 @@ impl Objects {
     /// Makes the names of the objects in a folder durable, if it exists.
     pub(crate) fn sync_folder(&self, folder: &str) -> Result<(), Error> {
         let Some(directory) = &self.directory else { return Ok(()) };
-        let synced = if_there(File::open(directory.join(folder)))
+        let synced = if_exists(File::open(directory.join(folder)))
             .and_then(|found| found.as_ref().map_or(Ok(()), sync_directory));
         synced.map_err(|error| {
             self.failed(folder, &object_store::Error::Generic { store: "LocalFileSystem", source: error.into() })
@@ -216,7 +216,7 @@ impl Objects {
             }
             Err(self.failed(&name, &error))
         });
-        self.driver.run_batch(count, stream::iter(puts).buffer_unordered(AT_ONCE).try_collect())
+        self.driver.run_batch(count, stream::iter(puts).buffer_unordered(MAX_CONCURRENT_REQUESTS).try_collect())
     }
 
     pub(crate) fn put(&self, name: &str, bytes: Bytes) -> Result<(), Error> {
@@ -232,7 +232,7 @@ impl Objects {
     }
 
     /// Writes an object if it does not exist yet. Object stores that ignore conditions replace it, so read it to see the
-    /// result, and see [`Objects::keeps_conditions`].
+    /// result, and see [`Objects::supports_conditional_writes`].
     ///
     /// # Errors
     /// `Store`.
@@ -254,7 +254,7 @@ impl Objects {
     ///
     /// # Errors
     /// `Store`.
-    pub(crate) fn keeps_conditions(&self) -> Result<bool, Error> {
+    pub(crate) fn supports_conditional_writes(&self) -> Result<bool, Error> {
         self.driver.run(self.require_bucket())?;
         let name = random_name("busy/probe");
         // Both writes are conditional: Linux reports an existing name before it asks whether the file system has links.
@@ -338,7 +338,7 @@ impl Objects {
             }
         });
         let outcomes: Vec<Result<Option<String>, Error>> =
-            self.driver.run_batch(count, stream::iter(deletes).buffer_unordered(AT_ONCE).collect());
+            self.driver.run_batch(count, stream::iter(deletes).buffer_unordered(MAX_CONCURRENT_REQUESTS).collect());
         outcomes.into_iter().filter_map(Result::transpose).collect()
     }
 

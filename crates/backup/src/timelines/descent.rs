@@ -74,7 +74,9 @@ impl Repository {
     fn compare_last_segment(&self, catalog: &Catalog, upstream: &dyn Upstream) -> Evidence {
         let mut hash = RecordsHash::new(self.keys.recipients.as_ref());
         let last = catalog.segments().iter().rev().find(|segment| segment.from < segment.end);
-        let Some(last) = last.filter(|last| last.end.sub == 0 && hash.can_tell(last)) else { return Evidence::None };
+        let Some(last) = last.filter(|last| last.end.sub == 0 && hash.is_comparable_to(last)) else {
+            return Evidence::None;
+        };
         let Some(records) = upstream.changes(last.from.main, last.last()) else { return Evidence::None };
         for (revision, is_deletion, payload) in records.into_iter().filter(|(revision, ..)| *revision >= last.from) {
             let (key, len) = revision.to_bolt_key(is_deletion);

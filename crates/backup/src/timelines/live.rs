@@ -126,14 +126,16 @@ impl Repository {
         let recipients = self.keys.recipients.as_ref();
         let Some(newest) = catalog.newest() else { return true };
         let last = catalog.segments().last().filter(|segment| segment.position() >= newest.position());
-        last.map_or(newest.is_encrypted() == recipients.is_some(), |last| RecordsHash::new(recipients).can_tell(last))
+        last.map_or(newest.is_encrypted() == recipients.is_some(), |last| {
+            RecordsHash::new(recipients).is_comparable_to(last)
+        })
     }
 
     /// Whether the store contains exactly the records of a segment, as far as it still has them.
     fn is_segment_of(&self, segment: &Segment, live: &Live<'_>) -> Result<bool, Error> {
         let mut hash = RecordsHash::new(self.keys.recipients.as_ref());
         // A segment for other recipients has another hash. Changing the keys must not cause a gap.
-        if live.has_purged || !hash.can_tell(segment) {
+        if live.has_purged || !hash.is_comparable_to(segment) {
             return Ok(true);
         }
         // If the store no longer has the records, the writer notices that later.

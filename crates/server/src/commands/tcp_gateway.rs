@@ -142,7 +142,7 @@ async fn run(call: &Call) -> Result<(), String> {
         0 => DEFAULT_DELAY,
         nanos => Duration::from_nanos(nanos),
     };
-    tokio::spawn(revive(remotes.clone(), delay));
+    tokio::spawn(retry_inactive(remotes.clone(), delay));
     loop {
         let (accepted, seat) = listener.accept(&room).await;
         let remotes = remotes.clone();
@@ -179,7 +179,7 @@ async fn connect(address: &str) -> Result<TcpStream, String> {
 }
 
 /// Periodically tries members that did not respond.
-async fn revive(remotes: Arc<Mutex<Remotes>>, delay: Duration) {
+async fn retry_inactive(remotes: Arc<Mutex<Remotes>>, delay: Duration) {
     loop {
         tokio::time::sleep(delay).await;
         let count = remotes.lock().all.len();
@@ -227,8 +227,8 @@ pub(super) async fn found(call: &Call, ca_file: &str) -> Result<Vec<Record>, Str
         let address = format!("{}:{}", host(&record.target), record.port);
         let secured = async {
             let stream = connect(&address).await?;
-            let shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.connect(name.clone(), stream)).await;
-            shaken.map_err(|_| "TLS handshake timed out".to_owned())?.map_err(|error| error.to_string())
+            let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.connect(name.clone(), stream)).await;
+            handshake.map_err(|_| "TLS handshake timed out".to_owned())?.map_err(|error| error.to_string())
         };
         match secured.await {
             Ok(_) => good.push(record),

@@ -21,14 +21,14 @@ use crate::flags::{self, FlagKind};
 /// The flag of `up` that holds a flag of the server.
 pub const SERVER_FLAG: &str = "server-flag";
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval for checking the members.
 const INTERVAL: Duration = Duration::from_millis(200);
 /// Pause before restarting a member: the first and the longest; it doubles each time that the member ran for less than
-/// [`SOUND`].
-const RESTART: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+/// [`STABLE_UPTIME`].
+const RESTART_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
 /// A member that ran for this long counts as successfully started.
-const SOUND: Duration = Duration::from_secs(10);
+const STABLE_UPTIME: Duration = Duration::from_secs(10);
 
 struct Plan {
     members: u16,
@@ -191,19 +191,19 @@ async fn up(plan: &Plan) -> Result<(), Failure> {
         _ = terminate.recv() => return Ok(()),
     }
     stored::check_one_cluster(plan)?;
-    introduce(plan);
+    announce_ready(plan);
     loop {
         tokio::select! {
             _ = interrupt.recv() => break,
             _ = terminate.recv() => break,
-            () = tokio::time::sleep(INTERVAL) => members.look_after()?,
+            () = tokio::time::sleep(INTERVAL) => members.supervise()?,
         }
     }
     say(&format!("Stopping. The data stays in {}.", plan.dir.display()));
     Ok(())
 }
 
-fn introduce(plan: &Plan) {
+fn announce_ready(plan: &Plan) {
     let count = if plan.members == 1 { "One member is".to_owned() } else { format!("{} members are", plan.members) };
     let program = std::env::args_os().next().unwrap_or_default();
     let (program, endpoints, dir) = (program.display(), plan.endpoints(), plan.dir.display());
@@ -249,7 +249,7 @@ struct Process {
 
 impl Process {
     fn new(child: Child) -> Self {
-        Self { child, started: Instant::now(), ended: None, pause: RESTART.0 }
+        Self { child, started: Instant::now(), ended: None, pause: RESTART_BACKOFF.0 }
     }
 
     /// The exit status, if it has ended since the last call.
@@ -260,7 +260,11 @@ impl Process {
         let status = self.child.try_wait()?;
         if status.is_some() {
             self.ended = Some(Instant::now());
-            self.pause = if self.started.elapsed() > SOUND { RESTART.0 } else { (2 * self.pause).min(RESTART.1) };
+            self.pause = if self.started.elapsed() > STABLE_UPTIME {
+                RESTART_BACKOFF.0
+            } else {
+                (2 * self.pause).min(RESTART_BACKOFF.1)
+            };
         }
         Ok(status)
     }
@@ -285,11 +289,11 @@ impl Members<'_> {
                 if answered {
                     break;
                 }
-                if begin.elapsed() > PATIENCE {
+                if begin.elapsed() > READY_TIMEOUT {
                     return Err(Failure::error(format!(
                         "{} did not become ready within {} s",
                         self.plan.client_url(member),
-                        PATIENCE.as_secs()
+                        READY_TIMEOUT.as_secs()
                     ))
                     .hint(format!("its log is {}", self.plan.log(member).display())));
                 }
@@ -302,13 +306,13 @@ impl Members<'_> {
     fn all_run(&mut self) -> Result<(), Failure> {
         for member in 0..self.plan.members {
             if let Some(status) = self.all[usize::from(member)].end()? {
-                return Err(Failure::error(self.obituary(member, status)));
+                return Err(Failure::error(self.exit_message(member, status)));
             }
         }
         Ok(())
     }
 
-    fn obituary(&self, member: u16, status: ExitStatus) -> String {
+    fn exit_message(&self, member: u16, status: ExitStatus) -> String {
         let log = self.plan.log(member);
         format!("m{} exited ({status}); {} ends with: {}", member + 1, log.display(), last_line(&log))
     }
@@ -317,16 +321,16 @@ impl Members<'_> {
     ///
     /// # Errors
     /// No member is left.
-    fn look_after(&mut self) -> Result<(), Failure> {
+    fn supervise(&mut self) -> Result<(), Failure> {
         for member in 0..self.plan.members {
             let at = usize::from(member);
             if let Some(status) = self.all[at].end()? {
                 let left = self.all.iter().filter(|process| process.ended.is_none()).count();
-                let obituary = self.obituary(member, status);
+                let exit_message = self.exit_message(member, status);
                 if self.plan.restart {
-                    say(&format!("{obituary}\nRestarting it in {} s.", self.all[at].pause.as_secs()));
+                    say(&format!("{exit_message}\nRestarting it in {} s.", self.all[at].pause.as_secs()));
                 } else if left == 0 {
-                    return Err(Failure::error(obituary).hint("no member is left; --restart would start it again"));
+                    return Err(Failure::error(exit_message).hint("no member is left; --restart would start it again"));
                 } else {
                     let verdict = if 2 * left > usize::from(self.plan.members) {
                         "a majority: reads and writes go on"
@@ -334,7 +338,7 @@ impl Members<'_> {
                         "no majority: only serializable reads go on"
                     };
                     say(&format!(
-                        "{obituary}\n{left} of {} go on, {verdict}. --restart would start it again.",
+                        "{exit_message}\n{left} of {} go on, {verdict}. --restart would start it again.",
                         self.all.len()
                     ));
                 }
@@ -398,14 +402,14 @@ mod tests {
         let ended = |mut process: Process| {
             let begin = Instant::now();
             while process.end().expect("a child").is_none() {
-                assert!(begin.elapsed() < PATIENCE, "`true` ends");
+                assert!(begin.elapsed() < READY_TIMEOUT, "`true` ends");
                 std::thread::sleep(Duration::from_millis(5));
             }
             assert!(process.end().expect("a child").is_none(), "told once");
             process.pause
         };
         let start = || Process::new(Command::new("true").spawn().expect("there is such a program"));
-        assert_eq!(ended(start()), 2 * RESTART.0);
-        assert_eq!(ended(Process { pause: RESTART.1, ..start() }), RESTART.1);
+        assert_eq!(ended(start()), 2 * RESTART_BACKOFF.0);
+        assert_eq!(ended(Process { pause: RESTART_BACKOFF.1, ..start() }), RESTART_BACKOFF.1);
     }
 }

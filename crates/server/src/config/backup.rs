@@ -85,7 +85,7 @@ mod tests {
         let cron = Flags { schedule: "CRON_TZ=UTC 0 4,16 * * *", ..good };
         let line = parse(&["/backups"], cron).expect("good").expect("one").schedule;
         assert_eq!(line.interval(0), Duration::from_secs(12 * 3600));
-        for (urls, flags, told) in [
+        for (urls, flags, expected) in [
             (&["backups"][..], good, "--backup-repo: backups: a repository is a folder"),
             (&["/b"], Flags { keep: "all", ..good }, "--backup-keep: \"all\" is not a valid retention rule"),
             (&["/b"], Flags { interval: Duration::ZERO, ..good }, "--backup-interval must be >0"),
@@ -101,7 +101,7 @@ mod tests {
             ),
         ] {
             let error = parse(urls, flags).expect_err("wrong");
-            assert!(error.starts_with(told), "{error}");
+            assert!(error.starts_with(expected), "{error}");
         }
     }
 }

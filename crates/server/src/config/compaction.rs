@@ -13,7 +13,7 @@ use dolmen_cli::golang::{format_duration, parse_duration, parse_int};
 
 const HOUR: Duration = Duration::from_secs(3600);
 /// Number of checks in one period.
-const LOOKS: u32 = 10;
+const CHECKS_PER_PERIOD: u32 = 10;
 /// Interval between checks in the mode `revision`.
 const REVISION_INTERVAL: Duration = Duration::from_secs(300);
 
@@ -114,14 +114,14 @@ impl Periodic {
     }
 
     fn interval(&self) -> Duration {
-        self.period.min(HOUR) / LOOKS
+        self.period.min(HOUR) / CHECKS_PER_PERIOD
     }
 
     fn note(&mut self, revision: i64) {
         self.revisions.push_back(revision);
         // With a retention below ten nanoseconds the interval is 0.
-        let looks = self.period.as_nanos() / self.interval().as_nanos().max(1);
-        if self.revisions.len() as u128 > looks + 1 {
+        let checks = self.period.as_nanos() / self.interval().as_nanos().max(1);
+        if self.revisions.len() as u128 > checks + 1 {
             self.revisions.pop_front();
         }
     }

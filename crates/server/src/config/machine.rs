@@ -30,12 +30,13 @@ pub fn machine_config(config: &Config) -> dolmen_machine::Config {
 const TABLE_CHANGES_BYTES: usize = 8 << 20;
 
 /// Upper limit for the history in bytes when no flag sets one.
-const MOST_HISTORY: u64 = 4 << 30;
+const MAX_DEFAULT_HISTORY_BYTES: u64 = 4 << 30;
 
 fn history_bytes(config: &Config) -> u64 {
     match config.history_max_bytes {
         _ if config.history_keep.is_zero() => 0,
-        0 => Disk::of(&config.data_dir).map_or(MOST_HISTORY, |disk| MOST_HISTORY.min(disk.total / 10)),
+        0 => Disk::of(&config.data_dir)
+            .map_or(MAX_DEFAULT_HISTORY_BYTES, |disk| MAX_DEFAULT_HISTORY_BYTES.min(disk.total / 10)),
         given => given,
     }
 }

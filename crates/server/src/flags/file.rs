@@ -10,7 +10,7 @@ use std::io::Read as _;
 use dolmen_cli::golang;
 
 use crate::flags::libyaml::SyntaxError;
-use crate::flags::old::{Now, find_old};
+use crate::flags::old::{Replacement, find_old};
 use crate::flags::values::{Severity, Values};
 use crate::flags::yaml::{self, Entry, Map, Value};
 use crate::flags::{CLIENT_ALLOWED_CN, Flag, FlagKind, all, find};
@@ -108,7 +108,7 @@ const SECTIONS: &[(&str, &str, Keys)] = &[
 ];
 
 /// Keys that etcd reads as text and parses itself. Its errors name a different type for them.
-const TAKEN_APART: &[&str] = &[
+const TEXT_KEYS: &[&str] = &[
     "listen-peer-urls",
     "listen-client-urls",
     "listen-client-http-urls",
@@ -179,7 +179,7 @@ pub fn parse(text: &str) -> Result<Values, String> {
     match &document.root {
         Value::Null => return Ok(reader.values),
         Value::Map(top) => reader.section("", top)?,
-        other => return Err(unfit(other, "value", "embed.configYAML")),
+        other => return Err(unmarshal_error(other, "value", "embed.configYAML")),
     }
     let mut values = reader.values;
     // A file that sets where to listen but not what to advertise keeps the default; on the command line that is an
@@ -263,7 +263,7 @@ impl Reader {
                 }
                 other => {
                     let name = inner.rsplit('.').next().unwrap_or(inner);
-                    return Err(unfit(other, &field(path, name), section_type(inner)));
+                    return Err(unmarshal_error(other, &field(path, name), section_type(inner)));
                 }
             }
         }
@@ -365,16 +365,16 @@ fn advice(path: &str, key: &str) -> Option<String> {
     // No key is this long, and comparing takes time.
     let key: String = key.trim().chars().take(64).map(|c| if c == '_' { '-' } else { c }).collect();
     match find_old(&key).filter(|_| path.is_empty()) {
-        Some(Now::Flag(name)) => return Some(format!("it is now called {name:?}")),
-        Some(Now::Gate(gate)) => return Some(format!("use \"feature-gates: {gate}=true\"")),
-        Some(Now::Gone(_, why)) => return Some(why.to_owned()),
+        Some(Replacement::Flag(name)) => return Some(format!("it is now called {name:?}")),
+        Some(Replacement::Gate(gate)) => return Some(format!("use \"feature-gates: {gate}=true\"")),
+        Some(Replacement::Gone(_, why)) => return Some(why.to_owned()),
         None => {}
     }
     let distance = |name: &str| dolmen_cli::distance(&key, name);
     let here = keys(path).map(|(key, flag)| (distance(key).min(distance(flag.name)), key));
     let sections = SECTIONS.iter().map(|(section, ..)| section.rsplit_once('.').unwrap_or(("", section)));
     let sections = sections.filter(|(outer, _)| *outer == path).map(|(_, name)| (distance(name), name));
-    let (slips, nearest) = here.chain(sections).min()?;
+    let (edits, nearest) = here.chain(sections).min()?;
     let paths = std::iter::once("").chain(SECTIONS.iter().map(|(path, ..)| *path));
     let everywhere = paths.flat_map(|path| keys(path).map(move |(key, flag)| (path, key, flag)));
     let elsewhere: Vec<String> = everywhere
@@ -384,11 +384,11 @@ fn advice(path: &str, key: &str) -> Option<String> {
             _ => format!("{key:?} in the section {path:?}"),
         })
         .collect();
-    if slips > 0 && !elsewhere.is_empty() {
+    if edits > 0 && !elsewhere.is_empty() {
         return Some(format!("did you mean {}?", elsewhere.join(" or ")));
     }
     // Short names allow fewer differences.
-    let is_near = slips <= if key.len() < 6 { 1 } else { 2 };
+    let is_near = edits <= if key.len() < 6 { 1 } else { 2 };
     (is_near || OWN_SECTIONS.contains(&path)).then(|| format!("did you mean {nearest:?}?"))
 }
 
@@ -457,7 +457,7 @@ fn wrong_type(value: &Value, path: &str, key: &str, flag: &Flag, wanted: &str) -
         FlagKind::List if is_own(flag) => "a path or URL, or a list of them",
         _ if flag.name == "backup-keep" => "a string such as within=48h,daily=14",
         _ if is_own(flag) => "a string in quotes",
-        _ => return unfit(value, &field(path, key), wanted),
+        _ => return unmarshal_error(value, &field(path, key), wanted),
     };
     format!("invalid value for {}: expected {expected}", dotted(path, key))
 }
@@ -472,12 +472,12 @@ fn field(path: &str, key: &str) -> String {
     let (_, own) = section_type(path).split_once('.').unwrap_or_default();
     let whole = dotted(path, key);
     let top = whole.split('.').next().unwrap_or_default();
-    let around = if TAKEN_APART.contains(&top) { "configJSON" } else { "Config" };
+    let around = if TEXT_KEYS.contains(&top) { "configJSON" } else { "Config" };
     format!("struct field {own}.{around}.{whole}")
 }
 
 /// Go's words for a value of the wrong type.
-fn unfit(value: &Value, into: &str, wanted: &str) -> String {
+fn unmarshal_error(value: &Value, into: &str, wanted: &str) -> String {
     let found = match value {
         Value::Null => "null".to_owned(),
         Value::Bool(..) => "bool".to_owned(),

@@ -7,7 +7,7 @@ use crate::flags::{Flag, FlagKind, find};
 
 /// The replacement of an old flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Now {
+pub enum Replacement {
     /// A flag with another name.
     Flag(&'static str),
     /// A feature gate.
@@ -83,7 +83,7 @@ pub fn drops_v2(name: &str, value: &str) -> bool {
 }
 
 /// etcd's warnings for flags that still exist in etcd 3.7.
-const ENDING: &[(&str, &str)] = &[
+const DEPRECATED: &[(&str, &str)] = &[
     ("max-snapshots", "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8."),
     (
         "v2-deprecation",
@@ -93,22 +93,22 @@ const ENDING: &[(&str, &str)] = &[
 
 /// The warning to log when a deprecated flag is used.
 pub fn deprecation(name: &str) -> Option<&'static str> {
-    ENDING.iter().find(|(ending, _)| *ending == name).map(|(_, text)| *text)
+    DEPRECATED.iter().find(|(ending, _)| *ending == name).map(|(_, text)| *text)
 }
 
 /// Finds a flag of an older release.
-pub fn find_old(name: &str) -> Option<Now> {
+pub fn find_old(name: &str) -> Option<Replacement> {
     if let Some((_, kind, why)) = GONE.iter().find(|(gone, ..)| *gone == name) {
-        return Some(Now::Gone(*kind, why));
+        return Some(Replacement::Gone(*kind, why));
     }
     let rest = name.strip_prefix(EXPERIMENTAL)?;
     if let Some((_, gate)) = GATES.iter().find(|(old, _)| *old == rest) {
-        return Some(Now::Gate(gate));
+        return Some(Replacement::Gate(gate));
     }
-    RENAMED.iter().find(|renamed| **renamed == rest).map(|renamed| Now::Flag(renamed))
+    RENAMED.iter().find(|renamed| **renamed == rest).map(|renamed| Replacement::Flag(renamed))
 }
 
-impl Now {
+impl Replacement {
     pub fn kind(self) -> FlagKind {
         match self {
             Self::Flag(name) => find(name).map_or(FlagKind::Text, |flag: &Flag| flag.kind),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use dolmen_cli::{golang, units};
 
-use crate::flags::old::{Now, deprecation, drops_v2, find_old};
+use crate::flags::old::{Replacement, deprecation, drops_v2, find_old};
 use crate::flags::{Flag, FlagKind, Support, all, find, own_duration};
 
 /// The reason why the flags cannot be used, which determines output and exit code.
@@ -92,7 +92,7 @@ const SPECIAL: &[&str] = &["ETCD_UNSUPPORTED_ARCH", "ETCD_VERIFY", "ETCD_CONFIG_
 #[derive(Clone, Copy)]
 enum Named {
     Flag(&'static Flag),
-    Old(Now),
+    Old(Replacement),
 }
 
 impl Named {
@@ -144,7 +144,7 @@ impl Values {
             let Some(named) = Named::of(name) else {
                 return Err(match name {
                     "h" | "help" => FlagError::Help,
-                    _ => FlagError::Usage(format!("flag provided but not defined: -{name}{}", meant(name))),
+                    _ => FlagError::Usage(format!("flag provided but not defined: -{name}{}", typo_hint(name))),
                 });
             };
             let value = match (inline, named.kind()) {
@@ -213,9 +213,9 @@ impl Values {
                         return Err(FlagError::Shadowed(variable.clone()));
                     }
                 }
-                Some(Named::Old(Now::Gate(_))) => {}
+                Some(Named::Old(Replacement::Gate(_))) => {}
                 Some(Named::Old(_)) if drops_v2(&name, value) => {}
-                Some(Named::Old(Now::Flag(name))) if !given(name) => {}
+                Some(Named::Old(Replacement::Flag(name))) if !given(name) => {}
                 _ => {
                     self.unknown_environment.push(variable.clone());
                     continue;
@@ -237,13 +237,13 @@ impl Values {
                 self.give(flag, value);
                 return;
             }
-            Named::Old(Now::Flag(now)) => {
+            Named::Old(Replacement::Flag(now)) => {
                 if let Some(flag) = find(now) {
                     self.give(flag, value);
                 }
             }
-            Named::Old(Now::Gate(gate)) => self.old_gates.push(format!("{gate}={value}")),
-            Named::Old(Now::Gone(..)) => self.drops_v2 |= drops_v2(name, &value),
+            Named::Old(Replacement::Gate(gate)) => self.old_gates.push(format!("{gate}={value}")),
+            Named::Old(Replacement::Gone(..)) => self.drops_v2 |= drops_v2(name, &value),
         }
         if let Named::Old(now) = named {
             self.warnings.push(now.warning(name));
@@ -435,14 +435,14 @@ pub fn without_secrets(mut words: Vec<String>) -> Vec<String> {
 }
 
 /// A suggestion for a misspelt flag; empty if no flag is similar.
-fn meant(name: &str) -> String {
+fn typo_hint(name: &str) -> String {
     // Short names allow fewer differences.
-    let slips = if name.len() < 6 { 1 } else { 2 };
+    let max_edits = if name.len() < 6 { 1 } else { 2 };
     let near = crate::flags::FLAGS
         .iter()
         .flat_map(|group| group.flags)
         .map(|flag| (dolmen_cli::distance(name, flag.name), flag.name));
-    match near.min().filter(|(distance, _)| *distance <= slips) {
+    match near.min().filter(|(distance, _)| *distance <= max_edits) {
         Some((_, flag)) => format!("; did you mean --{flag}?"),
         None => String::new(),
     }

@@ -69,7 +69,7 @@ pub struct RotatingFile {
     file: File,
     bytes: u64,
     /// Held by the thread that cleans up old files, so that only one does.
-    tidying: Arc<Mutex<()>>,
+    cleanup_lock: Arc<Mutex<()>>,
 }
 
 impl RotatingFile {
@@ -80,7 +80,7 @@ impl RotatingFile {
     pub fn open(path: &Path, rotation: Rotation) -> io::Result<Self> {
         let file = append(path)?;
         let bytes = file.metadata()?.len();
-        Ok(Self { path: path.to_owned(), rotation, file, bytes, tidying: Arc::default() })
+        Ok(Self { path: path.to_owned(), rotation, file, bytes, cleanup_lock: Arc::default() })
     }
 
     /// Writes a line, to a new file if the current one has no room for it.
@@ -100,22 +100,22 @@ impl RotatingFile {
     }
 
     fn rotate(&mut self) -> io::Result<()> {
-        fs::rename(&self.path, self.aside())?;
+        fs::rename(&self.path, self.rotated())?;
         self.file = append(&self.path)?;
         self.bytes = 0;
-        let (path, rotation, tidying) = (self.path.clone(), self.rotation.clone(), self.tidying.clone());
+        let (path, rotation, cleanup_lock) = (self.path.clone(), self.rotation.clone(), self.cleanup_lock.clone());
         // Compression takes seconds, and all logging waits for this lock. If no thread can be started, the next
         // rotation cleans up.
         let _later = std::thread::Builder::new().name("log-files".into()).spawn(move || {
-            if let Some(_only) = tidying.try_lock() {
+            if let Some(_only) = cleanup_lock.try_lock() {
                 // An old file that was not removed or compressed does no harm.
-                let _retried = tidy(&path, &rotation);
+                let _retried = clean_up(&path, &rotation);
             }
         });
         Ok(())
     }
 
-    fn aside(&self) -> PathBuf {
+    fn rotated(&self) -> PathBuf {
         let (stem, ending) = parts(&self.path);
         // 2006-01-02T15:04:05.000000Z
         let mut time = timestamp(SystemTime::now()).replace(':', "-");
@@ -143,7 +143,7 @@ fn parts(path: &Path) -> (String, String) {
 }
 
 /// Removes and compresses old files.
-fn tidy(path: &Path, rotation: &Rotation) -> io::Result<()> {
+fn clean_up(path: &Path, rotation: &Rotation) -> io::Result<()> {
     let (stem, ending) = parts(path);
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let is_aside = |name: &str| {
@@ -177,7 +177,7 @@ mod tests {
 
     use super::*;
 
-    fn aside(folder: &Path) -> Vec<String> {
+    fn rotated(folder: &Path) -> Vec<String> {
         let names = fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("a file").file_name());
         let mut names: Vec<String> = names.filter_map(|name| name.into_string().ok()).collect();
         names.retain(|name| name != "etcd.log");
@@ -196,15 +196,17 @@ mod tests {
             file.write_line(format!("line {number}\n").as_bytes()).expect("writes");
             std::thread::sleep(Duration::from_millis(3));
         }
-        while !(aside(folder.path()).len() == 2 && aside(folder.path()).iter().all(|name| name.ends_with(".log.gz"))) {
-            assert!(begin.elapsed() < Duration::from_secs(60), "{:?}", aside(folder.path()));
+        while !(rotated(folder.path()).len() == 2
+            && rotated(folder.path()).iter().all(|name| name.ends_with(".log.gz")))
+        {
+            assert!(begin.elapsed() < Duration::from_secs(60), "{:?}", rotated(folder.path()));
             // If another thread is already cleaning up, the rest is left to the next rotation.
-            let _only = file.tidying.lock();
-            tidy(&path, &file.rotation).unwrap_or_default();
+            let _only = file.cleanup_lock.lock();
+            clean_up(&path, &file.rotation).unwrap_or_default();
             std::thread::sleep(Duration::from_millis(5));
         }
         assert_eq!(fs::read_to_string(&path).expect("the newest"), "line 4\n");
-        assert!(aside(folder.path())[0].starts_with("etcd-20"));
+        assert!(rotated(folder.path())[0].starts_with("etcd-20"));
     }
 
     #[test]

@@ -29,9 +29,9 @@ use crate::logging::files::{RotatingFile, Rotation};
 use crate::logging::queue::{Item, LogQueue};
 
 /// Lines per second that are written from each source location; beyond that, only every hundredth. As in etcd.
-const LINES_A_SECOND: u64 = 100;
+const LINES_PER_SECOND: u64 = 100;
 /// How long the end of the process waits for an output that has stalled.
-const LAST_LINES: Duration = Duration::from_secs(5);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The socket of systemd's journal.
 const JOURNAL: &str = "/run/systemd/journal/socket";
 
@@ -78,11 +78,11 @@ pub fn init(config: &LogConfig) -> Result<(), String> {
 pub fn flush() {
     // First, because it may log a warning.
     if let Some(audit) = audit_output() {
-        audit.flush(LAST_LINES);
+        audit.flush(FLUSH_TIMEOUT);
     }
     tracing::dispatcher::get_default(|dispatch| {
         if let Some(logger) = dispatch.downcast_ref::<Logger>() {
-            logger.outputs.iter().for_each(|output| output.flush(LAST_LINES));
+            logger.outputs.iter().for_each(|output| output.flush(FLUSH_TIMEOUT));
         }
     });
 }
@@ -194,7 +194,7 @@ impl Written {
             *self = Self { second, lines: 0 };
         }
         self.lines += 1;
-        self.lines <= LINES_A_SECOND || self.lines.is_multiple_of(LINES_A_SECOND)
+        self.lines <= LINES_PER_SECOND || self.lines.is_multiple_of(LINES_PER_SECOND)
     }
 }
 

@@ -2,7 +2,7 @@
 //! disk that hangs. Threads that serve clients and members write to the log, too.
 //!
 //! Each output has a thread. Whoever logs may wait for it, so that a line is out before its effects are, but only for
-//! [`PATIENCE`], and then not again until the output has caught up.
+//! [`WRITE_TIMEOUT`], and then not again until the output has caught up.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 use tracing::Level;
 
-const PATIENCE: Duration = Duration::from_millis(50);
+const WRITE_TIMEOUT: Duration = Duration::from_millis(50);
 /// While this many bytes wait, further lines are dropped and counted.
 const MAX_BYTES: usize = 1 << 20;
 
@@ -87,13 +87,13 @@ impl LogQueue {
         self.state.lock().dropped
     }
 
-    /// Waits up to [`PATIENCE`] until everything is written, unless the output is known to be behind.
+    /// Waits up to [`WRITE_TIMEOUT`] until everything is written, unless the output is known to be behind.
     pub fn wait(&self) {
         let mut state = self.state.lock();
         if state.output != Output::Writing {
             return;
         }
-        if self.emptied.wait_for(&mut state, PATIENCE).timed_out() && state.output == Output::Writing {
+        if self.emptied.wait_for(&mut state, WRITE_TIMEOUT).timed_out() && state.output == Output::Writing {
             state.output = Output::Behind;
         }
     }

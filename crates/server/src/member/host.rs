@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 
 use crate::config::compaction::Schedule;
 use crate::config::{Config, machine_config};
-use crate::ports::{Secrets, shown};
+use crate::ports::{TlsConfigs, shown};
 use crate::process::cgroup::{self, Periods};
 use crate::process::disk::{self, Disk};
 use crate::services::{self, certificates};
@@ -38,7 +38,7 @@ const CONDITIONS_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Host {
     config: Config,
     settings: Vec<Setting>,
-    secrets: Secrets,
+    secrets: TlsConfigs,
     transport: Arc<Transport>,
     shadow: Option<Arc<Shadow>>,
     /// The oldest first.
@@ -50,7 +50,7 @@ impl Host {
     /// Also begins to follow the throttling, the ports and the membership, on the current runtime.
     pub fn start(
         config: &Config,
-        secrets: Secrets,
+        secrets: TlsConfigs,
         transport: Arc<Transport>,
         shadow: Option<Arc<Shadow>>,
         clients: Arc<Room>,

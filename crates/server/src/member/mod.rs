@@ -26,7 +26,7 @@ use crate::config::Config;
 use crate::member::peer_port::PeerPort;
 use crate::peers::auth::PeerAuth;
 use crate::peers::{DIAL_TIMEOUT, requests};
-use crate::ports::{self, ClientPort, HeldPorts, Ports, Rooms, Secrets};
+use crate::ports::{self, ClientPort, ConnectionLimits, HeldPorts, Ports, TlsConfigs};
 use crate::process::failure::{self, Failure};
 use crate::process::memory::{self, MEMORY};
 use crate::process::shutdown::{self, Outcome, Signals};
@@ -45,7 +45,7 @@ use crate::statefulset::{self, Pod};
 use crate::{profiler, version};
 
 /// Number of election timeouts to wait for another member to take over leadership at a stop: raft gives up after one.
-const HAND_OVER: u32 = 1;
+const TRANSFER_ELECTION_TIMEOUTS: u32 = 1;
 /// How often to check whether the cluster knows this member.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -199,7 +199,7 @@ async fn identify(
     disk: &Arc<dyn Disk>,
     layout: &Layout,
     lobby: &Lobby,
-    secrets: &Secrets,
+    secrets: &TlsConfigs,
 ) -> Result<Identity, Failure> {
     restore::restore(config, disk, layout, lobby, secrets.peer_client.clone()).await?;
     bootstrap::import_etcd(config, disk, layout)?;
@@ -245,7 +245,7 @@ async fn start(
     storage: &Storage,
     identity: Identity,
     lobby: Lobby,
-    (secrets, rooms): (Secrets, Rooms),
+    (secrets, rooms): (TlsConfigs, ConnectionLimits),
     (pod, shadow): (Option<Arc<Pod>>, Option<Arc<Shadow>>),
 ) -> Result<Parts, Failure> {
     let Storage { disk, layout, .. } = storage;
@@ -390,7 +390,7 @@ impl Parts {
                 }
             }
         };
-        let outcome = self.stop(HAND_OVER * config.election).await;
+        let outcome = self.stop(TRANSFER_ELECTION_TIMEOUTS * config.election).await;
         if matches!(outcome, Some(Ok(StopReason::Asked))) && !services.node.has_lost_files() {
             run_marker::remove(&config.data_dir);
         }
@@ -401,8 +401,8 @@ impl Parts {
     /// archives the last revisions, and only then stops the node.
     async fn stop(self, hand_over: Duration) -> Outcome {
         systemd::notify("STOPPING=1");
-        let has_heir = self.has_heir();
-        if has_heir
+        let has_successor = self.has_successor();
+        if has_successor
             && self.node.status().is_leader()
             && let Err(error) = self.edge.hand_over(hand_over).await
         {
@@ -413,7 +413,7 @@ impl Parts {
             services::archive::flush(backups).await;
         }
         self.storage.set_waits_for_space(false);
-        self.node.stop(has_heir);
+        self.node.stop(has_successor);
         let outcome = self.ended.await;
         self.transport.stop();
         if let Some(traces) = self.traces {
@@ -423,7 +423,7 @@ impl Parts {
     }
 
     /// Whether another connected member could lead. The last member of a cluster to stop does not wait for one.
-    fn has_heir(&self) -> bool {
+    fn has_successor(&self) -> bool {
         let (own, connected) = (self.node.status().member_id, self.node.connected());
         let votes = |member: &Member| member.id != own && !member.is_learner && connected.contains_key(&member.id);
         self.node.members().members.values().any(votes)

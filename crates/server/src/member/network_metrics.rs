@@ -9,10 +9,10 @@ use dolmen_net::Room;
 use dolmen_transport::{NetworkStats, PeerStats, SnapshotCounts};
 use dolmen_types::MemberId;
 
-use crate::ports::Rooms;
+use crate::ports::ConnectionLimits;
 
 /// The metric families of ports and peers.
-pub fn families(local: MemberId, stats: Arc<NetworkStats>, rooms: Rooms) -> ExtraMetrics {
+pub fn families(local: MemberId, stats: Arc<NetworkStats>, rooms: ConnectionLimits) -> ExtraMetrics {
     Box::new(move |page| {
         connections(page, &rooms);
         let peers = stats.peers();
@@ -33,7 +33,7 @@ pub fn families(local: MemberId, stats: Arc<NetworkStats>, rooms: Rooms) -> Extr
     })
 }
 
-fn connections(page: &mut Page, rooms: &Rooms) {
+fn connections(page: &mut Page, rooms: &ConnectionLimits) {
     type Value = fn(&Room) -> f64;
     let families: [(&str, Type, &str, Value); 3] = [
         ("dolmen_connections_limit", Type::Gauge, "Maximum number of connections on a port.", |room| {

@@ -15,7 +15,7 @@ use crate::member::host::Host;
 use crate::member::network_metrics;
 use crate::peers::DIAL_TIMEOUT;
 use crate::peers::to_leader::ToLeader;
-use crate::ports::{Rooms, Secrets, shown};
+use crate::ports::{ConnectionLimits, TlsConfigs, shown};
 use crate::process::memory::MEMORY;
 use crate::profiler;
 use crate::services::agreement;
@@ -104,8 +104,8 @@ pub fn api_options(
     node: Handle,
     client: PeerClient,
     transport: &Arc<Transport>,
-    rooms: Rooms,
-    secrets: Secrets,
+    rooms: ConnectionLimits,
+    secrets: TlsConfigs,
     (traces, backups, shadow): (Option<&Traces>, Option<Arc<Backups>>, Option<Arc<Shadow>>),
 ) -> dolmen_api::Options {
     let api = dolmen_api::Config {

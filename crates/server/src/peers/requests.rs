@@ -23,34 +23,34 @@ pub fn of(members: &Membership, own: MemberId) -> Vec<Other> {
 
 /// A member's response at one of Dolmen's own paths.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Word {
+pub enum PeerReply {
     Said(Bytes),
     /// It is a Go member, which does not have the path.
-    OfGo,
+    FromEtcd,
     Nothing,
 }
 
-impl Word {
+impl PeerReply {
     /// The message in the response; `None` if there is no response, or it is malformed.
     pub fn decode<T: serde::de::DeserializeOwned>(&self) -> Option<T> {
         match self {
             Self::Said(json) => dolmen_transport::ext::decode(json),
-            Self::OfGo | Self::Nothing => None,
+            Self::FromEtcd | Self::Nothing => None,
         }
     }
 }
 
 /// Requests one of Dolmen's own paths from `others`.
-pub async fn get(client: &PeerClient, others: &[Other], path: &'static str) -> Vec<(MemberId, Word)> {
+pub async fn get(client: &PeerClient, others: &[Other], path: &'static str) -> Vec<(MemberId, PeerReply)> {
     let asked = ask(client, others, move |client, urls| async move {
         for url in urls.iter().filter_map(|url| PeerUrl::parse(url).ok()) {
             if let Ok(word) = client.get_own(&url, path, ANSWER_TIMEOUT).await {
-                return word.map_or(Word::OfGo, Word::Said);
+                return word.map_or(PeerReply::FromEtcd, PeerReply::Said);
             }
         }
-        Word::Nothing
+        PeerReply::Nothing
     });
-    asked.await.into_iter().map(|(id, word)| (id, word.unwrap_or(Word::Nothing))).collect()
+    asked.await.into_iter().map(|(id, word)| (id, word.unwrap_or(PeerReply::Nothing))).collect()
 }
 
 /// Requests `HashKV` at `revision` from `others`, as etcd does. The error is the reason why there is none.

@@ -31,7 +31,7 @@ impl ToLeader {
 }
 
 /// A request to the leader.
-enum Ask<'a> {
+enum LeaderRequest<'a> {
     Lease { path: &'static str, body: Bytes },
     Promote { id: MemberId, token: Option<&'a str> },
     MayPromote { id: MemberId },
@@ -39,7 +39,7 @@ enum Ask<'a> {
 
 impl ToLeader {
     /// Returns the first response from any of the URLs.
-    async fn ask(&self, urls: &[String], ask: Ask<'_>) -> PeerAnswer {
+    async fn ask(&self, urls: &[String], ask: LeaderRequest<'_>) -> PeerAnswer {
         let mut last = std::io::Error::other("the leader has no peer URL");
         for url in urls {
             let url = match PeerUrl::parse(url) {
@@ -50,12 +50,12 @@ impl ToLeader {
                 }
             };
             let answer = match &ask {
-                Ask::Lease { path: "/leases/internal", body } => {
+                LeaderRequest::Lease { path: "/leases/internal", body } => {
                     self.client.post_leases_internal(&url, body.clone(), TIMEOUT).await
                 }
-                Ask::Lease { body, .. } => self.client.post_leases(&url, body.clone(), TIMEOUT).await,
-                Ask::Promote { id, token } => self.client.promote(&url, *id, *token, TIMEOUT).await,
-                Ask::MayPromote { id } => self.client.may_promote(&url, *id, TIMEOUT).await,
+                LeaderRequest::Lease { body, .. } => self.client.post_leases(&url, body.clone(), TIMEOUT).await,
+                LeaderRequest::Promote { id, token } => self.client.promote(&url, *id, *token, TIMEOUT).await,
+                LeaderRequest::MayPromote { id } => self.client.may_promote(&url, *id, TIMEOUT).await,
             };
             match answer {
                 Ok(response) => return Ok((response.status.as_u16(), response.body)),
@@ -91,7 +91,7 @@ impl Forwarder for ToLeader {
         path: &'static str,
         body: Bytes,
     ) -> Pin<Box<dyn Future<Output = PeerAnswer> + Send + 'a>> {
-        Box::pin(self.ask(urls, Ask::Lease { path, body }))
+        Box::pin(self.ask(urls, LeaderRequest::Lease { path, body }))
     }
 
     fn promote<'a>(
@@ -100,7 +100,7 @@ impl Forwarder for ToLeader {
         id: MemberId,
         token: Option<&'a str>,
     ) -> Pin<Box<dyn Future<Output = PeerAnswer> + Send + 'a>> {
-        Box::pin(self.ask(urls, Ask::Promote { id, token }))
+        Box::pin(self.ask(urls, LeaderRequest::Promote { id, token }))
     }
 
     fn may_promote<'a>(
@@ -108,7 +108,7 @@ impl Forwarder for ToLeader {
         urls: &'a [String],
         id: MemberId,
     ) -> Pin<Box<dyn Future<Output = PeerAnswer> + Send + 'a>> {
-        Box::pin(self.ask(urls, Ask::MayPromote { id }))
+        Box::pin(self.ask(urls, LeaderRequest::MayPromote { id }))
     }
 
     fn renew<'a>(

@@ -62,21 +62,21 @@ impl Failure {
 
 /// The exit code. If the operating system denies access to files, that does not mean their content is damaged.
 fn code(error: &(dyn Error + 'static), of_data: bool) -> u8 {
-    if of_data && refusal(error).is_none() { EXIT_DATA } else { 1 }
+    if of_data && os_error(error).is_none() { EXIT_DATA } else { 1 }
 }
 
 /// The error with its causes, and what to do about it if the operating system's message does not say.
 pub fn explained(error: &(dyn Error + 'static)) -> String {
-    let remedy = refusal(error).map_or("", |refusal| remedy(refusal.kind()));
+    let remedy = os_error(error).map_or("", |os_error| remedy(os_error.kind()));
     format!("{}{remedy}", error_chain(error))
 }
 
 /// The operating system's error in a chain.
-fn refusal<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a io::Error> {
+fn os_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a io::Error> {
     let mut cause = Some(error);
     while let Some(error) = cause {
-        if let Some(refusal) = error.downcast_ref::<io::Error>().filter(|error| error.raw_os_error().is_some()) {
-            return Some(refusal);
+        if let Some(os_error) = error.downcast_ref::<io::Error>().filter(|error| error.raw_os_error().is_some()) {
+            return Some(os_error);
         }
         cause = error.source();
     }

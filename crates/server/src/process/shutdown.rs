@@ -21,12 +21,12 @@ const REAL_TIME: std::ops::RangeInclusive<i32> = 35..=64;
 /// Ignores signals that Go programs ignore too, but that would end this process silently: from logrotate hooks, timers
 /// or resource limits. While SIGXFSZ is handled, a write beyond the file size limit fails with an error that can be
 /// reported. Child processes do not inherit these handlers.
-pub fn outlive_signals() {
-    let unheard = Arc::new(AtomicBool::new(false));
+pub fn ignore_harmless_signals() {
+    let ignored = Arc::new(AtomicBool::new(false));
     let named = [SIGUSR1, SIGUSR2, SIGALRM, SIGVTALRM, SIGPROF, SIGXCPU, SIGXFSZ, SIGIO, SIGPWR];
     for signal in named.into_iter().chain(REAL_TIME) {
         // This only fails for signals that do not exist.
-        let _always = signal_hook::flag::register(signal, unheard.clone());
+        let _always = signal_hook::flag::register(signal, ignored.clone());
     }
 }
 

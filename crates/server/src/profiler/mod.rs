@@ -25,7 +25,7 @@ const FREQUENCY: i32 = 100;
 /// Duration of a profile in seconds: the default, and the maximum.
 const SECONDS: (u64, u64) = (30, 600);
 /// Threads are not sampled in these libraries, because they may hold a lock that is needed for walking the stack.
-const LEFT_OUT: &[&str] = &["libc", "libgcc", "pthread", "vdso"];
+const EXCLUDED_LIBRARIES: &[&str] = &["libc", "libgcc", "pthread", "vdso"];
 
 const INDEX: &str = "<html><head><title>/debug/pprof/</title></head><body><p>/debug/pprof/</p>\
     <p><a href='profile?seconds=30'>profile</a>: what the processor is used for, for `go tool pprof`</p>\
@@ -51,14 +51,14 @@ async fn serve(page: &str, query: &str) -> Option<DebugPage> {
         "symbol" => text("num_symbols: 0\n".into()),
         "goroutine" | "threadcreate" => {
             let debug = number(query, "debug").unwrap_or(0);
-            match aside(move || threads::told(debug)).await {
-                Ok(told) if debug > 0 => text(String::from_utf8_lossy(&told).into_owned()),
-                told => packed(told, "goroutine"),
+            match offload(move || threads::dump(debug)).await {
+                Ok(dump) if debug > 0 => text(String::from_utf8_lossy(&dump).into_owned()),
+                dump => packed(dump, "goroutine"),
             }
         }
         "profile" => packed(profile(seconds(query)).await, "CPU"),
         // Both hold all four kinds of sample; the tool is told which to show.
-        "heap" | "allocs" => packed(aside(heap::profile).await, "heap"),
+        "heap" | "allocs" => packed(offload(heap::profile).await, "heap"),
         _ => return None,
     })
 }
@@ -74,7 +74,7 @@ fn packed(profile: Result<Vec<u8>, String>, what: &str) -> DebugPage {
 }
 
 /// Runs slow work on a separate thread.
-async fn aside<E: ToString + Send + 'static>(
+async fn offload<E: ToString + Send + 'static>(
     work: impl FnOnce() -> Result<Vec<u8>, E> + Send + 'static,
 ) -> Result<Vec<u8>, String> {
     let done = tokio::task::spawn_blocking(work).await.map_err(|error| error.to_string())?;
@@ -93,7 +93,7 @@ fn seconds(query: &str) -> u64 {
 /// Samples the processor for a number of seconds. A second concurrent profile is refused.
 async fn profile(seconds: u64) -> Result<Vec<u8>, String> {
     let begun = RealClock::unix_millis();
-    let sampler = ProfilerGuardBuilder::default().frequency(FREQUENCY).blocklist(LEFT_OUT).build();
+    let sampler = ProfilerGuardBuilder::default().frequency(FREQUENCY).blocklist(EXCLUDED_LIBRARIES).build();
     let sampler = sampler.map_err(|error| error.to_string())?;
     tokio::time::sleep(Duration::from_secs(seconds)).await;
     let finished = tokio::task::spawn_blocking(move || {
@@ -160,8 +160,8 @@ mod tests {
         let idle =
             std::thread::Builder::new().name("idle".into()).spawn(move || lies_in_wait(&wait)).expect("a thread");
         let _alone = SAMPLER.lock();
-        let told = |debug| threads::told(debug).expect("nobody else samples");
-        let text = |debug| String::from_utf8(told(debug)).expect("text");
+        let dump = |debug| threads::dump(debug).expect("nobody else samples");
+        let text = |debug| String::from_utf8(dump(debug)).expect("text");
         // The thread has no stack in a report if it was running in libc: at its start, or after the last signal.
         let deadline = Instant::now() + Duration::from_secs(60);
         loop {
@@ -172,10 +172,10 @@ mod tests {
             assert!(Instant::now() < deadline, "{each}");
         }
         assert!(text(1).starts_with("goroutine profile: total "));
-        let mut profile = format::read(&told(0));
+        let mut profile = format::read(&dump(0));
         while !profile.string_table.iter().any(|name| name.contains("lies_in_wait")) {
             assert!(Instant::now() < deadline, "{:?}", profile.string_table);
-            profile = format::read(&told(0));
+            profile = format::read(&dump(0));
         }
         let kind = &profile.string_table[profile.sample_type[0].kind as usize];
         assert_eq!((profile.sample_type.len(), kind.as_str()), (1, "goroutine"));

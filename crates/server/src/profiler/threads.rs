@@ -9,13 +9,13 @@ use std::time::{Duration, Instant, SystemTime};
 use pprof::ProfilerGuardBuilder;
 
 use super::format::{Builder, Frame, full};
-use super::{LEFT_OUT, stack_of};
+use super::{EXCLUDED_LIBRARIES, stack_of};
 
 /// Libraries in which the stack of a thread that sleeps in the kernel cannot be walked safely. Such a thread holds no
-/// locks of the other libraries in [`LEFT_OUT`].
-const LEFT_OUT_ASLEEP: &[&str] = &["libgcc", "vdso"];
+/// locks of the other libraries in [`EXCLUDED_LIBRARIES`].
+const EXCLUDED_WHILE_SLEEPING: &[&str] = &["libgcc", "vdso"];
 /// Time limit for a thread to handle its signal, and interval at which that is checked.
-const PATIENCE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_micros(100));
+const SIGNAL_WAIT: (Duration, Duration) = (Duration::from_millis(100), Duration::from_micros(100));
 
 struct Thread {
     id: i32,
@@ -33,10 +33,10 @@ struct Thread {
 ///
 /// # Errors
 /// A CPU profile is being taken.
-pub fn told(debug: u64) -> Result<Vec<u8>, String> {
+pub fn dump(debug: u64) -> Result<Vec<u8>, String> {
     let mut threads = listed();
-    sample(&mut threads, LEFT_OUT, false)?;
-    sample(&mut threads, LEFT_OUT_ASLEEP, true)?;
+    sample(&mut threads, EXCLUDED_LIBRARIES, false)?;
+    sample(&mut threads, EXCLUDED_WHILE_SLEEPING, true)?;
     if debug > 0 {
         return Ok(text(&threads, debug > 1).into_bytes());
     }
@@ -77,8 +77,8 @@ fn sample(threads: &mut [Thread], left_out: &[&str], asleep: bool) -> Result<(),
         asked.push((SystemTime::now(), at));
         signal(thread.id);
         let since = Instant::now();
-        while !has_answered(thread.id) && since.elapsed() < PATIENCE.0 {
-            std::thread::sleep(PATIENCE.1);
+        while !has_answered(thread.id) && since.elapsed() < SIGNAL_WAIT.0 {
+            std::thread::sleep(SIGNAL_WAIT.1);
         }
     }
     let report = sampler.report().build().map_err(|error| error.to_string())?;

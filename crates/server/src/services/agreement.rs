@@ -32,7 +32,7 @@ use dolmen_types::{Index, MemberId};
 use tokio::sync::{mpsc, oneshot};
 
 use super::Services;
-use crate::peers::requests::Word;
+use crate::peers::requests::PeerReply;
 
 /// Pause between two comparisons.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -40,7 +40,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const HASH_SHARE: u32 = 100;
 
 /// Compares states until the member stops.
-pub async fn keep(services: Services) {
+pub async fn run(services: Services) {
     SnapshotGuard::start(&services.node);
     // Each comparison has its own pace: `HashKV` may take a minute, which the running hashes must not wait for.
     let (found, outcomes) = mpsc::channel(1);
@@ -126,7 +126,7 @@ fn log(subject: Subject, outcome: &Outcome) {
 
 /// Compares the running hashes, and the revisions.
 async fn compare_chains(services: &Services, guard: &mut SnapshotGuard) -> [(Subject, Option<Outcome>); 2] {
-    let points = |reply: Word| reply.decode::<ChainReport>().unwrap_or_default().points;
+    let points = |reply: PeerReply| reply.decode::<ChainReport>().unwrap_or_default().points;
     let theirs: Vec<_> =
         services.ask_others(CHAIN_PATH).await.into_iter().map(|(id, reply)| (id, points(reply))).collect();
     // Read after the others have responded: this member has most likely applied what they had by then.
@@ -189,13 +189,13 @@ impl Hashes {
 async fn hash(services: &Services, revision: i64) -> (Option<HashKv>, Duration) {
     let (_turn, reader) = (services.heavy_turn().await, services.node.reader());
     let begin = Instant::now();
-    let (tell, told) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     // A thread of the runtime's pool could not get its priority back. Without a thread, this round has no result.
     let _started = std::thread::Builder::new().name("compare".into()).spawn(move || {
         dolmen_env::lower_priority();
-        let _unheard = tell.send(reader.hash_kv(revision));
+        let _receiver_gone = sender.send(reader.hash_kv(revision));
     });
-    let hash = told.await.ok().and_then(Result::ok);
+    let hash = receiver.await.ok().and_then(Result::ok);
     // Each member asks all the others, so each makes as many hashes as there are members, one after the other.
     (hash, begin.elapsed() * (services.others().len() as u32 + 1))
 }

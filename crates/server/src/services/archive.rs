@@ -20,10 +20,10 @@ use dolmen_proto::dolmen::v1::BackupArchive;
 use dolmen_types::error_chain;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::backup::{Backups, Pinned, RepositoryWorker, WorkerError, on_prompt_thread};
+use super::backup::{Backups, Pinned, RepositoryWorker, WorkerError, on_normal_thread};
 
 /// Number of turns after which a member that does not lead checks whether another one archives.
-const LOOK: u64 = 6;
+const OWNER_CHECK_ROUNDS: u64 = 6;
 /// How often a member that does not lead checks whether it has begun to.
 const LEADER_POLL: Duration = Duration::from_millis(100);
 /// How long a member that stops waits for its last revisions to be archived.
@@ -33,7 +33,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a member that does not archive waits to learn where the archive ends.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// Minimum time between two bases that are made for the archive, unless the first one helped.
-const ASK_AGAIN: Duration = Duration::from_secs(300);
+const BASE_REQUEST_INTERVAL: Duration = Duration::from_secs(300);
 /// The longest pause after a failed attempt.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -65,7 +65,7 @@ struct State {
 }
 
 /// Archives until the member stops, independently for each repository.
-pub fn keep(backups: &Backups) {
+pub fn start(backups: &Backups) {
     if !backups.rpo.is_zero() {
         for worker in &backups.workers {
             tokio::spawn(run_worker(worker.clone(), backups.rpo));
@@ -77,13 +77,13 @@ pub fn keep(backups: &Backups) {
 pub async fn flush(backups: &Backups) {
     let flush = async |worker: Arc<RepositoryWorker>| {
         let asked = worker.clone();
-        let known = on_prompt_thread(move || asked.known_to_begin()).await?;
+        let known = on_normal_thread(move || asked.initial_catalog()).await?;
         let patience = if worker.node.status().leader.is_some() { CONFIRM_TIMEOUT } else { Duration::ZERO };
         let pinned = match tokio::time::timeout(patience, worker.pinned()).await {
             Ok(Ok(pinned)) => pinned,
             Ok(Err(_)) | Err(_) => worker.pinned_as_applied().await?,
         };
-        on_prompt_thread(move || {
+        on_normal_thread(move || {
             // While the keys are being changed, a member with the old ones must not write after one with the new.
             if known.as_ref().is_some_and(|known| worker.repository().is_ok_and(|it| !it.has_same_recipients(known))) {
                 return Err(WorkerError::OtherRecipients);
@@ -100,7 +100,7 @@ pub async fn flush(backups: &Backups) {
     // Finding the end of an archive in a large bucket takes a follower longer than it may wait.
     let is_covered = |worker: &RepositoryWorker| {
         let status = worker.node.status();
-        let follows = status.leader.is_some() && !status.is_leader() && worker.archiving.told().is_none();
+        let follows = status.leader.is_some() && !status.is_leader() && worker.archiving.report().is_none();
         follows && worker.archived_by_leader().is_some()
     };
     let workers = backups.workers.iter().filter(|worker| !backups.rpo.is_zero() && !is_covered(worker));
@@ -123,7 +123,7 @@ pub async fn archived(backups: &Backups) -> i64 {
     for worker in backups.workers.iter().filter(|_| !backups.rpo.is_zero()) {
         if let Some(revision) = worker.archived_by_leader() {
             worker.archiving.state.lock().found = revision;
-        } else if worker.archiving.told().is_none_or(|archive| archive.revision == 0) {
+        } else if worker.archiving.report().is_none_or(|archive| archive.revision == 0) {
             let read = async {
                 // Just after a start, it is not known yet which backups are this cluster's.
                 let own = loop {
@@ -133,7 +133,7 @@ pub async fn archived(backups: &Backups) -> i64 {
                     }
                 };
                 let asked = worker.clone();
-                on_prompt_thread(move || Ok::<_, WorkerError>(asked.known()?.of_generation(own).newest_revision()))
+                on_normal_thread(move || Ok::<_, WorkerError>(asked.known()?.of_generation(own).newest_revision()))
                     .await
             };
             if let Ok(Ok(revision)) = tokio::time::timeout(READ_TIMEOUT, read).await {
@@ -154,7 +154,7 @@ async fn run_worker(worker: Arc<RepositoryWorker>, rpo: Duration) {
     let (mut own, mut seen, mut leads) = (false, None, false);
     for turn in 0u64.. {
         // A new leader begins at once: its predecessor's last turn may be long ago.
-        let has_failed = worker.archiving.told().is_some_and(|archive| !archive.error.is_empty());
+        let has_failed = worker.archiving.report().is_some_and(|archive| !archive.error.is_empty());
         let until = Instant::now() + if has_failed { wait.min(RETRY_INTERVAL) } else { wait };
         while Instant::now() < until && (leads || !worker.node.leads_backups()) {
             tokio::time::sleep(LEADER_POLL.min(until.saturating_duration_since(Instant::now()))).await;
@@ -163,42 +163,42 @@ async fn run_worker(worker: Arc<RepositoryWorker>, rpo: Duration) {
         if leads {
             // A former leader continues until it sees that another member archives here.
             own = is_folder;
-        } else if is_folder && turn.is_multiple_of(LOOK) {
+        } else if is_folder && turn.is_multiple_of(OWNER_CHECK_ROUNDS) {
             let (asked, before) = (worker.clone(), seen.replace(worker.node.revision()));
             // If the repository is out of reach, the last result remains valid.
-            own = on_prompt_thread(move || asked.is_left_to_us(before)).await.unwrap_or(own);
+            own = on_normal_thread(move || asked.is_only_archiver(before)).await.unwrap_or(own);
         }
         if !own && !leads {
-            worker.archiving.rest();
+            worker.archiving.deactivate();
             continue;
         }
         worker.archiving.state.lock().synced.get_or_insert_with(Instant::now);
         // Errors have been reported.
-        let _told = look(&worker).await;
+        let _logged = archive_round(&worker).await;
     }
 }
 
 /// Writes new revisions, or makes a base if the archive cannot continue otherwise.
-async fn look(worker: &Arc<RepositoryWorker>) -> Result<(), WorkerError> {
+async fn archive_round(worker: &Arc<RepositoryWorker>) -> Result<(), WorkerError> {
     let begun = Instant::now();
     // Asked before the repository is read: a first base that is finished after that is not missing.
     let is_early = worker.awaits_first_base();
     let asked = worker.clone();
     let pinned = async {
-        let known = on_prompt_thread(move || asked.known_to_begin()).await?;
+        let known = on_normal_thread(move || asked.initial_catalog()).await?;
         Ok((known, worker.pinned().await?))
     };
-    let (known, pinned) = pinned.await.inspect_err(|error: &WorkerError| worker.lags(error))?;
+    let (known, pinned) = pinned.await.inspect_err(|error: &WorkerError| worker.report_archive_failure(error))?;
     let writing = worker.clone();
     let outcome =
-        on_prompt_thread(move || Ok::<_, WorkerError>(writing.archive(&pinned, known.as_ref(), false))).await?;
-    if worker.settle(outcome, begun, is_early) { worker.clone().make_if_idle().await } else { Ok(()) }
+        on_normal_thread(move || Ok::<_, WorkerError>(writing.archive(&pinned, known.as_ref(), false))).await?;
+    if worker.record_attempt(outcome, begun, is_early) { worker.clone().make_if_idle().await } else { Ok(()) }
 }
 
 impl RepositoryWorker {
     /// The archive's state, with an error if it is behind: an attempt that hangs never fails.
     pub(super) fn archive_status(&self) -> Option<BackupArchive> {
-        let mut archive = self.archiving.told()?;
+        let mut archive = self.archiving.report()?;
         if archive.error.is_empty() && Policy::is_behind(Duration::from_secs(archive.lag.unsigned_abs()), self.rpo) {
             archive.error = format!(
                 "the changes of the last {}s cannot be restored yet; check that the repository answers, and how fast",
@@ -209,7 +209,7 @@ impl RepositoryWorker {
     }
 
     /// Records the result of an attempt. `is_early`: it began before the first base. Returns true if a new base is needed.
-    fn settle(&self, outcome: Result<(), Error>, begun: Instant, is_early: bool) -> bool {
+    fn record_attempt(&self, outcome: Result<(), Error>, begun: Instant, is_early: bool) -> bool {
         let mut state = self.archiving.state.lock();
         let Err(error) = outcome else {
             state.synced = Some(begun);
@@ -221,7 +221,7 @@ impl RepositoryWorker {
             return false;
         }
         // If the last base did not help, another one right away will not either.
-        let ask = needs_base && state.asked.is_none_or(|asked| asked.elapsed() > ASK_AGAIN);
+        let ask = needs_base && state.asked.is_none_or(|asked| asked.elapsed() > BASE_REQUEST_INTERVAL);
         if ask {
             state.asked = Some(begun);
         }
@@ -229,13 +229,13 @@ impl RepositoryWorker {
         let is_expected = ask && self.node.reader().missed().last().is_some_and(|gap| gap.before > state.revision);
         drop(state);
         if !is_expected {
-            self.lags(&error.into());
+            self.report_archive_failure(&error.into());
         }
         ask
     }
 
     /// Reports why an attempt failed.
-    fn lags(&self, error: &WorkerError) {
+    fn report_archive_failure(&self, error: &WorkerError) {
         let error = error_chain(error);
         tracing::error!(repository = self.url(), error, "the archive lags; clients are served as before");
         let mut state = self.archiving.state.lock();
@@ -244,7 +244,7 @@ impl RepositoryWorker {
     }
 
     /// Whether no other member archives here. `before`: the revision at the last check.
-    fn is_left_to_us(&self, before: Option<i64>) -> Result<bool, WorkerError> {
+    fn is_only_archiver(&self, before: Option<i64>) -> Result<bool, WorkerError> {
         let repository = self.repository()?;
         if let Some(archive) = &*self.archiving.archive.lock() {
             return Ok(archive.is_alone(&repository)?);
@@ -255,7 +255,7 @@ impl RepositoryWorker {
     }
 
     /// The content of the repository, if this member does not know yet where it ends.
-    fn known_to_begin(&self) -> Result<Option<Catalog>, WorkerError> {
+    fn initial_catalog(&self) -> Result<Option<Catalog>, WorkerError> {
         if self.writer(self.timeline().map(|timeline| timeline.id)).is_some() {
             return Ok(None);
         }
@@ -276,14 +276,14 @@ impl RepositoryWorker {
     /// writes what was lost as far as the store still has it.
     pub(super) fn archive_again(&self, lost: &Checkpoint) {
         let what = format!("changes up to revision {} were archived, and cannot be reached any more", lost.revision);
-        self.lags(&Error::Damaged { object: "the archive".into(), what }.into());
-        self.archiving.begin_anew();
+        self.report_archive_failure(&Error::Damaged { object: "the archive".into(), what }.into());
+        self.archiving.reset_writer();
     }
 
     /// Writes the revisions between the newest base and a new one that is about to be made from `pinned`. An archive
     /// that starts later continues from the newest base and would omit them. `known`: the content of the repository
     /// before the store was pinned.
-    pub(super) fn lead_up_to(&self, pinned: &Pinned, known: &Catalog) {
+    pub(super) fn archive_before_base(&self, pinned: &Pinned, known: &Catalog) {
         // An error will be reported by the archive itself, or by the base written to the same repository.
         let _tried = self.archive(pinned, Some(known), false);
     }
@@ -325,7 +325,7 @@ impl RepositoryWorker {
 
 impl Archiving {
     /// Stops archiving, because another member does it or there is no leader.
-    fn rest(&self) {
+    fn deactivate(&self) {
         let mut state = self.state.lock();
         (state.synced, state.checkpoint) = (None, None);
         state.error.clear();
@@ -336,7 +336,7 @@ impl Archiving {
     }
 
     /// Forces a new look at where the repository ends before the next write. Waits for a write in progress.
-    pub(super) fn begin_anew(&self) {
+    pub(super) fn reset_writer(&self) {
         self.archive.lock().take();
         self.state.lock().checkpoint = None;
     }
@@ -347,7 +347,7 @@ impl Archiving {
     }
 
     /// The state to report; `None`: this member does not archive.
-    pub(super) fn told(&self) -> Option<BackupArchive> {
+    pub(super) fn report(&self) -> Option<BackupArchive> {
         let State { synced, revision, failures, error, .. } = self.state.lock().clone();
         let lag = synced?.elapsed().as_secs() as i64;
         Some(BackupArchive { revision, lag, failures: failures as i64, error })
@@ -397,15 +397,15 @@ mod tests {
     fn who_archives_no_more_does_not_wait_for_a_repository_that_hangs() {
         let archiving = Archiving::default();
         let at_work = archiving.archive.lock();
-        let (tell, told) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         std::thread::scope(|scope| {
             scope.spawn(|| {
-                archiving.rest();
-                tell.send(())
+                archiving.deactivate();
+                sender.send(())
             });
-            let rested = told.recv_timeout(Duration::from_secs(10));
+            let deactivated = receiver.recv_timeout(Duration::from_secs(10));
             drop(at_work);
-            rested.expect("it waits for the one that is at work");
+            deactivated.expect("it waits for the one that is at work");
         });
     }
 }

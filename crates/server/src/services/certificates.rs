@@ -10,12 +10,12 @@ use dolmen_proto::dolmen::v1::LoadedCertificate;
 use dolmen_tls::{Certificate, Pem};
 
 use crate::config::Config;
-use crate::ports::Secrets;
+use crate::ports::TlsConfigs;
 
 /// Interval between checks, which also detect changed files while there are no new connections.
 const INTERVAL: Duration = Duration::from_secs(10);
 
-impl Secrets {
+impl TlsConfigs {
     /// All expiry dates, with the side that uses the file.
     fn expiries(&self) -> Vec<(&'static str, Expiry)> {
         let clients = self.client_server.iter().flat_map(|tls| tls.expiries()).map(|expiry| ("client", expiry));
@@ -26,7 +26,7 @@ impl Secrets {
 }
 
 /// Warns about files that expire soon, until the member stops.
-pub async fn keep(secrets: Secrets) {
+pub async fn run(secrets: TlsConfigs) {
     let mut warnings = ExpiryWarnings::default();
     loop {
         let expiries: Vec<Expiry> = secrets.expiries().into_iter().map(|(_, expiry)| expiry).collect();
@@ -36,7 +36,7 @@ pub async fn keep(secrets: Secrets) {
 }
 
 /// The metric for expiry dates.
-pub fn families(secrets: Secrets) -> ExtraMetrics {
+pub fn families(secrets: TlsConfigs) -> ExtraMetrics {
     Box::new(move |page| {
         let name = "dolmen_tls_expiry_timestamp_seconds";
         page.family(name, Type::Gauge, "When a certificate or revocation list expires, in seconds since 1970.");
@@ -49,7 +49,7 @@ pub fn families(secrets: Secrets) -> ExtraMetrics {
 
 /// For each file of certificates in use, the one that decides when it expires: the first to expire of a chain, and the last
 /// of the trusted CAs. Reads the files.
-pub fn loaded(config: &Config, secrets: &Secrets) -> Vec<LoadedCertificate> {
+pub fn loaded(config: &Config, secrets: &TlsConfigs) -> Vec<LoadedCertificate> {
     let mut loaded = Vec::new();
     for (side, expiry) in secrets.expiries() {
         let (tls, prefix) = if side == "client" { (&config.client_tls, "") } else { (&config.peer_tls, "peer-") };

@@ -26,7 +26,7 @@ type Version = (u64, u64);
 
 /// Maintains the cluster version and completes downgrades. `downgrade_check`: interval for checking whether a downgrade
 /// is complete; 0: never.
-pub async fn keep(services: Services, election: Duration, downgrade_check: Duration) {
+pub async fn run(services: Services, election: Duration, downgrade_check: Duration) {
     tokio::join!(follow(&services, election), end_downgrades(&services, downgrade_check));
 }
 
@@ -80,14 +80,14 @@ async fn member_versions(node: &Handle, client: &PeerClient) -> Option<Vec<Versi
     let mut versions = vec![parse_version(version::ETCD)?];
     let own = node.status().member_id;
     for member in node.members().members.values().filter(|member| member.id != own) {
-        let told = told_version(client, member, "etcdserver").await;
-        versions.push(told.as_deref().and_then(parse_version)?);
+        let reported = fetch_version(client, member, "etcdserver").await;
+        versions.push(reported.as_deref().and_then(parse_version)?);
     }
     Some(versions)
 }
 
 /// A field of a member's response at `/version`.
-async fn told_version(client: &PeerClient, member: &Member, field: &str) -> Option<String> {
+async fn fetch_version(client: &PeerClient, member: &Member, field: &str) -> Option<String> {
     for url in &member.peer_urls {
         let Ok(url) = PeerUrl::parse(url) else { continue };
         if let Ok(json) = client.get_version(&url, ASK_TIMEOUT).await {
@@ -132,22 +132,22 @@ fn decide(current: Option<&str>, lowest: Option<Version>, downgrade: &Downgrade)
 pub async fn is_compatible(client: &PeerClient, others: &[&Member]) -> bool {
     let Some(own) = parse_version(version::ETCD) else { return false };
     for _ in 0..TRIES {
-        let mut told = Vec::new();
+        let mut reported = Vec::new();
         for member in others {
-            let version = told_version(client, member, "etcdcluster").await;
-            told.extend(version.as_deref().and_then(parse_version).map(|version| (member.id, version)));
+            let version = fetch_version(client, member, "etcdcluster").await;
+            reported.extend(version.as_deref().and_then(parse_version).map(|version| (member.id, version)));
         }
-        if !told.is_empty() {
+        if !reported.is_empty() {
             let range = if is_downgrading(client, others).await { next(own)..=next(own) } else { (3, 0)..=own };
-            let unfit = told.iter().find(|(_, version)| !range.contains(version));
-            if let Some((id, (major, minor))) = unfit {
+            let incompatible = reported.iter().find(|(_, version)| !range.contains(version));
+            if let Some((id, (major, minor))) = incompatible {
                 tracing::warn!(
                     remote_member_id = id.to_string(),
                     remote_member_cluster_version = format!("{major}.{minor}.0"),
                     "cluster version of remote member is not compatible"
                 );
             }
-            return unfit.is_none();
+            return incompatible.is_none();
         }
         tokio::time::sleep(POLL_INTERVAL * 10).await;
     }

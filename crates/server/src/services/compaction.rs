@@ -18,7 +18,7 @@ use super::Services;
 use crate::config::compaction::{Periodic, Schedule};
 
 /// Compacts by schedule until the member stops.
-pub async fn keep(services: Services, mut schedule: Schedule) {
+pub async fn run(services: Services, mut schedule: Schedule) {
     let began = Instant::now();
     loop {
         schedule.note(services.node.revision());
@@ -43,23 +43,23 @@ pub async fn keep(services: Services, mut schedule: Schedule) {
 }
 
 /// Interval for checking for completed compactions.
-const TELLING_INTERVAL: Duration = Duration::from_millis(500);
+const LOG_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Logs each completed compaction, whatever requested it, once its hash is available.
-pub async fn tell(Services { node, .. }: Services) {
-    let mut told = i64::MIN;
+pub async fn log_completed(Services { node, .. }: Services) {
+    let mut logged = i64::MIN;
     loop {
-        tokio::time::sleep(TELLING_INTERVAL).await;
+        tokio::time::sleep(LOG_INTERVAL).await;
         let reader = node.reader();
         for hash in reader.compaction_hashes() {
-            if hash.hash_revision <= told {
+            if hash.hash_revision <= logged {
                 continue;
             }
-            told = hash.hash_revision;
+            logged = hash.hash_revision;
             let sizes = reader.sizes();
             let (size, in_use) = (db_size(&sizes), sizes.live_bytes);
             tracing::info!(
-                compact_revision = told,
+                compact_revision = logged,
                 hash = hash.hash,
                 current_db_size_bytes = size,
                 current_db_size = humanize::bytes(size),

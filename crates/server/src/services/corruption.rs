@@ -16,7 +16,7 @@ use dolmen_transport::ext::CHAIN_PATH;
 use dolmen_types::MemberId;
 
 use super::{ANSWER_TIMEOUT, Services};
-use crate::peers::requests::{self, Other, Word};
+use crate::peers::requests::{self, Other, PeerReply};
 
 /// Compares this member's keys with those of the others before it serves clients.
 ///
@@ -72,7 +72,7 @@ async fn hash(reader: Reader) -> Result<HashKv, String> {
 }
 
 /// On the leader: compares the keys of all members every `interval`.
-pub async fn keep_comparing_members(services: Services, interval: Duration) {
+pub async fn run_periodic_check(services: Services, interval: Duration) {
     tracing::info!(
         local_member_id = services.node.status().member_id.to_string(),
         ?interval,
@@ -107,7 +107,7 @@ async fn compare_members(services: &Services) -> Result<(), String> {
             hash = before.hash,
             "{why}"
         );
-        accuse(services, Some(id)).await;
+        raise_corrupt_alarm(services, Some(id)).await;
     }
     tracing::info!(number_of_peers_checked = answers.len(), "finished peer corruption check");
     Ok(())
@@ -140,7 +140,7 @@ fn differing(
 }
 
 /// On the leader: compares the hashes recorded by compactions every `interval`, newest first.
-pub async fn keep_comparing_compactions(services: Services, interval: Duration) {
+pub async fn run_compact_hash_check(services: Services, interval: Duration) {
     // The newest revision at which all members agreed.
     let mut agreed = 0;
     loop {
@@ -190,7 +190,7 @@ async fn compare_compactions(services: &Services, agreed: &mut i64) {
                     "Detected compaction hash mismatch"
                 );
                 for id in members {
-                    accuse(services, id).await;
+                    raise_corrupt_alarm(services, id).await;
                 }
                 break;
             }
@@ -246,7 +246,7 @@ fn shown(member: Option<MemberId>) -> String {
 }
 
 /// Raises the alarm CORRUPT for a member or the whole cluster, unless all members that respond are Dolmen members.
-async fn accuse(services: &Services, member: Option<MemberId>) {
+async fn raise_corrupt_alarm(services: &Services, member: Option<MemberId>) {
     if !has_go_member(services).await {
         tracing::warn!(
             member = shown(member),
@@ -260,7 +260,7 @@ async fn accuse(services: &Services, member: Option<MemberId>) {
 }
 
 async fn has_go_member(services: &Services) -> bool {
-    services.ask_others(CHAIN_PATH).await.iter().any(|(_, word)| *word == Word::OfGo)
+    services.ask_others(CHAIN_PATH).await.iter().any(|(_, word)| *word == PeerReply::FromEtcd)
 }
 
 #[cfg(test)]

@@ -39,7 +39,7 @@ const MAX_RATE: u64 = 32 << 20;
 /// Maximum size of a batch for the store, in bytes and in records: a segment is rewritten for each.
 const BATCH: (usize, usize) = (16 << 20, 1 << 16);
 /// Time limit for the store to write a batch, which never happens on a full disk.
-const WRITTEN: Duration = Duration::from_secs(600);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL: Duration = Duration::from_millis(20);
 
 /// The data that accompanies the records.
@@ -73,7 +73,7 @@ pub async fn run(services: Services, limit: u64, copying: Arc<Mutex<()>>) {
         if services.node.reader().sizes().routine_to > floor {
             continue;
         }
-        let Some((source, reaches)) = furthest(&services, floor).await else {
+        let Some((source, reaches)) = longest_history(&services, floor).await else {
             sleep(RETRY_INTERVAL).await;
             continue;
         };
@@ -94,7 +94,7 @@ pub async fn run(services: Services, limit: u64, copying: Arc<Mutex<()>>) {
 }
 
 /// The member with the longest history and its first revision, if that is before `floor`. Of equals, the first.
-async fn furthest(services: &Services, floor: i64) -> Option<(Other, i64)> {
+async fn longest_history(services: &Services, floor: i64) -> Option<(Other, i64)> {
     let others = services.others();
     let answers = requests::ask(&services.client, &others, |_, urls| {
         let services = services.clone();
@@ -202,7 +202,7 @@ async fn written(reader: &Reader, records: u64) -> Result<(), String> {
             sleep(POLL).await;
         }
     };
-    timeout(WRITTEN, done).await.map_err(|_| "timed out writing the copied history: is the disk full?".into())
+    timeout(WRITE_TIMEOUT, done).await.map_err(|_| "timed out writing the copied history: is the disk full?".into())
 }
 
 /// Adds records after checking that they are in order, from `from` on and before `next`.

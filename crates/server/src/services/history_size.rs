@@ -148,9 +148,9 @@ impl Round {
             let mut chosen = Vec::new();
             is_done = choose(&mut chosen)?;
             if !chosen.is_empty() {
-                let (tell, told) = sync_channel(1);
-                self.node.shrink_history(step(chosen, tell));
-                let Ok(freed) = told.recv_timeout(TIMEOUT) else { return Ok(false) };
+                let (sender, receiver) = sync_channel(1);
+                self.node.shrink_history(step(chosen, sender));
+                let Ok(freed) = receiver.recv_timeout(TIMEOUT) else { return Ok(false) };
                 self.size = self.size.saturating_sub(freed).min(size(&self.node));
                 self.thinned += freed;
             }

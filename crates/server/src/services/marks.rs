@@ -10,13 +10,13 @@ use super::Services;
 const INTERVAL: Duration = Duration::from_millis(500);
 
 /// Logs new marks for as long as the member runs.
-pub async fn tell(Services { node, .. }: Services) {
-    let mut told = Index::ZERO;
+pub async fn run(Services { node, .. }: Services) {
+    let mut logged = Index::ZERO;
     loop {
         tokio::time::sleep(INTERVAL).await;
         let marked = node.marked();
-        if marked > told {
-            told = marked;
+        if marked > logged {
+            logged = marked;
             tracing::info!(snapshot_index = marked.get(), "saved snapshot to disk");
         }
     }

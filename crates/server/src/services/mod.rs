@@ -75,8 +75,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::config::{Config, machine_config};
 use crate::peers::ANSWER_TIMEOUT;
 use crate::peers::auth::PeerAuth;
-use crate::peers::requests::{self, Other, Word};
-use crate::ports::Secrets;
+use crate::peers::requests::{self, Other, PeerReply};
+use crate::ports::TlsConfigs;
 
 /// Starts all services of a member. They end with the runtime. `founded`: see [`timeline::run`].
 pub fn start(
@@ -85,29 +85,29 @@ pub fn start(
     founded: Option<i64>,
     damage: Arc<Damage>,
     reserve: Arc<Reserve>,
-    secrets: Secrets,
+    secrets: TlsConfigs,
     backups: Option<Arc<backup::Backups>>,
 ) {
     tokio::spawn(services.mailbox.pump(services.node.clone()));
     tokio::spawn(author_backfill::run(services.clone()));
     if config.shadow.is_none() {
-        tokio::spawn(agreement::keep(services.clone()));
-        tokio::spawn(cluster_version::keep(services.clone(), config.election, config.downgrade_check));
+        tokio::spawn(agreement::run(services.clone()));
+        tokio::spawn(cluster_version::run(services.clone(), config.election, config.downgrade_check));
     }
     tokio::spawn(arrivals::run(services.clone()));
-    tokio::spawn(certificates::keep(secrets));
-    tokio::spawn(compaction::tell(services.clone()));
-    tokio::spawn(marks::tell(services.clone()));
-    tokio::spawn(newcomers::keep(services.clone()));
+    tokio::spawn(certificates::run(secrets));
+    tokio::spawn(compaction::log_completed(services.clone()));
+    tokio::spawn(marks::run(services.clone()));
+    tokio::spawn(newcomers::run(services.clone()));
     if !config.history_keep.is_zero() {
         let (copying, limit) = (Arc::<tokio::sync::Mutex<()>>::default(), machine_config(config).log.history_bytes);
         tokio::spawn(history_backfill::run(services.clone(), limit, copying.clone()));
         tokio::spawn(history_size::run(services.node.clone(), limit, backups.clone(), copying));
     }
-    tokio::spawn(repair::keep(services.clone(), damage.clone()));
-    tokio::spawn(scrub::keep(services.clone(), damage, config.scrub_interval));
-    tokio::spawn(slow_applies::keep(services.clone(), config.slow_apply));
-    tokio::spawn(space::keep(services.clone(), space::Limits::of(config), reserve.clone()));
+    tokio::spawn(repair::run(services.clone(), damage.clone()));
+    tokio::spawn(scrub::run(services.clone(), damage, config.scrub_interval));
+    tokio::spawn(slow_applies::run(services.clone(), config.slow_apply));
+    tokio::spawn(space::run(services.clone(), space::Limits::of(config), reserve.clone()));
     quota::start(config, &services, reserve);
     tokio::spawn(timeline::run(services.clone(), founded));
     tokio::spawn(v2_writes::run(services.node.clone()));
@@ -119,17 +119,17 @@ pub fn start(
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
             backup::start(&backups, &services);
-            archive::keep(&backups);
+            archive::start(&backups);
         });
     }
     if let Some(schedule) = config.auto_compaction.clone() {
-        tokio::spawn(compaction::keep(services.clone(), schedule));
+        tokio::spawn(compaction::run(services.clone(), schedule));
     }
     if !config.corrupt_check_time.is_zero() {
-        tokio::spawn(corruption::keep_comparing_members(services.clone(), config.corrupt_check_time));
+        tokio::spawn(corruption::run_periodic_check(services.clone(), config.corrupt_check_time));
     }
     if config.gates.on("CompactHashCheck") {
-        tokio::spawn(corruption::keep_comparing_compactions(services, config.compact_hash_check_time));
+        tokio::spawn(corruption::run_compact_hash_check(services, config.compact_hash_check_time));
     }
 }
 
@@ -249,7 +249,7 @@ impl Services {
     }
 
     /// Requests one of Dolmen's own paths from all other members.
-    pub async fn ask_others(&self, path: &'static str) -> Vec<(MemberId, Word)> {
+    pub async fn ask_others(&self, path: &'static str) -> Vec<(MemberId, PeerReply)> {
         requests::get(&self.client, &self.others(), path).await
     }
 

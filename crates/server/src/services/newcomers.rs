@@ -19,24 +19,25 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Looks for them for as long as the member runs.
-pub async fn keep(services: Services) {
+pub async fn run(services: Services) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let connected = services.node.connected();
-        let away: Vec<Other> = services.others().into_iter().filter(|(id, _)| !connected.contains_key(id)).collect();
-        let words = requests::get(&services.client, &away, MEMBER_PATH).await;
-        let waiting: Vec<(&Other, String)> = away
+        let disconnected: Vec<Other> =
+            services.others().into_iter().filter(|(id, _)| !connected.contains_key(id)).collect();
+        let payload = requests::get(&services.client, &disconnected, MEMBER_PATH).await;
+        let waiting: Vec<(&Other, String)> = disconnected
             .iter()
-            .zip(&words)
+            .zip(&payload)
             .filter_map(|(other, (_, word))| Some((other, word.decode::<MemberReport>()?.start?)))
             .collect();
         if !waiting.is_empty() {
-            tell(&services, waiting).await;
+            notify(&services, waiting).await;
         }
     }
 }
 
-async fn tell(services: &Services, waiting: Vec<(&Other, String)>) {
+async fn notify(services: &Services, waiting: Vec<(&Other, String)>) {
     // After they have said that they wait: so what is told is no older than their question.
     let confirmed = matches!(tokio::time::timeout(CONFIRM_TIMEOUT, services.read_index()).await, Ok(Ok(())));
     let (status, members) = (services.node.status(), services.node.members());
@@ -50,9 +51,9 @@ async fn tell(services: &Services, waiting: Vec<(&Other, String)>) {
         ..MemberReport::default()
     };
     for ((_, urls), start) in waiting {
-        let words = ext::encode(&MemberReport { to: Some(start), ..report.clone() });
+        let payload = ext::encode(&MemberReport { to: Some(start), ..report.clone() });
         for url in urls.iter().filter_map(|url| PeerUrl::parse(url).ok()) {
-            if services.client.get_member(&url, Some(&words), ANSWER_TIMEOUT).await.is_ok() {
+            if services.client.get_member(&url, Some(&payload), ANSWER_TIMEOUT).await.is_ok() {
                 break;
             }
         }

@@ -15,7 +15,7 @@ use dolmen_transport::ext::{SPACE_PATH, SpaceReport};
 
 use super::Services;
 use crate::config::Config;
-use crate::peers::requests::Word;
+use crate::peers::requests::PeerReply;
 
 const TICK: Duration = Duration::from_secs(1);
 /// Interval between requests to the other members, and minimum interval between scans for which no write waits.
@@ -42,7 +42,7 @@ async fn follow_support(services: Services, reserve: Arc<Reserve>) {
         if reserve.is_enabled(&services.node) {
             let responses = services.ask_others(SPACE_PATH).await.into_iter();
             let without = responses.filter(|(id, word)| match word {
-                Word::Nothing => lacking.contains(id),
+                PeerReply::Nothing => lacking.contains(id),
                 word => !word.decode().is_some_and(|report: SpaceReport| report.reserve),
             });
             let without: BTreeSet<_> = without.map(|(id, _)| id).collect();

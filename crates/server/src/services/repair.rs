@@ -37,20 +37,20 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause before another attempt to repair a record.
 const RETRY: Duration = Duration::from_secs(10);
 /// Interval for checking for damage found by the store itself.
-const LOOK: Duration = Duration::from_secs(1);
+const DAMAGE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time limit for rewriting a segment; reclaim may be busy with another one.
-const REWRITTEN: Duration = Duration::from_secs(60);
+const REWRITE_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(20);
 /// The current revision in a Range request.
 const NEWEST: i64 = 0;
 
 /// Repairs damaged records until the member stops.
-pub async fn keep(services: Services, damage: Arc<Damage>) {
+pub async fn run(services: Services, damage: Arc<Damage>) {
     loop {
         // Retried even without new damage: another member may be back, or the record compacted.
-        let _retry = timeout(RETRY, news(&services, &damage)).await;
+        let _retry = timeout(RETRY, wait_for_damage(&services, &damage)).await;
         for revision in damage.records() {
-            match mend(&services, revision).await {
+            match repair_segment(&services, revision).await {
                 Ok(()) => damage.mended(revision),
                 Err(why) => {
                     let what = format!("the record of revision {}.{} is damaged: {why}", revision.main, revision.sub);
@@ -64,7 +64,7 @@ pub async fn keep(services: Services, damage: Arc<Damage>) {
 }
 
 /// Waits until a damaged record is found.
-async fn news(services: &Services, damage: &Damage) {
+async fn wait_for_damage(services: &Services, damage: &Damage) {
     loop {
         let reader = services.node.reader();
         for error in reader.damaged() {
@@ -72,13 +72,13 @@ async fn news(services: &Services, damage: &Damage) {
                 damage.found(&reader, *revision, error_chain(&*error));
             }
         }
-        if timeout(LOOK, damage.noticed()).await.is_ok() {
+        if timeout(DAMAGE_POLL_INTERVAL, damage.noticed()).await.is_ok() {
             return;
         }
     }
 }
 
-async fn mend(services: &Services, revision: Revision) -> Result<(), String> {
+async fn repair_segment(services: &Services, revision: Revision) -> Result<(), String> {
     let reader = services.node.reader();
     let shown = reader.clone();
     if reader.payload(revision).is_ok() {
@@ -110,12 +110,14 @@ async fn mend(services: &Services, revision: Revision) -> Result<(), String> {
         records.push((at, payload));
     }
     services.node.mend(records);
-    let well = async {
+    let repaired = async {
         while shown.payload(revision).is_err() {
             sleep(POLL).await;
         }
     };
-    timeout(REWRITTEN, well).await.map_err(|_| "its segment could not be rewritten: is the disk full?".to_owned())
+    timeout(REWRITE_TIMEOUT, repaired)
+        .await
+        .map_err(|_| "its segment could not be rewritten: is the disk full?".to_owned())
 }
 
 /// Fetches the lost payload from the first member that has it. The error says what an operator can do.
@@ -124,11 +126,11 @@ async fn fetch(services: &Services, revision: Revision, lost: &Lost) -> Result<B
     let members = services.node.members();
     let mut silent = Vec::new();
     for member in members.members.values().filter(|member| member.id != own) {
-        let told = match from_dolmen(services, &member.peer_urls, revision).await {
+        let fetched = match from_dolmen(services, &member.peer_urls, revision).await {
             Some(answer) => Ok(answer),
             None => from_go(services, &member.client_urls, revision, lost.key()).await,
         };
-        match told {
+        match fetched {
             Ok(Some(payload)) if lost.is(&payload) => return Ok(payload),
             Ok(_) => {}
             Err(why) if member.name.is_empty() => silent.push(format!("{}: {why}", hex_id(member.id.get()))),

@@ -23,7 +23,7 @@ const MAX_RATE: u64 = 32 << 20;
 const MIN_PAUSE: Duration = Duration::from_millis(100);
 
 /// Scrubs the store until the member stops; an interval of 0 disables it.
-pub async fn keep(services: Services, damage: Arc<Damage>, interval: Duration) {
+pub async fn run(services: Services, damage: Arc<Damage>, interval: Duration) {
     if interval.is_zero() {
         return;
     }

@@ -13,7 +13,7 @@ use super::Services;
 const INTERVAL: Duration = Duration::from_millis(500);
 
 /// Logs slow entries with etcd's message until the member stops. `expected`: the threshold.
-pub async fn keep(Services { node, .. }: Services, expected: Duration) {
+pub async fn run(Services { node, .. }: Services, expected: Duration) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         for SlowApply { nanos, entry, answer } in node.take_slow_applies() {

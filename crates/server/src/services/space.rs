@@ -27,7 +27,7 @@ use crate::config::Config;
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long there has to be room under the quota before an alarm is lifted. A single large write may have raised it.
-const SETTLED: Duration = Duration::from_secs(10);
+const CLEAR_DELAY: Duration = Duration::from_secs(10);
 
 /// The limits that apply to a member.
 pub struct Limits {
@@ -82,8 +82,8 @@ impl Growth {
 }
 
 /// Watches for as long as the member runs.
-pub async fn keep(services: Services, limits: Limits, reserve: Arc<Reserve>) {
-    let mut keeper = Keeper {
+pub async fn run(services: Services, limits: Limits, reserve: Arc<Reserve>) {
+    let mut monitor = AlarmMonitor {
         services,
         limits,
         reserve,
@@ -95,12 +95,12 @@ pub async fn keep(services: Services, limits: Limits, reserve: Arc<Reserve>) {
         growth: Growth::default(),
     };
     loop {
-        keeper.turn().await;
+        monitor.turn().await;
         tokio::time::sleep(INTERVAL).await;
     }
 }
 
-struct Keeper {
+struct AlarmMonitor {
     services: Services,
     limits: Limits,
     reserve: Arc<Reserve>,
@@ -116,7 +116,7 @@ struct Keeper {
     growth: Growth,
 }
 
-impl Keeper {
+impl AlarmMonitor {
     async fn turn(&mut self) {
         let node = &self.services.node;
         let is_exhausted = node.disk_room() == DiskRoom::Needed && node.ballast_level() >= BallastLevel::Critical;
@@ -127,7 +127,7 @@ impl Keeper {
         }
         self.raise_alarm().await;
         if self.limits.auto_disarm {
-            self.lift_alarms().await;
+            self.clear_alarms().await;
         }
     }
 
@@ -174,7 +174,7 @@ impl Keeper {
 
     /// Clears this member's alarm once it has had room for a while. A leader also clears those of members that store no
     /// entries, which raise them again if they return without room, and at once those of former members.
-    async fn lift_alarms(&mut self) {
+    async fn clear_alarms(&mut self) {
         let node = &self.services.node;
         let (own, leads) = (node.status().member_id, node.status().is_leader());
         // The order matters: a member in the later list includes everyone who could have raised one of these alarms.
@@ -188,7 +188,7 @@ impl Keeper {
         let has_room = node.status().is_learner
             || !self.is_exhausted && self.limits.kept(live_bytes, self.has_reserve(live_bytes));
         self.room_since = (has_room && !waiting.is_empty()).then(|| self.room_since.unwrap_or_else(Instant::now));
-        if self.room_since.take_if(|since| since.elapsed() >= SETTLED).is_some() {
+        if self.room_since.take_if(|since| since.elapsed() >= CLEAR_DELAY).is_some() {
             let quota_bytes = self.limits.quota;
             for id in waiting {
                 let whose = if id == own { "this member" } else { "a member that is down" };

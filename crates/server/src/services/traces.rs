@@ -46,7 +46,7 @@ impl Traces {
         let client = client.map_err(|error| format!("--distributed-tracing-address: {error}"))?;
         let (tracer, spans) = Tracer::new(tracing.per_million);
         let (stop, stopping) = oneshot::channel();
-        let sender = Sender { client, tracer: tracer.clone(), tracing: tracing.clone(), taken: true };
+        let sender = Sender { client, tracer: tracer.clone(), tracing: tracing.clone(), accepted: true };
         tracing::info!(
             address = tracing.collector,
             service_name = tracing.service_name,
@@ -83,7 +83,7 @@ struct Sender {
     tracer: Arc<Tracer>,
     tracing: Tracing,
     /// The last batch was accepted, or there has not been one.
-    taken: bool,
+    accepted: bool,
 }
 
 impl Sender {
@@ -97,7 +97,7 @@ impl Sender {
             self.send(std::mem::take(&mut batch)).await;
         }
         // If the collector is unavailable, stopping does not wait for it.
-        while self.taken {
+        while self.accepted {
             while let Some(span) = spans.try_recv().ok().filter(|_| batch.len() < BATCH) {
                 batch.push(span);
             }
@@ -126,7 +126,7 @@ impl Sender {
     fn note(&mut self, failed: Option<Error>) {
         let collector = &self.tracing.collector;
         match &failed {
-            Some(error) if self.taken => {
+            Some(error) if self.accepted => {
                 let error = dolmen_types::error_chain(error);
                 tracing::warn!(
                     collector,
@@ -134,10 +134,10 @@ impl Sender {
                     "spans cannot be sent; they are dropped until the collector accepts them"
                 );
             }
-            None if !self.taken => tracing::info!(collector, "the trace collector accepts spans again"),
+            None if !self.accepted => tracing::info!(collector, "the trace collector accepts spans again"),
             _ => {}
         }
-        self.taken = failed.is_none();
+        self.accepted = failed.is_none();
     }
 }
 
@@ -192,7 +192,7 @@ fn span(span: Span) -> otlp::Span {
             text("rpc.service", span.method.service),
             attribute("rpc.grpc.status_code", Value::IntValue(code.number().into())),
         ],
-        status: span.result.err().filter(is_our_fault).map(|status| otlp::Status {
+        status: span.result.err().filter(is_server_error).map(|status| otlp::Status {
             message: status.message.into_owned(),
             code: otlp::status::StatusCode::Error as i32,
         }),
@@ -201,7 +201,7 @@ fn span(span: Span) -> otlp::Span {
 }
 
 /// Whether OpenTelemetry counts the status as an error of the server; errors caused by the client do not count.
-fn is_our_fault(status: &Status) -> bool {
+fn is_server_error(status: &Status) -> bool {
     use Code::{DataLoss, DeadlineExceeded, Internal, Unavailable, Unimplemented, Unknown};
     matches!(status.code, Unknown | DeadlineExceeded | Unimplemented | Internal | Unavailable | DataLoss)
 }

@@ -15,7 +15,7 @@ use dolmen_types::{MemberId, hex_id};
 
 use super::messages::refused;
 use super::names::{JoinCheck, check_own_urls};
-use super::poll::{Asked, Founding, PAUSE, ask, ask_all, founder_report, given, reports};
+use super::poll::{Founding, PAUSE, PolledMember, ask, ask_all, founder_report, given, reports};
 use super::restore_tokens::Restored;
 use super::{force_new_cluster, other_etcd};
 use crate::config::{Config, machine_config, own_urls};
@@ -207,9 +207,9 @@ fn without_us(config: &Config, running: Option<Roster>) -> Result<Option<Roster>
 }
 
 /// The other members according to the flags.
-fn others(config: &Config) -> Vec<Asked> {
+fn others(config: &Config) -> Vec<PolledMember> {
     let others = config.initial_cluster.iter().filter(|(name, _)| **name != config.name);
-    others.map(|(name, urls)| Asked::new(name, urls)).collect()
+    others.map(|(name, urls)| PolledMember::new(name, urls)).collect()
 }
 
 /// The members of `--initial-cluster`.
@@ -261,7 +261,7 @@ async fn may_found(
     let report = founder_report(own, restore_token);
     lobby.answer(report.clone());
     let others = members.iter().filter(|member| member.id != own.id);
-    let asked: Vec<Asked> = others.map(|member| Asked::new(&member.name, &member.peer_urls)).collect();
+    let asked: Vec<PolledMember> = others.map(|member| PolledMember::new(&member.name, &member.peer_urls)).collect();
     let founding = Founding { own, report: report.into(), lobby };
     let verdict = ask(config, client, asked.clone(), Some(&founding), |answers| first_start::may_found(own, answers));
     match restore_token.filter(|_| !config.existing) {
@@ -289,7 +289,7 @@ async fn check_same_snapshot(
     config: &Config,
     client: &PeerClient,
     own: &Newcomer,
-    asked: &[Asked],
+    asked: &[PolledMember],
 ) -> Result<(), Failure> {
     let other = reports(client, asked)
         .await

@@ -184,7 +184,7 @@ impl Registry {
         let value: Vec<String> = urls.iter().map(|url| format!("{}={url}", config.name)).collect();
         let mut pause = RETRY.0;
         loop {
-            match self.meet(&client, &own, &value.join(",")).await {
+            match self.register_and_wait(&client, &own, &value.join(",")).await {
                 Err(JoinError::Client(error)) => {
                     tracing::warn!(%error, backoff = ?pause, "retry connecting to discovery service");
                     tokio::time::sleep(pause).await;
@@ -195,12 +195,17 @@ impl Registry {
         }
     }
 
-    async fn meet(&self, client: &Client, own: &str, value: &str) -> Result<BTreeMap<String, Vec<String>>, JoinError> {
-        self.look(client, own).await?;
+    async fn register_and_wait(
+        &self,
+        client: &Client,
+        own: &str,
+        value: &str,
+    ) -> Result<BTreeMap<String, Vec<String>>, JoinError> {
+        self.read_registry(client, own).await?;
         client.put(own.to_owned(), value.to_owned()).await?;
         tracing::info!(member_key = own, member_info = value, "register member itself successfully");
         loop {
-            let found = self.look(client, own).await?;
+            let found = self.read_registry(client, own).await?;
             if found.members.len() >= found.size {
                 let parts: Vec<String> = found.members.into_iter().take(found.size).map(|(_, value)| value).collect();
                 return parse_initial_cluster(&parts.join(",")).map_err(|_| JoinError::InvalidUrl);
@@ -215,7 +220,7 @@ impl Registry {
     }
 
     /// Reads the registry. Fails if it is full without `own`.
-    async fn look(&self, client: &Client, own: &str) -> Result<Registered, JoinError> {
+    async fn read_registry(&self, client: &Client, own: &str) -> Result<Registered, JoinError> {
         let size = client.get(format!("{}/_config/size", self.prefix())).await?;
         let size = size.kvs.first().ok_or(JoinError::NoSize)?;
         let size: usize = std::str::from_utf8(&size.value).ok().and_then(|text| text.parse().ok()).unwrap_or(0);

@@ -7,7 +7,7 @@ use dolmen_node::first_start::Answer;
 use dolmen_transport::PeerClient;
 use dolmen_types::MemberId;
 
-use super::poll::{Asked, NoAnswer, PAUSE, ask_all};
+use super::poll::{NoAnswer, PAUSE, PolledMember, ask_all};
 use crate::process::failure::Failure;
 
 /// How long to wait for members that are being restarted together with one that is to continue alone.
@@ -24,7 +24,8 @@ pub async fn check(
     marked: bool,
 ) -> Result<(), Failure> {
     let others: Vec<&Member> = known.iter().filter(|member| member.id != own.member_id).collect();
-    let asked: Vec<Asked> = others.iter().map(|member| Asked::new(&member.name, &member.peer_urls)).collect();
+    let asked: Vec<PolledMember> =
+        others.iter().map(|member| PolledMember::new(&member.name, &member.peer_urls)).collect();
     let until = Instant::now() + RESTART_GRACE;
     let running = loop {
         let is_last = Instant::now() >= until;

@@ -30,7 +30,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause between two rounds: the first, and the longest.
 pub const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(200));
 /// Time before the first log line about waiting, and between further ones.
-const SILENCE: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(15));
+const LOG_DELAYS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(15));
 
 /// Why there is no answer from a member.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -50,12 +50,12 @@ impl NoAnswer {
 
 /// Another member that is asked.
 #[derive(Clone)]
-pub struct Asked {
+pub struct PolledMember {
     name: String,
     pub urls: Vec<String>,
 }
 
-impl Asked {
+impl PolledMember {
     pub fn new(name: &str, urls: &[String]) -> Self {
         Self { name: name.to_owned(), urls: urls.to_vec() }
     }
@@ -72,7 +72,7 @@ pub struct Founding<'a> {
 pub async fn ask<T>(
     config: &Config,
     client: &PeerClient,
-    asked: Vec<Asked>,
+    asked: Vec<PolledMember>,
     founding: Option<&Founding<'_>>,
     decide: impl Fn(&[Answer]) -> Verdict<T>,
 ) -> Result<T, Failure> {
@@ -80,9 +80,9 @@ pub async fn ask<T>(
     let ask_all = async |confirm| {
         let found = ask_all(client, &asked, founding.map(|founding| &founding.report), confirm).await;
         let heard = founding.map(|founding| founding.lobby.heard()).unwrap_or_default();
-        with_heard(&asked, found, &heard)
+        with_received_reports(&asked, found, &heard)
     };
-    let (mut pause, mut silent_until) = (PAUSE.0, Instant::now() + SILENCE.0);
+    let (mut pause, mut silent_until) = (PAUSE.0, Instant::now() + LOG_DELAYS.0);
     loop {
         let mut found = ask_all(false).await;
         let mut verdict = decide(&given(&found));
@@ -125,7 +125,7 @@ pub async fn ask<T>(
                 remedy,
                 "not started yet: waiting for other members to say whether this one has been in the cluster before"
             );
-            silent_until = Instant::now() + SILENCE.1;
+            silent_until = Instant::now() + LOG_DELAYS.1;
         }
         tokio::time::sleep(pause).await;
         pause = PAUSE.1.min(2 * pause);
@@ -138,10 +138,14 @@ pub fn given(found: &[Result<Answer, NoAnswer>]) -> Vec<Answer> {
 
 /// Takes what a member has said here of itself for the answer that could not be had of it: connections may be possible in
 /// one direction only. Both say how things stood at some time since this process began, and it has held nothing since then.
-fn with_heard(asked: &[Asked], found: Vec<Result<Answer, NoAnswer>>, heard: &[Bytes]) -> Vec<Result<Answer, NoAnswer>> {
+fn with_received_reports(
+    asked: &[PolledMember],
+    found: Vec<Result<Answer, NoAnswer>>,
+    heard: &[Bytes],
+) -> Vec<Result<Answer, NoAnswer>> {
     let heard: Vec<MemberReport> = heard.iter().filter_map(|json| ext::decode(json)).collect();
-    let said_by = |asked: &Asked| heard.iter().rev().find_map(|report| answer_in(report, &asked.urls));
-    asked.iter().zip(found).map(|(asked, found)| found.or_else(|error| said_by(asked).ok_or(error))).collect()
+    let sent_by = |asked: &PolledMember| heard.iter().rev().find_map(|report| answer_in(report, &asked.urls));
+    asked.iter().zip(found).map(|(asked, found)| found.or_else(|error| sent_by(asked).ok_or(error))).collect()
 }
 
 /// The answer in a report that another member has sent, if it is the one with these peer URLs.
@@ -173,7 +177,7 @@ fn newcomer_of(report: &MemberReport) -> Result<Answer, NoAnswer> {
 /// Asks all at once. `own`: what they are told of this member; `confirm`: whether a quorum has to vouch for whoever runs.
 pub async fn ask_all(
     client: &PeerClient,
-    asked: &[Asked],
+    asked: &[PolledMember],
     own: Option<&Arc<str>>,
     confirm: bool,
 ) -> Vec<Result<Answer, NoAnswer>> {
@@ -192,7 +196,12 @@ pub async fn ask_all(
     found
 }
 
-async fn ask_one(client: &PeerClient, asked: &Asked, own: Option<&str>, confirm: bool) -> Result<Answer, NoAnswer> {
+async fn ask_one(
+    client: &PeerClient,
+    asked: &PolledMember,
+    own: Option<&str>,
+    confirm: bool,
+) -> Result<Answer, NoAnswer> {
     let mut last = NoAnswer::failed("it has no peer URL");
     for text in &asked.urls {
         let answer = match PeerUrl::parse(text) {
@@ -234,7 +243,7 @@ async fn ask_at(
 }
 
 /// The reports of those members that answer.
-pub async fn reports(client: &PeerClient, asked: &[Asked]) -> Vec<MemberReport> {
+pub async fn reports(client: &PeerClient, asked: &[PolledMember]) -> Vec<MemberReport> {
     let urls = asked.iter().flat_map(|asked| &asked.urls).filter_map(|url| PeerUrl::parse(url).ok());
     let answers: tokio::task::JoinSet<_> = urls
         .map(|url| {
@@ -275,10 +284,10 @@ mod tests {
 
     /// What member 1 makes of words when it can ask neither 2 nor 3.
     fn answers(heard: &[String]) -> Vec<Answer> {
-        let asked = [2, 3].map(|id| Asked::new("", &named(id).peer_urls));
+        let asked = [2, 3].map(|id| PolledMember::new("", &named(id).peer_urls));
         let found = vec![Err(NoAnswer::failed("refused")), Err(NoAnswer::failed("refused"))];
         let heard: Vec<Bytes> = heard.iter().map(|word| word.clone().into()).collect();
-        given(&with_heard(&asked, found, &heard))
+        given(&with_received_reports(&asked, found, &heard))
     }
 
     #[test]
@@ -312,8 +321,8 @@ mod tests {
     fn an_answer_counts_more_than_what_was_heard() {
         let founders: Vec<Member> = (1..=2).map(named).collect();
         let words = founder_report(&newcomer(founders[1].id, CLUSTER, &founders, FIRST_REVISION), None);
-        let asked = [Asked::new("", &founders[1].peer_urls)];
+        let asked = [PolledMember::new("", &founders[1].peer_urls)];
         let other = Answer::Newcomer { cluster_id: 7, revision: FIRST_REVISION };
-        assert_eq!(with_heard(&asked, vec![Ok(other.clone())], &[words.into()]), [Ok(other)]);
+        assert_eq!(with_received_reports(&asked, vec![Ok(other.clone())], &[words.into()]), [Ok(other)]);
     }
 }

@@ -25,7 +25,7 @@ use jiff::ZonedDateTime;
 use crate::config::Config;
 use crate::config::restore::RestoreFrom;
 use crate::process::failure::Failure;
-use crate::services::backup::on_prompt_thread;
+use crate::services::backup::on_normal_thread;
 use crate::startup::bootstrap::{self, Logged};
 
 /// Restores the state in `--restore-from` if the flag is set and this member has no data.
@@ -65,7 +65,7 @@ pub async fn restore(
     let mut running = bootstrap::running_cluster(config, tls.clone()).await?;
     let url = from.url.clone();
     let mut site =
-        on_prompt_thread(move || Site::open(&url, None).map_err(|error| error_chain(&error))).await.map_err(failed)?;
+        on_normal_thread(move || Site::open(&url, None).map_err(|error| error_chain(&error))).await.map_err(failed)?;
     if running.is_none() && site.timelines().len() > 1 {
         // A cluster that was restored from here may be running out of reach, with this member as one of its founders.
         running = bootstrap::certainly_running(config, tls.clone()).await?;
@@ -76,7 +76,7 @@ pub async fn restore(
     };
     let options = options(config);
     let backup_urls = backup_urls(config);
-    let restored = on_prompt_thread(move || match running {
+    let restored = on_normal_thread(move || match running {
         Some((token, roster)) => from.join(&site, token.and_then(|token| token.parse().ok()), &roster, &options),
         None => from.prepare(&mut site, &backup_urls, &options)?.install(),
     });
@@ -91,7 +91,7 @@ pub async fn restore(
 pub async fn prepare(config: &Config, token: Option<Token>) -> Result<Option<Prepared>, String> {
     let Some(from) = config.restore_from.clone() else { return Ok(None) };
     let (options, backup_urls) = (options(config), backup_urls(config));
-    let prepared = on_prompt_thread(move || {
+    let prepared = on_normal_thread(move || {
         let site = Site::open(&from.url, None);
         let is_unused = match &site {
             Ok(site) => site.timelines().is_empty(),
@@ -282,7 +282,7 @@ impl Prepared {
     /// # Errors
     /// It is not empty, or cannot be written.
     pub async fn install_in_background(self) -> Result<(), String> {
-        on_prompt_thread(move || self.install()).await
+        on_normal_thread(move || self.install()).await
     }
 }
 

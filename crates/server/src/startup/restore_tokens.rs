@@ -8,14 +8,14 @@ use dolmen_cli::shell::Suggestion;
 use dolmen_transport::PeerClient;
 use dolmen_types::ClusterId;
 
-use super::poll::{Asked, PAUSE, reports};
+use super::poll::{PAUSE, PolledMember, reports};
 use crate::config::Config;
 
 /// A member that was restored from a backup repository, before its first start.
 pub struct Restored<'a> {
     pub config: &'a Config,
     pub client: &'a PeerClient,
-    pub others: &'a [Asked],
+    pub others: &'a [PolledMember],
     pub cluster_id: ClusterId,
     pub token: &'a str,
 }

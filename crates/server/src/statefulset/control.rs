@@ -35,7 +35,7 @@ pub async fn run(pod: Arc<Pod>, services: Services) -> Restart {
             Next::Restart(restart) => return restart,
             Next::Again => continue,
             Next::Pause => [&mut of_leader, &mut of_leaderless].into_iter().for_each(Notices::clear),
-            Next::Wait((reason, remedy)) => notices.tell(reason, remedy),
+            Next::Wait((reason, remedy)) => notices.log(reason, remedy),
         }
         tokio::time::sleep(INTERVAL).await;
     }

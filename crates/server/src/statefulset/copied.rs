@@ -16,7 +16,7 @@ use super::Pod;
 use super::messages::{self, CANNOT_START, Notices};
 use crate::config::{Config, machine_config};
 use crate::process::failure::{Failure, explained};
-use crate::services::backup::on_prompt_thread;
+use crate::services::backup::on_normal_thread;
 use crate::startup::bootstrap::Logged;
 use crate::startup::restore;
 
@@ -98,7 +98,7 @@ impl<'a> Copied<'a> {
                 }
             };
             let (reason, remedy) = messages::copied(set, &self.stored_url, notice);
-            notices.tell(reason, remedy);
+            notices.log(reason, remedy);
             tokio::time::sleep(PAUSE).await;
         }
     }
@@ -138,7 +138,7 @@ impl<'a> Copied<'a> {
         let (disk, from, config) = (volume.disk.clone(), volume.data_dir.clone(), machine_config(self.config));
         let fork = move || dolmen_datadir::fork(&disk, &from, config, &to, &mut Logged).map_err(|it| explained(&it));
         let failed = |text| Failure { what: "cannot found a separate cluster", text, code: 1 };
-        on_prompt_thread(fork).await.map_err(failed)?;
+        on_normal_thread(fork).await.map_err(failed)?;
         self.set_aside()?;
         volume.end_fork()
     }

@@ -55,7 +55,7 @@ async fn wait(pod: &Pod, node: &Handle) {
         return;
     }
     drained.await;
-    let mut told = Exit::Now;
+    let mut logged = Exit::Now;
     loop {
         let replicas = replicas().await;
         let reports = pod.ask(pod.roster(node).pods()).await.reports;
@@ -65,7 +65,7 @@ async fn wait(pod: &Pod, node: &Handle) {
             Exit::AfterRemoval => "the leader has removed it",
             Exit::AfterQuorum => "the others have a quorum without it",
         };
-        if std::mem::replace(&mut told, exit) != exit {
+        if std::mem::replace(&mut logged, exit) != exit {
             tracing::info!(until, "this member delays its exit");
         }
         tokio::time::sleep(INTERVAL).await;
@@ -106,7 +106,7 @@ pub async fn until_wanted(pod: &Pod) {
 /// crash loop.
 pub async fn pause_after(pod: &Pod, failure: &Failure) {
     let (reason, remedy) = messages::failed(&pod.set, failure);
-    Notices::new(CANNOT_START).tell_now(reason, remedy);
+    Notices::new(CANNOT_START).log_now(reason, remedy);
     tokio::time::sleep(RETRY).await;
 }
 

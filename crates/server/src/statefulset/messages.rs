@@ -18,7 +18,7 @@ pub const CANNOT_START: &str = "this pod cannot start yet";
 pub const NONE: &str = "no action needed; this is retried automatically";
 
 /// How long a wait lasts before it is logged, and the time between two equal lines.
-const SILENCE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(30));
+const LOG_DELAYS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(30));
 
 /// A reason and its remedy.
 pub type Notice = (String, String);
@@ -39,19 +39,19 @@ impl Notices {
         *self = Self::new(self.message);
     }
 
-    pub fn has_told(&self) -> bool {
+    pub fn has_logged(&self) -> bool {
         self.last.is_some()
     }
 
-    pub fn tell(&mut self, reason: String, remedy: String) {
-        if self.waits_since.get_or_insert_with(Instant::now).elapsed() >= SILENCE.0 {
-            self.tell_now(reason, remedy);
+    pub fn log(&mut self, reason: String, remedy: String) {
+        if self.waits_since.get_or_insert_with(Instant::now).elapsed() >= LOG_DELAYS.0 {
+            self.log_now(reason, remedy);
         }
     }
 
-    pub fn tell_now(&mut self, reason: String, remedy: String) {
+    pub fn log_now(&mut self, reason: String, remedy: String) {
         let notice = (reason, remedy);
-        if self.last.as_ref().is_none_or(|(at, last)| *last != notice || at.elapsed() >= SILENCE.1) {
+        if self.last.as_ref().is_none_or(|(at, last)| *last != notice || at.elapsed() >= LOG_DELAYS.1) {
             tracing::warn!(reason = notice.0, remedy = notice.1, "{}", self.message);
             self.last = Some((Instant::now(), notice));
         }

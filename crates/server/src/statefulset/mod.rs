@@ -80,7 +80,7 @@ impl Pod {
         let client = PeerClient::new(tls, DIAL_TIMEOUT, None);
         let volume = Volume::new(disk.clone(), &config.data_dir);
         let pod = Arc::new(Self { set, api, client, volume, is_stopping: false.into(), is_exiting: false.into() });
-        tokio::spawn(peer_ca::keep(pod.clone()));
+        tokio::spawn(peer_ca::run(pod.clone()));
         Ok(Some(pod))
     }
 

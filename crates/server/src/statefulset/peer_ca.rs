@@ -40,13 +40,13 @@ pub fn prepare(config: &Config) -> Result<(), Failure> {
 }
 
 /// Issues a certificate at the start, and whenever the CA changes.
-pub async fn keep(pod: Arc<Pod>) {
+pub async fn run(pod: Arc<Pod>) {
     let Some(name) = &pod.set.peer_ca else { return };
     let (mut issuer, mut notices) = (None, Notices::new("cannot renew the peer certificate"));
     loop {
         match follow(&pod, name, &mut issuer).await {
             Ok(()) => notices.clear(),
-            Err((reason, remedy)) => notices.tell(reason, remedy),
+            Err((reason, remedy)) => notices.log(reason, remedy),
         }
         tokio::time::sleep(if issuer.is_some() { INTERVAL.1 } else { INTERVAL.0 }).await;
     }

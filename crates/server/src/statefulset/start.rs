@@ -16,7 +16,7 @@ use super::copied::Copied;
 use super::messages::{self, CANNOT_START, Notice, Notices};
 use super::{Pod, Round};
 use crate::config::{Config, machine_config};
-use crate::ports::Secrets;
+use crate::ports::TlsConfigs;
 use crate::process::failure::Failure;
 use crate::startup::bootstrap::{self, Identity};
 use crate::startup::restore::{self, Prepared};
@@ -37,7 +37,7 @@ pub async fn identify(
     pod: &Pod,
     config: &Config,
     lobby: &Lobby,
-    secrets: &Secrets,
+    secrets: &TlsConfigs,
 ) -> Result<(Identity, Option<Imported>), Failure> {
     let (disk, layout) = (&pod.volume.disk, &pod.volume.layout);
     if pod.volume.nonce().is_some() {
@@ -81,7 +81,7 @@ async fn confirm(pod: &Pod, own: ClusterId) -> Option<Record> {
     let mut record = tokio::time::timeout(CONFIRM_TIMEOUT, pod.api.record()).await.ok()?.ok()?.record;
     while let Some(other) = record.as_ref().map(|record| record.cluster).filter(|cluster| *cluster != own) {
         let (reason, remedy) = messages::other_cluster(&pod.set, own, other);
-        notices.tell(reason, remedy);
+        notices.log(reason, remedy);
         tokio::time::sleep(PAUSE.1).await;
         // What was seen once stands until the API says otherwise.
         record = pod.api.record().await.map_or(record, |map| map.record);
@@ -160,11 +160,11 @@ impl Empty<'_> {
                 Next::Again => {}
                 Next::RenewNonce => nonce = pod.volume.renew_nonce()?,
                 Next::Wait((reason, remedy)) => {
-                    notices.tell(reason, remedy);
-                    tokio::time::sleep(if notices.has_told() { PAUSE.1 } else { PAUSE.0 }).await;
+                    notices.log(reason, remedy);
+                    tokio::time::sleep(if notices.has_logged() { PAUSE.1 } else { PAUSE.0 }).await;
                 }
                 Next::Retry((reason, remedy)) => {
-                    notices.tell_now(reason, remedy);
+                    notices.log_now(reason, remedy);
                     tokio::time::sleep(RESTORE_PAUSE).await;
                 }
             }

@@ -15,7 +15,7 @@ use super::Plan;
 
 /// The names that `up` gives.
 const NAMES: [&str; 3] = ["m1", "m2", "m3"];
-const START_ANEW: &str = "for a new, empty cluster, choose another --dir, or delete this one";
+const NEW_CLUSTER_HINT: &str = "for a new, empty cluster, choose another --dir, or delete this one";
 
 /// Refuses a plan with other members or peer ports than the stored cluster has.
 pub(super) fn check_fits(plan: &Plan) -> Result<(), Failure> {
@@ -33,7 +33,7 @@ pub(super) fn check_fits(plan: &Plan) -> Result<(), Failure> {
         flags(plan)
     ));
     let again = original_plan(&plan.dir, &stored).map(|plan| format!("to start that cluster, use {}", flags(&plan)));
-    Err(again.into_iter().fold(failure, Failure::hint).hint(START_ANEW))
+    Err(again.into_iter().fold(failure, Failure::hint).hint(NEW_CLUSTER_HINT))
 }
 
 /// Refuses members whose logs belong to different clusters. They may be running.
@@ -44,7 +44,7 @@ pub(super) fn check_one_cluster(plan: &Plan) -> Result<(), Failure> {
         return Ok(());
     }
     let failure = Failure::error(format!("the members in {} belong to different clusters", plan.dir.display()));
-    Err(failure.hint("if m1 was first started alone, --members 1 starts it with its data").hint(START_ANEW))
+    Err(failure.hint("if m1 was first started alone, --members 1 starts it with its data").hint(NEW_CLUSTER_HINT))
 }
 
 /// The members according to the first data directory that can be read.

@@ -6,7 +6,7 @@ use std::path::Path;
 use dolmen_admin::doctor::Local;
 
 use super::Host;
-use crate::flags::old::{Now, find_old};
+use crate::flags::old::{Replacement, find_old};
 use crate::flags::{self, file};
 
 /// Flags by name, without dashes.
@@ -137,9 +137,9 @@ impl Host {
 /// What to write in place of a flag of an older release, or of a mistyped one.
 fn successor(name: &str, value: &str) -> Option<String> {
     match find_old(name) {
-        Some(Now::Flag(flag)) => Some(format!("--{flag}")),
-        Some(Now::Gate(gate)) => Some(format!("--feature-gates={gate}={value}")),
-        Some(Now::Gone(..)) => None,
+        Some(Replacement::Flag(flag)) => Some(format!("--{flag}")),
+        Some(Replacement::Gate(gate)) => Some(format!("--feature-gates={gate}={value}")),
+        Some(Replacement::Gone(..)) => None,
         None if name.ends_with("ca-file") && flags::find(name).is_none() => {
             Some(format!("--{}trusted-ca-file", if name.starts_with("peer") { "peer-" } else { "" }))
         }

@@ -34,7 +34,7 @@ fn timelines(site: &Site, own: Option<&str>) -> Vec<BackupTimeline> {
     site.timelines().iter().map(message).collect()
 }
 
-fn told(base: &Base) -> BackupBase {
+fn base_to_proto(base: &Base) -> BackupBase {
     BackupBase {
         id: base.id.clone(),
         revision: base.revision,
@@ -49,11 +49,11 @@ fn told(base: &Base) -> BackupBase {
     }
 }
 
-fn told_drill(drill: &Drill) -> BackupDrill {
+fn drill_to_proto(drill: &Drill) -> BackupDrill {
     BackupDrill { revision: drill.revision, time: drill.time_ms as i64, took: drill.took_ms as i64 }
 }
 
-fn told_run(run: &Run) -> BackupRun {
+fn run_to_proto(run: &Run) -> BackupRun {
     let Run { first, last, first_ms, last_ms } = *run;
     BackupRun { first, last, first_time: first_ms as i64, last_time: last_ms as i64 }
 }
@@ -82,12 +82,12 @@ impl RepositoryWorker {
         ];
         BackupRepository {
             url: if state.own_url.is_empty() { self.url.clone() } else { state.own_url.clone() },
-            newest: state.newest.as_ref().map(told),
+            newest: state.newest.as_ref().map(base_to_proto),
             failures: state.failures as i64,
             error: errors.into_iter().filter(|error| !error.is_empty()).collect::<Vec<_>>().join("; "),
             running: state.running,
             same_disk: state.same_disk,
-            drill: state.drill.as_ref().map(told_drill),
+            drill: state.drill.as_ref().map(drill_to_proto),
             drill_error: state.drill_error.clone(),
             archive,
             verified: state.verified_ms as i64,
@@ -120,8 +120,8 @@ impl dolmen_api::Backups for Backups {
                     catalog.findings().iter().cloned().chain(catalog.gap()).chain(lost).collect();
                 let mut bases: Vec<&Base> = catalog.bases().iter().collect();
                 bases.sort_by_key(|base| base.time_ms);
-                let bases = bases.into_iter().map(told).collect();
-                let runs = runs.iter().map(told_run).collect();
+                let bases = bases.into_iter().map(base_to_proto).collect();
+                let runs = runs.iter().map(run_to_proto).collect();
                 let own = worker.listed_timeline(&site).ok().map(|own| own.id.as_str());
                 let timelines = timelines(Site::open(&worker.url, None).as_ref().unwrap_or(&site), own);
                 Ok(BackupListResponse { header: None, bases, damaged: texts(&damaged), runs, timelines })
@@ -144,7 +144,7 @@ impl dolmen_api::Backups for Backups {
             let describe = |url: &str, error: &WorkerError| format!("{}: {}", without_keys(url), error_chain(error));
             failed.extend(first.as_ref().err().map(|error| describe(&worker.url, error)));
             for (other, made) in others.iter().zip(started) {
-                let made = made.await.unwrap_or_else(|_| Err(ThreadError::BrokenOff.into()));
+                let made = made.await.unwrap_or_else(|_| Err(ThreadError::Aborted.into()));
                 failed.extend(made.err().map(|error| describe(&other.url, &error)));
             }
             if !others.is_empty() && !failed.is_empty() {
@@ -155,7 +155,7 @@ impl dolmen_api::Backups for Backups {
             }
             let (base, new_bytes) = first?;
             worker.state.lock().emptied_ms = None;
-            Ok(BackupNowResponse { header: None, base: Some(told(&base)), new_bytes: new_bytes as i64 })
+            Ok(BackupNowResponse { header: None, base: Some(base_to_proto(&base)), new_bytes: new_bytes as i64 })
         })
     }
 
@@ -180,7 +180,7 @@ impl dolmen_api::Backups for Backups {
         let worker = self.worker(&request.repository);
         Box::pin(async move {
             let drill = worker?.drill(request.base, request.revision).await?;
-            Ok(BackupDrillResponse { header: None, drill: Some(told_drill(&drill)) })
+            Ok(BackupDrillResponse { header: None, drill: Some(drill_to_proto(&drill)) })
         })
     }
 }
@@ -192,7 +192,7 @@ fn verify(
     let site = worker.own_site()?;
     if request.all {
         let Audit { good, objects, findings } = site.repositories()[0].audit(&|_| ())?;
-        let (base, damaged) = (good.last().map(told), texts(&findings));
+        let (base, damaged) = (good.last().map(base_to_proto), texts(&findings));
         return Ok((BackupVerifyResponse { header: None, base, damaged, objects: objects as i64 }, findings));
     }
     let own = worker.listed_timeline(&site)?;
@@ -212,7 +212,10 @@ fn verify(
         let archive = repository.verify_archive(catalog, base, &|_| ())?;
         findings.extend(archive.into_iter().filter(|finding| !catalog.findings().contains(finding)));
     }
-    Ok((BackupVerifyResponse { header: None, base: Some(told(base)), damaged: texts(&findings), objects: 0 }, findings))
+    Ok((
+        BackupVerifyResponse { header: None, base: Some(base_to_proto(base)), damaged: texts(&findings), objects: 0 },
+        findings,
+    ))
 }
 
 /// The metric families of backups.

@@ -50,7 +50,7 @@ pub enum ThreadError {
     #[error("cannot start a backup thread")]
     NotStarted(#[source] io::Error),
     #[error("the repository operation was aborted")]
-    BrokenOff,
+    Aborted,
 }
 
 /// For a restore at the start, whose errors end the process with a text.

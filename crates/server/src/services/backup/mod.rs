@@ -28,7 +28,7 @@ use dolmen_node::Handle;
 pub use self::answers::families;
 pub(super) use self::error::WorkerError;
 use self::seen::Seen;
-pub use self::worker::on_prompt_thread;
+pub use self::worker::on_normal_thread;
 pub(super) use self::worker::{Pinned, RepositoryWorker};
 use crate::config::Config;
 use crate::services::Services;

@@ -27,7 +27,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a member still replicates after it has suspended its client ports, so that open writes get their outcome.
 const DRAIN: Duration = Duration::from_millis(200);
 /// Minimum time between messages about dropped history: if the disk is low, and if the flag's limit is reached.
-const TOLD_EVERY: [Duration; 2] = [Duration::from_secs(60), Duration::from_secs(3600)];
+const LOG_INTERVALS: [Duration; 2] = [Duration::from_secs(60), Duration::from_secs(3600)];
 
 /// Creates the ballast, and tells the node how much space is free: a leader may offer a snapshot before [`run`] has looked.
 pub fn prepare(storage: &Storage, node: &Shared) -> Arc<Probe> {
@@ -46,8 +46,8 @@ pub async fn run(probe: Arc<Probe>, services: Services, suspension: Arc<Suspensi
     while !node.has_lost_files() {
         let probe = probe.clone();
         // A disk that hangs keeps a thread of its own waiting.
-        let looked = tokio::task::spawn_blocking(move || probe.has_files().then(|| probe.measure())).await;
-        match looked {
+        let probed = tokio::task::spawn_blocking(move || probe.has_files().then(|| probe.measure())).await;
+        match probed {
             Ok(None) => break,
             Ok(Some(Some(measured))) => monitor.act(measured, storage.disk.level()).await,
             Ok(Some(None)) | Err(_) => {}
@@ -86,11 +86,11 @@ impl Monitor {
             self.suspend().await;
         }
         node.set_disk_room(room, if room == DiskRoom::Out { 0 } else { measured.for_snapshot });
-        log_room(was, room, &measured);
+        log_space(was, room, &measured);
         if room != DiskRoom::Out && self.suspension.cause().is_some() {
             self.resume_if_current().await;
         }
-        self.tell_dropped(measured.data);
+        self.log_dropped(measured.data);
     }
 
     /// Hands over, and lets open calls finish while this member still replicates.
@@ -117,12 +117,12 @@ impl Monitor {
     }
 
     /// Logs how much history was dropped for lack of space, and what is left.
-    fn tell_dropped(&mut self, disk: Disk) {
+    fn log_dropped(&mut self, disk: Disk) {
         let node = &self.services.node;
         let sizes = node.reader().sizes();
         let is_short = node.history_room() < 1000;
-        let (told, before) = self.dropped.map_or((None, 0), |(told, before)| (Some(told), before));
-        let is_due = told.is_none_or(|told| told.elapsed() > TOLD_EVERY[usize::from(!is_short)]);
+        let (logged, before) = self.dropped.map_or((None, 0), |(logged, before)| (Some(logged), before));
+        let is_due = logged.is_none_or(|logged| logged.elapsed() > LOG_INTERVALS[usize::from(!is_short)]);
         if sizes.history_dropped == before || !is_due {
             return;
         }
@@ -139,7 +139,7 @@ impl Monitor {
     }
 }
 
-fn log_room(was: DiskRoom, room: DiskRoom, measured: &Measurement) {
+fn log_space(was: DiskRoom, room: DiskRoom, measured: &Measurement) {
     let (dir, disk) = (measured.tightest_dir.display(), measured.tightest);
     let Disk { free, total } = disk;
     let reserve = disk.warning_level();

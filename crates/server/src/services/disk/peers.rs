@@ -11,14 +11,14 @@ use dolmen_types::quorum::{self, Voter};
 use tokio::sync::watch;
 
 use super::INTERVAL;
-use crate::peers::requests::Word;
+use crate::peers::requests::PeerReply;
 use crate::services::Services;
 
 /// The last answers of the other members.
 pub(super) struct Peers {
     node: Handle,
     is_wanted: watch::Sender<bool>,
-    answers: watch::Receiver<BTreeMap<MemberId, Word>>,
+    answers: watch::Receiver<BTreeMap<MemberId, PeerReply>>,
 }
 
 impl Peers {
@@ -30,7 +30,7 @@ impl Peers {
             while wanted.wait_for(|is_wanted| *is_wanted).await.is_ok() && !publish.is_closed() {
                 // One lost request says nothing about a disk. The node knows which members are down.
                 let answers =
-                    services.ask_others(SPACE_PATH).await.into_iter().filter(|(_, word)| *word != Word::Nothing);
+                    services.ask_others(SPACE_PATH).await.into_iter().filter(|(_, word)| *word != PeerReply::Nothing);
                 let members = services.node.members();
                 publish.send_modify(|known| {
                     known.extend(answers);
@@ -80,7 +80,7 @@ impl Peers {
     /// Whether both this member and the leader reach it, and it stores entries.
     fn is_working(&self, id: MemberId) -> bool {
         let answers = self.answers.borrow();
-        let mut reports = answers.values().filter_map(Word::decode::<SpaceReport>);
+        let mut reports = answers.values().filter_map(PeerReply::decode::<SpaceReport>);
         self.node.voter(id).can_sync() && !reports.any(|report| report.unable.contains(&id.get()))
     }
 
@@ -88,7 +88,7 @@ impl Peers {
     fn has_room(&self, id: MemberId) -> Option<bool> {
         let answers = self.answers.borrow();
         match answers.get(&id)? {
-            Word::OfGo => Some(true),
+            PeerReply::FromEtcd => Some(true),
             word => word.decode().map(|report: SpaceReport| report.room),
         }
     }

@@ -9,7 +9,7 @@ use dolmen_transport::ext::SPACE_PATH;
 use dolmen_types::quorum;
 
 use super::INTERVAL;
-use crate::peers::requests::Word;
+use crate::peers::requests::PeerReply;
 use crate::services::Services;
 
 /// Takes the member out of service, and never returns.
@@ -29,6 +29,6 @@ pub(super) async fn run(services: &Services, suspension: &Suspension, transport:
 /// Whether a majority of the voters still answers, and so has everything that was committed.
 async fn is_replicated(services: &Services) -> bool {
     let (answers, members) = (services.ask_others(SPACE_PATH).await, services.node.members());
-    let answers_as = |id| answers.iter().any(|(other, word)| *other == id && *word != Word::Nothing);
+    let answers_as = |id| answers.iter().any(|(other, word)| *other == id && *word != PeerReply::Nothing);
     members.voters().filter(|voter| answers_as(voter.id)).count() >= quorum::majority(members.voters().count())
 }

@@ -325,7 +325,7 @@ async fn receive(
             }
             let bytes: usize = events.iter().map(|event| event.encoded_len() + EVENT_OVERHEAD).sum();
             let share = room.clone().acquire_many_owned(bytes.min(QUEUE_BYTES) as u32).await;
-            let _unheard = queue.send((events.to_vec(), share.expect("the semaphore is never closed")));
+            let _receiver_gone = queue.send((events.to_vec(), share.expect("the semaphore is never closed")));
         }
         // After a pause of the shadow.
         if !response.events.is_empty() && response.header.is_some_and(|now| now.revision - last > 2 * MAX_CATCH_UP) {

@@ -7,7 +7,7 @@ use dolmen_backup::{Base, Catalog, Error, Origin, Repository, Site};
 use dolmen_env::{RealClock, lower_priority};
 use dolmen_types::error_chain;
 
-use super::{Pinned, RepositoryWorker, WorkerError, is_on_disk_of, on_prompt_thread, on_thread};
+use super::{Pinned, RepositoryWorker, WorkerError, is_on_disk_of, on_normal_thread, on_thread};
 use crate::version;
 
 /// How long a base waits for a pruning to end, and the pause between two attempts.
@@ -25,14 +25,14 @@ impl RepositoryWorker {
         // state.
         let (turn, known) = on_thread(move || Ok((turn, asked.known()))).await?;
         let pinned = self.pinned().await;
-        on_prompt_thread(move || {
+        on_normal_thread(move || {
             let _turn = turn;
             self.state.lock().running = true;
             let begin = Instant::now();
             let made = known.and_then(|known| {
                 let pinned = pinned?;
                 if !self.rpo.is_zero() {
-                    self.lead_up_to(&pinned, &known);
+                    self.archive_before_base(&pinned, &known);
                 }
                 lower_priority();
                 let (base, new_bytes) = self.write(&pinned, &known, label)?;

@@ -463,7 +463,7 @@ fn is_on_disk_of(url: &str, data_dir: &Path) -> bool {
 pub(super) async fn on_thread<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, WorkerError> + Send + 'static,
 ) -> Result<T, WorkerError> {
-    on_prompt_thread(move || {
+    on_normal_thread(move || {
         lower_priority();
         work()
     })
@@ -471,16 +471,16 @@ pub(super) async fn on_thread<T: Send + 'static>(
 }
 
 /// As [`on_thread`], with normal priority: the archive must keep its RPO on a busy machine, too.
-pub async fn on_prompt_thread<T: Send + 'static, E: From<ThreadError> + Send + 'static>(
+pub async fn on_normal_thread<T: Send + 'static, E: From<ThreadError> + Send + 'static>(
     work: impl FnOnce() -> Result<T, E> + Send + 'static,
 ) -> Result<T, E> {
-    let (tell, told) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     let thread = std::thread::Builder::new().name("backup".into()).spawn(move || {
         // The caller may be gone.
-        let _unheard = tell.send(work());
+        let _receiver_gone = sender.send(work());
     });
     thread.map_err(ThreadError::NotStarted)?;
-    told.await.map_err(|_| ThreadError::BrokenOff)?
+    receiver.await.map_err(|_| ThreadError::Aborted)?
 }
 
 #[cfg(test)]

@@ -121,7 +121,7 @@ impl RepositoryWorker {
             match own.filter(|own| own.generation == checkpoint.generation) {
                 Some(own) if checkpoint.is_intact(&own.catalog) => {}
                 Some(_) => self.archive_again(&checkpoint),
-                None => self.archiving.begin_anew(),
+                None => self.archiving.reset_writer(),
             }
         }
         Ok(Polling::after_survey(monitor, leader_survey, has_timer.then_some(begin)))
@@ -204,7 +204,7 @@ impl RepositoryWorker {
         let error = "all backups are gone: were they deleted, or is a disk not mounted? Starting new backups";
         tracing::error!(repository = self.url, newest, error, "a repository has been lost");
         self.seen.note(&self.url, None);
-        self.archiving.begin_anew();
+        self.archiving.reset_writer();
         let mut state = self.state.lock();
         state.newest = None;
         state.emptied_ms = dolmen_backup::folder(&self.url).map(|_| RealClock::unix_millis());
