@@ -172,28 +172,28 @@ fn run_complete(call: &Call) -> Result<(), Failure> {
     Ok(())
 }
 
-struct Answer {
+struct Completions {
     choices: Vec<String>,
     directive: Directive,
     error: Option<String>,
 }
 
-impl Answer {
-    fn of(choices: Vec<String>, directive: Directive) -> Answer {
-        Answer { choices, directive, error: None }
+impl Completions {
+    fn of(choices: Vec<String>, directive: Directive) -> Completions {
+        Completions { choices, directive, error: None }
     }
 
-    fn error(why: String) -> Answer {
-        Answer { choices: Vec::new(), directive: Directive::Default, error: Some(why) }
+    fn error(why: String) -> Completions {
+        Completions { choices: Vec::new(), directive: Directive::Default, error: Some(why) }
     }
 }
 
 /// Completions of the last of `words`.
-fn choices(tool: &Tool, words: &[String]) -> Answer {
-    let Some((typed, before)) = words.split_last() else { return Answer::of(Vec::new(), Directive::Default) };
+fn choices(tool: &Tool, words: &[String]) -> Completions {
+    let Some((typed, before)) = words.split_last() else { return Completions::of(Vec::new(), Directive::Default) };
     let Found { path, rest, unknown, .. } = tool.find(before);
     if unknown.is_some() {
-        return Answer::error(format!("unable to find a command for arguments: [{}]", before.join(" ")));
+        return Completions::error(format!("unable to find a command for arguments: [{}]", before.join(" ")));
     }
     let command = last(&path);
     let mut set = tool.set(&path, true);
@@ -208,26 +208,29 @@ fn choices(tool: &Tool, words: &[String]) -> Answer {
     let with_dash = counted(&extended);
     let positional = match set.parse(&asked.rest) {
         Ok(found) => found.words,
-        Err(Refused::Help) => return Answer::of(Vec::new(), Directive::NoFiles),
+        Err(Refused::Help) => return Completions::of(Vec::new(), Directive::NoFiles),
         Err(Refused::Error(why)) => {
-            return Answer::error(format!("Error while parsing flags from args [{}]: {why}", asked.rest.join(" ")));
+            return Completions::error(format!(
+                "Error while parsing flags from args [{}]: {why}",
+                asked.rest.join(" ")
+            ));
         }
     };
     let flags_possible = with_dash <= positional.len();
     if asked.unknown.is_some() && flags_possible {
         let name = asked.unknown.unwrap_or_default();
-        return Answer::error(format!("Subcommand '{}' does not support flag '{name}'", command.name()));
+        return Completions::error(format!("Subcommand '{}' does not support flag '{name}'", command.name()));
     }
     if set.entry("help").is_some_and(|help| help.automatic && help.changed) {
-        return Answer::of(Vec::new(), Directive::NoFiles);
+        return Completions::of(Vec::new(), Directive::NoFiles);
     }
     if let Some(flag) = asked.flag.filter(|_| flags_possible) {
         return match flag.complete {
-            Complete::Dirs => Answer::of(Vec::new(), Directive::Dirs),
+            Complete::Dirs => Completions::of(Vec::new(), Directive::Dirs),
             Complete::Choices(words) => {
-                Answer::of(words.iter().map(|word| (*word).to_owned()).collect(), Directive::Default)
+                Completions::of(words.iter().map(|word| (*word).to_owned()).collect(), Directive::Default)
             }
-            Complete::Files => Answer::of(Vec::new(), Directive::Default),
+            Complete::Files => Completions::of(Vec::new(), Directive::Default),
         };
     }
     if asked.flag.is_none() && typed.starts_with('-') && !typed.contains('=') && flags_possible {
@@ -235,13 +238,13 @@ fn choices(tool: &Tool, words: &[String]) -> Answer {
         if found.is_empty() {
             found = flag_names(tool, &set, typed, |entry| !entry.changed || entry.flag.kind == crate::ValueKind::List);
         }
-        return Answer::of(found, Directive::NoFiles);
+        return Completions::of(found, Directive::NoFiles);
     }
     words_for(tool, &path, &set, &positional, &asked.typed)
 }
 
 /// Commands, required flags and fixed arguments that begin with `typed`.
-fn words_for(tool: &Tool, path: &[&'static Command], set: &FlagSet, positional: &[String], typed: &str) -> Answer {
+fn words_for(tool: &Tool, path: &[&'static Command], set: &FlagSet, positional: &[String], typed: &str) -> Completions {
     let command = last(path);
     let mut directive = Directive::Default;
     let mut found = Vec::new();
@@ -265,7 +268,7 @@ fn words_for(tool: &Tool, path: &[&'static Command], set: &FlagSet, positional: 
                 command.valid_args.iter().filter(|word| word.starts_with(typed)).map(|word| (*word).to_owned()),
             );
         }
-        return Answer::of(found, directive);
+        return Completions::of(found, directive);
     }
     if is_own_completion(command) {
         directive = Directive::NoFiles;
@@ -280,7 +283,7 @@ fn words_for(tool: &Tool, path: &[&'static Command], set: &FlagSet, positional: 
             found.extend(fitting.map(|child| format!("{}\t{}", child.name(), child.short)));
         }
     }
-    Answer::of(found, directive)
+    Completions::of(found, directive)
 }
 
 /// Names and letters of flags that begin with `typed`: inherited ones first.
@@ -307,7 +310,7 @@ fn flag_names(tool: &Tool, set: &FlagSet, typed: &str, wanted: impl Fn(&Entry) -
 }
 
 /// What is being completed: possibly the value of a flag.
-struct Asked {
+struct CompletionTarget {
     flag: Option<&'static Flag>,
     /// The words to parse, without the flag whose value is being typed.
     rest: Vec<String>,
@@ -316,8 +319,8 @@ struct Asked {
     unknown: Option<String>,
 }
 
-fn which_flag(set: &FlagSet, rest: &[String], typed: &str) -> Asked {
-    let asked = |flag, rest: &[String], typed: &str| Asked {
+fn which_flag(set: &FlagSet, rest: &[String], typed: &str) -> CompletionTarget {
+    let asked = |flag, rest: &[String], typed: &str| CompletionTarget {
         flag,
         rest: rest.to_vec(),
         typed: typed.to_owned(),
@@ -348,7 +351,7 @@ fn which_flag(set: &FlagSet, rest: &[String], typed: &str) -> Asked {
         _ => set.entry(name),
     };
     match entry {
-        None => Asked { unknown: Some(name.to_owned()), ..asked(None, rest, typed) },
+        None => CompletionTarget { unknown: Some(name.to_owned()), ..asked(None, rest, typed) },
         Some(entry) if !with_equals && entry.switch() => asked(None, rest, value),
         Some(entry) => asked(Some(entry.flag), shorter, value),
     }

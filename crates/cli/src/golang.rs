@@ -174,10 +174,10 @@ fn unquote_one<'a>(text: &'a [u8], quote: u8, out: &mut Vec<u8>) -> Option<&'a [
         b'v' => 11,
         b'\\' => b'\\',
         b'\'' | b'"' if *escape == quote => quote,
-        b'x' => return numbered(rest, 2, 16, true, out),
-        b'u' => return numbered(rest, 4, 16, false, out),
-        b'U' => return numbered(rest, 8, 16, false, out),
-        b'0'..=b'7' => return numbered(&text[1..], 3, 8, true, out),
+        b'x' => return numeric_escape(rest, 2, 16, true, out),
+        b'u' => return numeric_escape(rest, 4, 16, false, out),
+        b'U' => return numeric_escape(rest, 8, 16, false, out),
+        b'0'..=b'7' => return numeric_escape(&text[1..], 3, 8, true, out),
         _ => return None,
     };
     out.push(simple);
@@ -185,7 +185,7 @@ fn unquote_one<'a>(text: &'a [u8], quote: u8, out: &mut Vec<u8>) -> Option<&'a [
 }
 
 /// Decodes the `digits` digits of an escape: a byte, or a character.
-fn numbered<'a>(text: &'a [u8], digits: usize, base: u32, byte: bool, out: &mut Vec<u8>) -> Option<&'a [u8]> {
+fn numeric_escape<'a>(text: &'a [u8], digits: usize, base: u32, byte: bool, out: &mut Vec<u8>) -> Option<&'a [u8]> {
     let (number, rest) = text.split_at_checked(digits)?;
     let mut value = 0u32;
     for digit in number {
@@ -415,8 +415,9 @@ fn parse_digits(text: &str, base: u32) -> Result<u64, &'static str> {
     // An underscore is allowed between digits, or between the prefix and a digit, and only with `base` 0.
     let prefixed = digits.len() < lower.len();
     let digits = if text.contains('_') {
-        let parts_well = digits.split('_').enumerate().all(|(at, part)| !part.is_empty() || (at == 0 && prefixed));
-        if !any_base || !parts_well || (!prefixed && lower.starts_with('0')) {
+        let has_valid_separators =
+            digits.split('_').enumerate().all(|(at, part)| !part.is_empty() || (at == 0 && prefixed));
+        if !any_base || !has_valid_separators || (!prefixed && lower.starts_with('0')) {
             return Err(SYNTAX);
         }
         digits.replace('_', "")

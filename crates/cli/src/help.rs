@@ -6,7 +6,7 @@ use crate::completion;
 use crate::flags::{FlagSet, usages};
 use crate::tool::{Help, Tool, last};
 
-const NARROWEST_NAME: usize = 11;
+const MIN_NAME_WIDTH: usize = 11;
 
 /// Heading of the last paragraph of a help text: commands that etcd's tool does not have. The commands and flags before
 /// it are those of etcd's tool, which `cargo xtask tools-diff` checks.
@@ -38,7 +38,7 @@ impl Tool {
             // Below one of Dolmen's own commands the distinction is unnecessary.
             let title = if self.is_own(path) { "Commands:" } else { OWN_COMMANDS };
             text.push_str(&format!("\n{title}\n"));
-            let lines = own.iter().map(|child| format!("  {:NARROWEST_NAME$} {}\n", child.name(), child.short));
+            let lines = own.iter().map(|child| format!("  {:MIN_NAME_WIDTH$} {}\n", child.name(), child.short));
             text.extend(lines);
         }
         text
@@ -95,7 +95,7 @@ impl Tool {
 
     /// The subcommands by group.
     fn lists(&self, command: &'static Command, children: &[&'static Command]) -> String {
-        let width = children.iter().map(|child| child.name().len()).max().unwrap_or(0).max(NARROWEST_NAME);
+        let width = children.iter().map(|child| child.name().len()).max().unwrap_or(0).max(MIN_NAME_WIDTH);
         let shown: Vec<&&'static Command> =
             children.iter().filter(|child| child.available() || child.name() == "help").collect();
         let group_of = |child: &'static Command| if completion::is_help(child) { self.help_group } else { child.group };

@@ -51,18 +51,19 @@ mod tests {
 
     thread_local! {
         /// What this thread would have written to stdout and stderr, while output is captured.
-        static KEPT: RefCell<Option<[Vec<u8>; 2]>> = const { RefCell::new(None) };
+        static CAPTURED: RefCell<Option<[Vec<u8>; 2]>> = const { RefCell::new(None) };
     }
 
     pub(super) fn keep(stream: usize, bytes: &[u8]) -> bool {
-        KEPT.with_borrow_mut(|kept| kept.as_mut().map(|kept| kept[stream].extend_from_slice(bytes)).is_some())
+        CAPTURED.with_borrow_mut(|kept| kept.as_mut().map(|kept| kept[stream].extend_from_slice(bytes)).is_some())
     }
 
     /// Returns the result of `act`, and what it writes to stdout and stderr.
     pub(crate) fn captured<T>(act: impl FnOnce() -> T) -> (T, String, String) {
-        KEPT.set(Some([Vec::new(), Vec::new()]));
+        CAPTURED.set(Some([Vec::new(), Vec::new()]));
         let answer = act();
-        let [out, err] = KEPT.take().expect("was set above").map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        let [out, err] =
+            CAPTURED.take().expect("was set above").map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
         (answer, out, err)
     }
 }

@@ -32,7 +32,7 @@ impl AsFd for Stdin {
 
 impl Read for Stdin {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        patiently(&mut self.0, PollFlags::IN, |file| file.read(buffer))
+        retry_when_ready(&mut self.0, PollFlags::IN, |file| file.read(buffer))
             .map_err(|error| io::Error::new(error.kind(), golang::path_error("read", "/dev/stdin", &error)))
     }
 }
@@ -52,16 +52,16 @@ pub fn stderr() -> Output<StderrLock<'static>> {
 
 impl<S: Write + AsFd> Write for Output<S> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        patiently(&mut self.0, PollFlags::OUT, |stream| stream.write(bytes))
+        retry_when_ready(&mut self.0, PollFlags::OUT, |stream| stream.write(bytes))
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        patiently(&mut self.0, PollFlags::OUT, Write::flush)
+        retry_when_ready(&mut self.0, PollFlags::OUT, Write::flush)
     }
 }
 
 /// Performs an operation on a stream, repeating it when the stream is ready, until it succeeds or fails for good.
-fn patiently<S: AsFd, T>(
+fn retry_when_ready<S: AsFd, T>(
     stream: &mut S,
     ready: PollFlags,
     mut act: impl FnMut(&mut S) -> io::Result<T>,
@@ -94,7 +94,7 @@ mod tests {
         let (mut ours, mut theirs) = UnixStream::pair().expect("sockets");
         ours.set_nonblocking(true).expect("a socket");
         let (mut buffer, mut attempts) = ([0; 8], 0);
-        let read = patiently(&mut ours, PollFlags::IN, |stream| {
+        let read = retry_when_ready(&mut ours, PollFlags::IN, |stream| {
             let read = stream.read(&mut buffer);
             // There is no data before this.
             if attempts == 0 {

@@ -26,7 +26,7 @@ const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 /// Maximum attempts per call.
 const MAX_ATTEMPTS: u32 = 100;
 /// Pause after a round of attempts, plus or minus a tenth.
-const PAUSE: Duration = Duration::from_millis(25);
+const RETRY_BACKOFF: Duration = Duration::from_millis(25);
 const CLIENT_API_VERSION: HeaderValue = HeaderValue::from_static("3.7");
 const AGENT: HeaderValue = HeaderValue::from_static(concat!("dolmen-client/", env!("CARGO_PKG_VERSION")));
 
@@ -151,7 +151,7 @@ impl Core {
         R: Message + Default,
     {
         let frame = frame(request, self.shared.config.max_request_bytes)
-            .inspect_err(|error| self.tell(path, 0, &Failure::new(error.clone(), None)))?;
+            .inspect_err(|error| self.log_failed_attempt(path, 0, &Failure::new(error.clone(), None)))?;
         let answer = self.call(path, frame, retry, true, None).await?;
         decode(answer)
     }
@@ -173,7 +173,7 @@ impl Core {
         intake: &mut (dyn Intake + Send),
     ) -> Result<(), Error> {
         let frame = frame(request, self.shared.config.max_request_bytes)
-            .inspect_err(|error| self.tell(path, 0, &Failure::new(error.clone(), None)))?;
+            .inspect_err(|error| self.log_failed_attempt(path, 0, &Failure::new(error.clone(), None)))?;
         self.call(path, frame, retry, true, Some(intake)).await.map(|_| ())
     }
 
@@ -194,7 +194,7 @@ impl Core {
                 Ok(answer) => return Ok(answer),
                 Err(failure) => failure,
             };
-            self.tell(path, attempt, &failure);
+            self.log_failed_attempt(path, attempt, &failure);
             let Failure { error, .. } = failure;
             attempt += 1;
             if attempt >= MAX_ATTEMPTS || error.is_timeout() {
@@ -204,7 +204,7 @@ impl Core {
                 // Boxed, because a login is itself a call.
                 let login = Box::pin(self.refresh_token());
                 within(deadline, login).await.unwrap_or_else(|| Err(Error::deadline()))?;
-            } else if !self.may_repeat(&error, retry) && !self.another_may_have_room(&error, attempt) {
+            } else if !self.may_retry(&error, retry) && !self.should_retry_full_disk(&error, attempt) {
                 return Err(error);
             }
             self.pause(attempt, deadline).await?;
@@ -212,7 +212,7 @@ impl Core {
     }
 
     /// Whether a retry is safe and may succeed.
-    fn may_repeat(&self, error: &Error, retry: Retry) -> bool {
+    fn may_retry(&self, error: &Error, retry: Retry) -> bool {
         // Rejected by a learner, or by a member that serves no clients: another endpoint may accept it.
         let is_rejected =
             error.is(text::NOT_SUPPORTED_FOR_LEARNER) || error.message() == dolmen_types::conditions::NOT_EXECUTED;
@@ -223,7 +223,7 @@ impl Core {
     }
 
     /// A member with a full disk has not proposed the write. Concurrent calls share the rotation, hence several rounds.
-    fn another_may_have_room(&self, error: &Error, attempt: u32) -> bool {
+    fn should_retry_full_disk(&self, error: &Error, attempt: u32) -> bool {
         let cause = error.message().strip_prefix(text::NO_SPACE).and_then(|rest| rest.strip_prefix(": "));
         cause.is_some_and(|cause| cause.starts_with(dolmen_types::conditions::DISK_FULL))
             && (attempt as usize).div_ceil(8) < self.endpoints.len()
@@ -236,7 +236,7 @@ impl Core {
             return Ok(());
         }
         let random = std::hash::RandomState::new().build_hasher().finish();
-        let pause = PAUSE * 9 / 10 + PAUSE * u32::try_from(random % 200).unwrap_or(0) / 1000;
+        let pause = RETRY_BACKOFF * 9 / 10 + RETRY_BACKOFF * u32::try_from(random % 200).unwrap_or(0) / 1000;
         let wake = Instant::now() + pause;
         match deadline.filter(|deadline| *deadline < wake) {
             None => {
@@ -311,8 +311,8 @@ impl Core {
     }
 
     async fn pick(&self, deadline: Option<Instant>) -> Result<Connection, Failure> {
-        let patient_until = || self.patience.and_then(|patience| Instant::now().checked_add(patience));
-        match within(deadline.or_else(patient_until), self.pool.pick()).await {
+        let connect_deadline = || self.patience.and_then(|patience| Instant::now().checked_add(patience));
+        match within(deadline.or_else(connect_deadline), self.pool.pick()).await {
             Some(connection) => Ok(connection),
             None => {
                 let last = self.pool.last_error();
@@ -349,7 +349,7 @@ impl Core {
             }
             if self.renews_token_for(&error) {
                 self.refresh_token().await?;
-            } else if !self.may_repeat(&error, Retry::Repeatable) {
+            } else if !self.may_retry(&error, Retry::Repeatable) {
                 return Err(error);
             }
             self.pause(attempt, deadline).await?;
@@ -452,7 +452,7 @@ impl Core {
     }
 
     /// Logs a failed attempt.
-    fn tell(&self, method: &'static str, attempt: u32, failure: &Failure) {
+    fn log_failed_attempt(&self, method: &'static str, attempt: u32, failure: &Failure) {
         let addresses = failure.peer.as_ref().and_then(|peer| peer.addresses.as_ref());
         tracing::debug!(
             pool = Arc::as_ptr(&self.pool) as usize,

@@ -300,8 +300,8 @@ impl<'a> Election<'a> {
         let txn = client.txn().when([created(&key, 0)]).then([candidacy]).or_else([Get::new(key.clone())]);
         let mut answer = txn.await?;
         let mut revision = answer.header.as_ref().map_or(0, |header| header.revision);
-        let standing = take_range(&mut answer, 0).and_then(|kvs| kvs.into_iter().next());
-        if let (false, Some(kv)) = (answer.succeeded, standing) {
+        let existing_key = take_range(&mut answer, 0).and_then(|kvs| kvs.into_iter().next());
+        if let (false, Some(kv)) = (answer.succeeded, existing_key) {
             revision = kv.create_revision;
             self.claim = Some(Claim { key: key.clone(), revision });
             if kv.value != value
@@ -446,7 +446,7 @@ impl Observer {
         let revision = found.header.as_ref().map_or(0, |header| header.revision);
         let (header, kv) = match found.kvs.into_iter().next() {
             Some(kv) => (found.header, kv),
-            None => self.arrival(revision).await?,
+            None => self.first_candidate_after(revision).await?,
         };
         let after = header.as_ref().map_or(kv.mod_revision, |header| header.revision) + 1;
         self.following = Some(self.client.watch([Watch::new(kv.key.clone()).start_revision(after)]));
@@ -455,7 +455,10 @@ impl Observer {
 
     /// Waits for the first key put after `revision`, when there was none. One response may contain several; the
     /// returned header has the revision of this one.
-    async fn arrival(&self, revision: i64) -> Result<(Option<pb::ResponseHeader>, mvccpb::KeyValue), Error> {
+    async fn first_candidate_after(
+        &self,
+        revision: i64,
+    ) -> Result<(Option<pb::ResponseHeader>, mvccpb::KeyValue), Error> {
         let any = Watch::new(self.prefix.clone()).prefix().start_revision(revision).no_delete();
         let mut watcher = self.client.watch([any]);
         loop {

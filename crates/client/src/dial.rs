@@ -38,7 +38,7 @@ const LARGEST_WINDOW: u32 = (1 << 31) - 1;
 /// Largest frame accepted from a server.
 const MAX_FRAME: u32 = 256 << 10;
 /// Time limit of a connection attempt.
-const CONNECT_LIMIT: Duration = Duration::from_secs(20);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Shortest ping interval: servers disconnect clients that ping too often.
 const MIN_PING_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -124,7 +124,7 @@ pub(crate) async fn dial(
     security: Option<Security>,
     settings: Settings,
 ) -> Result<Connection, ConnectionError> {
-    let attempt = tokio::time::timeout(CONNECT_LIMIT, connect(endpoint, security, settings));
+    let attempt = tokio::time::timeout(CONNECT_TIMEOUT, connect(endpoint, security, settings));
     let result = attempt.await.unwrap_or_else(|_| {
         let text = format!("{DIALING}: dial {}: i/o timeout", endpoint.network());
         Err(Failure::new(ConnectionReason::Timeout, text))
@@ -184,13 +184,13 @@ async fn secure<S: Stream>(
 ) -> Result<Connection, Failure> {
     let Some(security) = security else {
         let peer = Peer { addresses, tls: false };
-        return speak(endpoint, stream, "http", peer, settings).await;
+        return http2_handshake(endpoint, stream, "http", peer, settings).await;
     };
-    let stream = shake_hands(endpoint, stream, security).await?;
-    speak(endpoint, stream, "https", Peer { addresses, tls: true }, settings).await
+    let stream = tls_handshake(endpoint, stream, security).await?;
+    http2_handshake(endpoint, stream, "https", Peer { addresses, tls: true }, settings).await
 }
 
-pub(crate) async fn shake_hands<S: Stream>(
+pub(crate) async fn tls_handshake<S: Stream>(
     endpoint: &Endpoint,
     stream: S,
     security: Security,
@@ -224,15 +224,15 @@ fn closed(text: String) -> Failure {
 }
 
 /// Begins HTTP/2, and waits for the server's first frame.
-pub(crate) async fn speak<S: Stream>(
+pub(crate) async fn http2_handshake<S: Stream>(
     endpoint: &Endpoint,
     stream: S,
     scheme: &'static str,
     peer: Peer,
     settings: Settings,
 ) -> Result<Connection, Failure> {
-    let (greeted, greeting) = oneshot::channel();
-    let stream = Greeted { stream, head: Vec::with_capacity(HEAD_LEN), greeted: Some(greeted) };
+    let (preface_sender, preface_receiver) = oneshot::channel();
+    let stream = PrefaceStream { stream, head: Vec::with_capacity(HEAD_LEN), preface_sender: Some(preface_sender) };
     let mut builder = http2::Builder::new(TokioExecutor::new());
     builder
         .timer(TokioTimer::new())
@@ -255,8 +255,8 @@ pub(crate) async fn speak<S: Stream>(
     const STEP: &str = "error reading server preface";
     let (sender, mut connection) =
         builder.handshake(TokioIo::new(stream)).await.map_err(|error| closed(error.to_string()).during(STEP))?;
-    let greeting = greeting.await.unwrap_or_else(|_| Err(io::ErrorKind::UnexpectedEof.into()));
-    greeting.map_err(|error| handshake_failure(&error, endpoint.host()).during(STEP))?;
+    let preface_result = preface_receiver.await.unwrap_or_else(|_| Err(io::ErrorKind::UnexpectedEof.into()));
+    preface_result.map_err(|error| handshake_failure(&error, endpoint.host()).during(STEP))?;
     let max_streams = Arc::new(AtomicUsize::new(connection.current_max_send_streams()));
     let latest = max_streams.clone();
     // Its errors are reported by the calls that use it.
@@ -268,20 +268,20 @@ pub(crate) async fn speak<S: Stream>(
 }
 
 /// A stream that reports when the server has started its first frame, SETTINGS, or sent something else instead.
-struct Greeted<S> {
+struct PrefaceStream<S> {
     stream: S,
     /// The first bytes read.
     head: Vec<u8>,
-    greeted: Option<oneshot::Sender<io::Result<()>>>,
+    preface_sender: Option<oneshot::Sender<io::Result<()>>>,
 }
 
 /// Bytes of a frame header up to and including its type.
 const HEAD_LEN: usize = 4;
 const SETTINGS: u8 = 4;
 
-impl<S> Greeted<S> {
+impl<S> PrefaceStream<S> {
     /// Judges the server's first bytes, including `read`; `None` when there are too few.
-    fn verdict(&mut self, read: &[u8]) -> Option<io::Result<()>> {
+    fn check_preface(&mut self, read: &[u8]) -> Option<io::Result<()>> {
         if read.is_empty() {
             return Some(Err(io::Error::from(io::ErrorKind::UnexpectedEof)));
         }
@@ -294,23 +294,23 @@ impl<S> Greeted<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Greeted<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for PrefaceStream<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
         let polled = Pin::new(&mut self.stream).poll_read(cx, buf);
-        if self.greeted.is_none() {
+        if self.preface_sender.is_none() {
             return polled;
         }
-        let news = match &polled {
+        let preface_result = match &polled {
             Poll::Pending => None,
             Poll::Ready(Err(error)) => Some(Err(copy_error(error))),
-            Poll::Ready(Ok(())) => self.verdict(buf.filled().get(before..).unwrap_or_default()),
+            Poll::Ready(Ok(())) => self.check_preface(buf.filled().get(before..).unwrap_or_default()),
         };
-        if let Some(news) = news
-            && let Some(greeted) = self.greeted.take()
+        if let Some(preface_result) = preface_result
+            && let Some(preface_sender) = self.preface_sender.take()
         {
             // The receiver is gone if the attempt took too long.
-            let _ = greeted.send(news);
+            let _ = preface_sender.send(preface_result);
         }
         polled
     }
@@ -327,7 +327,7 @@ fn copy_error(error: &io::Error) -> io::Error {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Greeted<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for PrefaceStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, buf)
     }

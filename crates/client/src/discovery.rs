@@ -164,14 +164,14 @@ mod tests {
     const NXDOMAIN: u8 = 3;
 
     /// The zone's data for a name.
-    enum Says {
+    enum ZoneEntry {
         /// Priority, weight, port and target of each record.
         Srv(&'static [(u16, u16, u16, &'static str)]),
         Fails(u8),
     }
 
     /// Runs a name server for the duration of the test.
-    async fn serve(zone: &'static [(&'static str, Says)]) -> (TokioResolver, String) {
+    async fn serve(zone: &'static [(&'static str, ZoneEntry)]) -> (TokioResolver, String) {
         let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = socket.local_addr().unwrap();
         tokio::spawn(async move {
@@ -190,7 +190,7 @@ mod tests {
     }
 
     /// Builds an RFC 1035 message: a header of twelve bytes, the question, the answers.
-    fn reply(zone: &[(&str, Says)], query: &[u8]) -> Vec<u8> {
+    fn reply(zone: &[(&str, ZoneEntry)], query: &[u8]) -> Vec<u8> {
         let mut labels = Vec::new();
         let mut at = 12;
         while query[at] > 0 {
@@ -201,10 +201,10 @@ mod tests {
         // After the name, two bytes of type and two of class.
         let question = &query[12..at + 5];
         let name = labels.join(".");
-        let says = zone.iter().find(|(known, _)| *known == name).map(|(_, says)| says);
-        let (code, records) = match says {
-            Some(Says::Srv(records)) => (0, *records),
-            Some(Says::Fails(code)) => (*code, &[][..]),
+        let zone_entry = zone.iter().find(|(known, _)| *known == name).map(|(_, zone_entry)| zone_entry);
+        let (code, records) = match zone_entry {
+            Some(ZoneEntry::Srv(records)) => (0, *records),
+            Some(ZoneEntry::Fails(code)) => (*code, &[][..]),
             None => (NXDOMAIN, &[][..]),
         };
         let mut out =
@@ -225,18 +225,18 @@ mod tests {
         out
     }
 
-    static ZONE: &[(&str, Says)] = &[
-        ("_etcd-client-ssl._tcp.both.test", Says::Srv(&[(0, 0, 1, "tls.test")])),
+    static ZONE: &[(&str, ZoneEntry)] = &[
+        ("_etcd-client-ssl._tcp.both.test", ZoneEntry::Srv(&[(0, 0, 1, "tls.test")])),
         (
             "_etcd-client._tcp.both.test",
-            Says::Srv(&[(20, 5, 4, "d.test"), (10, 0, 2, "b.test"), (10, 50, 3, "c.test"), (30, 0, 5, "e.test")]),
+            ZoneEntry::Srv(&[(20, 5, 4, "d.test"), (10, 0, 2, "b.test"), (10, 50, 3, "c.test"), (30, 0, 5, "e.test")]),
         ),
-        ("_etcd-client-ssl-blue._tcp.both.test", Says::Srv(&[(0, 0, 6, "blue.test")])),
-        ("_etcd-client._tcp.plain.test", Says::Srv(&[(0, 0, 7, "plain.test")])),
-        ("_etcd-client-ssl._tcp.empty.test", Says::Srv(&[])),
-        ("_etcd-client._tcp.empty.test", Says::Srv(&[])),
-        ("_etcd-client-ssl._tcp.ill.test", Says::Fails(SERVFAIL)),
-        ("_etcd-client._tcp.ill.test", Says::Fails(SERVFAIL)),
+        ("_etcd-client-ssl-blue._tcp.both.test", ZoneEntry::Srv(&[(0, 0, 6, "blue.test")])),
+        ("_etcd-client._tcp.plain.test", ZoneEntry::Srv(&[(0, 0, 7, "plain.test")])),
+        ("_etcd-client-ssl._tcp.empty.test", ZoneEntry::Srv(&[])),
+        ("_etcd-client._tcp.empty.test", ZoneEntry::Srv(&[])),
+        ("_etcd-client-ssl._tcp.ill.test", ZoneEntry::Fails(SERVFAIL)),
+        ("_etcd-client._tcp.ill.test", ZoneEntry::Fails(SERVFAIL)),
     ];
 
     #[tokio::test]

@@ -18,14 +18,14 @@ use crate::dial::{SHARED_STREAM_WINDOW, Settings};
 use crate::endpoint::Endpoint;
 use crate::error::{Error, text};
 use crate::page::{Page, get_page_with};
-use crate::pool::{SharedTls, lot};
+use crate::pool::{SharedTls, random_below};
 use crate::streaming::{Requests, Streaming};
 use crate::wire::{Outgoing, begin_frame};
 
 /// How long a call looks for an endpoint that takes it, and how long each endpoint may take for a page.
-const PATIENCE: Duration = Duration::from_secs(5);
+const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause before a call that no endpoint has executed is sent again.
-const PAUSE: Duration = Duration::from_millis(5);
+const RETRY_DELAY: Duration = Duration::from_millis(5);
 /// Size limit of a page in bytes.
 const MAX_PAGE: usize = 64 << 20;
 
@@ -65,7 +65,7 @@ impl Forwarder {
 
     fn with(config: Config, settings: Settings, tls: SharedTls) -> Forwarder {
         let balancer = Balancer::new(&config.endpoints, tls.clone(), settings);
-        Forwarder { first_for_pages: lot(config.endpoints.len()), config, settings, tls, balancer }
+        Forwarder { first_for_pages: random_below(config.endpoints.len()), config, settings, tls, balancer }
     }
 
     /// A forwarder with the same settings, and connections of its own to other endpoints.
@@ -109,7 +109,7 @@ impl Forwarder {
     ) -> Result<Streaming<()>, Error> {
         let mut frame = begin_frame(request.len(), self.config.max_request_bytes)?;
         frame.extend_from_slice(request);
-        let (frame, give_up) = (frame.freeze(), Instant::now() + PATIENCE);
+        let (frame, give_up) = (frame.freeze(), Instant::now() + ENDPOINT_TIMEOUT);
         loop {
             let permit = self.balancer.pick(give_up).await?;
             let body = Outgoing::One(Some(frame.clone()));
@@ -128,7 +128,7 @@ impl Forwarder {
             if Instant::now() >= give_up {
                 return Err(not_executed);
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
@@ -142,7 +142,7 @@ impl Forwarder {
         metadata: &HeaderMap,
         deadline: Option<Instant>,
     ) -> Result<(Requests<Q>, Streaming<R>), Error> {
-        let permit = self.balancer.pick(Instant::now() + PATIENCE).await?;
+        let permit = self.balancer.pick(Instant::now() + ENDPOINT_TIMEOUT).await?;
         let (connection, draining) = (permit.connection().clone(), permit.draining());
         let ((frames, body), headers) = (mpsc::unbounded_channel(), headers(metadata, deadline));
         let opening =
@@ -159,7 +159,7 @@ impl Forwarder {
         let mut last = Error::client("etcdclient: no available endpoints");
         for endpoint in self.endpoints().iter().cycle().skip(self.first_for_pages).take(self.endpoints().len()) {
             let page = get_page_with(endpoint, self.config.tls.as_ref(), path, MAX_PAGE, headers);
-            last = match timeout(PATIENCE, page).await.unwrap_or_else(|_| Err(Error::deadline())) {
+            last = match timeout(ENDPOINT_TIMEOUT, page).await.unwrap_or_else(|_| Err(Error::deadline())) {
                 Ok(Page { status: 200, body, .. }) => return Ok(body),
                 Ok(Page { status, .. }) => Error::client(format!("{endpoint}: HTTP status {status}")),
                 Err(error) => Error::client(format!("{endpoint}: {error}")),

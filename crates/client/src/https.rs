@@ -57,7 +57,7 @@ impl Tls {
         let name = self.server_name.as_deref().unwrap_or(host).to_owned();
         let name = ServerName::try_from(name).map_err(|error| Error::client(error.to_string()))?;
         let stream = connect(address).await?;
-        let shaken = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
-        shaken.map_err(|error| Error::client(os_text(&error)))
+        let handshake_result = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
+        handshake_result.map_err(|error| Error::client(os_text(&error)))
     }
 }

@@ -17,7 +17,7 @@ const MAX_WAITING: usize = 16;
 /// Interval for repeating a renewal without response, and for reopening a lost stream.
 const RETRY: Duration = Duration::from_millis(500);
 /// How much longer than the dial timeout the first response may take.
-const FIRST_ANSWER: Duration = Duration::from_secs(1);
+const FIRST_RESPONSE_MARGIN: Duration = Duration::from_secs(1);
 
 /// Renews one lease while this value exists. After it is dropped, the lease expires.
 pub struct KeepAlive {
@@ -79,7 +79,7 @@ impl Client {
 }
 
 /// Deadlines of a lease.
-struct Due {
+struct Deadlines {
     /// Without a renewal by then, the lease counts as gone.
     gone: Instant,
     /// Time of the next renewal.
@@ -88,7 +88,7 @@ struct Due {
 
 async fn keep_alive(client: Client, id: i64, outbox: mpsc::Sender<pb::LeaseKeepAliveResponse>) {
     let now = Instant::now();
-    let mut due = Due { gone: now + client.core.dial_timeout() + FIRST_ANSWER, next: now };
+    let mut due = Deadlines { gone: now + client.core.dial_timeout() + FIRST_RESPONSE_MARGIN, next: now };
     loop {
         let ended = tokio::select! {
             ended = renew(&client, id, &mut due, &outbox) => ended,
@@ -105,7 +105,12 @@ async fn keep_alive(client: Client, id: i64, outbox: mpsc::Sender<pb::LeaseKeepA
 }
 
 /// Renews over one stream until the stream is lost (false) or the lease is gone (true).
-async fn renew(client: &Client, id: i64, due: &mut Due, outbox: &mpsc::Sender<pb::LeaseKeepAliveResponse>) -> bool {
+async fn renew(
+    client: &Client,
+    id: i64,
+    due: &mut Deadlines,
+    outbox: &mpsc::Sender<pb::LeaseKeepAliveResponse>,
+) -> bool {
     let opened = tokio::time::timeout_at(due.gone, client.core.duplex::<_, pb::LeaseKeepAliveResponse>(PATH)).await;
     let Ok(Ok((requests, mut answers))) = opened else { return false };
     loop {
@@ -122,7 +127,7 @@ async fn renew(client: &Client, id: i64, due: &mut Due, outbox: &mpsc::Sender<pb
                 Some(Ok(answer)) => {
                     let ttl = Duration::from_secs(answer.ttl.unsigned_abs());
                     let now = Instant::now();
-                    *due = Due { gone: now + ttl, next: now + ttl / 3 };
+                    *due = Deadlines { gone: now + ttl, next: now + ttl / 3 };
                     // A slow caller loses the response, not the lease.
                     let _ = outbox.try_send(answer);
                 }

@@ -26,8 +26,8 @@ use crate::tls::live_config;
 /// How long a dial may take before the next endpoint is dialed as well.
 const STAGGER: Duration = Duration::from_millis(200);
 /// Pause after a failed dial of an endpoint, doubled each time up to the maximum.
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const LAST_PAUSE: Duration = Duration::from_secs(5);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
 
 /// The endpoints and their connections.
 pub(crate) struct Pool {
@@ -114,7 +114,7 @@ impl SharedTls {
 }
 
 /// A random number below `count`; 0 when `count` is 0.
-pub(crate) fn lot(count: usize) -> usize {
+pub(crate) fn random_below(count: usize) -> usize {
     // The standard library seeds its hashers randomly.
     let drawn = RandomState::new().build_hasher().finish();
     usize::try_from(drawn % count.max(1) as u64).unwrap_or(0)
@@ -125,7 +125,7 @@ impl Pool {
     pub fn new(endpoints: &[String], tls: SharedTls, settings: Settings) -> Arc<Pool> {
         let endpoints: Vec<Endpoint> = endpoints.iter().map(|text| tls.endpoint(text)).collect();
         let slots = endpoints.iter().map(|_| Slot::Idle).collect();
-        let next = lot(endpoints.len());
+        let next = random_below(endpoints.len());
         let state = Mutex::new(State { slots, next, picks: 0, last_error: None });
         Arc::new(Pool { endpoints, tls, settings, state, changed: Notify::new() })
     }
@@ -141,13 +141,13 @@ impl Pool {
             let mut changed = std::pin::pin!(self.changed.notified());
             // Changes after this line are not missed.
             changed.as_mut().enable();
-            let look_again = match self.try_pick(Instant::now()) {
+            let retry_at = match self.try_pick(Instant::now()) {
                 Ok(connection) => return connection,
-                Err(look_again) => look_again,
+                Err(retry_at) => retry_at,
             };
             tokio::select! {
                 () = changed => {}
-                () = tokio::time::sleep_until(look_again) => {}
+                () = tokio::time::sleep_until(retry_at) => {}
             }
         }
     }
@@ -157,13 +157,13 @@ impl Pool {
         let mut state = self.lock();
         state.forget_lost();
         let count = state.slots.len();
-        let turn: Vec<usize> = (0..count).map(|step| (state.next + step) % count).collect();
-        let found = turn.iter().find_map(|at| match &state.slots[*at] {
+        let rotation: Vec<usize> = (0..count).map(|step| (state.next + step) % count).collect();
+        let found = rotation.iter().find_map(|at| match &state.slots[*at] {
             Slot::Ready(connection) => Some((*at, connection.clone())),
             _ => None,
         });
         let Some((at, connection)) = found else {
-            return Err(self.dial_one(&mut state, &turn, now));
+            return Err(self.dial_one(&mut state, &rotation, now));
         };
         state.next = (at + 1) % count;
         if state.picks > 0 {
@@ -178,7 +178,7 @@ impl Pool {
     }
 
     /// No endpoint is available: dials the next one, unless another was dialed just now. Returns when to try again.
-    fn dial_one(self: &Arc<Self>, state: &mut State, turn: &[usize], now: Instant) -> Instant {
+    fn dial_one(self: &Arc<Self>, state: &mut State, rotation: &[usize], now: Instant) -> Instant {
         let last_dial = state.slots.iter().filter_map(|slot| match slot {
             Slot::Dialing { since } => Some(*since),
             _ => None,
@@ -187,7 +187,7 @@ impl Pool {
         if may_dial > now {
             return may_dial;
         }
-        if let Some(at) = turn.iter().copied().find(|at| state.slots[*at].is_due(now)) {
+        if let Some(at) = rotation.iter().copied().find(|at| state.slots[*at].is_due(now)) {
             self.dial(state, at, now);
             return now + STAGGER;
         }
@@ -195,13 +195,13 @@ impl Pool {
             Slot::Failed { until, .. } => Some(*until),
             _ => None,
         });
-        retries.min().unwrap_or(now + LAST_PAUSE)
+        retries.min().unwrap_or(now + MAX_BACKOFF)
     }
 
     fn dial(self: &Arc<Self>, state: &mut State, at: usize, now: Instant) {
         let pause = match state.slots[at] {
-            Slot::Failed { pause, .. } => (pause * 2).min(LAST_PAUSE),
-            _ => FIRST_PAUSE,
+            Slot::Failed { pause, .. } => (pause * 2).min(MAX_BACKOFF),
+            _ => INITIAL_BACKOFF,
         };
         state.slots[at] = Slot::Dialing { since: now };
         let pool = Arc::clone(self);

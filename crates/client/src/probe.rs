@@ -59,7 +59,7 @@ pub async fn probe_with_cause(endpoint: &str, tls: Option<&Tls>, limit: Duration
         let stream = progress.open(&endpoint, tls, &["h2"]).await?;
         let scheme = if endpoint.tls { "https" } else { "http" };
         let settings = Settings::default();
-        dial::speak(&endpoint, stream, scheme, Peer { addresses: None, tls: endpoint.tls }, settings).await
+        dial::http2_handshake(&endpoint, stream, scheme, Peer { addresses: None, tls: endpoint.tls }, settings).await
     };
     let attempt = async {
         tokio::select! {
@@ -133,7 +133,8 @@ impl Progress {
             let identity = Arc::clone(&config.client_auth_cert_resolver);
             config.client_auth_cert_resolver = Arc::new(Observed { identity, asked: Arc::clone(&self.asked) });
             let server_name = tls.server_name.filter(|name| !name.is_empty());
-            let secured = dial::shake_hands(endpoint, stream, Security { config: config.into(), server_name }).await?;
+            let secured =
+                dial::tls_handshake(endpoint, stream, Security { config: config.into(), server_name }).await?;
             let chain = secured.get_ref().1.peer_certificates().unwrap_or_default();
             self.certificates = chain.iter().filter_map(|der| Certificate::parse(der)).collect();
             stream = Box::new(secured);

@@ -41,7 +41,7 @@ const PATH: &str = "/etcdserverpb.Watch/Watch";
 /// Responses queued for the caller; when reached, the stream is not read.
 const MAX_WAITING: usize = 16;
 /// Increasing pauses between attempts to open a stream; the last one repeats.
-const PAUSES: [Duration; 4] =
+const BACKOFFS: [Duration; 4] =
     [Duration::from_millis(1), Duration::from_millis(10), Duration::from_millis(40), Duration::from_millis(100)];
 /// The watch id in responses that concern all watches of the stream.
 const ALL_WATCHES: i64 = -1;
@@ -211,11 +211,11 @@ impl Client {
 }
 
 /// State of one watch.
-struct Open {
+struct WatchState {
     /// The request, with `start_revision` advanced to the next revision.
     request: pb::WatchCreateRequest,
     /// The caller has received the `created` response.
-    told: bool,
+    is_created_sent: bool,
     /// The server's id on the current stream.
     server_id: Option<i64>,
     /// Fragments received so far.
@@ -235,13 +235,13 @@ struct Task {
     client: Client,
     inbox: mpsc::UnboundedReceiver<Command>,
     outbox: mpsc::Sender<Result<pb::WatchResponse, Error>>,
-    watches: BTreeMap<i64, Open>,
+    watches: BTreeMap<i64, WatchState>,
     /// A new token was fetched, and no watch has been created since.
     refreshed: bool,
 }
 
 /// Why the task stops using a stream.
-enum Leave {
+enum StreamEnd {
     /// The stream was lost: open another one.
     Lost(Error),
     /// The caller has dropped the watcher.
@@ -257,21 +257,21 @@ impl Task {
                 Err(left) => left,
             };
             let error = match left {
-                Leave::Done => return,
-                Leave::Lost(error) => error,
+                StreamEnd::Done => return,
+                StreamEnd::Lost(error) => error,
             };
-            if !self.survives(&error).await {
+            if !self.can_resume(&error).await {
                 let _ = self.outbox.send(Err(error)).await;
                 return;
             }
-            let pause = PAUSES[failures.min(PAUSES.len() - 1)];
+            let pause = BACKOFFS[failures.min(BACKOFFS.len() - 1)];
             failures += 1;
             tokio::time::sleep(pause).await;
         }
     }
 
     /// Whether a new stream may help. Renews a rejected token.
-    async fn survives(&mut self, error: &Error) -> bool {
+    async fn can_resume(&mut self, error: &Error) -> bool {
         if error.is(text::INVALID_AUTH_TOKEN) && !self.refreshed {
             self.refreshed = true;
             return self.client.core.refresh_token().await.is_ok_and(|renewed| renewed);
@@ -280,10 +280,10 @@ impl Task {
     }
 
     /// Opens a new stream and requests every watch on it.
-    async fn open(&mut self) -> Result<Stream, Leave> {
+    async fn open(&mut self) -> Result<Stream, StreamEnd> {
         let (requests, answers) = tokio::select! {
-            opened = self.client.core.duplex(PATH) => opened.map_err(Leave::Lost)?,
-            () = self.outbox.closed() => return Err(Leave::Done),
+            opened = self.client.core.duplex(PATH) => opened.map_err(StreamEnd::Lost)?,
+            () = self.outbox.closed() => return Err(StreamEnd::Done),
         };
         let mut stream = Stream { requests, answers, pending: VecDeque::new(), by_server_id: HashMap::new() };
         for (id, watch) in &mut self.watches {
@@ -294,13 +294,13 @@ impl Task {
         Ok(stream)
     }
 
-    async fn serve(&mut self, stream: &mut Stream, failures: &mut usize) -> Leave {
+    async fn serve(&mut self, stream: &mut Stream, failures: &mut usize) -> StreamEnd {
         loop {
             tokio::select! {
                 command = self.inbox.recv() => match command {
                     Some(command) => self.command(stream, command),
                     // The watcher holds a handle too, so it has been dropped.
-                    None => return Leave::Done,
+                    None => return StreamEnd::Done,
                 },
                 answer = stream.answers.next() => match answer {
                     Some(Ok(response)) => {
@@ -309,11 +309,11 @@ impl Task {
                             return left;
                         }
                     }
-                    Some(Err(error)) => return Leave::Lost(error),
+                    Some(Err(error)) => return StreamEnd::Lost(error),
                     // The server closed the stream normally, as it does when it shuts down.
-                    None => return Leave::Lost(Error::status(Code::Unavailable, "the watch stream has ended")),
+                    None => return StreamEnd::Lost(Error::status(Code::Unavailable, "the watch stream has ended")),
                 },
-                () = self.outbox.closed() => return Leave::Done,
+                () = self.outbox.closed() => return StreamEnd::Done,
             }
         }
     }
@@ -321,7 +321,7 @@ impl Task {
     fn command(&mut self, stream: &mut Stream, command: Command) {
         match command {
             Command::Add(id, request) => {
-                let watch = Open { request, told: false, server_id: None, parts: None };
+                let watch = WatchState { request, is_created_sent: false, server_id: None, parts: None };
                 stream.create(id, &watch);
                 self.watches.insert(id, watch);
             }
@@ -342,14 +342,14 @@ impl Task {
         }
     }
 
-    async fn answer(&mut self, stream: &mut Stream, response: pb::WatchResponse) -> Result<(), Leave> {
+    async fn answer(&mut self, stream: &mut Stream, response: pb::WatchResponse) -> Result<(), StreamEnd> {
         if response.created {
             return self.created(stream, response).await;
         }
         if response.canceled {
             let Some(id) = stream.by_server_id.remove(&response.watch_id) else { return Ok(()) };
             return match self.watches.remove(&id) {
-                Some(_) => self.tell(id, response).await,
+                Some(_) => self.deliver(id, response).await,
                 None => Ok(()),
             };
         }
@@ -373,20 +373,20 @@ impl Task {
             return Ok(());
         }
         watch.advance(&whole);
-        self.tell(id, pb::WatchResponse { fragment: false, ..whole }).await
+        self.deliver(id, pb::WatchResponse { fragment: false, ..whole }).await
     }
 
-    async fn created(&mut self, stream: &mut Stream, response: pb::WatchResponse) -> Result<(), Leave> {
+    async fn created(&mut self, stream: &mut Stream, response: pb::WatchResponse) -> Result<(), StreamEnd> {
         let id = stream.pending.pop_front().flatten();
         let watch = id.and_then(|id| self.watches.get_mut(&id).map(|watch| (id, watch)));
         if response.canceled {
             // Rejected. A stale token does not end the watch.
             if response.cancel_reason.contains(text::INVALID_AUTH_TOKEN) && !self.refreshed {
-                return Err(Leave::Lost(Error::status(Code::Unauthenticated, text::INVALID_AUTH_TOKEN)));
+                return Err(StreamEnd::Lost(Error::status(Code::Unauthenticated, text::INVALID_AUTH_TOKEN)));
             }
             let Some((id, _)) = watch else { return Ok(()) };
             self.watches.remove(&id);
-            return self.tell(id, response).await;
+            return self.deliver(id, response).await;
         }
         self.refreshed = false;
         let Some((id, watch)) = watch else {
@@ -398,29 +398,29 @@ impl Task {
         if watch.request.start_revision == 0 {
             watch.request.start_revision = revision(&response) + 1;
         }
-        if std::mem::replace(&mut watch.told, true) { Ok(()) } else { self.tell(id, response).await }
+        if std::mem::replace(&mut watch.is_created_sent, true) { Ok(()) } else { self.deliver(id, response).await }
     }
 
     /// Handles a response that reports progress for all watches.
-    async fn progress_of_all(&mut self, response: pb::WatchResponse) -> Result<(), Leave> {
+    async fn progress_of_all(&mut self, response: pb::WatchResponse) -> Result<(), StreamEnd> {
         let mut open = Vec::new();
         for (id, watch) in self.watches.iter_mut().filter(|(_, watch)| watch.server_id.is_some()) {
             watch.advance(&response);
             open.push(*id);
         }
         for id in open {
-            self.tell(id, response.clone()).await?;
+            self.deliver(id, response.clone()).await?;
         }
         Ok(())
     }
 
-    async fn tell(&mut self, id: i64, response: pb::WatchResponse) -> Result<(), Leave> {
-        let told = self.outbox.send(Ok(pb::WatchResponse { watch_id: id, ..response })).await;
-        told.map_err(|_| Leave::Done)
+    async fn deliver(&mut self, id: i64, response: pb::WatchResponse) -> Result<(), StreamEnd> {
+        let sent = self.outbox.send(Ok(pb::WatchResponse { watch_id: id, ..response })).await;
+        sent.map_err(|_| StreamEnd::Done)
     }
 }
 
-impl Open {
+impl WatchState {
     /// Advances the next revision past this response.
     fn advance(&mut self, response: &pb::WatchResponse) {
         let last = response.events.last().and_then(|event| event.kv.as_ref()).map(|kv| kv.mod_revision);
@@ -429,7 +429,7 @@ impl Open {
 }
 
 impl Stream {
-    fn create(&mut self, id: i64, watch: &Open) {
+    fn create(&mut self, id: i64, watch: &WatchState) {
         self.pending.push_back(Some(id));
         self.send(pb::watch_request::RequestUnion::CreateRequest(watch.request.clone()));
     }

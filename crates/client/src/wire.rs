@@ -22,7 +22,7 @@ use crate::error::Error;
 
 const PREFIX_LEN: usize = 5;
 /// The buffer of a longer message is not used again.
-const KEPT_BUFFER: usize = 64 << 10;
+const MAX_REUSED_BUFFER: usize = 64 << 10;
 
 /// Encodes a message with its prefix.
 ///
@@ -98,7 +98,7 @@ impl Frames {
         let (head, body) = response.into_parts();
         let status = status_of(&head.headers);
         if status.is_none() {
-            no_grpc(head.status, &head.headers)?;
+            require_grpc(head.status, &head.headers)?;
         }
         Ok(Frames { body, buffer: BytesMut::new(), limit, status })
     }
@@ -193,7 +193,7 @@ impl Frames {
         self.buffer.advance(PREFIX_LEN);
         let message = self.buffer.split_to(len).freeze();
         // Otherwise an idle stream would keep the allocation of its largest message.
-        if len > KEPT_BUFFER {
+        if len > MAX_REUSED_BUFFER {
             self.buffer = BytesMut::from(&self.buffer[..]);
         }
         Ok(Some(message))
@@ -235,7 +235,7 @@ fn status_of(headers: &HeaderMap) -> Option<Result<(), Error>> {
 }
 
 /// Rejects a response that is not from a gRPC server, such as a proxy's error page.
-fn no_grpc(status: StatusCode, headers: &HeaderMap) -> Result<(), Error> {
+fn require_grpc(status: StatusCode, headers: &HeaderMap) -> Result<(), Error> {
     let content_type = headers.get(http::header::CONTENT_TYPE);
     let is_grpc = content_type.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
     if status == StatusCode::OK && is_grpc {
@@ -327,15 +327,15 @@ fn h2_cause(error: &hyper::Error) -> Option<&h2::Error> {
 
 /// Remaining time as a `grpc-timeout` header: at most eight digits and a unit, rounded up.
 pub(crate) fn timeout_text(left: Duration) -> String {
-    const MOST: u128 = 99_999_999;
+    const MAX_VALUE: u128 = 99_999_999;
     let nanos = left.as_nanos();
     for (unit, size) in [('n', 1), ('u', 1_000), ('m', 1_000_000), ('S', 1_000_000_000), ('M', 60_000_000_000)] {
         let count = nanos.div_ceil(size);
-        if count <= MOST {
+        if count <= MAX_VALUE {
             return format!("{count}{unit}");
         }
     }
-    format!("{}H", nanos.div_ceil(3_600_000_000_000).min(MOST))
+    format!("{}H", nanos.div_ceil(3_600_000_000_000).min(MAX_VALUE))
 }
 
 #[cfg(test)]

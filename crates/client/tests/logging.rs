@@ -13,9 +13,9 @@ use dolmen_client::{Code, pb};
 
 /// Everything the client has told, a line an event.
 #[derive(Clone, Default)]
-struct Told(Arc<Mutex<Vec<String>>>);
+struct CapturedLog(Arc<Mutex<Vec<String>>>);
 
-impl tracing::field::Visit for Told {
+impl tracing::field::Visit for CapturedLog {
     fn record_debug(&mut self, field: &tracing::field::Field, value: &dyn std::fmt::Debug) {
         if let Some(line) = self.0.lock().unwrap().last_mut() {
             line.push_str(&format!(" {field}={value:?}"));
@@ -23,7 +23,7 @@ impl tracing::field::Visit for Told {
     }
 }
 
-impl tracing::Subscriber for Told {
+impl tracing::Subscriber for CapturedLog {
     fn enabled(&self, metadata: &tracing::Metadata<'_>) -> bool {
         metadata.is_event() && metadata.target().starts_with("dolmen_client")
     }
@@ -45,8 +45,8 @@ impl tracing::Subscriber for Told {
 
 #[tokio::test]
 async fn attempts_that_failed_are_told() {
-    let told = Told::default();
-    tracing::subscriber::set_global_default(told.clone()).unwrap();
+    let logged = CapturedLog::default();
+    tracing::subscriber::set_global_default(logged.clone()).unwrap();
     let fake = Fake::start(|mut call: Call| async move {
         let _: pb::RangeRequest = call.next().await.unwrap();
         match call.number {
@@ -57,13 +57,13 @@ async fn attempts_that_failed_are_told() {
     })
     .await;
     fake.client().await.get("a").await.unwrap();
-    let told = told.0.lock().unwrap();
-    assert_eq!(told.len(), 2, "{told:?}");
+    let logged = logged.0.lock().unwrap();
+    assert_eq!(logged.len(), 2, "{logged:?}");
     let rest = format!(
         "remote=\"{}\" tls=false method=\"/etcdserverpb.KV/Range\" attempt=0 \
          error=\"rpc error: code = Unavailable desc = etcdserver: leader changed\"",
         fake.address
     );
-    assert!(told[0].contains(&rest), "{}", told[0]);
-    assert!(told[1].contains("attempt=1"), "{}", told[1]);
+    assert!(logged[0].contains(&rest), "{}", logged[0]);
+    assert!(logged[1].contains("attempt=1"), "{}", logged[1]);
 }

@@ -6,7 +6,7 @@ use dolmen_cli::shell::Suggestion;
 use dolmen_client::{Code, ConnectionReason, Error};
 
 /// How to resolve the alarm NOSPACE.
-fn make_room() -> String {
+fn no_space_advice() -> String {
     let [compact, defrag, disarm] =
         ["etcdctl compaction REVISION", "etcdctl defrag", "etcdctl alarm disarm"].map(Suggestion::here);
     format!(
@@ -56,12 +56,12 @@ pub fn hints(error: &Error) -> Vec<String> {
 pub fn advice(finding: Finding) -> Vec<String> {
     const FULL: &str = "a member has reached its quota (--quota-backend-bytes), or its disk is full";
     match finding {
-        Finding::DiskFull(disk) => vec![format!("NOSPACE: {disk}"), make_room()],
+        Finding::DiskFull(disk) => vec![format!("NOSPACE: {disk}"), no_space_advice()],
         Finding::NoSpace(Some((used, quota))) => {
-            vec![format!("NOSPACE: {FULL}; the queried member has {used} bytes in use of {quota}"), make_room()]
+            vec![format!("NOSPACE: {FULL}; the queried member has {used} bytes in use of {quota}"), no_space_advice()]
         }
         Finding::NoSpace(None) => {
-            vec![format!("{FULL}: `{}` says which", Suggestion::here("etcdctl alarm list")), make_room()]
+            vec![format!("{FULL}: `{}` says which", Suggestion::here("etcdctl alarm list")), no_space_advice()]
         }
         Finding::Corrupt => {
             let [hashkv, disarm] = ["etcdctl endpoint hashkv --cluster", "etcdctl alarm disarm"].map(Suggestion::here);

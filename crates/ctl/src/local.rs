@@ -112,12 +112,12 @@ pub(crate) async fn choose(call: &Call, endpoints: &[String]) -> Result<Option<C
 
 /// Adds what was found for the same endpoint to some given flags. A command that works without that stays as it is.
 async fn complete(call: &Call, endpoints: &[String], found: Vec<Result<Cluster, String>>) -> Option<Cluster> {
-    let may_move = !names_endpoints(call) && matches!(found[..], [Ok(_)]) && is_default_unused().await;
-    let mut meant = found.into_iter().flatten().filter(|cluster| match may_move {
+    let may_replace_endpoint = !names_endpoints(call) && matches!(found[..], [Ok(_)]) && is_default_unused().await;
+    let mut matching = found.into_iter().flatten().filter(|cluster| match may_replace_endpoint {
         true => cluster.serves_tls_at(&cluster.urls()[0]),
         false => !endpoints.is_empty() && endpoints.iter().all(|endpoint| cluster.serves_tls_at(endpoint)),
     });
-    let mut cluster = meant.next().filter(|_| meant.next().is_none())?;
+    let mut cluster = matching.next().filter(|_| matching.next().is_none())?;
     let connection = &mut cluster.connection;
     if names_endpoints(call) {
         connection.endpoints = endpoints.join(",");
@@ -160,11 +160,11 @@ fn only(found: &[Result<Cluster, String>]) -> Result<Option<Cluster>, Failure> {
 
 /// The local member that is set up to serve one of these endpoints.
 pub(crate) fn member_at(endpoints: &[String]) -> Option<Local> {
-    let is_meant = |cluster: &Cluster| {
+    let serves_endpoint = |cluster: &Cluster| {
         let serves_one = |member: &Local| endpoints.iter().any(|endpoint| member.serves(endpoint));
         cluster.connection.endpoints == endpoints.join(",") || cluster.member.as_ref().is_some_and(serves_one)
     };
-    let mut found = SEARCH.get()?().into_iter().flatten().filter(is_meant);
+    let mut found = SEARCH.get()?().into_iter().flatten().filter(serves_endpoint);
     found.next().filter(|_| found.next().is_none())?.member
 }
 

@@ -31,7 +31,7 @@ impl Stop {
     /// The kernel refuses to install a handler.
     pub fn new() -> Result<Stop, Failure> {
         let stop = Stop { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? };
-        for action in BY_DEFAULT.lock().unwrap_or_else(PoisonError::into_inner).drain(..) {
+        for action in DEFAULT_HANDLERS.lock().unwrap_or_else(PoisonError::into_inner).drain(..) {
             low_level::unregister(action);
         }
         Ok(stop)
@@ -176,47 +176,47 @@ fn read_line(stdin: &mut Stdin, wait: impl Fn(&Stdin) -> std::io::Result<()>) ->
 
 /// Reads a line from the terminal without echo; editing works as usual.
 fn read_hidden(terminal: &mut Stdin) -> std::io::Result<Vec<u8>> {
-    let ends = Ends::hold_back()?;
+    let deferred = DeferredSignals::install()?;
     let before = tcgetattr(&*terminal)?;
     let restore = |terminal: &Stdin| tcsetattr(terminal, OptionalActions::Now, &before);
     let mut hidden = before.clone();
     hidden.local_modes -= LocalModes::ECHO;
     tcsetattr(&*terminal, OptionalActions::Now, &hidden)?;
     let line = read_line(terminal, |terminal| {
-        if ends.come_before(terminal)? {
+        if deferred.wait_for_signal_or_input(terminal)? {
             restore(terminal)?;
             std::process::exit(255);
         }
         Ok(())
     });
     restore(terminal)?;
-    ends.let_go()?;
+    deferred.restore_defaults()?;
     line
 }
 
 /// Handlers that end the process by the signal's default action. [`Stop`] removes them.
-static BY_DEFAULT: Mutex<Vec<SigId>> = Mutex::new(Vec::new());
+static DEFAULT_HANDLERS: Mutex<Vec<SigId>> = Mutex::new(Vec::new());
 
 /// Delays the signals that end the process until the terminal is restored.
-struct Ends {
-    told: UnixStream,
+struct DeferredSignals {
+    signal_reader: UnixStream,
     actions: Vec<SigId>,
 }
 
-impl Ends {
+impl DeferredSignals {
     const SIGNALS: [i32; 4] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM];
 
-    fn hold_back() -> std::io::Result<Ends> {
-        let (told, teller) = UnixStream::pair()?;
-        let action = |signal: i32| low_level::pipe::register(signal, teller.try_clone()?);
-        let actions = Ends::SIGNALS.into_iter().map(action).collect::<Result<_, _>>()?;
-        Ok(Ends { told, actions })
+    fn install() -> std::io::Result<DeferredSignals> {
+        let (signal_reader, signal_writer) = UnixStream::pair()?;
+        let action = |signal: i32| low_level::pipe::register(signal, signal_writer.try_clone()?);
+        let actions = DeferredSignals::SIGNALS.into_iter().map(action).collect::<Result<_, _>>()?;
+        Ok(DeferredSignals { signal_reader, actions })
     }
 
     /// Waits for input or a signal; returns true for a signal.
-    fn come_before(&self, terminal: &Stdin) -> std::io::Result<bool> {
+    fn wait_for_signal_or_input(&self, terminal: &Stdin) -> std::io::Result<bool> {
         loop {
-            let mut either = [PollFd::new(&self.told, PollFlags::IN), PollFd::new(terminal, PollFlags::IN)];
+            let mut either = [PollFd::new(&self.signal_reader, PollFlags::IN), PollFd::new(terminal, PollFlags::IN)];
             match poll(&mut either, None) {
                 Err(Errno::INTR) => {}
                 outcome => return outcome.map(|_| !either[0].revents().is_empty()).map_err(Into::into),
@@ -226,12 +226,12 @@ impl Ends {
 
     /// Restores the default behaviour. The signal handlers cannot be removed, so they take the default action from now
     /// on.
-    fn let_go(self) -> std::io::Result<()> {
+    fn restore_defaults(self) -> std::io::Result<()> {
         let always = Arc::new(AtomicBool::new(true));
-        for signal in Ends::SIGNALS {
+        for signal in DeferredSignals::SIGNALS {
             let action = flag::register_conditional_default(signal, always.clone())?;
             if matches!(signal, SIGINT | SIGTERM) {
-                BY_DEFAULT.lock().unwrap_or_else(PoisonError::into_inner).push(action);
+                DEFAULT_HANDLERS.lock().unwrap_or_else(PoisonError::into_inner).push(action);
             }
         }
         for action in self.actions {

@@ -64,7 +64,7 @@ pub fn failure(error: UndoError) -> Failure {
             .hint("without --at, the command looks for the revision before the deletion. A folder needs --prefix"),
         UndoError::Compacted { oldest, .. } => Failure::error(&error)
             .hint("a snapshot from before that compaction still has it: give that with --from, and the same --at")
-            .hint(revisions::other_ways())
+            .hint(revisions::other_sources_hint())
             .hint(format!("--at rev:{oldest} restores what was deleted after that revision")),
         UndoError::StateTooLarge { .. } => Failure::error(&error).hint(revisions::save_now()),
         UndoError::NoNamespace(_) => {

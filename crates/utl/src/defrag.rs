@@ -36,14 +36,14 @@ pub(crate) struct Rewrite<'r, R> {
 }
 
 /// Counts the bytes written.
-struct Counted<'p, W> {
+struct CountingWriter<'p, W> {
     sink: W,
     done: u64,
     total: u64,
     progress: &'p dyn Fn(u64, u64),
 }
 
-impl<W: Write> Write for Counted<'_, W> {
+impl<W: Write> Write for CountingWriter<'_, W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let taken = self.sink.write(bytes)?;
         self.done += taken as u64;
@@ -79,10 +79,10 @@ impl<R: ReadAt> Rewrite<'_, R> {
         // This succeeds at once, because no other process knows the file yet.
         file.lock()?;
         let source = self.reader.source()?;
-        let plan = PagePlan::new(&source).map_err(told)?;
+        let plan = PagePlan::new(&source).map_err(to_io_error)?;
         let total = plan.file_len();
-        let counted = Counted { sink: &file, done: 0, total, progress };
-        BoltWriter::new(BufWriter::with_capacity(BUFFER, counted)).write(&plan, &source).map_err(told)?;
+        let counted = CountingWriter { sink: &file, done: 0, total, progress };
+        BoltWriter::new(BufWriter::with_capacity(BUFFER, counted)).write(&plan, &source).map_err(to_io_error)?;
         if self.sync {
             file.sync_all()?;
         }
@@ -94,7 +94,7 @@ impl<R: ReadAt> Rewrite<'_, R> {
     }
 }
 
-fn told(error: WriteError) -> io::Error {
+fn to_io_error(error: WriteError) -> io::Error {
     error.into()
 }
 

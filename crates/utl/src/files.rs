@@ -101,7 +101,7 @@ impl ReadAt for Body<'_> {
 }
 
 /// A body with read-ahead for sequential access: the pages of a tree are mostly consecutive.
-pub(crate) struct Ahead<'f> {
+pub(crate) struct ReadAhead<'f> {
     body: Body<'f>,
     /// The last bytes read, with their offset.
     window: RefCell<(u64, Bytes)>,
@@ -112,13 +112,13 @@ pub(crate) struct Ahead<'f> {
 /// Number of bytes to read ahead.
 const WINDOW: u64 = 128 << 10;
 
-impl<'f> Ahead<'f> {
+impl<'f> ReadAhead<'f> {
     pub(crate) fn new(body: Body<'f>) -> Self {
         Self { body, window: RefCell::new((0, Bytes::new())), next: Cell::new(u64::MAX) }
     }
 }
 
-impl ReadAt for Ahead<'_> {
+impl ReadAt for ReadAhead<'_> {
     fn byte_len(&self) -> io::Result<u64> {
         Ok(self.body.len)
     }
@@ -161,7 +161,7 @@ mod tests {
         let bytes: Vec<u8> = (0..400_000_u32).map(|at| (at.wrapping_mul(at) >> 5) as u8).collect();
         std::fs::write(&path, &bytes).expect("a file");
         let file = File::open(&path).expect("is there");
-        let ahead = Ahead::new(Body { file: &file, len: 399_000 });
+        let ahead = ReadAhead::new(Body { file: &file, len: 399_000 });
         let mut random: u64 = 3;
         let mut at = 0;
         for round in 0..3_000 {

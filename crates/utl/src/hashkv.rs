@@ -14,7 +14,7 @@ use dolmen_bolt::{BoltReader, Error, ReadAt, TRAILER_LEN, has_trailer};
 use dolmen_cli::golang;
 use dolmen_mvcc::KeyValueRef;
 
-use crate::files::{Ahead, Body};
+use crate::files::{Body, ReadAhead};
 use crate::keys::KeyTable;
 use crate::status::Revision;
 
@@ -85,7 +85,7 @@ fn finish(outcome: Result<(), Stop>) -> Result<(), String> {
 pub fn hash_kv(file: &File, asked: i64) -> Result<HashKv, String> {
     let len = file.byte_len().map_err(|error| golang::io_text(&error))?;
     let body = Body { file, len: if has_trailer(len) { len - TRAILER_LEN } else { len } };
-    let reader = BoltReader::open(Ahead::new(body)).map_err(|error| match error {
+    let reader = BoltReader::open(ReadAhead::new(body)).map_err(|error| match error {
         Error::NoMeta { first, second } => format!("invalid database (page 0: {first}; page 1: {second})"),
         other => other.to_string(),
     })?;

@@ -30,7 +30,7 @@ use dolmen_cli::golang::io_text;
 use dolmen_mvcc::KeyValueRef;
 use dolmen_types::hex;
 
-use crate::files::{Ahead, Body};
+use crate::files::{Body, ReadAhead};
 use crate::keys::KeyTable;
 
 /// Number of bytes per read for the hash.
@@ -98,7 +98,7 @@ enum Bucket {
     Other,
 }
 
-struct Survey {
+struct StatusVisitor {
     bucket: Bucket,
     crc: u32,
     last: Option<Revision>,
@@ -108,7 +108,7 @@ struct Survey {
     has_meta: bool,
 }
 
-impl Survey {
+impl StatusVisitor {
     fn new() -> Self {
         Self {
             bucket: Bucket::Other,
@@ -146,12 +146,12 @@ fn check_key_value(revision: Revision, kv: &KeyValueRef<'_>) -> Result<(), Strin
     if kv.key.is_empty() {
         return Err("the KeyValue has no key".into());
     }
-    let lawful = if revision.tombstone {
+    let is_consistent = if revision.tombstone {
         kv.mod_revision == 0 || kv.mod_revision == revision.main
     } else {
         kv.mod_revision == revision.main && (1..=revision.main).contains(&kv.create_revision) && kv.version >= 1
     };
-    if lawful {
+    if is_consistent {
         return Ok(());
     }
     let (main, modified, created, version) = (revision.main, kv.mod_revision, kv.create_revision, kv.version);
@@ -176,7 +176,7 @@ fn check_end(kv: &KeyValueRef<'_>, value: &[u8]) -> Result<(), String> {
     }
 }
 
-impl Visitor for Survey {
+impl Visitor for StatusVisitor {
     fn bucket(&mut self, name: &[u8]) {
         self.bucket = match name {
             b"key" => Bucket::Key,
@@ -225,7 +225,7 @@ pub fn status(file: &File, progress: &(dyn Fn(u64, u64) + Sync)) -> Result<Statu
     let len = file.byte_len().map_err(reading)?;
     let has_sha = has_trailer(len);
     let body = Body { file, len: if has_sha { len - TRAILER_LEN } else { len } };
-    let reader = BoltReader::open(Ahead::new(body)).map_err(|error| refusal(&error))?;
+    let reader = BoltReader::open(ReadAhead::new(body)).map_err(|error| refusal(&error))?;
     if !has_sha && len % u64::from(reader.page_size()) != 0 {
         let page_size = reader.page_size();
         return Err(failed(format_args!(
@@ -233,7 +233,7 @@ pub fn status(file: &File, progress: &(dyn Fn(u64, u64) + Sync)) -> Result<Statu
         )));
     }
     let stop = AtomicBool::new(false);
-    let mut survey = Survey::new();
+    let mut survey = StatusVisitor::new();
     let (walked, sha) = std::thread::scope(|scope| {
         let sha = has_sha.then(|| scope.spawn(|| sha256(body, &stop, progress)));
         let walked = reader.verify(&mut survey);
@@ -244,11 +244,11 @@ pub fn status(file: &File, progress: &(dyn Fn(u64, u64) + Sync)) -> Result<Statu
     walked.map_err(failed)?;
     if let Some(joined) = sha {
         let got = joined.map_err(|_| "the thread that computes the SHA-256 panicked".to_owned())?.map_err(reading)?;
-        let told = file.bytes_at(body.len, TRAILER_LEN as usize).map_err(reading)?;
-        if got[..] != told[..] {
-            let (told, got, at) = (hex(&told), hex(&got), body.len);
+        let stored_sha = file.bytes_at(body.len, TRAILER_LEN as usize).map_err(reading)?;
+        if got[..] != stored_sha[..] {
+            let (stored_sha, got, at) = (hex(&stored_sha), hex(&got), body.len);
             return Err(failed(format_args!(
-                "SHA-256 of the first {at} bytes is {got}, but the checksum at offset {at} is {told}"
+                "SHA-256 of the first {at} bytes is {got}, but the checksum at offset {at} is {stored_sha}"
             )));
         }
     }

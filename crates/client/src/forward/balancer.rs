@@ -18,11 +18,11 @@ use super::health::{self, Health};
 use crate::dial::{Connection, Settings};
 use crate::endpoint::Endpoint;
 use crate::error::{ConnectionError, Error};
-use crate::pool::{SharedTls, lot};
+use crate::pool::{SharedTls, random_below};
 
 /// Pause before an endpoint without a healthy connection is dialed again, doubled each time up to the maximum.
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const LAST_PAUSE: Duration = Duration::from_secs(3);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(3);
 /// Connections to one endpoint. When all are full, calls wait for a stream and then fail.
 const MAX_CONNECTIONS: usize = 256;
 /// A spare connection is closed when it has no calls, and got none for this long.
@@ -84,7 +84,7 @@ impl Balancer {
     /// Creates a balancer without connections.
     pub fn new(endpoints: &[String], tls: SharedTls, settings: Settings) -> Arc<Self> {
         let backends = endpoints.iter().map(|text| Backend::new(tls.endpoint(text))).collect();
-        let state = State { backends, next: lot(endpoints.len()), is_monitored: false, is_retired: false };
+        let state = State { backends, next: random_below(endpoints.len()), is_monitored: false, is_retired: false };
         Arc::new(Self { tls, settings, state: Mutex::new(state), changed: Notify::new() })
     }
 
@@ -104,7 +104,7 @@ impl Balancer {
                 return Err(self.lock().unavailable());
             }
             // Nobody announces the end of a pause.
-            let _elapsed = timeout(FIRST_PAUSE, changed).await;
+            let _elapsed = timeout(INITIAL_BACKOFF, changed).await;
         }
     }
 
@@ -258,7 +258,7 @@ impl State {
 
 impl Backend {
     fn new(endpoint: Endpoint) -> Self {
-        let (endpoint, dial_at, pause) = (Arc::new(endpoint), Instant::now(), FIRST_PAUSE);
+        let (endpoint, dial_at, pause) = (Arc::new(endpoint), Instant::now(), INITIAL_BACKOFF);
         Self { endpoint, slots: Vec::new(), is_dialing: false, dial_at, pause, error: None, is_failing: false }
     }
 
@@ -276,9 +276,9 @@ impl Backend {
         }
         self.is_dialing = false;
         (self.dial_at, self.pause) = if dialed.is_err() || self.is_failing {
-            (now + self.pause, (self.pause * 2).min(LAST_PAUSE))
+            (now + self.pause, (self.pause * 2).min(MAX_BACKOFF))
         } else {
-            (now, FIRST_PAUSE)
+            (now, INITIAL_BACKOFF)
         };
         let connection = dialed.map_err(|error| self.error = Some(error)).ok()?;
         let channel = Arc::new(Channel { connection, calls: AtomicUsize::new(0), draining: watch::Sender::new(false) });
@@ -298,7 +298,7 @@ impl Backend {
         match outcome {
             Err(error) => tracing::warn!(endpoint, %error, "an endpoint fails its health check"),
             Ok(()) => {
-                (self.dial_at, self.pause) = (began, FIRST_PAUSE);
+                (self.dial_at, self.pause) = (began, INITIAL_BACKOFF);
                 tracing::info!(endpoint, "an endpoint is healthy again");
             }
         }

@@ -49,12 +49,12 @@ async fn the_first_to_stand_leads_and_all_it_says_is_told() {
     let mut observer = Observer::of(&fake.client().await, "q");
     let expected = [("first", 6), ("2", 30), ("3", 30), ("4", 30), ("second", 20), ("5", 30)]
         .map(|(value, at)| (value.into(), at));
-    let mut told = Vec::new();
-    while told.len() < expected.len() {
+    let mut observed = Vec::new();
+    while observed.len() < expected.len() {
         let next = tokio::time::timeout(Duration::from_secs(10), observer.next()).await.expect("nothing came");
         let next = next.expect("an announcement");
         assert!(next.count == 0 && !next.more && next.kvs.len() == 1, "{next:?}");
-        told.push((next.kvs[0].value.clone(), next.header.expect("a header").revision));
+        observed.push((next.kvs[0].value.clone(), next.header.expect("a header").revision));
     }
-    assert_eq!(told, expected);
+    assert_eq!(observed, expected);
 }

@@ -8,10 +8,10 @@ use common::{Call, Fake};
 use dolmen_client::{Client, Code, Error, Watch, WatchError, Watcher, mvccpb, pb, text};
 
 async fn next(watcher: &mut Watcher) -> pb::WatchResponse {
-    told(watcher).await.unwrap()
+    next_result(watcher).await.unwrap()
 }
 
-async fn told(watcher: &mut Watcher) -> Result<pb::WatchResponse, Error> {
+async fn next_result(watcher: &mut Watcher) -> Result<pb::WatchResponse, Error> {
     tokio::time::timeout(Duration::from_secs(5), watcher.next()).await.expect("nothing came").expect("it has ended")
 }
 
@@ -272,7 +272,7 @@ async fn errors_that_no_new_stream_removes_end_the_watcher() {
         .await;
         let mut watcher = fake.client().await.watch([Watch::new("a")]);
         assert!(next(&mut watcher).await.created);
-        assert!(told(&mut watcher).await.unwrap_err().is(reason));
+        assert!(next_result(&mut watcher).await.unwrap_err().is(reason));
         assert!(watcher.next().await.is_none());
         assert_eq!(fake.count("/Watch"), 1);
     }

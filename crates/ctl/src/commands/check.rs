@@ -60,13 +60,13 @@ static DATASCALE: Command = Command {
 };
 
 /// Time limit for a cleanup, a compaction or a defragmentation.
-const CLEANUP_LIMIT: Duration = Duration::from_secs(30);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The index of the workload in `--load`.
 ///
 /// # Errors
 /// `unknown load option x` (exit code 4).
-fn model(call: &Call) -> Result<usize, Failure> {
+fn workload_index(call: &Call) -> Result<usize, Failure> {
     match call.text("load") {
         "s" | "small" => Ok(0),
         "m" | "medium" => Ok(1),
@@ -130,7 +130,7 @@ impl Check {
 
     async fn compact(&self, revision: i64) -> Result<(), Failure> {
         print(format!("Compacting with revision {revision}\n"));
-        let client = self.first().with_timeout(Some(CLEANUP_LIMIT));
+        let client = self.first().with_timeout(Some(CLEANUP_TIMEOUT));
         client.compact(revision, true).await.map_err(|e| hints::failure(&e))?;
         print(format!("Compacted with revision {revision}\n"));
         Ok(())
@@ -140,7 +140,7 @@ impl Check {
         for endpoint in &self.options.endpoints {
             let shown = golang::quote(endpoint);
             print(format!("Defragmenting {shown}\n"));
-            let client = self.first().at(endpoint).with_timeout(Some(CLEANUP_LIMIT));
+            let client = self.first().at(endpoint).with_timeout(Some(CLEANUP_TIMEOUT));
             client.defragment().await.map_err(|e| hints::failure(&e))?;
             print(format!("Defragmented {shown}\n"));
         }
@@ -149,7 +149,7 @@ impl Check {
 
     /// Cleans up after `perf`, also when it is interrupted; a failure is only reported.
     async fn clean_up(&self, compact: bool) -> Result<(), Failure> {
-        match self.delete(&self.first().with_timeout(Some(CLEANUP_LIMIT))).await {
+        match self.delete(&self.first().with_timeout(Some(CLEANUP_TIMEOUT))).await {
             Ok(revision) if compact => self.compact(revision).await,
             Ok(_) => Ok(()),
             Err(e) => {
@@ -223,7 +223,7 @@ impl Report {
     }
 
     /// Prints the errors of failed puts; returns whether there were any.
-    fn tell_errors(&self) -> bool {
+    fn print_errors(&self) -> bool {
         if self.errors.is_empty() {
             return false;
         }
@@ -235,8 +235,8 @@ impl Report {
     }
 
     /// Prints the results of `perf` line by line; returns whether all passed.
-    fn tell_perf(&self, wanted_per_second: f64) -> bool {
-        let mut passed = !self.tell_errors();
+    fn print_perf(&self, wanted_per_second: f64) -> bool {
+        let mut passed = !self.print_errors();
         let rate = self.puts_per_second as i64 + 1;
         if self.puts_per_second / wanted_per_second <= 0.9 {
             print(format!("FAIL: Throughput too low: {rate} writes/s\n"));
@@ -292,25 +292,25 @@ impl Keys {
 }
 
 /// Limits the rate, without large bursts after a pause.
-struct Pace {
+struct RateLimiter {
     gap: Duration,
     next: Instant,
 }
 
-impl Pace {
+impl RateLimiter {
     /// Timers have a resolution of milliseconds: delays up to this are caught up on.
-    const CREDIT: Duration = Duration::from_millis(5);
+    const MAX_CATCH_UP: Duration = Duration::from_millis(5);
 
-    fn new(per_second: u32) -> Pace {
-        Pace { gap: Duration::from_secs(1) / per_second, next: Instant::now() }
+    fn new(per_second: u32) -> RateLimiter {
+        RateLimiter { gap: Duration::from_secs(1) / per_second, next: Instant::now() }
     }
 
     async fn wait(&mut self) {
         let now = Instant::now();
         if self.next > now {
             tokio::time::sleep(self.next - now).await;
-        } else if now - self.next > Pace::CREDIT {
-            self.next = now - Pace::CREDIT;
+        } else if now - self.next > RateLimiter::MAX_CATCH_UP {
+            self.next = now - RateLimiter::MAX_CATCH_UP;
         }
         self.next += self.gap;
     }
@@ -324,7 +324,7 @@ const PERF_KEY_BYTES: usize = 256;
 const PERF_VALUE_BYTES: usize = 1024;
 
 fn perf(call: &Call) -> Result<(), Failure> {
-    let (per_second, clients) = PERF_LOADS[model(call)?];
+    let (per_second, clients) = PERF_LOADS[workload_index(call)?];
     block_on(async {
         let check = Check::new(call, clients).await?;
         let mut stop = Stop::new()?;
@@ -351,7 +351,7 @@ fn perf(call: &Call) -> Result<(), Failure> {
         if check.auto_defrag {
             check.defragment().await?;
         }
-        let passed = report.tell_perf(f64::from(per_second));
+        let passed = report.print_perf(f64::from(per_second));
         print(if passed { "PASS\n" } else { "FAIL\n" });
         if passed { Ok(()) } else { Err(Failure::silent(1)) }
     })
@@ -361,9 +361,9 @@ fn perf(call: &Call) -> Result<(), Failure> {
 async fn feed(prefix: &Bytes, per_second: u32, requests: mpsc::Sender<Put>) {
     let until = Instant::now() + Duration::from_secs(PERF_SECONDS);
     let value = Bytes::from(vec![0; PERF_VALUE_BYTES]);
-    let (mut keys, mut pace) = (Keys::new(prefix, PERF_KEY_BYTES), Pace::new(per_second));
+    let (mut keys, mut limiter) = (Keys::new(prefix, PERF_KEY_BYTES), RateLimiter::new(per_second));
     while Instant::now() < until {
-        pace.wait().await;
+        limiter.wait().await;
         let put = Put::new(keys.next(), value.clone());
         if requests.send(put).await.is_err() {
             return;
@@ -377,7 +377,7 @@ const DATASCALE_LOADS: [(usize, usize); 4] = [(10_000, 50), (100_000, 200), (1_0
 const DATASCALE_BYTES: usize = 512;
 
 fn datascale(call: &Call) -> Result<(), Failure> {
-    let (count, clients) = DATASCALE_LOADS[model(call)?];
+    let (count, clients) = DATASCALE_LOADS[workload_index(call)?];
     block_on(async {
         let check = Check::new(call, clients).await?;
         if !check.is_clean().await? {
@@ -416,7 +416,7 @@ fn datascale(call: &Call) -> Result<(), Failure> {
         if check.auto_defrag {
             check.defragment().await?;
         }
-        if report.tell_errors() {
+        if report.print_errors() {
             return Err(Failure::silent(1));
         }
         let used = (after - before) / (1024.0 * 1024.0);

@@ -26,7 +26,7 @@ pub static COMMAND: Command = Command {
 };
 
 /// How long a `del` of a range waits so that the user can cancel it, unless `--range` is set.
-const SECOND_THOUGHTS: Duration = Duration::from_secs(2);
+const RANGE_WARNING_DELAY: Duration = Duration::from_secs(2);
 
 fn run(call: &Call) -> Result<(), Failure> {
     let request = request(call)?;
@@ -60,7 +60,7 @@ pub fn request(call: &Call) -> Result<Delete, Failure> {
             golang::quote_bytes(&key),
             golang::quote_bytes(end)
         ));
-        std::thread::sleep(SECOND_THOUGHTS);
+        std::thread::sleep(RANGE_WARNING_DELAY);
     }
     let (key, range_end) = range(key, range_end, prefix, from_key);
     Ok(Delete::new(key).range_end(range_end).prev_kv(call.boolean("prev-kv")))

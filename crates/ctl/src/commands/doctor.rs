@@ -96,8 +96,8 @@ fn run(call: &Call) -> Result<(), Failure> {
 /// Unusable TLS files of the local member are a finding, unless they are only closed to this user.
 fn config(global: &Options, has_own_files: bool) -> Result<Config, Failure> {
     let files = [&global.secure.cacert, &global.secure.cert, &global.secure.key];
-    let is_closed = |file: &&String| File::open(file).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
-    if !has_own_files || global.secure.tls().is_ok() || files.iter().any(is_closed) {
+    let is_denied = |file: &&String| File::open(file).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
+    if !has_own_files || global.secure.tls().is_ok() || files.iter().any(is_denied) {
         return global.config();
     }
     let [ca_file, cert_file, key_file] = files.map(|file| (!file.is_empty()).then(|| file.into()));

@@ -49,16 +49,16 @@ fn health(call: &Call) -> Result<(), Failure> {
             configs.push((at(&options, &endpoint).config()?, endpoint));
         }
         let limit = options.command_timeout;
-        let mut trials = JoinSet::new();
+        let mut probes = JoinSet::new();
         for (config, endpoint) in configs {
-            trials.spawn(async move {
-                let (outcome, took) = trial(config, Some(limit)).await;
+            probes.spawn(async move {
+                let (outcome, took) = probe(config, Some(limit)).await;
                 health_of(endpoint, took, outcome)
             });
         }
         // In the order of the responses, as in etcdctl.
         let mut list = Vec::new();
-        while let Some(one) = trials.join_next().await {
+        while let Some(one) = probes.join_next().await {
             list.push(one.map_err(Failure::error)?);
         }
         options.printer.endpoint_health(&list)?;
@@ -70,7 +70,7 @@ fn health(call: &Call) -> Result<(), Failure> {
 }
 
 /// The result of testing a member.
-pub(crate) enum Trial {
+pub(crate) enum HealthProbe {
     /// No client could be created, the read failed, or the member reports a stall.
     Failed(Error),
     /// The read succeeded, but the alarms could not be listed.
@@ -81,10 +81,10 @@ pub(crate) enum Trial {
 
 /// Tests a member with a linearizable read and a request for the alarms, together within `limit`. The string is the
 /// duration of the read; empty if no client could be created.
-pub(crate) async fn trial(config: Config, limit: Option<std::time::Duration>) -> (Trial, String) {
+pub(crate) async fn probe(config: Config, limit: Option<std::time::Duration>) -> (HealthProbe, String) {
     let client = match Client::connect(config).await {
         Ok(client) => client,
-        Err(e) => return (Trial::Failed(e), String::new()),
+        Err(e) => return (HealthProbe::Failed(e), String::new()),
     };
     let start = Instant::now();
     // Any key will do, because only the response matters.
@@ -95,13 +95,13 @@ pub(crate) async fn trial(config: Config, limit: Option<std::time::Duration>) ->
     if let Err(e) = read
         && !e.is(text::PERMISSION_DENIED)
     {
-        return (Trial::Failed(e), took);
+        return (HealthProbe::Failed(e), took);
     }
     let rest = client.with_timeout(limit.map(|limit| limit.saturating_sub(spent)));
     match rest.alarms().await {
-        Ok(response) => (Trial::Read(response.alarms), took),
-        Err(e) if dolmen_types::conditions::Kind::of_error(e.message()).is_some() => (Trial::Failed(e), took),
-        Err(_) => (Trial::NoAlarmList, took),
+        Ok(response) => (HealthProbe::Read(response.alarms), took),
+        Err(e) if dolmen_types::conditions::Kind::of_error(e.message()).is_some() => (HealthProbe::Failed(e), took),
+        Err(_) => (HealthProbe::NoAlarmList, took),
     }
 }
 
@@ -120,12 +120,12 @@ pub(crate) fn active_alarms(alarms: &[pb::AlarmMember]) -> String {
 
 pub(crate) const NO_ALARM_LIST: &str = "Unable to fetch the alarm list";
 
-fn health_of(endpoint: String, took: String, trial: Trial) -> EndpointHealth {
-    let error = match trial {
-        Trial::Failed(e) => e.to_string(),
-        Trial::NoAlarmList => NO_ALARM_LIST.to_owned(),
-        Trial::Read(alarms) if alarms.is_empty() => String::new(),
-        Trial::Read(alarms) => active_alarms(&alarms),
+fn health_of(endpoint: String, took: String, probe: HealthProbe) -> EndpointHealth {
+    let error = match probe {
+        HealthProbe::Failed(e) => e.to_string(),
+        HealthProbe::NoAlarmList => NO_ALARM_LIST.to_owned(),
+        HealthProbe::Read(alarms) if alarms.is_empty() => String::new(),
+        HealthProbe::Read(alarms) => active_alarms(&alarms),
     };
     EndpointHealth { endpoint, health: error.is_empty(), took, error }
 }
@@ -141,7 +141,7 @@ fn status(call: &Call) -> Result<(), Failure> {
                 Err(e) => {
                     failed = true;
                     complain(format!("Failed to get the status of endpoint {endpoint} ({e})\n"));
-                    tell_hints(&e);
+                    print_hints(&e);
                 }
             }
         }
@@ -172,7 +172,7 @@ fn hashkv(call: &Call) -> Result<(), Failure> {
 }
 
 /// Prints advice for an error that has already been reported.
-fn tell_hints(error: &Error) {
+fn print_hints(error: &Error) {
     for hint in hints::hints(error) {
         note(format!("hint: {hint}"));
     }
@@ -213,13 +213,13 @@ mod tests {
     fn an_endpoint_is_healthy_when_it_reads_and_no_alarm_is_raised() {
         let alarm = |alarm: i32| pb::AlarmMember { member_id: 1, alarm };
         let table = [
-            (Trial::Read(vec![]), ""),
-            (Trial::Read(vec![alarm(1), alarm(2), alarm(7)]), "Active Alarm(s): NOSPACE CORRUPT UNKNOWN "),
-            (Trial::NoAlarmList, "Unable to fetch the alarm list"),
-            (Trial::Failed(Error::status(Code::Unavailable, text::NO_LEADER)), "etcdserver: no leader"),
+            (HealthProbe::Read(vec![]), ""),
+            (HealthProbe::Read(vec![alarm(1), alarm(2), alarm(7)]), "Active Alarm(s): NOSPACE CORRUPT UNKNOWN "),
+            (HealthProbe::NoAlarmList, "Unable to fetch the alarm list"),
+            (HealthProbe::Failed(Error::status(Code::Unavailable, text::NO_LEADER)), "etcdserver: no leader"),
         ];
-        for (trial, error) in table {
-            let found = health_of("e".to_owned(), "1ms".to_owned(), trial);
+        for (probe, error) in table {
+            let found = health_of("e".to_owned(), "1ms".to_owned(), probe);
             assert_eq!((found.health, &found.error[..]), (error.is_empty(), error));
         }
     }

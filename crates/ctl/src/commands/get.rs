@@ -49,7 +49,7 @@ pub static COMMAND: Command = Command {
 };
 
 /// Flags that cannot be combined with `--at`: the history returns complete ranges in the order of keys.
-const NOT_AT: &[&str] = &[
+const CONFLICTS_WITH_AT: &[&str] = &[
     "consistency",
     "order",
     "sort-by",
@@ -63,7 +63,7 @@ const NOT_AT: &[&str] = &[
 
 /// `get --at`: also works for compacted revisions, as far as the server's history reaches.
 fn run_at(call: &Call, request: Get) -> Result<(), Failure> {
-    if let Some(flag) = NOT_AT.iter().find(|flag| call.changed(flag)) {
+    if let Some(flag) = CONFLICTS_WITH_AT.iter().find(|flag| call.changed(flag)) {
         return Err(Failure::bad_args(format!("`--at` and `--{flag}` cannot be set at the same time, choose one")));
     }
     let at = past::moment("at", call.text("at"), &ZonedDateTime::now())?;

@@ -27,7 +27,7 @@ use crate::{past, readable};
 const DIFF_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum number of gaps that are named.
-const NAMED_GAPS: usize = 10;
+const MAX_LISTED_GAPS: usize = 10;
 
 /// The command `history`.
 pub static COMMAND: Command = Command {
@@ -203,7 +203,7 @@ async fn show(link: &Link, request: ChangesRequest, view: View<'_>) -> Result<()
         last_filter = rows.iter().rev().find_map(|row| row.audit_filter.clone()).or(last_filter);
         is_empty &= rows.is_empty() && page.gaps.is_empty();
         gaps += page.gaps.len();
-        named.extend(page.gaps.iter().take(NAMED_GAPS - named.len()).map(thinned));
+        named.extend(page.gaps.iter().take(MAX_LISTED_GAPS - named.len()).map(thinned));
         let shown: String = rows.iter().map(|row| lines(row, view.values)).collect();
         write_stdout(shown.as_bytes())?;
     }

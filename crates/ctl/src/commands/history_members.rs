@@ -112,7 +112,7 @@ pub static PURGE: Command = Command {
 };
 
 /// Maximum number of keys listed individually.
-const NAMED: usize = 20;
+const MAX_LISTED: usize = 20;
 
 fn purge(call: &Call) -> Result<(), Failure> {
     if call.args().len() != 1 {
@@ -180,12 +180,12 @@ fn shown(superseded: &Superseded, link: &Link, members: &[(String, Option<String
     }
     let counted = |count: u64, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
     let mut out = String::new();
-    for (key, (values, bytes)) in superseded.keys.iter().take(NAMED) {
+    for (key, (values, bytes)) in superseded.keys.iter().take(MAX_LISTED) {
         let key = escape::name(key);
         out.push_str(&format!("- {key}  {}, {}\n", counted(*values, "value"), humanize::bytes(*bytes)));
     }
-    if superseded.keys.len() > NAMED {
-        out.push_str(&format!("  and {} more\n", superseded.keys.len() - NAMED));
+    if superseded.keys.len() > MAX_LISTED {
+        out.push_str(&format!("  and {} more\n", superseded.keys.len() - MAX_LISTED));
     }
     let done = members.iter().filter(|(_, why)| why.is_none()).count();
     let (values, keys) = (counted(values, "value"), counted(superseded.keys.len() as u64, "key"));

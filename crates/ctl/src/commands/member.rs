@@ -175,16 +175,16 @@ fn initial_cluster(response: &pb::MemberAddResponse, new_name: &str) -> String {
 }
 
 /// The member in a command's arguments: its name or else, as in etcdctl, its id. A name may look like an id.
-pub(crate) struct Named<'a> {
+pub(crate) struct MemberArg<'a> {
     word: &'a str,
     /// The word parsed as an id, or the error for that.
     pub(crate) id: Result<u64, Failure>,
 }
 
 /// Time limit for a member that may hang.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
+pub(crate) const MEMBER_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl<'a> Named<'a> {
+impl<'a> MemberArg<'a> {
     /// `mistake` makes the error for a word that is neither a name nor an id; it gets the reason why the word is no id.
     pub(crate) fn new(word: &'a str, mistake: impl FnOnce(golang::ParseError) -> Failure) -> Self {
         Self { word, id: golang::parse_uint(word, 16).map_err(mistake) }
@@ -220,9 +220,9 @@ impl<'a> Named<'a> {
 }
 
 fn remove(call: &Call) -> Result<(), Failure> {
-    let member = Named::of(call)?;
+    let member = MemberArg::of(call)?;
     connect::run(call, Limit::Command, async |link| {
-        let id = member.find(&link.client.with_timeout(Some(PATIENCE))).await?;
+        let id = member.find(&link.client.with_timeout(Some(MEMBER_LOOKUP_TIMEOUT))).await?;
         match link.client.member_remove(id).await {
             Ok(response) => link.printer.member_remove(id, &response),
             Err(e) => Err(refused(&link.client, &e).await),
@@ -231,13 +231,13 @@ fn remove(call: &Call) -> Result<(), Failure> {
 }
 
 fn update(call: &Call) -> Result<(), Failure> {
-    let member = Named::of(call)?;
+    let member = MemberArg::of(call)?;
     let typed = call.text("peer-urls");
     if typed.is_empty() {
         return Err(member.id.err().unwrap_or_else(|| Failure::bad_args("member peer urls not provided")));
     }
     connect::run(call, Limit::Command, async |link| {
-        let id = member.find(&link.client.with_timeout(Some(PATIENCE))).await?;
+        let id = member.find(&link.client.with_timeout(Some(MEMBER_LOOKUP_TIMEOUT))).await?;
         match link.client.member_update(id, urls(typed)?).await {
             Ok(response) => link.printer.member_update(id, &response),
             Err(e) => Err(refused(&link.client, &e).await),
@@ -246,9 +246,9 @@ fn update(call: &Call) -> Result<(), Failure> {
 }
 
 fn promote(call: &Call) -> Result<(), Failure> {
-    let member = Named::of(call)?;
+    let member = MemberArg::of(call)?;
     connect::run(call, Limit::Command, async |link| {
-        let id = member.find(&link.client.with_timeout(Some(PATIENCE))).await?;
+        let id = member.find(&link.client.with_timeout(Some(MEMBER_LOOKUP_TIMEOUT))).await?;
         match link.client.member_promote(id).await {
             Ok(response) => link.printer.member_promote(id, &response),
             Err(e) => Err(refused(&link.client, &e).await),
@@ -320,7 +320,7 @@ mod tests {
     fn a_member_goes_by_its_name_when_nobody_else_does() {
         let members =
             [member(1, "a", &[]), member(2, "b", &[]), member(3, "b", &[]), member(4, "", &[]), member(5, "db1", &[])];
-        let named = |word| Named::new(word, |_| Failure::bad_args("no ID")).among(&members);
+        let named = |word| MemberArg::new(word, |_| Failure::bad_args("no ID")).among(&members);
         assert_eq!((named("db1").ok(), named("db2").ok()), (Some(5), Some(0xdb2)), "a name first");
         assert_eq!(named("a").ok(), Some(1));
         let why = |word| named(word).err().and_then(|failure| failure.text().map(str::to_owned));

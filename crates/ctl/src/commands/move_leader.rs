@@ -6,7 +6,7 @@ use dolmen_admin::cluster::leader::{self, LeaderError, most_caught_up, within};
 use dolmen_cli::{Call, Command, Failure, Flag};
 use dolmen_client::{Client, Error};
 
-use crate::commands::member::{Named, PATIENCE, list_members, with_members};
+use crate::commands::member::{MEMBER_LOOKUP_TIMEOUT, MemberArg, list_members, with_members};
 use crate::connect::{self, Options};
 use crate::hints;
 use crate::tool::CLUSTER_MAINTENANCE;
@@ -27,7 +27,7 @@ fn run(call: &Call) -> Result<(), Failure> {
     // `None`: the voter that lags least.
     let target = match call.args() {
         [] if call.boolean("auto") => None,
-        [word] if !call.boolean("auto") => Some(Named::new(word, Failure::bad_args)),
+        [word] if !call.boolean("auto") => Some(MemberArg::new(word, Failure::bad_args)),
         _ if call.boolean("auto") => return Err(Failure::bad_args("move-leader --auto takes no argument")),
         _ => return Err(Failure::bad_args("move-leader command needs 1 argument")),
     };
@@ -41,7 +41,9 @@ fn run(call: &Call) -> Result<(), Failure> {
         let target = match target {
             Some(member) => Some(match options.connect().await {
                 // Where nobody answers, the mistake is told soon.
-                Ok(client) => member.find(&within(&client, deadline.min(Instant::now() + PATIENCE))).await?,
+                Ok(client) => {
+                    member.find(&within(&client, deadline.min(Instant::now() + MEMBER_LOOKUP_TIMEOUT))).await?
+                }
                 Err(_) => member.id?,
             }),
             None => None,

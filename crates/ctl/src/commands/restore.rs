@@ -56,7 +56,7 @@ static POINTS: Command = Command {
 };
 
 /// How many of a period's last revisions the table counts. Deletions are found in all of them.
-const COUNTED: i64 = 20_000;
+const MAX_COUNTED_REVISIONS: i64 = 20_000;
 
 /// `authors`: `None` for a repository, which has neither authors nor the IDs of `undo --deletion`.
 fn text(point: &Point, authors: Option<&RevisionAuthors>) -> String {
@@ -120,7 +120,7 @@ fn run(call: &Call) -> Result<(), Failure> {
             _ => return Err(link.printer.unsupported()),
         };
         let ((client, coverage), limit) =
-            (past::history_source(&link).await?, if is_json { i64::MAX } else { COUNTED });
+            (past::history_source(&link).await?, if is_json { i64::MAX } else { MAX_COUNTED_REVISIONS });
         let (mut points, cut) = points::between(&client, &layout, from, to, limit).await.map_err(undo::failure)?;
         let cut =
             cut.map(|first| format!("(before revision {first}, only deletions are shown; -w json counts all changes)"));

@@ -108,7 +108,7 @@ fn open_special(file: &str) -> Result<Option<File>, Failure> {
 async fn save_to(client: &Client, endpoint: &str, file: &str) -> Result<String, Failure> {
     let part_name = format!("{file}.part");
     let part_path = path_of(&part_name);
-    let outcome = save_by_way_of(client, endpoint, file, &part_name).await;
+    let outcome = save_via_part_file(client, endpoint, file, &part_name).await;
     match fs::remove_file(&part_path) {
         Err(e) if e.kind() != io::ErrorKind::NotFound && e.kind() != io::ErrorKind::NotADirectory => {
             let text = format!("unlinkat {part_name}: {}", io_text(&e));
@@ -124,7 +124,7 @@ async fn save_to(client: &Client, endpoint: &str, file: &str) -> Result<String, 
     outcome
 }
 
-async fn save_by_way_of(client: &Client, endpoint: &str, file: &str, part_name: &str) -> Result<String, Failure> {
+async fn save_via_part_file(client: &Client, endpoint: &str, file: &str, part_name: &str) -> Result<String, Failure> {
     let (path, part_path) = (path_of(file), path_of(part_name));
     // A leftover file would pass its mode and owner on to the snapshot. A directory fails to open, in etcd's words.
     let _usually_absent = fs::remove_file(&part_path);
@@ -189,7 +189,7 @@ async fn fetch(client: &Client, endpoint: &str, mut sink: impl Write) -> Result<
         CLIENT_LOGGER.log(Level::Info, "v3@v3.7.3/maintenance.go:236", text, &[]);
     };
     let refused = |e: Error| {
-        tell_lost(&e);
+        log_stream_error(&e);
         hints::advise(Failure::interrupted(e.with_code()), &e)
     };
     let mut chunks = match client.snapshot().await {
@@ -238,7 +238,7 @@ async fn copy(
             Some(Ok(next)) => next,
             Some(Err(e)) => {
                 bar.finish();
-                tell_lost(&e);
+                log_stream_error(&e);
                 return Err(not_written(e.with_code()));
             }
             None => break,
@@ -250,7 +250,7 @@ async fn copy(
     Ok(size)
 }
 
-fn tell_lost(error: &Error) {
+fn log_stream_error(error: &Error) {
     let fields = [("error", Field::text(&error.with_code()))];
     let text = "failed to receive from snapshot stream; closing";
     CLIENT_LOGGER.log(Level::Warn, "v3@v3.7.3/maintenance.go:304", text, &fields);

@@ -139,9 +139,9 @@ mod tests {
              pods      2     2.5 kB  1.5       3         4.5 kB\n\
              (others)  2     2.5 kB  0.0       3         4.5 kB\n"
         );
-        let told = object(&usage.groups[0], 0).end();
+        let printed = object(&usage.groups[0], 0).end();
         assert_eq!(
-            told,
+            printed,
             r#"{"name":"pods","keys":2,"bytes":2500,"writes_per_second":null,"watchers":3,"superseded_bytes":4500}"#
         );
     }

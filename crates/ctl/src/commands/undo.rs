@@ -411,14 +411,14 @@ async fn connect(call: &Call) -> Result<Link, Failure> {
 }
 
 /// A driver that prints its progress.
-type Printing<'a> = Driver<&'a mut dyn FnMut(Event<'_>)>;
+type PrintingDriver<'a> = Driver<&'a mut dyn FnMut(Event<'_>)>;
 
 /// Has `work` use a driver, and prints the result if it has made a run.
 async fn drive(
     call: &Call,
     link: &Link,
     needs_history: bool,
-    work: impl AsyncFnOnce(Printing<'_>) -> Result<Option<Finished>, Failure>,
+    work: impl AsyncFnOnce(PrintingDriver<'_>) -> Result<Option<Finished>, Failure>,
 ) -> Result<(), Failure> {
     let (wait, watch, format) = (duration(call, "wait"), duration(call, "watch"), link.printer.format());
     let mut progress = Progress::new(wait, if format == Format::Simple { watch } else { Duration::ZERO });
@@ -504,7 +504,7 @@ async fn plan_and_apply(
     .await
 }
 
-async fn apply(link: &Link, driver: &mut Printing<'_>, proposal: Proposal) -> Result<Finished, UndoError> {
+async fn apply(link: &Link, driver: &mut PrintingDriver<'_>, proposal: Proposal) -> Result<Finished, UndoError> {
     let command = shell::join(&command_line(&proposal.request.clone().pinned(proposal.plan.at.revision)));
     driver.apply(&link.client, proposal, command).await
 }
@@ -530,7 +530,7 @@ fn agrees_to_cancel(early: &Proposal) -> Result<bool, Failure> {
 /// Applies an early plan, and then offers one for the rest.
 async fn cancel_deletion(
     link: &Link,
-    driver: &mut Printing<'_>,
+    driver: &mut PrintingDriver<'_>,
     early: Proposal,
     failure: impl Fn(UndoError) -> Failure,
 ) -> Result<Option<Finished>, Failure> {

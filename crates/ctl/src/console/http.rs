@@ -150,16 +150,16 @@ async fn answer(console: Rc<Console>, request: Request<Incoming>) -> Answer {
     // The cluster's refusals are states of a page, and no errors of HTTP.
     match reply {
         Ok(Reply::One(value)) => whole("application/json", json!({"result": value}).to_string()),
-        Ok(Reply::Many(lines)) => typed("application/x-ndjson", Either::Right(Lines(lines))),
+        Ok(Reply::Many(lines)) => with_content_type("application/x-ndjson", Either::Right(Lines(lines))),
         Err(problem) => whole("application/json", json!({"problem": problem}).to_string()),
     }
 }
 
 fn whole(kind: &'static str, body: impl Into<Bytes>) -> Answer {
-    typed(kind, Either::Left(Full::new(body.into())))
+    with_content_type(kind, Either::Left(Full::new(body.into())))
 }
 
-fn typed(kind: &'static str, body: Either<Full<Bytes>, Lines>) -> Answer {
+fn with_content_type(kind: &'static str, body: Either<Full<Bytes>, Lines>) -> Answer {
     let mut answer = Response::new(body);
     answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
     answer

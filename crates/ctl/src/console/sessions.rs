@@ -21,7 +21,7 @@ const MAX_TOKENS: usize = 100;
 /// A login by password ends after this long without a call, and after this long in any case.
 const LIFETIME: (Duration, Duration) = (Duration::from_secs(3600), Duration::from_secs(12 * 3600));
 /// Maximum number of passwords that are checked at once, and the time that a wrong one occupies its place.
-const GUESSES: (usize, Duration) = (4, Duration::from_secs(1));
+const LOGIN_THROTTLE: (usize, Duration) = (4, Duration::from_secs(1));
 
 /// How visitors get in.
 pub enum Entry {
@@ -48,7 +48,7 @@ pub struct Sessions {
     code: watch::Sender<Option<String>>,
     /// By the hash of the token, so that the time of a lookup says nothing about tokens.
     tokens: RefCell<BTreeMap<[u8; 32], Visitor>>,
-    guesses: Arc<Semaphore>,
+    login_permits: Arc<Semaphore>,
 }
 
 struct Visitor {
@@ -85,7 +85,13 @@ impl Sessions {
             Entry::Password(config) => (config, None),
         };
         let code = watch::Sender::new(shared.as_ref().map(|_| secret()));
-        Ok(Self { config, shared, code, tokens: RefCell::default(), guesses: Arc::new(Semaphore::new(GUESSES.0)) })
+        Ok(Self {
+            config,
+            shared,
+            code,
+            tokens: RefCell::default(),
+            login_permits: Arc::new(Semaphore::new(LOGIN_THROTTLE.0)),
+        })
     }
 
     pub(super) fn codes(&self) -> watch::Receiver<Option<String>> {
@@ -122,14 +128,14 @@ impl Sessions {
         if user.is_empty() || password.is_empty() {
             return Err(Problem::new(Kind::Denied, "a user and a password are needed"));
         }
-        let place = self.guesses.clone().acquire_owned().await;
+        let place = self.login_permits.clone().acquire_owned().await;
         let config = Config { user: Some((user, password)), ..self.config.clone() };
         let connecting = Client::connect(config.clone());
         // In a task, so that hanging up does not free the place.
         let attempt = tokio::task::spawn_local(async move {
             let (_place, client) = (place, connecting.await);
             if client.is_err() {
-                tokio::time::sleep(GUESSES.1).await;
+                tokio::time::sleep(LOGIN_THROTTLE.1).await;
             }
             client
         });

@@ -87,7 +87,7 @@ pub(super) fn command(
     let mut flags = Vec::new();
     for (name, short, kind, default, usage) in ROWS {
         let default = match environment(name) {
-            Some(value) => Box::leak(typed(kind, &value).into_boxed_str()),
+            Some(value) => Box::leak(as_flag_value(kind, &value).into_boxed_str()),
             None => default,
         };
         flags.push(Flag { short, ..Flag::new(name, kind, default, usage) });
@@ -107,7 +107,7 @@ pub(super) fn of_process(run: fn(&Call) -> Result<(), Failure>) -> &'static Comm
 }
 
 /// A variable's value as it would be typed behind the flag.
-fn typed(kind: ValueKind, value: &str) -> String {
+fn as_flag_value(kind: ValueKind, value: &str) -> String {
     match kind {
         ValueKind::Bool => golang::parse_bool(value).unwrap_or(false).to_string(),
         ValueKind::Duration | ValueKind::OwnDuration => {
@@ -265,7 +265,7 @@ mod tests {
             (ValueKind::Text, "dbSize > 1", "dbSize > 1"),
         ];
         for (kind, value, expected) in table {
-            assert_eq!(typed(kind, value), expected, "{kind:?} {value}");
+            assert_eq!(as_flag_value(kind, value), expected, "{kind:?} {value}");
         }
     }
 

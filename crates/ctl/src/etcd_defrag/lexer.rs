@@ -165,7 +165,7 @@ impl<'a> Lexer<'a> {
     }
 
     /// Whether the next token is the operator or bracket `sign`; does not consume it.
-    pub fn sees(&mut self, sign: &str) -> Result<bool, RuleError> {
+    pub fn next_is(&mut self, sign: &str) -> Result<bool, RuleError> {
         Ok(matches!(self.peek()?.kind, Kind::Sign(s) if s == sign))
     }
 

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 
 use super::flags::Settings;
 use super::log;
-use crate::commands::endpoint::{NO_ALARM_LIST, Trial, active_alarms, trial};
+use crate::commands::endpoint::{HealthProbe, NO_ALARM_LIST, active_alarms, probe};
 use crate::connect::{Auth, Options, Secure};
 use crate::output::Printer;
 use crate::warnings;
@@ -60,8 +60,8 @@ impl Status {
     /// The quota of this member: the one from the flags if set, or else the one reported by the server, or else the
     /// default.
     pub fn quota(&self, settings: &Settings) -> i64 {
-        let told = self.response.db_size_quota;
-        if settings.quota_given || told <= 0 { settings.quota } else { told }
+        let reported = self.response.db_size_quota;
+        if settings.quota_given || reported <= 0 { settings.quota } else { reported }
     }
 }
 
@@ -77,12 +77,12 @@ pub(super) struct Health {
 impl Health {
     /// A member with a NOSPACE alarm counts as healthy, because defragmentation is the remedy; one such alarm suffices
     /// even if there are others.
-    fn of(endpoint: String, took: String, trial: Trial) -> Self {
-        let (health, error) = match trial {
-            Trial::Failed(e) => (false, e.to_string()),
-            Trial::NoAlarmList => (false, NO_ALARM_LIST.to_owned()),
-            Trial::Read(alarms) if alarms.is_empty() => (true, String::new()),
-            Trial::Read(alarms) => (alarms.iter().any(is_no_space), active_alarms(&alarms)),
+    fn of(endpoint: String, took: String, probe: HealthProbe) -> Self {
+        let (health, error) = match probe {
+            HealthProbe::Failed(e) => (false, e.to_string()),
+            HealthProbe::NoAlarmList => (false, NO_ALARM_LIST.to_owned()),
+            HealthProbe::Read(alarms) if alarms.is_empty() => (true, String::new()),
+            HealthProbe::Read(alarms) => (alarms.iter().any(is_no_space), active_alarms(&alarms)),
         };
         Self { endpoint, health, took, error }
     }
@@ -205,7 +205,7 @@ impl<'a> Members<'a> {
     pub async fn health(&self) -> Result<Vec<Health>, String> {
         let endpoints =
             if self.settings.skip_cluster_health { self.endpoints().await? } else { self.of_cluster().await? };
-        let mut trials = JoinSet::new();
+        let mut probes = JoinSet::new();
         let mut configs = Vec::new();
         for endpoint in endpoints {
             let config = self.options(vec![endpoint.clone()]).config();
@@ -213,13 +213,13 @@ impl<'a> Members<'a> {
         }
         let limit = Some(nanoseconds(self.settings.command_timeout));
         for (config, endpoint) in configs {
-            trials.spawn(async move {
-                let (outcome, took) = trial(config, limit).await;
+            probes.spawn(async move {
+                let (outcome, took) = probe(config, limit).await;
                 Health::of(endpoint, took, outcome)
             });
         }
         let mut list = Vec::new();
-        while let Some(one) = trials.join_next().await {
+        while let Some(one) = probes.join_next().await {
             list.push(one.map_err(|e| e.to_string())?);
         }
         Ok(list)
@@ -368,7 +368,7 @@ mod tests {
             (vec![alarm(1), alarm(2)], "health: true, took: 1ms, error: Active Alarm(s): NOSPACE CORRUPT "),
         ];
         for (alarms, expected) in table {
-            let found = Health::of("e".to_owned(), "1ms".to_owned(), Trial::Read(alarms));
+            let found = Health::of("e".to_owned(), "1ms".to_owned(), HealthProbe::Read(alarms));
             assert_eq!(found.line(), format!("endpoint: e, {expected}"));
         }
     }

@@ -38,7 +38,7 @@ pub use main as defrag_main;
 pub const VERSION: &str = "0.42.0";
 
 /// How long to wait before printing which endpoints do not respond.
-const NOTICE: Duration = Duration::from_secs(3);
+const NO_RESPONSE_HINT_DELAY: Duration = Duration::from_secs(3);
 
 /// Runs `etcd-defrag`. `args`: the words after the program's name.
 pub fn main(args: Vec<String>) -> ExitCode {
@@ -106,7 +106,7 @@ fn check_rule(rule: &str) -> Result<(), Failure> {
         return Ok(());
     }
     log(format!("Validating the defragmentation rule: {rule} ... "));
-    match rule::holds(rule, &Sizes::TRIAL) {
+    match rule::holds(rule, &Sizes::EXAMPLE) {
         Ok(_) => {
             log("valid");
             Ok(())
@@ -115,7 +115,7 @@ fn check_rule(rule: &str) -> Result<(), Failure> {
             log("invalid");
             let quoted = golang::quote(rule);
             log(format!("Validating configuration failed: invalid rule {quoted}, error: {}", e.text));
-            complain(format!("{}\n", rule::pointed_out(rule, &e)));
+            complain(format!("{}\n", rule::with_caret(rule, &e)));
             Err(failed())
         }
     }
@@ -123,8 +123,8 @@ fn check_rule(rule: &str) -> Result<(), Failure> {
 
 /// The result for one endpoint.
 enum Outcome {
-    /// Defragmented, or skipped by the rule; `moved`: whether it was defragmented, so that the pause applies.
-    Done { moved: bool },
+    /// Defragmented, or skipped by the rule; `defragmented`: whether it was defragmented, so that the pause applies.
+    Done { defragmented: bool },
     /// Counts as a failure.
     Failed,
     /// Skipped because leadership could not be transferred. This may stop the run, but does not count as a failure.
@@ -148,7 +148,7 @@ impl Defragmentation<'_> {
                 return Err(failed());
             }
         };
-        tell(&statuses);
+        log_statuses(&statuses);
         let endpoints = self.leader_last(&statuses).await?;
         self.compact(&statuses, &endpoints).await?;
         log(format!("{} endpoint(s) need to be defragmented: [{}]", endpoints.len(), endpoints.join(" ")));
@@ -173,7 +173,7 @@ impl Defragmentation<'_> {
         }
         let health = tokio::select! {
             health = self.members.health() => health,
-            never = self.say_that_nobody_answers() => match never {},
+            never = self.warn_of_no_response() => match never {},
         };
         let all = match health {
             Ok(all) => all,
@@ -189,8 +189,8 @@ impl Defragmentation<'_> {
     }
 
     /// Tells an interactive user which endpoints do not respond, and how long the tool will wait.
-    async fn say_that_nobody_answers(&self) -> Infallible {
-        tokio::time::sleep(NOTICE).await;
+    async fn warn_of_no_response(&self) -> Infallible {
+        tokio::time::sleep(NO_RESPONSE_HINT_DELAY).await;
         if std::io::stderr().is_terminal() {
             let (endpoints, limit) = (self.settings.endpoints.join(","), self.settings.command_timeout);
             complain(format!(
@@ -242,8 +242,8 @@ impl Defragmentation<'_> {
         for (n, endpoint) in endpoints.iter().enumerate() {
             let outcome = self.defragment(endpoint).await;
             match outcome {
-                Outcome::Done { moved } => {
-                    if moved && self.settings.wait > 0 && n + 1 < endpoints.len() {
+                Outcome::Done { defragmented } => {
+                    if defragmented && self.settings.wait > 0 && n + 1 < endpoints.len() {
                         let wait = golang::format_duration(self.settings.wait);
                         log(format!("Waiting for {wait} for next operation"));
                         self.pause().await;
@@ -265,7 +265,7 @@ impl Defragmentation<'_> {
     }
 
     /// Requests a member's status and logs it after a line with `title`.
-    async fn told_status(&self, title: &str, endpoint: &str) -> Option<Status> {
+    async fn fetch_and_log_status(&self, title: &str, endpoint: &str) -> Option<Status> {
         log(title);
         match self.members.status(endpoint).await {
             Ok(status) => {
@@ -280,7 +280,7 @@ impl Defragmentation<'_> {
     }
 
     async fn defragment(&self, endpoint: &str) -> Outcome {
-        let Some(status) = self.told_status("[Before defragmentation] ", endpoint).await else {
+        let Some(status) = self.fetch_and_log_status("[Before defragmentation] ", endpoint).await else {
             return Outcome::Failed;
         };
         let sizes = Sizes {
@@ -292,7 +292,7 @@ impl Defragmentation<'_> {
             Ok(true) => {}
             Ok(false) => {
                 log(format!("Evaluation result is false, so skipping endpoint: {endpoint}"));
-                return Outcome::Done { moved: false };
+                return Outcome::Done { defragmented: false };
             }
             Err(e) => {
                 log(format!("Evaluation failed, endpoint: {endpoint}, error:{}", e.text));
@@ -302,9 +302,9 @@ impl Defragmentation<'_> {
         let quoted = golang::quote(endpoint);
         if self.settings.dry_run {
             log(format!("[Dry run] skip defragmenting endpoint {quoted}"));
-            return Outcome::Done { moved: false };
+            return Outcome::Done { defragmented: false };
         }
-        if self.settings.move_leader && status.leads() && !self.hand_over(&status).await {
+        if self.settings.move_leader && status.leads() && !self.transfer_leadership(&status).await {
             return Outcome::LeaderStays;
         }
         log(format!("Defragmenting endpoint {quoted}"));
@@ -316,14 +316,14 @@ impl Defragmentation<'_> {
             return Outcome::Failed;
         }
         log(format!("Finished defragmenting etcd endpoint {quoted}. took {took}"));
-        match self.told_status("[Post defragmentation] ", endpoint).await {
-            Some(_) => Outcome::Done { moved: true },
+        match self.fetch_and_log_status("[Post defragmentation] ", endpoint).await {
+            Some(_) => Outcome::Done { defragmented: true },
             None => Outcome::Failed,
         }
     }
 
     /// Transfers leadership away from this member; returns whether that succeeded.
-    async fn hand_over(&self, status: &Status) -> bool {
+    async fn transfer_leadership(&self, status: &Status) -> bool {
         let leader = status.response.leader;
         log("Transferring the leadership from the current leader");
         if let Err(e) = self.members.move_leader(leader, &status.endpoint).await {
@@ -343,7 +343,7 @@ impl Defragmentation<'_> {
         log("Start auto-disalarm");
         match self.members.statuses().await {
             Ok(statuses) => {
-                tell(&statuses);
+                log_statuses(&statuses);
                 if let Err(e) = self.try_disalarm(&statuses).await {
                     log(format!("Auto-disalarm failed: {e}"));
                 }
@@ -374,7 +374,7 @@ impl Defragmentation<'_> {
     }
 }
 
-fn tell(statuses: &[Status]) {
+fn log_statuses(statuses: &[Status]) {
     for status in statuses {
         log(status.line());
     }

@@ -45,7 +45,7 @@ pub struct Sizes {
 
 impl Sizes {
     /// A typical member, for checking a rule before any member is contacted.
-    pub const TRIAL: Self = Self { quota: 2 << 30, db_size: 100 << 20, db_size_in_use: 60 << 20 };
+    pub const EXAMPLE: Self = Self { quota: 2 << 30, db_size: 100 << 20, db_size_in_use: 60 << 20 };
 
     fn variable(&self, name: &str) -> Option<Value> {
         Some(Value::Float(match name {
@@ -87,7 +87,7 @@ pub fn evaluate(expression: &str, sizes: &Sizes) -> Result<Value, RuleError> {
 }
 
 /// Two lines that show the position of an error: the rule, and a caret below it.
-pub fn pointed_out(rule: &str, error: &RuleError) -> String {
+pub fn with_caret(rule: &str, error: &RuleError) -> String {
     let at = (0..=error.at.min(rule.len())).rev().find(|n| rule.is_char_boundary(*n)).unwrap_or(0);
     // Control characters are shown as blanks, so that each character takes one column.
     let shown: String = rule.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
@@ -101,7 +101,7 @@ const IN: u8 = 13;
 const POSTFIX: u8 = 14;
 
 /// How tightly a binary operator binds.
-fn binding(sign: &str) -> Option<u8> {
+fn precedence(sign: &str) -> Option<u8> {
     Some(match sign {
         "?" => TERNARY,
         "||" => 2,
@@ -136,8 +136,8 @@ struct Parser<'a> {
 }
 
 impl Parser<'_> {
-    /// Parses an operand and all operators after it that bind at least as tightly as `least`.
-    fn expression(&mut self, least: u8) -> Result<Value, RuleError> {
+    /// Parses an operand and all operators after it that bind at least as tightly as `min_precedence`.
+    fn expression(&mut self, min_precedence: u8) -> Result<Value, RuleError> {
         self.depth += 1;
         if self.depth > MAX_DEPTH {
             let token = self.lexer.next()?;
@@ -148,26 +148,26 @@ impl Parser<'_> {
             let token = self.lexer.peek()?;
             let (Kind::Sign(sign), position) = (&token.kind, token.at) else { break };
             let sign = *sign;
-            let Some(tightness) = binding(sign).filter(|t| *t >= least) else { break };
+            let Some(level) = precedence(sign).filter(|t| *t >= min_precedence) else { break };
             self.lexer.next()?;
             left = match sign {
                 "?" => self.ternary(position, left)?,
                 "." => self.member(position, &left)?,
                 "[" => self.index(position, &left)?,
-                _ => self.binary(sign, tightness, position, left)?,
+                _ => self.binary(sign, level, position, left)?,
             };
         }
         self.depth -= 1;
         Ok(left)
     }
 
-    fn binary(&mut self, sign: &'static str, tightness: u8, position: usize, left: Value) -> Result<Value, RuleError> {
-        if sign == "*" && self.lexer.sees("*")? {
+    fn binary(&mut self, sign: &'static str, level: u8, position: usize, left: Value) -> Result<Value, RuleError> {
+        if sign == "*" && self.lexer.next_is("*")? {
             self.lexer.next()?;
-            let right = self.expression(tightness + 1)?;
+            let right = self.expression(level + 1)?;
             return at(position, value::power(&left, &right));
         }
-        let right = self.expression(tightness + 1)?;
+        let right = self.expression(level + 1)?;
         let outcome = match sign {
             "+" => value::add(left, right),
             "-" | "*" | "/" | "%" => value::arithmetic(sign, &left, &right),
@@ -198,21 +198,21 @@ impl Parser<'_> {
 
     /// Parses the part after `of[`: an index, or a slice whose ends are optional.
     fn index(&mut self, position: usize, of: &Value) -> Result<Value, RuleError> {
-        let from = if self.lexer.sees(":")? { None } else { Some(self.expression(TERNARY)?) };
+        let from = if self.lexer.next_is(":")? { None } else { Some(self.expression(TERNARY)?) };
         if let Some(index) = &from
-            && self.lexer.sees("]")?
+            && self.lexer.next_is("]")?
         {
             self.lexer.next()?;
             return at(position, value::field(of, index));
         }
         self.expect(":", "")?;
-        let to = if self.lexer.sees("]")? { None } else { Some(self.expression(TERNARY)?) };
+        let to = if self.lexer.next_is("]")? { None } else { Some(self.expression(TERNARY)?) };
         self.expect("]", "")?;
         at(position, value::slice(of, from.as_ref(), to.as_ref()))
     }
 
     fn expect(&mut self, sign: &str, expecting: &str) -> Result<(), RuleError> {
-        if self.lexer.sees(sign)? {
+        if self.lexer.next_is(sign)? {
             self.lexer.next()?;
             return Ok(());
         }
@@ -226,7 +226,7 @@ impl Parser<'_> {
         match token.kind {
             Kind::Literal(value) => Ok(value),
             Kind::Name(name) => {
-                if self.lexer.sees("(")? {
+                if self.lexer.next_is("(")? {
                     self.lexer.next()?;
                     // There are no functions, but errors in the arguments are reported first.
                     self.list(")", "')' or ','")?;
@@ -263,13 +263,13 @@ impl Parser<'_> {
     /// Parses expressions up to `close`, separated by commas, after the opening bracket.
     fn list(&mut self, close: &str, expecting: &str) -> Result<Vec<Value>, RuleError> {
         let mut items = Vec::new();
-        if self.lexer.sees(close)? {
+        if self.lexer.next_is(close)? {
             self.lexer.next()?;
             return Ok(items);
         }
         loop {
             items.push(self.expression(TERNARY)?);
-            if !self.lexer.sees(",")? {
+            if !self.lexer.next_is(",")? {
                 self.expect(close, expecting)?;
                 return Ok(items);
             }
@@ -280,7 +280,7 @@ impl Parser<'_> {
     /// Parses the members of an object after `{`.
     fn object(&mut self) -> Result<Value, RuleError> {
         let mut members = BTreeMap::new();
-        if self.lexer.sees("}")? {
+        if self.lexer.next_is("}")? {
             self.lexer.next()?;
             return Ok(Value::Object(members));
         }
@@ -294,7 +294,7 @@ impl Parser<'_> {
                 let text = format!("syntax error: duplicate object key {}", golang::quote_bytes(key));
                 return Err(RuleError::new(position, text));
             }
-            if !self.lexer.sees(",")? {
+            if !self.lexer.next_is(",")? {
                 self.expect("}", "'}' or ','")?;
                 return Ok(Value::Object(members));
             }
@@ -331,7 +331,7 @@ mod tests {
         let mut wrong = Vec::new();
         for line in GOLDEN.lines() {
             let (expression, expected) = line.split_once('\t').expect("every line has a tab");
-            let found = evaluate(expression, &Sizes::TRIAL);
+            let found = evaluate(expression, &Sizes::EXAMPLE);
             if !agrees(expected, &found) {
                 wrong.push(format!("{expression}\n  expected {expected}\n  found    {found:?}"));
             }
@@ -357,8 +357,8 @@ mod tests {
             ("\t@", "   @\n   ^"),
         ];
         for (rule, shown) in table {
-            let error = holds(rule, &Sizes::TRIAL).expect_err(rule);
-            assert_eq!(pointed_out(rule, &error), shown);
+            let error = holds(rule, &Sizes::EXAMPLE).expect_err(rule);
+            assert_eq!(with_caret(rule, &error), shown);
         }
     }
 
@@ -370,10 +370,10 @@ mod tests {
 
     fn evaluate_deep_rules() {
         for rule in ["(".repeat(100_000), "-".repeat(2).replace("--", "- ").repeat(100_000), "[".repeat(100_000)] {
-            let error = evaluate(&rule, &Sizes::TRIAL).expect_err("too deep");
+            let error = evaluate(&rule, &Sizes::EXAMPLE).expect_err("too deep");
             assert_eq!(error.text, "syntax error: expression is nested too deeply");
         }
         let wide = "1 + ".repeat(10_000) + "1";
-        assert_eq!(evaluate(&wide, &Sizes::TRIAL), Ok(Value::Int(10_001)));
+        assert_eq!(evaluate(&wide, &Sizes::EXAMPLE), Ok(Value::Int(10_001)));
     }
 }

@@ -72,7 +72,7 @@ impl Value {
     }
 
     /// The text of the value when it is added to a string; `None` for arrays and objects.
-    fn spelled(&self) -> Option<Vec<u8>> {
+    fn to_text(&self) -> Option<Vec<u8>> {
         match self {
             Self::Nil => Some(b"nil".to_vec()),
             Self::Bool(b) => Some(b.to_string().into_bytes()),
@@ -123,7 +123,7 @@ pub(super) fn add(a: Value, b: Value) -> Outcome {
         }
         (a, b) => {
             if (matches!(a, Value::Text(_)) || matches!(b, Value::Text(_)))
-                && let (Some(mut x), Some(y)) = (a.spelled(), b.spelled())
+                && let (Some(mut x), Some(y)) = (a.to_text(), b.to_text())
             {
                 x.extend(y);
                 return Ok(Value::Text(x));

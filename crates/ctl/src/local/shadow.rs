@@ -53,7 +53,10 @@ pub(crate) async fn choose(call: &Call, options: Options) -> Result<Options, Fai
     let target = Target::ask(&options).await?;
     if target.is_dolmen && call.command().name() != "report" {
         for shadow in shadows.iter().filter(|shadow| target.check(&shadow.record).is_ok()) {
-            pass_over(&shadow.record, "the cluster runs Dolmen. Stop the shadow before the members use its repository");
+            note_unused(
+                &shadow.record,
+                "the cluster runs Dolmen. Stop the shadow before the members use its repository",
+            );
         }
         return Ok(options);
     }
@@ -69,7 +72,7 @@ pub(crate) async fn choose(call: &Call, options: Options) -> Result<Options, Fai
         };
         match checked.await {
             Ok(at_shadow) => usable.push((&shadow.record, at_shadow)),
-            Err(why) => pass_over(&shadow.record, &why),
+            Err(why) => note_unused(&shadow.record, &why),
         }
     }
     if usable.len() > 1 {
@@ -100,10 +103,10 @@ async fn with_given_endpoints(shadows: &[Found], need: Need, options: Options) -
                     announce(record, &at_shadow);
                     return at_shadow;
                 }
-                Err(why) => pass_over(record, &why),
+                Err(why) => note_unused(record, &why),
             }
         } else if follows_any(record, &options.endpoints) {
-            pass_over(record, "etcd's endpoints were given; name the shadow instead to use it");
+            note_unused(record, "etcd's endpoints were given; name the shadow instead to use it");
         }
     }
     options
@@ -212,7 +215,7 @@ fn flag(record: &Record) -> String {
     format!("--endpoints={}", shell::quote(&record.url))
 }
 
-fn pass_over(record: &Record, why: &str) {
+fn note_unused(record: &Record, why: &str) {
     note(format!("Not using {}: {why}", describe(record)));
 }
 

@@ -12,20 +12,20 @@ use dolmen_proto::mvccpb::{Event, KeyValue};
 use super::WatchView;
 
 /// A complete JSON value.
-pub trait Ended {
+pub trait IntoJson {
     /// Its text.
-    fn ended(self) -> String;
+    fn into_json(self) -> String;
 }
 
-impl Ended for Object {
-    fn ended(self) -> String {
+impl IntoJson for Object {
+    fn into_json(self) -> String {
         self.end()
     }
 }
 
 /// Writes a value and a line feed.
-pub fn line(out: &mut Vec<u8>, value: impl Ended) {
-    out.extend_from_slice(value.ended().as_bytes());
+pub fn line(out: &mut Vec<u8>, value: impl IntoJson) {
+    out.extend_from_slice(value.into_json().as_bytes());
     out.push(b'\n');
 }
 

@@ -56,7 +56,7 @@ pub struct Lines {
 }
 
 /// Upper limit for the memory reserved in advance, in bytes.
-const MOST_AT_ONCE: usize = 1 << 30;
+const MAX_RESERVED_BYTES: usize = 1 << 30;
 
 impl Lines {
     /// An empty buffer for the given style.
@@ -69,7 +69,7 @@ impl KeyValues for Lines {
     fn begin(&mut self, len: usize) {
         self.text.clear();
         // The lines are shorter than the message, except in hexadecimal. Unused reserved memory is not resident.
-        self.text.reserve(len.min(MOST_AT_ONCE));
+        self.text.reserve(len.min(MAX_RESERVED_BYTES));
     }
 
     fn key_value(&mut self, kv: KeyValueRef<'_>) {

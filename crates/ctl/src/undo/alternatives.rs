@@ -12,7 +12,7 @@ use super::command::{repeat_command, scope_command, undo_command};
 use super::deletions::{ROWS, describe};
 
 /// Maximum number of names to suggest.
-const NAMED: usize = 5;
+const MAX_LISTED: usize = 5;
 
 /// As [`super::failure`], with hints that depend on the request. `wait`: the value of `--wait`.
 pub fn failure(request: &UndoRequest, wait: Duration, error: UndoError) -> Failure {
@@ -82,7 +82,7 @@ fn nothing_found(mut failure: Failure, restore @ Restore { target, .. }: &Restor
 /// The first few names, most similar to `given` first.
 fn nearest(given: &str, mut names: Vec<String>) -> String {
     names.sort_by_cached_key(|name| distance(given, name));
-    let more = names.split_off(names.len().min(NAMED)).len();
+    let more = names.split_off(names.len().min(MAX_LISTED)).len();
     names.extend((more > 0).then(|| format!("and {more} more")));
     names.join(", ")
 }

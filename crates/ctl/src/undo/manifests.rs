@@ -17,7 +17,7 @@ use crate::numbers;
 use crate::output::write_stdout;
 
 /// Maximum number of keys under one remark, unless they grant access.
-const NAMED: usize = 20;
+const MAX_LISTED: usize = 20;
 
 /// Reserves a volume for any claim with the name of its last one. A claim that is still bound would become Lost.
 const REBIND: &str =
@@ -36,7 +36,7 @@ pub fn print(restore: &Restore, objects: &Objects) -> Result<(), Failure> {
     note_left_out(restore, &result);
     for (remark, keys) in &result.remarks {
         note(format!("warning: {}", explain(remark)));
-        list(keys, if *remark == Remark::GrantsAccess { usize::MAX } else { NAMED });
+        list(keys, if *remark == Remark::GrantsAccess { usize::MAX } else { MAX_LISTED });
     }
     for (why, keys) in &result.unprintable {
         let (what, remedy) = unprintable(*why);
@@ -89,7 +89,7 @@ fn note_left_out(restore: &Restore, result: &Manifests) {
             Reason::Excluded(_) => note(format!("left out ({why}):")),
             _ => note(format!("left out ({why}); --include {name} adds them:")),
         }
-        list(&row.keys.into_iter().collect(), NAMED);
+        list(&row.keys.into_iter().collect(), MAX_LISTED);
     }
 }
 

@@ -17,7 +17,7 @@ use super::deletions::{count, describe};
 use super::rows;
 
 /// Maximum number of keys in one list of the text. JSON has all exceptions.
-const NAMED: usize = 20;
+const MAX_LISTED: usize = 20;
 /// Maximum number of earlier deletions to show.
 const EARLIER: usize = 3;
 
@@ -119,9 +119,11 @@ pub fn text(proposal: &Proposal) -> String {
 fn found(proposal: &Proposal) -> Vec<String> {
     let Proposal { deletions, plan, edits, .. } = proposal;
     let mut lines: Vec<String> =
-        deletions.iter().take(NAMED).map(|it| format!("Deletion {}: {}", it.id, describe(it))).collect();
-    lines
-        .extend((deletions.len() > NAMED).then(|| format!("And {}.", count(deletions.len() - NAMED, "more deletion"))));
+        deletions.iter().take(MAX_LISTED).map(|it| format!("Deletion {}: {}", it.id, describe(it))).collect();
+    lines.extend(
+        (deletions.len() > MAX_LISTED)
+            .then(|| format!("And {}.", count(deletions.len() - MAX_LISTED, "more deletion"))),
+    );
     lines.extend(rows::edits(edits.iter().flatten().filter(|(key, _)| !plan.left_out.contains_key(*key))));
     if deletions.iter().any(Deletion::is_routine) {
         let list = Suggestion::here("dolmen undo");
@@ -216,8 +218,8 @@ pub fn manifest_command(request: &UndoRequest, plan: &Plan) -> Suggestion {
 }
 
 fn list<'a>(lines: &mut Vec<String>, keys: impl ExactSizeIterator<Item = &'a Bytes>) {
-    let more = keys.len().saturating_sub(NAMED);
-    lines.extend(keys.take(NAMED).map(|key| format!("  {}", escape::name(key))));
+    let more = keys.len().saturating_sub(MAX_LISTED);
+    lines.extend(keys.take(MAX_LISTED).map(|key| format!("  {}", escape::name(key))));
     if more > 0 {
         lines.push(format!("  and {more} more"));
     }

@@ -263,7 +263,7 @@ fn nothing_found(restore: &Restore, found: &Removals) -> Failure {
     if restore.target != Target::Prefix(Vec::new()) {
         failure = failure.hint(format!("`{}` lists the deletions of all keys", Suggestion::here("dolmen undo")));
     }
-    unsearched(found).into_iter().chain([other_ways()]).fold(failure, Failure::hint)
+    unsearched(found).into_iter().chain([other_sources_hint()]).fold(failure, Failure::hint)
 }
 
 /// How to revert the last update in scope.
@@ -274,7 +274,7 @@ fn overwritten(restore: &Restore, found: &Removals) -> Option<String> {
 }
 
 /// What is left when etcd's revisions are gone.
-pub fn other_ways() -> String {
+pub fn other_sources_hint() -> String {
     format!(
         "`{}` restores from an older snapshot, a backup repository, or member/snap/db of a member that has been down \
          since before the compaction. If a shadow follows this cluster, give its --endpoints",

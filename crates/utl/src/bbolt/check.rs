@@ -11,7 +11,7 @@ use dolmen_cli::{Call, Failure, words};
 
 use super::file::{Db, outside};
 use super::text::text_or_hex;
-use super::{Output, returned};
+use super::{Output, usage_error};
 
 /// Maximum depth of a tree and of nested buckets; no real file reaches it.
 const MAX_DEPTH: usize = 64;
@@ -49,7 +49,7 @@ struct Checker<'d> {
     reachable: Pages,
     freed: Pages,
     /// Called for each fault.
-    tell: &'d mut dyn FnMut(String),
+    report_fault: &'d mut dyn FnMut(String),
 }
 
 fn pages(db: &Db) -> Pages {
@@ -58,14 +58,14 @@ fn pages(db: &Db) -> Pages {
 
 /// The free pages: those listed in the file or, without a free list, all that no tree reaches.
 pub(super) fn free_pages(db: &Db) -> Result<Pages, String> {
-    free_pages_telling(db, &mut |_| {})
+    free_pages_checked(db, &mut |_| {})
 }
 
-fn free_pages_telling(db: &Db, tell: &mut dyn FnMut(String)) -> Result<Pages, String> {
+fn free_pages_checked(db: &Db, report_fault: &mut dyn FnMut(String)) -> Result<Pages, String> {
     let mut free = pages(db);
     let Some(list) = db.freelist() else {
         let mut ignore = |_| {};
-        let mut checker = Checker { db, reachable: pages(db), freed: pages(db), tell: &mut ignore };
+        let mut checker = Checker { db, reachable: pages(db), freed: pages(db), report_fault: &mut ignore };
         checker.all();
         for id in 0..db.high_water().min(free.end) {
             if !checker.reachable.contains(id) {
@@ -80,24 +80,24 @@ fn free_pages_telling(db: &Db, tell: &mut dyn FnMut(String)) -> Result<Pages, St
     }
     for id in page.free_ids().1 {
         if !free.insert(id) {
-            tell(format!("page {id}: already freed"));
+            report_fault(format!("page {id}: already freed"));
         }
     }
     Ok(free)
 }
 
 pub(super) fn run(call: &Call) -> Result<(), Failure> {
-    let db = Db::open(&call.args()[0], call).map_err(returned)?;
+    let db = Db::open(&call.args()[0], call).map_err(usage_error)?;
     let mut output = Output::default();
     let mut count = 0_u64;
-    let mut tell = |fault: String| {
+    let mut report_fault = |fault: String| {
         output.line(&words::bytes(&fault));
         count += 1;
     };
-    match free_pages_telling(&db, &mut tell) {
-        Err(why) => tell(why),
+    match free_pages_checked(&db, &mut report_fault) {
+        Err(why) => report_fault(why),
         Ok(freed) => {
-            let mut checker = Checker { db: &db, reachable: pages(&db), freed, tell: &mut tell };
+            let mut checker = Checker { db: &db, reachable: pages(&db), freed, report_fault: &mut report_fault };
             match call.uint("from-page") {
                 0 => {
                     checker.all();
@@ -105,10 +105,10 @@ pub(super) fn run(call: &Call) -> Result<(), Failure> {
                 }
                 id if id < 2 || id >= db.high_water() => {
                     let end = db.high_water();
-                    (checker.tell)(format!("page ID ({id}) out of range [2, {end})"));
+                    (checker.report_fault)(format!("page ID ({id}) out of range [2, {end})"));
                 }
                 id => {
-                    checker.fixed();
+                    checker.mark_reserved_pages();
                     checker.tree(id);
                     checker.buckets_below(id, 0);
                 }
@@ -122,7 +122,7 @@ pub(super) fn run(call: &Call) -> Result<(), Failure> {
     }
     output.line(format!("{count} errors found").as_bytes());
     output.flush();
-    Err(returned("invalid value"))
+    Err(usage_error("invalid value"))
 }
 
 /// Formats a list of numbers like Go's `%v`.
@@ -136,7 +136,7 @@ fn shown(key: &[u8]) -> String {
 
 impl Checker<'_> {
     /// Marks the pages that are in use but belong to no tree: metas and free list.
-    fn fixed(&mut self) {
+    fn mark_reserved_pages(&mut self) {
         self.reachable.insert(0);
         self.reachable.insert(1);
         if let Some(list) = self.db.freelist()
@@ -149,14 +149,14 @@ impl Checker<'_> {
     }
 
     fn all(&mut self) {
-        self.fixed();
+        self.mark_reserved_pages();
         self.bucket(self.db.root_page(), 0);
     }
 
     fn unreachable(&mut self) {
         for id in 0..self.db.high_water().min(self.reachable.end) {
             if !self.reachable.contains(id) && !self.freed.contains(id) {
-                (self.tell)(format!("page {id}: unreachable unfreed"));
+                (self.report_fault)(format!("page {id}: unreachable unfreed"));
             }
         }
     }
@@ -164,7 +164,7 @@ impl Checker<'_> {
     /// Checks a bucket and those nested in it; inline ones have no pages.
     fn bucket(&mut self, root: u64, depth: usize) {
         if depth > MAX_DEPTH {
-            (self.tell)(format!("page {root}: buckets too deep"));
+            (self.report_fault)(format!("page {root}: buckets too deep"));
             return;
         }
         if self.tree(root) {
@@ -187,27 +187,27 @@ impl Checker<'_> {
         let page = match self.db.page(id) {
             Ok(page) => page,
             Err(why) => {
-                (self.tell)(format!("{why} (stack: {})", list(stack)));
+                (self.report_fault)(format!("{why} (stack: {})", list(stack)));
                 return false;
             }
         };
         let mut sound = stack.len() <= MAX_DEPTH;
         for id in page.id..=page.id + u64::from(page.overflow) {
             if !self.reachable.insert(id) {
-                (self.tell)(format!("page {id}: multiple references (stack: {})", list(stack)));
+                (self.report_fault)(format!("page {id}: multiple references (stack: {})", list(stack)));
                 sound = false;
             }
         }
         if self.freed.contains(page.id) {
-            (self.tell)(format!("page {}: reachable freed", page.id));
+            (self.report_fault)(format!("page {}: reachable freed", page.id));
         } else if !page.is_branch() && !page.is_leaf() {
-            (self.tell)(format!("page {}: invalid type: {} (stack: {})", page.id, page.kind(), list(stack)));
+            (self.report_fault)(format!("page {}: invalid type: {} (stack: {})", page.id, page.kind(), list(stack)));
             sound = false;
         }
         if page.is_branch() && sound {
             for index in 0..usize::from(page.count) {
                 let Some(branch) = page.branch(index) else {
-                    (self.tell)(outside(page.id, index));
+                    (self.report_fault)(outside(page.id, index));
                     return false;
                 };
                 stack.push(branch.child);
@@ -232,7 +232,7 @@ impl Checker<'_> {
         let mut largest = None;
         for index in 0..usize::from(page.count) {
             let Some(key) = page.key(index) else {
-                (self.tell)(outside(page.id, index));
+                (self.report_fault)(outside(page.id, index));
                 break;
             };
             if page.is_branch() {
@@ -263,7 +263,10 @@ impl Checker<'_> {
         let what = format!("key[{index}]=(hex){} on {kind} page({id}) needs to be", shown(key));
         match previous {
             Some(previous) if index == 0 && previous > key => {
-                (self.tell)(format!("the first {what} >= the key in the ancestor ({before}). Stack: {}", list(stack)));
+                (self.report_fault)(format!(
+                    "the first {what} >= the key in the ancestor ({before}). Stack: {}",
+                    list(stack)
+                ));
             }
             _ if index == 0 => {}
             _ => {
@@ -274,13 +277,15 @@ impl Checker<'_> {
                 };
                 if !sign.is_empty() {
                     let stack = list(stack);
-                    (self.tell)(format!("{what} > (found {sign}) than previous element (hex){before}. Stack: {stack}"));
+                    (self.report_fault)(format!(
+                        "{what} > (found {sign}) than previous element (hex){before}. Stack: {stack}"
+                    ));
                 }
             }
         }
         if below.is_some_and(|below| key >= below) {
             let stack = list(stack);
-            (self.tell)(format!(
+            (self.report_fault)(format!(
                 "{what} < than key of the next element in ancestor (hex){before}. Pages stack: {stack}"
             ));
         }
@@ -298,7 +303,7 @@ impl Checker<'_> {
                 match root {
                     Ok(0) => {}
                     Ok(root) => self.bucket(root, depth + 1),
-                    Err(why) => (self.tell)(why),
+                    Err(why) => (self.report_fault)(why),
                 }
             }
         }

@@ -13,25 +13,25 @@ use dolmen_cli::progress::Bar;
 use dolmen_cli::{Call, Failure, print};
 
 use super::file::source;
-use super::returned;
+use super::usage_error;
 use crate::defrag::{Rewrite, temporary_beside};
 use crate::files::{self, Lock};
 
 pub(super) fn run(call: &Call) -> Result<(), Failure> {
     let target = call.text("output");
     if target.is_empty() {
-        return Err(returned("output file required"));
+        return Err(usage_error("output file required"));
     }
     let path = &call.args()[0];
-    let metadata = source(path).map_err(returned)?;
+    let metadata = source(path).map_err(usage_error)?;
     // An existing target contains buckets with the same names, on which Go's tool would fail later.
     if std::fs::metadata(target).is_ok_and(|there| there.len() > 0) {
-        return Err(returned("bucket already exists"));
+        return Err(usage_error("bucket already exists"));
     }
-    let file = files::open(path, Lock::Shared, call.duration("timeout")).map_err(returned)?;
+    let file = files::open(path, Lock::Shared, call.duration("timeout")).map_err(usage_error)?;
     let reader = BoltReader::open(&file).map_err(|error| match error {
-        dolmen_bolt::Error::NoMeta { .. } => returned("invalid database"),
-        other => returned(other),
+        dolmen_bolt::Error::NoMeta { .. } => usage_error("invalid database"),
+        other => usage_error(other),
     })?;
     let bar = Bar::bytes("compacting", None);
     let rewrite =
@@ -39,7 +39,7 @@ pub(super) fn run(call: &Call) -> Result<(), Failure> {
     let target = Path::new(target);
     let outcome = rewrite.run(&temporary_beside(target), target, &|done, _| bar.set(done));
     bar.finish();
-    let (before, after) = (metadata.len(), outcome.map_err(|error| returned(io_text(&error)))?);
+    let (before, after) = (metadata.len(), outcome.map_err(|error| usage_error(io_text(&error)))?);
     print(format!("{before} -> {after} bytes (gain={:.2}x)\n", before as f64 / after as f64));
     Ok(())
 }

@@ -255,13 +255,13 @@ pub(super) fn outside(page: u64, index: usize) -> String {
 }
 
 /// A database whose metas may be invalid: for `page` and `dump`.
-pub(super) struct Loose {
+pub(super) struct UncheckedDb {
     file: File,
     pub page_size: u64,
     pub high_water: u64,
 }
 
-impl Loose {
+impl UncheckedDb {
     /// Uses page size and high water mark from page 0 without validating them.
     pub(super) fn open(path: &str) -> Result<Self, String> {
         let file = File::open(path).map_err(|error| path_error("open", path, &error))?;

@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 use dolmen_cli::{Call, Failure, json, print};
 
 use super::file::{Db, Root};
-use super::returned;
+use super::usage_error;
 
 /// Maximum nesting of buckets: in a damaged file a bucket may contain itself.
 const MAX_NESTED: usize = 64;
 const INDENT: &str = "    ";
 
 pub(super) fn run(call: &Call) -> Result<(), Failure> {
-    let db = Db::open(&call.args()[0], call).map_err(returned)?;
-    print(structure(&db).map_err(returned)?);
+    let db = Db::open(&call.args()[0], call).map_err(usage_error)?;
+    print(structure(&db).map_err(usage_error)?);
     Ok(())
 }
 

@@ -158,7 +158,7 @@ static GET: Command = Command {
 };
 
 /// An error that the Go command returns: prints text and usage, exit code 1.
-fn returned(text: impl std::fmt::Display) -> Failure {
+fn usage_error(text: impl std::fmt::Display) -> Failure {
     Failure::with_usage(text)
 }
 
@@ -190,7 +190,7 @@ impl Output {
 }
 
 fn buckets(call: &Call) -> Result<(), Failure> {
-    let db = Db::open(&call.args()[0], call).map_err(returned)?;
+    let db = Db::open(&call.args()[0], call).map_err(usage_error)?;
     let mut output = Output::default();
     let outcome = db.for_each(&db.root(), &mut |leaf| {
         if leaf.is_bucket() {
@@ -199,19 +199,19 @@ fn buckets(call: &Call) -> Result<(), Failure> {
         Ok(())
     });
     output.flush();
-    outcome.map_err(returned)
+    outcome.map_err(usage_error)
 }
 
 fn info(call: &Call) -> Result<(), Failure> {
-    let db = Db::open(&call.args()[0], call).map_err(returned)?;
+    let db = Db::open(&call.args()[0], call).map_err(usage_error)?;
     print(format!("Page Size: {}\n", db.page_size()));
     Ok(())
 }
 
 fn keys(call: &Call) -> Result<(), Failure> {
-    let db = Db::open(&call.args()[0], call).map_err(returned)?;
+    let db = Db::open(&call.args()[0], call).map_err(usage_error)?;
     let names: Vec<Vec<u8>> = (1..call.args().len()).map(|at| call.arg_bytes(at)).collect();
-    let bucket = db.bucket(&names).map_err(returned)?;
+    let bucket = db.bucket(&names).map_err(usage_error)?;
     let format = call.text("format");
     let mut output = Output::default();
     let outcome = db.for_each(&bucket, &mut |leaf| {
@@ -219,29 +219,29 @@ fn keys(call: &Call) -> Result<(), Failure> {
         Ok(())
     });
     output.flush();
-    outcome.map_err(returned)
+    outcome.map_err(usage_error)
 }
 
 fn get(call: &Call) -> Result<(), Failure> {
     let last = call.args().len() - 1;
     if call.args()[0].is_empty() {
-        return Err(returned("path required"));
+        return Err(usage_error("path required"));
     }
-    let key = parse_bytes(&call.arg_bytes(last), call.text("parse-format")).map_err(returned)?;
+    let key = parse_bytes(&call.arg_bytes(last), call.text("parse-format")).map_err(usage_error)?;
     if key.is_empty() {
-        return Err(returned("key is required: key required"));
+        return Err(usage_error("key is required: key required"));
     }
-    let db = Db::open(&call.args()[0], call).map_err(returned)?;
+    let db = Db::open(&call.args()[0], call).map_err(usage_error)?;
     let names: Vec<Vec<u8>> = (1..last).map(|at| call.arg_bytes(at)).collect();
-    let bucket = db.bucket(&names).map_err(returned)?;
-    let Some(value) = db.get(&bucket, &key).map_err(returned)? else {
-        return Err(returned(format_args!(
+    let bucket = db.bucket(&names).map_err(usage_error)?;
+    let Some(value) = db.get(&bucket, &key).map_err(usage_error)? else {
+        return Err(usage_error(format_args!(
             "Error key not found for key: {} hex: \"{}\"",
             golang::quote_bytes(&key),
             hex(&key)
         )));
     };
-    let mut line = format_bytes(&value, call.text("format")).map_err(returned)?;
+    let mut line = format_bytes(&value, call.text("format")).map_err(usage_error)?;
     line.push(b'\n');
     print_bytes(line);
     Ok(())

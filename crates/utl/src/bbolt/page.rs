@@ -7,17 +7,17 @@ use dolmen_cli::{Call, Failure, golang};
 use dolmen_types::hex;
 
 use super::check::free_pages;
-use super::file::{self, Db, Loose, outside};
+use super::file::{self, Db, UncheckedDb, outside};
 use super::text::{format_bytes, is_printable};
-use super::{Output, print_bytes, returned};
+use super::{Output, print_bytes, usage_error};
 
 const SEPARATOR: &[u8] = b"===============================================";
 /// Number of bytes in a line of a dump.
 const DUMP_LINE: usize = 16;
 
 pub(super) fn pages(call: &Call) -> Result<(), Failure> {
-    let db = Db::open(&call.args()[0], call).map_err(returned)?;
-    let free = free_pages(&db).map_err(returned)?;
+    let db = Db::open(&call.args()[0], call).map_err(usage_error)?;
+    let free = free_pages(&db).map_err(usage_error)?;
     let mut output = Output::default();
     output.line(b"ID       TYPE       ITEMS  OVRFLW");
     output.line(b"======== ========== ====== ======");
@@ -28,7 +28,7 @@ pub(super) fn pages(call: &Call) -> Result<(), Failure> {
         } else {
             let head = db.head(id).map_err(|why| {
                 output.flush();
-                returned(format_args!("page error: id={id}, err={why}"))
+                usage_error(format_args!("page error: id={id}, err={why}"))
             })?;
             (head.kind(), head.count.to_string(), head.overflow)
         };
@@ -43,35 +43,35 @@ pub(super) fn pages(call: &Call) -> Result<(), Failure> {
 /// Page numbers in the formats of Go's `ParseUint`; empty arguments are ignored.
 fn numbers(call: &Call) -> Result<Vec<u64>, Failure> {
     let words = call.args().iter().skip(1).filter(|word| !word.is_empty());
-    words.map(|word| golang::parse_uint(word, 10).map_err(returned)).collect()
+    words.map(|word| golang::parse_uint(word, 10).map_err(usage_error)).collect()
 }
 
 pub(super) fn page(call: &Call) -> Result<(), Failure> {
     let ids = numbers(call)?;
     let all = call.boolean("all");
     if ids.is_empty() && !all {
-        return Err(returned("page id required"));
+        return Err(usage_error("page id required"));
     }
     if !ids.is_empty() && all {
-        return Err(returned("invalid args: either use '--all' or 'pageid...'"));
+        return Err(usage_error("invalid args: either use '--all' or 'pageid...'"));
     }
     let path = &call.args()[0];
-    file::source(path).map_err(returned)?;
-    let loose = Loose::open(path);
+    file::source(path).map_err(usage_error)?;
+    let unchecked = UncheckedDb::open(path);
     let format = call.text("format-value");
     let mut output = Output::default();
     if all {
-        match &loose {
+        match &unchecked {
             Err(why) => print_bytes(format!("cannot read number of pages: {why}").into_bytes()),
-            Ok(loose) => print_all(loose, format, &mut output),
+            Ok(unchecked) => print_all(unchecked, format, &mut output),
         }
     }
     for (at, id) in ids.iter().enumerate() {
         if at > 0 {
             output.line(SEPARATOR);
         }
-        let outcome = match &loose {
-            Ok(loose) => print_page(loose, *id, format, &mut output).map(|_| ()),
+        let outcome = match &unchecked {
+            Ok(unchecked) => print_page(unchecked, *id, format, &mut output).map(|_| ()),
             Err(why) => Err(format!("read Page size: {why}")),
         };
         if let Err(why) = outcome {
@@ -82,13 +82,13 @@ pub(super) fn page(call: &Call) -> Result<(), Failure> {
     Ok(())
 }
 
-fn print_all(loose: &Loose, format: &str, output: &mut Output) {
+fn print_all(unchecked: &UncheckedDb, format: &str, output: &mut Output) {
     let mut id = 0;
-    while id < loose.high_water {
+    while id < unchecked.high_water {
         if id > 0 {
             output.line(SEPARATOR);
         }
-        match print_page(loose, id, format, output) {
+        match print_page(unchecked, id, format, output) {
             Ok(overflow) => id += u64::from(overflow) + 1,
             Err(why) => {
                 output.line(format!("Prining page {id} failed: {why}. Continuing...").as_bytes());
@@ -103,8 +103,8 @@ fn print_all(loose: &Loose, format: &str, output: &mut Output) {
 }
 
 /// Prints one page and returns its overflow.
-fn print_page(loose: &Loose, id: u64, format: &str, output: &mut Output) -> Result<u32, String> {
-    let page = loose.page(id)?;
+fn print_page(unchecked: &UncheckedDb, id: u64, format: &str, output: &mut Output) -> Result<u32, String> {
+    let page = unchecked.page(id)?;
     output.line(format!("Page ID:    {id}").as_bytes());
     output.line(format!("Page Type:  {}", page.kind()).as_bytes());
     output.line(format!("Total Size: {} bytes", page.bytes().len()).as_bytes());
@@ -171,30 +171,32 @@ fn print_branch(page: &RawPage, output: &mut Output) -> Result<(), String> {
 }
 
 pub(super) fn item(call: &Call) -> Result<(), Failure> {
-    let number = |at: usize| golang::parse_uint(&call.args()[at], 10).map_err(returned);
+    let number = |at: usize| golang::parse_uint(&call.args()[at], 10).map_err(usage_error);
     let (id, index) = (number(1)?, number(2)?);
     let (key_only, value_only) = (call.boolean("key-only"), call.boolean("value-only"));
     if key_only && value_only {
-        return Err(returned("the --key-only or --value-only flag may be set, but not both"));
+        return Err(usage_error("the --key-only or --value-only flag may be set, but not both"));
     }
     let path = &call.args()[0];
-    file::source(path).map_err(returned)?;
-    let loose = Loose::open(path).map_err(|why| returned(format_args!("read Page size: {why}")))?;
-    let page = loose.page(id).map_err(returned)?;
+    file::source(path).map_err(usage_error)?;
+    let unchecked = UncheckedDb::open(path).map_err(|why| usage_error(format_args!("read Page size: {why}")))?;
+    let page = unchecked.page(id).map_err(usage_error)?;
     // Go's tool truncates the number to 16 bits, and then shows another element than the requested one.
     if index >= u64::from(page.count) {
         let count = page.count;
-        return Err(returned(format_args!("leafPageElement: expected item index less than {count}, but got {index}")));
+        return Err(usage_error(format_args!(
+            "leafPageElement: expected item index less than {count}, but got {index}"
+        )));
     }
     if !page.is_leaf() {
         let kind = page.kind();
-        return Err(returned(format_args!("leafPageElement: expected page type of 'leaf', but got '{kind}'")));
+        return Err(usage_error(format_args!("leafPageElement: expected page type of 'leaf', but got '{kind}'")));
     }
     let leaf = usize::try_from(index).ok().and_then(|index| page.leaf(index));
-    let leaf = leaf.ok_or_else(|| returned(format_args!("page {id}: element {index} lies outside the page")))?;
+    let leaf = leaf.ok_or_else(|| usage_error(format_args!("page {id}: element {index} lies outside the page")))?;
     for (bytes, shown) in [(leaf.key, !value_only), (leaf.value, !key_only)] {
         if shown {
-            let mut line = format_bytes(bytes, call.text("format")).map_err(returned)?;
+            let mut line = format_bytes(bytes, call.text("format")).map_err(usage_error)?;
             line.push(b'\n');
             print_bytes(line);
         }
@@ -205,21 +207,21 @@ pub(super) fn item(call: &Call) -> Result<(), Failure> {
 pub(super) fn dump(call: &Call) -> Result<(), Failure> {
     let ids = numbers(call)?;
     if ids.is_empty() {
-        return Err(returned("page id required"));
+        return Err(usage_error("page id required"));
     }
     let path = &call.args()[0];
-    file::source(path).map_err(returned)?;
-    let loose = Loose::open(path).map_err(returned)?;
+    file::source(path).map_err(usage_error)?;
+    let unchecked = UncheckedDb::open(path).map_err(usage_error)?;
     let mut output = Output::default();
     for (at, id) in ids.iter().enumerate() {
         if at > 0 {
             output.line(SEPARATOR);
         }
-        let bytes = loose.bytes(*id, 1).map_err(|why| {
+        let bytes = unchecked.bytes(*id, 1).map_err(|why| {
             output.flush();
-            returned(why)
+            usage_error(why)
         })?;
-        dump_page(&bytes, id * loose.page_size, &mut output);
+        dump_page(&bytes, id * unchecked.page_size, &mut output);
     }
     output.flush();
     Ok(())

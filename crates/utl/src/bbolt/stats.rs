@@ -4,7 +4,7 @@ use dolmen_bolt::raw::RawPage;
 use dolmen_cli::{Call, Failure, print};
 
 use super::file::{Db, Root, outside};
-use super::returned;
+use super::usage_error;
 
 /// Length of a page header, and of an element.
 const HEADER_LEN: u64 = 16;
@@ -112,7 +112,7 @@ fn percent(part: u64, whole: u64) -> i64 {
 }
 
 pub(super) fn run(call: &Call) -> Result<(), Failure> {
-    let db = Db::open(&call.args()[0], call).map_err(returned)?;
+    let db = Db::open(&call.args()[0], call).map_err(usage_error)?;
     let prefix = if call.args().len() > 1 { call.arg_bytes(1) } else { Vec::new() };
     let mut stats = Stats::default();
     let mut count = 0;
@@ -123,7 +123,7 @@ pub(super) fn run(call: &Call) -> Result<(), Failure> {
         }
         Ok(())
     })
-    .map_err(returned)?;
+    .map_err(usage_error)?;
     print(report(&stats, count));
     Ok(())
 }

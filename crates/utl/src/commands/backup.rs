@@ -121,12 +121,12 @@ pub(super) fn open_at(call: &Call, word: &str) -> Result<Site, Failure> {
 /// Finds the wanted state, and prints the warnings about it.
 pub(super) fn resolve<'s>(site: &'s Site, wanted: &Wanted) -> Result<Resolved<'s>, Failure> {
     let state = site.resolve(wanted).map_err(|error| refused(&error))?;
-    tell_of(site, &state);
+    print_state_notes(site, &state);
     Ok(state)
 }
 
 /// Prints the warnings about a state, and names its timeline if there are several.
-pub(super) fn tell_of(site: &Site, state: &Resolved<'_>) {
+pub(super) fn print_state_notes(site: &Site, state: &Resolved<'_>) {
     command_line::notes(site, state).into_iter().for_each(note);
 }
 
@@ -166,7 +166,7 @@ pub(super) fn objects(bases: &[Base]) -> Vec<String> {
     bases.iter().map(|base| object(base).end()).collect()
 }
 
-pub(super) fn wrongs(findings: &[Finding]) -> Vec<String> {
+pub(super) fn findings_json(findings: &[Finding]) -> Vec<String> {
     let object = |finding: &Finding| Object::new().text("object", &finding.object).text("what", &finding.what).end();
     findings.iter().map(object).collect()
 }
@@ -210,7 +210,7 @@ fn ls(call: &Call) -> Result<(), Failure> {
             // The fields at the top are about the repository that was named, without its subdirectories.
             let is_named = |one: &&Timeline| only.is_some() || site.repository_of(one).url() == site.url();
             let named: Vec<&Timeline> = timelines.iter().copied().filter(is_named).collect();
-            let object = contents(Object::new(), &named).list("damaged", wrongs(&findings));
+            let object = contents(Object::new(), &named).list("damaged", findings_json(&findings));
             print(object.text("newerRepository", newer(&site)).list("timelines", each).end() + "\n")
         }
         Format::Simple if bases().next().is_none() => print("there is no base yet\n"),
@@ -291,7 +291,7 @@ fn verify(call: &Call) -> Result<(), Failure> {
     }?;
     match format {
         Format::Json => {
-            let object = Object::new().list("good", objects(&good)).list("damaged", wrongs(&findings));
+            let object = Object::new().list("good", objects(&good)).list("damaged", findings_json(&findings));
             print(object.text("newerRepository", newer).end() + "\n")
         }
         Format::Simple => {

@@ -12,7 +12,7 @@ use dolmen_datadir::RestoreOptions;
 use dolmen_env::{Disk, RealClock, RealDisk};
 
 use super::backup::{IDENTITY, REPO, TIMELINE, open_selected, resolve, unsupported, warn};
-use super::datadir::Told;
+use super::datadir::ProgressReporter;
 use super::recover::{TO_REV, TO_TIME, reading, wanted};
 use super::{failed, restore};
 use crate::files::{self, Lock};
@@ -117,8 +117,8 @@ impl Scratch {
         let needed = spare.saturating_add(2 * (point.base.bytes + 3 * archived));
         if free < needed {
             let (free, needed) = (humanize::bytes(free), humanize::bytes(needed));
-            let told = format!("{} has {free} free, but a drill needs {needed}", folder.display());
-            return Err(Failure::new(4, told).hint("give a directory with more free space as --scratch-dir"));
+            let shortage = format!("{} has {free} free, but a drill needs {needed}", folder.display());
+            return Err(Failure::new(4, shortage).hint("give a directory with more free space as --scratch-dir"));
         }
         Ok(scratch)
     }
@@ -183,7 +183,7 @@ fn restore_and_hash(state: &Resolved<'_>, scratch: &Path, max_store_bytes: u64) 
         mark_compacted: false,
         term: None,
     };
-    restore::with_report(&options, Told::quiet("restoring"))?;
+    restore::with_report(&options, ProgressReporter::quiet("restoring"))?;
     let removed = dolmen_backup::remove_snapshot(&snapshot);
     removed.map_err(|error| failed(format!("cannot remove {}: {error}", snapshot.display())))?;
     let found = TestMember::start(scratch).and_then(|mut member| member.hash_kv(point.revision));

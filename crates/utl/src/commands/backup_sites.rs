@@ -7,7 +7,7 @@ use dolmen_cli::progress::Bar;
 use dolmen_cli::{Args, Call, Command, Failure, Flag, escape, humanize, note, print, table};
 use dolmen_env::RealClock;
 
-use super::backup::{IDENTITY, REPO, newer, objects, open_site, outcome, unsupported, wrongs};
+use super::backup::{IDENTITY, REPO, findings_json, newer, objects, open_site, outcome, unsupported};
 use crate::printer::Format;
 
 /// `backup copy`
@@ -66,8 +66,8 @@ fn copy(call: &Call) -> Result<(), Failure> {
     match format {
         Format::Json => {
             let object = Object::new().list("copied", objects(&copied.bases)).uint("segments", copied.segments as u64);
-            let object = object.uint("writtenBytes", copied.bytes).list("damaged", wrongs(&copied.findings));
-            let object = object.list("repaired", wrongs(&copied.repaired));
+            let object = object.uint("writtenBytes", copied.bytes).list("damaged", findings_json(&copied.findings));
+            let object = object.list("repaired", findings_json(&copied.repaired));
             print(object.text("newerRepository", newer).text("newerCopy", newer_copy).end() + "\n");
         }
         Format::Simple => {

@@ -13,7 +13,7 @@ use dolmen_datadir::{BranchError, BranchOptions, Branched, RestoreOptions, branc
 use dolmen_env::RealClock;
 use jiff::ZonedDateTime;
 
-use super::backup::{IDENTITY, TIMELINE, open_selected, tell_of};
+use super::backup::{IDENTITY, TIMELINE, open_selected, print_state_notes};
 use super::datadir::with_causes;
 use super::failed;
 use super::recover::{prepare, restore_written, write_database};
@@ -45,8 +45,8 @@ pub static COMMAND: Command = Command {
 };
 
 /// How long to wait for a revision, in nanoseconds.
-const PATIENCE: u64 = 3_000_000_000;
-const PAUSE: Duration = Duration::from_millis(200);
+const REVISION_TIMEOUT_NANOS: u64 = 3_000_000_000;
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 fn run(call: &Call) -> Result<(), Failure> {
     let at = call.changed("at").then(|| Moment::read_past("at", call.text("at"), &ZonedDateTime::now())).transpose()?;
@@ -54,7 +54,7 @@ fn run(call: &Call) -> Result<(), Failure> {
     let (revision, time) = match (call.text("data-dir"), call.text("repo")) {
         (data_dir, "") if !data_dir.is_empty() => {
             let options = BranchOptions { data_dir: data_dir.into(), at: of_member(at), to: to.into() };
-            let branched = patiently(&options).map_err(|error| failed(with_causes(&error)))?;
+            let branched = branch_with_retry(&options).map_err(|error| failed(with_causes(&error)))?;
             (branched.revision, branched.time)
         }
         ("", repo) if !repo.is_empty() => of_backup(call, at, to)?,
@@ -75,11 +75,13 @@ fn run(call: &Call) -> Result<(), Failure> {
 
 /// Creates a branch, and waits briefly for a missing revision, because a server writes its store to disk about once a
 /// second.
-fn patiently(options: &BranchOptions) -> Result<Branched, BranchError> {
+fn branch_with_retry(options: &BranchOptions) -> Result<Branched, BranchError> {
     let begin = RealClock::mono();
     loop {
         match branch(options) {
-            Err(BranchError::TooLate { .. }) if RealClock::mono().since(begin) < PATIENCE => std::thread::sleep(PAUSE),
+            Err(BranchError::TooLate { .. }) if RealClock::mono().since(begin) < REVISION_TIMEOUT_NANOS => {
+                std::thread::sleep(RETRY_INTERVAL)
+            }
             branched => return branched,
         }
     }
@@ -97,7 +99,7 @@ fn of_member(at: Option<Moment>) -> dolmen_datadir::Moment {
 fn of_backup(call: &Call, at: Option<Moment>, to: &str) -> Result<(i64, u64), Failure> {
     let site = open_selected(call)?;
     let state = site.resolve_keys(&Wanted::from(at)).map_err(|error| refused(&error))?;
-    tell_of(&site, &state);
+    print_state_notes(&site, &state);
     let (name, url) = ("branch", "http://localhost:2380");
     let options = RestoreOptions {
         snapshot: prepare(Path::new(to))?,

@@ -7,13 +7,13 @@ use dolmen_datadir::{Level, Report};
 use super::LOG;
 
 /// Writes log lines to stderr in zap's format, and shows progress as a bar.
-pub(super) struct Told {
+pub(super) struct ProgressReporter {
     bar: Bar,
     /// The source location in log lines; `None` disables them.
     caller: Option<&'static str>,
 }
 
-impl Told {
+impl ProgressReporter {
     /// `label` describes the operation; `caller` is the source location in log lines.
     pub(super) fn new(label: &'static str, caller: &'static str) -> Self {
         Self { bar: Bar::bytes(label, Some(0)), caller: Some(caller) }
@@ -30,7 +30,7 @@ impl Told {
     }
 }
 
-impl Report for Told {
+impl Report for ProgressReporter {
     fn log(&mut self, level: Level, message: &str, fields: &[(&str, serde_json::Value)]) {
         let Some(caller) = self.caller else { return };
         let level = match level {

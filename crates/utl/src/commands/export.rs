@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use dolmen_cli::{Args, Call, Command, Failure, Flag, note};
 use dolmen_datadir::{ExportOptions, export};
 
-use super::datadir::{Told, with_causes};
+use super::datadir::{ProgressReporter, with_causes};
 use super::failed;
 
 pub(super) static COMMAND: Command = Command {
@@ -37,9 +37,9 @@ fn run(call: &Call) -> Result<(), Failure> {
         to: call.text("to").into(),
         target_version: given("target-version"),
     };
-    let mut told = Told::new("exporting", "datadir/export");
-    let outcome = export(&options, &mut told);
-    told.finish();
+    let mut reporter = ProgressReporter::new("exporting", "datadir/export");
+    let outcome = export(&options, &mut reporter);
+    reporter.finish();
     outcome.map_err(|error| failed(with_causes(&error)))?;
     if options.wal_dir.is_some() {
         note("warning: the exported WAL is inside the data directory, in member/wal: start etcd without --wal-dir");

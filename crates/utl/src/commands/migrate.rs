@@ -3,7 +3,7 @@
 use dolmen_cli::{Call, Command, Failure, Flag};
 use dolmen_datadir::{MigrateOptions, migrate};
 
-use super::datadir::{Told, with_causes};
+use super::datadir::{ProgressReporter, with_causes};
 use super::failed;
 
 pub(super) static COMMAND: Command = Command {
@@ -24,9 +24,9 @@ fn run(call: &Call) -> Result<(), Failure> {
         target_version: call.text("target-version").to_owned(),
         force: call.boolean("force"),
     };
-    let mut told = Told::new("migrating", "schema/migration.go");
-    let outcome = migrate(&options, &mut told);
-    told.finish();
+    let mut reporter = ProgressReporter::new("migrating", "schema/migration.go");
+    let outcome = migrate(&options, &mut reporter);
+    reporter.finish();
     outcome.map_err(|error| {
         let text = with_causes(&error);
         if error.is_usage() { Failure::bad_args(text) } else { failed(text) }

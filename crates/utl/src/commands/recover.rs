@@ -16,7 +16,7 @@ use dolmen_datadir::RestoreOptions;
 use dolmen_env::{RealClock, RealDisk};
 use jiff::ZonedDateTime;
 
-use super::backup::{IDENTITY, REPO, TIMELINE, open_selected, resolve, tell_of, unsupported, warn};
+use super::backup::{IDENTITY, REPO, TIMELINE, open_selected, print_state_notes, resolve, unsupported, warn};
 use super::{failed, restore, restore_file};
 use crate::printer::Format;
 
@@ -192,7 +192,7 @@ fn restore_point(call: &Call) -> Result<(), Failure> {
     }
     let recovery =
         Recovery::plan(&site, &wanted, is_practice, options.bump_revision).map_err(|error| refused(&error))?;
-    tell_of(&site, &recovery.state);
+    print_state_notes(&site, &recovery.state);
     let summary = recovery.summary(&site, &wanted);
     if plan_only {
         match recovery.state.check(&warn) {

@@ -62,10 +62,10 @@ fn run(call: &Call) -> Result<(), Failure> {
     if !wal_dirs.is_empty() && wal_dirs.len() != dirs.len() {
         return Err(Failure::new(2, "--wal-dir takes one directory for each data directory"));
     }
-    let look = |(at, dir): (usize, &&Path)| {
+    let read_survivor = |(at, dir): (usize, &&Path)| {
         survivor(dir, wal_dirs.get(at).map(Path::new)).map_err(|error| failed(with_causes(&error)))
     };
-    let survivors = dirs.iter().enumerate().map(look).collect::<Result<Vec<_>, _>>()?;
+    let survivors = dirs.iter().enumerate().map(read_survivor).collect::<Result<Vec<_>, _>>()?;
     let mut known: Vec<Counters> = survivors.iter().map(Survivor::counters).collect();
     let mut archives =
         repositories.iter().map(|word| archive(call, word, &mut known)).collect::<Result<Vec<_>, _>>()?;

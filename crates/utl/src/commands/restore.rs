@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use dolmen_cli::{Call, Command, Failure, Flag};
 use dolmen_datadir::{RestoreOptions, restore};
 
-use super::datadir::{Told, with_causes};
+use super::datadir::{ProgressReporter, with_causes};
 use super::failed;
 use crate::files;
 
@@ -83,12 +83,12 @@ pub(super) fn options(call: &Call, snapshot: PathBuf) -> Result<RestoreOptions, 
 
 /// Creates the data directory and logs the progress.
 pub(super) fn from_snapshot(options: &RestoreOptions) -> Result<(), Failure> {
-    with_report(options, Told::new("restoring", "snapshot/v3_snapshot.go"))
+    with_report(options, ProgressReporter::new("restoring", "snapshot/v3_snapshot.go"))
 }
 
-/// Creates the data directory, with `told` for log and progress.
-pub(super) fn with_report(options: &RestoreOptions, mut told: Told) -> Result<(), Failure> {
-    let outcome = restore(options, &mut told);
-    told.finish();
+/// Creates the data directory, with `reporter` for log and progress.
+pub(super) fn with_report(options: &RestoreOptions, mut reporter: ProgressReporter) -> Result<(), Failure> {
+    let outcome = restore(options, &mut reporter);
+    reporter.finish();
     outcome.map_err(|error| failed(with_causes(&error)))
 }

@@ -9,7 +9,7 @@ use dolmen_datadir::{RestoreError, SnapshotFile, StageError};
 use dolmen_env::RealDisk;
 
 use super::backup::unsupported;
-use super::datadir::{Told, with_causes};
+use super::datadir::{ProgressReporter, with_causes};
 use super::{failed, recover, restore};
 use crate::printer::Format;
 
@@ -33,7 +33,7 @@ pub(super) fn run(call: &Call) -> Result<(), Failure> {
     }
     recover::refuse_used_directory(&options)?;
     complain(describe(&snapshot));
-    let mut progress = Told::new("restoring", "snapshot/v3_snapshot.go");
+    let mut progress = ProgressReporter::new("restoring", "snapshot/v3_snapshot.go");
     let restored = if call.boolean("direct") {
         snapshot.restore_directly(&mut progress)
     } else {

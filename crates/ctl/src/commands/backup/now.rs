@@ -12,12 +12,12 @@ use crate::connect::{self, Limit, Link};
 use crate::tasks;
 
 /// A new base.
-struct Made {
+struct NewBase {
     base: BackupBase,
     new_bytes: i64,
 }
 
-impl Made {
+impl NewBase {
     async fn request(member: Client, repository: String, label: String) -> Result<Self, Error> {
         let BackupNowResponse { base, new_bytes, .. } =
             member.backup_now(BackupNowRequest { repository, label }).await?;
@@ -36,7 +36,7 @@ impl Made {
 /// The result in one repository.
 struct Outcome {
     repository: String,
-    made: Result<Made, Error>,
+    made: Result<NewBase, Error>,
 }
 
 impl Outcome {
@@ -57,7 +57,7 @@ pub fn run(call: &Call) -> Result<(), Failure> {
             let needs_all = tasks::is_top_level(call);
             return report(&link, &make_in_each(&link, label).await?, needs_all);
         }
-        let made = Made::request(link.client.clone(), repository.to_owned(), label.to_owned()).await;
+        let made = NewBase::request(link.client.clone(), repository.to_owned(), label.to_owned()).await;
         let made = made.map_err(|error| refused(&error))?;
         show(&link, || made.text(), || made.object())
     })
@@ -69,7 +69,7 @@ async fn make_in_each(link: &Link, label: &str) -> Result<Vec<Outcome>, Failure>
     let start = |url: &String| {
         // A proxy may pass the call to another member, whose only repository may have another name.
         let repository = if urls.len() == 1 { String::new() } else { url.clone() };
-        tokio::spawn(Made::request(member.clone(), repository, label.to_owned()))
+        tokio::spawn(NewBase::request(member.clone(), repository, label.to_owned()))
     };
     let calls: Vec<_> = urls.iter().map(start).collect();
     let mut outcomes = Vec::new();

@@ -20,11 +20,11 @@ use crate::local::shadow;
 /// Time limit for making, verifying or restoring a backup.
 const WORK_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// Maximum number of bases to send, the newest first.
-const BASES: usize = 100;
+const MAX_BASES: usize = 100;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub struct Asked {
+pub struct BackupParams {
     repository: String,
     label: String,
 }
@@ -75,7 +75,7 @@ fn base(it: &BackupBase) -> Value {
     })
 }
 
-pub async fn list(session: &Session, Asked { repository, .. }: Asked) -> Outcome {
+pub async fn list(session: &Session, BackupParams { repository, .. }: BackupParams) -> Outcome {
     let client = session.client().await?.with_timeout(Some(LONG_TIMEOUT));
     let found = client.backup_list(BackupListRequest { repository }).await?;
     let runs = found.runs.iter().map(|it| {
@@ -88,7 +88,7 @@ pub async fn list(session: &Session, Asked { repository, .. }: Asked) -> Outcome
         })
     });
     Ok(json!({
-        "bases": found.bases.iter().rev().take(BASES).map(base).collect::<Value>(),
+        "bases": found.bases.iter().rev().take(MAX_BASES).map(base).collect::<Value>(),
         "total": found.bases.len(),
         "runs": runs.collect::<Value>(),
         "timelines": timelines.collect::<Value>(),
@@ -100,17 +100,17 @@ async fn worker(session: &Session) -> Result<Client, Problem> {
     Ok(session.client().await?.with_timeout(Some(WORK_TIMEOUT)))
 }
 
-pub async fn verify(session: &Session, Asked { repository, .. }: Asked) -> Outcome {
+pub async fn verify(session: &Session, BackupParams { repository, .. }: BackupParams) -> Outcome {
     let found = worker(session).await?.backup_verify(BackupVerifyRequest { repository, ..Default::default() }).await?;
     Ok(json!({"damaged": found.damaged, "encrypted": found.base.is_some_and(|base| base.encrypted)}))
 }
 
-pub async fn now(session: &Session, Asked { repository, label }: Asked) -> Outcome {
+pub async fn now(session: &Session, BackupParams { repository, label }: BackupParams) -> Outcome {
     let made = worker(session).await?.backup_now(BackupNowRequest { repository, label }).await?;
     Ok(base(&made.base.unwrap_or_default()))
 }
 
-pub async fn drill(session: &Session, Asked { repository, .. }: Asked) -> Outcome {
+pub async fn drill(session: &Session, BackupParams { repository, .. }: BackupParams) -> Outcome {
     let done = worker(session).await?.backup_drill(BackupDrillRequest { repository, ..Default::default() }).await?;
     let drill = done.drill.unwrap_or_default();
     Ok(json!({"revision": drill.revision.to_string(), "took": drill.took}))

@@ -105,7 +105,7 @@ fn member(session: &Session, members: &Members, (member, reached): &(pb::Member,
 }
 
 #[derive(Deserialize)]
-pub struct Since {
+pub struct RecentParams {
     /// The time of the last sample that the page has, by member id.
     since: BTreeMap<String, i64>,
 }
@@ -116,7 +116,7 @@ enum Reading {
     Metrics(i64, metrics::Metrics),
 }
 
-pub async fn recent(session: &Session, Since { since }: Since) -> Outcome {
+pub async fn recent(session: &Session, RecentParams { since }: RecentParams) -> Outcome {
     let mut asked = JoinSet::new();
     for member in session.members().await?.reached() {
         let (id, config) = (member.header().member_id, session.config.clone());
@@ -182,12 +182,16 @@ fn recorded(id: u64, recent: &RecentResponse, has_recorder: bool) -> Value {
 }
 
 #[derive(Deserialize)]
-pub struct Depth {
+pub struct DoctorParams {
     /// Includes the checks that read the whole store.
     full: bool,
 }
 
-pub async fn doctor(settings: &Settings, session: &Session, Depth { full }: Depth) -> Result<Value, Problem> {
+pub async fn doctor(
+    settings: &Settings,
+    session: &Session,
+    DoctorParams { full }: DoctorParams,
+) -> Result<Value, Problem> {
     let mut options = doctor::Options {
         quick: !full,
         read_only: !(full && settings.write),

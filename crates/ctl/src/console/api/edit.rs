@@ -18,7 +18,7 @@ const SHORT_VALUE: usize = 200;
 /// Maximum number of keys to delete at once if a member is etcd.
 const ETCD_DELETIONS: i64 = 10_000;
 /// Maximum number of keys that a plan names.
-const NAMED: usize = 50;
+const MAX_LISTED: usize = 50;
 
 #[derive(Deserialize)]
 pub struct Write {
@@ -107,7 +107,9 @@ impl Revoke {
 pub async fn revoke_plan(settings: &Settings, session: &Session, request: Revoke) -> Outcome {
     let keys = leases::plan_revoke(&session.quorum().await?, &settings.layout, request.lease()?).await?;
     let command = Suggestion::here("etcdctl lease revoke").arg(&request.id).to_string();
-    Ok(json!({"keys": keys.iter().take(NAMED).map(raw).collect::<Value>(), "count": keys.len(), "command": command}))
+    Ok(
+        json!({"keys": keys.iter().take(MAX_LISTED).map(raw).collect::<Value>(), "count": keys.len(), "command": command}),
+    )
 }
 
 pub async fn revoke(settings: &Settings, session: &Session, request: Revoke) -> Outcome {
@@ -136,7 +138,7 @@ pub async fn import(settings: &Settings, session: &Session, file: File, apply: b
     }
     let created = plan.steps.iter().filter(|(.., revision)| *revision == 0).count();
     let named =
-        plan.steps.iter().take(NAMED).map(|(key, _, revision)| json!({"key": raw(key), "exists": *revision != 0}));
+        plan.steps.iter().take(MAX_LISTED).map(|(key, _, revision)| json!({"key": raw(key), "exists": *revision != 0}));
     Ok(json!({
         "created": created,
         "replaced": plan.steps.len() - created,

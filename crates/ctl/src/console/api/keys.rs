@@ -20,7 +20,7 @@ use crate::output::simple;
 /// A key or a prefix at a revision.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub struct Place {
+pub struct KeyParams {
     key: Raw,
     /// Where an earlier listing ended.
     from: Raw,
@@ -31,7 +31,7 @@ pub struct Place {
     reveal: bool,
 }
 
-impl Place {
+impl KeyParams {
     async fn command(&self, session: &Session, words: &str) -> String {
         let command = crate::local::shadow::suggest(Suggestion::here(words)).arg(&self.key.word());
         match self.revision.0 {
@@ -53,14 +53,14 @@ pub(super) fn child(child: &Child) -> Value {
     json!({"key": raw(key), "folder": folder, "keys": keys, "moreKeys": more_keys, "size": value_size, "lease": lease_id(*lease)})
 }
 
-pub async fn children(session: &Session, place: Place) -> Outcome {
-    let (client, readable) = (session.client_at(place.revision.0).await?, session.readable().await);
-    let mut pages = Pages { client: &client, readable: &readable, revision: place.revision.0 };
-    let listing = tree::children(&mut pages, &place.key.0, &place.from.0).await?;
+pub async fn children(session: &Session, params: KeyParams) -> Outcome {
+    let (client, readable) = (session.client_at(params.revision.0).await?, session.readable().await);
+    let mut pages = Pages { client: &client, readable: &readable, revision: params.revision.0 };
+    let listing = tree::children(&mut pages, &params.key.0, &params.from.0).await?;
     Ok(json!({
         "children": listing.children.iter().map(child).collect::<Value>(),
         "next": listing.next.map(raw),
-        "command": place.command(session, "etcdctl get --prefix --keys-only").await,
+        "command": params.command(session, "etcdctl get --prefix --keys-only").await,
     }))
 }
 
@@ -69,22 +69,22 @@ async fn read(session: &Session, key: &Raw, Revision(revision): Revision) -> Res
     Ok(Pages { client: &client, readable: &readable, revision }.key(&key.0).await?)
 }
 
-pub async fn key(settings: &Settings, session: &Session, place: Place) -> Outcome {
-    let found = read(session, &place.key, place.revision).await?.map(|kv| {
+pub async fn key(settings: &Settings, session: &Session, params: KeyParams) -> Outcome {
+    let found = read(session, &params.key, params.revision).await?.map(|kv| {
         json!({
             "createRevision": kv.create_revision.to_string(),
             "modRevision": kv.mod_revision.to_string(),
             "version": kv.version.to_string(),
             "lease": lease_id(kv.lease),
-            "value": values::forms(&kv.key, &kv.value, place.reveal),
+            "value": values::forms(&kv.key, &kv.value, params.reveal),
         })
     });
-    let is_kubernetes = edit::is_kubernetes(&settings.layout, &place.key.0);
-    let command = place.command(session, if is_kubernetes { "etcdctl get --decode" } else { "etcdctl get" }).await;
+    let is_kubernetes = edit::is_kubernetes(&settings.layout, &params.key.0);
+    let command = params.command(session, if is_kubernetes { "etcdctl get --decode" } else { "etcdctl get" }).await;
     Ok(json!({"found": found, "command": command}))
 }
 
-pub async fn versions(settings: &Settings, session: &Session, Place { key, .. }: Place) -> Outcome {
+pub async fn versions(settings: &Settings, session: &Session, KeyParams { key, .. }: KeyParams) -> Outcome {
     let client = match session.history().await {
         Ok(history) => history,
         Err(_) => session.quorum().await?,
@@ -114,7 +114,7 @@ pub async fn versions(settings: &Settings, session: &Session, Place { key, .. }:
     }))
 }
 
-pub async fn diff(session: &Session, Place { key, revision, since, reveal, .. }: Place) -> Outcome {
+pub async fn diff(session: &Session, KeyParams { key, revision, since, reveal, .. }: KeyParams) -> Outcome {
     let (old, new) = (read(session, &key, since).await?, read(session, &key, revision).await?);
     let (old, new) = (old.unwrap_or_default().value, new.unwrap_or_default().value);
     let is_masked = !reveal && [&old, &new].iter().any(|value| values::is_secret(&key.0, value));
@@ -124,22 +124,22 @@ pub async fn diff(session: &Session, Place { key, revision, since, reveal, .. }:
     Ok(json!({"lines": lines, "masked": is_masked, "equal": old == new, "command": command.to_string()}))
 }
 
-pub async fn export(session: &Session, place: Place) -> Outcome {
-    let (client, readable) = (session.client_at(place.revision.0).await?, session.readable().await);
-    let mut pages = Pages { client: &client, readable: &readable, revision: place.revision.0 };
-    let omit = |key: &[u8], value: &[u8]| !place.reveal && values::is_secret(key, value);
-    let transfer::Export { text, keys, omitted } = transfer::export(&mut pages, &place.key.0, omit).await?;
+pub async fn export(session: &Session, params: KeyParams) -> Outcome {
+    let (client, readable) = (session.client_at(params.revision.0).await?, session.readable().await);
+    let mut pages = Pages { client: &client, readable: &readable, revision: params.revision.0 };
+    let omit = |key: &[u8], value: &[u8]| !params.reveal && values::is_secret(key, value);
+    let transfer::Export { text, keys, omitted } = transfer::export(&mut pages, &params.key.0, omit).await?;
     Ok(
-        json!({"text": text, "keys": keys, "omitted": omitted, "command": place.command(session, "etcdctl get --prefix -w json").await}),
+        json!({"text": text, "keys": keys, "omitted": omitted, "command": params.command(session, "etcdctl get --prefix -w json").await}),
     )
 }
 
 #[derive(Deserialize)]
-pub struct Skip {
+pub struct LeasesParams {
     skip: usize,
 }
 
-pub async fn leases(session: &Session, Skip { skip }: Skip) -> Outcome {
+pub async fn leases(session: &Session, LeasesParams { skip }: LeasesParams) -> Outcome {
     let found = leases::read(&session.quorum().await?, skip).await?;
     let all = found.leases.iter().map(|(lease, count)| {
         let keys: Value = lease.keys.iter().map(raw).collect();

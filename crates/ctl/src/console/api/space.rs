@@ -18,7 +18,7 @@ use crate::console::session::{LONG_TIMEOUT, Session, TIMEOUT};
 use crate::console::wire::{Problem, raw};
 
 /// Maximum number of groups to send, the largest first.
-const GROUPS: usize = 100;
+const MAX_GROUPS: usize = 100;
 
 pub async fn members(session: &Session) -> Outcome {
     let mut asked = JoinSet::new();
@@ -48,13 +48,13 @@ pub async fn members(session: &Session) -> Outcome {
 }
 
 #[derive(Deserialize)]
-pub struct By {
+pub struct GroupsParams {
     /// `resource`, `namespace` or `prefix`; anything else: whichever suits the keys.
     by: String,
     depth: u8,
 }
 
-pub async fn groups(session: &Session, By { by, depth }: By) -> Outcome {
+pub async fn groups(session: &Session, GroupsParams { by, depth }: GroupsParams) -> Outcome {
     let client = session.client().await?.with_timeout(Some(LONG_TIMEOUT));
     let (by, grouping) = match by.as_str() {
         "resource" => ("resource", Grouping::Resource),
@@ -65,7 +65,7 @@ pub async fn groups(session: &Session, By { by, depth }: By) -> Outcome {
     let request = UsageRequest { by: grouping as i32, depth: depth.max(1).into() };
     let (mut usage, members) = (client.space_usage(request).await?, session.members().await?);
     let uncounted = watchers::add_other_members(&mut usage, request, &members, Some(LONG_TIMEOUT)).await;
-    let groups = usage.groups.iter().take(GROUPS).map(|it| {
+    let groups = usage.groups.iter().take(MAX_GROUPS).map(|it| {
         let rate = top::rate(it, usage.window);
         json!({
             "name": it.name, "prefix": raw(&it.prefix), "keys": it.keys, "bytes": it.bytes,

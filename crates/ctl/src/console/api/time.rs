@@ -20,10 +20,10 @@ use crate::console::session::{Session, TIMEOUT};
 use crate::console::wire::{Kind, Problem, Raw, raw};
 
 /// Maximum number of deletions to send, the significant ones first.
-const DELETIONS: usize = 100;
+const MAX_DELETIONS: usize = 100;
 
 #[derive(Deserialize)]
-pub struct Typed {
+pub struct MomentParams {
     /// As for `--at`.
     text: String,
     /// The browser's time zone.
@@ -31,7 +31,7 @@ pub struct Typed {
 }
 
 /// Finds the revision and time of a moment.
-pub async fn moment(session: &Session, Typed { text, zone }: Typed) -> Outcome {
+pub async fn moment(session: &Session, MomentParams { text, zone }: MomentParams) -> Outcome {
     // With an unknown zone, a time of day cannot be read.
     let (zone, is_relative) = (TimeZone::get(&zone), text.starts_with('-') || text.starts_with("rev:"));
     let zone = zone.or_else(|_| {
@@ -85,7 +85,7 @@ pub async fn deletions(settings: &Settings, session: &Session, Period { prefix, 
     let mut found = finder::list(&client, &settings.layout, from, to).await?;
     found.deletions.retain(|deletion| deletion.members.keys().any(|key| key.starts_with(&prefix.0)));
     let authors =
-        RevisionAuthors::read(&client, found.deletions.iter().take(DELETIONS).map(|it| it.id).collect()).await?;
+        RevisionAuthors::read(&client, found.deletions.iter().take(MAX_DELETIONS).map(|it| it.id).collect()).await?;
     let row = |deletion: &Deletion| {
         let (kind, name) = subject(&settings.layout, deletion);
         json!({
@@ -102,7 +102,8 @@ pub async fn deletions(settings: &Settings, session: &Session, Period { prefix, 
             "name": raw(name),
         })
     };
-    let (all, total): (Value, _) = (found.deletions.iter().take(DELETIONS).map(row).collect(), found.deletions.len());
+    let (all, total): (Value, _) =
+        (found.deletions.iter().take(MAX_DELETIONS).map(row).collect(), found.deletions.len());
     let around = Timestamp::from_millisecond(from.midpoint(to) / 1000 * 1000).map(|time| time.to_string());
     let within = format!("{}s", to.saturating_sub(from) / 2000 + 1);
     let command = Suggestion::here("dolmen restore points").flag("at", &around.unwrap_or_default());

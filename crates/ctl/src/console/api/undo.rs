@@ -29,13 +29,13 @@ const WAIT: Duration = Duration::from_secs(10);
 /// How long after writing to check that Kubernetes keeps the objects.
 const WATCH: Duration = Duration::from_secs(10);
 /// Maximum number of keys in one list.
-const NAMED: usize = 200;
+const MAX_LISTED: usize = 200;
 /// Maximum number of runs to send, the newest first.
 const RUNS: usize = 20;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum What {
+enum TargetKind {
     Key,
     Prefix,
     Namespace,
@@ -46,8 +46,8 @@ enum What {
 }
 
 #[derive(Deserialize)]
-pub struct Asked {
-    kind: What,
+pub struct UndoParams {
+    kind: TargetKind,
     name: Raw,
     /// To restore (0: undo the last deletion), or the id of the deletion, or of the run to revert.
     revision: Revision,
@@ -64,19 +64,19 @@ pub struct Asked {
     period: Option<(i64, i64)>,
 }
 
-impl Asked {
+impl UndoParams {
     fn request(&self, settings: &Settings) -> Result<UndoRequest, Problem> {
         let (name, Revision(revision)) = (self.name.0.to_vec(), self.revision);
         let mut source = if revision > 0 { Source::History(Point::Revision(revision)) } else { Source::Deletion };
         let target = match self.kind {
-            What::Revert => return Ok(UndoRequest::Revert(revision)),
-            What::Deletion => Target::Prefix(Vec::new()),
-            What::Prefix => Target::Prefix(name),
+            TargetKind::Revert => return Ok(UndoRequest::Revert(revision)),
+            TargetKind::Deletion => Target::Prefix(Vec::new()),
+            TargetKind::Prefix => Target::Prefix(name),
             _ if name.is_empty() => return Err(Problem::new(Kind::Failed, "the name is empty")),
-            What::Key => Target::Key(name),
-            What::Namespace => Target::Namespace(name),
-            What::Crd => Target::Crd(name),
-            What::Release => {
+            TargetKind::Key => Target::Key(name),
+            TargetKind::Namespace => Target::Namespace(name),
+            TargetKind::Crd => Target::Crd(name),
+            TargetKind::Release => {
                 let text = String::from_utf8_lossy(&name);
                 let (namespace, name) = text.split_once('/').unwrap_or(("", &text));
                 source = Source::Release { namespace: namespace.to_owned(), name: name.to_owned() };
@@ -94,7 +94,7 @@ impl Asked {
             exact: self.exact,
             with_leased: self.leased,
             etcd_prefix: settings.etcd_prefix.clone(),
-            deletion: matches!(self.kind, What::Deletion).then_some(revision),
+            deletion: matches!(self.kind, TargetKind::Deletion).then_some(revision),
             ..Restore::new(target, source)
         }))
     }
@@ -104,24 +104,24 @@ async fn driver<F: FnMut(Event<'_>)>(session: &Session, report: F) -> Result<Dri
     Ok(Driver { history: session.history().await?, wait: WAIT, watch: WATCH, may_plan_early: false, report })
 }
 
-pub async fn plan(settings: &Settings, session: &Session, asked: Asked) -> Outcome {
+pub async fn plan(settings: &Settings, session: &Session, params: UndoParams) -> Outcome {
     let (mut churn, mut at_risk) = (None, Vec::new());
     let report = |event: Event| match event {
         Event::Churning(key) => churn = Some(churn_warning(key)),
         Event::AtRisk(volumes) => at_risk.extend(volume_warnings(volumes)),
         _ => {}
     };
-    let proposal = driver(session, report).await?.propose_again(asked.request(settings)?).await;
+    let proposal = driver(session, report).await?.propose_again(params.request(settings)?).await;
     let Proposal { request, plan, deletions, edits, .. } =
         proposal.map_err(|error| at_risk.iter().cloned().fold(Problem::from(error), Problem::hint))?;
     let notices = at_risk.iter().filter(|_| plan.cancels_deletion()).chain(&churn);
     let counts = describe::summary(&request, &plan).into_iter().filter(|(count, _)| *count > 0);
-    let steps = plan.steps.iter().take(NAMED).map(|step| json!({"key": raw(&step.0), "action": Action::of(step)}));
+    let steps = plan.steps.iter().take(MAX_LISTED).map(|step| json!({"key": raw(&step.0), "action": Action::of(step)}));
     let written = plan.rows().into_iter().map(|it| row(&it, &json!(it.kind), None));
     let left_out = rows::left_out(&plan.layout, &plan.left_out).into_iter().map(|it| {
         row(&it, &explain(&it.kind).1.into(), if let Reason::Excluded(by) = &it.kind { Some(raw(by)) } else { None })
     });
-    let listed = edits.iter().flatten().take(NAMED).map(|(key, edit)| {
+    let listed = edits.iter().flatten().take(MAX_LISTED).map(|(key, edit)| {
         let lines = diff(key, edit);
         json!({
             "key": raw(key),
@@ -135,7 +135,7 @@ pub async fn plan(settings: &Settings, session: &Session, asked: Asked) -> Outco
             "diff": {"masked": lines.is_none(), "equal": false, "lines": lines.unwrap_or_default()},
         })
     });
-    let warning = |text: &str, keys: &mut dyn ExactSizeIterator<Item = &bytes::Bytes>| json!({"text": text, "count": keys.len(), "keys": keys.take(NAMED).map(raw).collect::<Value>()});
+    let warning = |text: &str, keys: &mut dyn ExactSizeIterator<Item = &bytes::Bytes>| json!({"text": text, "count": keys.len(), "keys": keys.take(MAX_LISTED).map(raw).collect::<Value>()});
     let mut warnings: Vec<Value> = notices.map(|text| warning(text, &mut std::iter::empty())).collect();
     for (one, keys) in &plan.warnings {
         warnings.push(warning(&describe::explain(&request, &plan, one).1, &mut keys.iter()));
@@ -186,11 +186,11 @@ fn row<T>(row: &Row<T>, what: &Value, excluded_by: Option<String>) -> Value {
     })
 }
 
-pub async fn apply(settings: &Settings, session: &Session, asked: Asked) -> Outcome {
+pub async fn apply(settings: &Settings, session: &Session, params: UndoParams) -> Outcome {
     let mut hint = None;
     let mut driver = driver(session, |event| update_hint(&mut hint, event)).await?;
-    let proposal = driver.propose_again(asked.request(settings)?).await?;
-    if proposal.plan.hash() != asked.hash || proposal.plan.steps.is_empty() {
+    let proposal = driver.propose_again(params.request(settings)?).await?;
+    if proposal.plan.hash() != params.hash || proposal.plan.steps.is_empty() {
         return Err(Problem::new(Kind::Conflict, "the keys changed after this plan was made: nothing was written"));
     }
     let command = shell::join(&command_line(&proposal.request));
@@ -201,7 +201,7 @@ pub async fn apply(settings: &Settings, session: &Session, asked: Asked) -> Outc
         "id": report.0.run.id.to_string(),
         "complete": report.is_complete(),
         "text": report.outcome(),
-        "notes": notes[..notes.len().min(NAMED)],
+        "notes": notes[..notes.len().min(MAX_LISTED)],
     }))
 }
 
