@@ -94,7 +94,7 @@ pub fn absolute(word: &str) -> String {
     format!("{}/{}", here.display(), word.trim_start_matches("./"))
 }
 
-/// Whether a word means a repository, and no snapshot file.
+/// Whether an argument names a repository rather than a snapshot file.
 pub fn is_repository(word: &str) -> bool {
     word.contains("://") || Path::new(place(word)).is_dir()
 }
@@ -118,7 +118,7 @@ pub fn with_identities(word: &str, mut files: Vec<String>) -> Result<(String, St
     Ok((with_options(word, "identity", &files).map_err(|error| refused(&error))?, last))
 }
 
-/// What to tell about a state: its timeline if there are several, and the warnings.
+/// Notes for the user about a state: its timeline if there are several, and the warnings.
 pub fn notes(site: &Site, state: &Resolved<'_>) -> Vec<String> {
     let using = || format!("using timeline {}, in {}", site.describe(state.timeline), state.repository.url());
     let warnings = state.warnings.iter().map(|warning| format!("warning: {warning}"));
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_may_be_named_as_seen_from_here() {
+    fn a_relative_path_is_resolved_against_the_working_directory() {
         for whole in ["", "/backups", "s3://bucket/path", "file:///backups", "s3:/typo"] {
             assert_eq!(absolute(whole), whole);
         }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use crate::redact::without_keys;
 
-/// The state to accept in place of one that is out of reach.
+/// The state that the user can restore instead of one that cannot be restored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LastGood {
     pub revision: i64,
@@ -41,7 +41,7 @@ pub enum Error {
         "{url} holds another timeline of cluster {cluster_id} where {ours} would be stored: copy to a path of its own"
     )]
     OtherTimeline { url: String, cluster_id: String, ours: String },
-    /// The requested state is out of reach, because the archive is damaged or has a gap.
+    /// The requested state cannot be restored, because the archive is damaged or has a gap.
     #[error("{what}")]
     Incomplete { what: String, last_good: Option<LastGood> },
     #[error(

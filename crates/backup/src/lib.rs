@@ -40,7 +40,7 @@
 //! Each folder imports only those before it: `format`, `storage`, `repository`, `timelines`, `policy`, `operations`.
 
 #![forbid(unsafe_code)]
-// This is the edge, where the real clock, files and networks are used.
+// This crate does real I/O, so it may use the system clock, files and the network.
 #![allow(clippy::disallowed_methods)]
 
 pub mod command_line;

@@ -1,5 +1,5 @@
-//! Judges a member's state by what the others report of theirs. A majority is one of the voters; learners are compared, but
-//! do not count.
+//! Decides whether a member's state is correct by comparing it with the reports of the others. Majorities are counted
+//! among the voters; learners are compared, but do not count.
 
 use dolmen_mvcc::HashKv;
 use dolmen_node::{Agreement, ChainPoint, Handle};
@@ -22,7 +22,7 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    /// The member's state once this counts; `None` if it stays as it is.
+    /// The member's state once this outcome is confirmed; `None` if it stays as it is.
     pub fn agreement(&self) -> Option<Agreement> {
         match self {
             Self::Same(_) => Some(Agreement::Agrees),
@@ -95,13 +95,13 @@ pub fn compare_chains(node: &Handle, theirs: &[(MemberId, Vec<PeerPoint>)]) -> [
     ]
 }
 
-/// Decides whether a member withholds snapshots. The follower that needs one is too far behind to be compared, and with it
-/// would take the sender's side.
+/// Decides whether a member withholds snapshots. The follower that needs one is too far behind to be compared, and
+/// after installing the snapshot it would agree with the sender, even if the sender is wrong.
 #[derive(Default)]
 pub struct SnapshotGuard {
     /// Another voter has had the same state since this process began, so its files were right at the start.
     is_verified: bool,
-    /// From the last comparison that had a result.
+    /// The members that differed in the last comparison that had a result.
     disputed_by: Vec<MemberId>,
 }
 
@@ -159,7 +159,7 @@ fn compare_points<T: Copy + Eq>(
     judge(voters, own_value(point), &votes)
 }
 
-/// The members that make a majority.
+/// The members that count towards a majority.
 struct Voters {
     others: Vec<MemberId>,
     includes_own: bool,

@@ -1,4 +1,4 @@
-//! Judges a member's timeline by what the others report of theirs, and chooses the one that a leader commits.
+//! Compares a member's timeline with those that the others report, and chooses the timeline that a leader commits.
 
 use std::collections::BTreeMap;
 
@@ -125,7 +125,7 @@ fn supersedes(theirs: &TimelineReport, own: &TimelineReport, members: &[MemberId
     let Some(rescue) = theirs.timeline.as_ref().filter(|timeline| timeline.origin == Origin::Rescue) else {
         return false;
     };
-    // A side without a timeline has only the shared cluster id to go by.
+    // For a member without a timeline, the shared cluster id is the only evidence of descent.
     let descends = own.timeline_id().is_none_or(|id| rescue.ancestors.contains(&id));
     descends && members.iter().any(|id| theirs.removed.contains(&id.get()))
 }

@@ -6,7 +6,7 @@
 //! A process ended by a signal reports that signal.
 
 #![deny(unsafe_code)]
-// This crate is at the edge, where clock and file system are real.
+// This crate does real I/O, so it may use the system clock and the file system.
 #![allow(clippy::disallowed_methods)]
 
 mod commands;
@@ -40,7 +40,7 @@ use crate::process::{memory, shutdown, systemd};
 static ALLOCATOR: memory::Allocator = memory::Allocator;
 
 fn main() -> ExitCode {
-    // Before the memory contains any secrets.
+    // This must happen before the memory contains any secrets.
     memory::keep_out_of_core_files();
     shutdown::ignore_harmless_signals();
     shutdown::abort_on_panic();
@@ -135,7 +135,7 @@ fn server(arguments: Vec<String>) -> ExitCode {
     }
 }
 
-/// A file that cannot be read may yet be written or mounted, so only other errors end the restarts.
+/// An unreadable file may still be written or mounted later, so only other errors tell systemd to stop restarting.
 fn wrong_settings(error: &str) -> ExitCode {
     let is_of_file = ["(os error ", "no such file", "permission denied"].iter().any(|cause| error.contains(cause));
     if is_of_file { ExitCode::FAILURE } else { systemd::exit_code_for_settings().into() }

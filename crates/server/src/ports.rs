@@ -151,7 +151,7 @@ impl HeldPorts {
     }
 }
 
-/// Starts to answer probes and scrapers, before the edge exists.
+/// Starts to answer probes and scrapers, before the API layer exists.
 ///
 /// # Errors
 /// The operating system provides no thread.
@@ -296,7 +296,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_in_use_is_told_as_etcd_tells_it_and_what_to_do() {
+    fn a_port_in_use_gives_etcds_error_and_a_remedy() {
         let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("binds");
         let address = taken.local_addr().expect("bound");
         let url = Url::parse_list(&format!("http://{address}")).expect("a URL").remove(0);

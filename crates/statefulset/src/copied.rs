@@ -9,7 +9,7 @@ use dolmen_types::MemberId;
 
 use crate::{Observation, Ordinal, Report};
 
-/// The finding of such a pod.
+/// The decision of a pod with a copied volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Finding {
     /// Write the record of a new cluster, if the present one is still as it was observed, and then fork.

@@ -1,5 +1,5 @@
-//! When a member that was asked to stop may exit. Disruption budgets do not govern rollouts or scaling, so it looks after the
-//! quorum itself.
+//! When a member that was asked to stop may exit. Disruption budgets do not govern rollouts or scaling, so the member
+//! protects the quorum itself.
 
 use std::collections::BTreeMap;
 
@@ -28,12 +28,14 @@ pub fn decide(view: &View, replicas: Option<Ordinal>, reports: &BTreeMap<Ordinal
     if is_surplus(own) {
         return Exit::AfterRemoval;
     }
-    // No quorum to keep. A member that has just started is connected before its name resolves.
+    // If there is no quorum anyway, the member need not wait. A member that has just started is connected before its
+    // name resolves.
     let is_connected = |member: &&Member| member.id == view.id || view.connected.contains(&member.id);
     if own.is_learner || voters().filter(is_connected).count() < needed {
         return Exit::Now;
     }
-    // Of members that stop together, the highest goes first. A surplus one may be removed at any moment.
+    // Of members that stop together, the one with the highest ordinal exits first. A member beyond the replica count
+    // may be removed at any moment.
     let afterwards = |member: &Member| {
         let (status, now) = (View::status_of(member, reports), view.voter(member, reports));
         let stays = member.id != view.id
@@ -41,7 +43,8 @@ pub fn decide(view: &View, replicas: Option<Ordinal>, reports: &BTreeMap<Ordinal
             && status.is_none_or(|it| !it.is_stopping || member.ordinal < Some(view.ordinal));
         Voter { is_reachable: now.is_reachable && stays, ..now }
     };
-    // One or two voters never have a quorum to spare. But a shrink needs its quorum until it is complete.
+    // With one or two voters, every exit loses the quorum, so waiting does not help. But a scale-down needs its quorum
+    // until it is complete.
     let can_improve = voters().count().max(replicas.unwrap_or(0) as usize) > 2 || voters().any(is_surplus);
     if can_improve && !quorum::can_sync(voters().map(afterwards)) { Exit::AfterQuorum } else { Exit::Now }
 }

@@ -27,7 +27,7 @@ pub enum Step {
     MoveLeader(MemberId),
 }
 
-/// The memory of a leader. A new one is made whenever leadership was in doubt.
+/// The state that a leader keeps between steps. It is recreated whenever leadership was in doubt.
 #[derive(Debug, Default)]
 pub struct Controller {
     /// The leader's applied index at the last step: a learner that has reached it keeps up.
@@ -76,7 +76,7 @@ impl State<'_> {
         self.view.roster.members.iter()
     }
 
-    /// One that has begun its exit is not.
+    /// A member that has begun its exit does not count as live.
     fn is_live(&self, member: &Member) -> bool {
         self.view.voter(member, &self.seen.reports).can_sync()
     }
@@ -104,7 +104,8 @@ impl State<'_> {
         }
     }
 
-    /// Silence alone removes nobody. A member that is still connected runs in a second pod with the same name.
+    /// A member is never removed just because it does not answer. A member that is still connected runs in a second pod
+    /// with the same name.
     fn remove_wiped(&self) -> Option<Step> {
         let is_gone = |member: &&Member| self.seen.is_wiped(member) && !self.view.connected.contains(&member.id);
         self.members().filter(is_gone).find(|member| self.may_remove(member)).map(|member| Step::Remove(member.id))
@@ -129,7 +130,7 @@ impl State<'_> {
             .map(|learner| Step::Promote(learner.id))
     }
 
-    /// Removes those that do not vote first, then the voters from the top.
+    /// Removes the members that do not vote first, then the voters, starting with the highest ordinal.
     fn shrink(&self) -> Option<Step> {
         let surplus = || self.members().filter(|member| member.ordinal.is_some() && !self.stays(member));
         let is_idle = |member: &&Member| member.is_learner || !self.is_live(member);
@@ -137,7 +138,7 @@ impl State<'_> {
             return Some(Step::Remove(member.id));
         }
         let highest = surplus().max_by_key(|member| member.ordinal)?;
-        // A copy of the data is given up only when the pods that stay have theirs.
+        // A member with data is removed only once the remaining pods have their own copy of the data.
         let is_joining = |ordinal| {
             let votes = self.view.roster.at(ordinal).is_some_and(|member| !member.is_learner && self.is_live(member));
             !votes && self.seen.reports.contains_key(&ordinal)

@@ -6,7 +6,7 @@ use dolmen_types::{ClusterId, MemberId};
 
 use crate::{Member, Observation, Ordinal, Report, Roster, View};
 
-/// The finding of such a member.
+/// The decision of a member without a leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Finding {
     /// Stop serving: the record names this other cluster.
@@ -15,11 +15,12 @@ pub enum Finding {
     Removed,
     /// So many volumes are lost that no leader can be elected again. This member has the newest data.
     QuorumLost { survivor: MemberId, ordinal: Ordinal },
-    /// As above, and the operator has named this member. Drop the request, by compare-and-set, and then continue alone.
+    /// The quorum is lost, and the operator has named this member. Drop the request, by compare-and-set, and then
+    /// continue alone.
     Rescue,
     /// These pods do not answer; they may restore the quorum, or have newer data.
     Silent(Vec<Ordinal>),
-    /// Nothing speaks against an election.
+    /// Nothing prevents an election.
     Electing,
 }
 
@@ -31,7 +32,8 @@ pub fn decide(view: &View, seen: &Observation) -> Finding {
     let peers = || seen.running().filter(|(_, status)| status.cluster == view.cluster);
     // A rescue forgets the members whose addition had not reached the survivor.
     let is_out = |roster: &Roster| roster.removed.contains(&view.id) || roster.get(view.id).or(view.own()).is_none();
-    // One that it has forgotten, or added again, is refused by the new timeline. A learner has no vote to lose.
+    // A member that the rescue has dropped, or that was added again, is refused by the new timeline. A learner can
+    // safely start over, because it has no vote.
     let is_stranded = |leader: &crate::Status| {
         view.own().is_some_and(|own| own.is_learner)
             && view.timeline.zip(leader.timeline).is_some_and(|(own, theirs)| own != theirs)
@@ -44,7 +46,8 @@ pub fn decide(view: &View, seen: &Observation) -> Finding {
     if !silent.is_empty() {
         return Finding::Silent(silent);
     }
-    // A pod that is opening its data may have the newest. Followers prove nothing: a learner never gives up its leader.
+    // A pod that is opening its data may have the newest log. A follower does not prove that a leader exists: a learner
+    // never notices that its leader is gone.
     let is_unsettled = peers().any(|(_, status)| status.roster.is_some())
         || seen.reports.values().any(|it| matches!(it, Report::Copied { .. } | Report::Unmanaged | Report::Other));
     let is_lost = |member: &&Member| {
@@ -63,7 +66,8 @@ pub fn decide(view: &View, seen: &Observation) -> Finding {
     }
     match peers().max_by_key(|(ordinal, status)| (status.applied, Reverse(*ordinal))) {
         Some((_, status)) if status.id == view.id && seen.rescue == Some(view.id) => {
-            // With only the beginning of the data it cannot continue, and makes way for the next survivor or a restore.
+            // A member that has only the beginning of the log cannot continue alone. It is removed, so that the next
+            // survivor or a restore can take over.
             if view.own().is_some() { Finding::Rescue } else { Finding::Removed }
         }
         Some((ordinal, status)) => Finding::QuorumLost { survivor: status.id, ordinal },

@@ -60,7 +60,7 @@ pub struct Roster {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     pub id: MemberId,
-    /// `None` if its peer URL is that of no pod. Such a member counts for the quorum, but is never changed.
+    /// `None` if its peer URL matches no pod. Such a member counts for the quorum, but is never changed.
     pub ordinal: Option<Ordinal>,
     pub is_learner: bool,
 }
@@ -142,7 +142,7 @@ impl Observation {
     }
 }
 
-/// What a running member knows by itself.
+/// The local state of a running member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct View {
     pub ordinal: Ordinal,

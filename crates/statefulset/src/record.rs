@@ -20,7 +20,7 @@ pub struct Record {
     pub pods: Ordinal,
 }
 
-/// Why a text is no record.
+/// Why a text is not a valid cluster record.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
     #[error("it has version {0}, and this release knows version {VERSION}")]

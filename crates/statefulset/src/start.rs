@@ -4,7 +4,7 @@ use dolmen_types::ClusterId;
 
 use crate::{Member, Nonce, Observation, Ordinal, Record, Report, Roster};
 
-/// The next step of such a pod.
+/// The next step of a pod with an empty volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Start {
     /// Write a record with these founders, if it is still as it was observed. `lost`: the cluster of the present record.
@@ -24,7 +24,7 @@ pub enum Start {
         cluster: ClusterId,
         members: Vec<Member>,
     },
-    /// Draw a new nonce: this one was added and removed before the pod started with it.
+    /// Generate a new nonce: this one was added and removed before the pod started with it.
     RenewNonce,
     Wait(Wait),
 }
@@ -78,7 +78,7 @@ fn leader(seen: &Observation) -> Option<(ClusterId, &Roster)> {
     Some((newest.cluster, newest.roster.as_ref()?))
 }
 
-/// Proposes a founding if all pods say that they are empty.
+/// Proposes a new cluster if all pods report an empty volume.
 fn found(seen: &Observation) -> Start {
     let with_data = seen.reports.iter().filter(|(_, report)| !matches!(report, Report::Empty { .. }));
     let with_data: Vec<Ordinal> = with_data.map(|(ordinal, _)| *ordinal).collect();

@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sealed_opens_again() {
+    fn a_chunk_round_trips() {
         let chunk = sample();
         let (object, name) = (seal(&chunk).expect("sealed"), Name::of(&chunk));
         assert_eq!(open(&object, Some(name), chunk.len() as u64).expect("whole"), chunk);
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bomb_takes_no_more_than_it_is_to_have() {
+    fn a_decompression_bomb_is_limited_to_the_declared_size() {
         let zeroes = vec![0; 32 << 20];
         let object = seal(&zeroes).expect("sealed");
         assert!(object.len() < 10_000);
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_that_are_cut_are_no_rows() {
+    fn truncated_rows_are_rejected() {
         let chunk = sample();
         assert!(rows(&chunk[..chunk.len() - 1]).any(|row| row.is_err()));
         assert!(rows(&[1, 2, 3]).any(|row| row.is_err()));
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_end_now_and_then_and_find_back_after_a_difference() {
+    fn chunk_boundaries_realign_after_a_difference() {
         let cut = |skipped: u64| {
             let (mut chunk, mut names) = (Vec::new(), Vec::new());
             for revision in (2..60_000u64).filter(|revision| *revision != skipped) {

@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sealed_opens_for_its_key_alone() {
+    fn only_the_matching_key_decrypts_an_object() {
         let ((to, ours), (_, theirs)) = (key(), key());
         let sealed = to.seal("chunk/a.age", None, b"content").expect("memory");
         assert_eq!(&ours.open("chunk/a.age", &sealed, 100).expect("ours")[..], b"content");
@@ -305,7 +305,7 @@ mod tests {
     ];
 
     #[test]
-    fn short_keys_are_good_but_not_beside_long_ones() {
+    fn x25519_keys_work_but_cannot_be_mixed_with_post_quantum_keys() {
         let to = Recipients::parse(&SHORT[..1]).expect("a key").expect("one");
         let sealed = to.seal("log/a.age", None, b"content").expect("memory");
         let key: Identities = SHORT[1].parse().expect("a key");
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn files_without_a_key_are_told_what_they_lack() {
+    fn invalid_key_files_give_specific_errors() {
         let wrong = |text: &str| text.parse::<Identities>().map(drop).expect_err("no key");
         assert!(wrong("# a comment\n").contains("no age secret key"));
         assert_eq!(

@@ -60,7 +60,8 @@ pub(crate) struct Head {
     /// -1 if there has never been a compaction.
     pub(crate) compact_revision: i64,
     pub(crate) records: u64,
-    /// When revisions were made. The first entry is the segment's first revision, which may not be the first of its second.
+    /// When revisions were made. The first entry is the segment's first revision, which may not be the first revision
+    /// made in that second.
     pub(crate) times: Vec<Mark>,
     /// The tables that follow: all of them in a writer's first segment, and later those that were changed since its last
     /// one, even if only temporarily.
@@ -125,7 +126,7 @@ pub(crate) struct Links {
     revision: i64,
     /// For each loss, the finding and the last revision before it.
     pub(crate) broken: Vec<(Finding, i64)>,
-    /// How many of them were followed by a segment with all tables.
+    /// How many of these losses were followed by a segment with all tables.
     healed: usize,
 }
 
@@ -152,7 +153,7 @@ impl Links {
         (self.index, self.revision) = (self.index.max(segment.index), self.revision.max(segment.last()));
     }
 
-    /// The first loss from which the tables at the end still suffer.
+    /// The first lost segment that still affects the tables at the end of the chain.
     pub(crate) fn unhealed(self) -> Option<(Finding, i64)> {
         self.broken.into_iter().nth(self.healed)
     }
@@ -300,7 +301,7 @@ impl Content {
         chunk::rows(&self.rows).skip(1 + self.head.records as usize)
     }
 
-    /// Whether it has any table. If a moment takes several segments, only the last one does.
+    /// Whether the segment contains any table. If one write takes several segments, only the last one does.
     pub(crate) fn has_tables(&self) -> bool {
         !self.head.tables.is_empty()
     }
@@ -395,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn names_tell_the_places() {
+    fn names_encode_segment_positions() {
         for (from, end, name) in [
             ((45, 0), (61, 0), "000000000045-000000000060-"),
             ((45, 0), (60, 8000), "000000000045-000000000060.8000-"),

@@ -1,5 +1,5 @@
-//! Restore tokens: one word that fixes everything about a restore, so that all members get the same state and ids however the
-//! repository changes in the meantime.
+//! Restore tokens: one string that determines everything about a restore, so that all members get the same state and
+//! ids however the repository changes in the meantime.
 
 use std::fmt;
 use std::str::FromStr;

@@ -52,7 +52,7 @@ pub struct Archive {
     found: Mark,
 }
 
-/// The progress of an [`Archive`], to be compared with a later listing while the writer goes on.
+/// The progress of an [`Archive`], to be compared with a later listing while the writer continues.
 #[derive(Clone)]
 pub struct Checkpoint {
     pub generation: u64,
@@ -77,7 +77,7 @@ struct Pending {
     object: Bytes,
 }
 
-/// The result of one turn.
+/// The result of one call to [`Archive::write`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Written {
     pub segments: u32,
@@ -135,7 +135,7 @@ impl Archive {
         Checkpoint { generation: self.generation, revision: self.revision(), recent: self.own.clone() }
     }
 
-    /// The timeline that the store had when this writer began. Another one may have another generation.
+    /// The timeline that the store had when this writer began. A different timeline may use a different generation.
     pub fn timeline(&self) -> Option<TimelineId> {
         self.timeline
     }

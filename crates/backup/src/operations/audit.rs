@@ -1,8 +1,9 @@
 //! Checks a whole repository by reading each object once, whatever the number of bases that need it.
 //!
-//! An object is either what its name says, or damaged. Whatever a base needs has to be there, some base has to lead to each
-//! segment, and from the first segment on no revision may be missing: prunings remove the archive from its beginning on. That
-//! a base has the `HashKV` of the cluster was proved when it was written, and follows from both.
+//! An object either matches its name or is damaged. Every object that a base needs must exist, and every segment must
+//! be reachable from a base. No revision may be missing after the first segment, because pruning only removes the
+//! oldest part of the archive. The `HashKV` of a base was verified when it was written, so it is still correct if all
+//! of its objects exist and are intact.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -60,8 +61,9 @@ impl Repository {
         self.audit_part(0, u64::MAX, &[], progress)
     }
 
-    /// As [`Repository::audit`], but reads about `most_bytes` of the objects: with each `turn` others, and after some turns
-    /// all. `known` was found before, and is read again. What is missing is found at once.
+    /// As [`Repository::audit`], but reads only about `most_bytes`. Each value of `turn` selects different objects, so
+    /// consecutive turns cover all of them. The objects in `known`, which are earlier findings, are read again. Missing
+    /// objects are always detected.
     ///
     /// # Errors
     /// As [`Repository::audit`].
@@ -102,7 +104,7 @@ impl Repository {
                 audit.objects += 1;
                 match stored.and_then(|stored| self.check_object(object, stored)) {
                     Ok(after) => afters.extend(after.map(|after| (object.name.clone(), after))),
-                    // Pruned since it was listed. Whether somebody needs it is seen below.
+                    // The object was pruned after it was listed. The code below checks whether it is still needed.
                     Err(Error::Missing { .. }) => {}
                     Err(error) => audit.findings.push(Finding::of(error)?),
                 }
@@ -182,7 +184,8 @@ pub(crate) fn broken_links(catalog: &Catalog, afters: &HashMap<String, u64>) -> 
     findings
 }
 
-/// Revisions between two parts of the archive. Where nothing was archived behind them, nobody is told to archive any more.
+/// Finds missing revisions between two parts of the archive. If nothing was archived after them, archiving was turned
+/// off, which is not a loss.
 fn lost(catalog: &Catalog) -> Option<Finding> {
     let chains: Vec<_> = catalog.bases().iter().map(|base| (base, catalog.chain(base))).collect();
     let archived = || chains.iter().filter(|(_, chain)| !chain.segments.is_empty());
@@ -193,7 +196,7 @@ fn lost(catalog: &Catalog) -> Option<Finding> {
         let is_there = others().any(|(other, chain)| other.revision <= first && first < chain.end.main);
         let next =
             others().map(|(other, _)| other).filter(|next| next.revision > first).min_by_key(|next| next.revision);
-        // What a shadow has missed was never here.
+        // Revisions that a shadow missed were never archived, so they do not count as lost.
         let next = next.filter(|next| next.missed_until < first).map(|next| next.revision);
         let continues = archived().any(|(other, _)| other.generation == base.generation && other.revision > first);
         gaps.extend(next.filter(|_| !is_there && continues).map(|next| (first, next - 1)));

@@ -34,7 +34,7 @@ pub struct Copied {
     pub findings: Vec<Finding>,
     /// Damage in the target that was repaired.
     pub repaired: Vec<Finding>,
-    /// Why [`Site::renew_records`] failed in the target. The copy is complete all the same.
+    /// Why [`Site::renew_records`] failed in the target. The copy is complete anyway.
     pub renewal_error: Option<String>,
 }
 
@@ -127,7 +127,7 @@ impl Repository {
             match &claim.record {
                 _ if other.is_some_and(|other| other.id == claim.id && other.record.is_ok()) => {}
                 Ok(record) => to.objects.write_note(&name, record)?,
-                // The name alone keeps the timeline's id.
+                // An empty object is enough to preserve the timeline's id, which is in its name.
                 Err(_) => to.objects.put(&name, Bytes::new())?,
             }
         }
@@ -243,7 +243,7 @@ impl Repository {
             }
             put_and_read(guard, objects)?;
         }
-        // Those that were there may be from a writer that has not finished its base.
+        // Existing chunks may be from a writer that has not finished its base, and so has not synced them.
         to.objects.sync_folder("chunk")?;
         copied.repaired.extend(damaged);
         good.extend(needed.iter().map(|chunk| chunk.sha256));

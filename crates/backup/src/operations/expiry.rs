@@ -42,7 +42,7 @@ impl OldChunks {
     }
 }
 
-/// Writes those objects again that `is_valid` accepts. It gets their position in `names`.
+/// Rewrites the objects that `is_valid` accepts. It is called with each object's position in `names`.
 fn rewrite(objects: &Objects, names: Vec<String>, is_valid: impl Fn(usize, &[u8]) -> bool) -> Result<(), Error> {
     let mut valid = Vec::new();
     for (at, (stored, name)) in objects.get_all(&names, chunk::MAX_LEN).into_iter().zip(names).enumerate() {

@@ -1,7 +1,7 @@
 //! Finds out with a few requests whether a site has changed in a way that concerns a cluster, whatever its size.
 //!
-//! Each round probes the oldest object that the newest state needs, which deletion by age takes first. The other objects, and
-//! short listings that begin at the last known name, take turns.
+//! Each round probes the oldest object that the newest state needs, which a lifecycle rule would delete first. The
+//! other objects, and short listings that begin at the last known name, take turns.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
@@ -19,7 +19,7 @@ use crate::timelines::standing::{Standing, Timeline};
 
 /// The listings of one round in a bucket. In a directory, every round checks everything.
 const LISTINGS: usize = 2;
-/// The names that a listing looks at: less than a page of any store.
+/// The number of names that a listing reads: less than one page of any object store.
 const NAMES: usize = 500;
 
 /// What a site held when it was last read. It keeps no connection.
@@ -34,7 +34,7 @@ pub struct Monitor {
     needed: VecDeque<String>,
     /// Each with the folder of its repository.
     listings: VecDeque<(String, Listing)>,
-    /// What the newest state needs, and the repository lacked. A new base replaces it.
+    /// Objects that the newest state needs and the repository lacked. A new base backup replaces them.
     pub missing: Vec<Finding>,
 }
 
@@ -102,7 +102,7 @@ fn listings(site: &Site, own: &Timeline) -> Result<VecDeque<(String, Listing)>, 
         let last_generation = inside.map(|one| one.generation).max();
         all.push_back((folder, Listing::Records { last_generation }));
     }
-    // Further backups of the others change nothing.
+    // New backups of the other timelines do not change what `latest` selects.
     for one in site.timelines() {
         if matches!(one.standing, Standing::Replaced | Standing::Empty | Standing::Removed) {
             all.push_back((folder_of(site, one), Listing::bases_of(one)));

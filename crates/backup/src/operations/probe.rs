@@ -90,7 +90,7 @@ fn message(error: Error) -> String {
 
 impl Probe {
     fn run(objects: Objects) -> Vec<Ability> {
-        // Like announcements, this object does not disturb an existing repository.
+        // Like the lock objects in `busy/`, this object does not disturb an existing repository.
         let probe = Self { objects, name: random_name("busy/probe") };
         let tests: [(&str, bool, Try); 8] = [
             ("write", true, Self::write),

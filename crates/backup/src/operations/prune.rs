@@ -37,7 +37,7 @@ pub struct Pruning {
     pub bytes: u64,
     /// Size of everything that remains, in bytes.
     pub left_bytes: u64,
-    /// Objects that should be gone, but that the store lets nobody delete.
+    /// Number of objects that should have been removed, but that the object store refuses to delete.
     pub denied: usize,
 }
 
@@ -56,7 +56,7 @@ impl Pruning {
         }
     }
 
-    /// Objects that were to go are still there.
+    /// Corrects the totals for objects that could not be deleted.
     fn count_undeleted<'o>(&mut self, objects: impl Iterator<Item = &'o Listed>) {
         let bytes: u64 = objects.map(|object| object.bytes).sum();
         self.bytes -= bytes;
@@ -98,7 +98,8 @@ impl Repository {
     }
 
     /// Removes what `keep` does not want. A generation's newest base is verified before anything older is removed,
-    /// unless its id is `proven`. What the store does not let go stays, with all that it needs.
+    /// unless its id is `proven`. A base that the object store refuses to delete is kept, with all the chunks that it
+    /// needs.
     ///
     /// # Errors
     /// As for [`Repository::plan_pruning`]; `Busy` if there is a writer; and `Damaged` if the newest base is damaged, in
@@ -162,7 +163,7 @@ impl Repository {
         Ok(self.carry_out(self.plan(Scope::Remove { generation })?, guard)?.and(early))
     }
 
-    /// Takes the lock, and returns what had to be deleted for that.
+    /// Takes the lock. Also returns what had to be deleted to free space for the lock object.
     fn enter_to_prune(&self, plan: &Plan) -> Result<(RepositoryLock<'_>, Pruning), Error> {
         let (guard, deleted) = self.retry_freeing_space(plan, || self.enter(Role::Pruner))?;
         let bytes = plan.objects[..deleted].iter().map(|segment| segment.bytes).sum();
@@ -194,7 +195,8 @@ impl Repository {
         let (marked, removed) = (self.pruned()?, &plan.pruning.removed);
         let unmarked = removed.iter().filter(|base| !marked.contains(&base.id));
         let marks: Vec<_> = unmarked.map(|base| (format!("pruned/{}", base.id), Bytes::new())).collect();
-        // Marks, manifests, chunks: after an interruption, no base counts as lost, and each listed one is whole.
+        // First writes the pruning markers, then deletes manifests, then chunks. After an interruption, no base then
+        // counts as lost, and every listed base is complete.
         self.retry_freeing_space(&plan, || guard.keep_alive().and_then(|()| self.objects.put_all(marks.clone())))?;
         guard.keep_alive()?;
         let manifests = plan.pruning.removed.iter().map(|base| manifest::object(&base.id)).collect();
@@ -205,7 +207,8 @@ impl Repository {
         for some in plan.objects.chunks(DELETE_BATCH) {
             guard.keep_alive()?;
             let names: Vec<String> = some.iter().map(|object| object.name.clone()).collect();
-            // Without the permission to delete, the objects pile up, and so would the requests.
+            // Stops trying after a refusal: without the permission to delete, objects accumulate, and each pruning
+            // would send more requests.
             let kept = if is_refused { names } else { self.objects.delete_all(names)? };
             is_refused = kept.len() == some.len();
             plan.pruning.denied += kept.len();
@@ -215,7 +218,7 @@ impl Repository {
         Ok(plan.pruning)
     }
 
-    /// Lets bases be whose manifests the store keeps, with the chunks that they need.
+    /// Removes from the plan the bases whose manifests could not be deleted, and the chunks that they need.
     fn keep_undeletable(&self, plan: &mut Plan, manifests: &[String]) -> Result<(), Error> {
         let is_there = |base: &mut Base| manifests.contains(&manifest::object(&base.id));
         for base in plan.pruning.removed.extract_if(.., is_there).collect::<Vec<_>>() {
@@ -258,13 +261,13 @@ impl Repository {
                 }
                 Scope::Remove { .. } | Scope::Prune { .. } => (vec![true; own.len()], 0, 0),
             };
-            // A base whose clock was behind does not lead to the time that it claims.
+            // A base that was written with a slow clock cannot restore the time in its manifest.
             let is_in_order =
                 |at: &usize| own.get(promised + 1).is_none_or(|next| own[*at].position() <= next.position());
             let leading = (0..=promised).rfind(is_in_order).unwrap_or(promised)..=promised;
             let has_archive = log.iter().any(|segment| segment.generation == generation);
             let (mut own_bytes, mut is_full) = (0, false);
-            // Begin with the newest one, so that the oldest ones are dropped if there is not enough room.
+            // Begin with the newest one, so that the oldest ones are dropped if there is not enough space.
             for (at, base) in own.iter().enumerate().rev() {
                 // By raft's order: a clock may have been set back.
                 let is_newest = base.id == newest.id;
@@ -292,7 +295,7 @@ impl Repository {
             }
             pruning.left_bytes += own_bytes;
         }
-        // A generation without a base is not ours to judge: its first one may have been written after the listing.
+        // A generation without a base is skipped: its first base may have been written after the listing.
         let generations: BTreeSet<u64> = bases.iter().map(|base| base.generation).collect();
         log.retain(|segment| match scope {
             Scope::Remove { generation } => segment.generation == generation,

@@ -18,7 +18,7 @@ pub struct Recovery<'s> {
     pub token: Token,
     /// The highest revision in any timeline.
     pub newest_revision: i64,
-    /// Unlike the token, it may differ between members: raft takes the highest.
+    /// The raft term. Unlike the token, it may differ between members: raft takes the highest.
     term: u64,
 }
 

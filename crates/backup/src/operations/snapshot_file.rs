@@ -119,7 +119,7 @@ impl Resolved<'_> {
         })
     }
 
-    /// As [`Resolved::write`], but only from its own base, which a drill must prove.
+    /// As [`Resolved::write`], but only from its own base, which a drill must verify.
     ///
     /// # Errors
     /// As [`Resolved::write`], and `Export` if the file would exceed `max_bytes`.
@@ -166,7 +166,7 @@ impl Resolved<'_> {
             fallbacks.into_iter().partition(|other| other.has_later_tables() && !self.is_for_keys);
         for other in usable {
             match self.check_fallback(&other).and_then(|()| read(&other)) {
-                // What is wrong with a detour says nothing about the last good state.
+                // Damage in a fallback base says nothing about the last good state.
                 Err(error) if error.is_damage() => {}
                 read => {
                     let id = &other.base.id;
@@ -180,14 +180,15 @@ impl Resolved<'_> {
             }
         }
         match (&error, refused.first()) {
-            // That base loses less than the last revision before the damage does.
+            // Restoring that base loses less data than restoring the last revision before the damage.
             (Error::Incomplete { .. }, Some(other)) => Err(Error::incomplete(&error, &other.base, other.revision)),
             _ => Err(error),
         }
     }
 
-    /// Refuses a detour that would have to guess users, roles or leases which the damaged way knows, as one through revisions
-    /// that were archived again after a restart. Releases without timelines never knew them, and only get a warning.
+    /// Refuses a fallback that would have to guess users, roles or leases that the damaged backup recorded exactly. An
+    /// example is a fallback through revisions that were archived again after a restart. Releases without timelines
+    /// never recorded them, so their backups only get a warning.
     fn check_fallback(&self, other: &Point) -> Result<(), Error> {
         if self.is_for_keys
             || self.point.base.timeline.is_empty()

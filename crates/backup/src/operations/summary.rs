@@ -1,4 +1,4 @@
-//! What a restore contains, and what it gives up.
+//! What a restore contains, and which newer data it discards.
 
 use dolmen_machine::Origin;
 use dolmen_mvcc::KeyValueRef;
@@ -82,7 +82,7 @@ impl Resolved<'_> {
         let point = &self.point;
         let Some(last) = point.segments.last() else { return Some((point.time_ms(), point.base.keys)) };
         let chain = self.timeline.catalog.chain(&point.base).segments;
-        // A large change takes several segments, which all have the number at its end.
+        // A large change takes several segments, which all record the key count at the end of the change.
         let parts = chain.iter().skip(point.segments.len() - 1).take_while(|part| part.position() == last.position());
         let (mut time_ms, mut keys, mut added, mut counted) = (point.time_ms(), None, 0, last.from);
         for part in parts {

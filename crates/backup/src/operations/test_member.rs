@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hash_is_told_refused_or_awaited() {
+    fn hash_responses_are_classified() {
         let answer = |status: &str, body: &str| read_answer(&format!("HTTP/1.1 {status}\r\nx: y\r\n\r\n{body}"));
         assert_eq!(answer("200 OK", r#"{"compact_revision":3,"hash":77,"hash_revision":5}"#), Answer::Hash(77));
         let compacted = "mvcc: required revision has been compacted";

@@ -8,7 +8,8 @@ use crate::format::chunk;
 use crate::repository::Repository;
 use crate::storage::driver::MAX_CONCURRENT_REQUESTS;
 
-/// A batch ends with the chunk that makes its rows reach this size in bytes, or with [`MAX_CONCURRENT_REQUESTS`] chunks.
+/// A batch ends with the chunk that makes its rows reach this size in bytes, or with [`MAX_CONCURRENT_REQUESTS`]
+/// chunks.
 const BATCH_BYTES: usize = 4 << 20;
 /// Number of batches in progress at which the reader of the store waits: two are compressed while one waits for its writes.
 const IN_PROGRESS: usize = 3;

@@ -64,7 +64,7 @@ impl Repository {
                 let (list, base) = Writer { guard: &mut guard, known: &mut known, progress, upload }.store(source)?;
                 uploads.finish().map(|new_bytes| (list, base, new_bytes))
             })?;
-            // Also without new chunks: the others may be from a writer that did not get this far.
+            // Syncs even without new chunks: existing chunks may be from a writer that stopped before syncing them.
             self.objects.sync_folder("chunk")?;
             old.renew(list.chunks().chain([&base.list]), &mut guard)?;
             let mut step = |bytes| {
@@ -108,7 +108,7 @@ impl Draft<'_> {
         &self.base
     }
 
-    /// Adds what the member knows beside its store, which must be the one that was written.
+    /// Adds the member's metadata to the base. The member's store must be the one that was written.
     pub fn describe(&mut self, live: &Live<'_>) {
         let base = &mut self.base;
         base.timeline = live.timeline.map(|timeline| timeline.id.to_string()).unwrap_or_default();

@@ -16,9 +16,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const BUCKET_INTERVAL: Duration = Duration::from_secs(40);
 /// The longest pause after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(300);
-/// What a slow write may add to any delay, before a repository counts as behind.
+/// Extra time allowed for a slow write before a repository counts as behind.
 const GRACE: Duration = Duration::from_secs(30);
-/// How long a base may take, unless they are made more often.
+/// How long a base backup may take, unless the backup interval is shorter.
 const BASE_TIME: Duration = Duration::from_secs(3600);
 
 /// What a member does with a repository on its own.

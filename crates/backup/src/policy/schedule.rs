@@ -1,4 +1,4 @@
-//! Schedules: at regular intervals, or by a cron line.
+//! Schedules: at regular intervals, or by a cron expression.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use croner::parser::{CronParser, Seconds, Year};
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 
-/// Followers wait longer by this part of the interval, so that the leader comes first.
+/// Followers wait longer by the interval divided by this number, so that the leader makes the backup first.
 const FOLLOWER_DELAY_DIVISOR: u32 = 10;
 
 /// When something is due.
@@ -25,8 +25,8 @@ pub struct Line {
 }
 
 impl Schedule {
-    /// Parses a cron line: minute, hour, day of the month, month, day of the week; optionally preceded by `CRON_TZ=`
-    /// and a time zone, instead of local time.
+    /// Parses a cron expression: minute, hour, day of the month, month, day of the week; optionally preceded by
+    /// `CRON_TZ=` and a time zone, instead of local time.
     ///
     /// # Errors
     /// A description of the problem.
@@ -47,7 +47,7 @@ impl Schedule {
         Ok(Self::Cron(Box::new(line)))
     }
 
-    /// The cron line; empty for a regular interval.
+    /// The cron expression; empty for a regular interval.
     pub fn line(&self) -> &str {
         match self {
             Self::Every(_) => "",
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_that_cannot_be_are_told() {
+    fn invalid_cron_expressions_are_rejected() {
         for (text, expected) in [
             ("", "is not a valid cron expression"),
             ("0 4 * *", "is not a valid cron expression"),

@@ -27,8 +27,8 @@ impl Repository {
         Ok((Catalog::new(bases, self.segments()?).with_findings(findings.clone()), findings))
     }
 
-    /// As [`Repository::catalog`], for a writer that continues a generation. Older segments are left out if the archive has
-    /// no gap since the last base but one, so that a new leader need not list them.
+    /// As [`Repository::catalog`], for a writer that continues a generation. Older segments are left out if the archive
+    /// has no gap since the second-newest base, so that a new leader need not list them.
     ///
     /// # Errors
     /// As for [`Repository::bases`].
@@ -74,7 +74,7 @@ impl Repository {
         let earlier = chain.segments.iter().take(chain.segments.len() - segments.len());
         let mut links = Links::after(base);
         earlier.for_each(|segment| links.follow(segment, None, false));
-        // The segment that spans the time, and what it may hide.
+        // The segment that spans the time, and the tables that may have changed within it at unknown times.
         let mut spanning = None;
         let (known_index, mut last) = (links.index(), before.0);
         self.check_made_by(catalog, before.0, time_ms)?;
@@ -126,10 +126,11 @@ impl Repository {
         let whole = whole.filter(|segment| !wrong.contains(&segment.time_ms));
         let index = changed.chain(whole.map(|segment| segment.index)).fold(base.index, u64::max);
         let point = Point::new(base, &chain, revision, index);
-        // A segment of the point is judged when it is read.
+        // If the segment is part of the point, its uncertainty is determined when it is read.
         let hidden = spanning.filter(|(segment, _)| !point.segments.contains(segment));
         let uncertain = hidden.map_or(Uncertain::Nothing, |(_, uncertain)| uncertain);
-        // A later base may have that very state. Its token would take that base, and must give the same.
+        // A later base may hold exactly this state. A restore by token would use that base, so a restore by time must
+        // use it too.
         Ok(Point { uncertain, ..catalog.at(revision, index)? })
     }
 
@@ -138,7 +139,7 @@ impl Repository {
         let uncertain = if next.index == before.index || next.tables_unchanged {
             Uncertain::Nothing
         } else if self.has_same_tables(before, next)? {
-            // Unlike a user, a lease can come and go without a trace.
+            // Unlike a user, a lease can be created and removed without leaving any change in the tables.
             Uncertain::Leases
         } else {
             return Err(Error::incomplete(&lacks_tables(next), &before.base, before.revision));
@@ -188,8 +189,8 @@ impl Repository {
         }
     }
 
-    /// Reads the segments that continue from a base. Returns those that are damaged, and whatever else keeps the newest
-    /// state out of reach.
+    /// Reads the segments that continue from a base. Returns those that are damaged, and whatever else prevents a
+    /// restore of the newest state.
     ///
     /// # Errors
     /// Errors of the object store, which do not imply damage.

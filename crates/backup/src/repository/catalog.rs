@@ -153,8 +153,8 @@ impl Catalog {
         Some(Finding { object: first.object(), what })
     }
 
-    /// Other ways to the keys of a state that `error` has kept from being read: from earlier bases, and for the commit of
-    /// a revision, from later bases of that very revision. See [`Point::has_later_tables`].
+    /// Alternative points with the same keys as a state that could not be read because of `error`: from earlier bases,
+    /// and for the commit of a revision, from later bases of exactly that revision. See [`Point::has_later_tables`].
     pub(crate) fn fallbacks(&self, point: &Point, error: &Error) -> Vec<Point> {
         let own = self.bases.iter().filter(|base| base.generation == point.base.generation).collect::<Vec<_>>();
         let Some(at) = own.iter().position(|base| base.id == point.base.id) else { return Vec::new() };
@@ -231,7 +231,7 @@ impl Catalog {
         let ends: Vec<_> = self.bases.iter().map(|base| (base, self.chain(base).end)).collect();
         self.segments.iter().filter(move |segment| {
             let mut before = ends.iter().filter(|(base, _)| segment.is_newer_than(base)).peekable();
-            // A new writer begins with the tables, even if a base has that very state.
+            // A new writer begins with the tables, even if a base has exactly that state.
             let repeats_base =
                 segment.from == segment.end && self.bases.iter().any(|base| base.position() == segment.position());
             !repeats_base && before.peek().is_some() && before.all(|(_, end)| segment.end > *end)
@@ -299,7 +299,7 @@ impl Catalog {
 
     /// The state at a revision and an index: see [`Point::index`].
     pub(crate) fn at(&self, revision: i64, index: u64) -> Result<Point, Error> {
-        // A base of that very revision may have later users and leases. Of such bases, the earliest is the nearest.
+        // A base of exactly that revision may have later users and leases. Of such bases, the earliest is the nearest.
         let mut nearest = None;
         for point in self.bases.iter().rev().filter_map(|base| self.through(base, revision, index)) {
             if !point.has_later_tables() {
@@ -432,7 +432,7 @@ impl Point {
         self.base.bytes + 2 * self.segments.iter().map(|segment| segment.bytes).sum::<u64>()
     }
 
-    /// Whether its base has the keys of this very state, but may have later users, roles and leases.
+    /// Whether its base has the keys of exactly this state, but may have later users, roles and leases.
     pub(crate) fn has_later_tables(&self) -> bool {
         self.base.revision == self.revision && self.base.index > self.index && !self.base.tables_unchanged
     }
@@ -496,7 +496,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_base_is_gone_around_and_a_damaged_segment_names_what_is_before_it() {
+    fn a_damaged_base_has_a_fallback_and_a_damaged_segment_reports_the_last_good_revision() {
         let segments = vec![segment(11, 20, 2, 30), segment(21, 30, 2, 40), segment(31, 40, 2, 50)];
         let bases = [base(10, 2, 20), base(25, 2, 35)].map(|base| Base { id: base.revision.to_string(), ..base });
         let catalog = Catalog::new(bases.to_vec(), segments);
@@ -530,7 +530,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_covered_is_told_for_each_generation() {
+    fn restorable_ranges_are_reported_for_each_generation() {
         let later = Base { generation: 1, ..base(2, 1, 9) };
         let segments = vec![segment(11, 20, 2, 30), Segment { generation: 1, ..segment(3, 6, 1, 12) }];
         let catalog = Catalog::new(vec![base(10, 2, 20), later], segments);

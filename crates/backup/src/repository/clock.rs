@@ -11,7 +11,7 @@ use crate::repository::Repository;
 use crate::repository::catalog::Catalog;
 use crate::time::rfc3339;
 
-/// The refusal of a time.
+/// The error for a time whose state cannot be determined.
 pub(crate) fn unknown_at(time_ms: u64, untimed: Untimed) -> Error {
     Error::NoPoint { wanted: rfc3339(time_ms), known: untimed.to_string() }
 }
@@ -29,7 +29,7 @@ pub(crate) fn wrong_times(catalog: &Catalog, time_ms: u64) -> Result<BTreeSet<u6
     let segments = catalog.segments().iter().map(|segment| (segment.position(), segment.time_ms, segment.last()));
     let states: BTreeSet<_> = bases.chain(segments).collect();
     let marks: Vec<Mark> = states.into_iter().map(|(_, time_ms, revision)| (revision, time_ms)).collect();
-    // The clock of a machine that restores is no evidence against the members'.
+    // The clock of the restoring machine may itself be wrong, so it cannot disprove the members' timestamps.
     let now_ms = RealClock::unix_millis().max(marks.last().map_or(0, |last| last.1));
     let trusted = trusted_at(&marks, time_ms, now_ms).map_err(|untimed| {
         contradicted(time_ms, untimed.before, untimed.after.unwrap_or_else(|| catalog.newest_revision()))

@@ -52,7 +52,7 @@ pub enum DrillErrorKind {
     Damaged,
     /// It is encrypted, and the key is missing.
     NoKey,
-    /// Nothing: the drill could not be carried out.
+    /// The drill could not be run, so nothing is known about the backup.
     Other,
 }
 

@@ -70,17 +70,19 @@ impl Role {
     }
 }
 
-/// What the name of an announcement begins with that was taken back where nobody may delete. The rest is that of the other.
+/// The name prefix of a marker that withdraws an announcement in a store that forbids deletion. The rest of the name
+/// identifies that announcement.
 const DONE: &str = "busy/done-";
 
-/// Announcements of this process that hold. Others of it are left over: the store was out of reach when their turn ended.
+/// The announcements that this process currently holds. Its other announcements are stale: the store was unreachable
+/// when they were released.
 static HELD: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 fn held() -> MutexGuard<'static, BTreeSet<String>> {
     HELD.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What the name of an announcement has behind the role.
+/// The part of an announcement's name after the role.
 fn lock_id(name: &str) -> Option<&str> {
     Some(name.strip_prefix("busy/")?.split_once('-')?.1)
 }
@@ -130,7 +132,7 @@ impl RepositoryLock<'_> {
         Ok(())
     }
 
-    /// Out of reach, an announcement stays, and runs out by itself.
+    /// Withdraws an announcement. If the store is unreachable, the announcement remains until it expires.
     fn withdraw(&self, name: &str) {
         if !held().remove(name) {
             return;
@@ -149,7 +151,7 @@ impl Drop for RepositoryLock<'_> {
     }
 }
 
-/// Whether a process no longer does what it announced.
+/// Whether an announcement is stale, because its process has ended or has released it.
 fn has_left(process: Process, name: &str) -> bool {
     if Process::own() == Some(process) { !held().contains(name) } else { process.is_gone() }
 }
@@ -163,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_turn_ends_where_nobody_may_delete() {
+    fn a_lock_is_released_in_a_store_that_forbids_deletion() {
         let repository = Repository::open_or_create_on(Arc::new(InMemory::new()), "memory", "1").expect("new");
         let until = RealClock::unix_millis() + LOCK_TTL_MS;
         let put = |name: String| repository.objects.put(&name, Bytes::new()).expect("healthy");

@@ -74,7 +74,7 @@ impl Head {
 
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, Error> {
         let read: Option<Self> = serde_json::from_slice(bytes).ok();
-        // If the hash is that of this format, another number is damage.
+        // If the hash is valid for this format, a different format number means damage rather than a later release.
         if read.as_ref().is_none_or(|head| Self::new(&head.cluster_id, head.created_ms).sha256 != head.sha256) {
             manifest::format_of(REPO, bytes)?;
         }
@@ -114,8 +114,8 @@ impl Repository {
         }
     }
 
-    /// Whether a cluster has a repository below this one. That may be this one's cluster, if it began its backups while
-    /// damage hid whose repository this is.
+    /// Whether a cluster has a repository below this one. Even this repository's own cluster can have one, if it
+    /// started its backups while damage made this repository's owner unknown.
     fn has_folder(&self, cluster_id: &str) -> Result<bool, Error> {
         match self.objects.get(&format!("{cluster_id}/{REPO}"), MANIFEST_LIMIT) {
             Err(Error::Missing { .. }) => Ok(false),
@@ -192,7 +192,7 @@ impl Repository {
                 Err(Error::NoRepository { url: self.url.clone() })
             }
             Err(error) if error.is_damage() => {
-                // Some stores let nobody replace an object. Backups must go on there, too.
+                // Errors are ignored: some object stores forbid overwriting, and backups must continue there too.
                 let _stays_damaged = self.objects.put(REPO, Head::new(&ours, self.created_ms).to_bytes());
                 Ok(())
             }
@@ -330,7 +330,8 @@ impl Repository {
     }
 }
 
-/// Whether all before a base may have been deleted by age, which leaves no gap. `bases` must be sorted by time.
+/// Whether all bases before this one may have been deleted by an age limit, which does not count as a gap. `bases` must
+/// be sorted by time.
 fn may_follow_expired(base: &Base, bases: &[Base]) -> bool {
     let oldest = bases.iter().find(|other| other.generation == base.generation);
     oldest.is_some_and(|oldest| oldest.id == base.id)

@@ -36,7 +36,7 @@ impl Process {
         Some(Self { host, id: parts.next()?.parse().ok()?, started: parts.next()?.parse().ok()? })
     }
 
-    /// Whether it was of this machine, and has ended.
+    /// Whether the process ran on this machine, and has ended.
     pub(super) fn is_gone(self) -> bool {
         let is_here = Self::own().is_some_and(|own| own.host == self.host);
         // The process of another user may be hidden, but still be running.

@@ -31,7 +31,8 @@ pub struct Parent {
     pub id: String,
     /// The last revision that both have in common, if known.
     pub fork: Option<i64>,
-    /// The parent's last revision when the child began. A parent that gets further has not been replaced.
+    /// The parent's last revision when the child began. A parent that has written later revisions has not been
+    /// replaced.
     pub reached: i64,
 }
 
@@ -80,7 +81,7 @@ impl Repository {
     }
 }
 
-/// The name of a timeline that holds with or without a record.
+/// An alternative name of a timeline, which is valid whether or not it has a record.
 pub(crate) fn alias(cluster_id: &str, generation: u64) -> String {
     format!("{cluster_id}.{generation}")
 }

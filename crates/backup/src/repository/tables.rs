@@ -45,7 +45,7 @@ impl Tables {
         hex(&sum.finalize()[..8])
     }
 
-    /// What someone who restores them at `revision` should know.
+    /// Warnings for a user who restores these tables at `revision`.
     pub(crate) fn warnings(&self, revision: i64) -> Vec<String> {
         let uncertain = match self.uncertain {
             Uncertain::Nothing => None,
@@ -94,8 +94,8 @@ impl Tables {
         }
     }
 
-    /// Whether users, roles and the auth switch are the same at the end of a segment. Then they were so throughout: to undo
-    /// a change raises their revision.
+    /// Whether users, roles and the auth switch are the same at the end of a segment. If so, they did not change within
+    /// it, because even reverting a change raises the auth revision.
     fn keeps_auth(&mut self, content: &Content) -> bool {
         let mut written = AUTH.iter().filter(|table| content.has_table(table));
         content.has_tables() && written.all(|table| *self.table(table) == rows(content, table))
@@ -130,7 +130,7 @@ impl Repository {
             }
             tables.uncertain = uncertain.max(match Uncertain::within(&content) {
                 _ if is_whole || is_exact => Uncertain::Nothing,
-                // Unlike a user, a lease can come and go without a trace.
+                // Unlike a user, a lease can be created and removed without leaving any change in the tables.
                 Uncertain::All if tables.keeps_auth(&content) => Uncertain::Leases,
                 within => within,
             });
@@ -140,7 +140,8 @@ impl Repository {
                 tables.take(segment, &content);
                 leases.forget_if_recorded(&content);
             } else {
-                // A known change may rest on lost ones, as the auth switch does on the user root.
+                // A recorded change may depend on lost ones. For example, enabling authentication depends on the
+                // creation of the user root.
                 let changes = content.head.changes.iter().filter(|change| point.includes_change(change));
                 let (unfounded, valid): (Vec<_>, Vec<_>) =
                     changes.partition(|change| !is_exact && AUTH.contains(&change.table.as_str()));

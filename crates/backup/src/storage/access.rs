@@ -86,7 +86,8 @@ impl Access {
 
     fn set_owner(self, file: &File) {
         if self.owner.is_some() || self.group.is_some() {
-            // Network file systems refuse this to root, and all refuse a group that we are not in. Others stay locked out.
+            // Errors are ignored: network file systems refuse this to root, and every file system refuses a group that
+            // this user is not in. Other users still have no access.
             let _best_effort = fchown(file, self.owner, self.group);
         }
     }
@@ -123,7 +124,8 @@ pub(crate) fn is_unsupported(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP))
 }
 
-/// Whoever else may write to the repository must not be able to direct a change of mode or owner at another file.
+/// Does not follow symbolic links, so that another user with write access to the repository cannot redirect a change of
+/// mode or owner to another file.
 fn open_unless_link(path: &Path) -> io::Result<File> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     Ok(rustix::fs::open(path, flags, Mode::empty())?.into())

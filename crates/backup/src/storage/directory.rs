@@ -1,5 +1,6 @@
-//! The object store of a repository in a directory. [`LocalFileSystem`] reads and deletes. Writing is done here, because
-//! that library leaves the modes of new files to the umask; and listing, because it resolves the whole path of each file anew.
+//! The object store of a repository in a directory. [`LocalFileSystem`] reads and deletes. Writing is done here,
+//! because that library leaves the modes of new files to the umask; and listing, because it resolves the whole path of
+//! each file again.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -51,7 +52,7 @@ impl Directory {
         for entry in if_exists(fs::read_dir(&path)).map_err(failed)?.into_iter().flatten() {
             let entry = entry.map_err(failed)?;
             let name = entry.file_name().into_string().ok().filter(|name| !is_temporary(name));
-            // What is no name of an object is not ours.
+            // A file whose name is not a valid object name does not belong to the repository.
             let Some(location) = name.and_then(|name| Name::parse(format!("{folder}/{name}")).ok()) else { continue };
             let metadata = match if_exists(entry.metadata()).map_err(failed)? {
                 Some(link) if link.is_symlink() => fs::metadata(entry.path()).ok(),
@@ -119,7 +120,7 @@ impl ObjectStore for Directory {
                 source: io::Error::new(error.kind(), format!("cannot write {}: {error}", path.display())).into(),
             }),
         };
-        // As the library does for its operations.
+        // Uses a blocking thread if there is a runtime, as `object_store` does for its own operations.
         match tokio::runtime::Handle::try_current() {
             Ok(runtime) => runtime.spawn_blocking(write).await?,
             Err(_) => write(),
@@ -154,7 +155,7 @@ impl ObjectStore for Directory {
     }
 }
 
-/// `None` for what does not exist, or no longer does.
+/// Maps a "not found" error to `None`.
 pub(crate) fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),
@@ -167,11 +168,12 @@ pub(crate) fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 enum Published {
     Yes,
     Exists,
-    /// The file system cannot create a name only if it is absent. The caller then does as for a bucket without conditions.
+    /// The file system cannot create a name only if it is absent. The caller then proceeds as for a bucket without
+    /// conditional writes.
     Unsupported,
 }
 
-/// Gives the file at the first path the second one.
+/// Publishes the file at the first path under the second path.
 type Publish = fn(&Path, &Path) -> io::Result<Published>;
 
 fn replace(temporary: &Path, path: &Path) -> io::Result<Published> {

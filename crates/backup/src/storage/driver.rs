@@ -14,8 +14,8 @@ const FILE_THREADS: usize = 2;
 pub(crate) struct Driver {
     /// `None` only while it is dropped.
     runtime: Option<Runtime>,
-    /// Outside a runtime, a directory accesses its files on the calling thread. That takes far less than starting another
-    /// thread and waiting for it, which only pays for a full batch.
+    /// Outside a runtime, a directory accesses its files on the calling thread. That is much faster than starting
+    /// another thread and waiting for it, which is only worthwhile for a full batch.
     is_for_files: bool,
 }
 

@@ -1,7 +1,8 @@
 //! The space that a member's backups leave free on a file system, for a member or an etcd that keeps its data there.
 //!
-//! A shadow cannot see where etcd keeps its data. So a file system counts as shared if it holds the writer's own data, or
-//! as much beside backups as any etcd takes. One that holds only backups may be filled.
+//! A shadow cannot see where etcd keeps its data. So a file system counts as shared if it holds the writer's own data,
+//! or if files other than backups use at least as much space as the smallest etcd. One that holds only backups may be
+//! filled.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -15,19 +16,19 @@ use crate::storage::access::SUBDIRECTORIES;
 
 /// The size of a log segment. Every member and every etcd has allocated at least one.
 const SEGMENT_BYTES: u64 = 64_000_000;
-/// What a member writes before a reclaim frees anything.
+/// The bytes that a member writes before a reclaim frees any space.
 const RECLAIM_BYTES: u64 = 32 << 20;
 /// Room for growth: this fraction of the file system, up to a limit.
 const GROWTH_DIVISOR: u64 = 20;
 const MAX_GROWTH_BYTES: u64 = 1 << 30;
 
-/// The rule for one piece of work, such as a base or a turn of the archive.
+/// The free space requirement for one operation, such as a base backup or an archive write.
 #[derive(Debug)]
 pub struct Headroom {
     folder: PathBuf,
     data_dirs: Vec<PathBuf>,
     store_bytes: u64,
-    /// Found out only once space is short, because that lists all backups.
+    /// Computed only when space is low, because it requires listing all backups.
     is_shared: OnceLock<bool>,
 }
 

@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_urls_are_told_what_is_wrong() {
+    fn invalid_urls_give_specific_errors() {
         let keys = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(&keys, "aws_access_key_id = dummy\naws_secret_access_key = dummy\n").expect("written");
         let bucket = format!("s3://bucket/a/b?endpoint=http://127.0.0.1:1&credentials-file={}", keys.path().display());

@@ -13,7 +13,7 @@ const LIMIT: u64 = 1 << 20;
 #[derive(Serialize, Deserialize)]
 struct Note<T> {
     format: u32,
-    /// The name of the object, so that one cannot pass for another.
+    /// The name of the object, so that a copy under another name is detected.
     name: String,
     #[serde(flatten)]
     content: T,

@@ -96,7 +96,7 @@ impl Objects {
             recent.extract_if(.., |one| one.files.iter().any(SettingsFile::has_changed)).collect();
         let idle = recent.iter().find(|one| one.url == url && Arc::strong_count(&one.objects.driver) == 1);
         let idle = idle.map(|one| Self { found: Arc::default(), ..one.objects.clone() });
-        // The lock goes first, because the end of a runtime waits for its name lookups.
+        // The lock is released first, because dropping a runtime waits for its DNS lookups.
         drop((recent, expired));
         if let Some(idle) = idle {
             return Ok(idle);
@@ -231,8 +231,8 @@ impl Objects {
         }
     }
 
-    /// Writes an object if it does not exist yet. Object stores that ignore conditions replace it, so read it to see the
-    /// result, and see [`Objects::supports_conditional_writes`].
+    /// Writes an object if it does not exist yet. Object stores that ignore conditions replace it, so read it to see
+    /// the result, and see [`Objects::supports_conditional_writes`].
     ///
     /// # Errors
     /// `Store`.
@@ -323,11 +323,11 @@ impl Objects {
         Ok(listed.common_prefixes.into_iter().map(String::from).collect())
     }
 
-    /// Deletes objects; those that are gone already count as deleted. Returns the names of those that the store does not let
-    /// this reader delete: they stay, which harms nobody.
+    /// Deletes objects; those that are gone already count as deleted. Returns the names of those that the store does
+    /// not let this client delete: they remain, which is harmless.
     ///
     /// # Errors
-    /// The first that stays for another reason, after all were tried.
+    /// The first deletion that fails for another reason, after all were tried.
     pub(crate) fn delete_all(&self, names: Vec<String>) -> Result<Vec<String>, Error> {
         let count = names.len();
         let deletes = names.into_iter().map(|name| async move {
@@ -342,7 +342,7 @@ impl Objects {
         outcomes.into_iter().filter_map(Result::transpose).collect()
     }
 
-    /// Only a read can miss an object. A write that is not found lacks something else, such as its KMS key.
+    /// "Not found" means a missing object only for a read. For a write, something else is missing, such as its KMS key.
     fn not_read(&self, name: &str, error: object_store::Error) -> Error {
         match error {
             object_store::Error::NotFound { .. } if !is_missing_bucket(&error) => {
@@ -372,7 +372,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn objects_go_together_up_to_a_bound() {
+    fn read_batches_are_bounded() {
         let counts = |mib: &[u64]| batches(mib, |mib| mib << 20).map(<[_]>::len).collect::<Vec<_>>();
         assert_eq!(counts(&[1; 20]), [8, 8, 4]);
         assert_eq!(counts(&[4, 4, 4, 2000, 1]), [2, 1, 1, 1]);

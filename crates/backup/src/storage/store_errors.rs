@@ -16,7 +16,7 @@ fn has_kind(error: &Error, kinds: &[ErrorKind]) -> bool {
     causes.filter_map(|cause| cause.downcast_ref::<io::Error>()).any(|cause| kinds.contains(&cause.kind()))
 }
 
-/// Whether a file system or a quota has no room.
+/// Whether a file system is full, or a quota is exceeded.
 pub(crate) fn is_full(error: &Error) -> bool {
     has_kind(error, &[ErrorKind::StorageFull, ErrorKind::QuotaExceeded])
         || has_code(error, &["QuotaExceeded", "XMinioStorageFull", "XMinioAdminBucketQuotaExceeded"])
@@ -26,12 +26,12 @@ pub(crate) fn is_missing_bucket(error: &Error) -> bool {
     has_code(error, &["NoSuchBucket", "ContainerNotFound", "ContainerBeingDeleted"])
 }
 
-/// Whether a conditional write found an object. The library says so of every conflict (409).
+/// Whether a conditional write found an object. The library reports this for every conflict (409).
 pub(crate) fn is_name_taken(error: &Error) -> bool {
     matches!(error, Error::AlreadyExists { .. }) && !has_code(error, &["ContainerBeingDeleted", "ContainerDisabled"])
 }
 
-/// Whether a store refuses to delete or replace an object, rather than being busy or out of reach.
+/// Whether a store refuses to delete or replace an object, rather than being busy or unreachable.
 pub(crate) fn refuses_change(error: &Error) -> bool {
     const CODES: [&str; 5] = [
         "AccessDenied",
@@ -45,7 +45,7 @@ pub(crate) fn refuses_change(error: &Error) -> bool {
         || has_kind(error, &[ErrorKind::PermissionDenied, ErrorKind::ReadOnlyFilesystem])
 }
 
-/// Whether a store knows no conditions, rather than being busy or out of reach.
+/// Whether a store does not support conditional writes, as opposed to being busy or unreachable.
 pub(crate) fn refuses_conditions(error: &Error) -> bool {
     matches!(error, Error::NotImplemented { .. } | Error::NotSupported { .. }) || has_code(error, &["NotImplemented"])
 }

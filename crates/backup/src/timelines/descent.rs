@@ -98,7 +98,7 @@ impl Repository {
     }
 }
 
-/// What the `current` keys say about those `saved` at `revision`.
+/// Whether the `current` keys confirm or contradict that the cluster once had the keys `saved` at `revision`.
 fn compare_states(saved: &Keys, current: &Keys, revision: i64) -> Evidence {
     // Old keys also match after a restore of etcd, and the keys that it has lost look deleted.
     let newest = saved.iter().max_by_key(|(_, old)| old.mod_revision);
@@ -107,7 +107,7 @@ fn compare_states(saved: &Keys, current: &Keys, revision: i64) -> Evidence {
     each.max().filter(|evidence| has_newest || *evidence == Evidence::Contradicts).unwrap_or(Evidence::None)
 }
 
-/// What a key says about a backup of `revision`, in which it is `saved`.
+/// Whether one key confirms or contradicts a backup of `revision`. `saved`: the key's state in that backup.
 fn compare_key(saved: Option<&KeyState>, now: &KeyState, revision: i64) -> Evidence {
     let is_update = |old: &KeyState| {
         old.create_revision == now.create_revision && old.version < now.version && now.mod_revision > revision

@@ -25,7 +25,7 @@ impl Repository {
         match (live.timeline, claim_of(&claims, generation)) {
             (Some(timeline), None) => self.claim(generation, timeline, catalog, &claims, live)?,
             (Some(timeline), Some(Claim { record: Err(_), .. })) => {
-                // Some stores let nobody replace an object. Backups must go on there, too.
+                // Errors are ignored: some object stores forbid overwriting, and backups must continue there too.
                 let _stays_damaged = self.claim(generation, timeline, catalog, &claims, live);
             }
             _ => {}
@@ -46,7 +46,7 @@ impl Repository {
             let used = catalog.generations().into_iter().chain(claims.iter().map(|claim| claim.generation));
             let next = used.max().map_or(0, |last| last.saturating_add(1));
             let Some(timeline) = live.timeline else { return Ok(next) };
-            // Another member of this cluster may have claimed one since the first look.
+            // Another member of this cluster may have claimed a generation since the first check.
             if self.find_generation(catalog, &claims, live)?.is_none() {
                 self.claim(next, timeline, catalog, &claims, live)?;
             }
@@ -72,7 +72,7 @@ impl Repository {
         let Some(generation) = catalog.generations().into_iter().rfind(unclaimed) else { return Ok(None) };
         let found = catalog.of_generation(generation);
         let may_be_own = match (timeline.origin, found.bases().first()) {
-            // The raft positions of two shadows say nothing about each other.
+            // The raft positions of two shadows are not comparable.
             (Origin::Upgrade | Origin::Unknown, _) => {
                 live.first_copy.is_none_or(|first| first <= found.newest_revision())
             }
@@ -96,7 +96,7 @@ impl Repository {
         live: &Live<'_>,
     ) -> Result<(), Error> {
         let text = |key| Ok::<_, Error>(String::from_utf8(live.meta(key)?.unwrap_or_default()).unwrap_or_default());
-        // The rows outlast the timeline that they began, for example in a snapshot.
+        // The `meta` rows of a restore remain after the timeline that it began has ended, for example in a snapshot.
         let token = text(RESTORE_TOKEN)?.parse::<Token>().ok();
         let token =
             token.filter(|token| timeline.origin == Origin::Restore && token.first_revision == timeline.revision);
@@ -113,7 +113,8 @@ impl Repository {
         };
         let parent = |generation, fork, reached| Parent { id: alias(self.cluster_id(), generation), fork, reached };
         if let Some(left) = earlier(timeline.id) {
-            // The members' disks were set back. Nobody chose to give up the rest, so this does not replace it.
+            // The members' disks were rolled back. No operator chose to discard the later revisions, so this timeline
+            // does not replace its parent.
             record.parent = Some(parent(left.generation, None, 0));
         } else if let Some(Token { timeline: id, revision, reached, .. }) = token {
             record.parent = Some(Parent { id, fork: Some(revision), reached });
@@ -121,7 +122,8 @@ impl Repository {
             let claimed = timeline.ancestors.iter().find_map(|id| earlier(*id)).map(|claim| claim.generation);
             let unclaimed = |of: &u64| *of < generation && is_unclaimed(claims, *of);
             let rescued = claimed.or_else(|| catalog.generations().into_iter().rfind(unclaimed));
-            // Only the first record can tell how far the parent had got: it may have gone on since.
+            // Only the first record can state the parent's last revision at the fork: the parent may have written more
+            // since.
             let is_first = is_unclaimed(claims, generation) && !record.adopted;
             let reached = |of| if is_first { catalog.of_generation(of).newest_revision() } else { 0 };
             record.parent = rescued.map(|of| parent(of, timeline.fork.or(Some(timeline.revision)), reached(of)));

@@ -52,7 +52,7 @@ impl<'m> Live<'m> {
     pub fn time_without_quorum(&self, known: Mark, time_of: &dyn Fn(i64) -> u64, now_ms: u64) -> u64 {
         let keys_ms = match time_of(self.source.revision()) {
             _ if self.source.revision() <= known.0 => 0,
-            // Readers refuse the times among such revisions.
+            // This revision has no timestamp. Readers refuse requests for a time among such revisions.
             0 => now_ms,
             second => second.saturating_add(MARK_MILLIS - 1),
         };
@@ -156,7 +156,7 @@ impl Repository {
         let (key, value) = match self.last_record(base) {
             Ok(Some(record)) if !live.has_purged => record,
             Ok(_) | Err(Error::NoKey { .. } | Error::WrongKey { .. }) => return Ok(true),
-            // This must not prevent the next base.
+            // Damage in the previous base must not prevent the next one.
             Err(error) if error.is_damage() => return Ok(true),
             Err(error) => return Err(error),
         };

@@ -81,7 +81,7 @@ impl Site {
     /// Finds the wanted state.
     ///
     /// # Errors
-    /// As [`Site::timeline_for`]; `NoPoint`; `Incomplete` if the newest state is known to be out of reach, or if only a
+    /// As [`Site::timeline_for`]; `NoPoint`; `Incomplete` if the newest state is known to be unreachable, or if only a
     /// base with possibly later users and leases has the revision.
     pub fn resolve(&self, wanted: &Wanted) -> Result<Resolved<'_>, Error> {
         let state = self.resolve_keys(wanted)?;
@@ -96,8 +96,8 @@ impl Site {
         Ok(Resolved { is_for_keys: false, ..state })
     }
 
-    /// As [`Site::resolve`], for those who only need the keys: if the archive does not lead to a revision, a base of that
-    /// revision will do, with a warning.
+    /// As [`Site::resolve`], for callers that only need the keys: if the archive does not lead to a revision, a base of
+    /// that revision will do, with a warning.
     ///
     /// # Errors
     /// As [`Site::resolve`].
@@ -117,7 +117,8 @@ impl Site {
     fn resolve_exactly(&self, wanted: &Wanted) -> Result<Resolved<'_>, Error> {
         let timeline = self.timeline_for(wanted)?;
         let (repository, catalog) = (self.repository_of(timeline), &timeline.catalog);
-        // Naming a subdirectory chooses among rivals, but says nothing about a cluster that was restored from it later.
+        // Naming a subdirectory chooses among competing timelines, but says nothing about a cluster that was restored
+        // from it later.
         if *wanted == Wanted::Latest
             && self.selected.is_none()
             && let Some(site) = self.enclosing()
@@ -196,7 +197,8 @@ impl Site {
         let choices: Vec<&Timeline> = all.iter().filter(|one| meant.contains(&&*one.id) || is_offered(one)).collect();
         match choices[..] {
             [only] if !meant.is_empty() => Ok(only),
-            // None has the state. The nearest one can name those that it has.
+            // No timeline has the state. The nearest one is used, so that the error can list the states that it does
+            // have.
             [] => {
                 let lineage = || heads.iter().flat_map(|head| head.lineage(all));
                 let oldest = || lineage().filter(|one| one.standing != Standing::Removed).last();
@@ -243,8 +245,8 @@ impl Site {
     }
 }
 
-/// The timelines in which someone who follows `head` back through its ancestors may find a state. That is one at most, unless
-/// the search gets to a timeline whose origin is unknown.
+/// The timelines that may hold a state, searching from `head` back through its ancestors. There is at most one, unless
+/// the search reaches a timeline whose origin is unknown.
 fn search<'t>(head: &'t Timeline, all: &'t [Timeline], wanted: &Wanted) -> Vec<&'t Timeline> {
     let nearest = match wanted {
         Wanted::Revision(_) => head.lineage(all).find(|one| has(one, all, wanted)),
@@ -281,8 +283,8 @@ fn spans(timeline: &Timeline, wanted: &Wanted) -> bool {
         }
 }
 
-/// As [`spans`], except for the revision that a rescued timeline shares with its parent. That is the parent's, which alone
-/// knows the users and leases of its commit.
+/// As [`spans`], except for the revision that a rescued timeline shares with its parent. That revision belongs to the
+/// parent, because only the parent recorded the users and leases at its commit.
 fn has(timeline: &Timeline, all: &[Timeline], wanted: &Wanted) -> bool {
     let is_fork = matches!(*wanted, Wanted::Revision(revision) if Some(revision) <= timeline.fork());
     let is_shared = is_fork && timeline.lineage(all).nth(1).is_some_and(|parent| spans(parent, wanted));

@@ -23,7 +23,7 @@ pub(crate) const CHOICES: &str = "choice";
 /// The repositories at a URL, and their timelines when it was opened. Calls block, as those of [`Repository`] do.
 pub struct Site {
     url: String,
-    /// The objects at the URL itself, where the choices are even if no repository is.
+    /// The objects at the URL itself. Timeline choices are stored here even if there is no repository at this level.
     root: Objects,
     /// The folders that may hold a repository, unless it was opened without them.
     pub(crate) folders: Option<BTreeSet<String>>,
@@ -51,7 +51,7 @@ impl Site {
     /// the option `timeline`. `identity`: a file with secret keys, instead of the one that the URL names.
     ///
     /// # Errors
-    /// As for [`Repository::open`]; `Identity`. Damage is no error here: see [`Site::findings`].
+    /// As for [`Repository::open`]; `Identity`. Damage is not an error here: see [`Site::findings`].
     pub fn open(url: &str, identity: Option<&Path>) -> Result<Self, Error> {
         Self::open_with(url, identity, true)
     }
@@ -102,7 +102,8 @@ impl Site {
     fn read(&mut self) -> Result<(), Error> {
         let (mut timelines, mut outlived) = (Vec::new(), BTreeSet::new());
         for (at, repository) in self.repositories.iter().enumerate() {
-            // In this order, every generation that has a record when it has a base is seen with it.
+            // Bases are listed before records. A record is written before its first base, so no listed base can miss
+            // its record.
             let (catalog, _) = repository.catalog()?;
             let claims = repository.claims()?;
             let generations = catalog.generations().into_iter().chain(claims.iter().map(|claim| claim.generation));
@@ -136,8 +137,8 @@ impl Site {
         Ok(())
     }
 
-    /// The site of which this one is a subdirectory, if there is one and it can be read. It knows what became of the
-    /// timelines here.
+    /// The site of which this one is a subdirectory, if there is one and it can be read. It shows whether the timelines
+    /// here have been replaced.
     pub(crate) fn enclosing(&self) -> Option<&Self> {
         self.enclosing.get_or_init(|| self.open_enclosing().map(Box::new)).as_deref()
     }
@@ -244,8 +245,8 @@ impl Site {
         self.choices.iter().filter_map(|(_, choice)| choice.clone().err())
     }
 
-    /// Makes `latest` mean a timeline, and those that are later restored from it. All others that exist now are set aside,
-    /// whatever they go on to write. Nothing is deleted, and a later choice replaces this one.
+    /// Makes `latest` mean a timeline, and those that are later restored from it. All others that exist now are set
+    /// aside, whatever they continue to write. Nothing is deleted, and a later choice replaces this one.
     ///
     /// # Errors
     /// `NoTimeline`, `NoPoint` if it has no backups, and errors of the object store.

@@ -37,12 +37,12 @@ pub struct Timeline {
     pub(crate) repository: usize,
 }
 
-/// What a timeline is to `latest`.
+/// How a timeline relates to a restore of `latest`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// `latest` means it.
+    /// `latest` selects this timeline.
     Latest,
-    /// `latest` could mean it or another one.
+    /// `latest` is ambiguous between this timeline and another.
     Disputed,
     /// A child has replaced it.
     Replaced,
@@ -69,7 +69,7 @@ impl Standing {
         }
     }
 
-    /// Whether `latest` means it, or may.
+    /// Whether `latest` selects this timeline, or it is one of several candidates.
     pub fn is_current(self) -> bool {
         matches!(self, Self::Latest | Self::Disputed)
     }
@@ -139,7 +139,8 @@ pub(crate) fn relate(all: &mut [Timeline], choice: &Choice<'_>) {
         }
     }
     if let Choice::Made { chosen, .. } = choice {
-        // A cluster that was chosen is no longer one for practice, and neither is its continuation by a rescue.
+        // A timeline that the operator has chosen is no longer a practice restore, and neither is its continuation by a
+        // rescue.
         for at in 0..all.len() {
             let first = all[at].lineage(all).find(|one| one.is_named(chosen) || one.origin != Origin::Rescue);
             if first.is_some_and(|first| first.is_named(chosen)) {
@@ -162,7 +163,7 @@ pub(crate) fn relate(all: &mut [Timeline], choice: &Choice<'_>) {
     }
     let mut replaced = Vec::new();
     for candidate in all.iter().filter(|timeline| timeline.standing == Standing::Disputed) {
-        // An ancestor that got further stays a candidate, and replaces its own ancestors.
+        // An ancestor that kept writing after the fork stays a candidate, and replaces its own ancestors.
         for (child, parent) in candidate.lineage(all).zip(candidate.lineage(all).skip(1)) {
             if child.parent.as_ref().is_some_and(|recorded| parent.last_revision <= recorded.reached) {
                 replaced.push(parent.id.clone());

@@ -153,7 +153,7 @@ fn assert_restores(world: &World, repository: &Repository, revisions: impl Itera
 }
 
 #[test]
-fn every_revision_inside_the_promise_is_restored_whatever_happens_to_the_writers() {
+fn every_retained_revision_is_restored_despite_writer_failures() {
     let keep: Retention = "within=1m".parse().expect("rules");
     let (mut checked, mut asked, mut exact) = (0, 0, 0);
     for seed in 0..8 {
@@ -225,7 +225,7 @@ fn every_revision_inside_the_promise_is_restored_whatever_happens_to_the_writers
 }
 
 #[test]
-fn leases_of_a_moment_between_two_looks_are_not_lost() {
+fn leases_that_exist_only_between_two_archive_writes_are_not_lost() {
     let folder = tempfile::tempdir().expect("a folder");
     let repository = || Repository::open_or_create(&folder.path().display().to_string(), CLUSTER).expect("healthy");
     let mut world = World::new(1);
@@ -274,7 +274,7 @@ fn leases_of_a_moment_between_two_looks_are_not_lost() {
 }
 
 #[test]
-fn what_was_there_between_two_looks_does_not_come_back_with_the_base_or_segment_that_saw_it() {
+fn transient_table_rows_are_not_restored_at_later_revisions() {
     let folder = tempfile::tempdir().expect("a folder");
     let repository = common::in_folder(folder.path());
     let mut world = World::new(1);
@@ -391,7 +391,7 @@ fn revisions_that_are_lost_right_before_a_base_are_found() {
 }
 
 #[test]
-fn what_leads_on_from_a_base_is_neither_pruned_nor_left_out_of_a_copy() {
+fn segments_after_a_base_are_neither_pruned_nor_left_out_of_a_copy() {
     let [here, there] = [(); 2].map(|()| tempfile::tempdir().expect("a folder"));
     let [repository, other] = [&here, &there].map(|folder| common::in_folder(folder.path()));
     let mut world = World::new(3);

@@ -172,7 +172,7 @@ fn whatever_is_changed_cut_lost_or_swapped_is_named() {
 }
 
 #[test]
-fn who_reads_a_part_each_time_finds_all_in_the_end() {
+fn repeated_partial_audits_find_all_damage() {
     let folder = tempfile::tempdir().expect("a folder");
     let repository = in_folder(folder.path());
     let mut cluster = Cluster::new(7);
@@ -278,7 +278,7 @@ fn a_repository_has_one_cluster() {
 }
 
 #[test]
-fn a_store_that_fails_tears_and_lies_never_has_a_base_that_is_not_whole() {
+fn failed_torn_and_lost_writes_never_publish_an_incomplete_base() {
     let store = Arc::new(Bad::default());
     let repository = Repository::open_or_create_on(store.clone(), "bad", CLUSTER).expect("healthy so far");
     let mut cluster = Cluster::new(9);

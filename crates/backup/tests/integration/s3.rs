@@ -209,7 +209,7 @@ fn wrongs(bucket: &Bucket) -> (Vec<Base>, Vec<Finding>) {
 }
 
 #[test]
-fn a_bucket_is_written_proved_and_pruned_whatever_the_line_does() {
+fn a_bucket_is_written_verified_and_pruned_despite_network_faults() {
     let bucket = Bucket::serve();
     let repository = open(&bucket);
     let mut cluster = Cluster::new(11);
@@ -244,7 +244,7 @@ fn a_bucket_is_written_proved_and_pruned_whatever_the_line_does() {
 }
 
 #[test]
-fn where_nobody_may_delete_backups_go_on_and_old_ones_stay_whole() {
+fn without_delete_permission_backups_continue_and_old_ones_stay_intact() {
     let bucket = Bucket::serve();
     bucket.next(Fault::Denied, u32::MAX);
     let repository = open(&bucket);
@@ -274,7 +274,7 @@ fn where_nobody_may_delete_backups_go_on_and_old_ones_stay_whole() {
 }
 
 #[test]
-fn a_wrong_key_and_an_empty_bucket_are_told() {
+fn a_wrong_key_and_an_empty_bucket_are_reported() {
     let bucket = Bucket::serve();
     open(&bucket);
     let refused = Repository::open(&bucket.url("bad")).map(drop).expect_err("another secret");

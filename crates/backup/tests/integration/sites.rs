@@ -25,7 +25,7 @@ fn bad(fault: Fault) -> Arc<Bad> {
 }
 
 #[test]
-fn what_a_store_lacks_is_told_before_it_is_relied_on() {
+fn the_probe_reports_missing_capabilities() {
     let lacking = |fault| {
         let abilities = Repository::probe_on(bad(fault)).expect("a thread");
         let lacking = abilities.into_iter().filter(|ability| !ability.works);
@@ -45,7 +45,7 @@ fn what_a_store_lacks_is_told_before_it_is_relied_on() {
 }
 
 #[test]
-fn clusters_that_begin_at_once_in_a_careless_store_do_not_mix() {
+fn concurrent_clusters_do_not_mix_in_a_store_without_conditional_writes() {
     let store = bad(Fault::Careless);
     let open = |cluster| Repository::open_or_create_on(store.clone(), "careless", cluster).expect("nobody is there");
     let ours = open(CLUSTER);

@@ -144,7 +144,7 @@ async fn run(call: &Call) -> Result<(), String> {
     systemd::notify("READY=1");
     let signal = proxy.serve(listeners, signals.next()).await;
     tracing::info!("stopped gRPC proxy");
-    // Returns only in the first process of a container, which then exits with 0.
+    // `die_by` returns only if this is a container's init process (PID 1), which then exits with 0.
     shutdown::die_by(signal);
     Ok(())
 }

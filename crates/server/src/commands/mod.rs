@@ -81,7 +81,8 @@ const fn program(usage: &'static str, short: &'static str, long: &'static str, g
     Command { usage, short, long, group, raw: true, run: Some(elsewhere), no_flags_in_usage: true, ..Command::NEW }
 }
 
-/// A command that `main` runs with another table, which has the connection flags. This one serves help and completion.
+/// A command that `main` runs from another command table, which has the connection flags. This entry exists only for
+/// help and completion.
 const fn listed(command: &Command) -> Command {
     Command { run: Some(elsewhere), ..*command }
 }

@@ -88,7 +88,7 @@ fn run(call: &Call) -> Result<(), Failure> {
     if compare_interval.is_zero() {
         return Err(Failure::bad_args("--compare-interval must be positive"));
     }
-    // First, or reading the options would install etcdctl's logger.
+    // Logging is initialized first; otherwise reading the options would install etcdctl's logger.
     config::log_config(&values).and_then(|log| logging::init(&log)).map_err(Failure::bad_args)?;
     values.log();
     let options = match peer_url {

@@ -65,7 +65,7 @@ struct Remote {
     active: bool,
 }
 
-/// The members, and whose turn it is.
+/// The members, and the round-robin position.
 struct Remotes {
     all: Vec<Remote>,
     turn: usize,
@@ -148,7 +148,7 @@ async fn run(call: &Call) -> Result<(), String> {
         let remotes = remotes.clone();
         tokio::spawn(async move {
             if let (Ok(mut client), Some(mut member)) = (accepted.adopt(), dial(&remotes, delay).await) {
-                // Both sides notice the end, whatever the reason.
+                // Errors are ignored: both sides see their connection close, whatever the reason.
                 let _ended = tokio::io::copy_bidirectional(&mut client, &mut member).await;
             }
             drop(seat);
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn members_are_called_in_turn_and_the_silent_left_out() {
+    fn members_are_picked_round_robin_and_unreachable_ones_are_skipped() {
         let mut remotes = remotes(&[(0, 0), (0, 0), (0, 0), (1, 0)]);
         let next = |remotes: &mut Remotes| remotes.pick().map(|(at, _)| at);
         assert_eq!([(); 4].map(|()| next(&mut remotes)), [Some(0), Some(1), Some(2), Some(0)]);
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn weights_are_chances() {
+    fn members_are_picked_in_proportion_to_their_weights() {
         let mut remotes = remotes(&[(0, 1), (0, 9)]);
         let heavy = (0..1000).filter(|_| remotes.pick().is_some_and(|(at, _)| at == 1)).count();
         assert!((800..980).contains(&heavy), "{heavy}");
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoint_is_what_stands_before_its_path() {
+    fn the_path_of_an_endpoint_is_ignored() {
         for endpoint in ["m:1", "http://m:1", "m:1/", "m:1/x", "https://m:1/x/y"] {
             let found = record(endpoint).map(|record| (record.target, record.port));
             assert_eq!(found, Ok(("m".to_owned(), 1)), "{endpoint}");

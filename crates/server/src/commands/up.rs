@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_ends_at_once_is_given_longer_each_time() {
+    fn the_restart_delay_grows_while_a_member_keeps_exiting() {
         let ended = |mut process: Process| {
             let begin = Instant::now();
             while process.end().expect("a child").is_none() {

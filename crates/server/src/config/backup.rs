@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dolmen_backup::{Repository, Retention, Schedule, with_options};
 
-/// How long a repository may be out of reach without a gap in the archive, whatever the flags say about history.
+/// How long a repository may be unreachable without a gap in the archive, whatever the flags say about history.
 const OUTAGE: Duration = Duration::from_secs(3600);
 
 /// The settings for backups, from the flags.
@@ -26,7 +26,7 @@ pub struct Flags<'f> {
     /// Recipients for all repositories, besides those in their URLs.
     pub encrypt_to: &'f [String],
     pub interval: Duration,
-    /// A cron line; it may be empty, as may the next.
+    /// A cron expression. It may be empty, and so may the drill schedule.
     pub schedule: &'f str,
     pub drill_schedule: &'f str,
     pub keep: &'f str,
@@ -58,7 +58,7 @@ impl Settings {
     }
 
     /// How long members must keep superseded data so that the archive can still read it: also for the next leader, and
-    /// after a repository was out of reach for a while. The limit on bytes is separate.
+    /// after a repository was unreachable for a while. The limit on bytes is separate.
     pub fn history_keep(&self) -> Duration {
         if self.rpo.is_zero() { Duration::ZERO } else { OUTAGE.max(2 * self.rpo) }
     }
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_that_cannot_be_are_refused() {
+    fn invalid_flags_are_refused() {
         let good = Flags {
             encrypt_to: &[],
             interval: Duration::from_secs(3600),

@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fails_is_tried_again_at_the_next_look_and_nothing_twice() {
+    fn a_failed_compaction_is_retried_and_a_successful_one_is_not_repeated() {
         assert_eq!(compacted(&mut periodic("1h"), 25, &[10, 11]), [(12, 101), (22, 1101)]);
         let mut schedule = periodic("1h");
         schedule.done(Duration::ZERO, 7);
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn so_many_revisions_are_kept() {
+    fn revision_mode_keeps_the_configured_number_of_revisions() {
         let mut schedule = Schedule::parse("revision", "250").unwrap().unwrap();
         assert_eq!(schedule.interval(), 5 * MINUTE);
         assert_eq!(compacted(&mut schedule, 5, &[4]), [(3, 51), (5, 251)]);

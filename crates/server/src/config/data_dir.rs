@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 pub const DEFAULT_VARIABLE: &str = "DOLMEN_DEFAULT_DATA_DIR";
 
 fn has_member(dir: &Path) -> bool {
-    // The second is an import that was interrupted between its renames.
+    // `member.imported` is left by an import that was interrupted between its renames.
     ["member", "member.imported"].iter().any(|name| dir.join(name).exists())
 }
 
@@ -31,7 +31,8 @@ pub fn choose(given: &str, default: Option<PathBuf>, name: &str) -> Result<PathB
     Ok(find(&etcds, &[&default, Path::new(".")])?.map_or_else(|| default.clone(), |at| at.join(etcds)))
 }
 
-/// What to put before the relative directories of a member. etcd's image works in the `default` directory, and ours in `/`.
+/// The directory against which a member's relative directories are resolved. The working directory of etcd's image is
+/// `default`; that of our image is `/`.
 ///
 /// # Errors
 /// Both have a member in the `given` data directory.

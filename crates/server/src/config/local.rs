@@ -24,7 +24,7 @@ use crate::flags::{file, manifest, yaml};
 
 type Found = Result<Cluster, String>;
 
-/// How the error ends for a file that the caller may not read.
+/// The suffix of the error message for a file that the caller may not read.
 const DENIED: &str = "permission denied";
 const UNIT_ENVIRONMENT: &str = "/etc/default/dolmen";
 
@@ -60,7 +60,7 @@ impl Host {
         let unit = |file: String| self.of_environment_file(&file, "dolmen");
         // The package installs this file without settings, also where only the tools are used.
         let is_edited = |file: &String| file::text(file).map_or(true, |text| !variables(&text).is_empty());
-        // A return to etcd leaves Dolmen's file behind.
+        // After a rollback to etcd, Dolmen's file remains on the machine.
         let is_replaced = || {
             self.is_enabled("etcd")
                 && !self.is_enabled("dolmen")
@@ -156,7 +156,7 @@ impl Host {
         usable(self.cluster_of_service(&source, service))
     }
 
-    /// Its variables for etcdctl take precedence; Kubespray writes some.
+    /// The service's `ETCDCTL_` variables take precedence; Kubespray sets some.
     fn cluster_of_service(&self, source: &str, service: Service) -> Cluster {
         let Service { unit, mut start, mut mistakes, .. } = service;
         if member_arguments(&start.arguments).is_some() {

@@ -45,7 +45,7 @@ pub struct Config {
     pub wal_dir: Option<PathBuf>,
     /// Whether to keep the files of an imported etcd data directory. `None`: unless a restore has just written them.
     pub keep_imported: Option<bool>,
-    /// Whether keys of the v2 API may be left out.
+    /// Whether an import may discard keys of the v2 API.
     pub drops_v2: bool,
     pub listen_peer: Vec<Url>,
     pub listen_client: Vec<Url>,

@@ -4,7 +4,7 @@ use dolmen_backup::{LATEST, Repository, Token, Wanted, take_option};
 use dolmen_cli::moment::{Moment, MomentError};
 use jiff::ZonedDateTime;
 
-/// What precedes the id or label of a base in the option `to`.
+/// The prefix of a base backup's id or label in the option `to`.
 const BASE: &str = "base:";
 
 /// The value of `--restore-from`: `URL?to=latest|rev:N|base:ID|<time>|<token>`. The URL may have further options, among
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn where_from_and_to_when() {
+    fn the_repository_and_the_target_state_are_parsed() {
         let parse =
             |text: &str| RestoreFrom::parse(text)?.map(|from| from.wanted.map(|wanted| (from.url, wanted))).transpose();
         assert_eq!(parse(""), Ok(None));

@@ -25,7 +25,8 @@ pub fn file(path: &str) -> Result<FlagReview, String> {
     let refusal = match values {
         Ok(values) => {
             review.notes.extend(values.remarks().iter().map(|remark| without_keys(remark)));
-            // Reading a file always sets this one.
+            // Reading a file always sets `advertise-client-urls`, so that flag does not show that the file has
+            // settings.
             let mut flags = crate::flags::all().filter(|flag| flag.name != "advertise-client-urls");
             if review.unchecked.is_empty() && !flags.any(|flag| values.is_given(flag.name)) {
                 review.unchecked.push("it has none of a member's settings: is it the right file?".to_owned());
@@ -35,7 +36,7 @@ pub fn file(path: &str) -> Result<FlagReview, String> {
             if is_complete {
                 problems.into_iter().next()
             } else {
-                // A missing value may be the cause, or the remedy.
+                // An unresolved value may be what causes or fixes the problem, so the result is uncertain.
                 let doubt = |why: &String| format!("with the known settings alone: {}", without_keys(why));
                 review.unchecked.extend(problems.iter().map(doubt));
                 None

@@ -47,7 +47,7 @@ pub struct Settings {
     /// Whether a client reads the passwords from snapshots.
     pub copies_passwords: bool,
     pub compare_interval: Duration,
-    /// A member that uses more is not hashed.
+    /// A member whose store is larger than this is not asked for a hash.
     pub hash_limit_bytes: u64,
     /// The command that removes the shadow.
     pub leave: String,

@@ -10,12 +10,13 @@ use dolmen_types::url::Url;
 use super::nanos;
 use crate::flags::values::Values;
 
-/// The folder of the data directory for what a pod keeps beside its member.
+/// The subdirectory of the data directory for a pod's own files, as opposed to the member's data.
 pub const FOLDER: &str = "statefulset";
 
 const PLACEHOLDER: &str = "{ordinal}";
 
-/// Flags that say what this mode decides by itself. A log on another volume could be lost without the nonce.
+/// Flags for settings that this mode determines itself. A WAL on a separate volume could be lost while the nonce
+/// survives.
 const CONFLICTING: [&str; 8] = [
     "initial-cluster",
     "initial-cluster-state",
@@ -118,7 +119,7 @@ impl StatefulSet {
         (0..MAX_PODS).find(|ordinal| urls.contains(&self.url(*ordinal).to_string()))
     }
 
-    /// Completes the TLS settings of the peer port, and checks that they keep strangers out.
+    /// Completes the TLS settings of the peer port, and checks that they authenticate peers.
     ///
     /// # Errors
     /// They contradict `--statefulset-peer-ca`, or do not authenticate peers.

@@ -6,7 +6,7 @@ use dolmen_types::url::Url;
 use super::Config;
 
 impl Config {
-    /// One warning for each reason why settings are not in force.
+    /// One warning for each reason why settings are not in effect.
     pub fn unused_tls_settings(&self) -> Vec<String> {
         let clients = [&self.listen_client[..], &self.listen_client_http].concat();
         let mut warnings = unused("clients", &self.client_tls, self.auto_tls, &clients);

@@ -33,7 +33,7 @@ impl fmt::Debug for User {
 #[derive(Debug, Default)]
 pub struct Folder {
     pub users: Vec<User>,
-    /// About files that are ignored, or probably not what their author meant. They quote no content.
+    /// Warnings about files that are ignored or probably wrong. They never quote file content.
     pub warnings: Vec<String>,
 }
 
@@ -69,7 +69,7 @@ fn read_folder(dir: &Path) -> Result<Folder, String> {
     // Vim tests a folder with an empty file named 4913, or a higher number.
     names.retain(|name| name.parse::<u32>().is_err() || dir.join(name).metadata().is_ok_and(|file| file.len() > 0));
     names.sort();
-    // A prefix of its own shows that a user with such a name is meant.
+    // If such a name has its own `.prefix` file, it really is a user.
     let is_ignored = |name: &String| {
         !name.ends_with(PREFIX) && is_leftover(name, &names) && !names.contains(&format!("{name}{PREFIX}"))
     };
@@ -101,7 +101,7 @@ fn read_folder(dir: &Path) -> Result<Folder, String> {
     Ok(Folder { users: names.iter().map(user).collect::<Result<_, _>>()?, warnings })
 }
 
-/// They stay in effect, because clients may be using the password as it is.
+/// Warns about invisible characters. They are not removed, because clients may be using the password with them.
 fn invisible_characters(name: &str, text: &str) -> Option<String> {
     let kinds = [
         (text.starts_with('\u{feff}'), "a byte order mark (BOM)"),

@@ -234,7 +234,7 @@ impl Reader {
                 sections.push((inner, &entry.value));
             } else if let Some((key, flag)) = keys(path).find(|(key, _)| key.eq_ignore_ascii_case(written)) {
                 self.set(path, key, flag, entry)?;
-                // What a template leaves when its variable is not set.
+                // A template produces an empty value when its variable is not set.
                 if flag.name == "backup-encrypt-to" && self.values.list(flag.name).is_empty() {
                     self.note(
                         Severity::Security,
@@ -272,7 +272,7 @@ impl Reader {
 
     fn unknown(&mut self, path: &str, key: &str, entry: &Entry) {
         let advice = advice(path, key);
-        // By convention, these hold what other keys refer to.
+        // By convention, keys with an anchor or the prefix `x-` hold values that other keys refer to.
         let is_template = advice.is_none() && (entry.has_anchor || key.starts_with("x-"));
         if !is_template && entry.value != Value::Null {
             let (whole, advice) = (dotted(path, key), advice.map(|text| format!("; {text}")).unwrap_or_default());

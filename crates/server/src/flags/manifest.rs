@@ -15,12 +15,12 @@ pub struct Invocation {
     pub unresolved: Vec<String>,
     /// The paths in the container that come from the host, each with its path there.
     pub mounts: Vec<(String, String)>,
-    /// Of the pod.
+    /// The name of the pod.
     pub name: String,
     pub image: String,
     pub user: Option<String>,
     pub memory_limit: Option<String>,
-    /// Those whose failure ends the container, if they name their host.
+    /// The probes whose failure ends the container. Only probes that specify a host are included.
     pub probes: Vec<Probe>,
 }
 
@@ -95,7 +95,7 @@ fn parse(text: &str, programs: &[&str]) -> Result<Option<Invocation>, String> {
             None if argument.starts_with('-') => {
                 invocation.unresolved.extend(argument.split('=').next().map(str::to_owned));
             }
-            // It is the value of the flag before it.
+            // The unresolved argument is the value of the preceding flag, so that flag is unresolved too.
             None => invocation.unresolved.extend(invocation.arguments.pop()),
         }
     }

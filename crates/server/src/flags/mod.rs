@@ -39,7 +39,7 @@ pub enum FlagKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Support {
     Full,
-    /// Accepted without effect; the text says why nothing is lost.
+    /// Accepted without effect; the text says why the flag is not needed.
     NoEffect(&'static str),
 }
 
@@ -65,7 +65,7 @@ const fn flag(name: &'static str, kind: FlagKind, default: &'static str, what: &
     Flag { name, kind, default, what, support: Support::Full }
 }
 
-/// `why`: the reason why nothing is lost.
+/// `why`: the reason why the flag is not needed.
 const fn no_effect(
     name: &'static str,
     kind: FlagKind,

@@ -271,7 +271,7 @@ impl Values {
         &self.notes
     }
 
-    /// What is accepted with a warning, or has no effect.
+    /// Remarks on settings that are accepted with a warning, or have no effect.
     pub fn remarks(&self) -> Vec<String> {
         let unknown = self.unknown_environment.iter().map(|variable| format!("{variable} is not recognized"));
         let idle = all().filter(|flag| self.is_given(flag.name)).filter_map(|flag| match flag.support {
@@ -529,7 +529,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_of_older_releases_count_under_their_names_of_today() {
+    fn old_flags_map_to_their_current_names() {
         let values = parse(&[
             "--experimental-initial-corrupt-check=true",
             "--experimental-watch-progress-notify-interval=5s",

@@ -43,7 +43,7 @@ pub struct Entry {
     pub value: Value,
     /// The line of the key.
     pub line: usize,
-    /// Whether the value defines an anchor, which is a reason for a key that nobody reads.
+    /// Whether the value defines an anchor. That is a valid reason for an otherwise unused key.
     pub has_anchor: bool,
     /// The line of the same key in the same mapping, if this entry discards a different value from there.
     pub overridden: Option<usize>,

@@ -34,7 +34,7 @@ struct Stats {
     submitted: AtomicU64,
     written: AtomicU64,
     failed: AtomicU64,
-    /// Losses that the server log mentions.
+    /// Lost records that the server log has already reported.
     logged: AtomicU64,
     /// The last error since the previous warning.
     error: Mutex<Option<String>>,

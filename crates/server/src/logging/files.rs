@@ -83,7 +83,7 @@ impl RotatingFile {
         Ok(Self { path: path.to_owned(), rotation, file, bytes, cleanup_lock: Arc::default() })
     }
 
-    /// Writes a line, to a new file if the current one has no room for it.
+    /// Writes a line, to a new file if the current one has no space for it.
     ///
     /// # Errors
     /// The line cannot be written, or the file not be renamed.
@@ -129,7 +129,7 @@ pub fn append(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).mode(0o600).open(path)
 }
 
-/// Creates a file that is no more open than `original`.
+/// Creates a file whose permissions are no wider than those of `original`.
 fn create_like(path: &Path, original: &Path) -> io::Result<File> {
     let mode = fs::metadata(original)?.mode() & 0o666;
     OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(path)
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_file_is_put_aside_and_of_those_the_newest_are_kept() {
+    fn a_full_file_is_rotated_and_the_newest_files_are_kept() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("etcd.log");
         let rotation = Rotation { max_bytes: 10, max_age: None, max_files: Some(2), compress: true };

@@ -208,7 +208,7 @@ struct Logger {
 }
 
 impl Logger {
-    /// A line with the field `security` reports a security setting that is not in force. No log level hides it.
+    /// A line with the field `security` reports a security setting that is not in effect. No log level hides it.
     fn level_of(&self, metadata: &Metadata<'_>) -> Level {
         let level = *metadata.level();
         if metadata.fields().field("security").is_some() { level.min(self.level) } else { level }

@@ -1,8 +1,8 @@
 //! Keeps a log output that stalls from stalling the member: a pipe that nobody reads, a journal that is behind, a file on a
 //! disk that hangs. Threads that serve clients and members write to the log, too.
 //!
-//! Each output has a thread. Whoever logs may wait for it, so that a line is out before its effects are, but only for
-//! [`WRITE_TIMEOUT`], and then not again until the output has caught up.
+//! Each output has a thread. A thread that logs may wait for it, so that a line is written before its effects are
+//! visible, but only for [`WRITE_TIMEOUT`], and then not again until the output has caught up.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,11 +15,11 @@ const WRITE_TIMEOUT: Duration = Duration::from_millis(50);
 /// While this many bytes wait, further lines are dropped and counted.
 const MAX_BYTES: usize = 1 << 20;
 
-/// What an output is given.
+/// An item in the queue of an output.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Item {
     Line(Level, String),
-    /// So many lines are missing here.
+    /// This many lines were dropped at this position.
     Dropped(u64),
 }
 
@@ -44,7 +44,7 @@ enum Output {
     #[default]
     Idle,
     Writing,
-    /// Somebody has waited in vain.
+    /// A wait for this output has timed out, and it has not caught up since.
     Behind,
 }
 
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_output_that_stands_still_costs_lines_and_is_told_how_many() {
+    fn a_blocked_output_drops_lines_and_reports_their_number() {
         let written = Arc::new(Mutex::new(Vec::new()));
         let output = written.clone();
         let queue = LogQueue::start(move |item| output.lock().push(item)).expect("a thread");

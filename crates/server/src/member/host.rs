@@ -1,4 +1,4 @@
-//! What the edge reports of the member around it: settings, machine, certificates and connections.
+//! Information about the member that the API layer reports: settings, machine, certificates and connections.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::path::PathBuf;
@@ -41,13 +41,13 @@ pub struct Host {
     secrets: TlsConfigs,
     transport: Arc<Transport>,
     shadow: Option<Arc<Shadow>>,
-    /// The oldest first.
+    /// Recent samples of CPU throttling, oldest first.
     periods: Mutex<VecDeque<Periods>>,
     conditions: Conditions,
 }
 
 impl Host {
-    /// Also begins to follow the throttling, the ports and the membership, on the current runtime.
+    /// Also starts tasks on the current runtime that monitor CPU throttling, the ports and the membership.
     pub fn start(
         config: &Config,
         secrets: TlsConfigs,

@@ -218,9 +218,9 @@ async fn not_started(failure: Failure, pod: Option<&Pod>, signals: &mut Signals)
 /// How a running member has ended.
 struct Ended {
     outcome: Outcome,
-    /// The signal that asked for it.
+    /// The signal that requested the stop.
     signal: Option<SignalKind>,
-    /// Why its pod asked for it.
+    /// Why the StatefulSet mode requested a restart.
     restart: Option<Restart>,
 }
 
@@ -239,7 +239,8 @@ struct Parts {
     ended: oneshot::Receiver<Result<StopReason, DiskFailure>>,
 }
 
-/// Starts the node, the edge, and the peer port. The client ports are only served once the cluster knows this member.
+/// Starts the node, the API layer, and the peer port. The client ports are only served once the cluster knows this
+/// member.
 async fn start(
     config: &Config,
     storage: &Storage,
@@ -253,7 +254,7 @@ async fn start(
     let node_config = wiring::node_config(config, &identity);
     let mut started = dolmen_node::start(disk.clone(), &options, node_config, RealClock::mono())?;
     started.node.log_to(Arc::new(crate::logging::raft::RaftLog));
-    // Otherwise new threads would take over the used pages of the log's read buffers, and keep them for good.
+    // Otherwise new threads would take over the used pages of the log's read buffers, and keep them permanently.
     MEMORY.give_back();
     pod.as_deref().map_or(Ok(()), Pod::forget_nonce)?;
     let peer_client = secrets.peer_client.clone();
@@ -333,8 +334,8 @@ async fn start(
 }
 
 impl Parts {
-    /// Runs until the node ends, a signal arrives, or the pod has to start again. `serves` is called once clients may come,
-    /// which is after `joined`.
+    /// Runs until the node ends, a signal arrives, or the pod has to start again. `serves` is called once clients may
+    /// connect, which is after `joined`.
     async fn run(
         mut self,
         config: &Config,

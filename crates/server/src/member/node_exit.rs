@@ -23,10 +23,11 @@ pub fn watch(
     let (sender, receiver) = oneshot::channel();
     std::thread::Builder::new().name("wait".into()).spawn(move || {
         let outcome = running.wait_with(|| probe.has_files());
-        // Only a stop interrupts an allocation. What the store could not write is in the log.
+        // An allocation is only interrupted by a requested stop, so this is not a disk failure. The entries that the
+        // store could not write are in the raft log.
         let outcome = if probe.storage.was_interrupted() { Ok(StopReason::Asked) } else { outcome };
         if let Err(failure) = &outcome {
-            // Started first: the log may be on the same disk.
+            // The exit timer starts before logging, because the log file may be on the failed disk.
             let _no_thread = std::thread::Builder::new().name("exit".into()).spawn(|| {
                 std::thread::sleep(EXIT_TIMEOUT);
                 signal_hook::low_level::exit(EXIT_DISK.into());

@@ -1,4 +1,5 @@
-//! Answers requests on the peer port outside raft. etcd's paths are passed to the edge; Dolmen's own are answered here.
+//! Answers requests on the peer port outside raft. etcd's paths are passed to the API layer; Dolmen's own are answered
+//! here.
 
 use std::sync::Arc;
 
@@ -24,7 +25,8 @@ pub struct PeerPort {
     pub node: Handle,
     pub quota_protection: QuotaProtection,
     pub auth: Arc<PeerAuth>,
-    /// For calls back. Its connections belong to the transport's runtime, so it must not be shared with another.
+    /// For authentication callbacks. Its connections belong to the transport's runtime, so it must not be shared with
+    /// another.
     pub client: PeerClient,
     pub backups: Option<Arc<Backups>>,
     /// See [`MemberReport::restore_token`].

@@ -98,7 +98,7 @@ fn max_snapshot_bytes(quota: i64) -> u64 {
     }
 }
 
-/// The options of the edge: configuration, metrics, debug pages, and the connection to the leader.
+/// The options of the API layer: configuration, metrics, debug pages, and the connection to the leader.
 pub fn api_options(
     config: &Config,
     node: Handle,

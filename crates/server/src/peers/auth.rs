@@ -1,7 +1,7 @@
 //! Authentication of members on the peer port, for the paths that return keys and values.
 //!
-//! Reaching the port proves nothing, and neither does a certificate, because one authority often signs clients too.
-//! A member is whoever listens at a member's peer URL, so the server calls back:
+//! Reaching the port proves nothing, and neither does a certificate, because one authority often signs clients too. A
+//! member is the process that listens at a member's peer URL, so the server calls back:
 //!
 //! ```text
 //!   a ── GET /dolmen/v1/record     X-Dolmen-Proof: <id of a> <nonce> ──> b
@@ -25,9 +25,10 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 const PROOF: HeaderName = HeaderName::from_static("x-dolmen-proof");
-/// Time limit for a call back to one URL, and for the wait before it.
+/// Time limit for a callback to one URL, and for waiting until a callback may start.
 const CALLBACK_TIMEOUT: Duration = Duration::from_secs(2);
-/// Calls back that run at once, so that strangers cannot use this member to flood another. Further ones wait.
+/// Maximum number of concurrent callbacks, so that unauthenticated callers cannot use this member to flood another.
+/// Further callbacks wait.
 const MAX_CALLBACKS: usize = 4;
 
 /// Why a request is not accepted as a member's.
@@ -61,12 +62,12 @@ impl Drop for OpenRequest<'_> {
 }
 
 impl PeerAuth {
-    /// For the member `own`.
+    /// `own`: the id of this member.
     pub fn new(own: MemberId) -> Self {
         Self { own, open: Mutex::default(), callbacks: Semaphore::new(MAX_CALLBACKS) }
     }
 
-    /// Like [`PeerClient::get_own`], with a proof that this member asks.
+    /// Like [`PeerClient::get_own`], with a proof that the request comes from this member.
     ///
     /// # Errors
     /// There is no response, or the other member refuses.

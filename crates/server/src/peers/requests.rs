@@ -25,7 +25,7 @@ pub fn of(members: &Membership, own: MemberId) -> Vec<Other> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerReply {
     Said(Bytes),
-    /// It is a Go member, which does not have the path.
+    /// The member runs etcd, which does not serve this path.
     FromEtcd,
     Nothing,
 }

@@ -1,4 +1,4 @@
-//! Sends the edge's requests to other members, mostly those that only the leader can answer.
+//! Sends the API layer's requests to other members, mostly those that only the leader can answer.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -24,7 +24,7 @@ pub struct ToLeader {
 }
 
 impl ToLeader {
-    /// `runtimes`: the number of runtimes of the edge, each of which gets its own connection for renewals.
+    /// `runtimes`: the number of runtimes of the API layer, each of which gets its own connection for renewals.
     pub fn new(client: PeerClient, runtimes: usize) -> Self {
         Self { renewals: LeasePipes::new(client.clone(), runtimes), client }
     }

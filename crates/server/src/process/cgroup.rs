@@ -8,7 +8,7 @@ pub struct Periods {
 }
 
 impl Periods {
-    /// Those of the innermost group of this process that has a limit; none without a limit.
+    /// The counters of this process's innermost cgroup with a CPU limit; zero if there is no limit.
     pub fn now() -> Self {
         let mut groups = read_all("cpu", ["cpu.stat"; 2]).into_iter().filter_map(|text| Self::parse(&text));
         groups.find(|periods| periods.all > 0).unwrap_or_default()

@@ -5,7 +5,7 @@ use std::path::Path;
 /// The size of a file system, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Disk {
-    /// What an unprivileged process may still write.
+    /// The bytes available to an unprivileged process.
     pub free: u64,
     pub total: u64,
 }
@@ -31,7 +31,7 @@ pub fn file_system(dir: &Path) -> Option<String> {
     mounted_at(&String::from_utf8_lossy(&mounts), &dir.canonicalize().ok()?).map(str::to_owned)
 }
 
-/// The type of the innermost mount around `dir`, and among several on one folder, of the last.
+/// The type of the innermost mount that contains `dir`. Of several mounts on one directory, the last one counts.
 fn mounted_at<'m>(mounts: &'m str, dir: &Path) -> Option<&'m str> {
     let around = mounts.lines().filter_map(|line| {
         let mut fields = line.split(' ').skip(1);

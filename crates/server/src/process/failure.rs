@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn files_out_of_reach_are_not_called_damaged() {
+    fn inaccessible_files_are_not_reported_as_damaged() {
         let failure = Failure::from(store(io::Error::from_raw_os_error(13)));
         assert_eq!(failure.code, 1);
         assert_eq!(

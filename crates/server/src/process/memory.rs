@@ -2,8 +2,8 @@
 //!
 //! mimalloc keeps freed memory with the thread it came from, and returns it when that thread next asks for pages. After
 //! a burst that does not happen, and the read buffers of a start or of a thousand connections would stay with the
-//! process for good. Every long-lived thread therefore calls the [`Memory`] it was given when it is idle; this module
-//! implements it. The memory of short-lived threads is returned by whichever thread is next.
+//! process permanently. Every long-lived thread therefore calls the [`Memory`] it was given when it is idle; this
+//! module implements it. The memory of short-lived threads is returned by whichever thread is next.
 
 use std::alloc::{GlobalAlloc, Layout};
 
@@ -80,7 +80,7 @@ unsafe impl GlobalAlloc for Allocator {
 /// allocates more than needed for blocks above 1 KiB, and then also frees all neighbouring blocks more slowly.
 #[inline]
 const fn is_natural(layout: Layout) -> bool {
-    // `MI_MAX_ALIGN_SIZE`: the alignment that C requires for every block that has room for it.
+    // `MI_MAX_ALIGN_SIZE`: the alignment that C requires for every block that has space for it.
     layout.align() <= 16 && layout.align() <= layout.size()
 }
 

@@ -30,8 +30,8 @@ pub fn ignore_harmless_signals() {
     }
 }
 
-/// Makes a panic in any thread end the process, as it does in a release build. The builds that the tests run unwind, and
-/// would otherwise go on without the thread or task that panicked.
+/// Makes a panic in any thread end the process, as it does in a release build. The builds that the tests run unwind,
+/// and would otherwise continue without the thread or task that panicked.
 pub fn abort_on_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

@@ -1,4 +1,4 @@
-//! The disk that a member writes to: the real one, with its ballast.
+//! The real disk that a member writes to, with its ballast (a file that reserves space for when the disk is full).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -48,13 +48,15 @@ impl Storage {
         Self { disk, layout, shortage }
     }
 
-    /// Sets whether allocations wait for space once the ballast is gone. A start and a stop must end, so they do not.
+    /// Sets whether allocations wait for space once the ballast is gone. During startup and shutdown they do not wait,
+    /// because both must finish.
     pub fn set_waits_for_space(&self, waits: bool) {
         self.shortage.was_interrupted.store(false, Relaxed);
         self.shortage.waits.store(waits, Relaxed);
     }
 
-    /// Whether an allocation has failed since that call, because it was not allowed to wait.
+    /// Whether an allocation has failed since [`Self::set_waits_for_space`] was called, because it was not allowed to
+    /// wait.
     pub fn was_interrupted(&self) -> bool {
         self.shortage.was_interrupted.load(Relaxed)
     }

@@ -1,4 +1,4 @@
-//! What the service manager is told: the member's state, and whether a restart can help.
+//! Reports to systemd: the member's state, and whether a restart can help.
 
 use std::ffi::OsStr;
 use std::os::linux::net::SocketAddrExt;

@@ -10,7 +10,8 @@ use prost::Message;
 /// A stack frame: function name, file and line.
 pub type Frame = (String, String, i64);
 
-/// An optimised program knows some functions by their last name only. Their file says where that is.
+/// In an optimised binary, some functions have only an unqualified name. This derives the module path from the source
+/// file.
 pub fn full(name: &str, file: &str) -> String {
     if name.contains("::") || name.starts_with("0x") {
         return plain(name);
@@ -232,7 +233,7 @@ pub struct Function {
 }
 
 #[test]
-fn names_say_whose_method_it_is() {
+fn method_names_include_their_type() {
     for (name, shown) in [
         ("main", "main"),
         ("<alloc::vec::Vec<T> as core::clone::Clone>::clone", "alloc::vec::Vec<T>::clone"),

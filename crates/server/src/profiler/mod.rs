@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn threads_tell_where_they_are() {
+    fn the_thread_dump_shows_stacks() {
         let (keep, wait) = std::sync::mpsc::channel::<()>();
         let idle =
             std::thread::Builder::new().name("idle".into()).spawn(move || lies_in_wait(&wait)).expect("a thread");

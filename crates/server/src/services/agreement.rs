@@ -4,8 +4,8 @@
 //! members have reached as well: this is cheap and covers leases and members, but only works between Dolmen members
 //! whose hashes began at the same index. Second, the revision at such an index, which finds members that apply the same
 //! entries to different data. Third, `HashKV`, at the same revision and compact revision: this covers stored keys and
-//! works with every member, including Go members, but reads the whole index, so it may take at most a hundredth of the
-//! time, except to confirm a difference.
+//! works with every member, including etcd members, but reads the whole index, so it may take at most a hundredth of
+//! the time, except to confirm a difference.
 //!
 //! Members of another timeline refuse these requests, so they are never compared: see [`super::timeline`].
 //!
@@ -16,7 +16,7 @@
 //!   there is no majority                 all members report CORRUPT
 //! ```
 //!
-//! A majority is one of the voters. Learners are compared, but do not count.
+//! Majorities are counted among the voters. Learners are compared, but do not count.
 //!
 //! This service writes nothing: no log entry, no cluster alarm, and it does not replace any member's data.
 
@@ -36,7 +36,7 @@ use crate::peers::requests::PeerReply;
 
 /// Pause between two comparisons.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// `HashKV` may take one part in this many of this member's time, including the hashes that the others ask it for.
+/// `HashKV` may use at most 1/`HASH_SHARE` of this member's time, including the hashes that other members request.
 const HASH_SHARE: u32 = 100;
 
 /// Compares states until the member stops.
@@ -175,7 +175,7 @@ impl Hashes {
         let theirs: Vec<_> = answers.into_iter().filter_map(|(id, answer)| Some((id, answer.ok()?))).collect();
         let outcome = agreement::compare_hashes(&services.node, &own, &theirs)?;
         if outcome.differs() && !self.differed {
-            // The pause is minutes for a large store, in which a member that is wrong would go on serving.
+            // The pause is minutes for a large store, in which a member that is wrong would continue serving.
             self.due = now;
         }
         self.differed = outcome.differs();
@@ -190,7 +190,8 @@ async fn hash(services: &Services, revision: i64) -> (Option<HashKv>, Duration) 
     let (_turn, reader) = (services.heavy_turn().await, services.node.reader());
     let begin = Instant::now();
     let (sender, receiver) = oneshot::channel();
-    // A thread of the runtime's pool could not get its priority back. Without a thread, this round has no result.
+    // Uses a new thread, because a thread of the runtime's pool could not restore its priority after lowering it. If no
+    // thread can be started, this round has no result.
     let _started = std::thread::Builder::new().name("compare".into()).spawn(move || {
         dolmen_env::lower_priority();
         let _receiver_gone = sender.send(reader.hash_kv(revision));

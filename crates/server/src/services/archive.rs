@@ -5,7 +5,7 @@
 //! writes. Each reads revisions from its store, including compacted ones, and continues where the repository ends,
 //! whichever member wrote that. Two members archiving at the same time do no harm: duplicates count once.
 //!
-//! Clients are not affected. While a repository is out of reach the lag grows (`dolmen_archive_lag_seconds`), and what
+//! Clients are not affected. While a repository is unreachable the lag grows (`dolmen_archive_lag_seconds`), and what
 //! is missing is written later if the store still has it (`--history-keep`). Otherwise a new base is made and the
 //! archive continues from there: the revisions in between cannot be restored, which is reported as an error.
 
@@ -22,13 +22,13 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::backup::{Backups, Pinned, RepositoryWorker, WorkerError, on_normal_thread};
 
-/// Number of turns after which a member that does not lead checks whether another one archives.
+/// A follower checks whether another member archives to the directory once in this many rounds.
 const OWNER_CHECK_ROUNDS: u64 = 6;
-/// How often a member that does not lead checks whether it has begun to.
+/// How often a follower checks whether it has become the leader.
 const LEADER_POLL: Duration = Duration::from_millis(100);
 /// How long a member that stops waits for its last revisions to be archived.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
-/// How much of that it waits for a quorum to confirm that it is up to date.
+/// The part of [`FLUSH_TIMEOUT`] spent waiting for a quorum to confirm that this member is up to date.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a member that does not archive waits to learn where the archive ends.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
@@ -56,7 +56,7 @@ struct State {
     /// What the current writer has archived.
     checkpoint: Option<Checkpoint>,
     revision: i64,
-    /// Where the archive ended when this member last looked without writing it.
+    /// The last archived revision that this member saw while it was not archiving itself.
     found: i64,
     written_bytes: u64,
     failures: u64,
@@ -73,7 +73,8 @@ pub fn start(backups: &Backups) {
     }
 }
 
-/// Archives what this member has applied, before it stops. Followers do so, too, unless the leader is known to.
+/// Archives what this member has applied, before it stops. Followers do so, too, unless the leader is known to be
+/// archiving.
 pub async fn flush(backups: &Backups) {
     let flush = async |worker: Arc<RepositoryWorker>| {
         let asked = worker.clone();
@@ -84,12 +85,13 @@ pub async fn flush(backups: &Backups) {
             Ok(Err(_)) | Err(_) => worker.pinned_as_applied().await?,
         };
         on_normal_thread(move || {
-            // While the keys are being changed, a member with the old ones must not write after one with the new.
+            // During a rotation of encryption keys, a member with the old keys must not write after a member with the
+            // new ones.
             if known.as_ref().is_some_and(|known| worker.repository().is_ok_and(|it| !it.has_same_recipients(known))) {
                 return Err(WorkerError::OtherRecipients);
             }
             let flushed = match worker.archive(&pinned, known.as_ref(), true) {
-                // For example after a purge.
+                // A new base backup is needed, for example after a purge.
                 Err(Error::NeedsBase { .. }) => worker.write_if_ahead(&pinned),
                 archived => archived,
             };
@@ -116,8 +118,8 @@ pub async fn flush(backups: &Backups) {
     }
 }
 
-/// The revision up to which every repository has what this cluster committed; `i64::MAX` without an archive. For a repository
-/// that is out of reach, what was last known counts.
+/// The revision up to which every repository has what this cluster committed; `i64::MAX` without an archive. For a
+/// repository that is unreachable, what was last known counts.
 pub async fn archived(backups: &Backups) -> i64 {
     let mut lowest = i64::MAX;
     for worker in backups.workers.iter().filter(|_| !backups.rpo.is_zero()) {
@@ -147,13 +149,14 @@ pub async fn archived(backups: &Backups) -> i64 {
 }
 
 async fn run_worker(worker: Arc<RepositoryWorker>, rpo: Duration) {
-    // The rest of the time is for writing, and for an election if the leader fails just before its turn.
+    // The remaining third of the RPO is for writing, and for an election if the leader fails just before its next
+    // round.
     let wait = rpo * 2 / 3;
     let is_folder = dolmen_backup::folder(worker.url()).is_some();
     // Whether the folder belongs to this member as far as known, and the revision at the last check.
     let (mut own, mut seen, mut leads) = (false, None, false);
     for turn in 0u64.. {
-        // A new leader begins at once: its predecessor's last turn may be long ago.
+        // A new leader archives immediately, because the previous leader's last round may have been long ago.
         let has_failed = worker.archiving.report().is_some_and(|archive| !archive.error.is_empty());
         let until = Instant::now() + if has_failed { wait.min(RETRY_INTERVAL) } else { wait };
         while Instant::now() < until && (leads || !worker.node.leads_backups()) {
@@ -165,7 +168,7 @@ async fn run_worker(worker: Arc<RepositoryWorker>, rpo: Duration) {
             own = is_folder;
         } else if is_folder && turn.is_multiple_of(OWNER_CHECK_ROUNDS) {
             let (asked, before) = (worker.clone(), seen.replace(worker.node.revision()));
-            // If the repository is out of reach, the last result remains valid.
+            // If the repository is unreachable, the last result remains valid.
             own = on_normal_thread(move || asked.is_only_archiver(before)).await.unwrap_or(own);
         }
         if !own && !leads {
@@ -181,7 +184,8 @@ async fn run_worker(worker: Arc<RepositoryWorker>, rpo: Duration) {
 /// Writes new revisions, or makes a base if the archive cannot continue otherwise.
 async fn archive_round(worker: &Arc<RepositoryWorker>) -> Result<(), WorkerError> {
     let begun = Instant::now();
-    // Asked before the repository is read: a first base that is finished after that is not missing.
+    // Checked before the repository is read, so that a first base backup that finishes later is not reported as
+    // missing.
     let is_early = worker.awaits_first_base();
     let asked = worker.clone();
     let pinned = async {
@@ -225,7 +229,7 @@ impl RepositoryWorker {
         if ask {
             state.asked = Some(begun);
         }
-        // A shadow reports by itself what it has missed.
+        // A shadow reports its own gaps, so they are not reported again here.
         let is_expected = ask && self.node.reader().missed().last().is_some_and(|gap| gap.before > state.revision);
         drop(state);
         if !is_expected {
@@ -272,8 +276,8 @@ impl RepositoryWorker {
         held
     }
 
-    /// Reports that archived revisions cannot be reached. The next turn continues at the current end of the repository, and
-    /// writes what was lost as far as the store still has it.
+    /// Reports that archived revisions cannot be reached. The next round continues at the current end of the
+    /// repository, and writes what was lost as far as the store still has it.
     pub(super) fn archive_again(&self, lost: &Checkpoint) {
         let what = format!("changes up to revision {} were archived, and cannot be reached any more", lost.revision);
         self.report_archive_failure(&Error::Damaged { object: "the archive".into(), what }.into());
@@ -335,7 +339,7 @@ impl Archiving {
         }
     }
 
-    /// Forces a new look at where the repository ends before the next write. Waits for a write in progress.
+    /// Makes the next write read the end of the archive from the repository again. Waits for a write in progress.
     pub(super) fn reset_writer(&self) {
         self.archive.lock().take();
         self.state.lock().checkpoint = None;
@@ -394,7 +398,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_archives_no_more_does_not_wait_for_a_repository_that_hangs() {
+    fn deactivating_does_not_wait_for_a_hung_repository() {
         let archiving = Archiving::default();
         let at_work = archiving.archive.lock();
         let (sender, receiver) = mpsc::channel();

@@ -12,7 +12,8 @@ use super::Services;
 use super::history_backfill::ask;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause between requests for the same authors doubles up to this. After an upgrade or a restore, nobody has them.
+/// The pause between requests for the same authors doubles up to this. After an upgrade or a restore, no member has
+/// them.
 const MAX_PAUSE: Duration = Duration::from_secs(600);
 
 /// Copies missing authors until the member stops.

@@ -47,8 +47,8 @@ pub fn families(secrets: TlsConfigs) -> ExtraMetrics {
     })
 }
 
-/// For each file of certificates in use, the one that decides when it expires: the first to expire of a chain, and the last
-/// of the trusted CAs. Reads the files.
+/// For each file of certificates in use, the certificate that decides when it expires: the first to expire of a chain,
+/// and the last of the trusted CAs. Reads the files.
 pub fn loaded(config: &Config, secrets: &TlsConfigs) -> Vec<LoadedCertificate> {
     let mut loaded = Vec::new();
     for (side, expiry) in secrets.expiries() {

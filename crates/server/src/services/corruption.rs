@@ -1,9 +1,9 @@
 //! etcd's own checks for members with different keys, as enabled by its flags: at the start (gate
 //! `InitialCorruptCheck`), periodically (`--corrupt-check-time`), and after compactions (gate `CompactHashCheck`).
 //!
-//! The last two run on the leader. If the cluster has a Go member, the alarm CORRUPT is raised for members that differ,
-//! which stops all writes. With only Dolmen members there is no alarm: a member that is outvoted stops by itself, and
-//! the others continue ([`super::agreement`]).
+//! The last two run on the leader. If the cluster has an etcd member, the alarm CORRUPT is raised for members that
+//! differ, which stops all writes. With only Dolmen members there is no alarm: a member that is outvoted stops by
+//! itself, and the others continue ([`super::agreement`]).
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

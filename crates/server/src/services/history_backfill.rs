@@ -65,11 +65,13 @@ pub async fn run(services: Services, limit: u64, copying: Arc<Mutex<()>>) {
     loop {
         sleep(POLL_INTERVAL).await;
         let floor = services.node.reader().history_floor();
-        // Nothing is older than revision 1, and whoever has lived through it knows the time.
+        // There is no history before revision 1, and a member that applied its oldest revision itself knows that
+        // revision's time.
         if floor <= 1 || services.node.times().reach(floor) || services.node.history_room() == 0 {
             continue;
         }
-        // Objects were found routine by the versions that were here, which earlier ones must not contradict.
+        // Objects were classified as routine from the versions in this store. Copying earlier versions could contradict
+        // that classification.
         if services.node.reader().sizes().routine_to > floor {
             continue;
         }
@@ -252,10 +254,11 @@ pub async fn page(node: Handle, HistoryQuery { from, to }: HistoryQuery) -> Opti
         let times = node.times().between(from.main, if next.main > 0 { next.main } else { i64::MAX });
         let page = PastPage {
             compact_revision: found.compact_revision,
-            // Members that do not know of thinning read only this field, and take the complete part.
+            // Releases without history thinning read only this field, so they copy only the complete part of the
+            // history.
             floor: found.complete_floor,
             thinned_from: if found.floor < found.complete_floor { found.floor.max(found.routine_to) } else { 0 },
-            // Likewise, those that would not miss routine objects take the part that has them.
+            // Likewise, releases that cannot detect dropped routine objects copy only the part that still has them.
             routine_from: if found.floor < found.routine_to { found.floor } else { 0 },
             records: found.records.into_iter().map(record).collect(),
             next_main: next.main,

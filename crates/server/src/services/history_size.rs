@@ -1,10 +1,10 @@
 //! Keeps the history within `--history-max-bytes`: drops routine objects, then thins out the keys that change most, and only
 //! then drops the oldest.
 //!
-//! Nothing goes while the history fits, or will once it is compressed. When a compaction takes it over the limit, its records
-//! are on the disk already, so waiting for that and for a round costs little more space. A round reads the heads of all
-//! records, and frees at least an eighth of the limit so that it is rare. Only a disk that is nearly full makes the store drop
-//! history without waiting for one.
+//! Nothing is dropped while the history fits, or will once it is compressed. When a compaction takes it over the limit,
+//! its records are on the disk already, so waiting for that and for a round costs little more space. A round reads the
+//! heads of all records, and frees at least an eighth of the limit so that it is rare. Only a disk that is nearly full
+//! makes the store drop history without waiting for one.
 
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -64,7 +64,7 @@ fn size(node: &Handle) -> u64 {
     node.reader().sizes().history_bytes
 }
 
-/// As much of the configured limit as the disk has room for.
+/// As much of the configured limit as the disk has space for.
 fn room(node: &Handle, limit: u64) -> u64 {
     (u128::from(limit) * u128::from(node.history_room().min(1000)) / 1000) as u64
 }

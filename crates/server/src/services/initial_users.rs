@@ -26,7 +26,7 @@ pub async fn enable(services: &Services, users: &[User], bcrypt_cost: u32) {
     while !users.is_empty() && !services.node.is_auth_enabled() {
         match attempt(services, users, bcrypt_cost).await {
             Ok(()) => tracing::info!(users = users.len(), "enabled authentication, as --initial-users asks"),
-            // Another member was quicker.
+            // Another member has enabled authentication first.
             Err(_) if services.node.is_auth_enabled() => {}
             Err(error) => {
                 tracing::warn!(error, "cannot enable authentication yet; clients are not served until then");
@@ -48,7 +48,8 @@ async fn attempt(services: &Services, users: &[User], bcrypt_cost: u32) -> Resul
     editor.propose(InternalRaftRequest { auth_enable: Some(AuthEnableRequest {}), ..Default::default() }).await
 }
 
-/// Changes users. Members may do so together, so what another one has added in the meantime is no error.
+/// Changes users. Several members may do so concurrently, so it is not an error if another one has already made the
+/// change.
 pub(super) struct Editor<'a> {
     pub services: &'a Services,
     pub bcrypt_cost: u32,

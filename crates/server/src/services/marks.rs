@@ -1,4 +1,4 @@
-//! Logs the marks at which raft's log is cut, with etcd's message for snapshots.
+//! Logs the indexes at which the raft log is truncated (marks), with etcd's message for snapshots.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
-//! Tells members that wait for their first start what this one knows of them.
+//! Sends this member's view of the cluster to members that are waiting for their first start.
 //!
-//! Such a member asks by itself (`crate::startup`). But there are networks, and certificates, with which the others reach
-//! it and it does not reach them: then it hears the same here.
+//! Such a member normally requests this itself (`crate::startup`). But with some networks and certificates, the others
+//! can connect to it while it cannot connect to them. It then receives the same information from this service.
 
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ use crate::peers::requests::Other;
 
 /// How often members that are not connected are asked whether they wait.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// For a quorum to confirm what is told.
+/// Time limit for a quorum to confirm the information that is sent.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Looks for them for as long as the member runs.
+/// Checks for waiting members until this member stops.
 pub async fn run(services: Services) {
     loop {
         tokio::time::sleep(INTERVAL).await;
@@ -38,7 +38,7 @@ pub async fn run(services: Services) {
 }
 
 async fn notify(services: &Services, waiting: Vec<(&Other, String)>) {
-    // After they have said that they wait: so what is told is no older than their question.
+    // The read index follows their report that they are waiting, so the information sent is no older than that report.
     let confirmed = matches!(tokio::time::timeout(CONFIRM_TIMEOUT, services.read_index()).await, Ok(Ok(())));
     let (status, members) = (services.node.status(), services.node.members());
     let Some(own) = members.members.get(&status.member_id) else { return };

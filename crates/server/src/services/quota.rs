@@ -1,4 +1,5 @@
-//! `--quota-protection`: scans a nearly full store, compacts it early, and tells the edge which keys are restricted.
+//! `--quota-protection`: scans a nearly full store, compacts it early, and tells the API layer which keys are
+//! restricted.
 //!
 //! This module observes and acts; [`dolmen_api::reserve`] decides.
 

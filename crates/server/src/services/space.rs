@@ -1,4 +1,4 @@
-//! Raises and lifts this member's alarm NOSPACE, which has two causes:
+//! Raises and clears this member's alarm NOSPACE, which has two causes:
 //!
 //! * The **quota** is on live bytes, which deleting and compacting bring down at once. What reaches it raises the alarm,
 //!   and below 95 % the member lifts it again (`--auto-disarm`). The leader does so for members that are
@@ -26,7 +26,7 @@ use crate::config::Config;
 /// Interval between checks.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long there has to be room under the quota before an alarm is lifted. A single large write may have raised it.
+/// How long usage must stay below the quota before an alarm is cleared. A single large write may have raised it.
 const CLEAR_DELAY: Duration = Duration::from_secs(10);
 
 /// The limits that apply to a member.
@@ -111,7 +111,7 @@ struct AlarmMonitor {
     is_exhausted: bool,
     /// Whether this member's alarm is raised, by this member or an operator.
     raised: bool,
-    /// Since when an alarm could have been lifted.
+    /// Since when there has been enough space to clear an alarm.
     room_since: Option<Instant>,
     growth: Growth,
 }
@@ -172,12 +172,14 @@ impl AlarmMonitor {
         }
     }
 
-    /// Clears this member's alarm once it has had room for a while. A leader also clears those of members that store no
-    /// entries, which raise them again if they return without room, and at once those of former members.
+    /// Clears this member's alarm once it has had enough space for a while. A leader also clears the alarms of members
+    /// that are not storing entries; they raise them again if they return without space. It clears the alarms of
+    /// removed members immediately.
     async fn clear_alarms(&mut self) {
         let node = &self.services.node;
         let (own, leads) = (node.status().member_id, node.status().is_leader());
-        // The order matters: a member in the later list includes everyone who could have raised one of these alarms.
+        // Alarms are read before members, so that the member list includes every member that could have raised one of
+        // them.
         let (alarms, members) = (node.alarms(), node.members());
         let (present, former): (Vec<_>, Vec<_>) =
             without_space(&alarms).partition(|id| *id == own || members.members.contains_key(id));
@@ -247,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn an_alarm_goes_below_95_percent_of_the_quota() {
+    fn an_alarm_is_cleared_below_95_percent_of_the_quota() {
         let limits = |quota| Limits { quota, auto_disarm: true };
         let judge = |live| (limits(Some(1000)).exceeded(live, false), limits(Some(1000)).kept(live, false));
         assert_eq!(

@@ -44,7 +44,7 @@ const SUPERSEDED_REMEDY: &str = "save what was written here since the rescue wit
      add it to the rescued cluster with an empty data directory. To keep this side instead, stop the rescued cluster and restart \
      this member";
 
-/// What a member has, for the operator.
+/// Describes a member's timeline, revision and key count for the operator.
 fn summary(report: &TimelineReport) -> String {
     let timeline = report.timeline.as_ref().map_or("no timeline".to_owned(), |timeline| {
         let Timeline { id, origin, time, revision, .. } = timeline;
@@ -79,7 +79,7 @@ async fn found(services: &Services, id: TimelineId, revision: Option<i64>) {
             let timeline = Timeline { revision, ..Timeline::new(id, origin, RealClock::unix_millis(), None) };
             commit(services, &timeline, term).await;
         }
-        // Under a leader that runs etcd, this lasts.
+        // Backs off, because this wait does not end while the leader runs etcd.
         sleep((begin.elapsed() / 200).clamp(FOUNDING_POLL, INTERVAL)).await;
     }
 }
@@ -148,7 +148,7 @@ async fn reports(services: &Services) -> Reports {
     Reports::new(&services.node, answers.into_iter().map(|(id, word)| (id, word.decode())).collect())
 }
 
-/// Stops serving keys, and keeps saying why.
+/// Stops serving keys, and logs the reason periodically.
 async fn fence(node: &Handle, conflict: String) {
     node.set_timeline_conflicts(vec![conflict.clone()]);
     node.set_agreement(Agreement::Superseded);

@@ -1,7 +1,7 @@
 //! Exports the spans of traced calls to an OpenTelemetry collector: OTLP over gRPC, without TLS, as in etcd.
 //!
-//! The edge decides which calls are traced and queues their spans ([`Tracer`]). They are sent in batches; spans that
-//! the collector does not accept in time are dropped and counted, never sent again.
+//! The API layer decides which calls are traced and queues their spans ([`Tracer`]). They are sent in batches; spans
+//! that the collector does not accept in time are dropped and counted, never sent again.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};

@@ -19,7 +19,7 @@ use crate::config::users::{self, Folder, User};
 
 /// Pause between two reads of the folder.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// How long a follower leaves a difference to the leader, whose kubelet may update the files later.
+/// How long a follower waits for the leader to apply a difference. The leader's kubelet may update the files later.
 const SYNC_GRACE: Duration = Duration::from_secs(120);
 
 /// How a user of the cluster differs from its files.
@@ -107,12 +107,12 @@ struct UserSync {
     services: Services,
     dir: String,
     applies: bool,
-    /// Of bcrypt.
+    /// The bcrypt cost.
     cost: u32,
     /// The files and the auth revision for which `found` holds.
     compared: Option<(Vec<User>, u64)>,
     found: Vec<(User, Difference)>,
-    /// Those of the last read of the folder.
+    /// The warnings from the last read of the folder.
     warnings: Vec<String>,
 }
 
@@ -136,7 +136,7 @@ impl UserSync {
         }
     }
 
-    /// Returns what is not in effect.
+    /// Returns the settings in the files that are not in effect.
     async fn round(&mut self) -> Result<Vec<String>, String> {
         self.compare().await?;
         if self.applies && self.services.node.status().is_leader() && !self.found.is_empty() {

@@ -152,7 +152,7 @@ impl Shadow {
         self.is_joining.store(false, Relaxed);
     }
 
-    /// Returns once the shadow is no voter. Its node must keep running, because the removal may need its vote.
+    /// Returns once the shadow is no longer a voter. Its node must keep running, because the removal may need its vote.
     pub async fn leave_if_promoted(&self, node: &Handle) {
         while let Err(error) = self.remove_voter(node.status().member_id).await {
             if !is_voter(node) && !self.report.lock().promoted {
@@ -183,7 +183,7 @@ impl Shadow {
         membership::remove(&etcd, id.get()).await
     }
 
-    /// Removes a shadow that has not finished joining, and its data. Returns whether it had not.
+    /// Removes a shadow that has not finished joining, and its data. Returns whether the join was unfinished.
     pub async fn abandon(&self, layout: &Layout) -> bool {
         if !self.is_joining.load(Relaxed) {
             return false;
@@ -201,7 +201,7 @@ impl Shadow {
             return true;
         }
         tracing::warn!("the shadow did not finish joining, and is not in the member list");
-        // Its data keeps a promoted shadow from joining again when it is restarted.
+        // A promoted shadow keeps its data, which prevents it from joining again when it is restarted.
         if layout.member.exists()
             && !self.report.lock().promoted
             && let Err(error) = RealDisk.remove_dir_all(&layout.member)

@@ -22,7 +22,8 @@ use tokio::sync::OnceCell;
 use crate::config::Config;
 use crate::config::shadow::{REPORT_FILE, Settings};
 
-/// How long a confirmed read vouches for relayed writes. The shadow makes one every 400 ms.
+/// How long after a confirmed read the shadow counts as up to date for relayed writes. It makes such a read every 400
+/// ms.
 const RECENT: Duration = Duration::from_secs(1);
 
 /// The state that the parts of a shadow share.
@@ -30,11 +31,13 @@ pub struct Shadow {
     settings: Settings,
     dir: PathBuf,
     report: Mutex<ShadowReport>,
-    /// For a learner's relayed calls.
+    /// The client through which a learner shadow relays calls to etcd.
     relay: OnceCell<Client>,
-    /// For a client's: the endpoint that it follows, with its password or token, and without.
+    /// The clients through which a client shadow relays calls to the endpoint that it follows: one with its password or
+    /// token, and one without.
     followed: Mutex<Option<[Client; 2]>>,
-    /// Whether a client shadow has last seen authentication off. It must not lend its login if that is outdated.
+    /// Whether authentication was off when a client shadow last checked. If that is outdated, callers must not get the
+    /// rights of the shadow's login.
     admits_anyone: AtomicBool,
     /// Whether etcd may list this shadow although it has not finished joining.
     is_joining: AtomicBool,
@@ -47,7 +50,7 @@ pub struct Shadow {
 }
 
 impl Shadow {
-    /// `None` for any other member.
+    /// `None` if this member is not a shadow.
     ///
     /// # Errors
     /// The data directory is a shadow's and this member is none, or the reverse.

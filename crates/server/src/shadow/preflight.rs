@@ -99,7 +99,8 @@ async fn check_manager(etcd: &Client) -> Result<(), String> {
     Ok(())
 }
 
-/// An endpoint that serves only gRPC cannot tell. The shadow then logs v2 data when it arrives.
+/// Checks for v2 data, which is impossible at an endpoint that serves only gRPC. The shadow then logs v2 data when it
+/// arrives.
 async fn check_v2(shadow: &Shadow, endpoint: &str) -> Result<(), String> {
     let probe = v2::probe(endpoint, shadow.settings.etcd.tls.as_ref());
     match tokio::time::timeout(shadow.settings.call_timeout, probe).await {
@@ -112,7 +113,8 @@ async fn check_v2(shadow: &Shadow, endpoint: &str) -> Result<(), String> {
     }
 }
 
-/// Raft forwards the proposals that reach the peer port, so whoever can connect to it has the rights of the peer certificate.
+/// Raft forwards the proposals that reach the peer port, so anyone who can connect to it has the rights of the peer
+/// certificate.
 fn check_peer_port(config: &Config, others: &[pb::Member]) -> Result<(), String> {
     let tls = &config.peer_tls;
     let etcd_has_tls = others.iter().flat_map(|member| &member.peer_ur_ls).all(|url| url.starts_with("https://"));

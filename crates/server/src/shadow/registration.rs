@@ -8,7 +8,7 @@ use dolmen_types::url::{Scheme, Url};
 use crate::config::Config;
 use crate::ports::Ports;
 
-/// The shadow runs anyway, as in a container without a writable directory.
+/// A failed registration is only a warning: the shadow must also run in a container without a writable directory.
 fn warn(error: impl std::fmt::Display) {
     tracing::warn!(%error, "commands will not find this shadow; give them its client URL as --endpoints");
 }
@@ -27,7 +27,7 @@ pub fn listen(config: &Config, ports: &mut Ports) -> Option<Registration> {
     Some(registration)
 }
 
-/// Writes the record.
+/// Writes the registration record by which commands find this shadow.
 pub fn publish(registration: Option<&mut Registration>, config: &Config, cluster_id: u64) {
     let Some((registration, settings)) = registration.zip(config.shadow.as_ref()) else { return };
     let tls = settings.etcd.tls.clone().unwrap_or_default();
@@ -44,7 +44,7 @@ pub fn publish(registration: Option<&mut Registration>, config: &Config, cluster
     registration.publish(record).unwrap_or_else(warn);
 }
 
-/// All users can read the record.
+/// Removes credentials, because all local users can read the record.
 fn without_login(endpoint: &str) -> String {
     match endpoint.split_once("://").zip(endpoint.rsplit_once('@')) {
         Some(((scheme, _), (_, address))) => format!("{scheme}://{address}"),

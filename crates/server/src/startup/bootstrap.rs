@@ -121,7 +121,7 @@ pub async fn identify(
         return Ok(Identity {
             member_id: own.member_id,
             cluster_id: own.cluster_id,
-            // The marker suffices; `Alone` also records that the flag is set.
+            // The rescue marker alone is enough. `Alone` additionally records that `--force-new-cluster` is set.
             bootstrap: if config.force_new_cluster { Bootstrap::Alone } else { Bootstrap::Join },
             peers: Vec::new(),
             initialized: true,
@@ -233,7 +233,7 @@ pub(super) fn newcomer(id: MemberId, cluster_id: u64, founders: &[Member], revis
     Newcomer { id, cluster_id, revision, peer_urls: peer_urls.unwrap_or_default(), founders }
 }
 
-/// Founds a cluster, or joins late as one of its founders.
+/// Bootstraps a new cluster, or joins it late as one of its initial members (founders).
 async fn found(config: &Config, lobby: &Lobby, client: &PeerClient) -> Result<Identity, Failure> {
     let members = founders(config);
     let ids: Vec<MemberId> = members.iter().map(|member| member.id).collect();

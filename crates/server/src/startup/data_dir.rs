@@ -8,7 +8,7 @@ use dolmen_env::Disk;
 use crate::config::{shadow, statefulset};
 use crate::process::failure::Failure;
 
-/// What a member keeps in it: its data, certificates it has generated, and its files as a pod or shadow.
+/// The expected entries of a data directory: its data, certificates it has generated, and its files as a pod or shadow.
 const OWN: [&str; 6] =
     ["member", "fixtures", statefulset::FOLDER, shadow::REPORT_FILE, shadow::CLIENT_FILE, shadow::EARLIER_FOLDER];
 
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn others_who_may_read_are_named_as_etcd_names_them() {
+    fn open_permissions_give_etcds_warning() {
         let dir = Path::new("/d");
         assert_eq!(open_to_others(dir, 0o040_700), None);
         assert_eq!(
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn files_of_others_are_told_from_our_own() {
+    fn unrelated_files_are_detected() {
         let names = ["member", "member.etcd", "lost+found", "fixtures", "a"].map(str::to_owned).to_vec();
         assert_eq!(foreign(names), ["a", "lost+found"]);
     }

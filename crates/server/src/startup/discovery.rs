@@ -260,7 +260,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_is_this_member_by_its_address() {
+    fn a_member_finds_its_srv_record_by_address() {
         let record = |port| Record { scheme: "http", target: "localhost.".into(), port, priority: 0, weight: 0 };
         let members = |own: &str, scheme| {
             members_of(

@@ -33,7 +33,7 @@ pub async fn check(
         let runs = |found: &Result<Answer, NoAnswer>| match found {
             Ok(Answer::Running(roster)) => roster.confirmed || roster.cluster_id == own.cluster_id,
             Ok(Answer::Newcomer { .. }) => false,
-            // Until it answers, it may turn out to have no data.
+            // A member that is still starting may turn out to have no data, so it only counts in the last round.
             Err(error) => is_last && *error == NoAnswer::Starting,
         };
         let running: Vec<&Member> =

@@ -13,8 +13,8 @@ use crate::process::systemd;
 const ETCD_HOME: &str = "/var/lib/etcd";
 const ETCD_PORT: u16 = 2379;
 
-/// Refuses to found a cluster right above a member's data. Dolmen's unit also refuses on etcd's port while this machine
-/// has etcd's data, unless it was given a data directory.
+/// Refuses to create a cluster in the parent directory of an existing data directory. Dolmen's unit also refuses on
+/// etcd's port while this machine has etcd's data, unless it was given a data directory.
 ///
 /// # Errors
 /// The place of that data, and the choices.
@@ -40,7 +40,8 @@ pub fn check_founding(config: &Config) -> Result<(), Failure> {
     )))
 }
 
-/// The failure to open the ports. A member that has never run must not wait for a port until its holder restarts.
+/// The failure to open the ports. A member that has never run must not keep retrying: it would take the port as soon as
+/// the process that holds it restarts.
 pub fn cannot_listen(text: String, layout: &Layout) -> Failure {
     let is_final = text.contains("address already in use") && !layout.store().exists();
     let failure = Failure::of_ports(text);

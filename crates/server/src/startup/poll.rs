@@ -17,7 +17,8 @@ use super::messages::{describe, refused};
 use crate::config::Config;
 use crate::process::failure::Failure;
 
-/// Tells this process from earlier ones of the same member: who has lost its data is a first start again.
+/// A random id that distinguishes this process from earlier ones of the same member. A member that has lost its data
+/// goes through a first start again.
 static START: LazyLock<String> = LazyLock::new(|| hex_id(RandomState::new().hash_one(std::process::id())));
 
 /// What the first start of this process waits for.
@@ -61,14 +62,14 @@ impl PolledMember {
     }
 }
 
-/// A founder that asks: it tells who it is, and hears what others tell.
+/// The state of an initial member while it polls: it sends its own report, and receives those of the others.
 pub struct Founding<'a> {
     pub own: &'a Newcomer,
     pub report: Arc<str>,
     pub lobby: &'a Lobby,
 }
 
-/// Asks the others, again and again, until there is a verdict.
+/// Polls the other members until their answers allow a decision.
 pub async fn ask<T>(
     config: &Config,
     client: &PeerClient,
@@ -136,8 +137,9 @@ pub fn given(found: &[Result<Answer, NoAnswer>]) -> Vec<Answer> {
     found.iter().filter_map(|found| found.clone().ok()).collect()
 }
 
-/// Takes what a member has said here of itself for the answer that could not be had of it: connections may be possible in
-/// one direction only. Both say how things stood at some time since this process began, and it has held nothing since then.
+/// For each member that could not be reached, uses the report that it has sent to this one instead: connections may
+/// work in one direction only. Reports and answers are equally valid, because both describe a state since this process
+/// started, and this member has had no data since then.
 fn with_received_reports(
     asked: &[PolledMember],
     found: Vec<Result<Answer, NoAnswer>>,
@@ -156,14 +158,15 @@ fn answer_in(report: &MemberReport, urls: &[String]) -> Option<Answer> {
     if report.asking {
         return newcomer_of(report).ok();
     }
-    // A quorum confirmed it after this process had been asked who it is, or it may be from before this member lost its data.
+    // The report must be addressed to this process, which shows that a quorum confirmed it after this process started.
+    // Otherwise it may date from before this member lost its data.
     if report.to.as_ref() != Some(&*START) {
         return None;
     }
     Some(Answer::Running(roster_of(urls, report.cluster_id()?, report.members.clone()?, report.confirmed)))
 }
 
-/// What the member with these peer URLs lists.
+/// The member list reported by the member with these peer URLs.
 fn roster_of(urls: &[String], cluster_id: u64, members: Vec<Member>, confirmed: bool) -> Roster {
     let same = |member: &&Member| member.peer_urls.iter().any(|url| urls.contains(url));
     Roster { from: members.iter().find(same).map(|member| member.id), cluster_id, members, confirmed }
@@ -174,7 +177,8 @@ fn newcomer_of(report: &MemberReport) -> Result<Answer, NoAnswer> {
     Ok(Answer::Newcomer { cluster_id, revision: report.revision.unwrap_or(FIRST_REVISION) })
 }
 
-/// Asks all at once. `own`: what they are told of this member; `confirm`: whether a quorum has to vouch for whoever runs.
+/// Polls all members concurrently. `own`: this member's report, which is sent along. `confirm`: whether a quorum must
+/// confirm the answer of a running member.
 pub async fn ask_all(
     client: &PeerClient,
     asked: &[PolledMember],
@@ -282,7 +286,7 @@ mod tests {
         Member::new(MemberId::new(id).expect("not 0"), vec![format!("http://h:{id}")])
     }
 
-    /// What member 1 makes of words when it can ask neither 2 nor 3.
+    /// The answers that member 1 derives from received reports when it can reach neither member 2 nor 3.
     fn answers(heard: &[String]) -> Vec<Answer> {
         let asked = [2, 3].map(|id| PolledMember::new("", &named(id).peer_urls));
         let found = vec![Err(NoAnswer::failed("refused")), Err(NoAnswer::failed("refused"))];
@@ -291,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_cannot_be_asked_is_heard() {
+    fn a_received_report_replaces_the_answer_of_an_unreachable_member() {
         let founders: Vec<Member> = (1..=3).map(named).collect();
         let words =
             |id: usize| founder_report(&newcomer(founders[id - 1].id, CLUSTER, &founders, FIRST_REVISION), None);
@@ -318,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_counts_more_than_what_was_heard() {
+    fn a_direct_answer_overrides_a_received_report() {
         let founders: Vec<Member> = (1..=2).map(named).collect();
         let words = founder_report(&newcomer(founders[1].id, CLUSTER, &founders, FIRST_REVISION), None);
         let asked = [PolledMember::new("", &founders[1].peer_urls)];

@@ -67,7 +67,8 @@ pub async fn restore(
     let mut site =
         on_normal_thread(move || Site::open(&url, None).map_err(|error| error_chain(&error))).await.map_err(failed)?;
     if running.is_none() && site.timelines().len() > 1 {
-        // A cluster that was restored from here may be running out of reach, with this member as one of its founders.
+        // A cluster that was restored from here may be running but unreachable, with this member as one of its
+        // founders.
         running = bootstrap::certainly_running(config, tls.clone()).await?;
     }
     let running = match running {
@@ -97,7 +98,7 @@ pub async fn prepare(config: &Config, token: Option<Token>) -> Result<Option<Pre
             Ok(site) => site.timelines().is_empty(),
             Err(error) => matches!(error, Error::NoRepository { .. }),
         };
-        // Any other place was named for what it holds, perhaps with a typing error.
+        // Any other repository is expected to contain a backup: if it is empty, its URL may be mistyped.
         let source = place(&from.url).trim_end_matches('/');
         let is_own = backup_urls.iter().any(|url| place(url).trim_end_matches('/') == source);
         if is_unused && is_own && token.is_none() && from.request().is_empty() {
@@ -157,7 +158,7 @@ impl RestoreFrom {
                 Ok(other) => other,
                 Err(Error::NoRepository { .. }) => continue,
                 Err(error) => {
-                    // Its loss may be the reason for this restore.
+                    // Only a warning, because the loss of that repository may be the reason for this restore.
                     tracing::warn!(repository = url, error = error_chain(&error), "cannot look for newer backups");
                     continue;
                 }
@@ -260,7 +261,8 @@ impl Prepared {
         tracing::info!(time, keys, newer_revisions, "selected the state to restore");
         let warn = |warning: &str| tracing::warn!(repository, warning, "the backup being restored has a warning");
         state.warnings.iter().chain(&lost_writes).chain(&outdated_token).for_each(|warning| warn(warning));
-        // A restore by hand or by an earlier release may have been killed, and its files take the room that this one needs.
+        // A restore by hand or by an earlier release may have been killed, and its files take the disk space that this
+        // one needs.
         dolmen_backup::remove_snapshot(&options.snapshot)
             .and_then(|()| dolmen_datadir::remove_unfinished_restore(&RealDisk, &Layout::new(&options.data_dir, None)))
             .map_err(|error| {
@@ -305,7 +307,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn folders_alone_are_no_data() {
+    fn empty_directories_do_not_count_as_data() {
         let disk = dolmen_env::SimDisk::new(1);
         let member = Path::new("/d/member");
         assert!(!holds_files(&disk, member, &[]).expect("a good disk"));

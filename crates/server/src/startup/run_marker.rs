@@ -1,4 +1,4 @@
-//! Notices that the previous process did not stop in order, by a file that exists while a member runs.
+//! Notices that the previous process did not shut down cleanly, by a file that exists while a member runs.
 //!
 //! The file lists the times of recent unclean starts. It only informs: it is not synced, and errors are ignored.
 
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use dolmen_types::conditions::{Condition, Kind};
 
-/// Earlier unclean starts are forgotten.
+/// Maximum number of unclean starts that are remembered.
 const MAX_STARTS: usize = 100;
 
 fn path(data_dir: &Path) -> PathBuf {

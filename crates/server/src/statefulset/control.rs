@@ -53,7 +53,7 @@ enum Next {
 struct Control {
     pod: Arc<Pod>,
     services: Services,
-    /// The memory of this member as the leader of a term.
+    /// The controller state that this member keeps while it is the leader of a term.
     controller: Option<(Term, Controller)>,
 }
 
@@ -63,7 +63,7 @@ impl Control {
         self.pod.observe(pods).await.map_err(|error| messages::api(&self.pod.set, &error))
     }
 
-    /// Raft makes only a voter give up a leader that is gone.
+    /// In raft, only a voter notices that its leader is gone; a learner must check explicitly.
     async fn still_follows(&self) -> bool {
         let node = &self.services.node;
         let own = node.status().member_id;
@@ -156,7 +156,7 @@ impl Control {
                 // The request may be gone although the answer was lost. If it is not, this member drops it as the leader.
                 Ok(()) | Err(_) => Next::Restart(Restart::Rescue),
             },
-            // Left in place, it would take effect at some later time, unasked.
+            // The rescue request is dropped. Otherwise it would take effect unexpectedly at some later time.
             Finding::Silent(_) if round.seen.rescue == Some(view.id) => {
                 self.write_record(&round, round.seen.record.as_ref(), "not all pods answer").await
             }

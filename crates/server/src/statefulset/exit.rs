@@ -12,7 +12,8 @@ use super::Pod;
 use super::messages::{self, CANNOT_START, Notices};
 use crate::process::failure::Failure;
 
-/// How long a stopping member serves on in any case: Services drop its address, and members that stop with it see its report.
+/// How long a stopping member keeps serving at least, so that Kubernetes Services drop its address, and other stopping
+/// members see its report.
 const DRAIN: Duration = Duration::from_secs(3);
 const INTERVAL: Duration = Duration::from_millis(500);
 /// How long the API must deny access before the StatefulSet counts as deleted.
@@ -23,11 +24,11 @@ const RETRY: Duration = Duration::from_secs(30);
 /// Why a member has to start again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Restart {
-    /// As an empty pod.
+    /// The member was removed, and restarts as an empty pod.
     Removed,
-    /// As the only member.
+    /// The member is being rescued, and restarts as the only member.
     Rescue,
-    /// To wait until the record names its cluster.
+    /// The member restarts, and waits until the cluster record names its cluster.
     Refuse,
 }
 

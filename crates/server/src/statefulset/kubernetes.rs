@@ -51,7 +51,8 @@ impl ApiError {
         matches!(self, Self::Status { status: StatusCode::NOT_FOUND, .. })
     }
 
-    /// Whether the service account, or its right to the object, does not exist. An API server that is starting says so, too.
+    /// Whether the service account, or its right to the object, does not exist. An API server that is starting returns
+    /// the same error.
     pub fn is_denied(&self) -> bool {
         matches!(self, Self::Status { status: StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED, .. })
     }

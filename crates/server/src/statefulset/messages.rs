@@ -14,7 +14,7 @@ use crate::process::failure::{EXIT_DATA, Failure};
 
 /// The message of a pod that has no running member.
 pub const CANNOT_START: &str = "this pod cannot start yet";
-/// The remedy for what passes by itself.
+/// The remedy for a transient problem.
 pub const NONE: &str = "no action needed; this is retried automatically";
 
 /// How long a wait lasts before it is logged, and the time between two equal lines.
@@ -23,7 +23,7 @@ const LOG_DELAYS: (Duration, Duration) = (Duration::from_secs(5), Duration::from
 /// A reason and its remedy.
 pub type Notice = (String, String);
 
-/// Logs waits that last, without repeating them in every round.
+/// Logs long waits, without repeating them in every round.
 pub struct Notices {
     message: &'static str,
     waits_since: Option<Instant>,
@@ -187,7 +187,7 @@ pub fn electing(set: &StatefulSet, round: &Round) -> Notice {
     }
 }
 
-/// What keeps a leader without a next step from the wanted members, if that needs the operator.
+/// Why the leader cannot reach the desired membership although it has no step left, if the operator has to act.
 pub fn unsettled(set: &StatefulSet, view: &View, round: &Round) -> Option<Notice> {
     let members = &view.roster.members;
     if let Some(member) = members.iter().find(|member| member.ordinal.is_none()) {

@@ -46,7 +46,7 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Pod {
     set: StatefulSet,
     api: Api,
-    /// Names no timeline, so that members of all timelines answer.
+    /// This client sends no timeline id, so that members of all timelines answer.
     client: PeerClient,
     volume: Volume,
     is_stopping: AtomicBool,

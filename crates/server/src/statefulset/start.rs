@@ -21,15 +21,15 @@ use crate::process::failure::Failure;
 use crate::startup::bootstrap::{self, Identity};
 use crate::startup::restore::{self, Prepared};
 
-/// Pause between two rounds: at first, and after the pod has begun to say why it waits.
+/// Pause between two rounds: at first, and after the pod has begun to log why it waits.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(1));
 /// Pause before a repository is read again, which may download all of it.
 const RESTORE_PAUSE: Duration = Duration::from_secs(10);
 /// How long a member with data waits for the API before it starts without the record.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Determines the identity of the pod's member, and returns it with the files that a fork has left. Waits for as long as
-/// going on could lose data or make a second cluster.
+/// Determines the identity of the pod's member, and returns it with the files that a fork has left. Waits for as long
+/// as continuing could lose data or make a second cluster.
 ///
 /// # Errors
 /// The volume cannot be read or written.
@@ -41,7 +41,7 @@ pub async fn identify(
 ) -> Result<(Identity, Option<Imported>), Failure> {
     let (disk, layout) = (&pod.volume.disk, &pod.volume.layout);
     if pod.volume.nonce().is_some() {
-        // Only this pod can have begun it.
+        // Only this pod can have started the unfinished restore, so it is safe to remove.
         pod.volume.change(|disk| dolmen_datadir::remove_unfinished_restore(disk, layout))?;
     }
     pod.volume.end_fork()?;
@@ -59,7 +59,7 @@ pub async fn identify(
         }
         return Ok((resume(pod, config, record.as_ref())?, None));
     }
-    // A store without its log is damage, and no empty volume.
+    // A store without its log is damaged data, not an empty volume.
     if disk.exists(&layout.store()).unwrap_or(true) {
         let machine = dolmen_machine::Machine::open(disk.clone(), &layout.store(), machine_config(config));
         let applied = machine.map_err(StartError::from)?.applied();
@@ -83,7 +83,7 @@ async fn confirm(pod: &Pod, own: ClusterId) -> Option<Record> {
         let (reason, remedy) = messages::other_cluster(&pod.set, own, other);
         notices.log(reason, remedy);
         tokio::time::sleep(PAUSE.1).await;
-        // What was seen once stands until the API says otherwise.
+        // If the API does not answer, the record that was last read stays valid.
         record = pod.api.record().await.map_or(record, |map| map.record);
     }
     record
@@ -110,7 +110,8 @@ fn resume(pod: &Pod, config: &Config, record: Option<&Record>) -> Result<Identit
     })
 }
 
-/// The configuration of a founding by these nonces, which make up the token, and so all ids.
+/// The configuration of a new cluster whose founders have these nonces. The nonces form the cluster token, from which
+/// all ids are derived.
 fn founding(pod: &Pod, config: &Config, founders: &[Nonce]) -> Config {
     let pods = (0..).zip(founders).map(|(ordinal, _)| (pod.set.pod(ordinal), vec![pod.set.url(ordinal).to_string()]));
     let nonces: Vec<String> = founders.iter().map(Nonce::to_string).collect();
@@ -216,7 +217,7 @@ impl Empty<'_> {
         let record = match self.prepared.as_ref().filter(|(record, _)| record.founders == founders) {
             Some((record, _)) => record.clone(),
             None => {
-                // It has the directory that the next one is written to.
+                // The previous download is dropped first, because the next one uses the same directory.
                 self.prepared = None;
                 match (restore::prepare(&config, None).await, lost) {
                     (Err(error), _) => return Next::Retry(messages::repository(&error)),
@@ -229,7 +230,7 @@ impl Empty<'_> {
                         let restore_token = Some(prepared.token.to_string());
                         self.prepared =
                             Some((Record { cluster: prepared.cluster_id, founders, restore_token, pods }, prepared));
-                        // The answers of the pods are as old as the download is long.
+                        // The pods' answers are stale after the download, so they are collected again.
                         return Next::Again;
                     }
                 }

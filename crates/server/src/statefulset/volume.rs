@@ -34,13 +34,13 @@ impl Volume {
         Self { disk, data_dir: data_dir.to_owned(), layout: Layout::new(data_dir, None), folder: data_dir.join(FOLDER) }
     }
 
-    /// The stored nonce, if the volume has one that can be read. Drawing another is always safe.
+    /// The stored nonce, if the volume has one that can be read. Generating a new one is always safe.
     pub fn nonce(&self) -> Option<Nonce> {
         let text = String::from_utf8(self.disk.read(&self.folder.join(NONCE)).ok()?).ok()?;
         Nonce::new(u64::from_str_radix(&text, 16).ok()?)
     }
 
-    /// Draws and stores a new nonce.
+    /// Generates and stores a new nonce.
     pub fn renew_nonce(&self) -> Result<Nonce, Failure> {
         // The keys of the hasher come from the system's random source.
         let nonce = Nonce::new(RandomState::new().hash_one(NONCE) | 1).expect("an odd number");
@@ -58,7 +58,8 @@ impl Volume {
         })
     }
 
-    /// Makes the volume empty by moving the member away, in place of the one before. Returns its new data directory.
+    /// Makes the volume empty by moving the member away, replacing the member that was moved away before. Returns its
+    /// new data directory.
     pub fn set_aside(&self) -> Result<PathBuf, Failure> {
         let removed = self.folder.join(REMOVED);
         self.change(|disk| {

@@ -308,7 +308,7 @@ fn the_help_of_commands_that_etcdutl_lacks_begins_with_their_description() {
 }
 
 #[test]
-fn a_repository_that_disappears_is_missed_and_begun_again() {
+fn a_lost_repository_is_reported_and_recreated() {
     let scratch = tempfile::tempdir().expect("a directory");
     let at = |name: &str| scratch.path().join(name).display().to_string();
     let repo = at("backups");
@@ -378,7 +378,7 @@ fn a_gap_in_the_archive_is_found_and_closed() {
 }
 
 #[test]
-fn a_member_finds_out_that_a_backup_does_not_come_back() {
+fn a_member_detects_a_backup_that_cannot_be_restored() {
     let scratch = tempfile::tempdir().expect("a directory");
     let at = |name: &str| scratch.path().join(name).display().to_string();
     let (repo, data) = (at("backups"), at("data"));

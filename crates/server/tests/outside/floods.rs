@@ -56,7 +56,7 @@ fn streams(round: u32, per_round: u32) -> impl Iterator<Item = u32> {
 }
 
 #[test]
-fn floods_are_ended_or_borne() {
+fn floods_are_disconnected_or_tolerated() {
     let mut server = Server::start();
     server.is_well();
     let before = server.memory();
@@ -107,7 +107,7 @@ fn protocol_errors_are_logged_with_their_cause() {
 }
 
 #[test]
-fn heads_without_an_end_are_cut_off() {
+fn endless_headers_are_cut_off() {
     let mut server = Server::start();
     server.is_well();
     let before = server.memory();

@@ -213,7 +213,7 @@ fn cut(path: &Path, len: u64) {
 }
 
 #[test]
-fn what_the_system_refuses_is_not_called_damaged() {
+fn access_errors_are_not_reported_as_damage() {
     let scratch = tempfile::tempdir().expect("a directory");
     fs::set_permissions(scratch.path(), fs::Permissions::from_mode(0o755)).expect("ours");
     let good = scratch.path().join("good");

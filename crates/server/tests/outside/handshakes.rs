@@ -37,7 +37,7 @@ fn rejected_handshakes_are_logged_with_etcds_message_and_fields() {
 
 /// A full named pipe blocks its writer as a file on a disk that hangs does.
 #[test]
-fn a_log_that_takes_nothing_stops_no_port_and_no_other_log() {
+fn a_blocked_log_output_blocks_no_port_and_no_other_output() {
     let scratch = tempfile::tempdir().expect("a directory");
     let path = scratch.path().join("pipe");
     rustix::fs::mkfifoat(CWD, &path, Mode::RWXU).expect("a pipe");

@@ -70,7 +70,7 @@ fn a_thousand_idle_connections_cost_little_and_keep_nobody_out() {
 /// Heads that come a byte at a time: they are waited for, others are served meanwhile. (When
 /// they are given up is the affair of each port: seconds for peers, minutes for clients, as in etcd.)
 #[test]
-fn slow_heads_hold_nobody_up() {
+fn slow_headers_do_not_block_other_clients() {
     let mut server = Server::start();
     let mut held = Vec::new();
     for port in server.ports() {

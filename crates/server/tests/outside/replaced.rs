@@ -99,7 +99,7 @@ async fn past(endpoint: &str, from: i64) -> Result<Vec<Change>, dolmen_client::E
 }
 
 #[tokio::test]
-async fn a_member_that_was_replaced_gets_the_past_from_another() {
+async fn a_replaced_member_copies_the_history_from_another() {
     let mut cluster = Cluster::new(&[]);
     cluster.join("m1");
     cluster.join("m2");

@@ -6,7 +6,7 @@ use crate::backups::{initial_cluster, json, start_cluster, tool};
 use crate::server::{PATIENCE, Port, Start};
 
 #[test]
-fn the_member_that_holds_most_goes_on_alone_once_the_others_are_lost() {
+fn the_member_with_the_newest_data_continues_alone_once_the_others_are_lost() {
     let scratch = tempfile::tempdir().expect("a directory");
     let ports = [(); 3].map(|()| Port::free());
     let mut servers = start_cluster(scratch.path(), &ports, |_| Vec::new());

@@ -19,7 +19,7 @@ fn signals_that_mean_nothing_to_a_server_do_not_end_it() {
 }
 
 #[test]
-fn a_limit_on_the_size_of_files_is_told() {
+fn a_file_size_limit_is_reported() {
     let scratch = tempfile::tempdir().expect("a directory");
     let serve = r#"ulimit -f 100; exec "$0" serve --data-dir "$1" --listen-client-urls "$2" --advertise-client-urls "$2" \
         --listen-peer-urls "$3""#;

@@ -210,7 +210,7 @@ fn a_password_is_typed_as_any_other_line() {
 }
 
 #[test]
-fn what_is_wrong_with_a_command_line_is_said_last() {
+fn a_usage_error_is_printed_last() {
     for (words, why) in [(&["up", "--bogus"], "unknown flag: --bogus"), (&["up", "now"], "unknown command \"now\" for")]
     {
         let (code, _, said) = told(dolmen(words).output().expect("the tool starts"));
@@ -220,7 +220,7 @@ fn what_is_wrong_with_a_command_line_is_said_last() {
 }
 
 #[test]
-fn an_endpoint_that_is_none_does_not_hide_the_others() {
+fn an_invalid_endpoint_does_not_hide_the_others() {
     let server = Server::start();
     let good = server.client[0].address.to_string();
     let both = format!("{good},");

@@ -210,7 +210,7 @@ async fn what_is_purged_is_gone_for_good() {
 }
 
 #[tokio::test]
-async fn the_past_is_told_though_an_endpoint_keeps_silent() {
+async fn history_is_shown_although_an_endpoint_does_not_answer() {
     let robbed = Robbed::new().await;
     let status = robbed.tell(&["history", "status"]);
     assert!(status.starts_with("ENDPOINT ") && status.lines().count() == 2, "{status}");
@@ -723,7 +723,7 @@ fn without_a_deletion_the_other_names_and_the_last_edit_are_suggested() {
 }
 
 #[tokio::test]
-async fn a_run_that_somebody_else_goes_on_with_is_left_to_them() {
+async fn a_run_that_another_process_continues_is_left_to_that_process() {
     let robbed = Robbed::new().await;
     let undo = robbed.undo_begins().await;
     // The other's step: the run's own key is part of each.
@@ -771,7 +771,7 @@ async fn an_undo_fits_into_the_limits_of_the_members() {
 }
 
 #[test]
-fn whoever_slips_is_told_the_next_step() {
+fn usage_mistakes_get_a_hint() {
     let server = Server::start();
     let ctl = |words: &[&str]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_dolmen"));

@@ -72,7 +72,8 @@ impl ClientFactory {
         Self { hooks: Some(hooks), ..self }
     }
 
-    /// For a metadata server. A proxy would get the credentials of its own machine.
+    /// A factory without proxies, for a metadata server. Through a proxy, the request would return the credentials of
+    /// the proxy's machine.
     pub(super) fn direct(&self) -> Self {
         Self { connector: self.connector.direct(), ..self.clone() }
     }
@@ -197,7 +198,7 @@ fn timed_out(error: io::Error) -> HttpError {
 
 fn not_sent(error: &legacy::Error) -> HttpError {
     let kind = if error.is_connect() { HttpErrorKind::Connect } else { HttpErrorKind::Request };
-    // The client's own text says nothing, and the library prints no causes.
+    // The HTTP client's own error message has no details, and the library prints no causes.
     let cause = std::error::Error::source(error).map_or_else(|| error.to_string(), error_chain);
     HttpError::new(kind, io::Error::other(cause))
 }

@@ -140,7 +140,7 @@ fn a_base_with_later_users_is_only_offered_if_the_archive_before_it_is_damaged_o
 }
 
 #[test]
-fn a_detour_that_fails_does_not_name_the_last_good_revision() {
+fn a_failed_fallback_does_not_determine_the_last_good_revision() {
     let mut world = World::scripted();
     world.play([put(0, 2, false), Action::BackUp { line: 0, is_labelled: true }, Action::ChangeLeader(0), back_up(0)]);
     world.play([put(0, 2, true), Action::Prune("daily=9,max-bytes=1")]);

@@ -13,7 +13,7 @@ use dolmen_node::Layout;
 
 use super::Plan;
 
-/// The names that `up` gives.
+/// The member names that `up` uses.
 const NAMES: [&str; 3] = ["m1", "m2", "m3"];
 const NEW_CLUSTER_HINT: &str = "for a new, empty cluster, choose another --dir, or delete this one";
 

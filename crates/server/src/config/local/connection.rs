@@ -48,7 +48,7 @@ fn client_pair(settings: &Settings, authority: &str, client: Option<&str>) -> [S
     others.find(|pair| is_for_clients(pair) == Some(true)).unwrap_or(first)
 }
 
-/// What verifies a member that asks for no client certificates, and so names no authority.
+/// The CA file that verifies a member that requires no client certificates, and so has no trusted CA in its settings.
 fn authority(settings: &Settings, endpoint: &str) -> Option<String> {
     let Some(own) = settings.get("cert-file") else {
         let of_auto_tls = format!("{}/fixtures/client/cert.pem", settings.get("data-dir")?);

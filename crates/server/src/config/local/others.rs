@@ -16,16 +16,16 @@ const DEFAULT_PORT: u16 = 2379;
 /// How likely a member is the one that the user means, the likeliest first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
-    /// Somebody has set it up, and it runs or is meant to.
+    /// An administrator configured the member, and it is running or enabled.
     Wanted,
-    /// The same, with nothing but the defaults of a package.
+    /// It is running or enabled, but has only its package's default settings.
     Packaged,
     StartedByHand,
     Disabled,
 }
 
 impl Host {
-    /// Several if nothing speaks for one of them.
+    /// Returns the best-ranked members; several if they rank equally.
     pub(super) fn other_members(&self) -> Vec<Cluster> {
         let pods = self
             .manifests()
@@ -37,7 +37,8 @@ impl Host {
             let units: Vec<String> =
                 found.iter().filter_map(|(_, it)| Some(it.member.as_ref()?.unit()?.name.clone())).collect();
             found.extend(Process::all().iter().filter_map(|process| self.of_process(process, &units)));
-            // Commands have always gone there if they found nothing, for example to a tunnel or a container.
+            // Commands have always fallen back to the default port, which may be a tunnel or a container. If something
+            // listens there, only a member that serves this port may be chosen.
             let default = SocketAddr::from((Ipv4Addr::LOCALHOST, DEFAULT_PORT));
             if is_listened_on(default) {
                 found.retain(|(_, it)| it.member.as_ref().is_some_and(|member| member.serves(&default.to_string())));
@@ -63,7 +64,7 @@ impl Host {
         let rank = match (is_wanted, is_packaged) {
             (true, false) => Rank::Wanted,
             (true, true) => Rank::Packaged,
-            // The package is also installed for its tools.
+            // The package may have been installed only for its command-line tools.
             (false, true) if name == "dolmen" => return None,
             (false, _) => Rank::Disabled,
         };
@@ -71,7 +72,7 @@ impl Host {
         Some((rank, self.cluster_of_service(&source.clone(), service)))
     }
 
-    /// `known`: the services whose files have told enough.
+    /// `known`: the services that were already found from their unit files.
     fn of_process(&self, process: &Process, known: &[String]) -> Option<(Rank, Cluster)> {
         let is_in_pod = std::env::var_os("KUBERNETES_SERVICE_HOST").is_some();
         if !process.is_named_like_a_server()

@@ -94,7 +94,7 @@ impl Host {
             None if self.is_enabled("kube-apiserver") => self.client_of(&self.service("kube-apiserver").start).ok()?,
             None => return None,
         };
-        // Its way cannot be tried by a caller who may not read its key.
+        // A caller who may not read the API server's key cannot test its connection to etcd.
         if std::fs::File::open(&connection.key).is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
         {
             return None;

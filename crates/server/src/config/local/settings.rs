@@ -19,7 +19,7 @@ const MAX_TYPO: usize = 2;
 pub struct Variable {
     pub name: String,
     pub value: String,
-    /// What sets it.
+    /// The file or process environment that sets the variable.
     pub file: String,
 }
 
@@ -36,7 +36,7 @@ impl Variable {
 /// How a member is started.
 #[derive(Default)]
 pub struct Start {
-    /// What has the arguments.
+    /// The file or command line that the arguments come from.
     pub file: String,
     pub arguments: Vec<String>,
     pub variables: Vec<Variable>,
@@ -59,7 +59,7 @@ impl Start {
         settings
     }
 
-    /// With the paths that the member itself sees.
+    /// The member's settings, with paths as the member itself sees them.
     pub fn settings(&self) -> Settings {
         let mut settings = self.with_prefix("ETCD_");
         settings.extend(of_arguments(&self.arguments).filter(|(_, value)| !value.contains('$')));
@@ -74,12 +74,13 @@ impl Start {
         let origin = |it: &Variable| Some((it.flag("ETCD_")?, format!("{} in {}", it.name, it.file)));
         let mut origins: Settings = self.variables.iter().filter_map(origin).collect();
         for (name, _) in of_arguments(&self.arguments) {
-            // As in Debian's DAEMON_ARGS.
+            // The flag may be inside a variable, such as Debian's DAEMON_ARGS.
             let carrier = self.variables.iter().rfind(|variable| variable.value.contains(&format!("--{name}")));
             let origin = format!("--{name} in {}", carrier.map_or(&self.file, |variable| &variable.file));
             origins.insert(name, origin);
         }
-        // A package's unit only has defaults, which belong into another file if they are to change.
+        // A package's unit holds only defaults. Changes belong in another file, so the unit is not reported as the
+        // origin.
         origins.retain(|_, origin| !(origin.starts_with("ETCD_") && origin.contains("/lib/systemd/")));
         origins
     }
@@ -92,7 +93,7 @@ pub fn is_path(flag: &str) -> bool {
 impl Host {
     /// Translates the paths among the settings into paths for this process.
     pub(super) fn translate(&self, mut settings: Settings, start: &Start) -> Settings {
-        // A container's directory outside its volumes is not the host's of that name.
+        // A container directory outside its volumes is unrelated to the host directory with the same path.
         settings.retain(|name, value| !name.ends_with("-dir") || start.is_mounted(value));
         for (_, value) in settings.iter_mut().filter(|(name, value)| is_path(name) && !value.is_empty()) {
             let path = Path::new(start.working_dir.as_deref().unwrap_or_default()).join(&value);
@@ -104,7 +105,7 @@ impl Host {
         settings
     }
 
-    /// A member without its supervisor.
+    /// Describes a member, except for its supervisor (the unit or pod that runs it).
     pub(super) fn member(&self, source: &str, start: &Start) -> Local {
         let mut local = Local { source: source.to_owned(), origins: start.origins(), ..Local::default() };
         let mut settings = start.settings();

@@ -45,7 +45,7 @@ fn shadows_and_proxies_are_no_members() {
 }
 
 #[test]
-fn lines_without_their_effect_are_noticed() {
+fn ineffective_unit_file_lines_are_reported() {
     let unit = "EnvironmentFile=/e\nExecStart=etcd --name a\n  --data-dir /d";
     let found = members(&[(UNIT, unit), ("e", "export ETCD_DEBUG=1\nETCD_LISTEN_PEER_URL=a\nETCD_WAL_DIR=/w # fast")]);
     let said = format!("{:?}", found[0].mistakes);

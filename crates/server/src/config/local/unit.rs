@@ -9,7 +9,7 @@ use super::settings::{Start, Variable};
 use super::{Host, is_trusted};
 use crate::flags::file;
 
-/// The first one that has a file wins.
+/// Directories of unit files, by precedence: the first one that contains a file wins.
 const UNIT_DIRS: [&str; 6] = [
     "/run/systemd/transient",
     "/etc/systemd/system",
@@ -24,7 +24,7 @@ const MAX_SCRIPT_BYTES: u64 = 64 << 10;
 #[derive(Default)]
 pub struct Service {
     pub unit: Unit,
-    /// Its arguments begin with the program.
+    /// The first argument is the program.
     pub start: Start,
     pub environment_files: Vec<String>,
     pub mistakes: Vec<Mistake>,
@@ -117,7 +117,7 @@ impl Host {
         known.iter().fold(text.to_owned(), |text, (specifier, value)| text.replace(specifier, value))
     }
 
-    /// Looks through `sh -c` and a script's `exec`, and expands the variables that are known.
+    /// Finds the real command behind `sh -c` and a script's `exec`, and expands the variables that are known.
     fn resolve_command(&self, service: &mut Service) {
         let start = &mut service.start;
         let Some(first) = start.arguments.first_mut() else { return };

@@ -63,7 +63,7 @@ fn texts(findings: &[Finding]) -> Vec<String> {
 }
 
 impl RepositoryWorker {
-    /// What this member itself knows.
+    /// The repository's status as known to this member, without the leader's report.
     pub(super) fn status(&self) -> BackupRepository {
         // Before locking `state`: the two locks must not be held together.
         let (archive, fenced) = (self.archive_status(), self.is_not_fenced().err().map(|why| why.to_string()));
@@ -133,7 +133,7 @@ impl dolmen_api::Backups for Backups {
 
     fn now(&self, request: BackupNowRequest) -> BoxFuture<Result<BackupNowResponse, BackupError>> {
         let worker = self.worker(&request.repository);
-        // A label must still be there when the first repository is lost.
+        // A labelled backup goes to every repository, so that it survives the loss of the first one.
         let is_for_all = request.repository.is_empty() && !request.label.is_empty();
         let others: Vec<_> = self.workers.iter().skip(1).filter(|_| is_for_all).cloned().collect();
         Box::pin(async move {
@@ -200,7 +200,7 @@ fn verify(
     let mut findings = catalog.findings().to_vec();
     let base = match catalog.base(id) {
         _ if id.is_empty() => catalog.newest().ok_or(WorkerError::NoBackup)?,
-        // Its manifest is among the findings.
+        // The damaged manifest of this base is already in the findings.
         Err(error) if error.is_damage() => {
             let base = Some(BackupBase { id: id.to_owned(), ..BackupBase::default() });
             return Ok((BackupVerifyResponse { header: None, base, damaged: texts(&findings), objects: 0 }, findings));

@@ -53,7 +53,7 @@ pub enum ThreadError {
     Aborted,
 }
 
-/// For a restore at the start, whose errors end the process with a text.
+/// Used by the restore at startup, which reports its fatal errors as strings.
 impl From<ThreadError> for String {
     fn from(error: ThreadError) -> Self {
         error_chain(&error)

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_there_is_known_after_a_restart_and_so_are_other_keys() {
+    fn known_backups_and_changed_keys_are_detected_after_a_restart() {
         let folder = tempfile::tempdir().expect("a folder");
         std::fs::create_dir(folder.path().join("member")).expect("a folder");
         let seen = Seen::read(folder.path());

@@ -1,4 +1,5 @@
-//! Looks at the member's files and at the free space, which only warns and shrinks what is optional.
+//! Checks the member's files and measures the free space. Low free space only causes warnings and shrinks optional
+//! data, such as the history.
 
 use std::fs::{File, Metadata};
 use std::io::ErrorKind;
@@ -21,15 +22,15 @@ const MAX_MARGIN: u64 = 256 << 20;
 pub struct Measurement {
     /// The file system of the store and its history.
     pub data: Disk,
-    /// That or the one of the log, whichever is closer to its warning level.
+    /// The file system of the store or that of the WAL, whichever is closer to its warning level.
     pub tightest: Disk,
     /// The directory on that file system.
     pub tightest_dir: PathBuf,
-    /// No larger snapshot can fit.
+    /// The size of the largest snapshot that could fit, in bytes.
     pub for_snapshot: u64,
 }
 
-/// Its methods may wait for the disk.
+/// Measures the disk. Its methods may block on I/O.
 pub struct Probe {
     pub storage: Storage,
     /// The directories of the store and the log. They are kept open, so that no others get their inode numbers.
@@ -43,7 +44,8 @@ impl Probe {
         Self { storage, dirs }
     }
 
-    /// Whether a restart would find what this process writes. An error of the disk is no evidence that it would not.
+    /// Whether the directories are still at their paths, so that a restart would find what this process writes. An I/O
+    /// error does not count as a removal.
     pub fn has_files(&self) -> bool {
         let id = |metadata: Metadata| (metadata.dev(), metadata.ino());
         let is_in_place = |(path, dir): &(PathBuf, File)| match (path.metadata(), dir.metadata()) {
@@ -57,7 +59,7 @@ impl Probe {
             && dolmen_node::is_initialized(&**disk, layout).unwrap_or(true)
     }
 
-    /// Refills the ballast, and measures what is left. `None` if the file system does not tell.
+    /// Refills the ballast, and measures what is left. `None` if the file system does not report its size.
     pub fn measure(&self) -> Option<Measurement> {
         let Storage { disk: ballast, layout, .. } = &self.storage;
         if let Err(error) = ballast.refill() {
@@ -82,7 +84,7 @@ impl Disk {
         (SPARE_SEGMENTS + (self.total / 100).min(MAX_MARGIN)).min(self.total.saturating_sub(LOG_SEGMENT) / 4)
     }
 
-    /// The free space at which a warning ends: an eighth more, so that it does not come and go.
+    /// The free space at which a warning ends: an eighth above the warning level, so that the warning does not flap.
     fn recovery_level(self) -> u64 {
         self.warning_level() + self.warning_level() / 8
     }
@@ -114,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn history_makes_room_from_a_fifth_of_the_disk_on_and_is_gone_at_the_warning() {
+    fn history_shrinks_below_a_fifth_of_free_disk_and_is_empty_at_the_warning_level() {
         let room = |total: u64| {
             let of = |free: u64| Disk { free, total }.for_history();
             let level = Disk { free: 0, total }.warning_level();
@@ -126,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_warning_ends_later_than_it_begins() {
+    fn the_low_space_warning_has_hysteresis() {
         let is_low = |free: u64, was_low| Disk { free: free * MIB, total: 1 << 40 }.is_low(was_low);
         assert_eq!(
             [is_low(384, false), is_low(383, false), is_low(431, true), is_low(432, true)],

@@ -1,7 +1,8 @@
-//! Watches the member's disk, and suspends the member when it cannot go on
+//! Watches the member's disk, and suspends the member when it cannot continue
 //! (`docs/internals/adr/0023-serve-until-space-runs-out.md`).
 //!
-//! [`measure`] looks at the disk, [`peers`] asks the other members about theirs, and [`DiskRoom::decide`] has the rules.
+//! [`measure`] measures the disk, [`peers`] asks the other members about theirs, and [`DiskRoom::decide`] has the
+//! rules.
 
 mod measure;
 pub mod peers;
@@ -29,7 +30,8 @@ const DRAIN: Duration = Duration::from_millis(200);
 /// Minimum time between messages about dropped history: if the disk is low, and if the flag's limit is reached.
 const LOG_INTERVALS: [Duration; 2] = [Duration::from_secs(60), Duration::from_secs(3600)];
 
-/// Creates the ballast, and tells the node how much space is free: a leader may offer a snapshot before [`run`] has looked.
+/// Creates the ballast, and tells the node how much space is free: a leader may offer a snapshot before [`run`] has
+/// measured the disk.
 pub fn prepare(storage: &Storage, node: &Shared) -> Arc<Probe> {
     let probe = Arc::new(Probe::new(storage.clone()));
     if let Some(measured) = probe.measure() {
@@ -45,7 +47,7 @@ pub async fn run(probe: Arc<Probe>, services: Services, suspension: Arc<Suspensi
     let mut monitor = Monitor { services, suspension, peers, dropped: None };
     while !node.has_lost_files() {
         let probe = probe.clone();
-        // A disk that hangs keeps a thread of its own waiting.
+        // Runs on a blocking thread, so that a hung disk does not block the runtime.
         let probed = tokio::task::spawn_blocking(move || probe.has_files().then(|| probe.measure())).await;
         match probed {
             Ok(None) => break,
@@ -78,7 +80,7 @@ impl Monitor {
         self.peers.set_wanted(is_low || ballast != BallastLevel::Intact);
         let mut room = DiskRoom::decide(was, is_low, ballast, self.peers.room());
         if node.is_shadow() {
-            // It may share its disk with etcd, which matters more. Its history stays readable.
+            // A client shadow may share its disk with etcd, which has priority. The shadow's history stays readable.
             if room != DiskRoom::Enough && !node.mirrors() {
                 room = DiskRoom::Out;
             }
@@ -93,7 +95,7 @@ impl Monitor {
         self.log_dropped(measured.data);
     }
 
-    /// Hands over, and lets open calls finish while this member still replicates.
+    /// Transfers leadership, and lets open calls finish while this member still replicates.
     async fn suspend(&self) {
         let was_serving = self.suspension.cause().is_none();
         self.suspension.set(Some(SuspensionCause::DiskFull));

@@ -45,12 +45,12 @@ impl Peers {
         Self { node, is_wanted, answers }
     }
 
-    /// Begins or ends the asking.
+    /// Starts or stops polling the other members.
     pub fn set_wanted(&self, is_wanted: bool) {
         self.is_wanted.send_replace(is_wanted);
     }
 
-    /// What the other voters can do without this member.
+    /// Whether the other voters have the space to continue without this member.
     pub fn room(&self) -> PeerRoom {
         let (own, voters) = (self.node.status().member_id, self.voters());
         let voter =
@@ -65,7 +65,7 @@ impl Peers {
         }
     }
 
-    /// The other voters that could lead, those with room first.
+    /// The other voters that could lead, those with free space first.
     pub fn successors(&self) -> Vec<MemberId> {
         let mut ids = self.voters();
         ids.retain(|id| *id != self.node.status().member_id && self.is_working(*id));
@@ -77,14 +77,15 @@ impl Peers {
         self.node.members().voters().map(|member| member.id).collect()
     }
 
-    /// Whether both this member and the leader reach it, and it stores entries.
+    /// Whether a member is reachable from both this member and the leader, and stores entries.
     fn is_working(&self, id: MemberId) -> bool {
         let answers = self.answers.borrow();
         let mut reports = answers.values().filter_map(PeerReply::decode::<SpaceReport>);
         self.node.voter(id).can_sync() && !reports.any(|report| report.unable.contains(&id.get()))
     }
 
-    /// `None` without an answer. An etcd that answers has room, because it exits without.
+    /// Whether a member has free space; `None` if it has not answered. An etcd member that answers has space, because
+    /// etcd exits when its disk is full.
     fn has_room(&self, id: MemberId) -> Option<bool> {
         let answers = self.answers.borrow();
         match answers.get(&id)? {

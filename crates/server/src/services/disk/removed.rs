@@ -1,4 +1,4 @@
-//! What is left of a member whose files were removed: it serves nothing but a snapshot.
+//! Handles a running member whose files were deleted: from then on, it serves only snapshot requests.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ pub(super) async fn run(services: &Services, suspension: &Suspension, transport:
     suspension.set(Some(cause));
     services.node.halt_without_files();
     tracing::error!(member_dir = %layout.member.display(), wal_dir = %layout.wal.display(), "{cause}");
-    // The others take a closed peer port for a member that has exited, and elect a leader at once.
+    // The others treat a closed peer port as the exit of this member, and elect a leader at once.
     let _stopped = tokio::task::spawn_blocking(move || transport.stop()).await;
     loop {
         suspension.set(Some(SuspensionCause::DataRemoved { is_replicated: is_replicated(services).await }));

@@ -1,4 +1,4 @@
-//! Reads all keys of etcd at one revision, to compare the shadow with them or to bring it there.
+//! Reads all keys of etcd at one revision, to compare the shadow with them or to update the shadow to that revision.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -76,7 +76,7 @@ async fn scan(
             Err(error) if error.is(text::FUTURE_REVISION) => request().await?,
             page => page?,
         };
-        // The member gets as much time for others as it has worked.
+        // Pauses for as long as the request took, so that the etcd member has time for other clients.
         let took = begun.elapsed();
         round_trip = round_trip.min(took);
         pause += took.saturating_sub(round_trip);
@@ -120,8 +120,8 @@ fn difference(
     Ok(events)
 }
 
-/// What the shadow lacks of a revision. etcd returns keys by name and the store takes them by revision, so they wait in a
-/// file.
+/// The events that the shadow needs to reach a revision. etcd returns them in key order, but the store needs them in
+/// revision order, so they are buffered in a file.
 pub struct Pending {
     revision: i64,
     file: File,

@@ -27,9 +27,10 @@ use crate::shadow::Shadow;
 /// For each 1,000 revisions that a watch is behind, etcd reads all the remaining ones while writes wait. Beyond this
 /// number, a new copy costs it less.
 const MAX_CATCH_UP: i64 = 20_000;
-/// The same where those revisions may be large, or the last catch-up has failed.
+/// Replaces [`MAX_CATCH_UP`] if the missed revisions may be large, or the last catch-up has failed.
 const SHORT_CATCH_UP: i64 = 100;
-/// They may be large if etcd uses this much more than twice the shadow's store: its pages can be half empty.
+/// The missed revisions may be large if etcd uses this much more than twice the shadow's store: its pages can be half
+/// empty.
 const MAX_CATCH_UP_BYTES: u64 = 128 << 20;
 /// The longest pause after failed reads of all keys, and how long a minority of endpoints must differ to end a timeline.
 const LONG_PAUSE: Duration = Duration::from_secs(300);
@@ -64,7 +65,7 @@ pub struct Follower {
     awaited: Notify,
 }
 
-/// What one connection leaves for the next.
+/// State that is kept from one connection to the next.
 #[derive(Default)]
 struct Progress {
     tables: Tables,
@@ -83,14 +84,14 @@ impl Follower {
         let (node, (source, mut changes)) = (services.node.clone(), watch::channel(None));
         let follower = Self { shadow, services, backups, source, awaited: Notify::new() };
         tokio::spawn(async move { tokio::join!(follower.run(), follower.confirm_reads()) });
-        // With history, it also serves while etcd is out of reach.
+        // With history, it also serves while etcd is unreachable.
         let has_history = node.reader().missed().first().is_some_and(|first| first.before <= node.revision());
         let _follows = timeout(if has_history { POLL_INTERVAL } else { Duration::MAX }, changes.changed()).await;
     }
 
     async fn run(&self) {
         let (node, mut progress) = (&self.services.node, Progress::default());
-        // The store lacks the end of the log until then.
+        // Until the member is published, the store has not applied the end of the log.
         while !node.is_published() {
             sleep(ENTRY_INTERVAL).await;
         }
@@ -111,7 +112,7 @@ impl Follower {
                 self.flush().await;
             }
             if matches!(stop, Stop::Diverged(_)) {
-                // The other endpoints get their turn first: one of them may still continue the history.
+                // The other endpoints are tried first: one of them may still continue the history.
                 let is_majority = 2 * diverged.len() > endpoints.len();
                 if diverged.get(endpoint).is_some_and(|since| is_majority || since.elapsed() > LONG_PAUSE) {
                     self.shadow.has_diverged.store(true, Relaxed);
@@ -173,7 +174,8 @@ impl Follower {
                 tracing::info!(endpoint, revision = theirs, last_seen = own, "the shadow reads all keys");
                 shadow.report.lock().follow_error = format!("it is reading all keys from {endpoint}");
                 self.flush().await;
-                // The first one may just have begun at a bad moment.
+                // The page size is not doubled after the first failed copy, which may simply have started just before a
+                // compaction.
                 let page_keys = PAGE_KEYS << progress.overtaken.saturating_sub(1).min(MAX_DOUBLINGS);
                 let read = copy::Pending::read(&etcd, services, theirs, page_keys, &shadow.dir).await;
                 progress.overtaken += u32::from(matches!(&read, Err(Stop::Etcd(error)) if error.is(text::COMPACTED)));
@@ -201,7 +203,7 @@ impl Follower {
             let room = Arc::new(Semaphore::new(QUEUE_BYTES));
             let ended = receive(&etcd, if copies { theirs } else { own }, &queue, &room).await;
             if self.source.borrow().is_some() {
-                // What has arrived may be the last that etcd ever sends.
+                // Waits until the queued events are applied: they may be the last that etcd ever sends.
                 let _timeout = timeout(STALL_TIMEOUT, room.acquire_many(QUEUE_BYTES as u32)).await;
             }
             ended
@@ -270,7 +272,7 @@ impl Follower {
         }
     }
 
-    /// A read waits until the shadow has etcd's revision. One question serves all reads of a round.
+    /// A read waits until the shadow has etcd's revision. One request to etcd serves all reads of a round.
     async fn confirm_reads(&self) {
         let (mut source, mut is_confirmed) = (self.source.subscribe(), true);
         while self.services.confirm_reads(is_confirmed).await {
@@ -327,7 +329,7 @@ async fn receive(
             let share = room.clone().acquire_many_owned(bytes.min(QUEUE_BYTES) as u32).await;
             let _receiver_gone = queue.send((events.to_vec(), share.expect("the semaphore is never closed")));
         }
-        // After a pause of the shadow.
+        // The watch can fall this far behind if the shadow was paused.
         if !response.events.is_empty() && response.header.is_some_and(|now| now.revision - last > 2 * MAX_CATCH_UP) {
             return Err(Error::client("the watch has fallen too far behind").into());
         }

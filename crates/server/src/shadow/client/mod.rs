@@ -32,7 +32,7 @@ use crate::startup::bootstrap::Identity;
 
 /// The content of [`CLIENT_FILE`].
 const FORMAT: &[u8] = b"1\n";
-/// The lowest key. As the end of a range, it means that there is none.
+/// The lowest key. As the end of a range, it means that the range is unbounded.
 const ZERO: Bytes = Bytes::from_static(b"\0");
 /// An entry ends with the revision that takes it beyond this size.
 const ENTRY_BYTES: usize = 1 << 20;
@@ -176,7 +176,7 @@ impl Shadow {
         let (status, users) = asked.await.map_err(|error| format!("cannot read etcd: {}", with_advice(&error)))?;
         tables::cluster_version(&status).map_err(|error| error.to_string())?;
         let (used, dir) = (status.db_size_in_use.unsigned_abs(), config.data_dir.display());
-        // The pages as they were read, the log, and the store.
+        // Space is needed three times: for the downloaded pages, the log, and the store.
         if disk::Disk::of(&config.data_dir).is_some_and(|disk| disk.free / 3 < used) {
             return Err(format!("{dir} needs {} of free space; choose another --data-dir", humanize::bytes(3 * used)));
         }

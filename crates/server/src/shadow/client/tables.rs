@@ -19,9 +19,9 @@ use crate::shadow::Shadow;
 
 /// Further new leases wait for the next poll.
 const MAX_NEW_LEASES: usize = 1000;
-/// etcd spends at most one part in so many of the time on lists of leases.
+/// etcd spends at most 1/`LIST_SHARE` of its time listing leases for the shadow.
 const LIST_SHARE: u32 = 50;
-/// etcd answers questions about users through its log.
+/// Users are polled less often, because etcd sends each request about users through its raft log.
 const USERS_INTERVAL: Duration = Duration::from_secs(10);
 /// Without `AuthStatus`, all users are read each time.
 const OLD_USERS_INTERVAL: Duration = Duration::from_secs(60);
@@ -43,10 +43,10 @@ pub fn cluster_version(status: &pb::StatusResponse) -> Result<String, Error> {
 pub struct Tables {
     /// The leases whose TTL was read.
     leases: BTreeSet<i64>,
-    /// Those from before the start. Nearly all have their TTL, so they are read last.
+    /// The leases that the shadow had before it started. Nearly all have a known TTL, so they are read last.
     inherited: Option<BTreeSet<i64>>,
     leases_due: Option<Instant>,
-    /// As last read, without passwords.
+    /// The users as last read, without passwords.
     users: Option<MirrorUsers>,
     users_due: Option<Instant>,
     snapshot_due: Option<Instant>,
@@ -105,7 +105,8 @@ impl Tables {
         Ok(())
     }
 
-    /// etcd has refused the shadow, so authentication is on. Closes the shadow and its backups until it can read the users.
+    /// etcd has refused the shadow, so authentication is on. Denies anonymous access to the shadow, and to restores of
+    /// its backups, until it can read the users.
     pub async fn close(&mut self, services: &Services) -> Result<(), Stop> {
         (self.users, self.users_due) = (None, None);
         if services.node.is_auth_enabled() {
@@ -223,7 +224,8 @@ pub async fn follow_compaction(etcd: &Client, services: &Services) -> Result<(),
     if !is_compacted(etcd, own).await? {
         return Ok(());
     }
-    // Only a watch reveals the revision. One that is not compacted would make etcd read its whole history.
+    // Only a watch reveals the compact revision. A watch from a revision that is not compacted would make etcd read its
+    // whole history.
     let mut watcher = etcd.watch([Watch::new(ZERO).start_revision(own)]);
     loop {
         match tokio::time::timeout(USERS_INTERVAL, watcher.answer()).await.map_err(|_| Error::deadline())? {

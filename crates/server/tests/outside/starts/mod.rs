@@ -160,7 +160,7 @@ fn etcds_own_procfile() {
 
 /// Operators look for the line after a compaction.
 #[test]
-fn a_compaction_is_told_of_in_the_log() {
+fn a_compaction_is_logged() {
     let machine = Machine::new();
     let mut member = machine.start(&Start { arguments: lines::PROCFILE, ..Start::NEW });
     let client = machine.fill("http://127.0.0.1:{client}");
@@ -199,7 +199,7 @@ fn a_stopped_member_is_defragmented() {
 
 /// Scrapers without certificates beside clients with them.
 #[test]
-fn whoever_logs_little_hears_why_a_start_was_refused() {
+fn a_refused_start_is_logged_at_a_high_log_level() {
     for level in ["info", "warn", "error"] {
         let mut server = std::process::Command::new(env!("CARGO_BIN_EXE_dolmen"));
         let server = server.args(["serve", "--backup-repo=no/absolute/path", "--log-level", level]);
@@ -253,7 +253,7 @@ fn calls_reach_a_collector_of_traces() {
 }
 
 #[test]
-fn a_collector_that_is_away_changes_nothing() {
+fn an_unavailable_collector_does_not_affect_calls() {
     let [away] = ports::free();
     let arguments = format!(
         "{} --enable-distributed-tracing --distributed-tracing-address={away} --distributed-tracing-sampling-rate=1000000",

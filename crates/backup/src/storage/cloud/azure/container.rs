@@ -52,7 +52,7 @@ impl Shared {
         match status {
             _ if status.is_success() => Ok(name),
             StatusCode::NOT_FOUND => Err(Error::NotFound { path: name.into(), source: why.into() }),
-            // Also a blob that is immutable, has snapshots or is leased.
+            // These statuses also cover a blob that is immutable, has snapshots or is leased.
             StatusCode::FORBIDDEN | StatusCode::CONFLICT | StatusCode::PRECONDITION_FAILED => {
                 Err(Error::PermissionDenied { path: name.into(), source: why.into() })
             }
@@ -67,7 +67,7 @@ impl fmt::Display for Container {
     }
 }
 
-/// The library's own would show the credentials.
+/// The library's `Debug` output would show the credentials.
 impl fmt::Debug for Container {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{self}")

@@ -83,7 +83,7 @@ impl Settings {
             (None, Some(text)) => sas("SharedAccessSignature", text)?,
             _ => return Err(format!("{CONNECTION_STRING} needs either AccountKey or SharedAccessSignature")),
         };
-        // Those with a signature only name their account in the endpoint.
+        // A connection string with a shared access signature names its account only in the endpoint.
         let in_host = || fields.get("blobendpoint")?.split_once("://")?.1.split_once('.').map(|(label, _)| label);
         let account =
             fields.get("accountname").or_else(in_host).ok_or(format!("{CONNECTION_STRING} has no AccountName"))?;

@@ -44,7 +44,7 @@ pub(super) enum Source {
 
 /// Workload identity federation: a token of another issuer, such as Kubernetes, is exchanged as in RFC 8693.
 pub(super) struct Federation {
-    /// Read anew each time, because its issuer replaces it.
+    /// Read again each time, because its issuer replaces it.
     pub(super) token_file: String,
     /// The field with the token, if the file is JSON.
     pub(super) token_field: Option<String>,

@@ -152,7 +152,7 @@ impl<'s> Sources<'s> {
     /// The section of the file that `credentials-file` names. Unlike AWS's own, this file needs no `[default]`.
     fn in_named_file(&self) -> Result<Section, String> {
         let with_keys: Vec<_> = self.credentials.with_key(ACCESS_KEY).collect();
-        // `AWS_PROFILE` may be meant for other tools, so only the option insists on its profile.
+        // `AWS_PROFILE` may be meant for other tools, so a missing profile is an error only if the URL option names it.
         let required = option(self.options, "profile");
         let section = self.credentials.section(self.chosen.unwrap_or(DEFAULT_PROFILE));
         if let Some(section) = section.filter(|section| required.is_some() || section.contains_key(ACCESS_KEY)) {

@@ -31,12 +31,12 @@ pub(super) struct Writes {
 impl WriteHooks for Writes {
     /// Adds the MD5 of the content, and signs that as well.
     async fn prepare(&self, request: &mut HttpRequest) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-        // In one piece already, so nothing is copied.
+        // The body is already a single buffer, so nothing is copied.
         let content = request.body().clone().collect().await?.to_bytes();
         let headers = request.headers_mut();
         headers.insert(CONTENT_MD5, HeaderValue::from_str(&BASE64_STANDARD.encode(Md5::digest(&content)))?);
         if !headers.contains_key(AUTHORIZATION) {
-            // `AWS_SKIP_SIGNATURE`: none is wanted.
+            // With `AWS_SKIP_SIGNATURE`, requests are not signed.
             return Ok(());
         }
         let sha256 = headers.get(CONTENT_SHA256).and_then(|digits| Name::parse(digits.to_str().ok()?));

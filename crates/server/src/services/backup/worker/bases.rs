@@ -18,7 +18,7 @@ const BUSY_PAUSE: Duration = Duration::from_millis(200);
 type Made = (Base, u64);
 
 impl RepositoryWorker {
-    /// Makes a base now. Once started, it continues even if the caller leaves.
+    /// Makes a base now. Once started, it continues even if the caller is cancelled.
     pub(in crate::services) async fn make(self: Arc<Self>, label: String) -> Result<Made, WorkerError> {
         let (turn, asked) = (self.turn.clone().lock_owned().await, self.clone());
         // The order matters: this way, the store is only behind its repository if the cluster went back to an earlier
@@ -61,7 +61,7 @@ impl RepositoryWorker {
                     state.error.clear();
                     (state.newest, state.own) = (Some(base.clone()), Some(base.clone()));
                     if std::mem::take(&mut state.needs_repair) {
-                        // Finds out at once what older backups have lost.
+                        // Verify older backups immediately, to find out which objects they have lost.
                         state.sample_ms = 0;
                     }
                     drop(state);
@@ -121,14 +121,14 @@ impl RepositoryWorker {
         let mut draft = written.inspect_err(prune_if_full)?;
         draft.describe(&live);
         let (new_bytes, read) = (draft.new_bytes, draft.base());
-        // After a further compaction the hash differs, which means nothing.
+        // After a further compaction the hashes differ anyway, so they are not compared.
         if let Ok(own) = self.node.reader().hash_kv(read.revision)
             && own.compact_revision == read.compact_revision
             && own.hash != read.hash_kv
         {
             return Err(Error::OtherKeys { revision: read.revision, found: read.hash_kv, ours: own.hash });
         }
-        // This may have been found out in the meantime.
+        // The member may have been fenced while the backup was written.
         self.is_not_fenced().map_err(|why| Error::Source(std::io::Error::other(why)))?;
         let base = draft.publish().inspect_err(prune_if_full)?;
         if let Err(error) = Site::renew_records(&self.url, base.time_ms) {

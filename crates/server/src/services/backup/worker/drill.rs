@@ -19,7 +19,7 @@ impl RepositoryWorker {
     }
 
     /// Restores a state and starts a member from it: the newest state, a base, or a revision. Once started, it
-    /// continues even if the caller leaves.
+    /// continues even if the caller is cancelled.
     pub(in crate::services) async fn drill(self: Arc<Self>, base: String, revision: i64) -> Result<Drill, WorkerError> {
         let turn = self.turn.clone().lock_owned().await;
         on_thread(move || {

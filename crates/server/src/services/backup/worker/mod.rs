@@ -35,8 +35,8 @@ use crate::services::archive::Archiving;
 const FIRST_POLL: Duration = Duration::from_secs(1);
 /// Delay before old backups are verified, after the start and after a failure.
 const FIRST_SAMPLE_MS: u64 = 3_600_000;
-/// How long a member without a timeline waits for one before it makes backups without. A leader commits it within
-/// milliseconds of a founding, and within two seconds for a member that began with a snapshot.
+/// How long a member without a timeline waits for one before it makes backups without one. A leader commits it within
+/// milliseconds of the cluster's creation, and within two seconds for a member that began with a snapshot.
 const TIMELINE_TIMEOUT: Duration = Duration::from_secs(3);
 const TIMELINE_POLL: Duration = Duration::from_millis(20);
 
@@ -74,21 +74,22 @@ pub(super) struct State {
     pub(super) generation: Option<u64>,
     /// The member's last timeline. It has none for a moment after it has installed a snapshot.
     timeline: Option<Timeline>,
-    /// When the member was first found without any.
+    /// When the member was first seen without a timeline.
     without_timeline: Option<Instant>,
     /// The last pinned state that a quorum confirmed.
     confirmed: Mark,
     /// Whether the repository has been read well enough to say which backups are this cluster's.
     pub(super) is_surveyed: bool,
-    /// Whether this cluster's timeline is one for practice.
+    /// Whether this cluster's timeline comes from a practice restore.
     pub(super) is_practice: bool,
-    /// Why `latest` does not mean this cluster; empty if it does.
+    /// Why a restore of `latest` would not select this cluster; empty if it would.
     pub(super) conflict: String,
     /// Which archived writes this cluster lacks; empty if none.
     pub(super) lost_writes: String,
     /// Not empty if this member would add plain backups to encrypted ones.
     pub(super) unencrypted: String,
-    /// When the last survey ended, in milliseconds since 1970; `None` unless it found a base.
+    /// When the last survey (full listing of the repository) ended, in milliseconds since 1970; `None` unless it found
+    /// a base.
     pub(super) survey: Option<u64>,
     /// Whether the newest base has lost objects, so that another one is due.
     needs_repair: bool,
@@ -105,12 +106,12 @@ pub(super) struct State {
     pub(super) error: String,
     /// When it failed, in milliseconds since 1970.
     failed_ms: u64,
-    /// Whether no base was known then.
+    /// Whether no base backup was known when the last attempt failed.
     failed_without_base: bool,
     /// When a directory was found without its backups, in milliseconds since 1970. New ones there may be on the wrong disk,
     /// so this lasts until the old ones are back, or an operator asks for one.
     pub(super) emptied_ms: Option<u64>,
-    /// Since when etcd has confirmed none of a shadow's polls.
+    /// The time since which all of a shadow's attempts to confirm its state with etcd have failed.
     cut_off: Option<Instant>,
     pub(super) running: bool,
     pub(super) same_disk: bool,
@@ -120,7 +121,7 @@ pub(super) struct State {
     drilled_ms: u64,
     /// The error of that attempt.
     pub(super) drill_error: String,
-    /// When the next sample is due, in milliseconds since 1970.
+    /// When the next partial verification of old backups is due, in milliseconds since 1970.
     sample_ms: u64,
     /// When this member last verified backups, in milliseconds since 1970; 0: not since it started.
     pub(super) verified_ms: u64,
@@ -198,7 +199,7 @@ impl RepositoryWorker {
         loop {
             // Errors have been logged.
             match self.clone().poll().await {
-                // The attempt has cost nothing.
+                // An attempt that fails because the member is behind is cheap, so it needs no longer pause.
                 Ok(()) | Err(WorkerError::Behind(_)) => tokio::time::sleep(pause(false)).await,
                 Err(_) => _ = tokio::time::timeout(pause(true), self.until_found(pause(false))).await,
             }
@@ -222,7 +223,7 @@ impl RepositoryWorker {
     /// Makes a base and runs a drill if they are due.
     async fn poll(self: Arc<Self>) -> Result<(), WorkerError> {
         let worker = self.clone();
-        // Notices a new timeline.
+        // Called for its side effect: it detects a change of the timeline.
         self.timeline();
         if self.node.is_shadow() {
             let is_cut_off = self.mailbox.read_index(&self.node).await.is_err();
@@ -241,14 +242,15 @@ impl RepositoryWorker {
         if self.generation().is_none() && self.clone().needs_first_base().await || self.needs_base() {
             self.clone().make(String::new()).await?;
         } else if self.generation().is_some() {
-            // The base that has failed is not needed: the repository was mounted late, or its archive is judged instead.
+            // The failed base backup is no longer needed: either the repository was mounted late, or the state of its
+            // archive now determines its health.
             let mut state = self.state.lock();
             if state.failed_without_base || !self.rpo.is_zero() {
                 state.error.clear();
             }
         }
         if self.is_drill_due() {
-            // Another member may have led at that time.
+            // Another member may have been the leader when the drill was due, and may have run it.
             self.clone().survey().await?;
             if self.is_drill_due() {
                 // A failure is logged, and must not delay the next base.
@@ -256,7 +258,7 @@ impl RepositoryWorker {
             }
         }
         if self.is_sample_due() {
-            // As above.
+            // A failure is logged, and must not delay the next base.
             let _logged = self.sample().await;
         }
         Ok(())
@@ -358,7 +360,7 @@ impl RepositoryWorker {
         Ok(repository)
     }
 
-    /// What this member's writes below `folder` must leave free.
+    /// The space that this member's writes below `folder` must leave free.
     fn headroom(&self, folder: &Path) -> Headroom {
         let data_dirs = self.wal_dir.iter().chain([&self.data_dir]).cloned().collect();
         Headroom::new(folder, data_dirs, self.node.reader().sizes().live_bytes)
@@ -388,7 +390,8 @@ impl RepositoryWorker {
         }
         let known = newest.max(self.state.lock().confirmed);
         let mut live = self.live(pinned);
-        // A client shadow commits these alone, also while it is behind etcd.
+        // A client shadow commits table changes locally, even while it is behind etcd, so they do not show that it is
+        // up to date.
         live.table_changes = live.table_changes.filter(|_| !self.node.mirrors());
         live.time_without_quorum(known, &|revision| self.node.times().time_of(revision), pinned.time_ms)
     }
@@ -415,7 +418,8 @@ impl RepositoryWorker {
     pub(in crate::services) fn timeline(&self) -> Option<Timeline> {
         let (current, mut state) = (self.node.timeline(), self.state.lock());
         if current.is_some() && current != state.timeline {
-            // As after a return from etcd. The new timeline may get another generation.
+            // The timeline has changed, for example after the cluster ran etcd for a while. The new one may get another
+            // generation.
             (state.generation, state.is_surveyed) = (None, false);
             state.timeline = current;
         }
@@ -488,7 +492,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_beside_the_data_is_told_apart() {
+    fn a_repository_on_the_data_disk_is_detected() {
         let folder = tempfile::tempdir().expect("a folder");
         assert!(is_on_disk_of(&folder.path().display().to_string(), folder.path()));
         assert!(is_on_disk_of(&format!("file://{}?", folder.path().display()), folder.path()));

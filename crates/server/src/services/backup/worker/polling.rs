@@ -28,7 +28,7 @@ pub(super) struct Polling {
 }
 
 impl Polling {
-    /// Drops the monitor, and returns the missing objects that were this member's to report.
+    /// Drops the monitor, and returns the missing objects that this member was responsible for reporting.
     pub(super) fn begin_survey(&mut self) -> Vec<Finding> {
         self.monitor.take().filter(|_| self.leader_survey.is_none()).map(|last| last.missing).unwrap_or_default()
     }

@@ -13,7 +13,7 @@ const UNENCRYPTED: &str = "backups are no longer encrypted: this repository has 
      encrypt-to, so anyone with access can read what it writes. Set encrypt-to again, or use another --backup-repo";
 
 impl RepositoryWorker {
-    /// Reads what is in the repository now.
+    /// Lists the whole repository, and updates this member's view of it.
     pub(super) async fn survey(self: Arc<Self>) -> Result<(), WorkerError> {
         on_thread(move || {
             self.restrict_access();
@@ -151,7 +151,7 @@ impl RepositoryWorker {
         let unreadable = unreadable.map(|error| format!("cannot read the backups of other clusters here: {error}"));
         let conflict = conflict.or(unreadable).unwrap_or_default();
         let findings = own.map(|own| own.catalog.findings().to_vec()).unwrap_or_default();
-        // Not the last in order, which may have a wrong time from the future.
+        // Does not simply take the last base in time order, because a wrong clock may have dated it in the future.
         let now = RealClock::unix_millis();
         let newest = own.and_then(|own| own.catalog.bases().iter().rev().min_by_key(|base| now.abs_diff(base.time_ms)));
         let same_disk = is_on_disk_of(&self.url, &self.data_dir);
@@ -173,7 +173,7 @@ impl RepositoryWorker {
         report(&mut state.lost_writes, own.and_then(|own| site.lost_writes(own)).unwrap_or_default());
         report(&mut state.unencrypted, if site.drops_encryption(&cluster_id) { UNENCRYPTED } else { "" }.to_owned());
         if newest.is_some_and(|base| base.time_ms > state.failed_ms) {
-            // Another member has made one since.
+            // Another member has made a base backup since this member's attempt failed.
             state.error.clear();
         }
         if drill.is_some_and(|drill| drill.time_ms > state.drilled_ms) {
