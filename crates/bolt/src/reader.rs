@@ -4,7 +4,7 @@ use bytes::{Buf, Bytes};
 
 use crate::layout::Kind;
 use crate::page::{FLAG_BUCKET, Header, META_PAGE_LEN, Meta, NO_FREELIST, Page};
-use crate::verify::{Nobody, Rigour, branch_is_packed};
+use crate::verify::{NoopVisitor, Strictness, branch_is_packed};
 use crate::{Error, Fault, PAGE_SIZE, ReadAt, Source};
 
 /// Maximum depth of a tree. No real file reaches it: with at least two children per page, it would need 2^48 pages.
@@ -114,7 +114,7 @@ impl<R: ReadAt> BoltReader<R> {
     /// # Errors
     /// The first fault found.
     pub fn check(&self) -> Result<Report, Error> {
-        self.walk_all(Rigour::Readable, &mut Nobody).map_err(crate::Finding::into_error)
+        self.walk_all(Strictness::Readable, &mut NoopVisitor).map_err(crate::Finding::into_error)
     }
 
     fn root_walk(&self, from: Option<&[u8]>) -> Result<Walk<'_, '_, R>, Error> {

@@ -56,9 +56,9 @@ pub trait Visitor {
 }
 
 /// A visitor that ignores everything.
-pub(crate) struct Nobody;
+pub(crate) struct NoopVisitor;
 
-impl Visitor for Nobody {}
+impl Visitor for NoopVisitor {}
 
 /// An error in a file and its location.
 #[derive(Debug)]
@@ -134,11 +134,11 @@ impl std::error::Error for Finding {}
 
 /// Strictness of a check.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Rigour {
+pub(crate) enum Strictness {
     /// Only what a reader requires.
     Readable,
     /// Everything that bbolt guarantees.
-    Flawless,
+    Strict,
 }
 
 impl<R: ReadAt> BoltReader<R> {
@@ -148,7 +148,7 @@ impl<R: ReadAt> BoltReader<R> {
     /// The first fault found, with its location. The visitor may already have received part of the file.
     pub fn verify(&self, visitor: &mut dyn Visitor) -> Result<Report, Finding> {
         self.verify_metas().map_err(|error| Finding::file(error, self.page_size(), &[]))?;
-        self.walk_all(Rigour::Flawless, visitor)
+        self.walk_all(Strictness::Strict, visitor)
     }
 
     /// Checks that both metas are valid and otherwise as bbolt writes them.
@@ -166,11 +166,11 @@ impl<R: ReadAt> BoltReader<R> {
         Ok(())
     }
 
-    pub(crate) fn walk_all(&self, rigour: Rigour, visitor: &mut dyn Visitor) -> Result<Report, Finding> {
+    pub(crate) fn walk_all(&self, strictness: Strictness, visitor: &mut dyn Visitor) -> Result<Report, Finding> {
         let mut used = PageSet::new(self.meta.high_water);
         let mut report = Report { metas: self.metas.map(|meta| meta.is_ok()), ..Report::default() };
         let mut path = Vec::new();
-        self.walk_root(rigour, visitor, &mut used, &mut report, &mut path)
+        self.walk_root(strictness, visitor, &mut used, &mut report, &mut path)
             .map_err(|stop| stop.into_finding(self.page_size(), &path))?;
         report.pages_used = used.count();
         report.pages_free =
@@ -180,7 +180,7 @@ impl<R: ReadAt> BoltReader<R> {
 
     fn walk_root(
         &self,
-        rigour: Rigour,
+        strictness: Strictness,
         visitor: &mut dyn Visitor,
         used: &mut PageSet,
         report: &mut Report,
@@ -190,11 +190,11 @@ impl<R: ReadAt> BoltReader<R> {
         let mut entries = Vec::new();
         let mut walk = Walk::start(self, Root::Page(self.meta.root), None, Some(&mut *used))?;
         while let Some(page) = walk.next_leaf()? {
-            check_packing(page, rigour)?;
+            check_packing(page, strictness)?;
             for index in 0..page.len() {
                 if page.word(index) == u64::from(FLAG_BUCKET) {
                     entries.push((page.id, page.key_bytes(index), page.value_bytes(index)));
-                } else if rigour == Rigour::Flawless {
+                } else if strictness == Strictness::Strict {
                     return Err(fault(page.id, Fault::NotABucket).into());
                 }
             }
@@ -203,7 +203,7 @@ impl<R: ReadAt> BoltReader<R> {
             visitor.bucket(&name);
             let mut bucket = BucketReport { name: name.clone(), ..BucketReport::default() };
             path.push(name);
-            self.walk_bucket((page, value), rigour, Some(&mut *visitor), used, &mut bucket, path)?;
+            self.walk_bucket((page, value), strictness, Some(&mut *visitor), used, &mut bucket, path)?;
             path.pop();
             report.buckets.push(bucket);
         }
@@ -213,7 +213,7 @@ impl<R: ReadAt> BoltReader<R> {
     fn walk_bucket(
         &self,
         (page, value): (u64, Bytes),
-        rigour: Rigour,
+        strictness: Strictness,
         mut visitor: Option<&mut dyn Visitor>,
         used: &mut PageSet,
         report: &mut BucketReport,
@@ -223,13 +223,13 @@ impl<R: ReadAt> BoltReader<R> {
             return Err(fault(page, Fault::Depth).into());
         }
         let (root, _) = self.bucket_root(page, value.clone())?;
-        if rigour == Rigour::Flawless {
+        if strictness == Strictness::Strict {
             check_header(page, &root, value.len())?;
         }
         let mut nested = Vec::new();
         let mut walk = Walk::start(self, root, None, Some(&mut *used))?;
         while let Some(page) = walk.next_leaf()? {
-            check_packing(page, rigour)?;
+            check_packing(page, strictness)?;
             let plain = (0..page.len()).all(|index| page.word(index) == 0);
             if let Some(visitor) = &mut visitor
                 && plain
@@ -264,7 +264,7 @@ impl<R: ReadAt> BoltReader<R> {
         }
         for (page, name, value) in nested {
             path.push(name);
-            self.walk_bucket((page, value), rigour, None, used, report, path)?;
+            self.walk_bucket((page, value), strictness, None, used, report, path)?;
             path.pop();
         }
         Ok(())
@@ -324,8 +324,8 @@ impl<R: ReadAt> BoltReader<R> {
 }
 
 /// bbolt writes keys and values without gaps.
-fn check_packing(page: &Page, rigour: Rigour) -> Result<(), Error> {
-    if rigour == Rigour::Flawless && !page.is_packed() { Err(fault(page.id, Fault::Gap)) } else { Ok(()) }
+fn check_packing(page: &Page, strictness: Strictness) -> Result<(), Error> {
+    if strictness == Strictness::Strict && !page.is_packed() { Err(fault(page.id, Fault::Gap)) } else { Ok(()) }
 }
 
 /// Checks that the value that describes a bucket has no extra bytes.

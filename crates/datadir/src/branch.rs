@@ -18,7 +18,7 @@ use dolmen_revlog::{Batch, Log, Options, Recovered};
 use dolmen_types::{KeyRange, LogPosition, Revision};
 use dolmen_wal::{Metadata, Wal, WalError, WalOptions};
 
-use crate::files::{DiskError, Doing, Place, PlaceError, is_taken};
+use crate::files::{BuildDir, DiskError, IoContext, PlaceError, is_taken};
 
 /// A point in time in the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,13 +102,13 @@ pub fn branch_on(disk: &Arc<dyn Disk>, options: &BranchOptions, wal: WalOptions)
     if !disk.exists(&store).doing("stat", &store)? {
         return Err(BranchError::NoMember { dir: options.data_dir.clone() });
     }
-    let mut place = Place::prepare(&**disk, &options.to)?;
-    let built = build(disk, &store, options, &place.member, wal);
+    let mut build_dir = BuildDir::prepare(&**disk, &options.to)?;
+    let built = build(disk, &store, options, &build_dir.member, wal);
     if built.is_err() {
-        place.clean(&**disk);
+        build_dir.clean(&**disk);
     }
     let branched = built?;
-    place.finish(&**disk)?;
+    build_dir.finish(&**disk)?;
     Ok(branched)
 }
 

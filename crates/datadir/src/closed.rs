@@ -8,7 +8,7 @@ use dolmen_env::{Disk, DiskLock};
 use dolmen_machine::{Config, Machine, OpenError};
 use dolmen_node::Layout;
 
-use crate::files::{DiskError, Doing};
+use crate::files::{DiskError, IoContext};
 
 /// Why a member's store cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -24,7 +24,7 @@ pub enum MemberError {
 }
 
 /// An open store; its lock keeps servers out until it is dropped.
-pub(crate) struct Closed {
+pub(crate) struct OfflineMember {
     pub layout: Layout,
     pub machine: Machine,
     _owner: KeepOwner,
@@ -43,7 +43,7 @@ impl Drop for KeepOwner {
     }
 }
 
-impl Closed {
+impl OfflineMember {
     /// Locks and opens the store. `wal_dir` is `None` for the default below `data_dir`.
     pub fn open(
         disk: &Arc<dyn Disk>,

@@ -7,7 +7,7 @@ use dolmen_env::{BallastDisk, Disk, Mono, RealDisk};
 use dolmen_machine::Config;
 use dolmen_revlog::{Hint, Sizes};
 
-use crate::closed::{Closed, MemberError};
+use crate::closed::{MemberError, OfflineMember};
 
 /// Why a store was not defragmented. Its content is unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -42,7 +42,7 @@ pub fn defragment_on(disk: &Arc<dyn Disk>, data_dir: &Path) -> Result<(Sizes, Si
     let mut config = Config::default();
     config.log.history_bytes = u64::MAX;
     config.log.reclaim_bytes_per_second = u64::MAX;
-    let mut member = Closed::open(disk, data_dir, None, config)?;
+    let mut member = OfflineMember::open(disk, data_dir, None, config)?;
     let log = member.machine.store_mut().log();
     let before = log.sizes();
     let (mut now, mut hint) = (Mono::default(), Hint::Reclaim);

@@ -19,8 +19,8 @@ use dolmen_types::{Index, hex_id};
 use dolmen_wal::{Recovered, Wal, WalError, WalOptions};
 use serde_json::json;
 
-use crate::closed::{Closed, MemberError};
-use crate::files::{DiskError, Doing, Overlay, Place, PlaceError, bucket, is_taken, write_db};
+use crate::closed::{MemberError, OfflineMember};
+use crate::files::{BuildDir, DiskError, IoContext, Overlay, PlaceError, bucket, is_taken, write_db};
 use crate::import::append;
 use crate::migrate::{STORAGE_VERSION, Version};
 use crate::owner::NewOwner;
@@ -104,7 +104,7 @@ pub fn export_on(
         return Err(ExportError::DataDir { dir: options.to.clone() });
     }
     let config = dolmen_machine::Config::default();
-    let mut member = Closed::open(disk, &options.data_dir, options.wal_dir.as_deref(), config)?;
+    let mut member = OfflineMember::open(disk, &options.data_dir, options.wal_dir.as_deref(), config)?;
     let (recovered, is_incomplete) = read_log(&**disk, &member)?;
     let machine = &mut member.machine;
     apply(machine, &recovered.entries, Index::new(recovered.hard_state.commit))?;
@@ -131,23 +131,23 @@ pub fn export_on(
     ];
     report.log(Level::Info, "exporting to an etcd data directory", &fields);
 
-    let mut place = Place::prepare(&**disk, &options.to)?;
-    let built = Build { disk, machine, recovered: &recovered, target, place: &place, wal }.run(report);
+    let mut build_dir = BuildDir::prepare(&**disk, &options.to)?;
+    let built = Build { disk, machine, recovered: &recovered, target, build_dir: &build_dir, wal }.run(report);
     if built.is_err() {
-        place.clean(&**disk);
+        build_dir.clean(&**disk);
     }
     built?;
-    place.finish(&**disk)?;
+    build_dir.finish(&**disk)?;
     report.log(Level::Info, "exported to an etcd data directory", &fields);
     Ok(())
 }
 
 /// Number of entries that are applied before the machine forms a batch.
-const RUN: usize = 1000;
+const APPLY_BATCH: usize = 1000;
 
 /// Reads a member's log from a snapshot record at or before the store's position. Also returns whether the end of the
 /// log is missing.
-pub(crate) fn read_log(disk: &dyn Disk, member: &Closed) -> Result<(Recovered, bool), ExportError> {
+pub(crate) fn read_log(disk: &dyn Disk, member: &OfflineMember) -> Result<(Recovered, bool), ExportError> {
     let (dir, applied) = (&member.layout.wal, member.machine.applied());
     let mut log = Wal::read_ignoring_slots(disk, dir, applied)?.ok_or(ExportError::MissingLog { applied })?;
     // The store was copied after the log, and holds more.
@@ -172,7 +172,7 @@ pub(crate) fn apply(machine: &mut Machine, entries: &[Entry], last: Index) -> Re
         machine.apply(entry, Mono::default())?;
         let _no_hash_is_made = machine.take_compaction();
         waiting += 1;
-        if waiting == RUN {
+        if waiting == APPLY_BATCH {
             machine.commit();
             waiting = 0;
         }
@@ -186,13 +186,13 @@ struct Build<'a> {
     machine: &'a Machine,
     recovered: &'a Recovered,
     target: Option<Version>,
-    place: &'a Place,
+    build_dir: &'a BuildDir,
     wal: WalOptions,
 }
 
 impl Build<'_> {
     fn run(&self, report: &mut dyn Report) -> Result<(), ExportError> {
-        let Self { disk, machine, recovered, target, place, wal } = *self;
+        let Self { disk, machine, recovered, target, build_dir, wal } = *self;
         let position = machine.position();
         let source = machine.snapshot_source()?;
         let mut membership = machine.membership().clone();
@@ -213,7 +213,7 @@ impl Build<'_> {
             replaced.insert(Bytes::from_static(b"cluster"), set("cluster", b"clusterVersion")?);
             membership.cluster_version = Some(format!("{target}.0"));
         }
-        let snap_dir = place.member.join("snap");
+        let snap_dir = build_dir.member.join("snap");
         write_db(&**disk, &snap_dir.join("db"), &Overlay { under: &source, replaced }, report)?;
 
         let conf_state = Some(position.conf_state.clone());
@@ -224,7 +224,7 @@ impl Build<'_> {
             snap::write(&**disk, &snap_dir, metadata, legacy).doing("write", &snap_dir)?;
         }
 
-        let wal_dir = place.member.join("wal");
+        let wal_dir = build_dir.member.join("wal");
         let mut wal = Wal::create(disk.clone(), &wal_dir, recovered.metadata, wal)?;
         if position.index > Index::ZERO {
             let mark = walpb::Snapshot { index, term, conf_state };

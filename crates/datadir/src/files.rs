@@ -18,11 +18,11 @@ pub struct DiskError {
 }
 
 /// Adds a description to an I/O error.
-pub(crate) trait Doing<T> {
+pub(crate) trait IoContext<T> {
     fn doing(self, doing: &'static str, path: &Path) -> Result<T, DiskError>;
 }
 
-impl<T> Doing<T> for io::Result<T> {
+impl<T> IoContext<T> for io::Result<T> {
     fn doing(self, doing: &'static str, path: &Path) -> Result<T, DiskError> {
         self.map_err(|source| DiskError { doing, path: path.to_owned(), source })
     }
@@ -48,13 +48,13 @@ pub(crate) fn remove_dir(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> 
 }
 
 /// Suffix of names of unfinished files and directories.
-const IN_THE_MAKING: &str = ".restoring";
+const UNFINISHED_SUFFIX: &str = ".restoring";
 
 /// The temporary name of a directory, which gets its final name only when it is complete.
-pub(crate) fn in_the_making(target: &Path) -> PathBuf {
+pub(crate) fn unfinished_path(target: &Path) -> PathBuf {
     // Remove a trailing slash, after which the suffix would be a separate name.
     let mut name = target.components().collect::<PathBuf>().into_os_string();
-    name.push(IN_THE_MAKING);
+    name.push(UNFINISHED_SUFFIX);
     name.into()
 }
 
@@ -68,17 +68,17 @@ pub(crate) fn parent_of(path: &Path) -> &Path {
 
 /// Names that may exist in an empty data directory: the server's own certificates, the files of a pod, and what a
 /// file system has at its root.
-const NO_DATA: [&str; 3] = ["fixtures", "statefulset", "lost+found"];
+const IGNORED_NAMES: [&str; 3] = ["fixtures", "statefulset", "lost+found"];
 
-/// Whether `path` exists and is not empty, ignoring `NO_DATA`, what a killed process has left unfinished, and what an
+/// Whether `path` exists and is not empty, ignoring `IGNORED_NAMES`, what a killed process has left unfinished, and what an
 /// import has moved aside: scripts written for etcd remove only `member` before a restore. Also true when it cannot be read.
 pub fn is_taken(disk: &dyn Disk, path: &Path) -> bool {
     match disk.exists(path) {
         Ok(false) => false,
         Ok(true) => {
             let is_data = |name: &String| {
-                !name.contains(IN_THE_MAKING)
-                    && !NO_DATA.contains(&name.as_str())
+                !name.contains(UNFINISHED_SUFFIX)
+                    && !IGNORED_NAMES.contains(&name.as_str())
                     && crate::import::number_of(name).is_none()
             };
             disk.read_dir(path).map_or(true, |names| names.iter().any(is_data))
@@ -90,7 +90,7 @@ pub fn is_taken(disk: &dyn Disk, path: &Path) -> bool {
 /// Where a data directory is built, and where it is moved when every byte of it is durable.
 ///
 /// An existing empty target may be a mount point, so there only `member` is built inside and renamed.
-pub(crate) struct Place {
+pub(crate) struct BuildDir {
     /// The directory that is renamed at the end.
     pub from: PathBuf,
     pub to: PathBuf,
@@ -111,18 +111,18 @@ pub enum PlaceError {
 /// Held by the process that builds in a directory.
 const LOCK: &str = "building.lock";
 
-impl Place {
+impl BuildDir {
     /// Creates the build directory, and removes what a killed process has left there. `data_dir` must be empty or not
     /// exist.
     pub(crate) fn prepare(disk: &dyn Disk, data_dir: &Path) -> Result<Self, PlaceError> {
-        let there = disk.exists(data_dir).doing("stat", data_dir)?;
-        let to = if there { data_dir.join("member") } else { data_dir.to_owned() };
-        let from = in_the_making(&to);
-        let member = if there { from.clone() } else { from.join("member") };
+        let is_present = disk.exists(data_dir).doing("stat", data_dir)?;
+        let to = if is_present { data_dir.join("member") } else { data_dir.to_owned() };
+        let from = unfinished_path(&to);
+        let member = if is_present { from.clone() } else { from.join("member") };
         Self::at(disk, from, to, member)
     }
 
-    /// As [`Place::prepare`], with the given paths.
+    /// As [`BuildDir::prepare`], with the given paths.
     pub(crate) fn at(disk: &dyn Disk, from: PathBuf, to: PathBuf, member: PathBuf) -> Result<Self, PlaceError> {
         Self::remove_abandoned(disk, &from, &to)?;
         disk.create_dir_all(&member.join("snap")).doing("create", &member)?;

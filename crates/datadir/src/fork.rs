@@ -11,7 +11,7 @@ use dolmen_types::{Index, LogPosition, MemberId};
 use dolmen_wal::WalOptions;
 use prost::Message as _;
 
-use crate::closed::Closed;
+use crate::closed::OfflineMember;
 use crate::export::{ExportError, apply, read_log};
 use crate::files::write_db;
 use crate::report::Report;
@@ -30,7 +30,7 @@ pub struct StoredPeers {
 /// # Errors
 /// The member is running, or its store or log cannot be read.
 pub fn stored_peers(disk: &Arc<dyn Disk>, data_dir: &Path, config: Config) -> Result<StoredPeers, ExportError> {
-    let member = Closed::open(disk, data_dir, None, config)?;
+    let member = OfflineMember::open(disk, data_dir, None, config)?;
     let ((log, _is_incomplete), applied) = (read_log(&**disk, &member)?, member.machine.position());
     let unapplied = || log.entries.iter().filter(|entry| entry.position().index > applied.index);
     let logged = unapplied()
@@ -67,7 +67,7 @@ pub fn fork(
     to: &RestoreOptions,
     report: &mut dyn Report,
 ) -> Result<(), ForkError> {
-    let mut member = Closed::open(disk, data_dir, None, config).map_err(ExportError::from)?;
+    let mut member = OfflineMember::open(disk, data_dir, None, config).map_err(ExportError::from)?;
     // A copy of a running member may lack the end of its log. That is safe: lost votes do not matter under new ids.
     let (log, _is_incomplete) = read_log(&**disk, &member)?;
     apply(&mut member.machine, &log.entries, Index::new(u64::MAX))?;

@@ -18,13 +18,13 @@ use dolmen_types::{Index, MemberId, Term};
 use dolmen_wal::{Recovered, Wal};
 use prost::Message;
 
-use crate::files::{Doing, FileReader, Overlay, bucket};
+use crate::files::{FileReader, IoContext, Overlay, bucket};
 use crate::import::ImportError;
 use crate::migrate::{Version, version_of};
 use crate::snap;
 
 /// An etcd member's directory that can be imported.
-pub(crate) struct Found {
+pub(crate) struct EtcdMember {
     pub reader: BoltReader<FileReader>,
     pub version: Version,
     /// Index of the last entry applied to the database.
@@ -40,7 +40,7 @@ pub(crate) struct Found {
     pub v2_keys: Vec<String>,
 }
 
-impl Found {
+impl EtcdMember {
     pub(crate) fn overlay<'a>(&self, under: &'a dyn Source) -> Overlay<'a> {
         Overlay { under, replaced: self.replaced.clone() }
     }
@@ -50,8 +50,8 @@ impl Found {
 ///
 /// # Errors
 /// Why it cannot be imported.
-pub(crate) fn inspect(disk: &dyn Disk, layout: &Layout) -> Result<Found, ImportError> {
-    let (last_mark, log) = Wal::read_etcds(disk, &layout.wal)?;
+pub(crate) fn inspect(disk: &dyn Disk, layout: &Layout) -> Result<EtcdMember, ImportError> {
+    let (last_mark, log) = Wal::read_etcd_log(disk, &layout.wal)?;
     let (path, reader, meta) = database(disk, layout, &last_mark)?;
     let number = |key: &'static str| -> Result<u64, ImportError> {
         let Some(value) = meta.get(key.as_bytes()) else { return Ok(0) };
@@ -73,23 +73,23 @@ pub(crate) fn inspect(disk: &dyn Disk, layout: &Layout) -> Result<Found, ImportE
     if applied > last {
         return Err(ImportError::Ahead { path, applied, last });
     }
-    let told = term_at(&log, &last_mark, applied);
-    if applied > Index::ZERO && term > Term::ZERO && told != term {
-        return Err(ImportError::Terms { path, applied, term, told });
+    let log_term = term_at(&log, &last_mark, applied);
+    if applied > Index::ZERO && term > Term::ZERO && log_term != term {
+        return Err(ImportError::Terms { path, applied, term, log_term });
     }
     let file = snap::read(disk, &layout.snap(), last_mark.position()).doing("read", &layout.snap())?;
     let snapshot = file.unwrap_or_else(|| {
         let walpb::Snapshot { index, term, conf_state } = last_mark.clone();
         raftpb::Snapshot { data: Bytes::new(), metadata: Some(raftpb::SnapshotMetadata { index, term, conf_state }) }
     });
-    let unsound = |source| ImportError::Database { path: path.clone(), source };
-    let source = reader.source().map_err(unsound)?;
+    let invalid_database = |source| ImportError::Database { path: path.clone(), source };
+    let source = reader.source().map_err(invalid_database)?;
     let members = match read_etcd_members(&source, &snapshot, &log.entries) {
-        Err(MembersError::Read(error)) => return Err(unsound(error.into())),
+        Err(MembersError::Read(error)) => return Err(invalid_database(error.into())),
         members => members.map_err(ImportError::Members)?,
     };
     // 3.5 keeps the storage version of a later release whose snapshot it was restored from.
-    let cluster = bucket(&source, b"cluster").map_err(|error| unsound(error.into()))?;
+    let cluster = bucket(&source, b"cluster").map_err(|error| invalid_database(error.into()))?;
     let is_3_5 = version == Version::V3_5 || cluster.get(&b"clusterVersion"[..]).is_some_and(|it| it == "3.5.0");
     drop(source);
     // Later releases cannot serve v2 keys, and start with them only when told to drop them.
@@ -97,12 +97,12 @@ pub(crate) fn inspect(disk: &dyn Disk, layout: &Layout) -> Result<Found, ImportE
     // The records of etcd 3.4 have no configuration.
     let base = walpb::Snapshot { conf_state: snapshot.metadata.and_then(|metadata| metadata.conf_state), ..last_mark };
     let mut found =
-        Found { reader, version, applied, base, log, replaced: members.buckets, stale: members.stale, v2_keys };
+        EtcdMember { reader, version, applied, base, log, replaced: members.buckets, stale: members.stale, v2_keys };
     refuse_unsupported(&found)?;
-    if term == Term::ZERO && told > Term::ZERO {
+    if term == Term::ZERO && log_term > Term::ZERO {
         // etcd 3.5 omits the term until it applies its first entry; store and log must agree on it.
         let meta = found.replaced.entry("meta".into()).or_insert(meta);
-        meta.insert("term".into(), Bytes::copy_from_slice(&told.get().to_be_bytes()));
+        meta.insert("term".into(), Bytes::copy_from_slice(&log_term.get().to_be_bytes()));
     }
     Ok(found)
 }
@@ -124,11 +124,11 @@ fn database(
     mark: &walpb::Snapshot,
 ) -> Result<(PathBuf, BoltReader<FileReader>, BTreeMap<Bytes, Bytes>), ImportError> {
     let open = |path: PathBuf| {
-        let unsound = |source| ImportError::Database { path: path.clone(), source };
+        let invalid_database = |source| ImportError::Database { path: path.clone(), source };
         let file = disk.open(&path, OpenMode::Read).doing("open", &path)?;
-        let reader = BoltReader::open(FileReader(file)).map_err(unsound)?;
-        let source = reader.source().map_err(unsound)?;
-        let meta = bucket(&source, b"meta").map_err(|error| unsound(error.into()))?;
+        let reader = BoltReader::open(FileReader(file)).map_err(invalid_database)?;
+        let source = reader.source().map_err(invalid_database)?;
+        let meta = bucket(&source, b"meta").map_err(|error| invalid_database(error.into()))?;
         drop(source);
         Ok::<_, ImportError>((path, reader, meta))
     };
@@ -148,7 +148,7 @@ fn term_at(log: &Recovered, base: &walpb::Snapshot, index: Index) -> Term {
 }
 
 /// Rejects a log with entries that this release would not apply as etcd does, and names all of them.
-fn refuse_unsupported(found: &Found) -> Result<(), ImportError> {
+fn refuse_unsupported(found: &EtcdMember) -> Result<(), ImportError> {
     for entry in found.log.entries.iter().filter(|entry| entry.position().index > found.applied) {
         let index = entry.position().index;
         match EntryType::try_from(entry.r#type) {

@@ -32,8 +32,10 @@ use dolmen_types::{Index, NEVER_COMPACTED, Term, error_chain, hex_id};
 use dolmen_wal::{Metadata, Wal, WalError, WalOptions};
 use serde_json::{Value, json};
 
-use crate::files::{DiskError, Doing, Place, PlaceError, in_the_making, parent_of, remove_dir, rename, sync_parent};
-use crate::found::{self, Found};
+use crate::files::{
+    BuildDir, DiskError, IoContext, PlaceError, parent_of, remove_dir, rename, sync_parent, unfinished_path,
+};
+use crate::found::{self, EtcdMember};
 use crate::migrate::Version;
 use crate::report::{Level, Report};
 use crate::{restored, stray};
@@ -94,11 +96,11 @@ pub enum ImportError {
     )]
     Ahead { path: PathBuf, applied: Index, last: Index },
     #[error(
-        "{} has applied index {applied} of term {term}, but the log has that entry in term {told}: the \
+        "{} has applied index {applied} of term {term}, but the log has that entry in term {log_term}: the \
          database and the log do not belong together",
         path.display()
     )]
-    Terms { path: PathBuf, applied: Index, term: Term, told: Term },
+    Terms { path: PathBuf, applied: Index, term: Term, log_term: Term },
     #[error(
         "log entry {index}, not yet applied, is a request of kind {kind}, which this release cannot apply: start etcd \
          once more and stop it cleanly, so that it applies its log"
@@ -137,10 +139,10 @@ pub enum ImportError {
 }
 
 /// The directories involved in an import.
-pub(crate) struct Way {
+pub(crate) struct ImportPaths {
     data_dir: PathBuf,
     member: PathBuf,
-    making: PathBuf,
+    importing: PathBuf,
     /// Where [`stage`](crate::stage()) builds.
     pub staged: PathBuf,
     pub ready: PathBuf,
@@ -151,27 +153,27 @@ pub(crate) struct Way {
 /// Marker in `ready`: etcd's files have been moved out of a separate log directory.
 const LOG_MOVED: &str = "log-moved";
 
-impl Way {
+impl ImportPaths {
     pub(crate) fn new(layout: &Layout) -> Self {
         let sibling = |name: &str| layout.member.with_file_name(name);
         Self {
             data_dir: parent_of(&layout.member).to_owned(),
             member: layout.member.clone(),
-            making: sibling("member.importing"),
-            staged: in_the_making(&sibling("store")),
+            importing: sibling("member.importing"),
+            staged: unfinished_path(&sibling("store")),
             ready: sibling("member.imported"),
             wal: (layout.wal != layout.member.join("wal")).then(|| layout.wal.clone()),
         }
     }
 
-    fn has_etcds(&self, disk: &dyn Disk) -> Result<bool, DiskError> {
+    fn has_etcd_files(&self, disk: &dyn Disk) -> Result<bool, DiskError> {
         let exists = |path: PathBuf| disk.exists(&path).doing("stat", &path);
         // If both exist, etcd was started on a Dolmen member's directory; a later startup check rejects that.
         Ok(exists(self.member.join("snap/db"))? && !exists(self.member.join("store"))?)
     }
 
     /// The directories with moved etcd files, oldest first.
-    fn asides(&self, disk: &dyn Disk, dir: &Path) -> Result<Vec<String>, DiskError> {
+    fn etcd_copies(&self, disk: &dyn Disk, dir: &Path) -> Result<Vec<String>, DiskError> {
         let mut names = disk.read_dir(dir).doing("read", dir)?;
         names.retain(|name| number_of(name).is_some());
         names.sort_by_key(|name| number_of(name));
@@ -179,18 +181,18 @@ impl Way {
     }
 }
 
-const ASIDE: &str = "member.etcd";
+const ETCD_COPY_NAME: &str = "member.etcd";
 
 /// The sequence number in a name such as `member.etcd-2`.
 pub(crate) fn number_of(name: &str) -> Option<u64> {
-    match name.strip_prefix(ASIDE)? {
+    match name.strip_prefix(ETCD_COPY_NAME)? {
         "" => Some(1),
         rest => rest.strip_prefix('-')?.parse().ok(),
     }
 }
 
-fn aside_name(number: u64) -> String {
-    if number <= 1 { ASIDE.to_owned() } else { format!("{ASIDE}-{number}") }
+fn etcd_copy_name(number: u64) -> String {
+    if number <= 1 { ETCD_COPY_NAME.to_owned() } else { format!("{ETCD_COPY_NAME}-{number}") }
 }
 
 /// Imports an etcd data directory if there is one; `None` when there is nothing to do. Call this before anything else
@@ -203,33 +205,33 @@ pub fn import(
     options: &ImportOptions,
     report: &mut dyn Report,
 ) -> Result<Option<Imported>, ImportError> {
-    let way = Way::new(&options.layout);
+    let paths = ImportPaths::new(&options.layout);
     let exists = |path: &Path| disk.exists(path).doing("stat", path);
-    if !exists(&way.data_dir)? {
+    if !exists(&paths.data_dir)? {
         return Ok(None);
     }
-    let part = in_the_making(&way.member);
-    if exists(&part)? && !exists(&way.member)? {
+    let part = unfinished_path(&paths.member);
+    if exists(&part)? && !exists(&paths.member)? {
         // Without this error, the server would start empty although someone has begun to restore a snapshot.
-        return Err(ImportError::CutOff { dir: way.data_dir, part });
+        return Err(ImportError::CutOff { dir: paths.data_dir, part });
     }
-    if exists(&way.ready)? {
-        if !exists(&way.member)? {
-            return finish(&**disk, &way, report);
+    if exists(&paths.ready)? {
+        if !exists(&paths.member)? {
+            return finish(&**disk, &paths, report);
         }
-        if !way.has_etcds(&**disk)? {
-            return Err(ImportError::Both { ready: way.ready, member: way.member });
+        if !paths.has_etcd_files(&**disk)? {
+            return Err(ImportError::Both { ready: paths.ready, member: paths.member });
         }
         // An etcd may have run in the meantime.
-        remove_dir(&**disk, &way.ready)?;
+        remove_dir(&**disk, &paths.ready)?;
     }
-    remove_dir(&**disk, &way.making)?;
-    Place::remove_abandoned(&**disk, &way.staged, &way.member)?;
-    let db = way.member.join("snap/db");
-    if !way.has_etcds(&**disk)? {
+    remove_dir(&**disk, &paths.importing)?;
+    BuildDir::remove_abandoned(&**disk, &paths.staged, &paths.member)?;
+    let db = paths.member.join("snap/db");
+    if !paths.has_etcd_files(&**disk)? {
         if exists(&db)? {
             let _lock = lock(&**disk, &db)?;
-            stray::put_aside_if_unused(disk, &options.layout, &db, report)?;
+            stray::move_aside_if_unused(disk, &options.layout, &db, report)?;
         }
         return Ok(None);
     }
@@ -243,7 +245,7 @@ pub fn import(
         report.log(Level::Warn, "leaving out the v2 keys", &[("keys", json!(count)), ("first", json!(first))]);
     }
     let fields = [
-        ("member-dir", json!(way.member.display().to_string())),
+        ("member-dir", json!(paths.member.display().to_string())),
         ("storage-version", json!(found.version.to_string())),
         ("local-member-id", json!(found.log.metadata.node_id.to_string())),
         ("cluster-id", json!(hex_id(found.log.metadata.cluster_id))),
@@ -267,16 +269,16 @@ pub fn import(
         let fields = [("offset", json!(torn.offset)), ("bytes", json!(torn.bytes)), ("what", json!(torn.what))];
         report.log(Level::Warn, "ignored an incomplete write at the end of the log", &fields);
     }
-    build(disk, options, &way, &found, report)?;
-    let is_redundant = options.removes_restored && is_redundant(disk, options, &way, &found, report);
-    rename(&**disk, &way.making, &way.ready)?;
+    build(disk, options, &paths, &found, report)?;
+    let is_redundant = options.removes_restored && is_redundant(disk, options, &paths, &found, report);
+    rename(&**disk, &paths.importing, &paths.ready)?;
     // A separate log directory may still have the log of a copy whose other files were deleted.
     let copies = imported_copies(&**disk, &options.layout)?;
     let last = copies.iter().filter_map(|path| number_of(path.file_name()?.to_str()?)).max().unwrap_or(0);
-    let aside = way.data_dir.join(aside_name(last + 1));
-    rename(&**disk, &way.member, &aside)?;
+    let aside = paths.data_dir.join(etcd_copy_name(last + 1));
+    rename(&**disk, &paths.member, &aside)?;
     drop((lock, found));
-    let imported = finish(&**disk, &way, report)?;
+    let imported = finish(&**disk, &paths, report)?;
     if is_redundant {
         let path = ("path", json!(aside.display().to_string()));
         match remove_imported(&**disk, &options.layout, Some(&Imported { aside })) {
@@ -295,14 +297,14 @@ pub fn import(
 fn is_redundant(
     disk: &Arc<dyn Disk>,
     options: &ImportOptions,
-    way: &Way,
-    found: &Found,
+    paths: &ImportPaths,
+    found: &EtcdMember,
     report: &mut dyn Report,
 ) -> bool {
     if !restored::has_log_of_restore(found) || !restored::has_only_files_of_restore(&**disk, &options.layout, found) {
         return false;
     }
-    let verified = restored::verify(disk, &way.making.join("store"), &options.store, found);
+    let verified = restored::verify(disk, &paths.importing.join("store"), &options.store, found);
     if let Err(error) = &verified {
         let fields = [("error", json!(error_chain(error)))];
         report.log(Level::Error, "cannot verify the new store; the restored files are kept", &fields);
@@ -315,7 +317,7 @@ fn is_redundant(
 /// # Errors
 /// The disk fails.
 pub fn is_import_pending(disk: &dyn Disk, layout: &Layout) -> io::Result<bool> {
-    disk.exists(&Way::new(layout).ready)
+    disk.exists(&ImportPaths::new(layout).ready)
 }
 
 /// Locks the database against etcd.
@@ -330,16 +332,24 @@ fn lock(disk: &dyn Disk, db: &Path) -> Result<DiskLock, ImportError> {
 fn build(
     disk: &Arc<dyn Disk>,
     options: &ImportOptions,
-    way: &Way,
-    found: &Found,
+    paths: &ImportPaths,
+    found: &EtcdMember,
     report: &mut dyn Report,
 ) -> Result<(), ImportError> {
-    let db = way.member.join("snap/db");
+    let db = paths.member.join("snap/db");
     let source = found.reader.source().map_err(|source| ImportError::Database { path: db.clone(), source })?;
-    build_store(disk, &options.store, &way.making, &found.overlay(&source), report)?;
+    build_store(disk, &options.store, &paths.importing, &found.overlay(&source), report)?;
     let log = &found.log;
-    build_log(disk, &way.making.join("wal"), options.wal, log.metadata, &found.base, &log.entries, &log.hard_state)?;
-    Ok(disk.sync_dir(&way.making).doing("sync", &way.making)?)
+    build_log(
+        disk,
+        &paths.importing.join("wal"),
+        options.wal,
+        log.metadata,
+        &found.base,
+        &log.entries,
+        &log.hard_state,
+    )?;
+    Ok(disk.sync_dir(&paths.importing).doing("sync", &paths.importing)?)
 }
 
 /// Creates the store of the member in the directory `member`.
@@ -355,11 +365,11 @@ pub(crate) fn build_store(
     let (log, recovered) = Log::open(disk.clone(), &store_dir, options.clone())?;
     let (mut store, _) = Store::open(log, recovered)?;
     let restored = dolmen_mvcc::restore_from(store.log().replace().unpaced(), source)?;
-    let stands = store.install(restored)?;
+    let installed = store.install(restored)?;
     let fields = [
-        ("revision", json!(stands.revision)),
-        ("compact-revision", json!(stands.compact_revision.unwrap_or(NEVER_COMPACTED))),
-        ("keys", json!(stands.keys)),
+        ("revision", json!(installed.revision)),
+        ("compact-revision", json!(installed.compact_revision.unwrap_or(NEVER_COMPACTED))),
+        ("keys", json!(installed.keys)),
     ];
     report.log(Level::Info, "built the store", &fields);
     Ok(())
@@ -386,7 +396,7 @@ pub(crate) fn build_log(
 }
 
 /// Number of bytes appended to a log between two syncs.
-const APPEND: usize = 4 << 20;
+const APPEND_BYTES: usize = 4 << 20;
 
 /// Appends entries in portions that need no more memory than a segment holds.
 pub(crate) fn append(wal: &mut Wal, entries: &[Entry]) -> Result<(), WalError> {
@@ -395,7 +405,7 @@ pub(crate) fn append(wal: &mut Wal, entries: &[Entry]) -> Result<(), WalError> {
         let mut bytes = 0;
         let fits = |entry: &&Entry| {
             bytes += entry.data.len();
-            bytes <= APPEND
+            bytes <= APPEND_BYTES
         };
         let (piece, after) = rest.split_at(rest.iter().take_while(fits).count().max(1));
         wal.append(None, piece)?;
@@ -407,20 +417,24 @@ pub(crate) fn append(wal: &mut Wal, entries: &[Entry]) -> Result<(), WalError> {
 
 /// Completes the import once etcd's files are moved aside: moves Dolmen's files into place. `None` if there were no
 /// etcd files.
-pub(crate) fn finish(disk: &dyn Disk, way: &Way, report: &mut dyn Report) -> Result<Option<Imported>, ImportError> {
-    let name = way.asides(disk, &way.data_dir)?.pop().unwrap_or_else(|| ASIDE.to_owned());
-    let aside = way.data_dir.join(&name);
-    if let Some(dir) = &way.wal {
-        move_log(disk, way, dir, &name)?;
+pub(crate) fn finish(
+    disk: &dyn Disk,
+    paths: &ImportPaths,
+    report: &mut dyn Report,
+) -> Result<Option<Imported>, ImportError> {
+    let name = paths.etcd_copies(disk, &paths.data_dir)?.pop().unwrap_or_else(|| ETCD_COPY_NAME.to_owned());
+    let aside = paths.data_dir.join(&name);
+    if let Some(dir) = &paths.wal {
+        move_log(disk, paths, dir, &name)?;
     }
-    rename(disk, &way.ready, &way.member)?;
+    rename(disk, &paths.ready, &paths.member)?;
     // The marker has served its purpose, and is ignored in its new place.
-    let _gone = disk.remove_file(&way.member.join(LOG_MOVED));
+    let _gone = disk.remove_file(&paths.member.join(LOG_MOVED));
     if !disk.exists(&aside).doing("stat", &aside)? {
         return Ok(None);
     }
     let mut fields: Vec<(&str, Value)> = vec![("etcd-files", json!(aside.display().to_string()))];
-    if let Some(dir) = &way.wal {
+    if let Some(dir) = &paths.wal {
         fields.push(("etcd-log", json!(dir.join(&name).display().to_string())));
     }
     report.log(Level::Info, "imported an etcd data directory; its files were moved aside", &fields);
@@ -429,21 +443,21 @@ pub(crate) fn finish(disk: &dyn Disk, way: &Way, report: &mut dyn Report) -> Res
 
 /// Whether a file name belongs to etcd's log: a segment, an unfinished one, or one that etcd has repaired. Operators
 /// may keep other files in the directory, such as a Dolmen log from before a return to etcd.
-fn is_etcds(file: &str) -> bool {
+fn is_etcd_log_file(file: &str) -> bool {
     [".wal", ".tmp", ".broken"].iter().any(|end| file.ends_with(end))
 }
 
 /// Moves etcd's log aside within its directory, and Dolmen's into it. Every step may already have been done.
-fn move_log(disk: &dyn Disk, way: &Way, dir: &Path, name: &str) -> Result<(), ImportError> {
+fn move_log(disk: &dyn Disk, paths: &ImportPaths, dir: &Path, name: &str) -> Result<(), ImportError> {
     disk.create_dir_all(dir).doing("create", dir)?;
     // Slots beside the directory belong to a log that Dolmen kept there earlier, and that was moved away when etcd took
     // over.
     Wal::remove_slots(disk, dir)?;
-    let marker = way.ready.join(LOG_MOVED);
+    let marker = paths.ready.join(LOG_MOVED);
     if !disk.exists(&marker).doing("stat", &marker)? {
         let aside = dir.join(name);
         let files = disk.read_dir(dir).doing("read", dir)?;
-        for file in files.iter().filter(|file| is_etcds(file)) {
+        for file in files.iter().filter(|file| is_etcd_log_file(file)) {
             disk.create_dir_all(&aside).doing("create", &aside)?;
             disk.rename(&dir.join(file), &aside.join(file)).doing("move", &dir.join(file))?;
         }
@@ -452,9 +466,9 @@ fn move_log(disk: &dyn Disk, way: &Way, dir: &Path, name: &str) -> Result<(), Im
         }
         disk.sync_dir(dir).doing("sync", dir)?;
         disk.open(&marker, OpenMode::Truncate).doing("create", &marker)?;
-        disk.sync_dir(&way.ready).doing("sync", &way.ready)?;
+        disk.sync_dir(&paths.ready).doing("sync", &paths.ready)?;
     }
-    let ours = way.ready.join("wal");
+    let ours = paths.ready.join("wal");
     if !disk.exists(&ours).doing("stat", &ours)? {
         return Ok(());
     }
@@ -465,7 +479,7 @@ fn move_log(disk: &dyn Disk, way: &Way, dir: &Path, name: &str) -> Result<(), Im
     }
     Wal::remove_slots(disk, &ours)?;
     remove_dir(disk, &ours)?;
-    disk.sync_dir(&way.ready).doing("sync", &way.ready)?;
+    disk.sync_dir(&paths.ready).doing("sync", &paths.ready)?;
     Ok(())
 }
 
@@ -483,10 +497,10 @@ fn copy(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), DiskError> {
 /// # Errors
 /// A directory cannot be read.
 pub fn imported_copies(disk: &dyn Disk, layout: &Layout) -> Result<Vec<PathBuf>, DiskError> {
-    let way = Way::new(layout);
+    let paths = ImportPaths::new(layout);
     let mut copies = Vec::new();
-    for dir in std::iter::once(&way.data_dir).chain(&way.wal) {
-        copies.extend(way.asides(disk, dir)?.iter().map(|name| dir.join(name)));
+    for dir in std::iter::once(&paths.data_dir).chain(&paths.wal) {
+        copies.extend(paths.etcd_copies(disk, dir)?.iter().map(|name| dir.join(name)));
     }
     Ok(copies)
 }

@@ -16,7 +16,7 @@ use dolmen_proto::raftpb::EntryType;
 use dolmen_wal::{Wal, WalError};
 use serde_json::json;
 
-use crate::files::{DiskError, Doing, FileReader};
+use crate::files::{DiskError, FileReader, IoContext};
 use crate::report::{Level, Report};
 
 /// Options of [`migrate`].
@@ -133,14 +133,14 @@ pub fn migrate(options: &MigrateOptions, report: &mut dyn Report) -> Result<(), 
 pub fn migrate_on(disk: &dyn Disk, options: &MigrateOptions, report: &mut dyn Report) -> Result<(), MigrateError> {
     let target = Version::target(&options.target_version)?;
     let path = options.data_dir.join("member/snap/db");
-    let there = match disk.exists(&path) {
+    let is_present = match disk.exists(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
             return Err(MigrateError::NoDatabase { path, why: "not a directory" });
         }
-        there => there.doing("stat", &path)?,
+        is_present => is_present.doing("stat", &path)?,
     };
-    if !there {
-        if disk.exists(&Layout::new(&options.data_dir, None).store()).is_ok_and(|there| there) {
+    if !is_present {
+        if disk.exists(&Layout::new(&options.data_dir, None).store()).is_ok_and(|is_present| is_present) {
             return Err(MigrateError::Dolmen { dir: options.data_dir.clone() });
         }
         return Err(MigrateError::NoDatabase { path, why: "no such file or directory" });
@@ -149,13 +149,13 @@ pub fn migrate_on(disk: &dyn Disk, options: &MigrateOptions, report: &mut dyn Re
         Err(e) if e.kind() == io::ErrorKind::WouldBlock => return Err(MigrateError::Locked { path }),
         lock => lock.doing("lock", &path)?,
     };
-    let unsound = |source| MigrateError::Database { path: path.clone(), source };
+    let invalid_database = |source| MigrateError::Database { path: path.clone(), source };
     let file = disk.open(&path, OpenMode::ReadWrite).doing("open", &path)?;
-    let reader = BoltReader::open(FileReader(file)).map_err(unsound)?;
+    let reader = BoltReader::open(FileReader(file)).map_err(invalid_database)?;
     let mut meta = BTreeMap::new();
-    if let Some(bucket) = reader.bucket(b"meta").map_err(unsound)? {
-        for pair in bucket.pairs().map_err(unsound)? {
-            let (key, value) = pair.map_err(unsound)?;
+    if let Some(bucket) = reader.bucket(b"meta").map_err(invalid_database)? {
+        for pair in bucket.pairs().map_err(invalid_database)? {
+            let (key, value) = pair.map_err(invalid_database)?;
             meta.insert(key, value);
         }
     }
@@ -169,7 +169,7 @@ pub fn migrate_on(disk: &dyn Disk, options: &MigrateOptions, report: &mut dyn Re
         report.log(Level::Info, "storage version up-to-date", &fields);
         return Ok(());
     }
-    let newest = newest_entries(disk, &options.data_dir.join("member/wal"))?;
+    let newest = min_version_for_log(disk, &options.data_dir.join("member/wal"))?;
     match plan(current, target, newest) {
         Ok(steps) => {
             for step in steps {
@@ -194,9 +194,9 @@ pub fn migrate_on(disk: &dyn Disk, options: &MigrateOptions, report: &mut dyn Re
     } else {
         meta.insert(Bytes::from_static(STORAGE_VERSION), target.text());
     }
-    let mut edit = reader.edit().map_err(unsound)?;
-    edit.replace(b"meta", &meta).map_err(unsound)?;
-    let patch = edit.finish().map_err(unsound)?;
+    let mut edit = reader.edit().map_err(invalid_database)?;
+    edit.replace(b"meta", &meta).map_err(invalid_database)?;
+    let patch = edit.finish().map_err(invalid_database)?;
     let file = disk.open(&path, OpenMode::ReadWrite).doing("open", &path)?;
     file.write_all_at(&patch.pages, patch.offset).doing("write", &path)?;
     file.sync_data().doing("sync", &path)?;
@@ -240,7 +240,7 @@ fn plan(current: Version, target: Version, newest: Version) -> Result<Vec<Versio
 
 /// The oldest release that can read the log since the last snapshot, but at least 3.5. Only one type of entry requires
 /// a newer one; it exists to test downgrades.
-fn newest_entries(disk: &dyn Disk, dir: &Path) -> Result<Version, WalError> {
+fn min_version_for_log(disk: &dyn Disk, dir: &Path) -> Result<Version, WalError> {
     let last = Wal::snapshots(disk, dir)?.pop().unwrap_or_default();
     let recovered = Wal::read(disk, dir, last.position())?;
     let mut newest = Version::V3_5;

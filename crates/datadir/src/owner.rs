@@ -13,7 +13,7 @@ use crate::report::{Level, Report};
 
 /// Lower user ids belong to system accounts. A regular user does not become the owner merely because root writes into
 /// their home directory.
-const FIRST_PERSON: u32 = 1000;
+const FIRST_REGULAR_UID: u32 = 1000;
 
 /// A directory that is about to be written, and who is to own it.
 pub(crate) struct NewOwner {
@@ -75,6 +75,6 @@ impl NewOwner {
 }
 
 fn owner_of(dir: &Path) -> Option<Stat> {
-    let of_parent = || fs::stat(parent_of(dir)).ok().filter(|parent| parent.st_uid < FIRST_PERSON);
+    let of_parent = || fs::stat(parent_of(dir)).ok().filter(|parent| parent.st_uid < FIRST_REGULAR_UID);
     fs::stat(dir).ok().or_else(of_parent).filter(|found| found.st_uid != 0)
 }

@@ -11,7 +11,7 @@ use dolmen_machine::{Member, Timeline};
 use dolmen_node::{Layout, StartError, alone};
 use dolmen_types::{ClusterId, Index, LogPosition, MemberId};
 
-use crate::closed::{Closed, KeepOwner};
+use crate::closed::{KeepOwner, OfflineMember};
 use crate::counters::Counters;
 use crate::export::{ExportError, apply, read_log};
 
@@ -66,7 +66,7 @@ pub fn survivor(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Survivor, Res
 /// As [`survivor`].
 pub fn survivor_on(disk: &Arc<dyn Disk>, data_dir: &Path, wal_dir: Option<&Path>) -> Result<Survivor, RescueError> {
     let config = dolmen_machine::Config::default();
-    let mut member = Closed::open(disk, data_dir, wal_dir, config).map_err(ExportError::from)?;
+    let mut member = OfflineMember::open(disk, data_dir, wal_dir, config).map_err(ExportError::from)?;
     let (log, is_incomplete) = read_log(&**disk, &member)?;
     let (own, applied) = (log.metadata.node_id, member.machine.position());
     let commit = applied.index.max(Index::new(log.hard_state.commit));

@@ -27,7 +27,7 @@ use prost::Message;
 use serde_json::{Value, json};
 
 use crate::bootstrap::{Bootstrap, BootstrapError};
-use crate::files::{DiskError, Doing, FileReader, Place, PlaceError, is_taken, parent_of};
+use crate::files::{BuildDir, DiskError, FileReader, IoContext, PlaceError, is_taken, parent_of};
 use crate::owner::NewOwner;
 use crate::report::{Level, Report};
 use crate::snap;
@@ -124,8 +124,8 @@ pub fn ids_of(options: &RestoreOptions) -> Result<(ClusterId, MemberId), Bootstr
 /// # Errors
 /// The disk fails, or that restore is still running.
 pub fn remove_unfinished_restore(disk: &dyn Disk, layout: &dolmen_node::Layout) -> io::Result<()> {
-    let part = crate::files::in_the_making(&layout.member);
-    Place::remove_abandoned(disk, &part, &layout.member).map_err(|error| match error {
+    let part = crate::files::unfinished_path(&layout.member);
+    BuildDir::remove_abandoned(disk, &part, &layout.member).map_err(|error| match error {
         PlaceError::Disk(error) => error.source,
         busy @ PlaceError::Busy { .. } => io::Error::other(busy),
     })
@@ -162,21 +162,26 @@ pub fn restore_on(
         ("initial-memory-map-size", options.initial_memory_map_size.into()),
     ];
     report.log(Level::Info, "restoring snapshot", &fields);
-    let mut place = Place::prepare(&**disk, &options.data_dir)?;
+    let mut build_dir = BuildDir::prepare(&**disk, &options.data_dir)?;
     // A log directory inside the build directory is moved by the same rename.
-    let along = place.within(wal_dir.as_ref().unwrap_or(&inside));
-    let apart = wal_dir.filter(|_| along.is_none());
-    let log = if apart.is_some() { None } else { Some(along.unwrap_or_else(|| place.member.join("wal"))) };
-    let patch = match (Build { disk, options, wal_options, bootstrap: &bootstrap, place: &place, log }).run(report) {
-        Ok(patch) => patch,
-        Err(error) => {
-            place.clean(&**disk);
-            return Err(error);
-        }
+    let inner_wal_dir = build_dir.within(wal_dir.as_ref().unwrap_or(&inside));
+    let separate_wal_dir = wal_dir.filter(|_| inner_wal_dir.is_none());
+    let log = if separate_wal_dir.is_some() {
+        None
+    } else {
+        Some(inner_wal_dir.unwrap_or_else(|| build_dir.member.join("wal")))
     };
-    let built = place.to.clone();
-    place.finish(&**disk)?;
-    if let Some(dir) = &apart {
+    let patch =
+        match (Build { disk, options, wal_options, bootstrap: &bootstrap, build_dir: &build_dir, log }).run(report) {
+            Ok(patch) => patch,
+            Err(error) => {
+                build_dir.clean(&**disk);
+                return Err(error);
+            }
+        };
+    let built = build_dir.to.clone();
+    build_dir.finish(&**disk)?;
+    if let Some(dir) = &separate_wal_dir {
         let finished = make_log(disk, &bootstrap, dir, wal_options).and_then(|()| {
             let db = options.data_dir.join("member/snap/db");
             let file = disk.open(&db, OpenMode::ReadWrite).doing("open", &db)?;
@@ -226,7 +231,7 @@ struct Build<'a> {
     options: &'a RestoreOptions,
     wal_options: WalOptions,
     bootstrap: &'a Bootstrap,
-    place: &'a Place,
+    build_dir: &'a BuildDir,
     /// Where the log is built; `None` when it is built elsewhere, later.
     log: Option<PathBuf>,
 }
@@ -234,7 +239,7 @@ struct Build<'a> {
 impl Build<'_> {
     /// Builds everything; returns the patch of the database.
     fn run(&self, report: &mut dyn Report) -> Result<Patch, RestoreError> {
-        let snap_dir = self.place.member.join("snap");
+        let snap_dir = self.build_dir.member.join("snap");
         let db = snap_dir.join("db");
         self.copy(&db, report)?;
         let patch = self.patch(&db, report)?;
@@ -304,25 +309,25 @@ impl Build<'_> {
 
     /// Determines what differs between the new cluster's database and the snapshot.
     fn patch(&self, db: &Path, report: &mut dyn Report) -> Result<Patch, RestoreError> {
-        let unsound = |source| RestoreError::Database { path: self.options.snapshot.clone(), source };
+        let invalid_database = |source| RestoreError::Database { path: self.options.snapshot.clone(), source };
         let file = self.disk.open(db, OpenMode::Read).doing("open", db)?;
-        let reader = BoltReader::open(FileReader(file)).map_err(unsound)?;
+        let reader = BoltReader::open(FileReader(file)).map_err(invalid_database)?;
         if self.options.skip_hash_check {
             // There is no hash to verify the bytes.
-            reader.check().map_err(unsound)?;
+            reader.check().map_err(invalid_database)?;
         }
-        let mut edit = reader.edit().map_err(unsound)?;
+        let mut edit = reader.edit().map_err(invalid_database)?;
         let mut meta = BTreeMap::new();
-        if let Some(bucket) = reader.bucket(b"meta").map_err(unsound)? {
-            for pair in bucket.pairs().map_err(unsound)? {
-                let (key, value) = pair.map_err(unsound)?;
+        if let Some(bucket) = reader.bucket(b"meta").map_err(invalid_database)? {
+            for pair in bucket.pairs().map_err(invalid_database)? {
+                let (key, value) = pair.map_err(invalid_database)?;
                 meta.insert(key, value);
             }
         }
         report.log(Level::Info, "Trimming membership information from the backend...", &[]);
         if self.options.bump_revision > 0 && self.options.mark_compacted {
             let by = self.options.bump_revision;
-            let last = edit.last_key(b"key").map_err(unsound)?;
+            let last = edit.last_key(b"key").map_err(invalid_database)?;
             let found = match &last {
                 Some(key) => Revision::from_bolt_key(key).ok_or(RestoreError::NotARevision)?.0,
                 None => Revision::default(),
@@ -336,7 +341,7 @@ impl Build<'_> {
             ];
             report.log(Level::Info, "bumping latest revision", &fields);
             let key = mark_compacted(&mut meta, Revision::new(main, 0));
-            edit.append(b"key", key, Bytes::new()).map_err(unsound)?;
+            edit.append(b"key", key, Bytes::new()).map_err(invalid_database)?;
             report.log(Level::Info, "marking revision compacted", &[("revision", main.into())]);
         }
         let members = begin_cluster(&mut meta, self.bootstrap);
@@ -350,10 +355,10 @@ impl Build<'_> {
             ];
             report.log(Level::Info, "added member", &fields);
         }
-        edit.replace(b"members", &members).map_err(unsound)?;
-        edit.replace(b"members_removed", &BTreeMap::new()).map_err(unsound)?;
-        edit.replace(b"meta", &meta).map_err(unsound)?;
-        edit.finish().map_err(unsound)
+        edit.replace(b"members", &members).map_err(invalid_database)?;
+        edit.replace(b"members_removed", &BTreeMap::new()).map_err(invalid_database)?;
+        edit.replace(b"meta", &meta).map_err(invalid_database)?;
+        edit.finish().map_err(invalid_database)
     }
 
     fn raft_snapshot(&self, dir: &Path) -> Result<(), RestoreError> {
@@ -429,11 +434,11 @@ fn first_entry((member, index): (&Member, u64)) -> Entry {
 }
 
 /// Number of bytes copied between two progress reports.
-const COPIED: u64 = 8 << 20;
+const PROGRESS_BYTES: u64 = 8 << 20;
 /// Number of bytes copied between two concurrent syncs.
-const SYNCED: u64 = 4 * COPIED;
+const SYNC_BYTES: u64 = 4 * PROGRESS_BYTES;
 /// Number of bytes hashed at a time: few enough to stay in a cache.
-const HASHED: u64 = 256 << 10;
+const HASH_CHUNK_BYTES: u64 = 256 << 10;
 
 fn copy(
     from: &dyn DiskFile,
@@ -445,11 +450,11 @@ fn copy(
 ) -> Result<(), DiskError> {
     let mut done = 0;
     while done < len {
-        let piece = COPIED.min(len - done);
+        let piece = PROGRESS_BYTES.min(len - done);
         to.copy_from(from, done, piece).doing("copy to", target)?;
         done += piece;
         report.progress(done, len);
-        if done % SYNCED == 0 {
+        if done % SYNC_BYTES == 0 {
             enough_to_sync();
         }
     }
@@ -463,10 +468,10 @@ fn panicked() -> io::Error {
 /// The SHA-256 of the first `len` bytes.
 pub(crate) fn hash(file: &dyn DiskFile, len: u64) -> io::Result<Vec<u8>> {
     let mut hasher = Sha256::default();
-    let mut buffer = vec![0; HASHED as usize];
+    let mut buffer = vec![0; HASH_CHUNK_BYTES as usize];
     let mut done = 0;
     while done < len {
-        let piece = &mut buffer[..HASHED.min(len - done) as usize];
+        let piece = &mut buffer[..HASH_CHUNK_BYTES.min(len - done) as usize];
         file.read_exact_at(piece, done)?;
         hasher.update(piece);
         done += piece.len() as u64;

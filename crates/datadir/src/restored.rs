@@ -12,12 +12,12 @@ use dolmen_revlog::{Log, Options, Table};
 use dolmen_types::Revision;
 
 use crate::files::bucket;
-use crate::found::Found;
+use crate::found::EtcdMember;
 
 /// Whether the log is as a restore writes it: one entry of term 1 for each voter, a snapshot of them, and no election since.
 /// An etcd that has had a leader has a later term and more entries; a founding member has no snapshot.
-pub(crate) fn has_log_of_restore(found: &Found) -> bool {
-    let Found { base, log, applied, .. } = found;
+pub(crate) fn has_log_of_restore(found: &EtcdMember) -> bool {
+    let EtcdMember { base, log, applied, .. } = found;
     let voters = base.conf_state.as_ref().map_or(0, |state| state.voters.len() as u64);
     base.term == 1
         && [base.index, applied.get(), log.hard_state.commit] == [voters; 3]
@@ -27,7 +27,7 @@ pub(crate) fn has_log_of_restore(found: &Found) -> bool {
 }
 
 /// Whether `member` has only the files that a restore writes. Anything else is from an etcd or from the operator.
-pub(crate) fn has_only_files_of_restore(disk: &dyn Disk, layout: &Layout, found: &Found) -> bool {
+pub(crate) fn has_only_files_of_restore(disk: &dyn Disk, layout: &Layout, found: &EtcdMember) -> bool {
     let has_only = |dir: &Path, known: &[&str]| match disk.read_dir(dir) {
         Ok(names) => names.iter().all(|name| known.contains(&name.as_str())),
         Err(error) => error.kind() == io::ErrorKind::NotFound,
@@ -44,7 +44,7 @@ pub(crate) fn has_only_files_of_restore(disk: &dyn Disk, layout: &Layout, found:
 ///
 /// # Errors
 /// They differ, or cannot be read.
-pub(crate) fn verify(disk: &Arc<dyn Disk>, dir: &Path, options: &Options, found: &Found) -> io::Result<()> {
+pub(crate) fn verify(disk: &Arc<dyn Disk>, dir: &Path, options: &Options, found: &EtcdMember) -> io::Result<()> {
     let database = found.reader.source().map_err(io::Error::other)?;
     let source = found.overlay(&database);
     let (log, _) = Log::open(disk.clone(), dir, options.clone()).map_err(io::Error::other)?;

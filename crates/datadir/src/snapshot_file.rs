@@ -12,7 +12,7 @@ use dolmen_types::Revision;
 use dolmen_wal::WalOptions;
 
 use crate::counters::Counters;
-use crate::files::{Doing, FileReader, bucket};
+use crate::files::{FileReader, IoContext, bucket};
 use crate::owner::NewOwner;
 use crate::report::{Report, Silent};
 use crate::restore::{self, RestoreError, RestoreOptions};
@@ -42,8 +42,8 @@ impl SnapshotFile {
     pub fn open(disk: Arc<dyn Disk>, options: &RestoreOptions) -> Result<Self, RestoreError> {
         let path = &options.snapshot;
         let open = || disk.open(path, OpenMode::Read).map_err(|cause| RestoreError::Open { path: path.clone(), cause });
-        let unsound = |source| RestoreError::Database { path: path.clone(), source };
-        let reader = BoltReader::open(FileReader(open()?)).map_err(unsound)?;
+        let invalid_database = |source| RestoreError::Database { path: path.clone(), source };
+        let reader = BoltReader::open(FileReader(open()?)).map_err(invalid_database)?;
         let file = open()?;
         let len = file.len().doing("read", path)?;
         if !has_trailer(len) && !options.skip_hash_check {
@@ -53,11 +53,12 @@ impl SnapshotFile {
         let mut checksum = vec![0; (len - body_len) as usize];
         file.read_exact_at(&mut checksum, body_len).doing("read", path)?;
 
-        let last_record = match reader.edit().and_then(|edit| edit.last_key(b"key")).map_err(unsound)? {
+        let last_record = match reader.edit().and_then(|edit| edit.last_key(b"key")).map_err(invalid_database)? {
             Some(key) => Revision::from_bolt_key(&key).ok_or(RestoreError::NotARevision)?.0,
             None => Revision::default(),
         };
-        let meta = bucket(&reader.source().map_err(unsound)?, b"meta").map_err(|error| unsound(error.into()))?;
+        let meta = bucket(&reader.source().map_err(invalid_database)?, b"meta")
+            .map_err(|error| invalid_database(error.into()))?;
         let number = |key: &str| {
             meta.get(key.as_bytes()).and_then(|value| value[..].try_into().ok()).map_or(0, u64::from_be_bytes)
         };
@@ -88,7 +89,7 @@ impl SnapshotFile {
     /// The file is damaged.
     pub fn verify(&self) -> Result<(), RestoreError> {
         if self.options.skip_hash_check {
-            return self.reader.check().map(drop).map_err(|source| self.unsound(source));
+            return self.reader.check().map(drop).map_err(|source| self.invalid_database(source));
         }
         let found = restore::hash(&*self.file, self.body_len).doing("read", &self.options.snapshot)?;
         if found == self.checksum { Ok(()) } else { Err(RestoreError::Hash { expected: self.checksum.clone(), found }) }
@@ -116,8 +117,8 @@ impl SnapshotFile {
         store: &Options,
         report: &mut dyn Report,
     ) -> Result<(), StageError> {
-        let target = stage::Target::by_hand(&self.disk, &self.options)?;
-        let pairs = self.reader.source().map_err(|source| self.unsound(source))?;
+        let target = stage::Target::for_command(&self.disk, &self.options)?;
+        let pairs = self.reader.source().map_err(|source| self.invalid_database(source))?;
         let source = Reporting { source: &pairs, total: self.body_len, report: RefCell::new(report) };
         let build = || target.build(&source, self.first_revision, wal, store, &mut Silent);
         let (staged, verified) = if self.file.descriptor().is_some() {
@@ -134,7 +135,7 @@ impl SnapshotFile {
         Ok(staged?.install()?)
     }
 
-    fn unsound(&self, source: dolmen_bolt::Error) -> RestoreError {
+    fn invalid_database(&self, source: dolmen_bolt::Error) -> RestoreError {
         RestoreError::Database { path: self.options.snapshot.clone(), source }
     }
 }

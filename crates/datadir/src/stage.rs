@@ -20,9 +20,9 @@ use dolmen_types::{ClusterId, Revision};
 use dolmen_wal::WalOptions;
 
 use crate::bootstrap::Bootstrap;
-use crate::files::{Overlay, Place, PlaceError, bucket, in_the_making};
+use crate::files::{BuildDir, Overlay, PlaceError, bucket, unfinished_path};
 use crate::found::supported_version;
-use crate::import::{self, ImportError, Way};
+use crate::import::{self, ImportError, ImportPaths};
 use crate::report::Report;
 use crate::restore::{self, RestoreError, RestoreOptions};
 
@@ -40,8 +40,8 @@ pub enum StageError {
 /// A complete member that no server starts from yet. Dropping it removes its files.
 pub struct Staged {
     disk: Arc<dyn Disk>,
-    way: Way,
-    place: Place,
+    paths: ImportPaths,
+    build_dir: BuildDir,
     pub cluster_id: ClusterId,
 }
 
@@ -92,14 +92,14 @@ impl<'a> Target<'a> {
     fn at_start(disk: &'a Arc<dyn Disk>, options: &'a RestoreOptions) -> Result<Self, RestoreError> {
         let (bootstrap, _) = restore::check_target(&**disk, options)?;
         let layout = Layout::new(&options.data_dir, options.wal_dir.as_deref());
-        Ok(Self { disk, options, bootstrap, unfinished: Way::new(&layout).staged, layout })
+        Ok(Self { disk, options, bootstrap, unfinished: ImportPaths::new(&layout).staged, layout })
     }
 
     /// The target of a restore command. If that is killed, a server refuses to start, because it would create an empty
     /// cluster.
-    pub(crate) fn by_hand(disk: &'a Arc<dyn Disk>, options: &'a RestoreOptions) -> Result<Self, RestoreError> {
+    pub(crate) fn for_command(disk: &'a Arc<dyn Disk>, options: &'a RestoreOptions) -> Result<Self, RestoreError> {
         let target = Self::at_start(disk, options)?;
-        Ok(Self { unfinished: in_the_making(&target.layout.member), ..target })
+        Ok(Self { unfinished: unfinished_path(&target.layout.member), ..target })
     }
 
     /// See [`stage`].
@@ -113,12 +113,12 @@ impl<'a> Target<'a> {
     ) -> Result<Staged, StageError> {
         let Self { disk, options, bootstrap, layout, unfinished } = self;
         let source = NewCluster::new(source, &bootstrap, first_revision, options)?;
-        let way = Way::new(&layout);
-        let to = if layout.wal.starts_with(&layout.member) { &layout.member } else { &way.ready };
-        let place = Place::at(&**disk, unfinished.clone(), to.clone(), unfinished)?;
-        let wal_dir = place.within(&layout.wal).unwrap_or_else(|| place.member.join("wal"));
-        let staged = Staged { disk: disk.clone(), way, place, cluster_id: bootstrap.cluster_id };
-        import::build_store(disk, store, &staged.place.member, &source, report)?;
+        let paths = ImportPaths::new(&layout);
+        let to = if layout.wal.starts_with(&layout.member) { &layout.member } else { &paths.ready };
+        let build_dir = BuildDir::at(&**disk, unfinished.clone(), to.clone(), unfinished)?;
+        let wal_dir = build_dir.within(&layout.wal).unwrap_or_else(|| build_dir.member.join("wal"));
+        let staged = Staged { disk: disk.clone(), paths, build_dir, cluster_id: bootstrap.cluster_id };
+        import::build_store(disk, store, &staged.build_dir.member, &source, report)?;
         let (metadata, base, state) = restore::log_start(&bootstrap);
         import::build_log(disk, &wal_dir, wal, metadata, &base, &[], &state).map_err(RestoreError::Wal)?;
         Ok(staged)
@@ -131,9 +131,9 @@ impl Staged {
     /// # Errors
     /// The disk fails, or another member was created in the data directory meanwhile.
     pub fn install(mut self) -> Result<(), ImportError> {
-        self.place.finish(&*self.disk)?;
-        if self.place.to == self.way.ready {
-            import::finish(&*self.disk, &self.way, &mut crate::Silent)?;
+        self.build_dir.finish(&*self.disk)?;
+        if self.build_dir.to == self.paths.ready {
+            import::finish(&*self.disk, &self.paths, &mut crate::Silent)?;
         }
         Ok(())
     }
@@ -141,7 +141,7 @@ impl Staged {
 
 impl Drop for Staged {
     fn drop(&mut self) {
-        self.place.clean(&*self.disk);
+        self.build_dir.clean(&*self.disk);
     }
 }
 

@@ -21,13 +21,13 @@ use dolmen_types::{Index, MemberId};
 use dolmen_wal::Wal;
 use serde_json::json;
 
-use crate::closed::Closed;
+use crate::closed::OfflineMember;
 use crate::files::{DiskError, FileReader, parent_of, rename};
 use crate::report::{Level, Report};
 
 /// Renames the database `db` if the etcd that created it never served clients. If that is uncertain, the file stays.
 /// The caller holds its lock.
-pub(crate) fn put_aside_if_unused(
+pub(crate) fn move_aside_if_unused(
     disk: &Arc<dyn Disk>,
     layout: &Layout,
     db: &Path,
@@ -48,7 +48,8 @@ pub(crate) fn put_aside_if_unused(
 fn is_unused(disk: &Arc<dyn Disk>, layout: &Layout, db: &Path) -> Option<bool> {
     let applied = applied_index(&**disk, db)?;
     let config = dolmen_machine::Config::default();
-    let stored = Closed::open(disk, parent_of(&layout.member), Some(&layout.wal), config).ok()?.machine.applied();
+    let stored =
+        OfflineMember::open(disk, parent_of(&layout.member), Some(&layout.wal), config).ok()?.machine.applied();
     let from = Wal::newest_mark(&**disk, &layout.wal, stored).ok()??;
     let log = Wal::read(&**disk, &layout.wal, from.position()).ok()?;
     // A database that is ahead of the log came from elsewhere.

@@ -11,9 +11,9 @@ use crate::range::RangeError;
 use crate::reader::Reader;
 
 /// Number of record heads read per call, which takes some ten milliseconds.
-const HEADS: usize = 1 << 16;
+const HEADS_PER_CALL: usize = 1 << 16;
 /// Number of keys for which [`Reader::deaths`] remembers a superseded revision at a time, in some 30 MiB.
-const OPEN: usize = 1 << 17;
+const MAX_TRACKED_KEYS: usize = 1 << 17;
 /// Approximate size of a record without its payload.
 const HEAD_BYTES: usize = 12;
 
@@ -66,7 +66,7 @@ impl Reader {
             if record.rev < from {
                 continue;
             }
-            if left == 0 || heads == HEADS {
+            if left == 0 || heads == HEADS_PER_CALL {
                 found.next = Some(record.rev);
                 break;
             }
@@ -106,7 +106,7 @@ impl Reader {
             if newest.is_some_and(|newest| newest.modified == record.rev) {
                 continue;
             }
-            if open.len() < OPEN {
+            if open.len() < MAX_TRACKED_KEYS {
                 open.insert(record.key, record.rev);
             } else {
                 deaths.push(None, record.rev);

@@ -29,7 +29,7 @@ pub struct NewestChanges {
     /// The revisions from this one on have been counted, and their records are within the limit.
     first: i64,
     /// Number of records that the limit still allows.
-    room: usize,
+    records_left: usize,
     window: i64,
     /// The rest of the window before `first`, and the number of its records so far.
     counting: Option<(Slots, usize)>,
@@ -51,7 +51,7 @@ impl Reader {
         let read = self.read();
         let asked = self.complete_floor().max(*revisions.start())..=read.revision().min(*revisions.end());
         let first = asked.end() + 1;
-        NewestChanges { read, asked, first, room: max_records, window: WINDOW, counting: None, records: None }
+        NewestChanges { read, asked, first, records_left: max_records, window: WINDOW, counting: None, records: None }
     }
 
     /// Begins to scan the deletions after revision `after`: call [`Deletions::turn`] until it is done. Those that are no
@@ -74,10 +74,10 @@ impl NewestChanges {
         let (mut slots, before) = self.counting.take().unwrap_or_else(begin);
         let more = slots.by_ref().take(TURN).count();
         let count = before + more;
-        if count > self.room {
+        if count > self.records_left {
             self.window = (self.first - from) / 2;
         } else if more < TURN {
-            (self.first, self.room) = (from, self.room - count);
+            (self.first, self.records_left) = (from, self.records_left - count);
         } else {
             self.counting = Some((slots, count));
         }

@@ -28,7 +28,7 @@ use crate::reader::Kept;
 use crate::store::{Capture, Pin, Shared};
 
 /// Number of stored compaction hashes, as in etcd.
-const STORED: usize = 10;
+const MAX_STORED_HASHES: usize = 10;
 
 /// The result of `HashKV`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,17 +116,17 @@ pub struct CompactionHash {
     revision: i64,
     /// Whether the hash is recomputed after the compaction has completed, so that the index no longer has the state at
     /// the previous one.
-    anew: bool,
+    recomputed: bool,
 }
 
 impl CompactionHash {
     pub(crate) fn new(shared: Arc<Shared>, capture: Capture, pin: Option<Pin>, revision: i64) -> Self {
-        Self { shared, capture, _pin: pin, revision, anew: false }
+        Self { shared, capture, _pin: pin, revision, recomputed: false }
     }
 
     /// Recomputes the hash of a completed compaction; `capture` has the previous compact revision.
-    pub(crate) fn anew(shared: Arc<Shared>, capture: Capture, pin: Pin, revision: i64) -> Self {
-        Self { anew: true, ..Self::new(shared, capture, Some(pin), revision) }
+    pub(crate) fn recomputed(shared: Arc<Shared>, capture: Capture, pin: Pin, revision: i64) -> Self {
+        Self { recomputed: true, ..Self::new(shared, capture, Some(pin), revision) }
     }
 
     /// Reads the store up to the compaction's revision, and stores the hash. Call it on a background thread.
@@ -140,11 +140,11 @@ impl CompactionHash {
         // non-empty.
         let at_revision = self.capture.scan(revision, revision).next().transpose()?.is_some();
         let keeps = |kept: &Kept| kept.any || at_revision;
-        let kept = match self.capture.compact.filter(|_| self.anew) {
+        let kept = match self.capture.compact.filter(|_| self.recomputed) {
             Some(before) => self.shared.kept(revision, before, None, self.capture.epoch)?,
             None => kept_by(&self.shared, revision, &self.capture, keeps)?,
         };
-        if !keeps(&kept) && self.anew {
+        if !keeps(&kept) && self.recomputed {
             return Err(RangeError::Compacted);
         }
         let mut hasher = Hasher::new();
@@ -159,7 +159,7 @@ impl CompactionHash {
         hashes.retain(|known| known.hash_revision != revision);
         hashes.push(hash);
         hashes.sort_by_key(|hash| hash.hash_revision);
-        let surplus = hashes.len().saturating_sub(STORED);
+        let surplus = hashes.len().saturating_sub(MAX_STORED_HASHES);
         hashes.drain(..surplus);
         Ok(hash)
     }

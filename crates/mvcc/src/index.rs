@@ -51,7 +51,7 @@ struct Totals {
 
 impl Totals {
     /// Whether nothing has changed since `at`.
-    fn stood_at(&self, at: Revision) -> bool {
+    fn is_unchanged_since(&self, at: Revision) -> bool {
         Revision::end_of(self.newest) <= at
     }
 }
@@ -122,7 +122,7 @@ impl Inner {
     }
 
     /// Removes an empty child, or merges a sparse one with a neighbour.
-    fn tidy(&mut self, at: usize) {
+    fn rebalance_child(&mut self, at: usize) {
         let len = self.children[at].node.len();
         if len == 0 {
             self.children.remove(at);
@@ -205,7 +205,7 @@ impl Node {
                     grow(&mut inner.children);
                     inner.children.insert(at + 1, right);
                 } else if child.node.len() < SPARSE && child.node.shrank() {
-                    inner.tidy(at);
+                    inner.rebalance_child(at);
                 }
                 (result, inner.split(at))
             }
@@ -251,7 +251,7 @@ impl Node {
     }
 
     fn count(&self, totals: &Totals, low: Option<&[u8]>, high: Option<&[u8]>, at: Revision) -> u64 {
-        if low.is_none() && high.is_none() && totals.stood_at(at) {
+        if low.is_none() && high.is_none() && totals.is_unchanged_since(at) {
             return totals.live;
         }
         match self {
@@ -284,7 +284,7 @@ impl Node {
         count: &mut u64,
     ) -> ControlFlow<Vec<u8>> {
         match self {
-            Self::Inner(inner) if low.is_some() || high.is_some() || !totals.stood_at(at) => {
+            Self::Inner(inner) if low.is_some() || high.is_some() || !totals.is_unchanged_since(at) => {
                 let Some((from, to)) = inner.span(low, high) else { return ControlFlow::Continue(()) };
                 for i in from..=to {
                     let (low, high) = (low.filter(|_| i == from), high.filter(|_| i == to));
@@ -296,7 +296,7 @@ impl Node {
             }
             _ => {
                 *count += self.count(totals, low, high, at);
-                if !totals.stood_at(at) {
+                if !totals.is_unchanged_since(at) {
                     *left = left.saturating_sub(self.len());
                 }
                 // Nothing remains after the end of the range.
@@ -449,7 +449,7 @@ impl Node {
                 }
                 for i in (first..reached).rev() {
                     if inner.children[i].node.len() < SPARSE {
-                        inner.tidy(i.min(inner.children.len() - 1));
+                        inner.rebalance_child(i.min(inner.children.len() - 1));
                     }
                 }
                 totals.dirty = inner.children.iter().map(|child| child.totals.dirty).sum();
@@ -481,8 +481,8 @@ impl Leaf {
     ) -> (R, Option<Split>) {
         let place = self.keys.place(key);
         let mut state = place.ok().map(|at| {
-            let hole = State::hole(self.states[at].last());
-            std::mem::replace(&mut self.states[at], hole)
+            let placeholder = State::placeholder(self.states[at].last());
+            std::mem::replace(&mut self.states[at], placeholder)
         });
         if let Some(state) = &state {
             totals.live -= u64::from(state.live());
@@ -547,8 +547,8 @@ impl Leaf {
             let left = state.compact(at, (*budget).max(1), dead);
             *budget = budget.saturating_sub(dead.len() - before);
             match left {
-                Compacted::Stays => {}
-                Compacted::Goes => {
+                Compacted::Retained => {}
+                Compacted::Removed => {
                     keep[i] = false;
                     all = false;
                 }
@@ -678,7 +678,7 @@ impl Index {
             }
             *lease = head.lease.filter(|_| !slot.tombstone());
             if slot.main() <= compact
-                && place.as_mut().is_some_and(|state| state.compact(compact, usize::MAX, dead) == Compacted::Goes)
+                && place.as_mut().is_some_and(|state| state.compact(compact, usize::MAX, dead) == Compacted::Removed)
             {
                 *place = None;
             }
@@ -748,7 +748,7 @@ impl Index {
         if high.is_some_and(|high| high <= low) {
             return ControlFlow::Continue(());
         }
-        let skip = |totals: &Totals| totals.live == 0 && totals.stood_at(at);
+        let skip = |totals: &Totals| totals.live == 0 && totals.is_unchanged_since(at);
         self.root.visit(Some(low), high, &skip, &mut |key, state| visit(key, state.at(at)))
     }
 

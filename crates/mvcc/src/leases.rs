@@ -47,8 +47,8 @@ impl Leases {
             return Self::default();
         }
         let mut right = Self(self.0.split_off(at));
-        self.tidy();
-        right.tidy();
+        self.free_if_unused();
+        right.free_if_unused();
         right
     }
 
@@ -66,10 +66,10 @@ impl Leases {
     pub(crate) fn retain(&mut self, keep: &[bool]) {
         let mut kept = keep.iter();
         self.0.retain(|_| *kept.next().unwrap_or(&true));
-        self.tidy();
+        self.free_if_unused();
     }
 
-    fn tidy(&mut self) {
+    fn free_if_unused(&mut self) {
         if self.0.iter().all(Option::is_none) {
             self.0 = Vec::new();
         }

@@ -48,11 +48,11 @@ impl PastFilter {
 }
 
 /// The state of a key at the current point of the scan.
-struct Standing {
+struct KeyState {
     version: Version,
     alive: bool,
     /// Whether this state is certain, even if records below the floor are missing.
-    sure: bool,
+    is_certain: bool,
     /// Whether the key's next record has been seen.
     is_followed: bool,
 }
@@ -69,7 +69,7 @@ pub struct PastState {
     /// The work of this turn, in record heads.
     work: usize,
     records: Records,
-    found: BTreeMap<Bytes, Standing>,
+    found: BTreeMap<Bytes, KeyState>,
     gaps: BTreeMap<Bytes, Gap>,
     held: usize,
 }
@@ -214,7 +214,7 @@ impl PastState {
         while self.work < TURN {
             self.work += 1;
             let Some(record) = self.records.next() else {
-                self.settle()?;
+                self.resolve_remaining()?;
                 return Ok(true);
             };
             let record = record?;
@@ -222,9 +222,9 @@ impl PastState {
                 continue;
             }
             if record.rev.main <= self.at {
-                let sure = record.tombstone || record.rev.main >= self.floor_of(&record.key).min(self.at);
+                let is_certain = record.tombstone || record.rev.main >= self.floor_of(&record.key).min(self.at);
                 let version = Version::of(&record);
-                self.insert(record.key, Standing { version, alive: !record.tombstone, sure, is_followed: false });
+                self.insert(record.key, KeyState { version, alive: !record.tombstone, is_certain, is_followed: false });
             } else {
                 self.follow(record)?;
             }
@@ -237,9 +237,9 @@ impl PastState {
         if may_be_routine(key) { self.floor.max(self.routine_to) } else { self.floor }
     }
 
-    fn insert(&mut self, key: Bytes, standing: Standing) {
+    fn insert(&mut self, key: Bytes, key_state: KeyState) {
         let len = key.len();
-        if self.found.insert(key, standing).is_none() {
+        if self.found.insert(key, key_state).is_none() {
             self.held += len + KEY_OVERHEAD;
         }
     }
@@ -247,44 +247,44 @@ impl PastState {
     /// Checks the state of a key against its first record after the revision.
     fn follow(&mut self, next: RecordMeta) -> Result<(), RangeError> {
         let floor = self.floor_of(&next.key);
-        let standing = self.found.get_mut(&next.key);
-        if standing.as_ref().is_some_and(|standing| standing.is_followed) {
+        let key_state = self.found.get_mut(&next.key);
+        if key_state.as_ref().is_some_and(|key_state| key_state.is_followed) {
             return Ok(());
         }
-        let last = standing.as_ref().map(|standing| standing.version);
+        let last = key_state.as_ref().map(|key_state| key_state.version);
         let is_exact = last.is_some_and(|last| last.rev.main == self.at) || next.create > self.at;
         if let Some(gap) = gap(last, &next, self.thinned_to).filter(|_| !is_exact) {
             self.held += gap.key.len() + KEY_OVERHEAD;
             self.gaps.insert(gap.key.clone(), gap);
             let version = Version::of(&next);
-            self.insert(next.key, Standing { version, alive: false, sure: true, is_followed: true });
-        } else if let Some(standing) = standing {
-            if !standing.sure && self.at < floor {
+            self.insert(next.key, KeyState { version, alive: false, is_certain: true, is_followed: true });
+        } else if let Some(key_state) = key_state {
+            if !key_state.is_certain && self.at < floor {
                 // Records between the two may have been dropped as part of a routine object.
-                standing.alive = if next.tombstone && next.rev.main <= floor {
+                key_state.alive = if next.tombstone && next.rev.main <= floor {
                     self.work += VALUE_COST;
-                    !is_routine(&self.read.payload(standing.version.rev)?)
+                    !is_routine(&self.read.payload(key_state.version.rev)?)
                 } else {
-                    next.tombstone || standing.version.precedes(&next)
+                    next.tombstone || key_state.version.precedes(&next)
                 };
-            } else if !standing.sure {
+            } else if !key_state.is_certain {
                 // If this record created the key, the key did not exist before.
-                standing.alive = next.tombstone || next.create != next.rev.main;
+                key_state.alive = next.tombstone || next.create != next.rev.main;
             }
-            (standing.sure, standing.is_followed) = (true, true);
+            (key_state.is_certain, key_state.is_followed) = (true, true);
         }
         Ok(())
     }
 
     /// Checks the keys without a later record: each one either still exists, or was deleted so long ago that the deletion is
     /// gone.
-    fn settle(&mut self) -> Result<(), RangeError> {
+    fn resolve_remaining(&mut self) -> Result<(), RangeError> {
         let held = self.read.held()?;
         let now = Revision::end_of(self.read.capture.current);
-        self.found.retain(|key, standing| {
-            standing.alive
-                && (standing.sure
-                    || held.index().get(key, now).is_some_and(|found| found.modified == standing.version.rev))
+        self.found.retain(|key, key_state| {
+            key_state.alive
+                && (key_state.is_certain
+                    || held.index().get(key, now).is_some_and(|found| found.modified == key_state.version.rev))
         });
         if self.at < self.routine_to {
             let is_known = |key: &Bytes| self.found.contains_key(key) || self.gaps.contains_key(key);
@@ -301,9 +301,9 @@ impl PastState {
     /// The store is damaged.
     #[expect(clippy::should_implement_trait, reason = "results are only available after the scan")]
     pub fn next(&mut self) -> Option<Result<Bytes, RangeError>> {
-        let (key, standing) = self.found.pop_first()?;
+        let (key, key_state) = self.found.pop_first()?;
         self.held -= key.len() + KEY_OVERHEAD;
-        Some(self.read.payload(standing.version.rev))
+        Some(self.read.payload(key_state.version.rev))
     }
 
     /// The next of the keys that existed with a value that was thinned out, in key order.
@@ -320,7 +320,7 @@ impl PastState {
 
     /// The revisions of the remaining keys' values, in key order.
     pub fn revisions(&self) -> Vec<Revision> {
-        let mut revisions: Vec<_> = self.found.values().map(|standing| standing.version.rev).collect();
+        let mut revisions: Vec<_> = self.found.values().map(|key_state| key_state.version.rev).collect();
         revisions.sort_unstable();
         revisions
     }

@@ -215,7 +215,7 @@ impl Collector {
 }
 
 /// Number of payloads that are read together.
-const TOGETHER: usize = 64;
+const READ_BATCH: usize = 64;
 
 /// Reads the payloads of the first items if they lack them, until the budget is spent. Returns how many of them are complete.
 ///
@@ -223,8 +223,8 @@ const TOGETHER: usize = 64;
 /// The payload of the first item cannot be read.
 fn load(items: &mut [Item], read: ReadFirst<'_>, budget: &mut Budget) -> Result<usize, RangeError> {
     let is_logged = |item: &&Item| matches!(item.content, Content::Logged);
-    let lacking = items.iter().take(TOGETHER).take_while(is_logged);
-    let mut revs = Vec::with_capacity(TOGETHER);
+    let lacking = items.iter().take(READ_BATCH).take_while(is_logged);
+    let mut revs = Vec::with_capacity(READ_BATCH);
     revs.extend(lacking.map(|item| item.found.modified));
     if let Some(first) = revs.first() {
         let payloads = read(&revs, budget.take())?;
@@ -385,7 +385,7 @@ impl RangeSlices {
                     match options.sort_target {
                         SortTarget::Value => Stage::Values(items, 0),
                         SortTarget::Key => {
-                            options.turn(&mut items);
+                            options.apply_sort_order(&mut items);
                             self.answer(items, revision)
                         }
                         _ => Stage::Sort(items.into_iter(), Vec::new()),
@@ -508,7 +508,7 @@ impl RangeOptions {
     }
 
     /// Brings items from ascending key order into the requested one.
-    fn turn(&self, items: &mut [Item]) {
+    fn apply_sort_order(&self, items: &mut [Item]) {
         if self.sort_order == SortOrder::Descend {
             items.reverse();
         }
@@ -619,13 +619,13 @@ mod tests {
             floor: 0,
             pending: |_| None,
             read: &|revs, _| {
-                let at_hand = revs.iter().take_while(|rev| !cold.borrow().contains(&rev.main));
+                let in_memory = revs.iter().take_while(|rev| !cold.borrow().contains(&rev.main));
                 let read = |rev: &Revision| {
                     done.borrow_mut().push(rev.main);
                     let (key, value) = (format!("{}", rev.main), format!("{}", 9 - rev.main));
                     KeyValueRef { key: key.as_bytes(), value: value.as_bytes(), ..KeyValueRef::default() }.encode()
                 };
-                let payloads: Vec<Bytes> = at_hand.map(read).collect();
+                let payloads: Vec<Bytes> = in_memory.map(read).collect();
                 if payloads.is_empty() { Err(dolmen_revlog::Error::Cold(revs[0]).into()) } else { Ok(payloads) }
             },
             index_only: false,

@@ -15,7 +15,7 @@ use dolmen_types::{KeyRange, Revision};
 use crate::kv::KeyValueRef;
 use crate::range::RangeError;
 use crate::reader::Reader;
-use crate::thinning::{CHOSEN, Gap, Records, TURN};
+use crate::thinning::{Gap, MAX_CHOSEN, Records, TURN};
 
 /// Maximum number of keys in a pass, in some 60 MB. Further ones wait for the next pass.
 const MAX_KEYS: usize = 1 << 18;
@@ -73,7 +73,7 @@ impl Routine {
     /// The store is damaged.
     pub fn choose(&mut self, chosen: &mut Vec<Thinned>) -> Result<bool, RangeError> {
         for _ in 0..TURN {
-            if chosen.len() >= CHOSEN {
+            if chosen.len() >= MAX_CHOSEN {
                 break;
             }
             if let Some(records) = &mut self.records {
@@ -105,7 +105,7 @@ impl Routine {
             let by = record.rev.main + 1;
             chosen.extend(std::mem::take(versions).into_iter().chain([record.rev]).map(|rev| Thinned { rev, by }));
         } else if self.versions < MAX_VERSIONS
-            && versions.len() < CHOSEN
+            && versions.len() < MAX_CHOSEN
             && (record.key.starts_with(EVENTS) || self.reader.payload(record.rev)?.is_none_or(|kv| is_routine(&kv)))
         {
             versions.push(record.rev);

@@ -62,12 +62,12 @@ impl Ord for Slot {
 
 /// The revision of the previous put, stored as its distance from a slot. Nearly all distances fit into four bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Before(NonZeroU32);
+pub(crate) struct PreviousPut(NonZeroU32);
 
 /// Number of bits for the sub revision; the others are for the difference of main revisions.
 const SUB_BITS: u32 = 6;
 
-impl Before {
+impl PreviousPut {
     /// `None` if `slot` is too far away, or its sub revision is too high.
     fn new(slot: Slot, next: Slot) -> Option<Self> {
         let distance = u32::try_from(next.main().checked_sub(slot.main())?).ok()?;
@@ -100,9 +100,9 @@ pub struct Found {
 /// The result of compacting a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Compacted {
-    Stays,
+    Retained,
     /// Nothing is left, so the key must be removed from the index.
-    Goes,
+    Removed,
     /// The budget was spent, and there are more revisions to remove.
     Unfinished,
 }
@@ -116,7 +116,7 @@ pub(crate) enum State {
         /// The version of `last`.
         version: u32,
         last: Slot,
-        prev: Option<Before>,
+        prev: Option<PreviousPut>,
     },
     /// Any other key, including one whose numbers do not fit into the inline form.
     Many(Box<Many>),
@@ -164,7 +164,7 @@ impl State {
     }
 
     /// A placeholder for a state that was taken out temporarily.
-    pub(crate) fn hole(slot: Slot) -> Self {
+    pub(crate) fn placeholder(slot: Slot) -> Self {
         Self::Few { age: 0, version: 0, last: slot, prev: None }
     }
 
@@ -172,7 +172,7 @@ impl State {
     fn few(create: i64, version: i64, last: Slot, prev: Option<Slot>) -> Option<Self> {
         let age = u32::try_from(last.main().checked_sub(create)?).ok()?;
         let prev = match prev {
-            Some(prev) => Some(Before::new(prev, last)?),
+            Some(prev) => Some(PreviousPut::new(prev, last)?),
             None => None,
         };
         Some(Self::Few { age, version: u32::try_from(version).ok()?, last, prev })
@@ -320,26 +320,26 @@ impl State {
         match self {
             Self::Few { last, prev, .. } => {
                 if last.main() > at {
-                    return Compacted::Stays;
+                    return Compacted::Retained;
                 }
                 dead.extend(prev.take().map(|prev| prev.rev(*last)));
                 let gone = last.tombstone() && last.main() < at;
                 if gone {
                     dead.push(last.rev());
                 }
-                if gone { Compacted::Goes } else { Compacted::Stays }
+                if gone { Compacted::Removed } else { Compacted::Retained }
             }
             Self::Many(many) => {
-                let Some(newest) = many.position(Revision::end_of(at)) else { return Compacted::Stays };
+                let Some(newest) = many.position(Revision::end_of(at)) else { return Compacted::Retained };
                 let slot = many.slots[newest];
                 let cut = newest + usize::from(slot.tombstone() && slot.main() < at);
                 if cut == 0 {
-                    return Compacted::Stays;
+                    return Compacted::Retained;
                 }
                 let some = cut.min(budget);
                 dead.extend(many.slots.range(..some).map(|slot| slot.rev()));
                 if some == many.slots.len() {
-                    return Compacted::Goes;
+                    return Compacted::Removed;
                 }
                 many.cut(some);
                 if some < cut {
@@ -348,7 +348,7 @@ impl State {
                 if let Some(few) = many.few() {
                     *self = few;
                 }
-                Compacted::Stays
+                Compacted::Retained
             }
         }
     }
@@ -424,7 +424,7 @@ mod tests {
         assert_eq!(state.at(Revision::end_of(4)), Some(Found { modified: Revision::new(4, 0), create: 4, version: 1 }));
         let mut compact = |at| {
             let mut dead = Vec::new();
-            let left = state.compact(at, usize::MAX, &mut dead) == Compacted::Stays;
+            let left = state.compact(at, usize::MAX, &mut dead) == Compacted::Retained;
             (left, dead.iter().map(|rev| rev.main).collect::<Vec<_>>())
         };
         assert_eq!(compact(2), (true, vec![1]));
@@ -445,7 +445,7 @@ mod tests {
             assert!(state.dirty());
             assert_eq!(state.at(Revision::end_of(far + 1)), Some(found));
             let mut dead = Vec::new();
-            assert_eq!(state.compact(far + 2, usize::MAX, &mut dead), Compacted::Stays);
+            assert_eq!(state.compact(far + 2, usize::MAX, &mut dead), Compacted::Retained);
             assert_eq!((dead, state.dirty()), (vec![Revision::new(far, 0)], false));
             assert_eq!(
                 state.at(Revision::end_of(far + 2)).map(|found| (found.create, found.version)),
@@ -495,7 +495,7 @@ mod tests {
         assert_eq!(state.at(Revision::end_of(9)).map(|found| (found.create, found.version)), Some((3, 5)));
         assert_eq!(state.put(put(10)).version, 6);
         let mut dead = Vec::new();
-        assert_eq!(state.compact(9, usize::MAX, &mut dead), Compacted::Stays);
+        assert_eq!(state.compact(9, usize::MAX, &mut dead), Compacted::Retained);
         assert_eq!(state.at(Revision::end_of(9)).map(|found| found.version), Some(5));
         assert!(matches!(state, State::Few { .. }));
     }

@@ -65,11 +65,11 @@ pub(crate) struct Writer {
     /// The complete records of [`Inner::pending`] for the next batch, except those of a suspended request.
     pub(crate) records: Vec<NewRecord>,
     /// The suspended request.
-    pub(crate) open: Option<Open>,
+    pub(crate) open: Option<SuspendedTxn>,
 }
 
 /// A request that is suspended between two slices.
-pub(crate) struct Open {
+pub(crate) struct SuspendedTxn {
     pub(crate) main: i64,
     /// Number of changes so far.
     pub(crate) subs: i64,
@@ -515,7 +515,7 @@ impl Store {
         let inner = self.shared.inner.read();
         let capture = Capture { compact: before, ..inner.capture() };
         let pin = self.shared.pin(&inner, revision);
-        Some(CompactionHash::anew(self.shared.clone(), capture, pin, revision))
+        Some(CompactionHash::recomputed(self.shared.clone(), capture, pin, revision))
     }
 
     /// A reader for other threads. It remains valid when a snapshot is installed.

@@ -35,7 +35,7 @@ const PERIODS: u64 = 8;
 /// Number of records that one turn reads, which takes some ten milliseconds.
 pub(crate) const TURN: usize = 1 << 15;
 /// Maximum number of records that one turn chooses, which the log marks in about a millisecond.
-pub(crate) const CHOSEN: usize = 2048;
+pub(crate) const MAX_CHOSEN: usize = 2048;
 
 pub(crate) type Records = Box<dyn Iterator<Item = Result<RecordMeta, dolmen_revlog::Error>> + Send>;
 
@@ -82,7 +82,7 @@ pub(crate) fn gap(last: Option<Version>, next: &RecordMeta, thinned_to: i64) -> 
 }
 
 /// A key from its creation to its deletion.
-struct Life {
+struct Generation {
     /// The numbers of the first and the last version that were seen.
     first: i64,
     last: i64,
@@ -92,7 +92,7 @@ struct Life {
     previous: Option<(Version, bool)>,
 }
 
-impl Life {
+impl Generation {
     /// Keys with about the same number of changes have the same rank; `None` for those that are not thinned.
     fn rank(&self) -> Option<u32> {
         let changes = self.last - self.first;
@@ -112,7 +112,7 @@ pub struct Thinning {
     /// Length of a period in revisions: a power of two, so that later rounds keep the same versions.
     period: i64,
     /// By create revision and key.
-    lives: BTreeMap<(i64, Bytes), Life>,
+    generations: BTreeMap<(i64, Bytes), Generation>,
     /// The create revisions of the tracked keys that are not deleted.
     living: BTreeMap<Bytes, i64>,
     /// Records read since rarely changing keys were last forgotten.
@@ -145,8 +145,8 @@ impl Reader {
         let span = (to - self.history_floor()).max(1).unsigned_abs();
         let period = span.div_ceil(PERIODS).next_power_of_two() as i64;
         let records = Box::new(read.capture.records(0, read.revision()));
-        let (lives, living) = Default::default();
-        Thinning { reader: self.clone(), to, period, lives, living, read: 0, records, rank: None }
+        let (generations, living) = Default::default();
+        Thinning { reader: self.clone(), to, period, generations, living, read: 0, records, rank: None }
     }
 }
 
@@ -163,7 +163,7 @@ impl Thinning {
     pub fn count(&mut self) -> Result<bool, RangeError> {
         for _ in 0..TURN {
             let Some(record) = self.records.next().transpose()? else {
-                self.lives.retain(|_, life| life.rank().is_some());
+                self.generations.retain(|_, generation| generation.rank().is_some());
                 self.living.clear();
                 return Ok(true);
             };
@@ -180,44 +180,46 @@ impl Thinning {
     fn count_deletion(&mut self, key: Bytes) {
         let Some(create) = self.living.remove(&key) else { return };
         let id = (create, key);
-        let Some(life) = self.lives.get_mut(&id) else { return };
-        life.is_deleted = true;
-        if life.rank().is_none() {
-            self.lives.remove(&id);
+        let Some(generation) = self.generations.get_mut(&id) else { return };
+        generation.is_deleted = true;
+        if generation.rank().is_none() {
+            self.generations.remove(&id);
         }
     }
 
     fn count_put(&mut self, RecordMeta { rev, key, create, version, .. }: RecordMeta) {
         let id = (create, key);
-        if let Some(life) = self.lives.get_mut(&id) {
-            (life.last, life.last_rev) = (version, rev);
+        if let Some(generation) = self.generations.get_mut(&id) {
+            (generation.last, generation.last_rev) = (version, rev);
             return;
         }
-        if self.lives.len() >= MAX_KEYS && self.read >= 16 * MAX_KEYS {
-            self.lives.retain(|_, life| life.rank().is_some());
-            self.living.retain(|key, create| self.lives.contains_key(&(*create, key.clone())));
+        if self.generations.len() >= MAX_KEYS && self.read >= 16 * MAX_KEYS {
+            self.generations.retain(|_, generation| generation.rank().is_some());
+            self.living.retain(|key, create| self.generations.contains_key(&(*create, key.clone())));
             self.read = 0;
         }
-        if self.lives.len() < MAX_KEYS {
+        if self.generations.len() < MAX_KEYS {
             self.living.insert(id.1.clone(), create);
-            self.lives
-                .insert(id, Life { first: version, last: version, last_rev: rev, is_deleted: false, previous: None });
+            self.generations.insert(
+                id,
+                Generation { first: version, last: version, last_rev: rev, is_deleted: false, previous: None },
+            );
         }
     }
 
     /// Exempts the keys for whose last value `is_spared` is true. Call it after [`Thinning::count`] is done.
     pub fn spare(&mut self, is_spared: impl Fn(&[u8]) -> bool) {
-        self.lives.retain(|_, life| {
-            let payload = self.reader.payload(life.last_rev).ok().flatten();
+        self.generations.retain(|_, generation| {
+            let payload = self.reader.payload(generation.last_rev).ok().flatten();
             payload.as_deref().and_then(KeyValueRef::decode).is_some_and(|kv| !is_spared(kv.value))
         });
     }
 
     /// Selects the most frequently changed keys among those not thinned yet. Returns false if there are none.
     pub fn next_rank(&mut self) -> bool {
-        let ranks = self.lives.values().filter_map(Life::rank);
+        let ranks = self.generations.values().filter_map(Generation::rank);
         let Some(rank) = ranks.filter(|rank| self.rank.is_none_or(|done| *rank < done)).max() else { return false };
-        self.lives.values_mut().for_each(|life| life.previous = None);
+        self.generations.values_mut().for_each(|generation| generation.previous = None);
         (self.rank, self.records) = (Some(rank), Box::new(self.reader.read().capture.records(0, self.to)));
         true
     }
@@ -228,7 +230,7 @@ impl Thinning {
     /// The store is damaged.
     pub fn choose(&mut self, chosen: &mut Vec<Thinned>) -> Result<bool, RangeError> {
         for _ in 0..TURN {
-            if chosen.len() >= CHOSEN {
+            if chosen.len() >= MAX_CHOSEN {
                 break;
             }
             let Some(record) = self.records.next().transpose()? else { return Ok(true) };
@@ -236,16 +238,16 @@ impl Thinning {
                 continue;
             }
             let version = Version::of(&record);
-            let life = self.lives.get_mut(&(record.create, record.key));
-            let Some(life) = life.filter(|life| life.rank() == self.rank) else { continue };
+            let generation = self.generations.get_mut(&(record.create, record.key));
+            let Some(generation) = generation.filter(|generation| generation.rank() == self.rank) else { continue };
             let period = |version: Version| version.rev.main / self.period;
-            let previous = life.previous.filter(|(previous, _)| period(*previous) == period(version));
+            let previous = generation.previous.filter(|(previous, _)| period(*previous) == period(version));
             if let Some((previous, false)) = previous
-                && life.may_lose(previous.number)
+                && generation.may_lose(previous.number)
             {
                 chosen.push(Thinned { rev: previous.rev, by: version.rev.main });
             }
-            life.previous = Some((version, previous.is_none()));
+            generation.previous = Some((version, previous.is_none()));
         }
         Ok(false)
     }

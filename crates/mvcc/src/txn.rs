@@ -11,7 +11,7 @@ use crate::budget::Budget;
 use crate::kv::{KeyValueRef, leading_key, put_key};
 use crate::range::{Meta, RangeError, RangeOptions, RangeResult, RangeSlices, Source, bounds, resolve};
 use crate::state::{Found, NOW, Slot};
-use crate::store::{Head, Inner, Open, Pending, Writer};
+use crate::store::{Head, Inner, Pending, SuspendedTxn, Writer};
 
 /// Additional cost of deleting a key with a lease, which the lessor has to look up.
 const LEASE_COST: usize = 256;
@@ -92,7 +92,7 @@ impl<'s> Txn<'s> {
         Self::at(inner, writer, main, 0)
     }
 
-    pub(crate) fn resume(inner: RwLockWriteGuard<'s, Inner>, writer: &'s mut Writer, open: &Open) -> Self {
+    pub(crate) fn resume(inner: RwLockWriteGuard<'s, Inner>, writer: &'s mut Writer, open: &SuspendedTxn) -> Self {
         Self::at(inner, writer, open.main, open.subs)
     }
 
@@ -336,7 +336,7 @@ impl<'s> Txn<'s> {
     /// slice. Continue with [`crate::Store::resume`].
     pub fn suspend(mut self) -> Vec<Change> {
         let records = self.writer.records.split_off(self.first_record);
-        self.writer.open = Some(Open { main: self.main, subs: self.subs, records });
+        self.writer.open = Some(SuspendedTxn { main: self.main, subs: self.subs, records });
         self.hidden = true;
         std::mem::take(&mut self.changes)
     }

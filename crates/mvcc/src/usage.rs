@@ -12,7 +12,7 @@ use crate::reader::{ReadTxn, Reader};
 /// Number of record heads read per turn, which takes about a millisecond.
 const TURN: usize = 4096;
 /// Number of records that are looked up while the index lock is held.
-const HOLD: usize = 256;
+const LOOKUPS_PER_LOCK: usize = 256;
 
 /// Why a record still exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,8 +52,8 @@ impl Usage {
     /// # Errors
     /// The store is damaged.
     pub fn turn(&mut self, mut visit: impl FnMut(&RecordMeta, Standing)) -> Result<bool, RangeError> {
-        for _ in 0..TURN / HOLD {
-            let records = self.records.by_ref().take(HOLD).collect::<Result<Vec<_>, _>>()?;
+        for _ in 0..TURN / LOOKUPS_PER_LOCK {
+            let records = self.records.by_ref().take(LOOKUPS_PER_LOCK).collect::<Result<Vec<_>, _>>()?;
             if records.is_empty() {
                 return Ok(true);
             }
@@ -70,7 +70,7 @@ impl Usage {
     /// The store is damaged.
     pub fn for_each_live(mut self, mut visit: impl FnMut(&RecordMeta, Option<i64>)) -> Result<(), RangeError> {
         loop {
-            let records = self.records.by_ref().take(HOLD).collect::<Result<Vec<_>, _>>()?;
+            let records = self.records.by_ref().take(LOOKUPS_PER_LOCK).collect::<Result<Vec<_>, _>>()?;
             if records.is_empty() {
                 return Ok(());
             }

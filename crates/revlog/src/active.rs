@@ -13,7 +13,7 @@ use parking_lot::RwLock;
 
 use crate::Error;
 use crate::reader::Take;
-use crate::record::{Head, RecordMeta, Slot, checks, is_at_hand, load};
+use crate::record::{Head, RecordMeta, Slot, checksum_matches, is_in_memory, load};
 use crate::slots::search;
 
 /// Number of records in a chunk of the index. Chunks never move, so the cost of an append under the lock depends only on its
@@ -69,7 +69,7 @@ impl Active {
     }
 
     /// Replaces the frames in memory by a mapping of the file's first bytes, which must be durable and end with a frame.
-    pub fn settle(&self, mapped: Mapping) {
+    pub fn remap(&self, mapped: Mapping) {
         let mut inner = self.inner.write();
         let on_disk = inner.frames.partition_point(|(offset, _)| (*offset as usize) < mapped.len());
         let old = (inner.frames.drain(..on_disk).collect::<Vec<_>>(), std::mem::replace(&mut inner.mapped, mapped));
@@ -79,8 +79,8 @@ impl Active {
         drop(old);
     }
 
-    /// Length of the mapping that [`Self::settle`] was last given.
-    pub fn settled(&self) -> u64 {
+    /// Length of the mapping that [`Self::remap`] was last given.
+    pub fn mapped_len(&self) -> u64 {
         self.inner.read().mapped.len() as u64
     }
 
@@ -156,7 +156,7 @@ impl Active {
     }
 
     fn open(&self, slot: &Slot, mapped: &Mapping, frame: Option<&Frame>, may_wait: bool) -> Result<Bytes, Error> {
-        if !may_wait && frame.is_none() && !is_at_hand(mapped, slot) {
+        if !may_wait && frame.is_none() && !is_in_memory(mapped, slot) {
             return Err(Error::Cold(slot.rev()));
         }
         let found = record(slot, mapped, frame).and_then(|(bytes, record)| payload(slot, bytes, record));
@@ -192,7 +192,7 @@ impl Active {
 /// The payload of the record at a place in `bytes`, if the checksum matches.
 pub(crate) fn payload(slot: &Slot, bytes: &Bytes, record: Range<usize>) -> Option<Bytes> {
     let payload = record.start + usize::from(slot.head);
-    checks(&bytes[record]).then(|| bytes.slice(payload..payload + slot.len as usize))
+    checksum_matches(&bytes[record]).then(|| bytes.slice(payload..payload + slot.len as usize))
 }
 
 /// The metadata in the bytes of a record.
@@ -294,9 +294,9 @@ mod tests {
         };
         // The byte in the file is changed, to show whether readers use the file or the frame in memory.
         file[ends[0] - 1] ^= 1;
-        for (settled, frames) in [(ends[0], 2), (ends[1], 1), (ends[2], 0)] {
-            active.settle(Bytes::copy_from_slice(&file[..settled]).into());
-            assert_eq!(active.settled(), settled as u64);
+        for (mapped_len, frames) in [(ends[0], 2), (ends[1], 1), (ends[2], 0)] {
+            active.remap(Bytes::copy_from_slice(&file[..mapped_len]).into());
+            assert_eq!(active.mapped_len(), mapped_len as u64);
             assert_eq!((read(1), read(2), read(3)), (None, Some(2), Some(3)));
             assert_eq!(active.inner.read().frames.len(), frames);
         }

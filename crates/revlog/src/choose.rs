@@ -20,11 +20,11 @@ const FLOOR_PERCENT: u64 = 10;
 /// A segment with a higher percentage of garbage than this is always rewritten.
 const ALWAYS_PERCENT: u64 = 50;
 /// A growing segment that is mostly garbage is sealed early after this time without appends, in nanoseconds.
-const QUIET: u64 = 2_000_000_000;
+const IDLE_SEAL_NANOS: u64 = 2_000_000_000;
 
 /// The bytes of dead records, the bytes of droppable records, the number of sealed segments, and whether all replaced
 /// segments are released. While no task runs, a segment only becomes worth rewriting when one of these values changes.
-pub(crate) type Marked = (u64, u64, usize, bool);
+pub(crate) type GarbageSummary = (u64, u64, usize, bool);
 
 impl Log {
     /// Turns eager reclaim on or off. It tolerates less garbage at the cost of more writes, for a disk that is nearly
@@ -36,19 +36,19 @@ impl Log {
     }
 
     pub(crate) fn reclaim_job(&mut self, now: Mono) -> Option<Work> {
-        if self.reclaim.out || now < self.reclaim.not_before {
+        if self.reclaim.is_running || now < self.reclaim.not_before {
             return None;
         }
         let task = match self.reclaim.parked.take() {
             Some(task) => task,
             None => {
-                let asked = self.begin_mend().or_else(|| self.begin_purge()).or_else(|| self.begin_fill());
-                let task = asked.or_else(|| self.begin_unasked())?;
+                let asked = self.begin_repair().or_else(|| self.begin_purge()).or_else(|| self.begin_fill());
+                let task = asked.or_else(|| self.begin_automatic_task())?;
                 self.reclaim.idle_at = None;
                 Box::new(task)
             }
         };
-        self.reclaim.out = true;
+        self.reclaim.is_running = true;
         let options = &self.store.options;
         let slice = options.reclaim_slice_bytes.saturating_mul(1_000_000_000);
         self.reclaim.not_before = Mono(now.0 + slice / options.reclaim_bytes_per_second.max(1));
@@ -65,7 +65,7 @@ impl Log {
         let state = self.published.state();
         let over = self.over_garbage_limit();
         self.marks_are_durable()
-            && (!self.reclaim.mends.is_empty()
+            && (!self.reclaim.repairs.is_empty()
                 || self.next_to_purge().is_some()
                 || self.wants_backfill()
                 || !self.is_idle(&state)
@@ -73,8 +73,13 @@ impl Log {
                         || self.next_to_compress(&state).is_some()))
     }
 
-    fn marked(&self, state: &State) -> Marked {
-        (self.garbage.total().dead, self.garbage.total().gone, state.sealed.len(), self.rubbish.retired.is_empty())
+    fn marked(&self, state: &State) -> GarbageSummary {
+        (
+            self.garbage.total().dead,
+            self.garbage.total().gone,
+            state.sealed.len(),
+            self.deferred_drops.retired.is_empty(),
+        )
     }
 
     /// Whether the search for a segment to rewrite can be skipped. There may be thousands of segments, and the writer
@@ -90,7 +95,7 @@ impl Log {
     }
 
     /// Begins a task that frees space: by dropping garbage, or else by compressing history.
-    fn begin_unasked(&mut self) -> Option<Task> {
+    fn begin_automatic_task(&mut self) -> Option<Task> {
         let state = self.published.state();
         if !self.marks_are_durable() || self.is_idle(&state) {
             return None;
@@ -108,7 +113,7 @@ impl Log {
             let kept = self.kept(segment);
             // First the segments without anything to keep, then those with the most garbage for the bytes written; on a full
             // disk, those with the least to write.
-            if self.reclaim.tight { kept } else { kept * 1000 / segment.len().max(1) }
+            if self.reclaim.was_disk_full { kept } else { kept * 1000 / segment.len().max(1) }
         };
         let Some((at, _)) = candidates.min_by_key(|(at, segment)| (rank(segment), *at)) else {
             // A pass ends when the growing file has no garbage left either.
@@ -124,7 +129,7 @@ impl Log {
         &mut self,
         sealed: &[Arc<Segment>],
         run: Range<usize>,
-        mends: BTreeMap<Revision, Option<Bytes>>,
+        repairs: BTreeMap<Revision, Option<Bytes>>,
     ) -> Task {
         let source = |segment: &Arc<Segment>| {
             let marks = self.garbage.of(segment.id);
@@ -151,7 +156,7 @@ impl Log {
             history_floor,
             sources,
             dead,
-            mends,
+            repairs,
             superseded: self.superseded(),
             purged: None,
             added: Vec::new(),
@@ -167,7 +172,7 @@ impl Log {
         // The output needs disk space before the source files are removed.
         let limit = self.store.options.segment_bytes / if self.reclaim.is_eager { 4 } else { 1 };
         let (mut from, mut to) = (at, at + 1);
-        if self.reclaim.tight {
+        if self.reclaim.was_disk_full {
             return (from, to);
         }
         let plain = |segment: &Segment| {
@@ -246,6 +251,6 @@ impl Log {
         let marks = self.garbage.of(self.active.active.id)?;
         let worth = marks.sum().gone >= self.floor_bytes();
         let ready = self.sealing.is_none() && worth && marks.garbage_percent() >= ALWAYS_PERCENT;
-        ready.then_some(if self.reclaim.is_eager { Mono(0) } else { Mono(self.jobs.quiet_since.0 + QUIET) })
+        ready.then_some(if self.reclaim.is_eager { Mono(0) } else { Mono(self.jobs.quiet_since.0 + IDLE_SEAL_NANOS) })
     }
 }

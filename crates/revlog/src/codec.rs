@@ -3,12 +3,12 @@
 use dolmen_types::varint::{put_varint, take_varint};
 
 /// Reads values from a byte slice in order. Every method returns `None` if the bytes end too early or are invalid.
-pub(crate) struct Get<'a> {
+pub(crate) struct ByteReader<'a> {
     bytes: &'a [u8],
     pub at: usize,
 }
 
-impl<'a> Get<'a> {
+impl<'a> ByteReader<'a> {
     /// A reader that begins at offset `at`.
     pub fn new(bytes: &'a [u8], at: usize) -> Self {
         Self { bytes, at }
@@ -81,15 +81,15 @@ mod tests {
             let mut out = Vec::new();
             put_varint(&mut out, value);
             assert_eq!(out.len(), varint_len(value));
-            assert_eq!(Get::new(&out, 0).varint(), Some(value));
-            assert_eq!(Get::new(&out[..out.len() - 1], 0).varint(), None);
+            assert_eq!(ByteReader::new(&out, 0).varint(), Some(value));
+            assert_eq!(ByteReader::new(&out[..out.len() - 1], 0).varint(), None);
         }
         for value in [0, -1, 1, i64::MIN, i64::MAX] {
             let mut out = Vec::new();
             put_signed(&mut out, value);
-            assert_eq!(Get::new(&out, 0).signed(), Some(value));
+            assert_eq!(ByteReader::new(&out, 0).signed(), Some(value));
         }
-        assert_eq!(Get::new(&[0xff; 10], 0).varint(), None);
-        assert_eq!(Get::new(&[0x80; 11], 0).varint(), None);
+        assert_eq!(ByteReader::new(&[0xff; 10], 0).varint(), None);
+        assert_eq!(ByteReader::new(&[0x80; 11], 0).varint(), None);
     }
 }

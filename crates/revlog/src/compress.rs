@@ -28,7 +28,7 @@ const SAMPLE_BYTES: u64 = 32 << 10;
 /// Number of bytes that are compressed to estimate the saving.
 const TRIAL_BYTES: u64 = 256 << 10;
 /// Compression must not fill the disk: the free space must be at least this multiple of the source's size.
-const ROOM: u64 = 4;
+const FREE_SPACE_FACTOR: u64 = 4;
 
 /// What a rewrite does with the dead records that it keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,10 +45,10 @@ impl Log {
     /// longest.
     pub(crate) fn next_to_compress(&self, state: &State) -> Option<usize> {
         let (options, total) = (&self.store.options, self.garbage.total());
-        let share = if self.rubbish.retired.is_empty() { SMALL_SHARE } else { SMALL_SHARE_WHILE_READ };
+        let share = if self.deferred_drops.retired.is_empty() { SMALL_SHARE } else { SMALL_SHARE_WHILE_READ };
         let is_large = options.compress_history
             && options.history_bytes > 0
-            && total.dead - total.gone >= self.history.room() / share;
+            && total.dead - total.gone >= self.history.limit_bytes() / share;
         state.sealed.iter().rposition(|segment| {
             (segment.has_revived || is_large && self.is_mostly_plain_history(segment))
                 && !self.published.is_damaged(segment.id)
@@ -118,7 +118,8 @@ impl Task {
         }
         let (dir, is_optional) = (&self.store.dir, self.compression == Compression::Try);
         if is_optional
-            && self.store.disk.free_bytes(dir).map_err(Error::io(dir, "measure the free space"))? < self.kept * ROOM
+            && self.store.disk.free_bytes(dir).map_err(Error::io(dir, "measure the free space"))?
+                < self.kept * FREE_SPACE_FACTOR
         {
             return Ok(None);
         }
@@ -133,11 +134,11 @@ impl Task {
             }
         }
         let Some(mut encoder) = Encoder::new(&samples) else { return Ok(None) };
-        Ok((!is_optional || self.pays(&mut encoder, &chosen)).then_some(encoder))
+        Ok((!is_optional || self.saves_enough(&mut encoder, &chosen)).then_some(encoder))
     }
 
     /// Whether compression saves enough, judging by some plain records that are not in the dictionary.
-    fn pays(&self, encoder: &mut Encoder, in_dictionary: &[Candidate<'_>]) -> bool {
+    fn saves_enough(&self, encoder: &mut Encoder, in_dictionary: &[Candidate<'_>]) -> bool {
         let is_new = |slot: &Slot| {
             !slot.is_compressed() && in_dictionary.binary_search_by_key(&slot.rev(), |other| other.slot.rev()).is_err()
         };

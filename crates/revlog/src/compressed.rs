@@ -73,7 +73,7 @@ mod tests {
     use dolmen_types::Revision;
 
     use super::*;
-    use crate::record::{NewRecord, checks, put_record};
+    use crate::record::{NewRecord, checksum_matches, put_record};
 
     fn record(len: usize) -> (Head, Vec<u8>) {
         let payload = b"\x0a\x03key and a value that repeats".iter().copied().cycle().take(len).collect();
@@ -91,7 +91,7 @@ mod tests {
         for bit in 0..file.len() * 8 {
             let mut bad = file.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            match decompress(&bad[..stored.len()], &bad[stored.len()..]).filter(|record| checks(record)) {
+            match decompress(&bad[..stored.len()], &bad[stored.len()..]).filter(|record| checksum_matches(record)) {
                 Some(record) => assert_eq!(record, plain, "bit {bit}"),
                 None => refused += 1,
             }

@@ -8,7 +8,7 @@ use std::ops::Range;
 use dolmen_env::Mapping;
 use dolmen_types::varint::put_varint;
 
-use crate::codec::{Get, put_signed};
+use crate::codec::{ByteReader, put_signed};
 use crate::record::Head;
 
 const MAGIC: [u8; 8] = *b"DOLMENKD";
@@ -196,7 +196,8 @@ impl Directory {
     /// The directory of segment `id`, at `place` in its file; `None` also if that is empty.
     pub fn new(id: u64, file: Mapping, place: Range<usize>) -> Option<Self> {
         let end = place.len().checked_sub(4)?;
-        let blocks = Get::new(file.load(place.start + end..place.end)?, 0).u32().filter(|blocks| *blocks > 0)? as usize;
+        let blocks =
+            ByteReader::new(file.load(place.start + end..place.end)?, 0).u32().filter(|blocks| *blocks > 0)? as usize;
         let table = end.checked_sub(blocks.checked_mul(4)?)?;
         Some(Self { id, file, start: place.start, blocks, table })
     }
@@ -218,7 +219,7 @@ impl Directory {
     /// The entries of a block, after verifying its checksum.
     fn block(&self, number: usize) -> Option<&[u8]> {
         let row = self.table + 4 * number;
-        let mut table = Get::new(self.load(row..row + 8)?, 0);
+        let mut table = ByteReader::new(self.load(row..row + 8)?, 0);
         let start = table.u32()? as usize;
         let end = if number + 1 < self.blocks { table.u32()? as usize } else { self.table };
         let (crc, entries) = self.load(start..end)?.split_first_chunk()?;
@@ -231,7 +232,7 @@ impl Directory {
         while low < high {
             let middle = low.midpoint(high);
             // The first key of a block shares no bytes with another.
-            let mut get = Get::new(self.block(middle)?, 1);
+            let mut get = ByteReader::new(self.block(middle)?, 1);
             let len = usize::try_from(get.varint()?).ok()?;
             if get.bytes(len)? < key { low = middle + 1 } else { high = middle }
         }
@@ -246,7 +247,7 @@ impl Directory {
 
     /// Passes the entries of a block to `visit`, and returns their number.
     pub fn read(&self, number: usize, mut visit: impl FnMut(&[u8], Row)) -> Option<usize> {
-        let mut get = Get::new(self.block(number)?, 0);
+        let mut get = ByteReader::new(self.block(number)?, 0);
         let (mut key, mut row, mut count) = (Vec::new(), Row::default(), 0);
         while get.left() > 0 {
             if let Some(shared) = get.varint()?.checked_sub(1) {

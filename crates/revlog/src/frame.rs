@@ -8,7 +8,7 @@ use dolmen_types::varint::put_varint;
 use dolmen_types::{Index, NEVER_COMPACTED, Term};
 
 use crate::Error;
-use crate::codec::Get;
+use crate::codec::ByteReader;
 use crate::record::{Head, NewRecord, Slot, put_record};
 use crate::tables::{Table, TableOp, Tables};
 
@@ -122,7 +122,7 @@ impl Header {
             return None;
         };
         let bytes = bytes.get(at..at.checked_add(size)?)?;
-        let mut get = Get::new(bytes, 4);
+        let mut get = ByteReader::new(bytes, 4);
         if get.u32()? != crc32c::crc32c(&bytes[8..]) {
             return None;
         }
@@ -145,7 +145,7 @@ impl Header {
         };
         let (records, tables, body_crc) = (get.u32()?, get.u32()?, get.u32()?);
         if size == HEADER {
-            stamp.begun = Get::new(bytes, 96).i64()?;
+            stamp.begun = ByteReader::new(bytes, 96).i64()?;
         }
         Some(Self { stamp, size, body_len, records, tables, body_crc })
     }
@@ -178,7 +178,7 @@ impl Header {
             slots.push(head.slot(offset));
             at += head.total();
         }
-        let mut get = Get::new(body, at);
+        let mut get = ByteReader::new(body, at);
         for _ in 0..self.tables {
             let at = get.at;
             let op = table_op(body, &mut get).ok_or_else(|| broken(at))?;
@@ -191,7 +191,7 @@ impl Header {
     }
 }
 
-fn table_op(body: &Bytes, get: &mut Get<'_>) -> Option<TableOp> {
+fn table_op(body: &Bytes, get: &mut ByteReader<'_>) -> Option<TableOp> {
     let table = Table::from_number(get.u8()?)?;
     let present = get.u8()?;
     let key = copied(body, get)?;
@@ -204,7 +204,7 @@ fn table_op(body: &Bytes, get: &mut Get<'_>) -> Option<TableOp> {
 }
 
 /// Copies the bytes instead of slicing them, so that a table row does not keep a whole segment in memory.
-fn copied(_body: &Bytes, get: &mut Get<'_>) -> Option<Bytes> {
+fn copied(_body: &Bytes, get: &mut ByteReader<'_>) -> Option<Bytes> {
     let len = usize::try_from(get.varint()?).ok()?;
     get.bytes(len).map(Bytes::copy_from_slice)
 }

@@ -10,7 +10,7 @@ use dolmen_types::Revision;
 use dolmen_types::varint::put_varint;
 
 use crate::Options;
-use crate::codec::{Get, put_signed};
+use crate::codec::{ByteReader, put_signed};
 
 /// Dead records that are kept after their compaction. Their sizes change when they are compressed, so the caller counts
 /// them, and passes the total as `bytes`.
@@ -19,7 +19,7 @@ use crate::codec::{Get, put_signed};
 pub(crate) struct History {
     groups: VecDeque<Group>,
     /// The configured size in bytes.
-    most: u64,
+    max_bytes: u64,
     /// The current size limit in bytes, which is lower than the configured size when disk space is short.
     limit: u64,
     /// See [`Options::trims_history`].
@@ -63,7 +63,7 @@ impl Group {
     }
 
     fn pop(&mut self) -> Option<Revision> {
-        let mut get = Get::new(&self.packed, self.taken);
+        let mut get = ByteReader::new(&self.packed, self.taken);
         let (main, sub) = (get.signed()?, get.varint()?);
         self.taken = get.at;
         self.popped += main;
@@ -108,30 +108,40 @@ impl Deaths {
 
 impl History {
     pub fn new(options: &Options, floor: i64) -> Self {
-        let (most, trims) = (options.history_bytes, options.trims_history);
+        let (max_bytes, trims) = (options.history_bytes, options.trims_history);
         let groups = VecDeque::new();
-        Self { groups, most, limit: most, trims, to_drop: 0, dropped: 0, forgotten: floor, floor, may_sweep: false }
+        Self {
+            groups,
+            max_bytes,
+            limit: max_bytes,
+            trims,
+            to_drop: 0,
+            dropped: 0,
+            forgotten: floor,
+            floor,
+            may_sweep: false,
+        }
     }
 
     /// An empty history with the same limits, for a store whose content was replaced by a snapshot.
-    pub fn anew(&self, floor: i64) -> Self {
+    pub fn cleared(&self, floor: i64) -> Self {
         Self { groups: VecDeque::new(), to_drop: 0, forgotten: floor, floor, may_sweep: false, ..*self }
     }
 
     /// Limits the history to `thousandths` of its configured size, to leave disk space for other data.
     pub fn limit(&mut self, thousandths: u64) {
-        self.limit = (u128::from(self.most) * u128::from(thousandths.min(1000)) / 1000) as u64;
+        self.limit = (u128::from(self.max_bytes) * u128::from(thousandths.min(1000)) / 1000) as u64;
     }
 
     /// The current size limit in bytes.
-    pub fn room(&self) -> u64 {
+    pub fn limit_bytes(&self) -> u64 {
         self.limit
     }
 
     /// Whether the limit is below a quarter of the configured size. The log then trims the history without waiting for
     /// the caller.
     pub fn is_urgent(&self) -> bool {
-        self.limit < self.most / 4
+        self.limit < self.max_bytes / 4
     }
 
     /// Schedules the oldest `bytes` bytes of records to be dropped.
@@ -155,12 +165,12 @@ impl History {
 
     /// Stops dropping records that died up to the floor. They must be added again with [`Self::remember`].
     pub fn hold(&mut self) {
-        self.leave_out(self.forgotten);
+        self.remove_groups_up_to(self.forgotten);
     }
 
     /// Replaces all records that died up to a compaction. `floor`: the revision from which all records exist again.
     pub fn remember(&mut self, deaths: Deaths, floor: Option<i64>) {
-        self.leave_out(deaths.last.compact);
+        self.remove_groups_up_to(deaths.last.compact);
         let groups = [deaths.last].into_iter().chain(deaths.groups.into_iter().rev());
         groups.filter(|group| group.len > 0).for_each(|group| self.groups.push_front(group));
         if let Some(floor) = floor {
@@ -168,7 +178,7 @@ impl History {
         }
     }
 
-    fn leave_out(&mut self, compact: i64) {
+    fn remove_groups_up_to(&mut self, compact: i64) {
         while self.groups.pop_front_if(|group| group.compact <= compact).is_some() {}
     }
 
@@ -190,7 +200,7 @@ impl History {
         let Some(group) = self.groups.front_mut().filter(|_| is_over) else { return false };
         self.floor = self.floor.max(group.compact);
         let weight = group.pop().map_or(0, drop);
-        if group.compact > self.forgotten && self.most > 0 {
+        if group.compact > self.forgotten && self.max_bytes > 0 {
             self.dropped += weight;
         }
         if group.len == 0 {
@@ -303,7 +313,7 @@ mod tests {
         history.limit(1000);
         (6..9).for_each(|main| history.push(60, Revision::new(main, 0)));
         assert_eq!((all(&mut history), history.dropped()), (vec![], 40));
-        assert_eq!((history.anew(70).limit, history.anew(70).dropped()), (100, 40));
+        assert_eq!((history.cleared(70).limit, history.cleared(70).dropped()), (100, 40));
     }
 
     #[test]

@@ -136,23 +136,23 @@ pub(crate) struct Tail {
 
 /// Number of bytes that are written and synced at a time. A sync of the raft log waits for whatever the disk is writing, so
 /// this bounds how long the store delays callers.
-const PIECE: usize = 1 << 20;
+const SYNC_CHUNK_BYTES: usize = 1 << 20;
 /// On a slow disk, a sync covers at least one byte per this many nanoseconds of its latency, which lets the store write
 /// 100 MB/s at any latency.
 const SYNC_NANOS_PER_BYTE: u64 = 10;
 /// Number of bytes on disk that are also kept in memory before the file is mapped again.
-const SETTLE: u64 = 1 << 20;
+const REMAP_BYTES: u64 = 1 << 20;
 
 impl Tail {
     /// Appends frames in pieces, with syncs in between.
     fn write(&mut self, store: &Store, frames: &[Bytes], clock: Clock<'_>) -> Result<(), Error> {
         let total: usize = frames.iter().map(Bytes::len).sum();
         self.reserve(store, self.written + total as u64)?;
-        let mut buffer = Vec::with_capacity(total.min(PIECE));
+        let mut buffer = Vec::with_capacity(total.min(SYNC_CHUNK_BYTES));
         // Use the latency of the fastest sync: a later one may be slow only because it covers more bytes.
         let (mut sync_at, mut quickest) = (0, u64::MAX);
-        for part in frames.iter().flat_map(|frame| frame.chunks(PIECE)) {
-            if buffer.len() + part.len() > PIECE {
+        for part in frames.iter().flat_map(|frame| frame.chunks(SYNC_CHUNK_BYTES)) {
+            if buffer.len() + part.len() > SYNC_CHUNK_BYTES {
                 self.put(&buffer)?;
                 buffer.clear();
                 if self.written >= sync_at {
@@ -174,8 +174,8 @@ impl Tail {
     }
 
     /// Makes readers use the file instead of memory for everything that is written.
-    pub fn settle(&self, active: &Active) -> Result<(), Error> {
-        active.settle(self.file.map(self.written).map_err(Error::io(&self.path, "map"))?);
+    pub fn remap(&self, active: &Active) -> Result<(), Error> {
+        active.remap(self.file.map(self.written).map_err(Error::io(&self.path, "map"))?);
         Ok(())
     }
 
@@ -216,8 +216,8 @@ impl WriteJob {
         self.tail.write(&self.store, &self.frames, clock)?;
         self.tail.sync()?;
         self.frames = Vec::new();
-        if self.tail.written - self.active.settled() >= SETTLE.min(self.store.options.segment_bytes / 4) {
-            self.tail.settle(&self.active)?;
+        if self.tail.written - self.active.mapped_len() >= REMAP_BYTES.min(self.store.options.segment_bytes / 4) {
+            self.tail.remap(&self.active)?;
         }
         Ok(WriteDone { generation: self.generation, tail: self.tail, seq: self.seq, index: self.index })
     }

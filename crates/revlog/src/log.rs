@@ -12,14 +12,14 @@ use dolmen_types::{Index, Revision, Term};
 use crate::active::Active;
 use crate::backfill::Backfill;
 use crate::bits::Bits;
-use crate::choose::Marked;
+use crate::choose::GarbageSummary;
 use crate::durability::Durability;
 use crate::frame::{self, Kind, Stamp};
 use crate::garbage::{Garbage, Marks};
 use crate::history::History;
 use crate::install::{Builder, BuilderFactory, FIRST_SEQ, Replacement, checkpoint};
 use crate::jobs::{Done, Job, JobDone, SealDone, SealJob, Tail, Work, WriteDone, WriteJob};
-use crate::purge::{Ended, Purges};
+use crate::purge::{PurgeOutcome, Purges};
 use crate::reader::{Published, Reader, RecordMetas, Sizes, State};
 use crate::reclaim::{Outcome, Output, Task};
 use crate::record::{NewRecord, Slot, fits};
@@ -81,21 +81,21 @@ pub struct Log {
     pub(crate) backfill: Option<Backfill>,
     pub(crate) backfilled: u64,
     /// Caches for the last records marked as dead, and as gone.
-    near_dead: Near,
-    pub(crate) near_gone: Near,
-    /// Whether records died, or segments were added, since [`Log::thin_out`] last found nothing to do.
-    may_thin: bool,
+    dead_slot_cache: SlotCache,
+    pub(crate) gone_slot_cache: SlotCache,
+    /// Whether records died, or segments were added, since [`Log::pack_slots`] last found nothing to do.
+    may_pack_slots: bool,
     pub(crate) reclaim: ReclaimState,
     pub(crate) jobs: Jobs,
-    pub(crate) rubbish: Rubbish,
+    pub(crate) deferred_drops: DeferredDrops,
 }
 
 /// The jobs that are running, and the conditions for the next ones.
 #[derive(Default)]
 pub(crate) struct Jobs {
     /// Whether a write or seal job is running.
-    log_out: bool,
-    unlink_out: bool,
+    is_log_job_running: bool,
+    is_unlink_running: bool,
     pending_since: Option<Mono>,
     /// The end of the active file when a job was last requested, and since when it has not moved.
     seen_end: u64,
@@ -104,7 +104,7 @@ pub(crate) struct Jobs {
 
 /// Objects for the next job to drop.
 #[derive(Default)]
-pub(crate) struct Rubbish {
+pub(crate) struct DeferredDrops {
     /// Segments that are no longer part of the store. Kept here so that no reader has to unmap them.
     pub retired: Vec<Arc<Segment>>,
     /// See [`Log::discard`].
@@ -123,14 +123,14 @@ fn locate(published: &Published, rev: Revision) -> Option<(u64, usize, Slot)> {
 
 /// A cache of decoded neighbouring slots of one segment whose slots are packed.
 #[derive(Default)]
-pub(crate) struct Near {
+pub(crate) struct SlotCache {
     id: u64,
     /// Position of the first record.
     first: usize,
     slots: Vec<Slot>,
 }
 
-impl Near {
+impl SlotCache {
     /// Like [`locate`], for revisions that are mostly in order: slots decoded from a thin segment are reused for their
     /// neighbours.
     pub fn locate(&mut self, published: &Published, rev: Revision) -> Option<(u64, usize, Slot)> {
@@ -173,7 +173,7 @@ struct Pending {
 #[derive(Default)]
 pub(crate) struct ReclaimState {
     /// Whether a slice is being processed.
-    pub out: bool,
+    pub is_running: bool,
     pub parked: Option<Box<Task>>,
     /// The segments being rewritten, and the records marked in them since: (revision, gone).
     pub sources: Vec<u64>,
@@ -183,13 +183,13 @@ pub(crate) struct ReclaimState {
     /// Whether a pass was requested, so that small amounts of garbage are reclaimed too.
     pub pass: bool,
     /// Whether the disk was full, so that the rewrite with the smallest result comes first.
-    pub tight: bool,
+    pub was_disk_full: bool,
     /// See [`Log::reclaim_eagerly`].
     pub is_eager: bool,
     /// The state in which no segment was worth rewriting, if no task has begun since.
-    pub idle_at: Option<Marked>,
+    pub idle_at: Option<GarbageSummary>,
     /// Records to repair; see [`Log::mend`].
-    pub mends: BTreeMap<Revision, Option<Bytes>>,
+    pub repairs: BTreeMap<Revision, Option<Bytes>>,
     pub purges: Purges,
     /// Number of records that the task adds; see [`Log::backfill`].
     pub adding: usize,
@@ -237,12 +237,12 @@ impl Log {
             history,
             backfill: None,
             backfilled: 0,
-            near_dead: Near::default(),
-            near_gone: Near::default(),
-            may_thin: true,
+            dead_slot_cache: SlotCache::default(),
+            gone_slot_cache: SlotCache::default(),
+            may_pack_slots: true,
             reclaim: ReclaimState::default(),
             jobs: Jobs { seen_end: end, ..Jobs::default() },
-            rubbish: Rubbish::default(),
+            deferred_drops: DeferredDrops::default(),
         };
         for (segment, entry) in log.published.state().sealed.iter().zip(opened.manifest.segments) {
             let dead = Bits::from_words(entry.dead);
@@ -277,7 +277,7 @@ impl Log {
             self.append_part(part);
             records = rest;
         }
-        self.make_room(records);
+        self.prepare_frame(records);
         self.durability.append();
         self.term = batch.term;
         let compacts = batch.compact > self.compact;
@@ -303,7 +303,7 @@ impl Log {
     /// See [`Log::append`].
     pub fn append_part(&mut self, records: &[NewRecord]) {
         let Some(first) = records.first() else { return };
-        self.make_room(records);
+        self.prepare_frame(records);
         if self.begun == 0 {
             self.begun = first.rev.main;
         }
@@ -325,7 +325,7 @@ impl Log {
     }
 
     /// Checks the records of the next frame, and begins a new file if the current one is full.
-    fn make_room(&mut self, records: &[NewRecord]) {
+    fn prepare_frame(&mut self, records: &[NewRecord]) {
         if self.active.end >= self.store.options.segment_bytes {
             self.roll();
         }
@@ -395,12 +395,12 @@ impl Log {
                 self.mark(*rev);
             }
         }
-        self.may_thin = true;
+        self.may_pack_slots = true;
         self.publish_sizes();
     }
 
     fn mark(&mut self, rev: Revision) {
-        let Some((id, at, slot)) = self.near_dead.locate(&self.published, rev) else { return };
+        let Some((id, at, slot)) = self.dead_slot_cache.locate(&self.published, rev) else { return };
         if !self.garbage.mark_dead(id, at, slot.weight()) {
             return;
         }
@@ -413,19 +413,19 @@ impl Log {
     }
 
     /// Reduces the memory used for one segment that consists mostly of history.
-    fn thin_out(&mut self) {
+    fn pack_slots(&mut self) {
         let state = self.published.state();
         let is_past = |segment: &Arc<Segment>| {
             let dead = self.garbage.of(segment.id).map_or(0, |marks| marks.dead().count());
             !segment.slots().is_thin() && dead * 4 >= segment.slots().len() * 3
         };
         let Some(at) = state.sealed.iter().position(is_past) else {
-            self.may_thin = false;
+            self.may_pack_slots = false;
             return;
         };
         let mut sealed = state.sealed.clone();
         let thin = Arc::new(sealed[at].thin());
-        self.rubbish.retired.push(std::mem::replace(&mut sealed[at], thin));
+        self.deferred_drops.retired.push(std::mem::replace(&mut sealed[at], thin));
         self.published.publish(State { sealed, sealing: state.sealing.clone(), active: Arc::clone(&state.active) });
     }
 
@@ -438,8 +438,8 @@ impl Log {
             self.shrink_history();
         }
         self.end_purges();
-        if self.may_thin {
-            self.thin_out();
+        if self.may_pack_slots {
+            self.pack_slots();
         }
         if self.jobs.seen_end != self.active.end {
             (self.jobs.seen_end, self.jobs.quiet_since) = (self.active.end, now);
@@ -447,7 +447,7 @@ impl Log {
         if !self.active.pending.is_empty() && self.jobs.pending_since.is_none() {
             self.jobs.pending_since = Some(now);
         }
-        if !self.jobs.log_out && self.sealing.is_none() && self.wants_early_roll(now) {
+        if !self.jobs.is_log_job_running && self.sealing.is_none() && self.wants_early_roll(now) {
             self.roll();
         }
         self.log_job(now, hint).or_else(|| self.unlink_job()).or_else(|| self.reclaim_job(now)).map(Job)
@@ -457,7 +457,7 @@ impl Log {
     /// has some now. `None`: only after such a change.
     pub fn next_due(&self) -> Option<Mono> {
         let mut due = Vec::new();
-        if !self.jobs.log_out {
+        if !self.jobs.is_log_job_running {
             if self.sealing.is_some() || self.active.pending_bytes as u64 >= self.store.options.sync_bytes {
                 due.push(Mono(0));
             } else if !self.active.pending.is_empty() {
@@ -467,17 +467,17 @@ impl Log {
             }
             due.extend(self.early_roll_due());
         }
-        if !self.jobs.unlink_out && self.has_rubbish() || self.history_shrinks() {
+        if !self.jobs.is_unlink_running && self.has_deferred_drops() || self.history_shrinks() {
             due.push(Mono(0));
         }
-        if !self.reclaim.out && (self.reclaim.parked.is_some() || self.has_candidate()) {
+        if !self.reclaim.is_running && (self.reclaim.parked.is_some() || self.has_candidate()) {
             due.push(self.reclaim.not_before);
         }
         due.into_iter().min()
     }
 
     fn log_job(&mut self, now: Mono, hint: Hint) -> Option<Work> {
-        if self.jobs.log_out {
+        if self.jobs.is_log_job_running {
             return None;
         }
         if self.sealing.is_some() {
@@ -493,7 +493,7 @@ impl Log {
         }
         let tail = self.active.tail.take()?;
         let (frames, seq, index) = self.active.take_pending()?;
-        self.jobs.log_out = true;
+        self.jobs.is_log_job_running = true;
         self.jobs.pending_since = None;
         let (store, generation) = (Arc::clone(&self.store), self.generation);
         let active = Arc::clone(&self.active.active);
@@ -507,7 +507,7 @@ impl Log {
         let active = Arc::clone(&sealing.active);
         let first = self.active.pending.pop_front()?;
         self.active.pending_bytes -= first.frame.len();
-        self.jobs.log_out = true;
+        self.jobs.is_log_job_running = true;
         Some(Work::Seal(Box::new(SealJob {
             store: Arc::clone(&self.store),
             generation: self.generation,
@@ -522,23 +522,23 @@ impl Log {
     }
 
     fn unlink_job(&mut self) -> Option<Work> {
-        if self.jobs.unlink_out || !self.has_rubbish() {
+        if self.jobs.is_unlink_running || !self.has_deferred_drops() {
             return None;
         }
-        self.jobs.unlink_out = true;
-        let unheld = self.rubbish.retired.extract_if(.., |segment| Arc::strong_count(segment) == 1).collect();
-        Some(Work::Unlink(Arc::clone(&self.store), unheld, std::mem::take(&mut self.rubbish.discarded)))
+        self.jobs.is_unlink_running = true;
+        let unheld = self.deferred_drops.retired.extract_if(.., |segment| Arc::strong_count(segment) == 1).collect();
+        Some(Work::Unlink(Arc::clone(&self.store), unheld, std::mem::take(&mut self.deferred_drops.discarded)))
     }
 
     /// Whether there are still files that are no longer needed.
     pub(crate) fn removes_files(&self) -> bool {
-        self.jobs.unlink_out || !self.store.trash.is_empty()
+        self.jobs.is_unlink_running || !self.store.trash.is_empty()
     }
 
-    fn has_rubbish(&self) -> bool {
+    fn has_deferred_drops(&self) -> bool {
         !self.store.trash.is_empty()
-            || !self.rubbish.discarded.is_empty()
-            || self.rubbish.retired.iter().any(|segment| Arc::strong_count(segment) == 1)
+            || !self.deferred_drops.discarded.is_empty()
+            || self.deferred_drops.retired.iter().any(|segment| Arc::strong_count(segment) == 1)
     }
 
     /// Takes the result of a job.
@@ -547,7 +547,7 @@ impl Log {
             Done::Write(done) => self.written(done),
             Done::Seal(done) => self.sealed(*done),
             Done::Reclaim(outcome) => self.reclaimed(*outcome),
-            Done::Unlink => self.jobs.unlink_out = false,
+            Done::Unlink => self.jobs.is_unlink_running = false,
         }
         self.publish_sizes();
     }
@@ -556,7 +556,7 @@ impl Log {
         if done.generation != self.generation {
             return;
         }
-        self.jobs.log_out = false;
+        self.jobs.is_log_job_running = false;
         // If the file has become too large since the job was handed out, it is now the one waiting to be sealed.
         self.sealing.as_mut().unwrap_or(&mut self.active).tail = Some(done.tail);
         self.durability.reach(done.seq, done.index);
@@ -566,7 +566,7 @@ impl Log {
         if done.generation != self.generation {
             return;
         }
-        self.jobs.log_out = false;
+        self.jobs.is_log_job_running = false;
         self.active.tail = Some(done.tail);
         self.durability.reach(done.seq, done.index);
         let old = self.sealing.take();
@@ -584,13 +584,13 @@ impl Log {
     fn reclaimed(&mut self, outcome: Outcome) {
         match outcome {
             Outcome::Paused(task) if task.generation == self.generation => {
-                self.reclaim.out = false;
+                self.reclaim.is_running = false;
                 self.reclaim.parked = Some(task);
             }
             Outcome::Swapped { generation, sources, outputs, history_floor, has_hole }
                 if generation == self.generation =>
             {
-                self.reclaim.tight = false;
+                self.reclaim.was_disk_full = false;
                 if has_hole {
                     self.history.forget(self.superseded());
                 }
@@ -598,11 +598,11 @@ impl Log {
                 if history_floor <= self.history.floor() {
                     self.reclaim.lowers_floor = None;
                 }
-                self.purge_went_on(Ended::Replaced);
+                self.advance_purge(PurgeOutcome::Replaced);
                 self.swap(&sources, outputs);
             }
             Outcome::Clean { generation } if generation == self.generation => {
-                self.purge_went_on(Ended::Clean);
+                self.advance_purge(PurgeOutcome::Clean);
                 // Only a footer was read, and nothing was written.
                 self.reclaim.not_before = Mono(0);
                 self.reclaim.end();
@@ -613,11 +613,11 @@ impl Log {
                     None => {
                         // Drop the history to free disk space for current data.
                         self.history.forget(self.superseded());
-                        self.reclaim.tight = true;
+                        self.reclaim.was_disk_full = true;
                         self.reclaim.not_before = Mono(self.reclaim.not_before.0 + FULL_PAUSE);
                     }
                 }
-                self.purge_went_on(Ended::Abandoned);
+                self.advance_purge(PurgeOutcome::Abandoned);
                 self.backfill_failed();
                 self.reclaim.end();
             }
@@ -636,7 +636,7 @@ impl Log {
         for segment in &state.sealed {
             if sources.contains(&segment.id) {
                 segment.retire();
-                self.rubbish.retired.push(Arc::clone(segment));
+                self.deferred_drops.retired.push(Arc::clone(segment));
                 self.garbage.remove(segment.id);
                 self.published.forget_damaged(segment.id);
             } else {
@@ -667,7 +667,8 @@ impl Log {
 
     /// Updates the sizes of the files, after segments were added or removed.
     fn measure(&mut self) {
-        (self.near_dead, self.near_gone, self.may_thin) = (Near::default(), Near::default(), true);
+        (self.dead_slot_cache, self.gone_slot_cache, self.may_pack_slots) =
+            (SlotCache::default(), SlotCache::default(), true);
         let sealed = &self.published.state().sealed;
         self.sealed_bytes = sealed.iter().map(|segment| segment.len()).sum();
         let overhead = |segment: &Arc<Segment>| {
@@ -756,7 +757,7 @@ impl Log {
     /// # Errors
     /// [`Error::Io`]; no data is lost.
     pub fn close(self) -> Result<(), Error> {
-        if self.sealing.is_some() || self.jobs.log_out {
+        if self.sealing.is_some() || self.jobs.is_log_job_running {
             return Ok(());
         }
         self.store.commit(self.generation, |manifest| manifest.durable_seq = self.durability.claimed()).map(|_| ())
@@ -764,7 +765,7 @@ impl Log {
 
     /// Passes a value that is slow to free to a job, which drops it.
     pub fn discard(&mut self, value: Box<dyn Send + Sync>) {
-        self.rubbish.discarded.push(value);
+        self.deferred_drops.discarded.push(value);
     }
 
     /// Begins to build a new content beside the current one, to install a received snapshot.
@@ -792,7 +793,7 @@ impl Log {
             segment.retire();
         }
         self.published.forget_all_damaged();
-        self.rubbish.retired.extend(state.sealed.iter().cloned());
+        self.deferred_drops.retired.extend(state.sealed.iter().cloned());
         self.store.trash.push(state.active.path.clone());
         self.store.trash.extend(state.sealing.iter().map(|sealing| sealing.path.clone()));
         let active = Arc::new(Active::new(replacement.id, replacement.tail.path.clone()));
@@ -806,10 +807,10 @@ impl Log {
         (self.term, self.compact, self.begun) = (replacement.term, replacement.compact, 0);
         self.durability = Durability::new(FIRST_SEQ, replacement.index);
         self.last = replacement.last;
-        (self.jobs.log_out, self.jobs.pending_since) = (false, None);
+        (self.jobs.is_log_job_running, self.jobs.pending_since) = (false, None);
         self.early.clear();
         self.backfill = None;
-        self.history = self.history.anew(self.superseded());
+        self.history = self.history.cleared(self.superseded());
         self.store.thinned_to.store(0, Ordering::Relaxed);
         self.store.routine_to.store(0, Ordering::Relaxed);
         self.reclaim = ReclaimState { not_before: self.reclaim.not_before, ..ReclaimState::default() };
@@ -845,7 +846,7 @@ impl Growing {
 impl ReclaimState {
     /// Ends the task, and returns the marks that were made in the meantime.
     fn end(&mut self) -> Vec<(Revision, bool)> {
-        self.out = false;
+        self.is_running = false;
         self.adding = 0;
         self.parked = None;
         self.sources.clear();

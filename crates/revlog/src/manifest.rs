@@ -5,7 +5,7 @@ use std::path::Path;
 use dolmen_types::Revision;
 
 use crate::Error;
-use crate::codec::Get;
+use crate::codec::ByteReader;
 use crate::segment::Segment;
 
 const MAGIC: [u8; 8] = *b"DOLMENMF";
@@ -116,7 +116,7 @@ impl Manifest {
         if bytes[..8] != MAGIC {
             return Err(Error::Foreign { file: file.to_owned(), what: "wrong magic number for a MANIFEST" });
         }
-        let mut get = Get::new(bytes, 8);
+        let mut get = ByteReader::new(bytes, 8);
         let bad = |at: usize| Error::corrupt(file, at as u64, "MANIFEST is malformed");
         let (version, crc) = (get.u32().ok_or_else(|| bad(8))?, get.u32().ok_or_else(|| bad(12))?);
         if !(1..=VERSION).contains(&version) {
@@ -129,10 +129,10 @@ impl Manifest {
         if len != Some((bytes.len() - HEADER) as u64) {
             return Err(bad(16));
         }
-        Self::body(&mut get, version).filter(Self::makes_sense).ok_or_else(|| bad(get.at))
+        Self::body(&mut get, version).filter(Self::is_consistent).ok_or_else(|| bad(get.at))
     }
 
-    fn body(get: &mut Get<'_>, version: u32) -> Option<Self> {
+    fn body(get: &mut ByteReader<'_>, version: u32) -> Option<Self> {
         let mut out = Self {
             epoch: get.u64()?,
             next_id: get.u64()?,
@@ -165,7 +165,7 @@ impl Manifest {
     }
 
     /// Whether the segments are in order without overlapping, and the active file is not one of them.
-    fn makes_sense(&self) -> bool {
+    fn is_consistent(&self) -> bool {
         self.segments.iter().all(|segment| segment.first <= segment.last && segment.id != self.active)
             && self.segments.is_sorted_by(|a, b| a.last < b.first)
     }

@@ -25,12 +25,12 @@ struct Purge {
     /// Segments that end before this revision are done.
     next: Revision,
     /// Id and last revision of the segment that is being rewritten.
-    under_way: Option<(u64, Revision)>,
+    in_progress: Option<(u64, Revision)>,
 }
 
 /// The result of processing a segment.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ended {
+pub(crate) enum PurgeOutcome {
     Replaced,
     /// The segment contains no records to purge.
     Clean,
@@ -42,7 +42,7 @@ impl Log {
     /// Removes dead records of the given keys from the disk, up to main revision `to`, over the next calls of
     /// [`Log::next_job`]. A purge does not survive a restart, so it must then be requested again.
     pub fn purge(&mut self, keys: KeyRange, to: i64) {
-        self.reclaim.purges.waiting.push_back(Purge { keys, to, next: Revision::default(), under_way: None });
+        self.reclaim.purges.waiting.push_back(Purge { keys, to, next: Revision::default(), in_progress: None });
     }
 
     /// Whether any file may still contain records that are to be purged.
@@ -71,20 +71,20 @@ impl Log {
         let state = self.published.state();
         let task = self.rewrite(&state.sealed, at..at + 1, BTreeMap::new());
         let purge = self.reclaim.purges.waiting.front_mut()?;
-        purge.under_way = Some((state.sealed[at].id, state.sealed[at].last()));
+        purge.in_progress = Some((state.sealed[at].id, state.sealed[at].last()));
         Some(Task { purged: Some((purge.keys.clone(), purge.to)), ..task })
     }
 
     /// Handles the result of processing a segment, so that the purge continues with the next one.
-    pub(crate) fn purge_went_on(&mut self, ended: Ended) {
+    pub(crate) fn advance_purge(&mut self, ended: PurgeOutcome) {
         let purges = &mut self.reclaim.purges;
         let Some(purge) = purges.waiting.front_mut() else { return };
         // Otherwise the segment was processed by a reclaim.
-        let Some((id, last)) = purge.under_way.take() else { return };
-        if ended != Ended::Abandoned {
+        let Some((id, last)) = purge.in_progress.take() else { return };
+        if ended != PurgeOutcome::Abandoned {
             purge.next = Revision::new(last.main, last.sub + 1);
         }
-        if ended == Ended::Replaced {
+        if ended == PurgeOutcome::Replaced {
             purges.replaced.push(id);
         }
     }
@@ -98,7 +98,7 @@ impl Log {
         let state = self.published.state();
         let purges = &mut self.reclaim.purges;
         if !files_go {
-            purges.replaced.retain(|id| self.rubbish.retired.iter().any(|segment| segment.id == *id));
+            purges.replaced.retain(|id| self.deferred_drops.retired.iter().any(|segment| segment.id == *id));
         }
         while let Some(purge) = purges.waiting.front() {
             let growing = state.sealing.iter().chain([&state.active]).filter_map(|growing| growing.first());

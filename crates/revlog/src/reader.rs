@@ -46,7 +46,7 @@ impl State {
     fn get_sealed(&self, rev: Revision, may_wait: bool) -> Result<Option<Bytes>, Error> {
         let Some(segment) = self.sealed_at(rev) else { return Ok(None) };
         let Some((_, slot)) = segment.find(rev) else { return Ok(None) };
-        if !may_wait && !segment.is_at_hand(&slot) {
+        if !may_wait && !segment.is_in_memory(&slot) {
             return Err(Error::Cold(rev));
         }
         segment.payload(&slot).map(Some)
@@ -175,10 +175,10 @@ impl Published {
     }
 
     /// Updates the number of backfilled records, and of those not written yet.
-    pub fn set_backfill(&self, came: u64, waiting: u64) {
+    pub fn set_backfill(&self, received: u64, waiting: u64) {
         self.backfilling.store(waiting, Ordering::Relaxed);
         // A reader that sees this value also sees the other one.
-        self.backfilled.store(came, Ordering::Release);
+        self.backfilled.store(received, Ordering::Release);
     }
 
     /// The current sizes.
@@ -267,8 +267,8 @@ impl Reader {
     /// How many records [`crate::Log::backfill`] has been given since the log was opened, and how many of them are not
     /// written yet.
     pub fn backfill(&self) -> (u64, u64) {
-        let came = self.published.backfilled.load(Ordering::Acquire);
-        (came, self.published.backfilling.load(Ordering::Relaxed))
+        let received = self.published.backfilled.load(Ordering::Acquire);
+        (received, self.published.backfilling.load(Ordering::Relaxed))
     }
 
     /// Pins the current state. Reclaim continues, but everything in the view stays, even on disk; so drop it soon.

@@ -40,7 +40,7 @@ pub(crate) struct Task {
     /// rewrite, so that an older put does not look current because its tombstone was dropped.
     pub dead: Vec<(u64, Vec<u64>)>,
     /// Payloads from other members that replace damaged ones; `None` for a dead record, which may be omitted.
-    pub mends: BTreeMap<Revision, Option<Bytes>>,
+    pub repairs: BTreeMap<Revision, Option<Bytes>>,
     /// The compact revision when the task began. The history begins there if a dead record had to be omitted.
     pub superseded: i64,
     /// Dead records of these keys up to this main revision are dropped, even from the history.
@@ -154,20 +154,20 @@ impl Task {
             let (head, record) = match source.segment.record(&slot) {
                 Ok(found) => found,
                 Err(error) => {
-                    let mend = self.mends.get(&slot.rev());
+                    let mend = self.repairs.get(&slot.rev());
                     // Once one dead record is lost, the history is dropped, so others may be omitted too. A damaged
                     // dictionary affects more records than one repair lists, and the listed ones may all be garbage.
-                    let has_loss = || self.progress.has_hole || self.mends.values().any(Option::is_none);
+                    let has_loss = || self.progress.has_hole || self.repairs.values().any(Option::is_none);
                     let is_lost = mend.map_or_else(has_loss, Option::is_none);
                     if is_lost && source.dead.contains(at) {
                         self.progress.has_hole = true;
                         continue;
                     }
-                    let Some(mended) = mend.and_then(|mend| source.segment.mend(at, mend.as_ref()?)) else {
+                    let Some(repaired) = mend.and_then(|mend| source.segment.mend(at, mend.as_ref()?)) else {
                         let source = Some(source.segment.id);
                         return Ok(Outcome::Abandoned { generation: self.generation, error, source });
                     };
-                    mended
+                    repaired
                 }
             };
             let is_dead = source.dead.contains(at);

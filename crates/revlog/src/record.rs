@@ -3,7 +3,7 @@ use dolmen_env::Mapping;
 use dolmen_types::varint::{put_varint, varint_len};
 use dolmen_types::{Index, Revision, Term};
 
-use crate::codec::{Get, put_signed};
+use crate::codec::{ByteReader, put_signed};
 use crate::tables::TableOp;
 
 /// A revision of a key, to be appended.
@@ -125,7 +125,7 @@ impl Head {
 
     /// Like [`Self::parse`], but the rest of the record does not have to follow.
     pub fn parse_alone(bytes: &[u8]) -> Option<Self> {
-        let mut get = Get::new(bytes, 4);
+        let mut get = ByteReader::new(bytes, 4);
         let flags = get.u8()?;
         let main = i64::try_from(get.varint()?).ok()?;
         let sub = u32::try_from(get.varint()?).ok()?;
@@ -179,7 +179,7 @@ impl Head {
 }
 
 /// Whether a record can be read without waiting for the disk.
-pub(crate) fn is_at_hand(map: &Mapping, slot: &Slot) -> bool {
+pub(crate) fn is_in_memory(map: &Mapping, slot: &Slot) -> bool {
     let start = slot.offset as usize;
     let end = start + slot.weight() as usize;
     map.is_at_hand(start..end)
@@ -228,7 +228,7 @@ pub(crate) fn put_record(out: &mut Vec<u8>, record: &NewRecord, base: u32) -> Sl
 }
 
 /// Whether the checksum in the first four bytes of a record matches the rest.
-pub(crate) fn checks(record: &[u8]) -> bool {
+pub(crate) fn checksum_matches(record: &[u8]) -> bool {
     record.len() > 4 && crc32c::crc32c(&record[4..]).to_le_bytes() == record[..4]
 }
 
@@ -236,7 +236,7 @@ fn starts_with_key(payload: &[u8], key: &[u8]) -> bool {
     if key.is_empty() || payload.first() != Some(&0x0a) {
         return false;
     }
-    let mut get = Get::new(payload, 1);
+    let mut get = ByteReader::new(payload, 1);
     get.varint() == Some(key.len() as u64)
         && get.at == 1 + varint_len(key.len() as u64)
         && get.bytes(key.len()) == Some(key)
@@ -280,7 +280,7 @@ mod tests {
             assert_eq!(slot.offset, 106);
             assert_eq!(slot.flags & KEY_INSIDE, flag);
             let bytes = Bytes::from(out.split_off(6));
-            assert!(checks(&bytes));
+            assert!(checksum_matches(&bytes));
             let head = Head::parse(&bytes).unwrap();
             assert_eq!(head.total(), bytes.len());
             assert_eq!(head.slot(106), slot);
@@ -294,7 +294,7 @@ mod tests {
             for bit in 0..bytes.len() * 8 {
                 let mut bad = bytes.to_vec();
                 bad[bit / 8] ^= 1 << (bit % 8);
-                assert!(!checks(&bad));
+                assert!(!checksum_matches(&bad));
                 let _ = Head::parse(&bad);
             }
         }

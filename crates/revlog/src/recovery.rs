@@ -205,7 +205,7 @@ fn read_active(store: &Store, manifest: &Manifest, sealed: &mut Vec<Segment>) ->
         last = frame.slots.last().map(Slot::rev).or(last);
         record_bytes += frame.slots.iter().map(Slot::weight).sum::<u64>();
     }
-    tail.settle(&active)?;
+    tail.remap(&active)?;
     let Stamp { seq, index, term, compact, .. } = kept.stamp;
     Ok(Tip { active: Arc::new(active), tail, tables, seq, index, term, compact, last_compaction, last, record_bytes })
 }
@@ -259,11 +259,11 @@ impl ActiveFile {
     /// unsafe.
     fn continued(self, store: &Store, kept: &Kept, tables: &Tables) -> Result<(u64, Tail), Error> {
         if kept.begun_before.is_some() {
-            begin_anew(store, &kept.stamp, tables)
+            restart_active_file(store, &kept.stamp, tables)
         } else if kept.uncertain < kept.end && !self.is_reloaded {
             copy_active(store, &self.bytes[..kept.end])
         } else {
-            Ok((self.id, settle_in_place(self.path, self.file, &self.bytes, kept.end)?))
+            Ok((self.id, truncate_in_place(self.path, self.file, &self.bytes, kept.end)?))
         }
     }
 }
@@ -350,7 +350,7 @@ fn read_frames(
 }
 
 /// Starts the active file again, without the incomplete batch that began in earlier files.
-fn begin_anew(store: &Store, stamp: &Stamp, tables: &Tables) -> Result<(u64, Tail), Error> {
+fn restart_active_file(store: &Store, stamp: &Stamp, tables: &Tables) -> Result<(u64, Tail), Error> {
     let id = store.new_id();
     let tail = begin_file(store, id, &checkpoint(&Stamp { begun: 0, ..*stamp }, tables))?;
     store.sync_dir()?;
@@ -374,7 +374,7 @@ fn copy_active(store: &Store, bytes: &[u8]) -> Result<(u64, Tail), Error> {
 }
 
 /// Keeps the active file, and truncates it after its last frame, so that the rest cannot reappear after later writes.
-fn settle_in_place(path: PathBuf, file: Arc<dyn DiskFile>, bytes: &[u8], end: usize) -> Result<Tail, Error> {
+fn truncate_in_place(path: PathBuf, file: Arc<dyn DiskFile>, bytes: &[u8], end: usize) -> Result<Tail, Error> {
     if end < bytes.len() {
         file.set_len(end as u64).map_err(Error::io(&path, "truncate"))?;
     }

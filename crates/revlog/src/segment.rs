@@ -12,12 +12,13 @@ use dolmen_types::varint::put_varint;
 
 use crate::Error;
 use crate::bits::Bits;
-use crate::codec::{Get, put_signed};
+use crate::codec::{ByteReader, put_signed};
 use crate::compressed::{DICTIONARY_MAGIC, MAX_PAYLOAD, decompress};
 use crate::directory::{Directory, DirectoryBuilder};
 use crate::manifest::SegmentEntry;
 use crate::record::{
-    COMPRESSED, Head, KEY_INSIDE, NewRecord, RecordMeta, Slot, TOMBSTONE, checks, is_at_hand, load, put_record,
+    COMPRESSED, Head, KEY_INSIDE, NewRecord, RecordMeta, Slot, TOMBSTONE, checksum_matches, is_in_memory, load,
+    put_record,
 };
 use crate::slots::Slots;
 use crate::store::{Store, Trash};
@@ -235,11 +236,11 @@ pub(crate) struct Segment {
     /// Whether compressed records are alive again, because the store is a branch that ends before they were superseded.
     pub has_revived: bool,
     /// Shared with other representations of the same segment.
-    pub held: Arc<Held>,
+    pub sealed_file: Arc<SealedFile>,
 }
 
 /// A sealed file that is in use.
-pub(crate) struct Held {
+pub(crate) struct SealedFile {
     path: PathBuf,
     trash: Arc<Trash>,
     /// Set when the MANIFEST no longer names the file: it is then removed when the last reference to this value is dropped.
@@ -251,9 +252,13 @@ pub(crate) struct Held {
 impl Segment {
     /// A segment from the parts of its footer and the mapping of its file.
     pub fn new(id: u64, path: PathBuf, map: Mapping, parts: FooterParts, trash: Arc<Trash>) -> Self {
-        let held =
-            Arc::new(Held { path: path.clone(), trash, obsolete: AtomicBool::new(false), tried: AtomicU64::new(0) });
-        Self { id, path, map, parts, has_revived: false, held }
+        let sealed_file = Arc::new(SealedFile {
+            path: path.clone(),
+            trash,
+            obsolete: AtomicBool::new(false),
+            tried: AtomicU64::new(0),
+        });
+        Self { id, path, map, parts, has_revived: false, sealed_file }
     }
 
     /// Opens a sealed file and checks header, trailer and footer, but no record.
@@ -296,12 +301,12 @@ impl Segment {
 
     /// The bytes of the dead records that are compressed, or that are known not to be worth compressing.
     pub fn tried(&self) -> u64 {
-        self.held.tried.load(Ordering::Relaxed)
+        self.sealed_file.tried.load(Ordering::Relaxed)
     }
 
     /// See [`Self::tried`].
     pub fn set_tried(&self, weight: u64) {
-        self.held.tried.store(weight, Ordering::Relaxed);
+        self.sealed_file.tried.store(weight, Ordering::Relaxed);
     }
 
     /// The length of the plain payload of the record at a position.
@@ -315,8 +320,8 @@ impl Segment {
     }
 
     /// Whether a record can be read without waiting for the disk.
-    pub fn is_at_hand(&self, slot: &Slot) -> bool {
-        is_at_hand(&self.map, slot) && (!slot.is_compressed() || self.map.is_at_hand(self.dictionary()))
+    pub fn is_in_memory(&self, slot: &Slot) -> bool {
+        is_in_memory(&self.map, slot) && (!slot.is_compressed() || self.map.is_at_hand(self.dictionary()))
     }
 
     /// The slots of all records.
@@ -335,7 +340,7 @@ impl Segment {
             map: self.map.clone(),
             parts,
             has_revived: self.has_revived,
-            held: Arc::clone(&self.held),
+            sealed_file: Arc::clone(&self.sealed_file),
         }
     }
 
@@ -384,7 +389,7 @@ impl Segment {
         let bytes = self.map.get(start..self.parts.footer.start)?;
         let head = Head::parse(bytes)?;
         let total = head.total();
-        let good = head.rev == slot.rev() && head.slot(slot.offset) == *slot && checks(bytes.get(..total)?);
+        let good = head.rev == slot.rev() && head.slot(slot.offset) == *slot && checksum_matches(bytes.get(..total)?);
         good.then_some((head, start + total))
     }
 
@@ -394,7 +399,7 @@ impl Segment {
         let dictionary = self.map.load(self.dictionary()).filter(|bytes| bytes.starts_with(&DICTIONARY_MAGIC))?;
         let record = decompress(stored, dictionary)?;
         let head = Head::parse(&record)?;
-        (head.rev == slot.rev() && head.flags == KEY_INSIDE && checks(&record)).then_some((head, record))
+        (head.rev == slot.rev() && head.flags == KEY_INSIDE && checksum_matches(&record)).then_some((head, record))
     }
 
     fn bad_record(&self, slot: &Slot) -> Error {
@@ -480,11 +485,11 @@ impl Segment {
 
     /// Removes the file once the segment is no longer referenced.
     pub fn retire(&self) {
-        self.held.obsolete.store(true, Ordering::Release);
+        self.sealed_file.obsolete.store(true, Ordering::Release);
     }
 }
 
-impl Drop for Held {
+impl Drop for SealedFile {
     fn drop(&mut self) {
         if self.obsolete.load(Ordering::Acquire) {
             self.trash.push(self.path.clone());
@@ -498,7 +503,7 @@ fn read_footer(path: &Path, map: &Bytes, id: u64) -> Result<FooterParts, Error> 
         return Err(corrupt(map.len(), "the file is too short for a sealed segment"));
     };
     let trailer = &map[trailer_at..];
-    let mut get = Get::new(trailer, 0);
+    let mut get = ByteReader::new(trailer, 0);
     let fields = (|| Some((get.u64()?, get.u64()?, get.u32()?, get.u32()?, get.u32()?, get.u32()?)))();
     let Some((offset, len, footer_crc, version, directory_len, crc)) = fields else {
         return Err(corrupt(trailer_at, "the trailer is truncated"));
@@ -520,7 +525,7 @@ fn read_footer(path: &Path, map: &Bytes, id: u64) -> Result<FooterParts, Error> 
         return Err(corrupt(start, "the footer does not match its checksum"));
     }
     let bad = || corrupt(start, "the footer is malformed");
-    let mut get = Get::new(&footer, 8);
+    let mut get = ByteReader::new(&footer, 8);
     let (found, count) = (get.u64().ok_or_else(bad)?, get.u64().ok_or_else(bad)?);
     if footer[..8] != FOOTER_MAGIC || found != id {
         return Err(corrupt(start, "the footer belongs to another segment"));
@@ -553,7 +558,7 @@ fn fixed(version: u32) -> usize {
 }
 
 /// The position in an iteration over the entries of a footer.
-struct Place {
+struct FooterPosition {
     /// Offset of the next entry in the footer.
     at: u32,
     /// End of the last record in the file.
@@ -573,9 +578,9 @@ struct Entry<'f> {
     len: u32,
 }
 
-impl Place {
+impl FooterPosition {
     fn step<'f>(&mut self, footer: &'f [u8], version: u32) -> Option<Entry<'f>> {
-        let mut get = Get::new(footer, self.at as usize);
+        let mut get = ByteReader::new(footer, self.at as usize);
         let flags = get.u8()?;
         let main = self.main.checked_add(i64::try_from(get.varint()?).ok()?)?;
         let sub = u32::try_from(get.varint()?).ok()?;
@@ -606,7 +611,7 @@ impl Place {
 /// Iterates over the entries of a footer.
 pub(crate) struct FooterEntries {
     footer: Bytes,
-    place: Place,
+    place: FooterPosition,
     key: Vec<u8>,
     rest: (i64, i64, i64),
     crc: Option<u32>,
@@ -618,7 +623,7 @@ pub(crate) struct FooterEntries {
 
 impl FooterEntries {
     fn new(footer: Bytes, version: u32, count: usize) -> Self {
-        let place = Place { at: fixed(version) as u32, end: 0, main: 0 };
+        let place = FooterPosition { at: fixed(version) as u32, end: 0, main: 0 };
         Self { footer, place, key: Vec::new(), rest: (0, 0, 0), crc: None, len: 0, version, left: count }
     }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use dolmen_types::Revision;
 
 use crate::garbage::Garbage;
-use crate::log::{Log, Near, ReclaimState};
+use crate::log::{Log, ReclaimState, SlotCache};
 use crate::reader::Published;
 
 /// Maximum number of records that one call drops.
@@ -53,7 +53,8 @@ impl Log {
     fn drop_records(&mut self, records: &[Thinned], are_routine: bool) -> u64 {
         let mut bytes = 0;
         for Thinned { rev, by } in records {
-            let weight = mark_gone(&mut self.near_gone, &self.published, &mut self.garbage, &mut self.reclaim, *rev);
+            let weight =
+                mark_gone(&mut self.gone_slot_cache, &self.published, &mut self.garbage, &mut self.reclaim, *rev);
             if weight > 0 {
                 // Only a later reclaim removes the record, and it writes this value to the MANIFEST.
                 self.store.thinned_to.fetch_max(*by, Ordering::Relaxed);
@@ -94,10 +95,10 @@ impl Log {
     pub(crate) fn shrink_history(&mut self) {
         self.trim_history(DROPPED_AT_ONCE);
         if self.history.may_sweep() {
-            let (near, published, garbage) = (&mut self.near_gone, &self.published, &self.garbage);
+            let (slot_cache, published, garbage) = (&mut self.gone_slot_cache, &self.published, &self.garbage);
             self.history.sweep(SWEPT_AT_ONCE, |rev| {
                 let is_gone = |id: u64, at: usize| garbage.of(id).is_some_and(|marks| marks.gone().contains(at));
-                near.locate(published, rev).is_some_and(|(id, at, _)| !is_gone(id, at))
+                slot_cache.locate(published, rev).is_some_and(|(id, at, _)| !is_gone(id, at))
             });
         }
         self.publish_sizes();
@@ -107,8 +108,8 @@ impl Log {
     pub(crate) fn trim_history(&mut self, records: usize) {
         for _ in 0..records {
             let bytes = self.counted_history();
-            let Self { history, near_gone, published, garbage, reclaim, .. } = self;
-            if !history.pop(bytes, |rev| mark_gone(near_gone, published, garbage, reclaim, rev)) {
+            let Self { history, gone_slot_cache, published, garbage, reclaim, .. } = self;
+            if !history.pop(bytes, |rev| mark_gone(gone_slot_cache, published, garbage, reclaim, rev)) {
                 break;
             }
             // Dropping a record that died at the floor does not move the floor, so a backfill would not notice the
@@ -127,13 +128,13 @@ impl Log {
 
 /// Lets reclaim drop a dead record. Returns its size in bytes; 0 if it is not dead, or was marked before.
 fn mark_gone(
-    near: &mut Near,
+    slot_cache: &mut SlotCache,
     published: &Published,
     garbage: &mut Garbage,
     reclaim: &mut ReclaimState,
     rev: Revision,
 ) -> u64 {
-    let Some((id, at, slot)) = near.locate(published, rev) else { return 0 };
+    let Some((id, at, slot)) = slot_cache.locate(published, rev) else { return 0 };
     if !garbage.mark_gone(id, at, slot.weight()) {
         return 0;
     }

@@ -7,7 +7,7 @@
 use dolmen_types::Revision;
 use dolmen_types::varint::put_varint;
 
-use crate::codec::Get;
+use crate::codec::ByteReader;
 use crate::record::Slot;
 
 /// Number of records from one full slot to the next.
@@ -109,12 +109,12 @@ const GAP: u8 = 32;
 
 /// The previous slot, and the gap between it and the one before.
 #[derive(Clone, Copy)]
-pub(crate) struct Before {
+pub(crate) struct PreviousSlot {
     slot: Slot,
     gap: u32,
 }
 
-impl Before {
+impl PreviousSlot {
     fn end(&self) -> u32 {
         self.slot.offset + u32::from(self.slot.head) + self.slot.len
     }
@@ -143,7 +143,7 @@ impl Before {
         *self = Self { slot, gap };
     }
 
-    fn unpack(&mut self, get: &mut Get<'_>) -> Option<Slot> {
+    fn unpack(&mut self, get: &mut ByteReader<'_>) -> Option<Slot> {
         let said = get.u8()?;
         let mut ask = |what: u8, otherwise: u64| if said & what == 0 { Some(otherwise) } else { get.varint() };
         let flags = ask(FLAGS, self.slot.flags.into())? as u8;
@@ -175,11 +175,11 @@ impl Slots {
         let mut before = None;
         for (at, slot) in self.iter(0).enumerate() {
             match &mut before {
-                Some(before) if at % STEP != 0 => Before::pack(before, slot, &mut packed),
+                Some(before) if at % STEP != 0 => PreviousSlot::pack(before, slot, &mut packed),
                 _ => {
                     // A file, and therefore its footer, is smaller than 4 GiB.
                     marks.push((slot, packed.len() as u32));
-                    before = Some(Before { slot, gap: 0 });
+                    before = Some(PreviousSlot { slot, gap: 0 });
                 }
             }
         }
@@ -256,7 +256,8 @@ impl Slots {
 
 impl Thin {
     fn iter(&self, from: usize) -> Iter<'_> {
-        let mut iter = Iter::Thin { thin: self, at: from / STEP * STEP, get: Get::new(&self.packed, 0), before: None };
+        let mut iter =
+            Iter::Thin { thin: self, at: from / STEP * STEP, get: ByteReader::new(&self.packed, 0), before: None };
         for _ in 0..from % STEP {
             iter.next();
         }
@@ -267,7 +268,7 @@ impl Thin {
 /// Iterates over slots in order.
 pub(crate) enum Iter<'s> {
     All { slots: &'s Rows, at: usize },
-    Thin { thin: &'s Thin, at: usize, get: Get<'s>, before: Option<Before> },
+    Thin { thin: &'s Thin, at: usize, get: ByteReader<'s>, before: Option<PreviousSlot> },
 }
 
 impl Iterator for Iter<'_> {
@@ -288,7 +289,7 @@ impl Iterator for Iter<'_> {
                     _ => {
                         let (slot, begin) = *thin.marks.get(here / STEP)?;
                         get.at = begin as usize;
-                        *before = Some(Before { slot, gap: 0 });
+                        *before = Some(PreviousSlot { slot, gap: 0 });
                         Some(slot)
                     }
                 }

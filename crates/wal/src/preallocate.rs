@@ -10,7 +10,7 @@ use crate::error::{Context, WalError};
 use crate::wal::{WalOptions, lock};
 
 /// A segment that has no final name yet.
-pub(crate) struct Next {
+pub(crate) struct NextSegment {
     pub(crate) file: Box<dyn DiskFile>,
     pub(crate) lock: DiskLock,
     /// The length of the file, all of which is allocated.
@@ -24,7 +24,7 @@ pub struct Preallocator {
     options: WalOptions,
     /// Cleared under the lock of `next`, so that nothing replaces a file that was taken and is not renamed yet.
     is_requested: AtomicBool,
-    next: Mutex<Option<Next>>,
+    next: Mutex<Option<NextSegment>>,
 }
 
 impl Preallocator {
@@ -57,7 +57,7 @@ impl Preallocator {
     }
 
     /// Takes the segment, and creates it first if necessary; `None` if there is no space even for a small one.
-    pub(crate) fn take(&self) -> Result<Option<Next>, WalError> {
+    pub(crate) fn take(&self) -> Result<Option<NextSegment>, WalError> {
         let mut next = self.next.lock().unwrap_or_else(PoisonError::into_inner);
         self.is_requested.store(false, Ordering::Release);
         match next.take() {
@@ -67,7 +67,7 @@ impl Preallocator {
         }
     }
 
-    fn create(&self) -> Result<Option<Next>, WalError> {
+    fn create(&self) -> Result<Option<NextSegment>, WalError> {
         match make_segment(self.disk.as_ref(), &self.path, self.options) {
             Err(WalError::Io { source, .. }) if is_full(&source) || is_shortage(&source) => {
                 let _best_effort = self.disk.remove_file(&self.path);
@@ -79,12 +79,12 @@ impl Preallocator {
 }
 
 /// Creates an empty segment file, with its space allocated if the disk can spare that.
-pub(crate) fn make_segment(disk: &dyn Disk, path: &Path, options: WalOptions) -> Result<Next, WalError> {
+pub(crate) fn make_segment(disk: &dyn Disk, path: &Path, options: WalOptions) -> Result<NextSegment, WalError> {
     let file = disk.create(path, Need::Deferrable).context("create", path)?;
     let lock = lock(disk, path)?;
     let allocated = preallocate(disk, &*file, path, options)?;
     file.sync_data().context("sync", path)?;
-    Ok(Next { file, lock, allocated })
+    Ok(NextSegment { file, lock, allocated })
 }
 
 /// Allocates a whole segment if the disk can spare that, which makes its syncs cheaper. Returns the file's length.

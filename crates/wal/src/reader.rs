@@ -12,7 +12,7 @@ use prost::Message as _;
 
 use crate::error::{Context, WalError};
 use crate::names::{self, SegmentName};
-use crate::record::{self, Bad, Record, RecordKind};
+use crate::record::{self, InvalidRecord, Record, RecordKind};
 
 /// Reads a log from a given entry on, one batch at a time. It takes no lock and keeps no file open between calls.
 pub struct LogReader {
@@ -65,18 +65,18 @@ impl LogReader {
                     Err(bad) => break bad,
                 }
                 if self.has(bytes) {
-                    break Bad::End;
+                    break InvalidRecord::End;
                 }
             };
             // The last segment may end in a record that is being written: the next call begins there.
             match segments.iter().find(|next| next.seq == name.seq + 1) {
-                Some(_) if !matches!(stopped, Bad::End | Bad::Zero) => return Ok(None),
+                Some(_) if !matches!(stopped, InvalidRecord::End | InvalidRecord::Zero) => return Ok(None),
                 Some(next) if !self.has(bytes) => (name, offset) = (*next, 0),
                 _ => break,
             }
         }
         self.place = Some((name, offset));
-        Ok(self.give(bytes))
+        Ok(self.drain_committed(bytes))
     }
 
     /// Whether committed entries of at least that many bytes are waiting.
@@ -128,7 +128,7 @@ impl LogReader {
         }
     }
 
-    fn give(&mut self, bytes: usize) -> Option<Stretch> {
+    fn drain_committed(&mut self, bytes: usize) -> Option<Stretch> {
         if self.previous.term == Term::ZERO && self.previous.index > Index::ZERO {
             return None;
         }

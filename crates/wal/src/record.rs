@@ -98,7 +98,7 @@ impl Encoder {
 
     /// Appends an entry.
     pub fn entry(&mut self, entry: &Entry) {
-        let mut head = Small::default();
+        let mut head = StackMessage::default();
         if entry.r#type != 0 {
             head.field(1, i64::from(entry.r#type) as u64);
         }
@@ -113,7 +113,7 @@ impl Encoder {
 
     /// Appends a hard state.
     pub fn hard_state(&mut self, state: &HardState) {
-        let mut head = Small::default();
+        let mut head = StackMessage::default();
         head.field(1, state.term);
         head.field(2, state.vote);
         head.field(3, state.commit);
@@ -122,7 +122,7 @@ impl Encoder {
 
     /// Appends a snapshot mark.
     pub fn snapshot(&mut self, snapshot: &Snapshot) {
-        let mut head = Small::default();
+        let mut head = StackMessage::default();
         // etcd requires index and term to be present even when 0.
         head.field(1, snapshot.index);
         head.field(2, snapshot.term);
@@ -194,7 +194,7 @@ pub(crate) struct Record<'a> {
 
 /// Why there is no valid record at an offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Bad {
+pub(crate) enum InvalidRecord {
     /// The file ends.
     End,
     /// The frame header is 0: allocated, but not written.
@@ -215,7 +215,7 @@ pub(crate) enum Bad {
     Chain,
 }
 
-impl Bad {
+impl InvalidRecord {
     /// A description for errors: `a record does not match its checksum`.
     pub fn what(self) -> &'static str {
         match self {
@@ -233,61 +233,61 @@ impl Bad {
 }
 
 /// Decodes the record at `offset` of segment `seq`, whose content is `segment`.
-pub(crate) fn decode(segment: &[u8], seq: u64, offset: u64) -> Result<Record<'_>, Bad> {
-    let rest = usize::try_from(offset).ok().and_then(|start| segment.get(start..)).ok_or(Bad::End)?;
+pub(crate) fn decode(segment: &[u8], seq: u64, offset: u64) -> Result<Record<'_>, InvalidRecord> {
+    let rest = usize::try_from(offset).ok().and_then(|start| segment.get(start..)).ok_or(InvalidRecord::End)?;
     let Some((header, body)) = rest.split_first_chunk::<FRAME>() else {
-        return Err(if rest.iter().all(|byte| *byte == 0) { Bad::End } else { Bad::Short });
+        return Err(if rest.iter().all(|byte| *byte == 0) { InvalidRecord::End } else { InvalidRecord::Short });
     };
     let (len, pad) = frame_size(u64::from_le_bytes(*header))?;
-    let Some(record) = body.get(..len) else { return Err(Bad::Overlong) };
-    let Some(padding) = body.get(len..len + pad) else { return Err(Bad::Overlong) };
+    let Some(record) = body.get(..len) else { return Err(InvalidRecord::Overlong) };
+    let Some(padding) = body.get(len..len + pad) else { return Err(InvalidRecord::Overlong) };
     if padding.iter().any(|byte| *byte != 0) {
-        return Err(Bad::Padding);
+        return Err(InvalidRecord::Padding);
     }
-    let fields = RecordFields::parse(record).ok_or(Bad::Malformed)?;
+    let fields = RecordFields::parse(record).ok_or(InvalidRecord::Malformed)?;
     match (fields.synced, fields.check) {
         (None, None) => {}
         (Some(_), Some(value)) => {
             // The check must be the last field; otherwise the sum below covers other bytes and does not match.
             let covered = &rest[..(FRAME + len).saturating_sub(CHECK_LEN)];
             if value != check(seq, offset, covered) {
-                return Err(Bad::Check);
+                return Err(InvalidRecord::Check);
             }
         }
-        _ => return Err(Bad::Check),
+        _ => return Err(InvalidRecord::Check),
     }
-    let kind = RecordKind::from_number(fields.kind).ok_or(Bad::UnknownKind)?;
+    let kind = RecordKind::from_number(fields.kind).ok_or(InvalidRecord::UnknownKind)?;
     let frame_len = (FRAME + len + pad) as u64;
     let foreign = fields.synced.is_none() && !fields.others;
     Ok(Record { kind, crc: fields.crc, data: fields.data, synced: fields.synced, foreign, frame_len })
 }
 
 /// Length and padding from a frame header.
-fn frame_size(header: u64) -> Result<(usize, usize), Bad> {
+fn frame_size(header: u64) -> Result<(usize, usize), InvalidRecord> {
     if header == 0 {
-        return Err(Bad::Zero);
+        return Err(InvalidRecord::Zero);
     }
     let len = header & (u64::MAX >> 8);
     let pad = match header >> 56 {
         0 => 0,
         top @ 0x81..=0x87 => top & 7,
-        _ => return Err(Bad::Padding),
+        _ => return Err(InvalidRecord::Padding),
     };
     if !(len + pad).is_multiple_of(8) {
-        return Err(Bad::Padding);
+        return Err(InvalidRecord::Padding);
     }
-    Ok((usize::try_from(len).map_err(|_| Bad::Overlong)?, pad as usize))
+    Ok((usize::try_from(len).map_err(|_| InvalidRecord::Overlong)?, pad as usize))
 }
 
 /// Whether the frame at `offset` looks like one of etcd's.
-pub(crate) fn looks_foreign(segment: &[u8], seq: u64, offset: u64) -> bool {
+pub(crate) fn looks_like_etcd_record(segment: &[u8], seq: u64, offset: u64) -> bool {
     decode(segment, seq, offset).is_ok_and(|record| record.foreign)
 }
 
 /// Whether the frame at `offset` can only have been written by etcd. Its shape is not enough: when one of our records
 /// is torn and followed by random data, a single byte could turn our own two fields into part of the data. So the data
 /// must also match the type.
-pub(crate) fn is_foreign(segment: &[u8], seq: u64, offset: u64) -> bool {
+pub(crate) fn is_etcd_record(segment: &[u8], seq: u64, offset: u64) -> bool {
     decode(segment, seq, offset).is_ok_and(|record| record.foreign && holds_message(record.kind, record.data))
 }
 
@@ -403,25 +403,25 @@ pub(crate) fn decode_metadata(data: &[u8]) -> Option<Metadata> {
 }
 
 pub(crate) fn encode_metadata(metadata: Metadata) -> Vec<u8> {
-    let mut bytes = Small::default();
+    let mut bytes = StackMessage::default();
     bytes.field(1, metadata.node_id.get());
     bytes.field(2, metadata.cluster_id);
     bytes.as_slice().to_vec()
 }
 
 /// A small message encoded on the stack.
-struct Small {
+struct StackMessage {
     bytes: [u8; 64],
     len: usize,
 }
 
-impl Default for Small {
+impl Default for StackMessage {
     fn default() -> Self {
         Self { bytes: [0; 64], len: 0 }
     }
 }
 
-impl Small {
+impl StackMessage {
     /// Appends a varint field: at most 11 bytes, and no message here has more than five.
     fn field(&mut self, number: u64, value: u64) {
         self.varint(number << 3);
@@ -500,7 +500,7 @@ mod tests {
             (RecordKind::Entry, Some(1000), bytes.len() as u64)
         );
         assert_eq!(entry_position(decoded.data), Some(LogPosition::new(300, 7)));
-        assert!(may_be_own(&segment, 4096) && !is_foreign(&segment, 3, 4096));
+        assert!(may_be_own(&segment, 4096) && !is_etcd_record(&segment, 3, 4096));
     }
 
     #[test]
@@ -526,9 +526,9 @@ mod tests {
     fn the_checksum_covers_a_records_bytes_and_position() {
         let bytes = placed(&one(|e| e.entry(&Entry { term: 1, index: 2, data: Bytes::from(vec![3; 40]), r#type: 0 })));
         assert!(decode(&bytes, 3, 4096).is_ok());
-        assert_eq!(decode(&bytes, 4, 4096).unwrap_err(), Bad::Check);
+        assert_eq!(decode(&bytes, 4, 4096).unwrap_err(), InvalidRecord::Check);
         let moved = [&[0; 8], &bytes[..]].concat();
-        assert_eq!(decode(&moved, 3, 4104).unwrap_err(), Bad::Check);
+        assert_eq!(decode(&moved, 3, 4104).unwrap_err(), InvalidRecord::Check);
         for bit in 4096 * 8..bytes.len() * 8 {
             let mut bad = bytes.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
@@ -559,7 +559,7 @@ mod tests {
                 bytes[0] = rng.below(len as u64) as u8;
             }
             let _ = decode(&bytes, 0, 0);
-            let _ = (may_be_own(&bytes, 0), has_zero_sector(&bytes, 0), is_foreign(&bytes, 0, 0));
+            let _ = (may_be_own(&bytes, 0), has_zero_sector(&bytes, 0), is_etcd_record(&bytes, 0, 0));
             let _ = (entry_position(&bytes), decode_metadata(&bytes));
         }
     }

@@ -3,7 +3,7 @@
 //! Segments are read in order. All but the last were completely durable before the next one got its name, so any error
 //! in them means lost data, and so does a segment that does not continue the previous one's chain of checksums. In the
 //! last segment, reading stops at the first offset without a valid record. The decision then depends on whether the log
-//! was ever durable beyond that offset ([`judge`]):
+//! was ever durable beyond that offset ([`check_tail`]):
 //!
 //! ```text
 //! head ok | ok | ok | ??? | ok, "durable up to here" | 0 0 0        the third record was durable:    Corrupt
@@ -23,7 +23,7 @@ use prost::Message;
 use crate::Metadata;
 use crate::error::{Context, WalError};
 use crate::names::{self, SegmentName};
-use crate::record::{self, Bad, Record, RecordKind};
+use crate::record::{self, InvalidRecord, Record, RecordKind};
 use crate::slots::{self, Acked};
 
 /// The content of a log when it was opened.
@@ -270,7 +270,7 @@ pub(crate) fn read(
         let file = disk.open(&path, OpenMode::Read).context("open", &path)?;
         load(file.as_ref(), &path, &mut bytes)?;
         let scan = scan(dir, name, &bytes, before.as_ref(), replay)?;
-        if !matches!(scan.stopped, Bad::End | Bad::Zero) || scan.records < HEAD_RECORDS {
+        if !matches!(scan.stopped, InvalidRecord::End | InvalidRecord::Zero) || scan.records < HEAD_RECORDS {
             return Err(corrupt(&path, scan.end, replay, scan.stopped.what()));
         }
         before = Some(scan);
@@ -281,7 +281,7 @@ pub(crate) fn read(
     let scan = scan(dir, last, &bytes, before.as_ref(), replay)?;
     let acked = replay.metadata.and_then(|metadata| slots::newest(slots, metadata));
     let used = used_len(&bytes);
-    let synced = judge(dir, &scan, &bytes, used, acked, replay)?;
+    let synced = check_tail(dir, &scan, &bytes, used, acked, replay)?;
     if let Some(acked) = acked.filter(|acked| acked.term.get() > replay.hard_state.term) {
         let (wanted, found) = (acked.term, replay.hard_state.term);
         let what = format!("the log is at term {found}, but was synced at term {wanted}: it is an older copy");
@@ -317,11 +317,11 @@ struct Scan {
     chain: u32,
     meaningful_end: u64,
     chain_meaningful: u32,
-    stopped: Bad,
+    stopped: InvalidRecord,
     /// The highest offset that any record so far states as durable.
     synced: u64,
     /// Whether the last good record was written by etcd.
-    last_is_foreign: bool,
+    last_is_from_etcd: bool,
 }
 
 /// For comparing whole segments a block at a time, which is quick even without optimization.
@@ -363,9 +363,9 @@ fn scan(
         chain: before.map_or(0, |before| before.chain),
         meaningful_end: 0,
         chain_meaningful: 0,
-        stopped: Bad::End,
+        stopped: InvalidRecord::End,
         synced: 0,
-        last_is_foreign: false,
+        last_is_from_etcd: false,
     };
     loop {
         let record = match record::decode(bytes, name.seq, scan.end) {
@@ -390,7 +390,7 @@ fn scan(
         }
         let chain = crc32c::crc32c_append(scan.chain, record.data);
         if record.crc != chain || (record.kind == RecordKind::Crc && !record.data.is_empty()) {
-            scan.stopped = Bad::Chain;
+            scan.stopped = InvalidRecord::Chain;
             return Ok(scan);
         }
         let state_before = replay.hard_state;
@@ -399,7 +399,7 @@ fn scan(
         scan.end += record.frame_len;
         scan.records += 1;
         scan.synced = scan.synced.max(record.synced.unwrap_or(0));
-        scan.last_is_foreign = record.foreign;
+        scan.last_is_from_etcd = record.foreign;
         if record.kind != RecordKind::State || replay.hard_state != state_before {
             scan.meaningful_end = scan.end;
             scan.chain_meaningful = chain;
@@ -421,7 +421,7 @@ fn used_len(bytes: &[u8]) -> usize {
 
 /// Checks the end of the log. Returns `Corrupt`, or the offset up to which the last segment is known to have been
 /// durable.
-fn judge(
+fn check_tail(
     dir: &Path,
     scan: &Scan,
     bytes: &[u8],
@@ -455,9 +455,10 @@ fn judge(
     }
     // A slot that ends exactly here was written before our first record after etcd's.
     let seq = scan.name.seq;
-    let etcd_wrote_here = record::is_foreign(bytes, seq, scan.end)
-        || (record::looks_foreign(bytes, seq, scan.end) && has_later_pair(bytes, used, scan, |pair| pair.foreign))
-        || (scan.last_is_foreign && slot != scan.end);
+    let etcd_wrote_here = record::is_etcd_record(bytes, seq, scan.end)
+        || (record::looks_like_etcd_record(bytes, seq, scan.end)
+            && has_later_pair(bytes, used, scan, |pair| pair.foreign))
+        || (scan.last_is_from_etcd && slot != scan.end);
     if etcd_wrote_here && !etcd_would_cut(bytes, used, scan) {
         return Err(corrupt(&path, scan.end, replay, scan.stopped.what()));
     }
@@ -484,11 +485,13 @@ fn later_claim(bytes: &[u8], used: usize, scan: &Scan) -> u64 {
 /// excessive length, the length is damaged, and etcd would cut off all of them.
 fn etcd_would_cut(bytes: &[u8], used: usize, scan: &Scan) -> bool {
     match scan.stopped {
-        Bad::End | Bad::Zero | Bad::Short => true,
-        Bad::Overlong => !has_later_pair(bytes, used, scan, |_| true),
-        Bad::Padding | Bad::Malformed | Bad::Check | Bad::UnknownKind | Bad::Chain => {
-            record::has_zero_sector(bytes, scan.end)
-        }
+        InvalidRecord::End | InvalidRecord::Zero | InvalidRecord::Short => true,
+        InvalidRecord::Overlong => !has_later_pair(bytes, used, scan, |_| true),
+        InvalidRecord::Padding
+        | InvalidRecord::Malformed
+        | InvalidRecord::Check
+        | InvalidRecord::UnknownKind
+        | InvalidRecord::Chain => record::has_zero_sector(bytes, scan.end),
     }
 }
 

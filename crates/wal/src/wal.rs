@@ -13,7 +13,7 @@ use prost::Message as _;
 use crate::Metadata;
 use crate::error::{Context, WalError};
 use crate::names::{self, SegmentName};
-use crate::preallocate::{Next, Preallocator, can_spare, make_segment, preallocate};
+use crate::preallocate::{NextSegment, Preallocator, can_spare, make_segment, preallocate};
 use crate::record::{self, Encoder};
 use crate::recover::{self, Recovered, Replay, Tail};
 use crate::slots::{self, Acked, SlotWriter, Slots};
@@ -25,15 +25,15 @@ const NEXT: &str = "0.tmp";
 const HEAD_BYTES: u64 = 4096;
 
 /// More than enough for the bootstrap entries: one for each initial member.
-const FOUNDING_BYTES: u64 = 1 << 20;
+const BOOTSTRAP_BYTES: u64 = 1 << 20;
 
 /// The snapshot mark to start from is nearly always in one of this many segments at the end.
 const MARKED_SEGMENTS: usize = 3;
 /// When the next segment cannot be created, the last one grows by this fraction of its size before the next
 /// attempt.
-const STRETCHES: u64 = 64;
+const GROWTH_DIVISOR: u64 = 64;
 /// A segment that is allocated as it is written grows by this fraction of a whole one at a time.
-const ALLOCATIONS: u64 = 256;
+const ALLOCATION_DIVISOR: u64 = 256;
 
 /// Appends that are written together end at this many bytes, which bounds the memory for encoding them.
 const WRITE_BYTES: usize = 1 << 20;
@@ -94,7 +94,7 @@ pub struct Wal {
     preallocator: Arc<Preallocator>,
     /// When the next segment could not be created: size up to which this one grows before the next attempt. 0
     /// otherwise.
-    stretched: u64,
+    grow_until: u64,
     slots: SlotWriter,
     progress: Arc<AtomicU64>,
     written: u64,
@@ -176,7 +176,7 @@ impl Wal {
 
         let name = SegmentName { seq: 0, first: Index::ZERO };
         let temporary = dir.join(NEXT);
-        let Next { file, lock, allocated } = make_segment(disk.as_ref(), &temporary, options)?;
+        let NextSegment { file, lock, allocated } = make_segment(disk.as_ref(), &temporary, options)?;
         let metadata_bytes = record::encode_metadata(metadata);
         let mut encoder = Encoder::new(0);
         encode_head(&mut encoder, 0, |encoder| {
@@ -202,7 +202,7 @@ impl Wal {
             tail: file,
             segments: VecDeque::from([Segment { name, bytes: allocated, lock: Some(lock) }]),
             released: 0,
-            stretched: 0,
+            grow_until: 0,
             slots,
             progress: Arc::default(),
             written: head,
@@ -253,8 +253,8 @@ impl Wal {
         disk.sync_dir(parent).context("sync", parent)?;
         let slots = SlotWriter::new(Slots::open(disk.as_ref(), dir, &found)?);
         let noted = slots::newest(&found, recovered.metadata).map_or((0, 0), |acked| (acked.seq, acked.offset));
-        let Secured { file, lock, allocated, end, chain } =
-            secure(disk.as_ref(), dir, tail, recovered.repaired.is_some(), is_durable, options)?;
+        let DurableTail { file, lock, allocated, end, chain } =
+            make_tail_durable(disk.as_ref(), dir, tail, recovered.repaired.is_some(), is_durable, options)?;
         // Reading ahead has left large pages in the cache, which every small append and sync would have to walk.
         file.drop_cache();
         if let Some(segment) = segments.back_mut() {
@@ -274,7 +274,7 @@ impl Wal {
             tail: file,
             segments,
             released: 0,
-            stretched: 0,
+            grow_until: 0,
             slots,
             progress: Arc::default(),
             written: end,
@@ -341,13 +341,13 @@ impl Wal {
         if name.seq > 0 {
             return Ok(false);
         }
-        let head = head(disk, &name.path(dir), FOUNDING_BYTES)?;
+        let head = head(disk, &name.path(dir), BOOTSTRAP_BYTES)?;
         let mut offset = 0;
         loop {
             let found = match record::decode(&head, name.seq, offset) {
                 Ok(found) => found,
                 // If the log does not end here, it has more than the bootstrap entries, or they are incomplete.
-                Err(bad) => return Ok(matches!(bad, record::Bad::End | record::Bad::Zero)),
+                Err(bad) => return Ok(matches!(bad, record::InvalidRecord::End | record::InvalidRecord::Zero)),
             };
             let is_founding = match found.kind {
                 record::RecordKind::Entry => Entry::decode(found.data).map(|entry| entry.term <= 1),
@@ -405,7 +405,7 @@ impl Wal {
     ///
     /// # Errors
     /// Those of the two functions.
-    pub fn read_etcds(disk: &dyn Disk, dir: &Path) -> Result<(Snapshot, Recovered), WalError> {
+    pub fn read_etcd_log(disk: &dyn Disk, dir: &Path) -> Result<(Snapshot, Recovered), WalError> {
         let none = [None; 2];
         let newest = Self::snapshots_by(disk, dir, &none)?.pop().unwrap_or_default();
         let names = names::list(disk, dir).context("list", dir)?;
@@ -607,16 +607,16 @@ impl Wal {
     }
 
     /// The next segment, if this one is full and the disk has enough space.
-    fn next_if_full(&mut self) -> Result<Option<Next>, WalError> {
+    fn next_if_full(&mut self) -> Result<Option<NextSegment>, WalError> {
         let is_whole = self.tail_segment().bytes >= self.options.segment_bytes;
         let size = if is_whole { self.options.segment_bytes } else { self.options.small_segment_bytes() };
-        if self.written < size.max(self.stretched) {
+        if self.written < size.max(self.grow_until) {
             return Ok(None);
         }
         let next = self.preallocator.take()?;
         match next {
             Some(_) => self.count_progress(),
-            None => self.stretched = self.written + self.options.segment_bytes / STRETCHES,
+            None => self.grow_until = self.written + self.options.segment_bytes / GROWTH_DIVISOR,
         }
         Ok(next)
     }
@@ -736,7 +736,7 @@ impl Wal {
     fn allocate(&mut self, end: u64) -> Result<(), WalError> {
         let allocated = self.tail_segment().bytes;
         if end > allocated {
-            let (path, ahead) = (self.tail_name().path(&self.dir), self.options.segment_bytes / ALLOCATIONS);
+            let (path, ahead) = (self.tail_name().path(&self.dir), self.options.segment_bytes / ALLOCATION_DIVISOR);
             let extended = self.disk.extend(&*self.tail, &path, allocated..end, ahead, Need::Required);
             self.tail_segment().bytes = extended.context("reserve space for", &path)?;
         }
@@ -773,7 +773,7 @@ impl Wal {
     }
 
     /// Starts the next segment. The tail is completely durable, and so is the new head before it gets its name.
-    fn cut(&mut self, Next { file, lock, allocated }: Next) -> Result<(), WalError> {
+    fn cut(&mut self, NextSegment { file, lock, allocated }: NextSegment) -> Result<(), WalError> {
         let temporary = self.dir.join(NEXT);
         let name = SegmentName { seq: self.tail_name().seq + 1, first: self.last_index.next() };
         let (metadata, state) = (&self.metadata_bytes, self.hard_state);
@@ -789,7 +789,7 @@ impl Wal {
         self.disk.rename_with(&temporary, &name.path(&self.dir), Need::Required).context("rename", &temporary)?;
         self.disk.sync_dir(&self.dir).context("sync", &self.dir)?;
         self.tail = file;
-        self.stretched = 0;
+        self.grow_until = 0;
         self.segments.push_back(Segment { name, bytes: allocated, lock: Some(lock) });
         self.written = self.encoder.buffer.len() as u64;
         self.synced = self.written;
@@ -841,7 +841,7 @@ pub(crate) fn lock(disk: &dyn Disk, path: &Path) -> Result<DiskLock, WalError> {
 }
 
 /// A tail that is durable up to its end, and zero after it.
-struct Secured {
+struct DurableTail {
     file: Box<dyn DiskFile>,
     /// Set when the file was replaced.
     lock: Option<DiskLock>,
@@ -854,14 +854,14 @@ struct Secured {
 /// the disk never received and that no later sync writes, so bytes that are not proven durable are written again. This
 /// is not done in place, where a second crash could damage them, but in a new file that replaces the old one.
 /// `is_durable`: that is unnecessary after [`Wal::reload_without_room`].
-fn secure(
+fn make_tail_durable(
     disk: &dyn Disk,
     dir: &Path,
     tail: Tail,
     torn: bool,
     is_durable: bool,
     options: WalOptions,
-) -> Result<Secured, WalError> {
+) -> Result<DurableTail, WalError> {
     let path = tail.name.path(dir);
     // After the last durable offset there may be just a mark, which can be lost without harm.
     let (end, chain) = if tail.synced == tail.meaningful_end && tail.synced > 0 {
@@ -871,16 +871,16 @@ fn secure(
     };
     if tail.synced < end && !is_durable {
         let temporary = dir.join(NEXT);
-        let Next { file, lock, allocated } = make_segment(disk, &temporary, options)?;
+        let NextSegment { file, lock, allocated } = make_segment(disk, &temporary, options)?;
         let allocated = write_head(disk, &*file, &temporary, allocated, &tail.bytes[..end as usize])?;
         disk.rename(&temporary, &path).context("rename", &temporary)?;
         disk.sync_dir(dir).context("sync", dir)?;
-        return Ok(Secured { file, lock: Some(lock), allocated, end, chain });
+        return Ok(DurableTail { file, lock: Some(lock), allocated, end, chain });
     }
     if torn || end < tail.end {
         tail.file.set_len(end).context("truncate", &path)?;
     }
     let allocated = preallocate(disk, &*tail.file, &path, options)?;
     tail.file.sync_data().context("sync", &path)?;
-    Ok(Secured { file: tail.file, lock: None, allocated, end, chain })
+    Ok(DurableTail { file: tail.file, lock: None, allocated, end, chain })
 }

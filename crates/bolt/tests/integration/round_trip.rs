@@ -167,12 +167,12 @@ fn invalid_sources_are_refused() {
     assert!(matches!(PagePlan::new(&no_key), Err(WriteError::KeyLen(0))));
 
     /// A source that gives different data to the plan and to the writer.
-    struct Fickle {
+    struct ChangingSource {
         first: Vec<(&'static [u8], &'static [u8])>,
         second: Vec<(&'static [u8], &'static [u8])>,
         planned: Cell<bool>,
     }
-    impl Source for Fickle {
+    impl Source for ChangingSource {
         fn buckets(&self) -> Vec<Bytes> {
             vec![Bytes::from_static(b"b")]
         }
@@ -182,7 +182,7 @@ fn invalid_sources_are_refused() {
         }
     }
     let write = |first: Vec<(&'static [u8], &'static [u8])>, second: Vec<(&'static [u8], &'static [u8])>| {
-        let source = Fickle { first, second, planned: Cell::new(false) };
+        let source = ChangingSource { first, second, planned: Cell::new(false) };
         let plan = PagePlan::new(&source).unwrap();
         BoltWriter::new(Vec::new()).write(&plan, &source).unwrap_err()
     };

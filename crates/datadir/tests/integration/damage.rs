@@ -47,9 +47,9 @@ fn restored(file: &[u8], skip_hash_check: bool) -> Option<(MemorySource, bool)> 
 }
 
 /// Deterministic random numbers, so that every run flips the same bits.
-struct Draw(u64);
+struct TestRng(u64);
 
-impl Draw {
+impl TestRng {
     fn below(&mut self, end: usize) -> usize {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         ((self.0 >> 33) % end as u64) as usize
@@ -59,7 +59,7 @@ impl Draw {
 /// Copies of the first `len` bytes of the file with one bit flipped, disproportionately often in the metas and the
 /// SHA-256.
 fn flips(seed: u64, len: usize) -> impl Iterator<Item = (usize, Vec<u8>)> {
-    let mut draw = Draw(seed);
+    let mut draw = TestRng(seed);
     (0..if is_full() { 10_000 } else { 400 }).map(move |round| {
         let at = match round % 8 {
             0 => draw.below(80),

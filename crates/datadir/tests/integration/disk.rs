@@ -334,7 +334,7 @@ fn damaged_snapshots_are_refused() {
         let text = refused(&bytes, false).expect("refused");
         assert!(text.starts_with("expected sha256 ["), "bit {at}: {text}");
         // Without the hash a damaged value passes, as it does in etcd; what matters is that nothing panics.
-        let _whatever = refused(&bytes, true);
+        let _ignored = refused(&bytes, true);
     }
     let plain = &snapshot[..snapshot.len() - 32];
     assert_eq!(refused(plain, false).as_deref(), Some("snapshot missing hash but --skip-hash-check=false"));
@@ -486,7 +486,7 @@ fn an_export_has_the_committed_entries_and_can_be_imported() {
 }
 
 /// A member whose key `x` was written at revisions 22 and 23 and deleted at 24; all that is compacted.
-fn with_a_past() -> SimDisk {
+fn member_with_history() -> SimDisk {
     let sim = etcds_directory(7);
     let disk = disk_of(&sim);
     import(&disk, &import_options(layout()), &mut Silent).expect("imports").expect("something to import");
@@ -537,7 +537,7 @@ fn files(disk: &SimDisk, folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 
 #[test]
 fn a_branch_is_atomic_and_leaves_the_original_unchanged() {
-    let start = with_a_past();
+    let start = member_with_history();
     let before = files(&start, Path::new("/d"));
     let branched = |disk: &SimDisk, at| {
         let options = BranchOptions { data_dir: "/d".into(), at, to: "/e".into() };

@@ -29,7 +29,7 @@ struct World {
     /// The expected hashes of compactions, whether or not the store computed them.
     hashes: Vec<HashKv>,
     /// Number of hashes that were recomputed after a restart.
-    anew: u64,
+    recomputed: u64,
 }
 
 fn same(ours: Result<RangeResult, RangeError>, theirs: Result<RangeResult, Refused>) {
@@ -63,7 +63,7 @@ impl World {
             keys,
             options,
             hashes: Vec::new(),
-            anew: 0,
+            recomputed: 0,
         }
     }
 
@@ -372,7 +372,7 @@ impl World {
         assert_eq!(restored.position(), LogPosition::new(self.index, 7));
         let report = other.install(restored).expect("the disk is healthy");
         assert_eq!(report.leases, self.model.leases());
-        assert_eq!((report.revision, report.compact_revision), self.model.stands());
+        assert_eq!((report.revision, report.compact_revision), self.model.current_and_compact());
         assert_eq!(other.log().tables(), &tables);
         for reader in [old, other.reader()] {
             let all = KeyRange::From(Bytes::new());
@@ -409,13 +409,13 @@ impl World {
         let (index, model) = commit.expect("a log ends at a commit").clone();
         (self.index, self.model) = (index, model.clone());
         self.commits = vec![(index, model)];
-        assert_eq!((report.revision, report.compact_revision), self.model.stands());
+        assert_eq!((report.revision, report.compact_revision), self.model.current_and_compact());
         assert_eq!(report.leases, self.model.leases());
         assert_eq!(report.keys, self.model.at(i64::MAX).len() as u64);
         self.hashes.retain(|hash| hash.hash_revision <= self.model.compact);
         if let Some(job) = self.store.last_compaction() {
             match job.run() {
-                Ok(hash) => self.check_made_anew(&hash),
+                Ok(hash) => self.check_recomputed(&hash),
                 Err(error) => assert!(matches!(error, RangeError::Compacted), "{error:?}"),
             }
         }
@@ -423,14 +423,15 @@ impl World {
     }
 
     /// Other members compare this hash with the one that they computed at the compaction.
-    fn check_made_anew(&mut self, anew: &HashKv) {
-        assert_eq!(anew.hash_revision, self.model.compact);
-        let same =
-            |hash: &&HashKv| (hash.hash_revision, hash.compact_revision) == (anew.hash_revision, anew.compact_revision);
+    fn check_recomputed(&mut self, recomputed: &HashKv) {
+        assert_eq!(recomputed.hash_revision, self.model.compact);
+        let same = |hash: &&HashKv| {
+            (hash.hash_revision, hash.compact_revision) == (recomputed.hash_revision, recomputed.compact_revision)
+        };
         // The log records two compactions in one commit as one.
         if let Some(hash) = self.hashes.iter().rev().find(same) {
-            assert_eq!(anew.hash, hash.hash);
-            self.anew += 1;
+            assert_eq!(recomputed.hash, hash.hash);
+            self.recomputed += 1;
         }
     }
 }
@@ -481,13 +482,13 @@ fn history(seed: u64, keys: u64, steps: u64) -> u64 {
         }
     }
     world.check();
-    world.anew
+    world.recomputed
 }
 
 #[test]
 fn random_histories_agree_with_the_model() {
-    let anew: u64 = (0..24).map(|seed| history(seed, 24, 900)).sum();
-    assert!(anew > 0, "no restart came soon after a compaction");
+    let recomputed: u64 = (0..24).map(|seed| history(seed, 24, 900)).sum();
+    assert!(recomputed > 0, "no restart came soon after a compaction");
 }
 
 #[test]

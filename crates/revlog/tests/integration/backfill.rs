@@ -55,7 +55,7 @@ impl Past {
     }
 
     /// Backfills all missing records, a few at a time, while the store keeps running.
-    fn bring(&self, log: &mut Log, some: usize) -> Result<bool, Error> {
+    fn backfill_all(&self, log: &mut Log, some: usize) -> Result<bool, Error> {
         log.begin_backfill();
         let missing: Vec<_> = self.records.iter().filter(|record| self.is_dead(record)).cloned().collect();
         let begun = log.reader().backfill().0;
@@ -142,7 +142,7 @@ fn backfilled_history_is_readable_and_durable() {
         let mut log = open(&disk).unwrap().0;
         past.install(&mut log).unwrap();
         assert!(!past.is_in(&log));
-        assert!(past.bring(&mut log, some).unwrap());
+        assert!(past.backfill_all(&mut log, some).unwrap());
         assert!(past.is_in(&log));
         let alive = past.records.len() - past.dead.len();
         let added = log.last_revision().unwrap().main - (COMPACT + 5);
@@ -159,7 +159,7 @@ fn backfilled_records_are_dropped_oldest_first_and_raise_the_floor() {
     let (disk, past) = (SimDisk::new(5), Past::new(5));
     let mut log = open(&disk).unwrap().0;
     past.install(&mut log).unwrap();
-    assert!(past.bring(&mut log, 100).unwrap());
+    assert!(past.backfill_all(&mut log, 100).unwrap());
     let before = log.sizes().history_bytes;
     log.forget_history(200);
     live(&mut log, Mono(0), Mono::from_millis(1 << 20)).unwrap();
@@ -195,7 +195,7 @@ fn a_crash_anywhere_leaves_all_of_it_or_nothing() {
         if log.index() == Index::ZERO {
             past.install(&mut log)?;
         }
-        let is_whole = past.bring(&mut log, 60)?;
+        let is_whole = past.backfill_all(&mut log, 60)?;
         for main in COMPACT + 100..COMPACT + 120 {
             log.append(batch(log.index().get() + 1, vec![put(main, 0, "later", &[1; 300])]));
             live(&mut log, Mono(0), Mono::from_millis(200_000))?;

@@ -532,12 +532,12 @@ fn a_rewrite_leaves_out_no_damaged_record_unless_the_history_goes_with_it() {
         assert!(log.is_purging() && log.history_floor() == 0);
         let is_there = |log: &Log| log.reader().view().metas(lost, 9).next().is_some();
         assert!(is_there(&log), "it is damaged, and known");
-        let was_mended = mend.is_some();
+        let was_repaired = mend.is_some();
         log.mend([(lost, mend)]);
         settle_but_for(&mut log, 0);
         assert!(!log.is_purging());
-        let floor = if was_mended { 0 } else { 79 };
-        assert_eq!((is_there(&log), log.history_floor()), (was_mended, floor));
+        let floor = if was_repaired { 0 } else { 79 };
+        assert_eq!((is_there(&log), log.history_floor()), (was_repaired, floor));
         drop(log);
         let log = Log::open(Arc::new(disk), &dir(), options.clone()).unwrap().0;
         assert_eq!(log.history_floor(), floor);

@@ -243,9 +243,9 @@ fn etcds_records_behind_ours_are_judged_by_etcds_rules() {
     put(&disk, 0, 0, &padded(&etcd.bytes));
     assert_eq!(open(&disk.fork(1), (0, 0)).unwrap().1.entries.len(), 12);
 
-    let rotten = disk.fork(2);
-    rotten.flip_bit(&path(0, 0), (end + 30) * 8).unwrap();
-    assert_eq!(corrupt_at(open(&rotten, (0, 0))), end);
+    let corrupted = disk.fork(2);
+    corrupted.flip_bit(&path(0, 0), (end + 30) * 8).unwrap();
+    assert_eq!(corrupt_at(open(&corrupted, (0, 0))), end);
 }
 
 #[test]

@@ -50,7 +50,7 @@ impl Model {
     }
 
     /// The current and the compact revision, as the store reports them.
-    pub fn stands(&self) -> (i64, Option<i64>) {
+    pub fn current_and_compact(&self) -> (i64, Option<i64>) {
         (self.current, Some(self.compact).filter(|compact| *compact >= 0))
     }
 

@@ -14,7 +14,7 @@ use crate::record::RecordMeta;
 const MAX_DAMAGED: usize = 64;
 /// Maximum number of plain records of a segment that are repaired together; with more, it stays damaged. One unreadable page
 /// may hold hundreds.
-const MAX_MENDED: usize = 4096;
+const MAX_REPAIRED: usize = 4096;
 
 /// Damage in a sealed segment.
 #[derive(Debug)]
@@ -75,7 +75,7 @@ impl Reader {
         };
         // A damaged dictionary makes many compressed records unreadable, which must not push a live record out of the
         // list.
-        let mut damaged: Vec<_> = damaged(false, MAX_MENDED).chain(damaged(true, MAX_DAMAGED)).collect();
+        let mut damaged: Vec<_> = damaged(false, MAX_REPAIRED).chain(damaged(true, MAX_DAMAGED)).collect();
         damaged.sort_unstable();
         damaged
     }
@@ -97,28 +97,28 @@ impl Log {
     /// A segment stays unchanged if another of its records is damaged, unless that is dead and follows one that is left out,
     /// or if one of the payloads is not the original one.
     pub fn mend(&mut self, records: impl IntoIterator<Item = (Revision, Option<Bytes>)>) {
-        self.reclaim.mends.extend(records);
+        self.reclaim.repairs.extend(records);
     }
 
     /// Begins to rewrite the first segment with records to repair.
-    pub(crate) fn begin_mend(&mut self) -> Option<Task> {
-        if self.reclaim.mends.is_empty() || !self.marks_are_durable() {
+    pub(crate) fn begin_repair(&mut self) -> Option<Task> {
+        if self.reclaim.repairs.is_empty() || !self.marks_are_durable() {
             return None;
         }
         let state = self.published.state();
-        while let Some(rev) = self.reclaim.mends.keys().next().copied() {
+        while let Some(rev) = self.reclaim.repairs.keys().next().copied() {
             let at = state.sealed.partition_point(|segment| segment.last() < rev);
             let Some(segment) = state.sealed.get(at) else {
                 // The record is in the growing file.
-                self.reclaim.mends.clear();
+                self.reclaim.repairs.clear();
                 break;
             };
             let behind = Revision::new(segment.last().main, segment.last().sub + 1);
-            let later = self.reclaim.mends.split_off(&behind);
-            let mends = std::mem::replace(&mut self.reclaim.mends, later);
+            let later = self.reclaim.repairs.split_off(&behind);
+            let repairs = std::mem::replace(&mut self.reclaim.repairs, later);
             // Otherwise, reclaim has dropped the records in the meantime.
-            if mends.keys().next_back().is_some_and(|last| *last >= segment.first()) {
-                return Some(self.rewrite(&state.sealed, at..at + 1, mends));
+            if repairs.keys().next_back().is_some_and(|last| *last >= segment.first()) {
+                return Some(self.rewrite(&state.sealed, at..at + 1, repairs));
             }
         }
         None
