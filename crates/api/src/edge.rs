@@ -51,7 +51,7 @@ use crate::telemetry::recent::Recent;
 use crate::telemetry::stats::Stats;
 
 /// Number of election timeouts without a leader after which streams that require one end.
-const MISSED_LEADERS: u32 = 3;
+const MAX_LEADERLESS_TIMEOUTS: u32 = 3;
 /// Number of threads per runtime for hashing passwords.
 const BLOCKING_THREADS: usize = 8;
 /// Number of threads that render metrics pages.
@@ -290,7 +290,7 @@ async fn watch_leader(server: Arc<Server>, lost: watch::Sender<u64>) {
     loop {
         tokio::time::sleep(server.config.election_timeout).await;
         missed = if server.node.follows() { 0 } else { missed + 1 };
-        if missed >= MISSED_LEADERS || server.node.agreement().is_fenced() {
+        if missed >= MAX_LEADERLESS_TIMEOUTS || server.node.agreement().is_fenced() {
             lost.send_modify(|count| *count += 1);
         }
     }
@@ -301,7 +301,7 @@ async fn watch_watches(server: Arc<Server>) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         if server.node.much_waits() {
-            server.budget.press();
+            server.budget.signal_pressure();
         }
     }
 }
@@ -316,7 +316,7 @@ impl Service for Local {
             keepalive_interval: config.keepalive_interval,
             keepalive_timeout: config.keepalive_timeout,
             drain_timeout: config.drain_timeout,
-            stall_timeout: config.standstill,
+            stall_timeout: config.stall_timeout,
         }
     }
 

@@ -99,28 +99,28 @@ async fn accept(listener: Listener, state: Arc<State>, mut released: watch::Rece
     let socket = dolmen_net::Listener::new(listener.socket).ok()?;
     let (mut connections, mut waiting) = (JoinSet::new(), Vec::new());
     loop {
-        let (accepted, seat) = tokio::select! {
+        let (accepted, permit) = tokio::select! {
             biased;
             _ = released.changed() => break,
             accepted = socket.accept(&listener.room) => accepted,
         };
         waiting.extend(std::iter::from_fn(|| connections.try_join_next()).flatten().flatten());
         let (state, mut released) = (state.clone(), released.clone());
-        let (plain, tls) = (listener.plain, listener.tls.as_ref().map(ServerTls::with_http1_alone));
+        let (plain, tls) = (listener.plain, listener.tls.as_ref().map(ServerTls::with_http1_only));
         connections.spawn(async move {
             let (peer, stream) = (accepted.remote(), accepted.adopt().ok()?);
             let asks = tokio::select! {
                 biased;
                 _ = released.changed() => None,
-                asks = asks_or_leaves(&stream) => Some(asks),
-                () = seat.asked_to_leave() => Some(false),
+                asks = is_status_request(&stream) => Some(asks),
+                () = permit.asked_to_leave() => Some(false),
             };
             let Some(asks) = asks else { return stream.leave(peer).ok() };
             if asks {
                 // A task of its own, so that it cannot delay the opening.
                 tokio::spawn(async move {
                     let _too_slow = timeout(TIMEOUT, serve(stream, peer, plain, tls, &state)).await;
-                    drop(seat);
+                    drop(permit);
                 });
             }
             None
@@ -131,7 +131,7 @@ async fn accept(listener: Listener, state: Arc<State>, mut released: watch::Rece
 }
 
 /// Returns true if the client asks for the conditions or liveness, or else false once it has left.
-async fn asks_or_leaves(stream: &Stream) -> bool {
+async fn is_status_request(stream: &Stream) -> bool {
     let asks = stream.first_bytes_contain(PATH).await.unwrap_or(false)
         || stream.first_bytes_contain("GET /livez").await.unwrap_or(false);
     if !asks {

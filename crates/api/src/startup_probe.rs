@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use dolmen_grpc::listener::Listener;
 use dolmen_grpc::sniff::{Protocol, sniff};
-use dolmen_net::{Accepted, NOT_TLS, Rewind, Seat, ServerTls};
+use dolmen_net::{Accepted, NOT_TLS, Permit, Rewind, ServerTls};
 use http::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -81,10 +81,10 @@ async fn accept(
     let socket = dolmen_net::Listener::new(socket).ok()?;
     loop {
         tokio::select! {
-            (accepted, seat) = socket.accept(&room) => {
-                let (tls, connection) = (tls.map(ServerTls::with_http1_alone), connection.clone());
+            (accepted, permit) = socket.accept(&room) => {
+                let (tls, connection) = (tls.map(ServerTls::with_http1_only), connection.clone());
                 tokio::spawn(async move {
-                    let served = serve(accepted, &seat, plain, tls, server_version);
+                    let served = serve(accepted, &permit, plain, tls, server_version);
                     let _too_slow = timeout(TIMEOUT, served).await;
                     drop(connection);
                 });
@@ -95,7 +95,13 @@ async fn accept(
     Some(Listener { socket: socket.leave().ok()?, mode, plain, tls: tls.cloned(), room })
 }
 
-async fn serve(accepted: Accepted, _seat: &Seat, plain: bool, tls: Option<ServerTls>, server_version: &'static str) {
+async fn serve(
+    accepted: Accepted,
+    _permit: &Permit,
+    plain: bool,
+    tls: Option<ServerTls>,
+    server_version: &'static str,
+) {
     let peer = accepted.remote();
     let Ok(stream) = accepted.adopt() else { return };
     let mut stream = Rewind::new(stream);

@@ -217,7 +217,7 @@ struct Encoded {
 }
 
 /// A nested message being written.
-struct Begun {
+struct OpenMessage {
     length: usize,
     added: usize,
 }
@@ -234,13 +234,13 @@ impl Encoded {
         self.bytes.extend_from_slice(value);
     }
 
-    fn begin(&mut self, field: u32) -> Begun {
+    fn begin(&mut self, field: u32) -> OpenMessage {
         encode_key(field, WireType::LengthDelimited, &mut self.bytes);
         self.lengths.push((self.bytes.len(), 0));
-        Begun { length: self.lengths.len() - 1, added: self.added }
+        OpenMessage { length: self.lengths.len() - 1, added: self.added }
     }
 
-    fn end(&mut self, begun: Begun) {
+    fn end(&mut self, begun: OpenMessage) {
         let (at, length) = &mut self.lengths[begun.length];
         *length = self.bytes.len() - *at + self.added - begun.added;
         self.added += encoded_len_varint(*length as u64);

@@ -20,13 +20,13 @@ pub enum Scanned {
 /// Finds the end of one value.
 #[derive(Debug)]
 pub struct Scanner {
-    at: At,
-    within: Vec<Within>,
+    at: State,
+    within: Vec<Container>,
 }
 
 /// The position of the next byte within a value.
 #[derive(Clone, Copy, Debug)]
-enum At {
+enum State {
     Value,
     /// After `[`.
     ValueOrEnd,
@@ -53,7 +53,7 @@ enum At {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Within {
+enum Container {
     /// In an object, at a key.
     Key,
     /// In an object, at the value of a key.
@@ -63,7 +63,7 @@ enum Within {
 
 impl Default for Scanner {
     fn default() -> Self {
-        Self { at: At::Value, within: Vec::new() }
+        Self { at: State::Value, within: Vec::new() }
     }
 }
 
@@ -75,7 +75,7 @@ impl Scanner {
     pub fn take(&mut self, byte: u8) -> Result<Scanned, Invalid> {
         let scanned = self.step(byte)?;
         if scanned != Scanned::More {
-            self.at = At::Value;
+            self.at = State::Value;
         }
         Ok(scanned)
     }
@@ -86,7 +86,7 @@ impl Scanner {
     /// The value is incomplete.
     pub fn end(&mut self) -> Result<Option<()>, Invalid> {
         if self.within.is_empty() {
-            if matches!(self.at, At::Value) {
+            if matches!(self.at, State::Value) {
                 return Ok(None);
             }
             if matches!(self.take(b' '), Ok(Scanned::Behind)) {
@@ -100,51 +100,51 @@ impl Scanner {
         let hex = byte.is_ascii_hexdigit();
         let digit = byte.is_ascii_digit();
         self.at = match self.at {
-            At::Value | At::ValueOrEnd | At::KeyOrEnd | At::Key | At::Behind if is_blank(byte) => {
-                let behind = matches!(self.at, At::Behind) && self.within.is_empty();
-                return Ok(if behind { Scanned::Behind } else { Scanned::More });
+            State::Value | State::ValueOrEnd | State::KeyOrEnd | State::Key | State::Behind if is_blank(byte) => {
+                let after_value = matches!(self.at, State::Behind) && self.within.is_empty();
+                return Ok(if after_value { Scanned::Behind } else { Scanned::More });
             }
-            At::ValueOrEnd if byte == b']' => return self.behind(byte),
-            At::Value | At::ValueOrEnd => return self.begin(byte),
-            At::KeyOrEnd if byte == b'}' => {
-                self.turn(Within::Pair);
-                return self.behind(byte);
+            State::ValueOrEnd if byte == b']' => return self.after_value(byte),
+            State::Value | State::ValueOrEnd => return self.begin(byte),
+            State::KeyOrEnd if byte == b'}' => {
+                self.turn(Container::Pair);
+                return self.after_value(byte);
             }
-            At::KeyOrEnd | At::Key if byte == b'"' => At::String,
-            At::KeyOrEnd | At::Key => return Err(invalid(byte, "looking for beginning of object key string")),
-            At::Behind => return self.behind(byte),
-            At::String if byte == b'"' => {
-                self.at = At::Behind;
+            State::KeyOrEnd | State::Key if byte == b'"' => State::String,
+            State::KeyOrEnd | State::Key => return Err(invalid(byte, "looking for beginning of object key string")),
+            State::Behind => return self.after_value(byte),
+            State::String if byte == b'"' => {
+                self.at = State::Behind;
                 return Ok(if self.within.is_empty() { Scanned::Last } else { Scanned::More });
             }
-            At::String if byte == b'\\' => At::Escape,
-            At::String if byte < b' ' => return Err(invalid(byte, "in string literal")),
-            At::String => At::String,
-            At::Escape if b"bfnrt\\/\"".contains(&byte) => At::String,
-            At::Escape if byte == b'u' => At::Hex(4),
-            At::Escape => return Err(invalid(byte, "in string escape code")),
-            At::Hex(1) if hex => At::String,
-            At::Hex(left) if hex => At::Hex(left - 1),
-            At::Hex(_) => return Err(invalid(byte, "in \\u hexadecimal character escape")),
-            At::Word(word, letters) => {
+            State::String if byte == b'\\' => State::Escape,
+            State::String if byte < b' ' => return Err(invalid(byte, "in string literal")),
+            State::String => State::String,
+            State::Escape if b"bfnrt\\/\"".contains(&byte) => State::String,
+            State::Escape if byte == b'u' => State::Hex(4),
+            State::Escape => return Err(invalid(byte, "in string escape code")),
+            State::Hex(1) if hex => State::String,
+            State::Hex(left) if hex => State::Hex(left - 1),
+            State::Hex(_) => return Err(invalid(byte, "in \\u hexadecimal character escape")),
+            State::Word(word, letters) => {
                 let expected = word.as_bytes()[letters];
                 if byte != expected {
                     let context = format!("in literal {word} (expecting '{}')", char::from(expected));
                     return Err(invalid(byte, &context));
                 }
-                if letters + 1 < word.len() { At::Word(word, letters + 1) } else { At::Behind }
+                if letters + 1 < word.len() { State::Word(word, letters + 1) } else { State::Behind }
             }
-            At::Minus if byte == b'0' => At::Zero,
-            At::Minus | At::Digits if digit => At::Digits,
-            At::Minus => return Err(invalid(byte, "in numeric literal")),
-            At::Zero | At::Digits if byte == b'.' => At::Point,
-            At::Zero | At::Digits | At::Fraction if matches!(byte, b'e' | b'E') => At::Exponent,
-            At::Point | At::Fraction if digit => At::Fraction,
-            At::Point => return Err(invalid(byte, "after decimal point in numeric literal")),
-            At::Exponent if matches!(byte, b'+' | b'-') => At::ExponentSign,
-            At::Exponent | At::ExponentSign | At::ExponentDigits if digit => At::ExponentDigits,
-            At::Exponent | At::ExponentSign => return Err(invalid(byte, "in exponent of numeric literal")),
-            At::Zero | At::Digits | At::Fraction | At::ExponentDigits => return self.behind(byte),
+            State::Minus if byte == b'0' => State::Zero,
+            State::Minus | State::Digits if digit => State::Digits,
+            State::Minus => return Err(invalid(byte, "in numeric literal")),
+            State::Zero | State::Digits if byte == b'.' => State::Point,
+            State::Zero | State::Digits | State::Fraction if matches!(byte, b'e' | b'E') => State::Exponent,
+            State::Point | State::Fraction if digit => State::Fraction,
+            State::Point => return Err(invalid(byte, "after decimal point in numeric literal")),
+            State::Exponent if matches!(byte, b'+' | b'-') => State::ExponentSign,
+            State::Exponent | State::ExponentSign | State::ExponentDigits if digit => State::ExponentDigits,
+            State::Exponent | State::ExponentSign => return Err(invalid(byte, "in exponent of numeric literal")),
+            State::Zero | State::Digits | State::Fraction | State::ExponentDigits => return self.after_value(byte),
         };
         Ok(Scanned::More)
     }
@@ -152,60 +152,60 @@ impl Scanner {
     fn begin(&mut self, byte: u8) -> Result<Scanned, Invalid> {
         self.at = match byte {
             b'{' => {
-                self.enter(Within::Key, byte)?;
-                At::KeyOrEnd
+                self.enter(Container::Key, byte)?;
+                State::KeyOrEnd
             }
             b'[' => {
-                self.enter(Within::Array, byte)?;
-                At::ValueOrEnd
+                self.enter(Container::Array, byte)?;
+                State::ValueOrEnd
             }
-            b'"' => At::String,
-            b'-' => At::Minus,
-            b'0' => At::Zero,
-            b'1'..=b'9' => At::Digits,
-            b't' => At::Word("true", 1),
-            b'f' => At::Word("false", 1),
-            b'n' => At::Word("null", 1),
+            b'"' => State::String,
+            b'-' => State::Minus,
+            b'0' => State::Zero,
+            b'1'..=b'9' => State::Digits,
+            b't' => State::Word("true", 1),
+            b'f' => State::Word("false", 1),
+            b'n' => State::Word("null", 1),
             _ => return Err(invalid(byte, "looking for beginning of value")),
         };
         Ok(Scanned::More)
     }
 
-    fn enter(&mut self, within: Within, byte: u8) -> Result<(), Invalid> {
+    fn enter(&mut self, within: Container, byte: u8) -> Result<(), Invalid> {
         self.within.push(within);
         if self.within.len() > MAX_NESTING { Err(invalid(byte, "exceeded max depth")) } else { Ok(()) }
     }
 
-    fn turn(&mut self, within: Within) {
+    fn turn(&mut self, within: Container) {
         if let Some(innermost) = self.within.last_mut() {
             *innermost = within;
         }
     }
 
     /// Processes a byte after a complete value or key.
-    fn behind(&mut self, byte: u8) -> Result<Scanned, Invalid> {
-        self.at = At::Behind;
+    fn after_value(&mut self, byte: u8) -> Result<Scanned, Invalid> {
+        self.at = State::Behind;
         let Some(within) = self.within.last() else { return Ok(Scanned::Behind) };
         match (within, byte) {
             _ if is_blank(byte) => {}
-            (Within::Key, b':') => {
-                self.turn(Within::Pair);
-                self.at = At::Value;
+            (Container::Key, b':') => {
+                self.turn(Container::Pair);
+                self.at = State::Value;
             }
-            (Within::Pair, b',') => {
-                self.turn(Within::Key);
-                self.at = At::Key;
+            (Container::Pair, b',') => {
+                self.turn(Container::Key);
+                self.at = State::Key;
             }
-            (Within::Array, b',') => self.at = At::Value,
-            (Within::Pair, b'}') | (Within::Array, b']') => {
+            (Container::Array, b',') => self.at = State::Value,
+            (Container::Pair, b'}') | (Container::Array, b']') => {
                 self.within.pop();
                 if self.within.is_empty() {
                     return Ok(Scanned::Last);
                 }
             }
-            (Within::Key, _) => return Err(invalid(byte, "after object key")),
-            (Within::Pair, _) => return Err(invalid(byte, "after object key:value pair")),
-            (Within::Array, _) => return Err(invalid(byte, "after array element")),
+            (Container::Key, _) => return Err(invalid(byte, "after object key")),
+            (Container::Pair, _) => return Err(invalid(byte, "after object key:value pair")),
+            (Container::Array, _) => return Err(invalid(byte, "after array element")),
         }
         Ok(Scanned::More)
     }

@@ -26,7 +26,7 @@ const BROKEN: Status = Status::new(Code::InvalidArgument, "unexpected EOF");
 pub enum RequestBody {
     /// The complete body, which most calls send at once.
     Whole(BytesMut),
-    Coming(Arc<Inbox>),
+    Streaming(Arc<Inbox>),
     /// A body over HTTP/1.
     Http1(Incoming),
     /// Another format, such as JSON, converted to gRPC messages.
@@ -54,7 +54,7 @@ impl RequestBody {
         match self {
             Self::Whole(bytes) if bytes.is_empty() => Poll::Ready(Ok(None)),
             Self::Whole(bytes) => Poll::Ready(Ok(Some(std::mem::take(bytes)))),
-            Self::Coming(inbox) => inbox.poll_take(cx).map(Ok),
+            Self::Streaming(inbox) => inbox.poll_take(cx).map(Ok),
             Self::Http1(incoming) => loop {
                 let frame = std::task::ready!(Pin::new(&mut *incoming).poll_frame(cx));
                 let Some(frame) = frame else { return Poll::Ready(Ok(None)) };
@@ -93,7 +93,7 @@ impl RequestBody {
     pub fn is_over(&self) -> bool {
         match self {
             Self::Whole(bytes) => bytes.is_empty(),
-            Self::Coming(inbox) => inbox.is_over(),
+            Self::Streaming(inbox) => inbox.is_over(),
             Self::Http1(incoming) => incoming.is_end_stream(),
             Self::Converted(_) | Self::Answers(_) => false,
         }
@@ -103,10 +103,10 @@ impl RequestBody {
 /// The unread part of a request body. Its size is limited by the peer's flow-control window, which is extended as the
 /// reader takes bytes.
 #[derive(Default)]
-pub struct Inbox(Mutex<Coming>);
+pub struct Inbox(Mutex<InboxState>);
 
 #[derive(Default)]
-struct Coming {
+struct InboxState {
     bytes: BytesMut,
     ended: bool,
     /// Bytes that the reader has taken and the connection does not yet know about.
@@ -350,7 +350,7 @@ mod tests {
     #[test]
     fn what_comes_is_read_once_counted_and_ended() {
         let inbox = Arc::new(Inbox::default());
-        let mut body = RequestBody::Coming(inbox.clone());
+        let mut body = RequestBody::Streaming(inbox.clone());
         let mut cx = Context::from_waker(Waker::noop());
         assert!(body.poll_data(&mut cx).is_pending());
         inbox.put(BytesMut::from("ab"), false);

@@ -4,7 +4,7 @@
 //!
 //! Counted are messages being received or served, what long reads have gathered, and responses until the connection has
 //! taken them. While requests are being refused, clients that have not read their responses for a while lose their
-//! connections ([`Budget::pressed`]). Small messages are not counted: their number is bounded, and counting costs time.
+//! connections ([`Budget::under_pressure`]). Small messages are not counted: their number is bounded, and counting costs time.
 //! Watches have their own limits (`dolmen_watch`); when half of that is used, the same clients are disconnected.
 
 use std::sync::Arc;
@@ -37,8 +37,8 @@ pub struct Budget {
     used: AtomicU64,
     refused: AtomicU64,
     /// Notified when something is refused, here or by the limit for watches.
-    pressed: Notify,
-    last_pressed: Mutex<Option<Instant>>,
+    under_pressure: Notify,
+    last_pressure: Mutex<Option<Instant>>,
 }
 
 /// A share of the budget, released when dropped.
@@ -55,8 +55,8 @@ impl Budget {
             limit,
             used: AtomicU64::new(0),
             refused: AtomicU64::new(0),
-            pressed: Notify::new(),
-            last_pressed: Mutex::default(),
+            under_pressure: Notify::new(),
+            last_pressure: Mutex::default(),
         })
     }
 
@@ -76,21 +76,21 @@ impl Budget {
     }
 
     /// Returns at the next refusal: connections that hold much and make no progress should then be closed.
-    pub async fn pressed(&self) {
-        self.pressed.notified().await;
+    pub async fn under_pressure(&self) {
+        self.under_pressure.notified().await;
     }
 
     fn refuse(&self) {
         self.refused.fetch_add(1, Ordering::Relaxed);
-        self.press();
+        self.signal_pressure();
     }
 
-    /// Makes [`Budget::pressed`] return, at most once a second.
-    pub fn press(&self) {
-        let mut last = self.last_pressed.lock();
+    /// Makes [`Budget::under_pressure`] return, at most once a second.
+    pub fn signal_pressure(&self) {
+        let mut last = self.last_pressure.lock();
         if last.is_none_or(|last| last.elapsed() >= Duration::from_secs(1)) {
             *last = Some(Instant::now());
-            self.pressed.notify_waiters();
+            self.under_pressure.notify_waiters();
         }
     }
 

@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// Number of unread bytes at which reading ahead pauses. The end of the input is then seen only once they are read.
 const MAX_AHEAD: usize = 64 * 1024;
 /// Buffer space for a read, in bytes.
-const READ: usize = 1024;
+const READ_SIZE: usize = 1024;
 
 /// A connection that can be read ahead of its reader, to find the end of its input.
 pub(crate) struct ReadAhead<S>(Arc<Mutex<Shared<S>>>);
@@ -42,7 +42,7 @@ impl<S: AsyncRead + Unpin> ReadAhead<S> {
 
 impl<S: AsyncRead + Unpin> Shared<S> {
     fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let mut space = [0; READ];
+        let mut space = [0; READ_SIZE];
         while self.end.is_none() {
             if self.ahead.len() >= MAX_AHEAD {
                 return Poll::Pending;

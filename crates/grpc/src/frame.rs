@@ -24,7 +24,7 @@ use crate::status::Status;
 pub const PREFIX: usize = 5;
 
 /// Request fields about the transport, which calls do not look at.
-const OF_TRANSPORT: &[&str] = &["content-type", "te", "user-agent", "grpc-accept-encoding", "accept-encoding"];
+const TRANSPORT_HEADERS: &[&str] = &["content-type", "te", "user-agent", "grpc-accept-encoding", "accept-encoding"];
 
 // Parsed once, because they are looked up in each call.
 static GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
@@ -191,7 +191,7 @@ pub fn trailers(status: Option<&Status>) -> Trailers {
 pub fn headers(head: &Head) -> HeaderMap {
     let mut headers = HeaderMap::new();
     for (name, value) in head.iter() {
-        if name.starts_with(b":") || OF_TRANSPORT.iter().any(|known| known.as_bytes() == name) {
+        if name.starts_with(b":") || TRANSPORT_HEADERS.iter().any(|known| known.as_bytes() == name) {
             continue;
         }
         if let (Ok(name), Ok(value)) = (HeaderName::from_bytes(name), HeaderValue::from_bytes(value)) {
@@ -329,8 +329,12 @@ mod tests {
         let bytes = b"\0\0\0\0\x01a\0\0\0\0\x02bc";
         for cut in 0..bytes.len() {
             let inbox = Arc::new(Inbox::default());
-            let mut reader =
-                MessageReader::new(RequestBody::Coming(inbox.clone()), Encoding::Identity, 10, Budget::new(0).hold());
+            let mut reader = MessageReader::new(
+                RequestBody::Streaming(inbox.clone()),
+                Encoding::Identity,
+                10,
+                Budget::new(0).hold(),
+            );
             inbox.put(BytesMut::from(&bytes[..cut]), false);
             let mut seen = Vec::new();
             while let Poll::Ready(message) = poll(reader.next()) {
@@ -348,8 +352,12 @@ mod tests {
     #[test]
     fn an_announced_message_takes_the_room_of_what_has_come() {
         let inbox = Arc::new(Inbox::default());
-        let mut reader =
-            MessageReader::new(RequestBody::Coming(inbox.clone()), Encoding::Identity, 2 << 20, Budget::new(0).hold());
+        let mut reader = MessageReader::new(
+            RequestBody::Streaming(inbox.clone()),
+            Encoding::Identity,
+            2 << 20,
+            Budget::new(0).hold(),
+        );
         inbox.put(BytesMut::from(&[0, 0, 0x20, 0, 0][..]), false);
         assert!(poll(reader.next()).is_pending());
         inbox.put(BytesMut::from(&[7; 100][..]), false);

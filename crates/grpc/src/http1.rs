@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dolmen_net::Seat;
+use dolmen_net::Permit;
 use http::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -25,8 +25,13 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(300);
 const LINGER: Duration = Duration::from_secs(3);
 
 /// Serves pages over HTTP/1 until the client leaves, or is asked to leave and the open request is finished.
-pub(crate) async fn serve<S, H: Service>(handler: Arc<H>, stream: S, mode: Mode, state: Arc<H::Connection>, seat: &Seat)
-where
+pub(crate) async fn serve<S, H: Service>(
+    handler: Arc<H>,
+    stream: S,
+    mode: Mode,
+    state: Arc<H::Connection>,
+    permit: &Permit,
+) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let mut stopping = handler.stopping().clone();
@@ -36,7 +41,7 @@ where
     // Completes when the client has read nothing for a long time and others need the memory.
     let stalled = async {
         loop {
-            budget.pressed().await;
+            budget.under_pressure().await;
             if stall.exceeds(timeout) {
                 return;
             }
@@ -56,7 +61,7 @@ where
     let websocket = Arc::new(Mutex::new(None));
     let begun = websocket.clone();
     let service = service_fn(move |request: Request<Incoming>| {
-        let (handler, state, begun, open) = (handler.clone(), state.clone(), begun.clone(), seat.open());
+        let (handler, state, begun, open) = (handler.clone(), state.clone(), begun.clone(), permit.open());
         async move {
             let response = handler.page(state, mode, request.map(RequestBody::Http1)).await;
             let response = response.map(|body| match body {
@@ -78,7 +83,7 @@ where
     let must_close = tokio::select! {
         biased;
         _ = stopping.wait_for(|stopping| *stopping) => true,
-        () = seat.asked_to_leave() => true,
+        () = permit.asked_to_leave() => true,
         _ended = connection.as_mut() => false,
         () = abandoned.as_mut() => return,
     };
@@ -86,14 +91,14 @@ where
         connection.as_mut().graceful_shutdown();
         tokio::select! {
             biased;
-            () = seat.overstayed() => {}
+            () = permit.close_grace_elapsed() => {}
             _ended = connection => {}
             () = abandoned.as_mut() => return,
         }
     }
     let websocket = websocket.lock().take();
     if let Some(websocket) = websocket {
-        let _open = seat.open();
+        let _open = permit.open();
         tokio::select! {
             biased;
             () = websocket.run() => {}

@@ -11,7 +11,7 @@
 //! # Bounds
 //!
 //! * While there is unsent output nothing is read: a client that does not read cannot send more requests.
-//! * A stream's function is not polled while [`AHEAD`] bytes of it wait to be sent.
+//! * A stream's function is not polled while [`MAX_UNSENT`] bytes of it wait to be sent.
 //! * Only some large requests are received at a time: see [`crate::large_requests`].
 //! * After a [`TIME_SLICE`], the other connections of the thread get their turn.
 //! * A call is dropped with its stream, whichever side ended it.
@@ -29,7 +29,7 @@ use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use dolmen_http2::{Error, Event, Head, Limits, Output, ProtocolError, SEND_AT_ONCE, Session, StreamId};
-use dolmen_net::{OpenStream, Seat};
+use dolmen_net::{OpenStream, Permit};
 use http::header::CONTENT_LENGTH;
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
@@ -51,9 +51,9 @@ const MAX_HEADER_BYTES: u32 = 64 * 1024;
 /// The flow-control window of the connection, in bytes.
 const CONNECTION_WINDOW: u32 = 4 << 20;
 /// Number of unsent bytes at which a stream is paused.
-const AHEAD: usize = 32 * 1024;
+const MAX_UNSENT: usize = 32 * 1024;
 /// Bytes read before the resulting calls are polled and their responses written.
-const READ: usize = 64 * 1024;
+const READ_SIZE: usize = 64 * 1024;
 /// Maximum number of buffers in one write.
 const SLICES: usize = 16;
 /// How long a connection may work before the others get their turn.
@@ -63,13 +63,13 @@ const KEEPALIVE: (Duration, Duration) = (Duration::from_secs(2 * 3600), Duration
 /// Time limit for closing a connection, and for receiving the rest of a request that has been answered.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Number of bytes that are still received and discarded then.
-const UNREAD: u64 = 1 << 20;
+const MAX_DISCARDED: u64 = 1 << 20;
 /// The headers of every gRPC response.
 const GRPC: &[(&str, &str)] = &[("content-type", "application/grpc")];
 
 thread_local! {
     // Shared by all connections of a thread, so that idle ones hold no buffers.
-    static INPUT: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ].into());
+    static INPUT: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_SIZE].into());
     static OUTPUT: RefCell<Output> = RefCell::default();
 }
 
@@ -83,18 +83,18 @@ pub(crate) struct Handler<H: Service> {
 }
 
 /// Serves a connection until the client closes it, or is asked to leave and the open calls are finished.
-pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin, H: Service>(io: S, handler: Handler<H>, seat: &Seat) {
+pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin, H: Service>(io: S, handler: Handler<H>, permit: &Permit) {
     let mut stopping = handler.service.stopping().clone();
     let budget = handler.service.budget().clone();
-    let mut connection = Connection::new(io, handler, seat);
+    let mut connection = Connection::new(io, handler, permit);
     // Whether the client is asked to leave, and whether that is because another connection needs its place.
-    let (must_close, crowded) = loop {
+    let (must_close, evicted) = loop {
         tokio::select! {
             biased;
             () = &mut connection => break (false, false),
             _ = poll_on_wake(stopping.wait_for(|stopping| *stopping)) => break (true, false),
-            () = poll_on_wake(seat.asked_to_leave()) => break (true, true),
-            () = poll_on_wake(budget.pressed()) => if connection.is_stalled() { return },
+            () = poll_on_wake(permit.asked_to_leave()) => break (true, true),
+            () = poll_on_wake(budget.under_pressure()) => if connection.is_stalled() { return },
         }
     };
     if must_close {
@@ -102,11 +102,11 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin, H: Service>(io: S, 
         tokio::select! {
             () = &mut connection => {}
             // The client did not react to the announcement.
-            () = seat.overstayed() => {}
+            () = permit.close_grace_elapsed() => {}
         }
     }
     // Open calls are dropped first.
-    let _gone = tokio::time::timeout(CLOSE_TIMEOUT, close(connection.into_io(), !crowded)).await;
+    let _gone = tokio::time::timeout(CLOSE_TIMEOUT, close(connection.into_io(), !evicted)).await;
 }
 
 /// Closes a connection. If `linger`, incoming data is read for a while: closing a connection with unread data resets
@@ -114,7 +114,7 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin, H: Service>(io: S, 
 async fn close<S: AsyncRead + AsyncWrite + Unpin>(mut io: S, linger: bool) -> std::io::Result<()> {
     io.shutdown().await?;
     if linger {
-        tokio::io::copy(&mut io.take(UNREAD), &mut tokio::io::sink()).await?;
+        tokio::io::copy(&mut io.take(MAX_DISCARDED), &mut tokio::io::sink()).await?;
     }
     Ok(())
 }
@@ -183,9 +183,9 @@ impl Wake for CallWaker {
 struct Keepalive {
     interval: Duration,
     timeout: Duration,
-    heard: Instant,
+    last_received: Instant,
     /// A ping is unanswered.
-    asked: bool,
+    ping_pending: bool,
     timer: Pin<Box<Sleep>>,
 }
 
@@ -195,12 +195,18 @@ impl Keepalive {
             (Duration::ZERO, _) | (_, Duration::ZERO) => KEEPALIVE,
             set => set,
         };
-        Self { interval, timeout, heard: Instant::now(), asked: false, timer: Box::pin(tokio::time::sleep(interval)) }
+        Self {
+            interval,
+            timeout,
+            last_received: Instant::now(),
+            ping_pending: false,
+            timer: Box::pin(tokio::time::sleep(interval)),
+        }
     }
 
-    fn hear(&mut self) {
-        self.heard = Instant::now();
-        self.asked = false;
+    fn record_activity(&mut self) {
+        self.last_received = Instant::now();
+        self.ping_pending = false;
     }
 
     /// Returns whether to send a ping now.
@@ -211,13 +217,13 @@ impl Keepalive {
         let mut ask = false;
         while self.timer.as_mut().poll(cx).is_ready() {
             let now = Instant::now();
-            let silent_until = self.heard + self.interval;
+            let silent_until = self.last_received + self.interval;
             let next = if silent_until > now {
                 silent_until
-            } else if self.asked {
+            } else if self.ping_pending {
                 return Err(Over);
             } else {
-                (self.asked, ask) = (true, true);
+                (self.ping_pending, ask) = (true, true);
                 now + self.timeout
             };
             self.timer.as_mut().reset(next);
@@ -231,7 +237,7 @@ struct Over;
 
 struct Connection<'a, S, H: Service> {
     io: S,
-    seat: &'a Seat,
+    permit: &'a Permit,
     handler: Handler<H>,
     session: Session,
     calls: Slab<Call>,
@@ -264,11 +270,11 @@ enum Stopping {
     Announced,
     /// A ping was sent after the announcement. Its response proves that the client knows, and that all its earlier
     /// requests have arrived.
-    Asked,
+    PingSent,
 }
 
 impl<'a, S: AsyncRead + AsyncWrite + Unpin, H: Service> Connection<'a, S, H> {
-    fn new(io: S, handler: Handler<H>, seat: &'a Seat) -> Self {
+    fn new(io: S, handler: Handler<H>, permit: &'a Permit) -> Self {
         let config = handler.service.settings();
         let session = Session::new(Limits {
             streams: config.max_concurrent_streams,
@@ -279,7 +285,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin, H: Service> Connection<'a, S, H> {
         let keepalive = Keepalive::new(config);
         Self {
             io,
-            seat,
+            permit,
             handler,
             session,
             calls: Slab::new(),
@@ -324,11 +330,11 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin, H: Service> Connection<'a, S, H> {
         }
     }
 
-    /// Reads up to about [`READ`] bytes; returns whether there may be more.
+    /// Reads up to about [`READ_SIZE`] bytes; returns whether there may be more.
     fn read(&mut self, cx: &mut Context<'_>) -> Result<bool, Over> {
         INPUT.with_borrow_mut(|input| {
             let mut taken = 0;
-            while taken < READ {
+            while taken < READ_SIZE {
                 if self.unsent.has_remaining() {
                     return Ok(false);
                 }
@@ -343,7 +349,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin, H: Service> Connection<'a, S, H> {
                         return Err(Over);
                     }
                 }
-                self.keepalive.hear();
+                self.keepalive.record_activity();
                 taken += buf.filled().len();
                 let received = self.session.receive(buf.filled());
                 received.map_err(|error| self.close(error, cx))?;
@@ -360,7 +366,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin, H: Service> Connection<'a, S, H> {
             match event {
                 Event::Request(stream) => self.begin(stream),
                 Event::Data(slot) => self.forward_body(slot),
-                Event::Room(slot) => {
+                Event::Drained(slot) => {
                     if let Some(Call { work: Work::Streaming { paused, .. }, .. }) = self.calls.get_mut(slot)
                         && std::mem::take(paused)
                     {
@@ -375,7 +381,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin, H: Service> Connection<'a, S, H> {
                         self.turn.push_back(slot);
                     }
                 }
-                Event::Pong if self.stopping == Stopping::Asked => self.session.shut_down(),
+                Event::Pong if self.stopping == Stopping::PingSent => self.session.shut_down(),
                 Event::Pong => {}
             }
         }
@@ -389,12 +395,13 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin, H: Service> Connection<'a, S, H> {
             Some(bytes) => (RequestBody::Whole(bytes), None),
             None => {
                 let inbox = Arc::new(Inbox::default());
-                (RequestBody::Coming(inbox.clone()), Some(inbox))
+                (RequestBody::Streaming(inbox.clone()), Some(inbox))
             }
         };
         let is_coming = inbox.is_some();
         let work = answer(&self.handler, head, body);
-        let slot = self.calls.insert(Call { stream, inbox, window: Window::Initial(0), work, _open: self.seat.open() });
+        let slot =
+            self.calls.insert(Call { stream, inbox, window: Window::Initial(0), work, _open: self.permit.open() });
         self.session.accept(stream, slot);
         if slot == self.wakers.len() {
             let waker = CallWaker { slot, is_woken: AtomicBool::new(false), woken: self.woken.clone() };
@@ -507,7 +514,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin, H: Service> Connection<'a, S, H> {
         } else {
             protocol_log::log(self.handler.remote, &ProtocolError::Connection(error.to_string()));
         }
-        self.unsent.copy(&error.farewell());
+        self.unsent.copy(&error.goaway_frame());
         if let Ok(true) = self.write_unsent(cx) {
             let _unsent = Pin::new(&mut self.io).poll_flush(cx);
         }
@@ -542,7 +549,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin, H: Service> Connection<'a, S, H> {
                 return Err(Over);
             }
             if self.stopping == Stopping::Announced && !self.unsent.has_remaining() {
-                self.stopping = Stopping::Asked;
+                self.stopping = Stopping::PingSent;
                 self.session.ping();
                 continue;
             }
@@ -584,7 +591,7 @@ fn poll_call(session: &mut Session, large: &mut LargeRequests, call: &mut Call, 
     if let Work::Streaming { body, paused, is_grpc } = &mut call.work {
         while !*paused {
             match body.poll_next(cx) {
-                Poll::Ready(Next::Piece(piece)) => *paused = session.push(call.stream, piece) >= AHEAD,
+                Poll::Ready(Next::Piece(piece)) => *paused = session.push(call.stream, piece) >= MAX_UNSENT,
                 Poll::Ready(Next::End(status)) => {
                     let trailers = if *is_grpc { frame::trailers(status.as_ref()) } else { [None, None] };
                     session.finish(call.stream, trailers);
@@ -651,27 +658,27 @@ fn answer<H: Service>(handler: &Handler<H>, head: Head, body: RequestBody) -> Wo
     }
     Work::Answering(Box::pin(async move {
         let Some(parts) = parts(&head) else { return crate::page::error(StatusCode::BAD_REQUEST, "400 Bad Request") };
-        page_behind_request(service, connection, mode, Request::from_parts(parts, body)).await
+        page_after_body(service, connection, mode, Request::from_parts(parts, body)).await
     }))
 }
 
 /// Answers a request for a page after the announced body has arrived, even if it is not needed: curl treats a response
 /// that overtakes its request as a broken stream.
-async fn page_behind_request<H: Service>(
+async fn page_after_body<H: Service>(
     service: Arc<H>,
     connection: Arc<H::Connection>,
     mode: Mode,
     request: Request<RequestBody>,
 ) -> Response<Body> {
     let unread = match request.body() {
-        RequestBody::Coming(inbox) if request.headers().contains_key(CONTENT_LENGTH) => Some(inbox.clone()),
+        RequestBody::Streaming(inbox) if request.headers().contains_key(CONTENT_LENGTH) => Some(inbox.clone()),
         _ => None,
     };
     let response = service.page(connection, mode, request).await;
     if let Some(inbox) = unread
         && matches!(response.body(), Body::Plain(_) | Body::Empty)
     {
-        let (mut rest, mut left) = (RequestBody::Coming(inbox), UNREAD);
+        let (mut rest, mut left) = (RequestBody::Streaming(inbox), MAX_DISCARDED);
         let end = async {
             while let Ok(Some(piece)) = poll_fn(|cx| rest.poll_data(cx)).await
                 && left > piece.len() as u64

@@ -17,7 +17,7 @@ pub(crate) const INITIAL_WINDOW: u32 = 64 << 10;
 /// The window of a request that has its turn.
 const WIDE_WINDOW: u32 = 1 << 20;
 /// Number of unanswered requests with a wide window.
-const AT_ONCE: usize = 32;
+const MAX_CONCURRENT: usize = 32;
 /// If no place is released for so long, all are: their requests may wait for one that has none, as a `Campaign` can.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -89,7 +89,7 @@ impl LargeRequests {
     }
 
     fn admit(&mut self, session: &mut Session) {
-        while self.admitted.len() < AT_ONCE
+        while self.admitted.len() < MAX_CONCURRENT
             && let Some(stream) = self.waiting.pop_first()
         {
             self.admitted.insert(stream);

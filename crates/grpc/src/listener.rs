@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dolmen_net::{Accepted, Bound, HANDSHAKE_TIMEOUT, NOT_TLS, Rewind, Room, Seat, ServerTls};
+use dolmen_net::{Accepted, Bound, HANDSHAKE_TIMEOUT, NOT_TLS, Permit, Rewind, Room, ServerTls};
 use dolmen_tls::Certificate;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{mpsc, watch};
@@ -33,7 +33,7 @@ pub struct Listener {
 }
 
 /// Shared by all connections of a listener.
-struct Served {
+struct ListenerSettings {
     mode: Mode,
     plain: bool,
     tls: Option<ServerTls>,
@@ -47,8 +47,8 @@ pub struct Arrival {
     accepted: Accepted,
     /// Bytes that have already been read from it.
     ahead: Vec<u8>,
-    served: Arc<Served>,
-    seat: Seat,
+    served: Arc<ListenerSettings>,
+    permit: Permit,
 }
 
 /// Serves connections until the server stops, then waits for them to end. Plain HTTP/1 that carries no calls is passed to
@@ -82,15 +82,15 @@ pub async fn accept(
     mut next: usize,
     mut stopping: watch::Receiver<bool>,
 ) {
-    let served = Arc::new(Served { mode: listener.mode, plain: listener.plain, tls: listener.tls });
+    let served = Arc::new(ListenerSettings { mode: listener.mode, plain: listener.plain, tls: listener.tls });
     // A socket that cannot be polled accepts nothing; its clients are refused when it closes.
     let Ok(socket) = dolmen_net::Listener::new(listener.socket) else { return };
     loop {
-        let (accepted, seat) = tokio::select! {
+        let (accepted, permit) = tokio::select! {
             accepted = socket.accept(&listener.room) => accepted,
             _ = stopping.wait_for(|stopping| *stopping) => return,
         };
-        let arrival = Arrival { accepted, ahead: Vec::new(), served: served.clone(), seat };
+        let arrival = Arrival { accepted, ahead: Vec::new(), served: served.clone(), permit };
         if runtimes[next % runtimes.len()].send(arrival).is_err() {
             return;
         }
@@ -100,7 +100,7 @@ pub async fn accept(
 
 /// Serves one connection to its end. Errors are not reported, because they are the client's.
 async fn connection<H: Service>(service: Arc<H>, arrival: Arrival, probes: Option<ArrivalSender>) {
-    let Arrival { accepted, ahead, served, seat } = arrival;
+    let Arrival { accepted, ahead, served, permit } = arrival;
     if ahead.is_empty() {
         service.opened();
     }
@@ -117,14 +117,14 @@ async fn connection<H: Service>(service: Arc<H>, arrival: Arrival, probes: Optio
     let established = tokio::select! {
         established = established => established,
         _ = stopping.wait_for(|stopping| *stopping) => Err(io::ErrorKind::Interrupted.into()),
-        () = seat.asked_to_leave() => Err(io::ErrorKind::Interrupted.into()),
+        () = permit.asked_to_leave() => Err(io::ErrorKind::Interrupted.into()),
     };
     if let Ok((stream, protocol)) = established {
         match (protocol, &served.tls) {
             (Protocol::Tls, Some(tls)) => {
                 // Probes and scrapers would otherwise choose HTTP/2.
-                let http1_alone = refuses_http2(service.admission().as_ref()).then(|| tls.with_http1_alone());
-                if let Some(stream) = http1_alone.as_ref().unwrap_or(tls).accept(stream, peer).await {
+                let http1_only = refuses_http2(service.admission().as_ref()).then(|| tls.with_http1_only());
+                if let Some(stream) = http1_only.as_ref().unwrap_or(tls).accept(stream, peer).await {
                     let session = stream.get_ref().1;
                     let is_h2 = session.alpn_protocol() == Some(b"h2");
                     let certificate = session.peer_certificates().and_then(|chain| Certificate::parse(chain.first()?));
@@ -134,10 +134,10 @@ async fn connection<H: Service>(service: Arc<H>, arrival: Arrival, probes: Optio
                     let protocol = async { if is_h2 { Ok(Protocol::Http2) } else { sniff(&mut stream).await } };
                     let protocol = tokio::select! {
                         protocol = protocol => protocol.ok(),
-                        () = seat.asked_to_leave() => None,
+                        () = permit.asked_to_leave() => None,
                     };
                     if let Some(protocol) = protocol {
-                        http(service.clone(), stream, protocol, served.mode, client, &seat).await;
+                        http(service.clone(), stream, protocol, served.mode, client, &permit).await;
                     }
                 }
             }
@@ -145,13 +145,20 @@ async fn connection<H: Service>(service: Arc<H>, arrival: Arrival, probes: Optio
                 let (socket, ahead) = stream.into_parts();
                 if let (Some(probes), Ok(accepted)) = (probes, socket.leave(peer)) {
                     // That runtime counts the end of the connection; it is only gone when the server stops.
-                    let _stopped = probes.send(Arrival { accepted, ahead, served, seat });
+                    let _stopped = probes.send(Arrival { accepted, ahead, served, permit });
                     return;
                 }
             }
             (Protocol::Http2 | Protocol::Http1, _) if served.plain => {
-                http(service.clone(), stream, protocol, served.mode, Peer { address: peer, ..Peer::default() }, &seat)
-                    .await;
+                http(
+                    service.clone(),
+                    stream,
+                    protocol,
+                    served.mode,
+                    Peer { address: peer, ..Peer::default() },
+                    &permit,
+                )
+                .await;
             }
             // Plain on a TLS listener or the reverse.
             (_, Some(tls)) => tls.reject(peer, NOT_TLS),
@@ -161,7 +168,7 @@ async fn connection<H: Service>(service: Arc<H>, arrival: Arrival, probes: Optio
     service.closed();
 }
 
-async fn http<S, H: Service>(service: Arc<H>, stream: S, protocol: Protocol, mode: Mode, client: Peer, seat: &Seat)
+async fn http<S, H: Service>(service: Arc<H>, stream: S, protocol: Protocol, mode: Mode, client: Peer, permit: &Permit)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -172,11 +179,11 @@ where
     let (remote, connection) = (client.address, Arc::new(service.connect(client)));
     tokio::select! {
         biased;
-        () = poll_on_wake(close_on_update(admission, seat)) => {}
+        () = poll_on_wake(close_on_update(admission, permit)) => {}
         () = async {
             match protocol {
-                Protocol::Http2 => http2::serve(stream, http2::Handler { service, connection, mode, remote }, seat).await,
-                Protocol::Http1 if mode != Mode::Grpc => http1::serve(service, stream, mode, connection, seat).await,
+                Protocol::Http2 => http2::serve(stream, http2::Handler { service, connection, mode, remote }, permit).await,
+                Protocol::Http1 if mode != Mode::Grpc => http1::serve(service, stream, mode, connection, permit).await,
                 // TLS inside TLS, or HTTP/1 on a gRPC-only listener.
                 Protocol::Http1 | Protocol::Tls => {}
             }
@@ -189,11 +196,11 @@ fn refuses_http2(admission: Option<&watch::Receiver<Admission>>) -> bool {
 }
 
 /// Asks a connection to close after an update of the admission, and returns when its time is up.
-async fn close_on_update(admission: Option<watch::Receiver<Admission>>, seat: &Seat) {
+async fn close_on_update(admission: Option<watch::Receiver<Admission>>, permit: &Permit) {
     if let Some(mut admission) = admission
         && admission.changed().await.is_ok()
     {
-        seat.ask_to_leave();
+        permit.request_close();
         return tokio::time::sleep(CLOSE_TIMEOUT).await;
     }
     std::future::pending().await

@@ -46,7 +46,7 @@ pub async fn sniff<S: AsyncRead + Unpin>(stream: &mut Rewind<S>) -> io::Result<P
             if let Some(protocol) = recognize(stream.beginning()) {
                 return Ok(protocol);
             }
-            stream.look(PREFACE.len()).await?;
+            stream.peek_more(PREFACE.len()).await?;
         }
     };
     tokio::time::timeout(SNIFF_TIMEOUT, sniffing).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?

@@ -31,9 +31,9 @@ use crate::page;
 /// The protocol's constant for computing the accept key.
 const GUID: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// Number of bytes of requests waiting for the call at which reading pauses.
-const AHEAD: usize = 64 * 1024;
+const MAX_BUFFERED: usize = 64 * 1024;
 /// Buffer space for a read, in bytes.
-const READ: usize = 4 * 1024;
+const READ_SIZE: usize = 4 * 1024;
 
 /// Whether a request asks for a WebSocket.
 pub fn is_wanted(headers: &HeaderMap) -> bool {
@@ -73,7 +73,7 @@ where
         request.headers.insert(AUTHORIZATION, token);
     }
     let inbox = Arc::new(Inbox::default());
-    let body = RequestBody::Coming(inbox.clone());
+    let body = RequestBody::Streaming(inbox.clone());
     let served = serve(request, body);
     let answer = StreamBody::new(move |emitter| async move {
         let mut answer = served.await.into_body();
@@ -125,15 +125,19 @@ impl WebSocket {
         let mut bytes = Pipe::default();
         let (mut waiting, mut open) = (0usize, true);
         while open {
-            let is_paused = waiting >= AHEAD;
+            let is_paused = waiting >= MAX_BUFFERED;
             // `None`: the call has taken requests without answering them, so reading can resume.
             let progress = std::future::poll_fn(|cx| {
                 let next = answer.poll_next(cx);
                 waiting = waiting.saturating_sub(inbox.taken());
-                if next.is_pending() && is_paused && waiting < AHEAD { Poll::Ready(None) } else { next.map(Some) }
+                if next.is_pending() && is_paused && waiting < MAX_BUFFERED {
+                    Poll::Ready(None)
+                } else {
+                    next.map(Some)
+                }
             });
             // With an empty buffer, reads would be 64 bytes at a time.
-            bytes.read.reserve(READ);
+            bytes.read.reserve(READ_SIZE);
             tokio::select! {
                 next = progress => open = match next {
                     None => true,

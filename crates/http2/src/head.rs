@@ -12,7 +12,7 @@ pub struct Head {
 }
 
 /// Initial capacity, enough for most requests.
-const USUAL: usize = 320;
+const INITIAL_CAPACITY: usize = 320;
 /// Bytes that HTTP/2 counts for a field in addition to its name and value.
 const FIELD_OVERHEAD: usize = 32;
 
@@ -24,7 +24,7 @@ impl Head {
             return;
         }
         if self.bytes.capacity() == 0 {
-            self.bytes.reserve(USUAL);
+            self.bytes.reserve(INITIAL_CAPACITY);
         }
         for len in [name.len(), value.len()] {
             // Within the limit, which fits 32 bits.

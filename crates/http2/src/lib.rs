@@ -5,7 +5,7 @@
 //! Request headers are checked in `validate`; a malformed request ends only its own stream.
 //!
 //! ```text
-//! receive(bytes) ──> events: Request, Data, Room, Closed, Pong
+//! receive(bytes) ──> events: Request, Data, Drained, Closed, Pong
 //! answer, respond, push, finish, consume, ping, shut_down ──> send(&mut out)
 //! ```
 //!

@@ -31,7 +31,7 @@ fn layout(size: usize) -> Option<Layout> {
 ///
 /// # Safety
 /// `block` is null, or was allocated by [`layout`] of `size`.
-unsafe fn label(block: *mut u8, size: usize) -> *mut c_void {
+unsafe fn write_header(block: *mut u8, size: usize) -> *mut c_void {
     if block.is_null() {
         return null_mut();
     }
@@ -45,9 +45,9 @@ unsafe fn label(block: *mut u8, size: usize) -> *mut c_void {
 /// The block and layout that belong to a pointer given to C.
 ///
 /// # Safety
-/// `ptr` was returned by [`label`] and has not been freed.
+/// `ptr` was returned by [`write_header`] and has not been freed.
 unsafe fn block(ptr: *mut c_void) -> (*mut u8, Layout) {
-    // SAFETY: `label` stored the size there, and it had a valid layout.
+    // SAFETY: `write_header` stored the size there, and it had a valid layout.
     unsafe {
         let block = ptr.cast::<u8>().sub(HEADER);
         let size = block.cast::<usize>().read();
@@ -58,14 +58,14 @@ unsafe fn block(ptr: *mut c_void) -> (*mut u8, Layout) {
 unsafe extern "C" fn c_malloc(size: usize, _: *mut c_void) -> *mut c_void {
     let Some(layout) = layout(size) else { return null_mut() };
     // SAFETY: a layout is never empty, because it includes a header.
-    unsafe { label(alloc(layout), size) }
+    unsafe { write_header(alloc(layout), size) }
 }
 
 unsafe extern "C" fn c_calloc(count: usize, each: usize, _: *mut c_void) -> *mut c_void {
     let Some(size) = count.checked_mul(each) else { return null_mut() };
     let Some(layout) = layout(size) else { return null_mut() };
     // SAFETY: as above.
-    unsafe { label(alloc_zeroed(layout), size) }
+    unsafe { write_header(alloc_zeroed(layout), size) }
 }
 
 unsafe extern "C" fn c_free(ptr: *mut c_void, _: *mut c_void) {
@@ -88,7 +88,7 @@ unsafe extern "C" fn c_realloc(ptr: *mut c_void, size: usize, user: *mut c_void)
     // SAFETY: nghttp2 passes a pointer that it got from here; the new size has a layout.
     unsafe {
         let (block, layout) = block(ptr);
-        label(realloc(block, layout, new.size()), size)
+        write_header(realloc(block, layout, new.size()), size)
     }
 }
 

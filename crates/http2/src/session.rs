@@ -28,12 +28,12 @@ const UNSENT_ACKS: usize = 20_000;
 /// Maximum number of settings in one frame.
 const SETTINGS: usize = 64;
 /// A request whose fields exceed the limit by this factor is treated as an attack.
-const FAR_TOO_LARGE: usize = 4;
+const HEADER_FLOOD_FACTOR: usize = 4;
 /// nghttp2's own limits for such frames, effectively disabled: [`crate::FRAME_BUDGET`] is stricter where it matters, and
 /// lenient with frames that only cost the time to skip them (priorities, extensions).
 const UNCOUNTED: (u64, u64) = (1 << 30, 1 << 30);
 /// The default urgency of a stream in RFC 9218.
-const USUAL_URGENCY: u32 = 3;
+const DEFAULT_URGENCY: u32 = 3;
 /// Maximum length of a DATA frame.
 const ONE_FRAME: usize = 16 << 10;
 const NO_FLAGS: u8 = sys::NGHTTP2_FLAG_NONE as u8;
@@ -51,7 +51,7 @@ pub struct Limits {
     pub connection_window: u32,
 }
 
-/// The connection must be closed; [`Error::farewell`] tells the peer why.
+/// The connection must be closed; [`Error::goaway_frame`] tells the peer why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Error(c_int);
 
@@ -62,7 +62,7 @@ impl Error {
     }
 
     /// The GOAWAY frame to send before closing, after all earlier output.
-    pub fn farewell(self) -> [u8; 17] {
+    pub fn goaway_frame(self) -> [u8; 17] {
         let code = match self.0 {
             sys::NGHTTP2_ERR_BAD_CLIENT_MAGIC => sys::NGHTTP2_PROTOCOL_ERROR,
             sys::NGHTTP2_ERR_NOMEM => sys::NGHTTP2_INTERNAL_ERROR,
@@ -102,7 +102,7 @@ pub enum Event {
     /// More of a request's body, or its end, has arrived: [`Session::take_body`].
     Data(usize),
     /// Everything pushed to a response has been sent.
-    Room(usize),
+    Drained(usize),
     /// The stream is closed.
     Closed(usize),
     /// The peer responded to a ping.
@@ -161,7 +161,7 @@ impl Session {
             (sys::NGHTTP2_SETTINGS_MAX_CONCURRENT_STREAMS, limits.streams),
             (sys::NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE, limits.stream_window),
             (sys::NGHTTP2_SETTINGS_MAX_HEADER_LIST_SIZE, limits.header_bytes),
-            // Priorities are set by the server: see `take_turns`.
+            // Priorities are set by the server: see `interleave`.
             (sys::NGHTTP2_SETTINGS_NO_RFC7540_PRIORITIES, 1),
         ]
         .map(|(id, value)| sys::nghttp2_settings_entry { settings_id: id as i32, value });
@@ -288,14 +288,14 @@ impl Session {
         stream.finished = true;
         stream.trailers = trailers;
         if stream.queued > ONE_FRAME {
-            self.take_turns(id);
+            self.interleave(id);
         }
         self.respond_static(id, fields, true);
     }
 
     /// Sends a response one frame at a time, alternating with others. nghttp2 would otherwise send it completely first.
-    fn take_turns(&mut self, id: StreamId) {
-        let priority = sys::nghttp2_extpri { urgency: USUAL_URGENCY, inc: 1 };
+    fn interleave(&mut self, id: StreamId) {
+        let priority = sys::nghttp2_extpri { urgency: DEFAULT_URGENCY, inc: 1 };
         // SAFETY: the session is valid; the priority is copied.
         unsafe { sys::nghttp2_session_change_extpri_stream_priority(self.raw.as_ptr(), id, &raw const priority, 1) };
     }
@@ -315,11 +315,11 @@ impl Session {
 
     /// As [`Session::respond`] with status 200 and a few static fields, which are not copied.
     pub fn respond_static(&mut self, id: StreamId, fields: &[(&'static str, &'static str)], body: bool) {
-        const KEPT: u8 = (sys::NGHTTP2_NV_FLAG_NO_COPY_NAME | sys::NGHTTP2_NV_FLAG_NO_COPY_VALUE) as u8;
-        let mut nva = [nv(b":status", b"200", KEPT); 4];
+        const NO_COPY: u8 = (sys::NGHTTP2_NV_FLAG_NO_COPY_NAME | sys::NGHTTP2_NV_FLAG_NO_COPY_VALUE) as u8;
+        let mut nva = [nv(b":status", b"200", NO_COPY); 4];
         let mut len = 1;
         for (slot, (name, value)) in nva[1..].iter_mut().zip(fields) {
-            *slot = nv(name.as_bytes(), value.as_bytes(), KEPT);
+            *slot = nv(name.as_bytes(), value.as_bytes(), NO_COPY);
             len += 1;
         }
         submit_response(self.raw, id, &nva[..len], body);
@@ -335,7 +335,7 @@ impl Session {
         stream.outbox.push_back(bytes);
         let queued = stream.queued;
         if queued > ONE_FRAME {
-            self.take_turns(id);
+            self.interleave(id);
         }
         self.resume(id);
         queued
@@ -482,8 +482,8 @@ unsafe fn bytes<'a>(pointer: *const u8, len: usize) -> &'a [u8] {
     unsafe { std::slice::from_raw_parts(pointer, len) }
 }
 
-/// Return value that ends the connection: see [`Error::farewell`].
-const TOO_MUCH: c_int = sys::NGHTTP2_ERR_CALLBACK_FAILURE;
+/// Return value that ends the connection: see [`Error::goaway_frame`].
+const FLOOD_ERROR: c_int = sys::NGHTTP2_ERR_CALLBACK_FAILURE;
 
 unsafe extern "C" fn on_begin_headers(
     _: *mut sys::nghttp2_session,
@@ -514,7 +514,7 @@ unsafe extern "C" fn on_header(
         return 0;
     }
     state.receiving.push(name, value, state.header_bytes);
-    if state.receiving.list_size() > FAR_TOO_LARGE * state.header_bytes { TOO_MUCH } else { 0 }
+    if state.receiving.list_size() > HEADER_FLOOD_FACTOR * state.header_bytes { FLOOD_ERROR } else { 0 }
 }
 
 unsafe extern "C" fn on_frame(
@@ -548,7 +548,7 @@ unsafe extern "C" fn on_frame(
         sys::NGHTTP2_HEADERS if !ends => return reset_malformed(session, state, id, "trailers do not end the stream"),
         sys::NGHTTP2_HEADERS | sys::NGHTTP2_DATA => {
             if !ends && header.length == 0 && !state.budget.spend(Instant::now) {
-                return TOO_MUCH;
+                return FLOOD_ERROR;
             }
             let Some(stream) = state.streams.get_mut(&id) else { return 0 };
             stream.ended |= ends;
@@ -564,7 +564,7 @@ unsafe extern "C" fn on_frame(
         // SAFETY: a RST_STREAM frame, according to its header.
         sys::NGHTTP2_RST_STREAM if unsafe { (*frame).rst_stream.error_code } == sys::NGHTTP2_NO_ERROR => {
             let is_wasted = state.streams.get(&id).is_some_and(|stream| stream.tag.is_none());
-            return if is_wasted && !state.budget.spend(Instant::now) { TOO_MUCH } else { 0 };
+            return if is_wasted && !state.budget.spend(Instant::now) { FLOOD_ERROR } else { 0 };
         }
         sys::NGHTTP2_PING if header.flags & sys::NGHTTP2_FLAG_ACK as u8 != 0 => state.events.push(Event::Pong),
         _ => {}
@@ -577,7 +577,7 @@ fn reset_malformed(session: *mut sys::nghttp2_session, state: &mut State, id: St
     state.protocol_error.get_or_insert(ProtocolError::Stream(reason.into()));
     // SAFETY: frames may be submitted in a callback; the call itself runs no callbacks.
     unsafe { sys::nghttp2_submit_rst_stream(session, NO_FLAGS, id, sys::NGHTTP2_PROTOCOL_ERROR) };
-    if state.budget.spend(Instant::now) { 0 } else { TOO_MUCH }
+    if state.budget.spend(Instant::now) { 0 } else { FLOOD_ERROR }
 }
 
 unsafe extern "C" fn on_data(
@@ -615,7 +615,7 @@ unsafe extern "C" fn on_close(session: *mut sys::nghttp2_session, id: StreamId, 
     }
     // Reset by the peer, or by us because of the peer's behaviour, before it became a call.
     let is_wasted = code != sys::NGHTTP2_NO_ERROR && stream.tag.is_none();
-    if is_wasted && !state.budget.spend(Instant::now) { TOO_MUCH } else { 0 }
+    if is_wasted && !state.budget.spend(Instant::now) { FLOOD_ERROR } else { 0 }
 }
 
 /// The name of an HTTP/2 error code; `None` for `NO_ERROR`.
@@ -762,7 +762,7 @@ unsafe extern "C" fn on_send_data(
     }
     stream.queued -= len;
     if stream.queued == 0 && !stream.finished {
-        state.events.extend(stream.tag.map(Event::Room));
+        state.events.extend(stream.tag.map(Event::Drained));
     }
     0
 }

@@ -60,20 +60,20 @@ impl Default for Key {
 }
 
 impl BuildHasher for Key {
-    type Hasher = Multiplied;
+    type Hasher = MultiplyHasher;
 
-    fn build_hasher(&self) -> Multiplied {
-        Multiplied { key: self.0, hash: 0 }
+    fn build_hasher(&self) -> MultiplyHasher {
+        MultiplyHasher { key: self.0, hash: 0 }
     }
 }
 
 /// The hasher of [`Key`]: one multiplication per number.
-pub struct Multiplied {
+pub struct MultiplyHasher {
     key: u64,
     hash: u64,
 }
 
-impl Hasher for Multiplied {
+impl Hasher for MultiplyHasher {
     fn write(&mut self, bytes: &[u8]) {
         for byte in bytes {
             self.write_i32((*byte).into());

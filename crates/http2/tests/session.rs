@@ -70,7 +70,7 @@ struct Server {
 }
 
 impl Server {
-    fn greeted(settings: &[u8]) -> Self {
+    fn with_settings(settings: &[u8]) -> Self {
         let mut server = Self { session: Session::new(LIMITS), said: Vec::new() };
         server.receive(&[PREFACE, &frame(SETTINGS, 0, 0, settings)].concat());
         let settings = server.frames();
@@ -81,7 +81,7 @@ impl Server {
     }
 
     fn new() -> Self {
-        Self::greeted(&[])
+        Self::with_settings(&[])
     }
 
     fn receive(&mut self, bytes: &[u8]) {
@@ -123,10 +123,10 @@ impl Server {
     }
 
     /// Pours pieces in until the session has had enough, and returns the code of its farewell.
-    fn drown(&mut self, pieces: impl Iterator<Item = Vec<u8>>) -> Option<u32> {
+    fn feed_until_closed(&mut self, pieces: impl Iterator<Item = Vec<u8>>) -> Option<u32> {
         for piece in pieces {
             if let Err(error) = self.session.receive(&piece) {
-                return Some(code(&error.farewell()));
+                return Some(code(&error.goaway_frame()));
             }
             // As a connection does: nothing is read while something is unsent.
             self.frames();
@@ -207,7 +207,7 @@ fn what_is_not_read_of_a_stream_that_ends_does_not_close_the_connections_window(
 #[test]
 fn answers_wait_for_the_clients_window() {
     // Windows of no byte.
-    let mut server = Server::greeted(&[0, 4, 0, 0, 0, 0]);
+    let mut server = Server::with_settings(&[0, 4, 0, 0, 0, 0]);
     server.receive(&frame(HEADERS, END_HEADERS | END_STREAM, 1, &call()));
     server.session.accept(1, 0);
     server.session.respond_static(1, &[], true);
@@ -231,7 +231,7 @@ fn answers_wait_for_the_clients_window() {
 fn a_small_answer_does_not_wait_for_a_large_one() {
     for streaming in [false, true] {
         // Windows of a megabyte.
-        let mut server = Server::greeted(&[0, 4, 0, 0x10, 0, 0]);
+        let mut server = Server::with_settings(&[0, 4, 0, 0x10, 0, 0]);
         server.receive(&frame(WINDOW_UPDATE, 0, 0, &0x10_0000u32.to_be_bytes()));
         for stream in [1, 3] {
             server.receive(&frame(HEADERS, END_HEADERS | END_STREAM, stream, &call()));
@@ -263,7 +263,7 @@ fn a_stream_asks_for_more_when_all_is_sent_and_ends_with_its_status() {
     for text in ["a", "b"] {
         assert_eq!(server.session.push(1, Bytes::from_static(text.as_bytes())), 1);
         assert_eq!(data(&server.frames(), 1), text.as_bytes());
-        assert_eq!(server.events(), [Event::Room(3)]);
+        assert_eq!(server.events(), [Event::Drained(3)]);
     }
     let text = Field { name: "grpc-message", value: "why".to_owned().into() };
     server.session.finish(1, [Some(Field { name: "grpc-status", value: "14".into() }), Some(text)]);
@@ -361,10 +361,10 @@ fn a_malformed_request_is_reported_and_ends_only_its_stream() {
 fn malformed_requests_return_their_window_and_count_as_resets() {
     let mut server = Server::new();
     // Together, the bodies exceed the connection's window.
-    assert_eq!(server.drown((0..300).map(|n| post(2 * n + 1, &[], &[0; 16_384]))), None);
+    assert_eq!(server.feed_until_closed((0..300).map(|n| post(2 * n + 1, &[], &[0; 16_384]))), None);
     assert_eq!(server.session.status(), SessionStatus::Open);
     let flood = (300..30 * FRAME_BUDGET.0).map(|n| post(2 * n + 1, &[], b"x"));
-    assert_eq!(server.drown(flood), Some(ENHANCE_YOUR_CALM));
+    assert_eq!(server.feed_until_closed(flood), Some(ENHANCE_YOUR_CALM));
 }
 
 #[test]
@@ -396,7 +396,7 @@ fn rapid_resets_end_the_connection_and_bring_no_request() {
     server.receive(&reset(0));
     assert_eq!(server.events(), [Event::Request(1)]);
     assert!(server.session.take_request(1).is_none());
-    assert_eq!(server.drown((1..3 * FRAME_BUDGET.0).map(reset)), Some(ENHANCE_YOUR_CALM));
+    assert_eq!(server.feed_until_closed((1..3 * FRAME_BUDGET.0).map(reset)), Some(ENHANCE_YOUR_CALM));
 }
 
 /// clientv3's `KeepAliveOnce` resets a stream for each call.
@@ -420,7 +420,7 @@ fn resets_that_the_client_provokes_count_as_its_own() {
         let stream = 2 * n + 1;
         [open(stream), frame(WINDOW_UPDATE, 0, stream, &[0; 4])].concat()
     };
-    let ended = server.drown((0..3 * FRAME_BUDGET.0).map(provoke));
+    let ended = server.feed_until_closed((0..3 * FRAME_BUDGET.0).map(provoke));
     // nghttp2 may call it a fault of the connection at once.
     assert!(ended == Some(ENHANCE_YOUR_CALM) || server.session.status() == SessionStatus::Over, "{ended:?}");
 }
@@ -431,7 +431,7 @@ fn data_without_data_ends_the_connection() {
     let mut server = Server::new();
     server.receive(&open(1));
     let empty = frame(DATA, 0, 1, &[]);
-    assert_eq!(server.drown((0..3 * FRAME_BUDGET.0).map(|_| empty.clone())), Some(ENHANCE_YOUR_CALM));
+    assert_eq!(server.feed_until_closed((0..3 * FRAME_BUDGET.0).map(|_| empty.clone())), Some(ENHANCE_YOUR_CALM));
 }
 
 /// CVE-2024-28182 and its like.
@@ -441,7 +441,7 @@ fn a_head_without_an_end_ends_the_connection() {
         let mut server = Server::new();
         let more = frame(CONTINUATION, 0, 1, &piece);
         let pieces = std::iter::once(frame(HEADERS, END_STREAM, 1, &call())).chain((0..10_000).map(|_| more.clone()));
-        assert_eq!(server.drown(pieces), Some(ENHANCE_YOUR_CALM));
+        assert_eq!(server.feed_until_closed(pieces), Some(ENHANCE_YOUR_CALM));
     }
 }
 
@@ -450,7 +450,10 @@ fn a_head_without_an_end_ends_the_connection() {
 fn a_head_that_is_far_larger_than_it_looks_ends_the_connection() {
     let mut server = Server::new();
     let bomb = [call(), field("x-bomb", &"y".repeat(3900), true), vec![0xbe; 12_000]].concat();
-    assert_eq!(server.drown(std::iter::once(frame(HEADERS, END_HEADERS, 1, &bomb))), Some(ENHANCE_YOUR_CALM));
+    assert_eq!(
+        server.feed_until_closed(std::iter::once(frame(HEADERS, END_HEADERS, 1, &bomb))),
+        Some(ENHANCE_YOUR_CALM)
+    );
 }
 
 /// CVE-2019-9516: fields of hardly a byte count too.
@@ -528,7 +531,7 @@ fn windows_cannot_be_made_larger_than_there_are_numbers() {
 fn another_protocol_is_told_that_this_is_http2() {
     let mut session = Session::new(LIMITS);
     let error = session.receive(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n").unwrap_err();
-    assert_eq!(code(&error.farewell()), 1);
+    assert_eq!(code(&error.goaway_frame()), 1);
     assert!(!error.to_string().is_empty());
 }
 

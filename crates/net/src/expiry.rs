@@ -7,9 +7,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use dolmen_tls::{Live, date};
 
 /// Time before the expiry at which warnings begin.
-const AHEAD: Duration = Duration::from_secs(21 * 86_400);
+const WARNING_PERIOD: Duration = Duration::from_secs(21 * 86_400);
 /// Interval between two warnings about the same file.
-const AGAIN: Duration = Duration::from_secs(86_400);
+const WARNING_INTERVAL: Duration = Duration::from_secs(86_400);
 
 /// A file that TLS depends on, and when it expires.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,14 +61,14 @@ impl ExpiryWarnings {
     }
 
     fn due<'a>(&mut self, expiries: &'a [Expiry], now: Duration, instant: Instant) -> Vec<&'a Expiry> {
-        let bound = i64::try_from((now + AHEAD).as_secs()).unwrap_or(i64::MAX);
+        let bound = i64::try_from((now + WARNING_PERIOD).as_secs()).unwrap_or(i64::MAX);
         let ending: Vec<&Expiry> = expiries.iter().filter(|expiry| expiry.not_after < bound).collect();
         let key = |expiry: &Expiry| (expiry.kind, expiry.file.clone());
-        self.0.retain(|told, _| ending.iter().any(|expiry| key(expiry) == *told));
+        self.0.retain(|warned, _| ending.iter().any(|expiry| key(expiry) == *warned));
         let mut due = Vec::new();
         for expiry in ending {
-            let told = self.0.get(&key(expiry));
-            if told.is_none_or(|told| instant.duration_since(*told) >= AGAIN) {
+            let warned = self.0.get(&key(expiry));
+            if warned.is_none_or(|warned| instant.duration_since(*warned) >= WARNING_INTERVAL) {
                 self.0.insert(key(expiry), instant);
                 due.push(expiry);
             }
@@ -87,15 +87,15 @@ mod tests {
         let of = |file: &str, days: i64| Expiry { kind: "certificate", file: file.into(), not_after: days * DAY };
         let files = [of("gone", 99), of("soon", 120), of("later", 122)];
         let (mut warnings, begin) = (ExpiryWarnings::default(), Instant::now());
-        let mut told = |files: &[Expiry], day: u64| -> Vec<String> {
+        let mut warned = |files: &[Expiry], day: u64| -> Vec<String> {
             let day = Duration::from_secs(86_400 * day);
             let due = warnings.due(files, day, begin + day);
             due.iter().map(|expiry| expiry.file.display().to_string()).collect()
         };
-        assert_eq!(told(&files, 100), ["gone", "soon"]);
-        assert!(told(&files, 100).is_empty(), "told today");
-        assert_eq!(told(&files, 102), ["gone", "soon", "later"]);
+        assert_eq!(warned(&files, 100), ["gone", "soon"]);
+        assert!(warned(&files, 100).is_empty(), "told today");
+        assert_eq!(warned(&files, 102), ["gone", "soon", "later"]);
         let renewed = [of("gone", 500), of("soon", 120)];
-        assert_eq!(told(&renewed, 103), ["soon"]);
+        assert_eq!(warned(&renewed, 103), ["soon"]);
     }
 }

@@ -44,7 +44,7 @@ pub(crate) fn trust(path: &Path) -> Result<Trust, TlsError> {
     let (certificates, others): (Vec<_>, Vec<_>) =
         sections.into_iter().partition(|section| Certificate::parse(&section.der).is_some());
     if certificates.is_empty() {
-        return Err(wrong(path, "holds no certificate that can be parsed"));
+        return Err(invalid_file(path, "holds no certificate that can be parsed"));
     }
     unreadable.extend(others.iter().map(|section| section.line));
     if !unreadable.is_empty() {
@@ -60,10 +60,10 @@ pub(crate) fn trust(path: &Path) -> Result<Trust, TlsError> {
 }
 
 pub(crate) fn read_revoked(path: &Path) -> Result<Revoked, TlsError> {
-    Revoked::parse(&read(path)?).ok_or_else(|| wrong(path, "not a revocation list"))
+    Revoked::parse(&read(path)?).ok_or_else(|| invalid_file(path, "not a revocation list"))
 }
 
-fn wrong(path: &Path, what: impl ToString) -> TlsError {
+fn invalid_file(path: &Path, what: impl ToString) -> TlsError {
     TlsError::File { path: path.into(), what: what.to_string() }
 }
 
@@ -72,14 +72,14 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
 }
 
 pub(crate) fn read_pair((cert, key): &(PathBuf, PathBuf)) -> Result<CertifiedKey, TlsError> {
-    let chain = Pem::parse(&read(cert)?).certificates().map_err(|error| wrong(cert, error))?;
-    let der = Pem::parse(&read(key)?).private_key().map_err(|error| wrong(key, error))?;
-    let signer = load_key(&der).map_err(|error| wrong(key, error))?;
+    let chain = Pem::parse(&read(cert)?).certificates().map_err(|error| invalid_file(cert, error))?;
+    let der = Pem::parse(&read(key)?).private_key().map_err(|error| invalid_file(key, error))?;
+    let signer = load_key(&der).map_err(|error| invalid_file(key, error))?;
     let certified = CertifiedKey::new(chain, signer);
     match check_pair(&certified) {
         Ok(()) => Ok(certified),
-        Err(Mismatch::Key | Mismatch::KeyType) => Err(wrong(key, "private key does not match public key")),
-        Err(Mismatch::Malformed) => Err(wrong(cert, "x509: malformed certificate")),
+        Err(Mismatch::Key | Mismatch::KeyType) => Err(invalid_file(key, "private key does not match public key")),
+        Err(Mismatch::Malformed) => Err(invalid_file(cert, "x509: malformed certificate")),
     }
 }
 
@@ -121,12 +121,12 @@ impl Expires for KeyFiles {
 
 /// A configuration, and when the last CA it trusts expires, in seconds since 1970.
 #[derive(Debug)]
-pub(crate) struct Trusting<C> {
+pub(crate) struct ConfigWithExpiry<C> {
     pub(crate) config: Arc<C>,
     pub(crate) not_after: Option<i64>,
 }
 
-impl<C: Send + Sync> Expires for Live<Trusting<C>> {
+impl<C: Send + Sync> Expires for Live<ConfigWithExpiry<C>> {
     fn expiry(&self) -> Option<Expiry> {
         Expiry::of("authority", self, self.current().not_after)
     }

@@ -18,7 +18,7 @@ use tracing::field::debug;
 
 use crate::conditions::Conditions;
 use crate::expiry::{Expires, Expiry};
-use crate::files::Trusting;
+use crate::files::ConfigWithExpiry;
 use crate::log_limit::LogLimit;
 use crate::san;
 use crate::tls::Port;
@@ -29,37 +29,37 @@ pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The listening side of TLS on one port.
 #[derive(Clone, Debug)]
 pub struct ServerTls {
-    config: Arc<Live<Trusting<ServerConfig>>>,
+    config: Arc<Live<ConfigWithExpiry<ServerConfig>>>,
     /// Other files it depends on.
     files: Arc<[Arc<dyn Expires>]>,
     port: Port,
     /// Whether to check that a client's certificate matches its address.
     check_client_san: bool,
     /// Do not offer HTTP/2.
-    http1_alone: bool,
-    complaints: Arc<Mutex<LogLimit>>,
+    http1_only: bool,
+    log_limit: Arc<Mutex<LogLimit>>,
     rejections: Arc<Conditions>,
 }
 
 impl ServerTls {
     pub(crate) fn new(
-        config: Live<Trusting<ServerConfig>>,
+        config: Live<ConfigWithExpiry<ServerConfig>>,
         files: Vec<Arc<dyn Expires>>,
         port: Port,
         check_client_san: bool,
     ) -> Self {
-        let (config, files, complaints) = (Arc::new(config), files.into(), Arc::default());
-        Self { config, files, port, check_client_san, http1_alone: false, complaints, rejections: Arc::default() }
+        let (config, files, log_limit) = (Arc::new(config), files.into(), Arc::default());
+        Self { config, files, port, check_client_san, http1_only: false, log_limit, rejections: Arc::default() }
     }
 
     /// The same settings for a server without HTTP/2.
-    pub fn with_http1_alone(&self) -> Self {
-        Self { http1_alone: true, ..self.clone() }
+    pub fn with_http1_only(&self) -> Self {
+        Self { http1_only: true, ..self.clone() }
     }
 
     /// Creates a client port from an existing configuration. Its ALPN protocols should be `h2` and `http/1.1`.
     pub fn from_config(config: ServerConfig) -> Self {
-        let config = Live::fixed(Trusting { config: Arc::new(config), not_after: None });
+        let config = Live::fixed(ConfigWithExpiry { config: Arc::new(config), not_after: None });
         Self::new(config, Vec::new(), Port::Client, false)
     }
 
@@ -80,7 +80,7 @@ impl ServerTls {
     {
         let mut hello = None;
         let handshake = async {
-            match self.shake_hands(io, &mut hello).await {
+            match self.tls_handshake(io, &mut hello).await {
                 // It may query a DNS server.
                 Ok(stream) => self.check(stream, remote).await,
                 Err(error) => Err(Rejection::of(&error)),
@@ -90,12 +90,12 @@ impl ServerTls {
             Ok(outcome) => outcome,
             Err(_) => Err(Rejection { why: "i/o timeout".into(), reason: None, fault: None, certificate: None }),
         };
-        outcome.map_err(|rejection| self.complain(remote, hello.as_deref().unwrap_or_default(), &rejection)).ok()
+        outcome.map_err(|rejection| self.log_rejection(remote, hello.as_deref().unwrap_or_default(), &rejection)).ok()
     }
 
     /// Logs that a connection was rejected before its handshake.
     pub fn reject(&self, remote: Option<SocketAddr>, why: &str) {
-        self.complain(
+        self.log_rejection(
             remote,
             "",
             &Rejection { why: why.into(), reason: Some(Reason::Protocol), fault: None, certificate: None },
@@ -103,7 +103,7 @@ impl ServerTls {
     }
 
     /// Sets `server_name` to the name that the client requested, once it is known.
-    async fn shake_hands<S>(&self, io: S, server_name: &mut Option<String>) -> io::Result<TlsStream<S>>
+    async fn tls_handshake<S>(&self, io: S, server_name: &mut Option<String>) -> io::Result<TlsStream<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
@@ -113,7 +113,7 @@ impl ServerTls {
         // A client that offers only HTTP/2 has done nothing wrong: its handshake succeeds, and the caller closes the
         // connection.
         let offers_http1 = || start.client_hello().alpn().is_none_or(|mut names| names.any(|name| name == b"http/1.1"));
-        if self.http1_alone && offers_http1() {
+        if self.http1_only && offers_http1() {
             Arc::make_mut(&mut config).alpn_protocols = vec![b"http/1.1".to_vec()];
         }
         start.into_stream(config).await
@@ -133,7 +133,7 @@ impl ServerTls {
         Ok(stream)
     }
 
-    fn complain(&self, remote: Option<SocketAddr>, server_name: &str, rejection: &Rejection) {
+    fn log_rejection(&self, remote: Option<SocketAddr>, server_name: &str, rejection: &Rejection) {
         if let Some(reason) = rejection.reason {
             let kind = match self.port {
                 Port::Client => Kind::ClientHandshakeRejected,
@@ -143,7 +143,7 @@ impl ServerTls {
             let condition = Condition::new(kind, &rejection.why).because(reason).about(address);
             self.rejections.record(Condition { certificate: rejection.fault, ..condition });
         }
-        let Some(left_out) = self.complaints.lock().next(Instant::now()) else { return };
+        let Some(left_out) = self.log_limit.lock().next(Instant::now()) else { return };
         let remote_addr = remote.map(|remote| remote.to_string()).unwrap_or_default();
         let error = rejection.why.as_str();
         let names = rejection.certificate.as_ref().map(|certificate| {

@@ -35,12 +35,12 @@ mod tls;
 
 pub use authority::Authority;
 pub use conditions::Conditions;
-pub use dolmen_tls::{LOOK_INTERVAL, NOT_TLS};
+pub use dolmen_tls::{NOT_TLS, RELOAD_INTERVAL};
 pub use dolmen_types::conditions::Reason;
 pub use expiry::{Expiry, ExpiryWarnings};
 pub use handshake::{HANDSHAKE_TIMEOUT, ServerTls, handshake_reason};
 pub use log_limit::LogLimit;
 pub use rewind::Rewind;
-pub use room::{Held, OpenStream, Room, Seat, Shares, raise_descriptors};
+pub use room::{Held, OpenStream, Permit, Room, Shares, raise_descriptors};
 pub use socket::{Accepted, Bound, Listener, Stream, bind_tcp, bind_tcp_shared, bind_unix, keep_alive};
 pub use tls::{ClientTls, Port, TlsError, TlsInfo, TlsVersion};

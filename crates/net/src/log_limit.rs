@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 /// Maximum number of lines per second; the next line contains the number of omitted ones.
-const LINES_A_SECOND: u32 = 20;
+const LINES_PER_SECOND: u32 = 20;
 
 /// Counts the lines written and omitted in the current second.
 #[derive(Debug, Default)]
@@ -20,7 +20,7 @@ impl LogLimit {
             self.second = Some(now);
             self.written = 0;
         }
-        if self.written == LINES_A_SECOND {
+        if self.written == LINES_PER_SECOND {
             self.left_out += 1;
             return None;
         }
@@ -38,7 +38,7 @@ mod tests {
         let mut limit = LogLimit::default();
         let begin = Instant::now();
         let written = (0..1000).filter_map(|_| limit.next(begin)).count();
-        assert_eq!(written, LINES_A_SECOND as usize);
+        assert_eq!(written, LINES_PER_SECOND as usize);
         assert_eq!(limit.next(begin + Duration::from_secs(1)), Some(980), "the next line tells of the others");
         assert_eq!(limit.next(begin + Duration::from_secs(1)), Some(0));
     }

@@ -39,7 +39,7 @@ impl<S: AsyncRead + Unpin> Rewind<S> {
     ///
     /// # Errors
     /// The connection fails or ends.
-    pub async fn look(&mut self, len: usize) -> io::Result<()> {
+    pub async fn peek_more(&mut self, len: usize) -> io::Result<()> {
         let more = len.saturating_sub(self.ahead.len()) as u64;
         match (&mut self.inner).take(more).read_buf(&mut self.ahead).await? {
             0 => Err(io::ErrorKind::UnexpectedEof.into()),

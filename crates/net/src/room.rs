@@ -18,17 +18,17 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::sync::Notify;
 
 /// More descriptors than this are not needed.
-const MOST_DESCRIPTORS: u64 = 1 << 20;
+const MAX_DESCRIPTORS: u64 = 1 << 20;
 /// Maximum number of client connections, regardless of the descriptors: each also needs memory.
-const MOST_CLIENTS: u64 = 100_000;
+const MAX_CLIENTS: u64 = 100_000;
 /// Maximum number of peer connections. A member has three or four from each of the others.
-const MOST_PEERS: u64 = 4096;
+const MAX_PEERS: u64 = 4096;
 /// Maximum number of descriptors reserved for files and for the member's own outgoing connections.
-const MOST_RESERVED: u64 = 4096;
+const MAX_RESERVED: u64 = 4096;
 /// A full room asks this fraction of its connections to close at once, so that the search costs little per connection.
-const LEAVING_PART: usize = 16;
+const EVICTION_DIVISOR: usize = 16;
 /// A connection that was asked to close is dropped when it has had no stream for this long.
-pub const LEAVING_TIMEOUT: Duration = Duration::from_secs(1);
+pub const CLOSE_GRACE: Duration = Duration::from_secs(1);
 /// How long a new connection waits for others to close.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(2);
 /// After a search of a full room that found no idle connection, the next search is at least this much later.
@@ -38,7 +38,7 @@ const SEARCH_INTERVAL_MILLIS: u64 = 100;
 pub fn raise_descriptors() -> u64 {
     let limit = getrlimit(Resource::Nofile);
     let (soft, hard) = (limit.current.unwrap_or(u64::MAX), limit.maximum.unwrap_or(u64::MAX));
-    let wanted = hard.min(MOST_DESCRIPTORS);
+    let wanted = hard.min(MAX_DESCRIPTORS);
     if soft < wanted && setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum: limit.maximum }).is_ok() {
         return wanted;
     }
@@ -55,9 +55,9 @@ pub struct Shares {
 impl Shares {
     /// Divides `descriptors`; the rest is for storage and for the member's own outgoing connections.
     pub fn of(descriptors: u64) -> Self {
-        let reserved = (descriptors / 4).clamp(128, MOST_RESERVED).min(descriptors / 2);
-        let peers = (descriptors / 8).clamp(16, MOST_PEERS);
-        let clients = descriptors.saturating_sub(reserved + peers).clamp(16, MOST_CLIENTS);
+        let reserved = (descriptors / 4).clamp(128, MAX_RESERVED).min(descriptors / 2);
+        let peers = (descriptors / 8).clamp(16, MAX_PEERS);
+        let clients = descriptors.saturating_sub(reserved + peers).clamp(16, MAX_CLIENTS);
         let size = |count: u64| usize::try_from(count).unwrap_or(usize::MAX);
         Self { clients: size(clients), peers: size(peers) }
     }
@@ -66,7 +66,7 @@ impl Shares {
 /// The connections of one port, or of several ports that share a limit.
 pub struct Room {
     capacity: usize,
-    made: Instant,
+    created: Instant,
     state: Mutex<State>,
     /// Notified when a connection has closed.
     freed: Notify,
@@ -76,23 +76,23 @@ pub struct Room {
 
 #[derive(Default)]
 struct State {
-    occupants: HashMap<u64, Arc<Occupant>>,
+    connections: HashMap<u64, Arc<ConnectionState>>,
     next: u64,
     /// Until this time (milliseconds of the room) a search would find no idle connection.
     searched_until: u64,
 }
 
-struct Occupant {
+struct ConnectionState {
     /// Copied from the room, so that streams do not access memory shared by all cores.
-    made: Instant,
+    created: Instant,
     /// Number of open streams.
     open: AtomicU32,
     /// Since when there is no stream, in milliseconds of the room.
     idle_since: AtomicU64,
-    leaving: AtomicBool,
+    closing: AtomicBool,
     /// Whether it has had a stream.
     used: AtomicBool,
-    leave: Notify,
+    close_signal: Notify,
 }
 
 impl Room {
@@ -100,7 +100,7 @@ impl Room {
     pub fn new(capacity: usize) -> Arc<Self> {
         Arc::new(Self {
             capacity: capacity.max(1),
-            made: Instant::now(),
+            created: Instant::now(),
             state: Mutex::default(),
             freed: Notify::new(),
             asked_to_leave: AtomicU64::new(0),
@@ -110,7 +110,7 @@ impl Room {
 
     /// Number of connections.
     pub fn len(&self) -> usize {
-        self.state.lock().occupants.len()
+        self.state.lock().connections.len()
     }
 
     /// Whether there are no connections.
@@ -135,74 +135,74 @@ impl Room {
 
     /// Admits a new connection. If the room is full, this waits for idle connections to close; `None` when there are
     /// none.
-    pub async fn admit(self: &Arc<Self>) -> Option<Seat> {
-        if let Some(seat) = self.take() {
-            return Some(seat);
+    pub async fn admit(self: &Arc<Self>) -> Option<Permit> {
+        if let Some(permit) = self.take() {
+            return Some(permit);
         }
-        if !self.make_room() {
+        if !self.evict_idle() {
             self.refused.fetch_add(1, Ordering::Relaxed);
             return None;
         }
-        let seat = tokio::time::timeout(ADMISSION_TIMEOUT, async {
+        let permit = tokio::time::timeout(ADMISSION_TIMEOUT, async {
             loop {
                 let freed = self.freed.notified();
-                if let Some(seat) = self.take() {
-                    return seat;
+                if let Some(permit) = self.take() {
+                    return permit;
                 }
                 freed.await;
             }
         });
-        let seat = seat.await.ok();
-        if seat.is_none() {
+        let permit = permit.await.ok();
+        if permit.is_none() {
             self.refused.fetch_add(1, Ordering::Relaxed);
         }
-        seat
+        permit
     }
 
-    fn take(self: &Arc<Self>) -> Option<Seat> {
+    fn take(self: &Arc<Self>) -> Option<Permit> {
         let mut state = self.state.lock();
-        if state.occupants.len() >= self.capacity {
+        if state.connections.len() >= self.capacity {
             return None;
         }
-        let occupant = Arc::new(Occupant {
-            made: self.made,
+        let connection = Arc::new(ConnectionState {
+            created: self.created,
             open: AtomicU32::new(0),
-            idle_since: AtomicU64::new(millis_since(self.made)),
-            leaving: AtomicBool::new(false),
+            idle_since: AtomicU64::new(millis_since(self.created)),
+            closing: AtomicBool::new(false),
             used: AtomicBool::new(false),
-            leave: Notify::new(),
+            close_signal: Notify::new(),
         });
         let id = state.next;
         state.next += 1;
-        state.occupants.insert(id, Arc::clone(&occupant));
-        Some(Seat { room: Arc::clone(self), id, occupant })
+        state.connections.insert(id, Arc::clone(&connection));
+        Some(Permit { room: Arc::clone(self), id, connection })
     }
 
     /// Asks the connections that have been idle for longest to close. False when there are none, or when a search just
     /// before found none.
-    pub(crate) fn make_room(&self) -> bool {
-        let now = millis_since(self.made);
+    pub(crate) fn evict_idle(&self) -> bool {
+        let now = millis_since(self.created);
         let mut state = self.state.lock();
         if now < state.searched_until {
             return false;
         }
         let mut idle = Vec::new();
-        for occupant in state.occupants.values().filter(|occupant| occupant.open.load(Ordering::Relaxed) == 0) {
+        for connection in state.connections.values().filter(|connection| connection.open.load(Ordering::Relaxed) == 0) {
             // One that is already closing makes room as well.
-            if occupant.leaving.load(Ordering::Relaxed) {
+            if connection.closing.load(Ordering::Relaxed) {
                 return true;
             }
-            idle.push((occupant.idle_since.load(Ordering::Relaxed), occupant));
+            idle.push((connection.idle_since.load(Ordering::Relaxed), connection));
         }
-        let count = (self.capacity / LEAVING_PART).max(1).min(idle.len());
+        let count = (self.capacity / EVICTION_DIVISOR).max(1).min(idle.len());
         if count == 0 {
             state.searched_until = now + SEARCH_INTERVAL_MILLIS;
             return false;
         }
         idle.select_nth_unstable_by_key(count - 1, |(since, _)| *since);
-        for (_, occupant) in &idle[..count] {
-            occupant.leaving.store(true, Ordering::Relaxed);
-            occupant.leave.notify_one();
+        for (_, connection) in &idle[..count] {
+            connection.closing.store(true, Ordering::Relaxed);
+            connection.close_signal.notify_one();
         }
         self.asked_to_leave.fetch_add(count as u64, Ordering::Relaxed);
         true
@@ -213,58 +213,58 @@ fn millis_since(begin: Instant) -> u64 {
     u64::try_from(begin.elapsed().as_millis()).unwrap_or(u64::MAX)
 }
 
-impl Occupant {
+impl ConnectionState {
     fn touch(&self) {
-        self.idle_since.store(millis_since(self.made), Ordering::Relaxed);
+        self.idle_since.store(millis_since(self.created), Ordering::Relaxed);
     }
 }
 
 /// A connection's place in its room, which is released on drop.
-pub struct Seat {
+pub struct Permit {
     room: Arc<Room>,
     id: u64,
-    occupant: Arc<Occupant>,
+    connection: Arc<ConnectionState>,
 }
 
-impl Seat {
+impl Permit {
     /// Marks a stream as open until the returned value is dropped.
     pub fn open(&self) -> OpenStream {
-        self.occupant.open.fetch_add(1, Ordering::Relaxed);
-        if !self.occupant.used.load(Ordering::Relaxed) {
-            self.occupant.used.store(true, Ordering::Relaxed);
+        self.connection.open.fetch_add(1, Ordering::Relaxed);
+        if !self.connection.used.load(Ordering::Relaxed) {
+            self.connection.used.store(true, Ordering::Relaxed);
         }
-        OpenStream(Arc::clone(&self.occupant))
+        OpenStream(Arc::clone(&self.connection))
     }
 
     /// Whether no stream is open.
     pub fn is_idle(&self) -> bool {
-        self.occupant.open.load(Ordering::Relaxed) == 0
+        self.connection.open.load(Ordering::Relaxed) == 0
     }
 
     /// Restarts the connection's idle time.
     pub fn touch(&self) {
-        self.occupant.touch();
+        self.connection.touch();
     }
 
     /// Asks the connection to close, as a full room does.
-    pub fn ask_to_leave(&self) {
-        self.occupant.leaving.store(true, Ordering::Relaxed);
-        self.occupant.leave.notify_one();
+    pub fn request_close(&self) {
+        self.connection.closing.store(true, Ordering::Relaxed);
+        self.connection.close_signal.notify_one();
     }
 
     /// Waits until the connection is asked to close. Requests already begun may be finished.
     pub async fn asked_to_leave(&self) {
-        self.occupant.leave.notified().await;
+        self.connection.close_signal.notified().await;
     }
 
-    /// For a connection that was asked to close: waits until it has had no stream for [`LEAVING_TIMEOUT`]. Returns at
+    /// For a connection that was asked to close: waits until it has had no stream for [`CLOSE_GRACE`]. Returns at
     /// once if it never had one, because thousands of unused connections might otherwise delay a client with a request.
-    pub async fn overstayed(&self) {
-        if !self.occupant.used.load(Ordering::Relaxed) {
+    pub async fn close_grace_elapsed(&self) {
+        if !self.connection.used.load(Ordering::Relaxed) {
             return;
         }
         loop {
-            tokio::time::sleep(LEAVING_TIMEOUT).await;
+            tokio::time::sleep(CLOSE_GRACE).await;
             if self.is_idle() {
                 return;
             }
@@ -272,15 +272,15 @@ impl Seat {
     }
 }
 
-impl Drop for Seat {
+impl Drop for Permit {
     fn drop(&mut self) {
-        self.room.state.lock().occupants.remove(&self.id);
+        self.room.state.lock().connections.remove(&self.id);
         self.room.freed.notify_one();
     }
 }
 
-/// Marks a stream as open; see [`Seat::open`].
-pub struct OpenStream(Arc<Occupant>);
+/// Marks a stream as open; see [`Permit::open`].
+pub struct OpenStream(Arc<ConnectionState>);
 
 impl OpenStream {
     /// Keeps the stream marked as open until the response body is sent or dropped.
@@ -330,7 +330,7 @@ mod tests {
             let Shares { clients, peers } = Shares::of(limit);
             assert!(clients >= 16 && peers >= 16, "{limit}");
             let left = limit - (clients + peers) as u64;
-            assert!(left >= (limit / 4).min(MOST_RESERVED), "{limit} leaves {left}");
+            assert!(left >= (limit / 4).min(MAX_RESERVED), "{limit} leaves {left}");
         }
         assert_eq!(Shares::of(1024), Shares { clients: 640, peers: 128 });
         assert_eq!(Shares::of(1 << 20), Shares { clients: 100_000, peers: 4096 });
@@ -359,37 +359,37 @@ mod tests {
         let room = Room::new(2);
         let (stranger, client) = (room.take().expect("room"), room.take().expect("room"));
         drop(client.open());
-        stranger.overstayed().await;
-        let left = tokio::time::timeout(LEAVING_TIMEOUT / 4, client.overstayed()).await;
+        stranger.close_grace_elapsed().await;
+        let left = tokio::time::timeout(CLOSE_GRACE / 4, client.close_grace_elapsed()).await;
         assert!(left.is_err(), "it may be about to ask for something");
     }
 
     #[tokio::test]
     async fn those_idle_for_longest_go_first() {
         let room = Room::new(3);
-        let seats = [room.take().expect("room"), room.take().expect("room"), room.take().expect("room")];
+        let permits = [room.take().expect("room"), room.take().expect("room"), room.take().expect("room")];
         for (at, since) in [30, 10, 20].into_iter().enumerate() {
-            seats[at].occupant.idle_since.store(since, Ordering::Relaxed);
+            permits[at].connection.idle_since.store(since, Ordering::Relaxed);
         }
-        assert!(room.make_room());
-        let leaving = seats.each_ref().map(|seat| seat.occupant.leaving.load(Ordering::Relaxed));
-        assert_eq!(leaving, [false, true, false]);
-        assert!(room.make_room(), "one is on its way out");
+        assert!(room.evict_idle());
+        let closing = permits.each_ref().map(|permit| permit.connection.closing.load(Ordering::Relaxed));
+        assert_eq!(closing, [false, true, false]);
+        assert!(room.evict_idle(), "one is on its way out");
         assert_eq!(room.asked_to_leave(), 1);
-        let _stream = seats[1].open();
-        assert!(room.make_room(), "it has begun something and stays: another has to go");
+        let _stream = permits[1].open();
+        assert!(room.evict_idle(), "it has begun something and stays: another has to go");
         assert_eq!(room.asked_to_leave(), 2);
     }
 
     #[tokio::test]
     async fn a_room_of_busy_ones_is_not_searched_for_each_newcomer() {
         let room = Room::new(1);
-        let seat = room.take().expect("room");
-        let stream = seat.open();
-        assert!(!room.make_room());
+        let permit = room.take().expect("room");
+        let stream = permit.open();
+        assert!(!room.evict_idle());
         drop(stream);
-        assert!(!room.make_room(), "looked for a moment ago");
+        assert!(!room.evict_idle(), "looked for a moment ago");
         room.state.lock().searched_until = 0;
-        assert!(room.make_room());
+        assert!(room.evict_idle());
     }
 }

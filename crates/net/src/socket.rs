@@ -16,7 +16,7 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, ipproto, sockopt};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 
-use crate::room::{Room, Seat};
+use crate::room::{Permit, Room};
 
 /// Length of the kernel's queue of connections to accept, which `net.core.somaxconn` may limit. A thousand clients that
 /// connect at once must not have to retransmit their SYN.
@@ -27,7 +27,7 @@ const TCP_KEEPALIVE: Duration = Duration::from_secs(15);
 const PAUSE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(1));
 
 /// Interval between two log lines about refused connections.
-const SILENCE: Duration = Duration::from_secs(10);
+const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A listening socket, not registered with a runtime yet.
 #[derive(Debug)]
@@ -173,19 +173,19 @@ impl Listener {
 
     /// Accepts the next connection that `room` admits; the others are closed. When descriptors or memory are exhausted,
     /// this waits, while the kernel queues new connections.
-    pub async fn accept(&self, room: &Arc<Room>) -> (Accepted, Seat) {
+    pub async fn accept(&self, room: &Arc<Room>) -> (Accepted, Permit) {
         let mut pause = PAUSE.0;
-        let mut said = None;
+        let mut last_logged = None;
         loop {
             match self.accept_once().await {
                 Ok(accepted) => {
                     pause = PAUSE.0;
-                    if let Some(seat) = room.admit().await {
-                        return (accepted, seat);
+                    if let Some(permit) = room.admit().await {
+                        return (accepted, permit);
                     }
                     let now = Instant::now();
-                    if said.is_none_or(|said| now.duration_since(said) >= SILENCE) {
-                        said = Some(now);
+                    if last_logged.is_none_or(|last_logged| now.duration_since(last_logged) >= REFUSAL_LOG_INTERVAL) {
+                        last_logged = Some(now);
                         let (remote, capacity, refused) = (accepted.remote(), room.capacity(), room.refused());
                         tracing::warn!(
                             ?remote,
@@ -196,9 +196,9 @@ impl Listener {
                     }
                 }
                 // The connection was closed before it was accepted: try the next one.
-                Err(error) if is_of_connection(&error) => {}
+                Err(error) if is_connection_error(&error) => {}
                 Err(error) => {
-                    room.make_room();
+                    room.evict_idle();
                     tracing::warn!(%error, retry_in = ?pause, "cannot accept a connection");
                     tokio::time::sleep(pause).await;
                     pause = (2 * pause).min(PAUSE.1);
@@ -236,7 +236,7 @@ impl Drop for SocketFile {
 }
 
 /// Whether an accept failed because of a single connection; accept(2) returns such errors, too.
-fn is_of_connection(error: &io::Error) -> bool {
+fn is_connection_error(error: &io::Error) -> bool {
     let of_connection = [
         Errno::CONNABORTED,
         Errno::CONNRESET,
@@ -453,7 +453,7 @@ mod tests {
         let port = port(&bound);
         let listener = Listener::new(bound).expect("registers");
         let client = TcpStream::connect(("127.0.0.1", port)).await.expect("connects");
-        let (accepted, _seat) = listener.accept(&Room::new(1)).await;
+        let (accepted, _permit) = listener.accept(&Room::new(1)).await;
         assert_eq!(accepted.remote(), Some(client.local_addr().expect("connected")));
     }
 }

@@ -16,11 +16,11 @@ use rustls::server::NoServerSessionStorage;
 use rustls::{ClientConfig, ServerConfig, SupportedProtocolVersion};
 
 use crate::expiry::{Expires, Expiry};
-use crate::files::{KeyFiles, Trusting, read_revoked, trust, trust_path};
+use crate::files::{ConfigWithExpiry, KeyFiles, read_revoked, trust, trust_path};
 use crate::handshake::ServerTls;
 
 /// Cipher suites that etcd's flag accepts but that are not supported here; all of them use CBC or lack forward secrecy.
-const SUITES_NOT_OFFERED: [&str; 16] = [
+const UNSUPPORTED_SUITES: [&str; 16] = [
     "TLS_RSA_WITH_RC4_128_SHA",
     "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
     "TLS_RSA_WITH_AES_128_CBC_SHA",
@@ -89,7 +89,7 @@ pub struct TlsInfo {
 /// TLS configuration for dialling.
 #[derive(Clone, Debug)]
 pub struct ClientTls {
-    config: Arc<Live<Trusting<ClientConfig>>>,
+    config: Arc<Live<ConfigWithExpiry<ClientConfig>>>,
     keys: Option<Arc<KeyFiles>>,
     /// See [`TlsInfo::server_name`].
     pub server_name: Option<String>,
@@ -177,7 +177,7 @@ impl TlsInfo {
         provider: &Arc<CryptoProvider>,
         keys: Arc<KeyFiles>,
         revoked: Option<Arc<Live<Revoked>>>,
-    ) -> Result<Trusting<ServerConfig>, TlsError> {
+    ) -> Result<ConfigWithExpiry<ServerConfig>, TlsError> {
         let allowed = self.allowed()?;
         let builder = ServerConfig::builder_with_provider(Arc::clone(provider))
             .with_protocol_versions(&self.versions()?)
@@ -199,7 +199,7 @@ impl TlsInfo {
         // Resuming a session would skip the check whether the certificate has been revoked.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
-        Ok(Trusting { config: Arc::new(config), not_after })
+        Ok(ConfigWithExpiry { config: Arc::new(config), not_after })
     }
 
     /// Creates the configuration for dialling. Without a CA file, the system's CAs are trusted.
@@ -217,25 +217,26 @@ impl TlsInfo {
             };
             Some(Arc::new(KeyFiles::load(pair)?))
         };
-        let believes_all = self.insecure_skip_verify || self.self_signed;
+        let skips_verification = self.insecure_skip_verify || self.self_signed;
         let (info, shown) = (self.clone(), keys.clone());
-        let trusted = if believes_all { Vec::new() } else { vec![self.trust_path()?] };
-        let config = Live::new("trusted CAs", trusted, move || info.client_config(believes_all, &provider, &shown))?;
+        let trusted = if skips_verification { Vec::new() } else { vec![self.trust_path()?] };
+        let config =
+            Live::new("trusted CAs", trusted, move || info.client_config(skips_verification, &provider, &shown))?;
         Ok(ClientTls { config: Arc::new(config), keys, server_name: self.server_name.clone() })
     }
 
     fn client_config(
         &self,
-        believes_all: bool,
+        skips_verification: bool,
         provider: &Arc<CryptoProvider>,
         keys: &Option<Arc<KeyFiles>>,
-    ) -> Result<Trusting<ClientConfig>, TlsError> {
+    ) -> Result<ConfigWithExpiry<ClientConfig>, TlsError> {
         let allowed = self.allowed()?;
         let builder = ClientConfig::builder_with_provider(Arc::clone(provider))
             .with_protocol_versions(&self.versions()?)
             .map_err(config_error)?
             .dangerous();
-        let (builder, not_after) = if believes_all {
+        let (builder, not_after) = if skips_verification {
             (builder.with_custom_certificate_verifier(Arc::new(AnyServer::new(provider))), None)
         } else {
             let trust = self.trust()?;
@@ -248,7 +249,7 @@ impl TlsInfo {
             Some(keys) => builder.with_client_cert_resolver(keys.clone()),
         };
         config.resumption = Resumption::disabled();
-        Ok(Trusting { config: Arc::new(config), not_after })
+        Ok(ConfigWithExpiry { config: Arc::new(config), not_after })
     }
 
     fn pair(&self) -> Result<(PathBuf, PathBuf), TlsError> {
@@ -299,7 +300,7 @@ impl TlsInfo {
         if let Err(error @ TlsError::CipherSuite(_)) = self.provider() {
             return Err(error);
         }
-        for name in self.cipher_suites.iter().filter(|name| SUITES_NOT_OFFERED.contains(&name.as_str())) {
+        for name in self.cipher_suites.iter().filter(|name| UNSUPPORTED_SUITES.contains(&name.as_str())) {
             tracing::warn!(security = true, cipher_suite = name, "ignoring an unsupported TLS cipher suite");
         }
         Ok(())
@@ -317,7 +318,7 @@ impl TlsInfo {
             let full = if name.ends_with("CHACHA20_POLY1305") { format!("{name}_SHA256") } else { name.clone() };
             match provider.cipher_suites.iter().find(|suite| go_name(suite) == full) {
                 Some(suite) => wanted.push(*suite),
-                None if SUITES_NOT_OFFERED.contains(&name.as_str()) => {}
+                None if UNSUPPORTED_SUITES.contains(&name.as_str()) => {}
                 None => return Err(TlsError::CipherSuite(name.clone())),
             }
         }

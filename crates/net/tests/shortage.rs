@@ -7,7 +7,7 @@ use std::time::Duration;
 use dolmen_net::{Listener, Room, bind_tcp};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[tokio::test]
 async fn want_of_descriptors_is_waited_out() {
@@ -25,13 +25,13 @@ async fn want_of_descriptors_is_waited_out() {
 
     let mut accepted = Vec::new();
     for _ in 0..2 {
-        accepted.push(tokio::time::timeout(PATIENCE, listener.accept(&room)).await.expect("room for two"));
+        accepted.push(tokio::time::timeout(TIMEOUT, listener.accept(&room)).await.expect("room for two"));
     }
     let third = listener.accept(&room);
     let mut third = std::pin::pin!(third);
     assert!(tokio::time::timeout(Duration::from_millis(200), third.as_mut()).await.is_err(), "none is left");
     assert_eq!(room.asked_to_leave(), 2, "idle connections are asked to give theirs back");
     accepted.pop();
-    tokio::time::timeout(PATIENCE, third).await.expect("one is free again");
+    tokio::time::timeout(TIMEOUT, third).await.expect("one is free again");
     drop((clients, taken));
 }

@@ -34,8 +34,8 @@ impl Call {
         if self.path == LEASE_REVOKE && self.upstream.namespace.confines() {
             self.check_lease(decode::<pb::LeaseRevokeRequest>(request.clone())?.id).await?;
         }
-        let request = self.enter(request)?;
-        self.leave(self.upstream.unary(&self.path, &self.metadata, self.deadline, &request).await?)
+        let request = self.add_namespace(request)?;
+        self.remove_namespace(self.upstream.unary(&self.path, &self.metadata, self.deadline, &request).await?)
     }
 
     /// Refuses to revoke a lease if that would delete keys outside the namespace.
@@ -48,7 +48,7 @@ impl Call {
 
     /// Forwards a request, and its responses as fast as the client takes them.
     pub async fn stream(&self, request: Bytes, emitter: &Emitter) -> Result<(), Status> {
-        let (request, forwarder) = (self.enter(request)?, self.upstream.forwarder());
+        let (request, forwarder) = (self.add_namespace(request)?, self.upstream.forwarder());
         let mut responses =
             forwarder.call(&self.path, &self.metadata, self.deadline, &request).await.map_err(status)?;
         loop {
@@ -56,13 +56,13 @@ impl Call {
             // connection's window, so such streams are refused before they could stop the connection.
             let mut hold = self.upstream.budget.hold();
             let Some(response) = next_held(&mut responses, &mut hold, Forwarder::WINDOW).await? else { return Ok(()) };
-            let response = framed(&self.leave(response)?);
+            let response = framed(&self.remove_namespace(response)?);
             emitter.send(response).await;
         }
     }
 
     /// Adds the namespace to a request.
-    pub fn enter(&self, message: Bytes) -> Result<Bytes, Status> {
+    pub fn add_namespace(&self, message: Bytes) -> Result<Bytes, Status> {
         let namespace = &self.upstream.namespace;
         match self.method.keys {
             Keys::Rewritten { request, .. } if namespace.confines() => request(namespace, message),
@@ -75,7 +75,7 @@ impl Call {
     }
 
     /// Removes the namespace from a response.
-    pub fn leave(&self, message: Bytes) -> Result<Bytes, Status> {
+    pub fn remove_namespace(&self, message: Bytes) -> Result<Bytes, Status> {
         let namespace = &self.upstream.namespace;
         match self.method.keys {
             Keys::Rewritten { response, .. } if namespace.confines() => response(namespace, message),

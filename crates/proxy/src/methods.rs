@@ -5,7 +5,7 @@ use dolmen_grpc::Status;
 use dolmen_proto::{etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
 use prost::Message;
 
-use crate::namespace::{self, Enter, Leave, Namespace};
+use crate::namespace::{self, AddNamespace, Namespace, RemoveNamespace};
 
 pub const RANGE: &str = "/etcdserverpb.KV/Range";
 pub const PUT: &str = "/etcdserverpb.KV/Put";
@@ -47,17 +47,17 @@ pub struct Method {
     pub keys: Keys,
 }
 
-const fn keys<Q: Enter + Message + Default, R: Leave + Message + Default>() -> Keys {
+const fn keys<Q: AddNamespace + Message + Default, R: RemoveNamespace + Message + Default>() -> Keys {
     Keys::Rewritten { request: namespace::request::<Q>, response: namespace::response::<R> }
 }
 
 /// For a method with keys only in its request.
-const fn keys_in<Q: Enter + Message + Default>() -> Keys {
+const fn keys_in<Q: AddNamespace + Message + Default>() -> Keys {
     Keys::Rewritten { request: namespace::request::<Q>, response: |_, message| Ok(message) }
 }
 
 /// For a method with keys only in its response.
-const fn keys_out<R: Leave + Message + Default>() -> Keys {
+const fn keys_out<R: RemoveNamespace + Message + Default>() -> Keys {
     Keys::Rewritten { request: |_, message| Ok(message), response: namespace::response::<R> }
 }
 

@@ -49,7 +49,7 @@ impl Namespace {
         key.len() > self.0.len() && key.starts_with(&self.0)
     }
 
-    fn enter_key(&self, key: &mut Bytes) -> Result<(), Status> {
+    fn prefix_key(&self, key: &mut Bytes) -> Result<(), Status> {
         if key.is_empty() {
             return Err(EMPTY_KEY);
         }
@@ -57,13 +57,13 @@ impl Namespace {
         Ok(())
     }
 
-    fn enter_range(&self, key: &mut Bytes, end: &mut Bytes) -> Result<(), Status> {
+    fn prefix_range(&self, key: &mut Bytes, end: &mut Bytes) -> Result<(), Status> {
         *end = self.end(end);
-        self.enter_key(key)
+        self.prefix_key(key)
     }
 
     /// Removes the prefix. A key outside the namespace becomes empty.
-    fn leave_key(&self, key: &mut Bytes) {
+    fn strip_key(&self, key: &mut Bytes) {
         *key = if self.contains(key) { key.slice(self.0.len()..) } else { Bytes::new() };
     }
 
@@ -78,7 +78,7 @@ impl Namespace {
             // An end above a key of the namespace, and not in it, is beyond all of it.
             *end = if self.contains(end) { end.slice(self.0.len()..) } else { ZERO };
         }
-        self.leave_key(key);
+        self.strip_key(key);
         (!permission.key.is_empty()).then_some(permission)
     }
 }
@@ -92,42 +92,45 @@ pub fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
 }
 
 /// Adds the prefix to the keys of an encoded request.
-pub fn request<Q: Enter + Message + Default>(namespace: &Namespace, message: Bytes) -> Result<Bytes, Status> {
+pub fn request<Q: AddNamespace + Message + Default>(namespace: &Namespace, message: Bytes) -> Result<Bytes, Status> {
     let mut request: Q = decode(message)?;
-    request.enter(namespace)?;
+    request.add_namespace(namespace)?;
     Ok(request.encode_to_vec().into())
 }
 
 /// Removes the prefix from the keys of an encoded response.
-pub fn response<R: Leave + Message + Default>(namespace: &Namespace, message: Bytes) -> Result<Bytes, Status> {
+pub fn response<R: RemoveNamespace + Message + Default>(
+    namespace: &Namespace,
+    message: Bytes,
+) -> Result<Bytes, Status> {
     let mut response: R = decode(message)?;
-    response.leave(namespace);
+    response.remove_namespace(namespace);
     Ok(response.encode_to_vec().into())
 }
 
 /// A request with keys.
-pub trait Enter {
+pub trait AddNamespace {
     /// Adds the prefix to all keys.
     ///
     /// # Errors
     /// A key is empty.
-    fn enter(&mut self, namespace: &Namespace) -> Result<(), Status>;
+    fn add_namespace(&mut self, namespace: &Namespace) -> Result<(), Status>;
 }
 
 /// A response with keys.
-pub trait Leave {
+pub trait RemoveNamespace {
     /// Removes the prefix from all keys.
-    fn leave(&mut self, namespace: &Namespace);
+    fn remove_namespace(&mut self, namespace: &Namespace);
 }
 
-/// Implements [`Enter`] with an expression of the message and the namespace.
-macro_rules! enter {
+/// Implements [`AddNamespace`] with an expression of the message and the namespace.
+macro_rules! add_namespace {
     ($($($type:ty)|+ => |$message:ident, $namespace:ident| $body:expr;)*) => {
-        $(enter!(@each [$($type),+] $message, $namespace, $body);)*
+        $(add_namespace!(@each [$($type),+] $message, $namespace, $body);)*
     };
     (@each [$($type:ty),+] $message:ident, $namespace:ident, $body:expr) => {
-        $(impl Enter for $type {
-            fn enter(&mut self, $namespace: &Namespace) -> Result<(), Status> {
+        $(impl AddNamespace for $type {
+            fn add_namespace(&mut self, $namespace: &Namespace) -> Result<(), Status> {
                 let $message = self;
                 $body
             }
@@ -135,10 +138,10 @@ macro_rules! enter {
     };
 }
 
-enter! {
+add_namespace! {
     pb::RangeRequest | pb::DeleteRangeRequest | pb::Compare | pb::AuthRoleRevokePermissionRequest | Permission =>
-        |range, namespace| namespace.enter_range(&mut range.key, &mut range.range_end);
-    pb::PutRequest | lock::UnlockRequest => |request, namespace| namespace.enter_key(&mut request.key);
+        |range, namespace| namespace.prefix_range(&mut range.key, &mut range.range_end);
+    pb::PutRequest | lock::UnlockRequest => |request, namespace| namespace.prefix_key(&mut request.key);
     // The keys of a lock or an election are `NAME/LEASE`, so the name may be empty.
     lock::LockRequest | election::CampaignRequest | election::LeaderRequest => |request, namespace| {
         request.name = namespace.key(&request.name);
@@ -147,34 +150,34 @@ enter! {
     election::ProclaimRequest | election::ResignRequest => |request, namespace| {
         let Some(leader) = &mut request.leader else { return Ok(()) };
         leader.name = namespace.key(&leader.name);
-        namespace.enter_key(&mut leader.key)
+        namespace.prefix_key(&mut leader.key)
     };
     pb::AuthRoleGrantPermissionRequest =>
-        |request, namespace| request.perm.as_mut().map_or(Ok(()), |permission| permission.enter(namespace));
+        |request, namespace| request.perm.as_mut().map_or(Ok(()), |permission| permission.add_namespace(namespace));
     pb::TxnRequest => |txn, namespace| {
-        txn.compare.iter_mut().try_for_each(|compare| compare.enter(namespace))?;
+        txn.compare.iter_mut().try_for_each(|compare| compare.add_namespace(namespace))?;
         txn.success.iter_mut().chain(&mut txn.failure).try_for_each(|operation| match &mut operation.request {
-            Some(Request::RequestRange(range)) => range.enter(namespace),
-            Some(Request::RequestPut(put)) => put.enter(namespace),
-            Some(Request::RequestDeleteRange(delete)) => delete.enter(namespace),
-            Some(Request::RequestTxn(txn)) => txn.enter(namespace),
+            Some(Request::RequestRange(range)) => range.add_namespace(namespace),
+            Some(Request::RequestPut(put)) => put.add_namespace(namespace),
+            Some(Request::RequestDeleteRange(delete)) => delete.add_namespace(namespace),
+            Some(Request::RequestTxn(txn)) => txn.add_namespace(namespace),
             None => Ok(()),
         })
     };
 }
 
-/// Implements [`Leave`] for messages whose keys are all in the named fields.
-macro_rules! leave {
+/// Implements [`RemoveNamespace`] for messages whose keys are all in the named fields.
+macro_rules! remove_namespace {
     ($($type:ty: $($field:ident),+;)*) => {
-        $(impl Leave for $type {
-            fn leave(&mut self, namespace: &Namespace) {
-                $(self.$field.leave(namespace);)+
+        $(impl RemoveNamespace for $type {
+            fn remove_namespace(&mut self, namespace: &Namespace) {
+                $(self.$field.remove_namespace(namespace);)+
             }
         })*
     };
 }
 
-leave! {
+remove_namespace! {
     KeyValue: key;
     Event: kv, prev_kv;
     pb::RangeResponse: kvs;
@@ -189,45 +192,45 @@ leave! {
     election::LeaderResponse: kv;
 }
 
-impl Leave for Bytes {
-    fn leave(&mut self, namespace: &Namespace) {
-        namespace.leave_key(self);
+impl RemoveNamespace for Bytes {
+    fn remove_namespace(&mut self, namespace: &Namespace) {
+        namespace.strip_key(self);
     }
 }
 
-impl<T: Leave> Leave for Option<T> {
-    fn leave(&mut self, namespace: &Namespace) {
-        self.iter_mut().for_each(|one| one.leave(namespace));
+impl<T: RemoveNamespace> RemoveNamespace for Option<T> {
+    fn remove_namespace(&mut self, namespace: &Namespace) {
+        self.iter_mut().for_each(|one| one.remove_namespace(namespace));
     }
 }
 
-impl<T: Leave> Leave for Vec<T> {
-    fn leave(&mut self, namespace: &Namespace) {
-        self.iter_mut().for_each(|one| one.leave(namespace));
+impl<T: RemoveNamespace> RemoveNamespace for Vec<T> {
+    fn remove_namespace(&mut self, namespace: &Namespace) {
+        self.iter_mut().for_each(|one| one.remove_namespace(namespace));
     }
 }
 
-impl Leave for pb::ResponseOp {
-    fn leave(&mut self, namespace: &Namespace) {
+impl RemoveNamespace for pb::ResponseOp {
+    fn remove_namespace(&mut self, namespace: &Namespace) {
         match &mut self.response {
-            Some(Response::ResponseRange(range)) => range.leave(namespace),
-            Some(Response::ResponsePut(put)) => put.leave(namespace),
-            Some(Response::ResponseDeleteRange(delete)) => delete.leave(namespace),
-            Some(Response::ResponseTxn(txn)) => txn.leave(namespace),
+            Some(Response::ResponseRange(range)) => range.remove_namespace(namespace),
+            Some(Response::ResponsePut(put)) => put.remove_namespace(namespace),
+            Some(Response::ResponseDeleteRange(delete)) => delete.remove_namespace(namespace),
+            Some(Response::ResponseTxn(txn)) => txn.remove_namespace(namespace),
             None => {}
         }
     }
 }
 
-impl Leave for pb::LeaseTimeToLiveResponse {
-    fn leave(&mut self, namespace: &Namespace) {
+impl RemoveNamespace for pb::LeaseTimeToLiveResponse {
+    fn remove_namespace(&mut self, namespace: &Namespace) {
         self.keys.retain(|key| namespace.contains(key));
-        self.keys.leave(namespace);
+        self.keys.remove_namespace(namespace);
     }
 }
 
-impl Leave for pb::AuthRoleGetResponse {
-    fn leave(&mut self, namespace: &Namespace) {
+impl RemoveNamespace for pb::AuthRoleGetResponse {
+    fn remove_namespace(&mut self, namespace: &Namespace) {
         self.perm = self.perm.drain(..).filter_map(|permission| namespace.clip(permission)).collect();
     }
 }

@@ -61,7 +61,7 @@ pub async fn keep_alive(call: &Call, mut requests: MessageReader, emitter: &Emit
 
 /// Forwards the leaders of an election. A new call begins with the current one, which the client may have already.
 pub async fn observe(call: &Call, request: Bytes, emitter: &Emitter) -> Result<(), Status> {
-    let request: LeaderRequest = decode(call.enter(request)?)?;
+    let request: LeaderRequest = decode(call.add_namespace(request)?)?;
     let (mut backoff, mut last) = (Backoff::default(), None::<(Vec<u8>, i64)>);
     loop {
         let ((requests, mut responses), began) = (open(call).await?, Instant::now());
@@ -80,7 +80,7 @@ pub async fn observe(call: &Call, request: Bytes, emitter: &Emitter) -> Result<(
             let leader = decode::<LeaderResponse>(response.clone())?.kv.map(|kv| (kv.key.to_vec(), kv.mod_revision));
             if leader != last {
                 last = leader;
-                emitter.send(framed(&call.leave(response)?)).await;
+                emitter.send(framed(&call.remove_namespace(response)?)).await;
             }
         };
         backoff.wait(began, error).await?;

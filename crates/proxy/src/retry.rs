@@ -10,7 +10,7 @@ use tokio::time::Instant;
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
 const DOUBLINGS: u32 = 7;
 /// How long failures are hidden from a client that wants to know of them: enough for an election and a health check.
-const PATIENCE: Duration = Duration::from_secs(5);
+const RETRY_PERIOD: Duration = Duration::from_secs(5);
 
 /// Stands for the end of a call that should have none.
 pub const CLOSED: Status = Status::new(Code::Unavailable, "dolmen: the member has closed the stream");
@@ -46,7 +46,7 @@ impl Backoff {
     }
 
     pub fn is_exhausted(&self, now: Instant) -> bool {
-        self.has_lasted(PATIENCE, now)
+        self.has_lasted(RETRY_PERIOD, now)
     }
 
     /// Waits before the attempt that follows one which started at `began`.
@@ -56,7 +56,7 @@ impl Backoff {
     pub async fn wait(&mut self, began: Instant, error: Status) -> Result<(), Status> {
         let now = Instant::now();
         // A stream without responses has worked, too, if it stayed open.
-        if now >= began + 2 * PATIENCE {
+        if now >= began + 2 * RETRY_PERIOD {
             *self = Self::default();
         }
         self.fail(now);

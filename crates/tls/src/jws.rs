@@ -40,7 +40,7 @@ pub enum KeyError {
     Missing,
     Mismatch,
     /// A file does not contain a key of the type that the method needs.
-    Unfit,
+    WrongType,
     /// A passphrase protects the private key.
     Encrypted,
     Unsupported(Unsupported),
@@ -52,7 +52,7 @@ impl std::fmt::Display for KeyError {
             Self::Method => "auth: invalid auth signature method",
             Self::Missing => "auth: missing key data",
             Self::Mismatch => "auth: public and private keys don't match",
-            Self::Unfit => "invalid key: not a PEM encoded key for this signature method",
+            Self::WrongType => "invalid key: not a PEM encoded key for this signature method",
             Self::Encrypted => return write!(f, "invalid key: {ENCRYPTED}"),
             Self::Unsupported(why) => return write!(f, "invalid key: {why}"),
         })
@@ -110,11 +110,11 @@ impl TokenKeys {
         let provider = crate::provider();
         let mut mapping = provider.signature_verification_algorithms.mapping.iter();
         let algorithms = mapping.find(|(known, _)| *known == scheme).map_or(&[][..], |(_, algorithms)| *algorithms);
-        let algorithm = *algorithms.iter().find(|algorithm| public.fits(**algorithm)).ok_or(KeyError::Unfit)?;
+        let algorithm = *algorithms.iter().find(|algorithm| public.fits(**algorithm)).ok_or(KeyError::WrongType)?;
         let public = public.bytes;
         // TLS combines any curve with any hash; a token's method specifies both. A point is one byte and two halves.
         if half.is_some_and(|half| public.len() != 1 + 2 * half) {
-            return Err(KeyError::Unfit);
+            return Err(KeyError::WrongType);
         }
         Ok(Self { method, keys: Keys::Pair { scheme, half, algorithm, public, private } })
     }
@@ -132,7 +132,7 @@ impl TokenKeys {
                 let signature = private.as_ref()?.choose_scheme(&[*scheme])?.sign(message).ok()?;
                 match half {
                     None => Some(signature),
-                    Some(half) => side_by_side(&signature, *half),
+                    Some(half) => to_fixed_width(&signature, *half),
                 }
             }
         }
@@ -144,7 +144,10 @@ impl TokenKeys {
             Keys::Secret(key) => hmac::verify(key, message, signature).is_ok(),
             Keys::Pair { half, algorithm, public, .. } => {
                 let verify = |signature: &[u8]| algorithm.verify_signature(public, message, signature).is_ok();
-                half.map_or_else(|| verify(signature), |half| in_der(signature, half).is_some_and(|der| verify(&der)))
+                half.map_or_else(
+                    || verify(signature),
+                    |half| to_der_signature(signature, half).is_some_and(|der| verify(&der)),
+                )
             }
         }
     }
@@ -155,8 +158,8 @@ fn private_key(pem: &[u8], scheme: SignatureScheme) -> Result<Arc<dyn SigningKey
     if pem.has_encrypted_key() {
         return Err(KeyError::Encrypted);
     }
-    let key = load_key(&pem.private_key().map_err(|_| KeyError::Unfit)?).map_err(KeyError::Unsupported)?;
-    if key.choose_scheme(&[scheme]).is_some() { Ok(key) } else { Err(KeyError::Unfit) }
+    let key = load_key(&pem.private_key().map_err(|_| KeyError::WrongType)?).map_err(KeyError::Unsupported)?;
+    if key.choose_scheme(&[scheme]).is_some() { Ok(key) } else { Err(KeyError::WrongType) }
 }
 
 /// Reads a public key in either form, or that of a certificate. Labels are ignored, as in Go.
@@ -166,11 +169,11 @@ fn public_key(pem: &[u8]) -> Result<PublicKey, KeyError> {
             .or_else(|| PublicKey::parse_pkcs1(&section.der))
             .or_else(|| Some(Certificate::parse(&section.der)?.details.key))
     });
-    found.ok_or(KeyError::Unfit)
+    found.ok_or(KeyError::WrongType)
 }
 
 /// Converts a DER signature to both halves in full length.
-fn side_by_side(signature: &[u8], half: usize) -> Option<Vec<u8>> {
+fn to_fixed_width(signature: &[u8], half: usize) -> Option<Vec<u8>> {
     let halves = Vec::<UintRef<'_>>::from_der(signature).ok().filter(|halves| halves.len() == 2)?;
     let mut all = vec![0; 2 * half];
     for (place, number) in all.chunks_exact_mut(half).zip(halves) {
@@ -180,7 +183,7 @@ fn side_by_side(signature: &[u8], half: usize) -> Option<Vec<u8>> {
     Some(all)
 }
 
-fn in_der(signature: &[u8], half: usize) -> Option<Vec<u8>> {
+fn to_der_signature(signature: &[u8], half: usize) -> Option<Vec<u8>> {
     if signature.len() != 2 * half {
         return None;
     }
@@ -250,10 +253,10 @@ mod tests {
         assert_eq!(error("none", b"", RSA), Some(KeyError::Method));
         assert_eq!(error("HS256", RSA, b""), Some(KeyError::Missing));
         assert_eq!(error("RS256", b"", b""), Some(KeyError::Missing));
-        assert_eq!(error("RS256", b"", b"junk"), Some(KeyError::Unfit));
-        assert_eq!(error("RS256", b"", p256), Some(KeyError::Unfit));
-        assert_eq!(error("ES256", b"", p384), Some(KeyError::Unfit), "another curve");
-        assert_eq!(error("ES256", &certificate(p384), b""), Some(KeyError::Unfit));
+        assert_eq!(error("RS256", b"", b"junk"), Some(KeyError::WrongType));
+        assert_eq!(error("RS256", b"", p256), Some(KeyError::WrongType));
+        assert_eq!(error("ES256", b"", p384), Some(KeyError::WrongType), "another curve");
+        assert_eq!(error("ES256", &certificate(p384), b""), Some(KeyError::WrongType));
         assert_eq!(error("ES256", &certificate(p384), p256), Some(KeyError::Mismatch));
     }
 }

@@ -57,7 +57,7 @@ use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls_pki_types::SignatureVerificationAlgorithm;
 
 pub use jws::{KeyError, TokenKeys};
-pub use live::{LOOK_INTERVAL, Live};
+pub use live::{Live, RELOAD_INTERVAL};
 pub use pem::{Pem, PemError, Section};
 pub use private_key::{Mismatch, check_pair, load_key};
 pub use public_key::Unsupported;

@@ -17,7 +17,7 @@ use dolmen_types::error_chain;
 use parking_lot::{Mutex, RwLock};
 
 /// Minimum time between two checks of the files.
-pub const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+pub const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A value, and the function that creates it from files.
 pub struct Live<T> {
@@ -26,11 +26,11 @@ pub struct Live<T> {
     paths: Vec<PathBuf>,
     make: Box<dyn Fn() -> Result<T, String> + Send + Sync>,
     value: RwLock<Arc<T>>,
-    look: Mutex<Look>,
+    last_check: Mutex<LastCheck>,
 }
 
 /// The last check of the files.
-struct Look {
+struct LastCheck {
     at: Instant,
     /// State of the files from which the value was created.
     stamps: Vec<Stamp>,
@@ -64,27 +64,33 @@ impl<T> Live<T> {
         make: impl Fn() -> Result<T, E> + Send + Sync + 'static,
     ) -> Result<Self, E> {
         // Read first: a change while the files are being read is noticed at the next check.
-        let look = Look { at: Instant::now(), stamps: stamps(&paths), refused: None };
+        let last_check = LastCheck { at: Instant::now(), stamps: stamps(&paths), refused: None };
         let value = RwLock::new(Arc::new(make()?));
         let make = Box::new(move || make().map_err(|error| error_chain(&error)));
-        Ok(Self { what, paths, make, value, look: Mutex::new(look) })
+        Ok(Self { what, paths, make, value, last_check: Mutex::new(last_check) })
     }
 
     /// A value that never changes.
     pub fn fixed(value: T) -> Self {
-        let look = Look { at: Instant::now(), stamps: Vec::new(), refused: None };
+        let last_check = LastCheck { at: Instant::now(), stamps: Vec::new(), refused: None };
         let make = Box::new(|| Err("a fixed value has no file to reload".to_owned()));
-        Self { what: "", paths: Vec::new(), make, value: RwLock::new(Arc::new(value)), look: Mutex::new(look) }
+        Self {
+            what: "",
+            paths: Vec::new(),
+            make,
+            value: RwLock::new(Arc::new(value)),
+            last_check: Mutex::new(last_check),
+        }
     }
 
     /// The current value, according to the files as of at most a second ago.
     pub fn current(&self) -> Arc<T> {
         // While another thread checks the files, the previous value is good enough.
         if !self.paths.is_empty()
-            && let Some(mut look) = self.look.try_lock()
-            && look.at.elapsed() >= LOOK_INTERVAL
+            && let Some(mut last_check) = self.last_check.try_lock()
+            && last_check.at.elapsed() >= RELOAD_INTERVAL
         {
-            self.look_again(&mut look);
+            self.reload_if_changed(&mut last_check);
         }
         Arc::clone(&self.value.read())
     }
@@ -94,20 +100,20 @@ impl<T> Live<T> {
         self.paths.first().map(PathBuf::as_path)
     }
 
-    fn look_again(&self, look: &mut Look) {
-        look.at = Instant::now();
+    fn reload_if_changed(&self, last_check: &mut LastCheck) {
+        last_check.at = Instant::now();
         let found = stamps(&self.paths);
-        if found == look.stamps {
+        if found == last_check.stamps {
             return;
         }
         match (self.make)() {
             Ok(value) => {
                 *self.value.write() = Arc::new(value);
-                look.stamps = found;
-                look.refused = None;
+                last_check.stamps = found;
+                last_check.refused = None;
                 tracing::info!(files = ?self.paths, "{} changed; reloaded and in force for new connections", self.what);
             }
-            Err(error) if look.refused.as_ref() != Some(&found) => {
+            Err(error) if last_check.refused.as_ref() != Some(&found) => {
                 let files = &self.paths;
                 tracing::warn!(
                     security = true,
@@ -116,7 +122,7 @@ impl<T> Live<T> {
                     "{} changed and cannot be used; keeping the previous version",
                     self.what
                 );
-                look.refused = Some(found);
+                last_check.refused = Some(found);
             }
             Err(_) => {}
         }
@@ -135,7 +141,7 @@ mod tests {
 
     /// Waits for the next check.
     fn next(live: &Live<u32>) -> u32 {
-        std::thread::sleep(LOOK_INTERVAL);
+        std::thread::sleep(RELOAD_INTERVAL);
         *live.current()
     }
 

@@ -58,7 +58,7 @@ fn client_verifier(trusted: &CertificateDer<'static>) -> Arc<dyn ClientCertVerif
 }
 
 /// Both sides show the certificate of `identity`.
-fn shake(
+fn handshake(
     version: &'static SupportedProtocolVersion,
     identity: &Identity,
     of_server: Arc<dyn ServerCertVerifier>,
@@ -74,11 +74,11 @@ fn shake(
         .dangerous()
         .with_custom_certificate_verifier(of_server)
         .with_client_auth_cert(chain, identity.key.clone_key())?;
-    converse(client, server)
+    run_handshake(client, server)
 }
 
 /// A handshake in memory, to its end or to the first error of either side.
-fn converse(client: ClientConfig, server: ServerConfig) -> Result<(), Error> {
+fn run_handshake(client: ClientConfig, server: ServerConfig) -> Result<(), Error> {
     let name = ServerName::try_from("127.0.0.1").expect("name");
     let mut client = ClientConnection::new(Arc::new(client), name)?;
     let mut server = ServerConnection::new(Arc::new(server))?;
@@ -110,16 +110,18 @@ fn each_kind_of_key_serves_and_is_believed() {
             let at = format!("{kind} {version:?}");
             // By its authority, and by itself although it is none.
             for trusted in [&identity.authority, &identity.leaf] {
-                let shaken = shake(version, &identity, server_verifier(trusted), client_verifier(trusted));
-                assert_eq!(shaken, Ok(()), "{at}");
+                let outcome = handshake(version, &identity, server_verifier(trusted), client_verifier(trusted));
+                assert_eq!(outcome, Ok(()), "{at}");
             }
             let any = Arc::new(AnyServer::new(&provider()));
-            assert_eq!(shake(version, &identity, any, client_verifier(&identity.authority)), Ok(()), "{at}");
+            assert_eq!(handshake(version, &identity, any, client_verifier(&identity.authority)), Ok(()), "{at}");
             let (_, other) = KINDS[usize::from(kind == KINDS[0].0)];
             let other = Identity::read(other);
-            let refused = shake(version, &identity, server_verifier(&other.authority), client_verifier(&identity.leaf));
+            let refused =
+                handshake(version, &identity, server_verifier(&other.authority), client_verifier(&identity.leaf));
             assert_eq!(refused, Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)), "{at}");
-            let refused = shake(version, &identity, server_verifier(&identity.leaf), client_verifier(&other.authority));
+            let refused =
+                handshake(version, &identity, server_verifier(&identity.leaf), client_verifier(&other.authority));
             assert_eq!(refused, Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)), "{at}");
         }
     }
@@ -131,7 +133,7 @@ fn who_is_not_on_the_list_hears_of_a_bad_certificate() {
     for allowed in [Allowed::CommonNames(vec!["other".into()]), Allowed::Hostnames(vec!["other".into()])] {
         let verifier = ClientVerifier::new(trust(&identity.authority), &Arc::new(provider()), allowed, None);
         let verifier = Arc::new(verifier.expect("somebody is trusted"));
-        let refused = shake(&version::TLS13, &identity, server_verifier(&identity.authority), verifier);
+        let refused = handshake(&version::TLS13, &identity, server_verifier(&identity.authority), verifier);
         let Err(error @ Error::InvalidCertificate(why)) = &refused else { panic!("{refused:?}") };
         assert_eq!(AlertDescription::from(why.clone()), AlertDescription::BadCertificate);
         assert_eq!(handshake_text(error, ""), "client certificate authentication failed");
@@ -191,7 +193,7 @@ fn a_bearer_without_the_key_is_refused_by_all() {
                     .with_custom_certificate_verifier(verifier)
                     .with_no_client_auth();
                 let refused = Err(Error::InvalidCertificate(CertificateError::BadSignature));
-                assert_eq!(converse(client, server), refused, "{kind} {version:?}");
+                assert_eq!(run_handshake(client, server), refused, "{kind} {version:?}");
             }
         }
     }

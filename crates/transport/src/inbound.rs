@@ -23,12 +23,12 @@ use crate::codec::DecodeError;
 use crate::net::IO_TIMEOUT;
 
 /// How often all streams are tried while the system has no memory to wait for them.
-const SHORTAGE: Duration = Duration::from_millis(1);
+const POLL_RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The open streams from all members.
 pub(crate) struct Inbound {
     /// An event counter that ends the wait.
-    bell: OwnedFd,
+    wake_fd: OwnedFd,
     /// Streams that were handed over since the last [`PeerReceiver::receive`].
     new: Mutex<Vec<Stream>>,
     /// Only locked by the receiving thread, which holds the lock while it waits.
@@ -41,7 +41,7 @@ struct Stream {
     reading: Pin<Box<dyn Future<Output = DecodeError> + Send>>,
     is_readable: bool,
     /// When the socket was last readable, and for how long it is known to have been silent since.
-    heard: Instant,
+    last_readable: Instant,
     silence: Duration,
     ended: Option<oneshot::Sender<DecodeError>>,
 }
@@ -57,8 +57,8 @@ impl Drop for Hangup {
 
 impl Inbound {
     pub(crate) fn new() -> io::Result<Self> {
-        let bell = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
-        Ok(Self { bell, new: Mutex::default(), streams: Mutex::default() })
+        let wake_fd = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
+        Ok(Self { wake_fd, new: Mutex::default(), streams: Mutex::default() })
     }
 
     /// Has the receiving thread poll `reading` whenever `socket` is readable, and returns why the stream has ended. Dropping
@@ -75,7 +75,7 @@ impl Inbound {
             reading: Box::pin(reading),
             // The first messages may have come with the head of the response.
             is_readable: true,
-            heard: Instant::now(),
+            last_readable: Instant::now(),
             silence: Duration::ZERO,
             ended: Some(ended),
         });
@@ -91,7 +91,7 @@ impl PeerReceiver for Inbound {
             return;
         }
         let sockets = streams.iter().map(|stream| PollFd::new(&stream.socket, PollFlags::IN));
-        let mut polled: Vec<_> = sockets.chain([PollFd::new(&self.bell, PollFlags::IN)]).collect();
+        let mut polled: Vec<_> = sockets.chain([PollFd::new(&self.wake_fd, PollFlags::IN)]).collect();
         // Taken first, so that a pause of this process does not count as the silence of others.
         let now = Instant::now();
         let timeout = Timespec::try_from(limit.min(IO_TIMEOUT)).unwrap_or_default();
@@ -99,21 +99,21 @@ impl PeerReceiver for Inbound {
             Ok(_) => polled.iter().map(|fd| !fd.revents().is_empty()).collect(),
             Err(Errno::INTR) => return,
             Err(_) => {
-                std::thread::sleep(limit.min(SHORTAGE));
+                std::thread::sleep(limit.min(POLL_RETRY_INTERVAL));
                 vec![true; polled.len()]
             }
         };
         if readable.pop() == Some(true) {
-            let _was_silent = rustix::io::read(&self.bell, &mut [0; 8]);
+            let _was_silent = rustix::io::read(&self.wake_fd, &mut [0; 8]);
         }
         for (stream, is_readable) in streams.iter_mut().zip(readable) {
             stream.is_readable = is_readable;
-            stream.silence = now.saturating_duration_since(stream.heard);
+            stream.silence = now.saturating_duration_since(stream.last_readable);
         }
     }
 
     fn wake(&self) {
-        let _rings_already = rustix::io::write(&self.bell, &1u64.to_ne_bytes());
+        let _already_signalled = rustix::io::write(&self.wake_fd, &1u64.to_ne_bytes());
     }
 
     fn receive(&self) {
@@ -130,7 +130,7 @@ impl PeerReceiver for Inbound {
 impl Stream {
     fn poll(&mut self) -> Poll<DecodeError> {
         if std::mem::take(&mut self.is_readable) {
-            (self.heard, self.silence) = (Instant::now(), Duration::ZERO);
+            (self.last_readable, self.silence) = (Instant::now(), Duration::ZERO);
             self.reading.as_mut().poll(&mut Context::from_waker(Waker::noop()))
         } else if self.silence >= IO_TIMEOUT {
             Poll::Ready(DecodeError::TimedOut(IO_TIMEOUT))

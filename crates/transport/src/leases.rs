@@ -13,7 +13,7 @@
 //!                     <── answer answer answer ──────
 //! ```
 //!
-//! One slow response delays all those after it. So if there is no progress on a connection for [`STUCK`], it is abandoned,
+//! One slow response delays all those after it. So if there is no progress on a connection for [`MIN_RESPONSE_TIMEOUT`], it is abandoned,
 //! and its requests are sent again individually with [`crate::PeerClient::post_leases`].
 
 use std::collections::VecDeque;
@@ -58,9 +58,9 @@ pub(crate) enum Left {
     Other(Vec<u8>),
 }
 
-/// Answers renewals until another kind of request arrives. `patience`: time limit for receiving a complete request. `used`:
+/// Answers renewals until another kind of request arrives. `time_limit`: time limit for receiving a complete request. `used`:
 /// called after each batch.
-pub(crate) async fn serve<S>(api: &dyn PeerApi, io: &mut S, patience: Duration, used: impl Fn()) -> Left
+pub(crate) async fn serve<S>(api: &dyn PeerApi, io: &mut S, time_limit: Duration, used: impl Fn()) -> Left
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -68,7 +68,7 @@ where
     // Begin with a small buffer: most connections never carry a renewal, and may be idle for long.
     let mut chunk = vec![0; FIRST_CHUNK];
     let mut out = Vec::new();
-    let mut deadline = Instant::now() + patience;
+    let mut deadline = Instant::now() + time_limit;
     loop {
         let mut at = 0;
         let mut answers = Vec::new();
@@ -104,7 +104,7 @@ where
             if write(io, &mut out).await.is_err() {
                 return Left::Nothing;
             }
-            deadline = Instant::now() + patience;
+            deadline = Instant::now() + time_limit;
             used();
         }
         buffer.drain(..at);
@@ -263,10 +263,10 @@ fn put_date(out: &mut Vec<u8>) {
 /// Limit for unanswered requests on a connection; any others are sent individually.
 const MAX_WAITING: usize = 4096;
 /// How long the first response may take before a connection is abandoned. The time is doubled for the next connection, up to
-/// [`MOST_PATIENCE`], so that a distant peer is not abandoned repeatedly just before it responds. It is reset when a
+/// [`MAX_RESPONSE_TIMEOUT`], so that a distant peer is not abandoned repeatedly just before it responds. It is reset when a
 /// response arrives within this time. The maximum leaves enough of the request's timeout to send it individually.
-const STUCK: Duration = Duration::from_millis(500);
-const MOST_PATIENCE: Duration = Duration::from_secs(4);
+const MIN_RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
+const MAX_RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long to wait after a connection has failed before opening another one.
 const REOPEN: Duration = Duration::from_secs(1);
 
@@ -289,10 +289,10 @@ impl LeasePipes {
     /// response. `None` if there is no connection, because the last one has just failed or has too many unanswered requests.
     pub fn post(&self, runtime: usize, url: &str, body: &[u8]) -> Option<Pending> {
         let mut slot = self.slots.get(runtime)?.lock();
-        let mut patience = STUCK;
+        let mut time_limit = MIN_RESPONSE_TIMEOUT;
         if let Some(pipe) = &*slot {
             if pipe.url.as_str() == url {
-                patience = pipe.next_patience();
+                time_limit = pipe.next_time_limit();
             }
             match pipe.state() {
                 PipeState::Open if pipe.url.as_str() == url => return pipe.post(body),
@@ -300,7 +300,7 @@ impl LeasePipes {
                 _ => {}
             }
         }
-        let pipe = LeasePipe::open(self.client.dialer(), PeerUrl::parse(url).ok()?, patience);
+        let pipe = LeasePipe::open(self.client.dialer(), PeerUrl::parse(url).ok()?, time_limit);
         let pending = pipe.post(body);
         *slot = Some(pipe);
         pending
@@ -320,7 +320,7 @@ enum PipeState {
 struct LeasePipe {
     url: PeerUrl,
     /// How long the first response may take.
-    patience: Duration,
+    time_limit: Duration,
     /// The beginning of each request, up to the value of its content length.
     head: Vec<u8>,
     shared: Mutex<PipeShared>,
@@ -336,8 +336,8 @@ struct PipeShared {
     driver: Option<Waker>,
     /// When the last response arrived.
     answered: Option<Instant>,
-    /// Whether a response has arrived within [`STUCK`].
-    near: bool,
+    /// Whether a response has arrived within [`MIN_RESPONSE_TIMEOUT`].
+    responded_quickly: bool,
 }
 
 struct Waiting {
@@ -357,7 +357,7 @@ impl Future for Pending {
 }
 
 impl LeasePipe {
-    fn open(dialer: &Dialer, url: PeerUrl, patience: Duration) -> Arc<Self> {
+    fn open(dialer: &Dialer, url: PeerUrl, time_limit: Duration) -> Arc<Self> {
         let head = format!(
             "POST /leases HTTP/1.1\r\nHost: {}\r\nContent-Type: {PROTOBUF}\r\nContent-Length: ",
             url.host_header()
@@ -368,9 +368,9 @@ impl LeasePipe {
             waiting: VecDeque::new(),
             driver: None,
             answered: None,
-            near: false,
+            responded_quickly: false,
         };
-        let pipe = Arc::new(Self { url, patience, head: head.into_bytes(), shared: Mutex::new(shared) });
+        let pipe = Arc::new(Self { url, time_limit, head: head.into_bytes(), shared: Mutex::new(shared) });
         let (driven, dialer) = (Arc::clone(&pipe), dialer.clone());
         tokio::spawn(async move {
             let late = match dialer.dial(&driven.url).await {
@@ -387,12 +387,12 @@ impl LeasePipe {
     }
 
     /// The patience for the next connection.
-    fn next_patience(&self) -> Duration {
+    fn next_time_limit(&self) -> Duration {
         let shared = self.shared.lock();
         match shared.state {
-            _ if shared.near => STUCK,
-            PipeState::Failed(_) if shared.answered.is_none() => (2 * self.patience).min(MOST_PATIENCE),
-            _ => self.patience,
+            _ if shared.responded_quickly => MIN_RESPONSE_TIMEOUT,
+            PipeState::Failed(_) if shared.answered.is_none() => (2 * self.time_limit).min(MAX_RESPONSE_TIMEOUT),
+            _ => self.time_limit,
         }
     }
 
@@ -454,7 +454,7 @@ impl<'p> Driver<'p> {
             unflushed: false,
             chunk: vec![0; CHUNK],
             reading: Vec::new(),
-            check: Box::pin(sleep(pipe.patience)),
+            check: Box::pin(sleep(pipe.time_limit)),
         }
     }
 
@@ -494,13 +494,13 @@ impl<'p> Driver<'p> {
                 Ok(()) if !chunk.filled().is_empty() => self.reading.extend_from_slice(chunk.filled()),
                 _ => return Poll::Ready(Broken),
             }
-            if self.hand_out().is_err() {
+            if self.dispatch_responses().is_err() {
                 return Poll::Ready(Broken);
             }
         }
     }
 
-    fn hand_out(&mut self) -> Result<(), Broken> {
+    fn dispatch_responses(&mut self) -> Result<(), Broken> {
         let mut at = 0;
         let now = Instant::now();
         while let Some((answer, len)) = parse_answer(&self.reading[at..])? {
@@ -509,7 +509,8 @@ impl<'p> Driver<'p> {
                 let mut shared = self.pipe.shared.lock();
                 shared.answered = Some(now);
                 let waiting = shared.waiting.pop_front();
-                shared.near |= waiting.as_ref().is_some_and(|waiting| now - waiting.since < STUCK);
+                shared.responded_quickly |=
+                    waiting.as_ref().is_some_and(|waiting| now - waiting.since < MIN_RESPONSE_TIMEOUT);
                 waiting
             };
             // The caller may have given up. A response without a request is an error.
@@ -527,7 +528,7 @@ impl<'p> Driver<'p> {
                 // As long as responses keep arriving, a long queue is not stuck.
                 shared.waiting.front().map(|first| shared.answered.map_or(first.since, |last| last.max(first.since)))
             };
-            let due = since.unwrap_or_else(Instant::now) + self.pipe.patience;
+            let due = since.unwrap_or_else(Instant::now) + self.pipe.time_limit;
             if due <= Instant::now() {
                 return Poll::Ready(Broken);
             }

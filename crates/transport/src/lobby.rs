@@ -35,28 +35,28 @@ pub(crate) const ASKER: &str = "x-dolmen-asker";
 /// Bytes of a request that are read while nobody can serve it.
 const MAX_AHEAD: usize = 16 << 10;
 /// How long a member's word counts for an answer: those that cannot be asked repeat it every second or so.
-const FRESH: Duration = Duration::from_secs(5);
+const ANNOUNCEMENT_TTL: Duration = Duration::from_secs(5);
 /// Words that are kept, of 1 MiB at most in all; the oldest goes first.
-const MAX_HEARD: usize = 64;
+const MAX_ANNOUNCEMENTS: usize = 64;
 
 /// How connections are handled.
 #[derive(Clone)]
-pub(crate) enum Door {
+pub(crate) enum PortState {
     /// Nobody serves yet; the answer to [`MEMBER_PATH`], once it is known, and what those that ask say.
-    Closed(Option<Bytes>, Arc<Heard>),
+    Closed(Option<Bytes>, Arc<Announcements>),
     Open(Arc<Shared>),
 }
 
 /// What others have said of themselves, the newest last.
 #[derive(Default)]
-pub(crate) struct Heard(Mutex<VecDeque<(Instant, Bytes)>>);
+pub(crate) struct Announcements(Mutex<VecDeque<(Instant, Bytes)>>);
 
-impl Heard {
-    fn note(&self, word: &[u8]) {
-        let mut words = self.0.lock();
-        words.push_back((Instant::now(), Bytes::copy_from_slice(word)));
-        let surplus = words.len().saturating_sub(MAX_HEARD);
-        words.drain(..surplus);
+impl Announcements {
+    fn note(&self, announcement: &[u8]) {
+        let mut announcements = self.0.lock();
+        announcements.push_back((Instant::now(), Bytes::copy_from_slice(announcement)));
+        let surplus = announcements.len().saturating_sub(MAX_ANNOUNCEMENTS);
+        announcements.drain(..surplus);
     }
 }
 
@@ -64,8 +64,8 @@ type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Active listeners, and the thread on which they run.
 pub struct Lobby {
-    door: watch::Sender<Door>,
-    heard: Arc<Heard>,
+    port_state: watch::Sender<PortState>,
+    heard: Arc<Announcements>,
     begin: oneshot::Sender<Work>,
     thread: JoinHandle<()>,
 }
@@ -77,16 +77,16 @@ impl Lobby {
     /// The thread cannot be created.
     pub fn listen(listeners: Vec<PeerListener>, memory: Memory) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let heard = Arc::<Heard>::default();
-        let (door, visitors) = watch::channel(Door::Closed(None, heard.clone()));
+        let heard = Arc::<Announcements>::default();
+        let (port_state, state_receiver) = watch::channel(PortState::Closed(None, heard.clone()));
         let (begin, begun) = oneshot::channel::<Work>();
         let thread = std::thread::Builder::new().name("peers".into()).spawn(move || {
             runtime.block_on(async {
                 tokio::spawn(give_back(memory));
                 for listener in listeners {
-                    let visitors = visitors.clone();
+                    let state_receiver = state_receiver.clone();
                     tokio::spawn(async move {
-                        if let Err(error) = server::listen(visitors, listener).await {
+                        if let Err(error) = server::listen(state_receiver, listener).await {
                             tracing::error!(%error, "peer listener failed");
                         }
                     });
@@ -100,25 +100,29 @@ impl Lobby {
             // write.
             runtime.shutdown_background();
         })?;
-        Ok(Self { door, heard, begin, thread })
+        Ok(Self { port_state, heard, begin, thread })
     }
 
     /// Sets the JSON response for [`MEMBER_PATH`] until the transport starts.
     pub fn answer(&self, json: String) {
-        self.door.send_replace(Door::Closed(Some(json.into()), self.heard.clone()));
+        self.port_state.send_replace(PortState::Closed(Some(json.into()), self.heard.clone()));
     }
 
     /// What members have said of themselves in the last few seconds when they asked here, the newest last: JSON.
     pub fn heard(&self) -> Vec<Bytes> {
-        let words = self.heard.0.lock();
-        words.iter().filter(|(since, _)| since.elapsed() < FRESH).map(|(_, word)| word.clone()).collect()
+        let announcements = self.heard.0.lock();
+        announcements
+            .iter()
+            .filter(|(since, _)| since.elapsed() < ANNOUNCEMENT_TTL)
+            .map(|(_, announcement)| announcement.clone())
+            .collect()
     }
 
     /// Begins to serve connections, and runs `work` on the thread.
     pub(crate) fn open(self, shared: Arc<Shared>, work: Work) -> JoinHandle<()> {
         // This cannot fail, because the thread is waiting for it.
         let _ = self.begin.send(work);
-        self.door.send_replace(Door::Open(shared));
+        self.port_state.send_replace(PortState::Open(shared));
         self.thread
     }
 }
@@ -132,28 +136,28 @@ async fn give_back(memory: Memory) {
 }
 
 /// Waits until a connection can be served, and returns what was read of its first request in the meantime. `None` if the
-/// request was answered here, or the connection is gone. `patience`: time limit for the head of the request.
-pub(crate) async fn enter<S>(
-    door: &mut watch::Receiver<Door>,
+/// request was answered here, or the connection is gone. `time_limit`: time limit for the head of the request.
+pub(crate) async fn wait_for_start<S>(
+    port_state: &mut watch::Receiver<PortState>,
     io: &mut S,
-    patience: Duration,
+    time_limit: Duration,
 ) -> Option<(Arc<Shared>, Vec<u8>)>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let mut ahead = Vec::new();
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + time_limit;
     loop {
-        let (answer, heard) = match &*door.borrow_and_update() {
-            Door::Open(shared) => return Some((Arc::clone(shared), ahead)),
-            Door::Closed(answer, heard) => (answer.clone(), heard.clone()),
+        let (answer, heard) = match &*port_state.borrow_and_update() {
+            PortState::Open(shared) => return Some((Arc::clone(shared), ahead)),
+            PortState::Closed(answer, heard) => (answer.clone(), heard.clone()),
         };
         let path = path(&ahead);
         let head = ahead.windows(4).any(|end| end == b"\r\n\r\n");
         if head && !path.starts_with(b"/raft") {
             let is_asked = path == MEMBER_PATH.as_bytes();
-            if let Some(word) = asker(&ahead).filter(|_| is_asked) {
-                heard.note(word);
+            if let Some(announcement) = asker(&ahead).filter(|_| is_asked) {
+                heard.note(announcement);
             }
             let bytes = match answer.filter(|_| is_asked) {
                 Some(json) => response("200 OK", "application/json", &json),
@@ -165,12 +169,12 @@ where
             let _ = io.shutdown().await;
             return None;
         }
-        let room = MAX_AHEAD - ahead.len();
+        let remaining = MAX_AHEAD - ahead.len();
         let mut chunk = [0; 1024];
-        let len = room.min(chunk.len());
+        let len = remaining.min(chunk.len());
         tokio::select! {
-            changed = door.changed() => changed.ok()?,
-            read = io.read(&mut chunk[..len]), if room > 0 => match read {
+            changed = port_state.changed() => changed.ok()?,
+            read = io.read(&mut chunk[..len]), if remaining > 0 => match read {
                 Ok(read) if read > 0 => ahead.extend_from_slice(&chunk[..read]),
                 _ => return None,
             },

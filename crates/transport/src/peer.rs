@@ -110,10 +110,10 @@ impl Peer {
     }
 
     /// Handles the headers with which the peer's process introduces itself.
-    pub(crate) fn greeted(&self, headers: &HeaderMap) {
+    pub(crate) fn record_peer_headers(&self, headers: &HeaderMap) {
         let dolmen = headers.contains_key(version::DOLMEN);
         self.shared.sink.peer_has_legacy_tokens(self.id, dolmen && !headers.contains_key(version::GO_TOKENS));
-        if self.presence.is_dolmen(dolmen) {
+        if self.presence.set_dolmen(dolmen) {
             self.shared.sink.peer_is_dolmen(self.id, dolmen);
         }
     }
@@ -237,7 +237,7 @@ async fn run_reader(peer: Arc<Peer>, kind: StreamKind) {
                     peer.shared.sink.peer_gone(peer.id);
                 }
                 if matches!(error, DialError::Removed) {
-                    removal::told(&peer.shared, &url);
+                    removal::verify_claim(&peer.shared, &url);
                 }
                 if !matches!(error, DialError::Unsupported) {
                     peer.stats.deactivate(stream_reader_type, "dial", &error_chain(&error));
@@ -270,7 +270,7 @@ async fn open(
     if remote < shared.version && !version::serves_streams(remote) {
         return Err(DialError::Unsupported);
     }
-    peer.greeted(&response.headers);
+    peer.record_peer_headers(&response.headers);
     let status = response.status;
     let cluster = version::text(&response.headers, &CLUSTER_ID).to_owned();
     match status {
@@ -321,7 +321,7 @@ async fn read(peer: Arc<Peer>, kind: StreamKind, mut source: Body, timeline: Opt
         StreamKind::MsgApp => Decoder::msgapp(peer.shared.config.member_id, peer.id),
     };
     let mut counted = 0;
-    let mut complained = BTreeSet::new();
+    let mut logged = BTreeSet::new();
     loop {
         let message = match decoder.decode(&mut source).await {
             Ok(message) => message,
@@ -340,7 +340,7 @@ async fn read(peer: Arc<Peer>, kind: StreamKind, mut source: Body, timeline: Opt
         if let Err(refusal) = peer.shared.deliver(message) {
             peer.stats.received_failures.fetch_add(1, Relaxed);
             // Log it once per stream and reason, because such messages are usually frequent.
-            if complained.insert(refusal as u8) {
+            if logged.insert(refusal as u8) {
                 tracing::warn!(remote_peer_id = peer.id.to_string(), error = %refusal, "failed to process Raft message");
             }
         }
@@ -390,7 +390,7 @@ async fn post(peer: Arc<Peer>, message: Message) {
         Err(error) => {
             peer.picker.unreachable(&url);
             if matches!(error, PostError::Removed) {
-                removal::told(&peer.shared, &url);
+                removal::verify_claim(&peer.shared, &url);
             }
             peer.stats.deactivate(PIPELINE, "write", &error_chain(&error));
             peer.report_unreachable();

@@ -47,7 +47,7 @@ pub struct Streams {
 
 impl Presence {
     /// Records whether the process is a Dolmen; returns true if this has changed.
-    pub(crate) fn is_dolmen(&self, dolmen: bool) -> bool {
+    pub(crate) fn set_dolmen(&self, dolmen: bool) -> bool {
         self.state.lock().dolmen.replace(dolmen) != Some(dolmen)
     }
 
@@ -120,8 +120,8 @@ mod tests {
     #[test]
     fn only_the_whole_picture_counts_and_only_once() {
         let presence = Presence::default();
-        assert!(presence.is_dolmen(true));
-        assert!(!presence.is_dolmen(true));
+        assert!(presence.set_dolmen(true));
+        assert!(!presence.set_dolmen(true));
         assert!(!presence.refused("a", 1, Instant::now()), "it was never connected");
         let (first, second) = (presence.opened(), presence.opened());
         drop(first);
@@ -135,7 +135,7 @@ mod tests {
         assert!(!presence.refused("b", 2, Instant::now()), "it was told");
         drop(presence.opened());
         assert!(presence.refused("a", 1, Instant::now()), "it was back meanwhile");
-        assert!(presence.is_dolmen(false));
+        assert!(presence.set_dolmen(false));
         drop(presence.opened());
         assert!(!presence.refused("a", 1, Instant::now()), "a Go member: as before");
     }

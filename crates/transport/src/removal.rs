@@ -25,7 +25,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 pub(crate) struct RemovalCheck(AtomicBool);
 
 /// Verifies the claim of the peer at `url`.
-pub(crate) fn told(shared: &Arc<Shared>, url: &PeerUrl) {
+pub(crate) fn verify_claim(shared: &Arc<Shared>, url: &PeerUrl) {
     if shared.removal.0.swap(true, Relaxed) {
         return;
     }

@@ -73,8 +73,8 @@ impl StreamResponse {
         loop {
             let mut body = Body::new(io::empty(), self.ahead.clone(), self.is_chunked(), false);
             let (text, is_whole) = body.text(len).await;
-            let room = MAX_TEXT.saturating_sub(self.ahead.len()) as u64;
-            if is_whole || self.connection.io().take(room).read_buf(&mut self.ahead).await.unwrap_or(0) == 0 {
+            let remaining = MAX_TEXT.saturating_sub(self.ahead.len()) as u64;
+            if is_whole || self.connection.io().take(remaining).read_buf(&mut self.ahead).await.unwrap_or(0) == 0 {
                 return text;
             }
         }
@@ -177,11 +177,11 @@ impl Body {
         }
     }
 
-    /// Up to `most` bytes, and whether those or the last chunk have arrived.
-    async fn text(&mut self, most: usize) -> (Vec<u8>, bool) {
+    /// Up to `max_bytes` bytes, and whether those or the last chunk have arrived.
+    async fn text(&mut self, max_bytes: usize) -> (Vec<u8>, bool) {
         let mut text = Vec::new();
-        while text.len() < most {
-            match self.next(most - text.len()).await {
+        while text.len() < max_bytes {
+            match self.next(max_bytes - text.len()).await {
                 Ok(part) => text.extend_from_slice(part),
                 Err(error) => return (text, matches!(error, DecodeError::Ended)),
             }
@@ -189,13 +189,13 @@ impl Body {
         (text, true)
     }
 
-    /// The next bytes of the body: at least one, and no more than `most`.
-    async fn next(&mut self, most: usize) -> Result<&[u8], DecodeError> {
+    /// The next bytes of the body: at least one, and no more than `max_bytes`.
+    async fn next(&mut self, max_bytes: usize) -> Result<&[u8], DecodeError> {
         loop {
             if self.left == 0 {
                 self.begin_chunk()?;
             }
-            let len = self.left.min(self.unread.len().min(most) as u64);
+            let len = self.left.min(self.unread.len().min(max_bytes) as u64);
             if len > 0 {
                 let start = self.unread.start;
                 self.unread.start += len as usize;

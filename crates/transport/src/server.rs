@@ -18,7 +18,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use dolmen_machine::snapshot_stream::Size;
-use dolmen_net::{Accepted, Listener, Rewind, Seat, ServerTls, Stream};
+use dolmen_net::{Accepted, Listener, Permit, Rewind, ServerTls, Stream};
 use dolmen_proto::raftpb::Message;
 use dolmen_types::conditions::Kind;
 use dolmen_types::{MemberId, error_chain};
@@ -37,7 +37,7 @@ use crate::config::PeerListener;
 use crate::ext::{SNAPSHOT_PATH, TIMELINE_PATH, parameter};
 use crate::http1::{Outgoing, answer, encode_head, error, no_content};
 use crate::leases::{self, Left};
-use crate::lobby::{self, Door};
+use crate::lobby::{self, PortState};
 use crate::net::{BodyReader, IO_TIMEOUT, Io, WriteTimeout};
 use crate::shared::Shared;
 use crate::snapshot::Format;
@@ -52,16 +52,16 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 const API_BODY_LIMIT: u64 = 1 << 20;
 
 /// Accepts connections until the runtime ends.
-pub(crate) async fn listen(door: watch::Receiver<Door>, listener: PeerListener) -> io::Result<()> {
+pub(crate) async fn listen(port_state: watch::Receiver<PortState>, listener: PeerListener) -> io::Result<()> {
     let socket = Listener::new(listener.socket)?;
     loop {
-        let (accepted, seat) = socket.accept(&listener.room).await;
-        tokio::spawn(serve(door.clone(), accepted, seat, listener.tls.clone()));
+        let (accepted, permit) = socket.accept(&listener.room).await;
+        tokio::spawn(serve(port_state.clone(), accepted, permit, listener.tls.clone()));
     }
 }
 
 /// Serves a connection until it ends. An idle one may be closed to make room for others; a raft stream is never idle.
-async fn serve(mut door: watch::Receiver<Door>, accepted: Accepted, seat: Seat, tls: Option<ServerTls>) {
+async fn serve(mut port_state: watch::Receiver<PortState>, accepted: Accepted, permit: Permit, tls: Option<ServerTls>) {
     let remote = accepted.remote();
     let beginning = async {
         let io = accepted.adopt().ok()?;
@@ -74,22 +74,22 @@ async fn serve(mut door: watch::Receiver<Door>, accepted: Accepted, seat: Seat, 
             Some(tls) => Box::new(tls.accept(io, remote).await?),
         };
         let mut io = WriteTimeout::new(secured);
-        let (shared, ahead) = lobby::enter(&mut door, &mut io, HEAD_TIMEOUT).await?;
+        let (shared, ahead) = lobby::wait_for_start(&mut port_state, &mut io, HEAD_TIMEOUT).await?;
         let mut io = Rewind::ahead(io, ahead);
-        match leases::serve(&*shared.api, &mut io, HEAD_TIMEOUT, || seat.touch()).await {
+        match leases::serve(&*shared.api, &mut io, HEAD_TIMEOUT, || permit.touch()).await {
             Left::Nothing => None,
             Left::Other(ahead) => Some((shared, Rewind::ahead(io, ahead))),
         }
     };
     let begun = tokio::select! {
         begun = beginning => begun,
-        () = seat.asked_to_leave() => None,
+        () = permit.asked_to_leave() => None,
     };
     let Some((shared, io)) = begun else { return };
-    let seat = &seat;
+    let permit = &permit;
     let (grant, mut granted) = mpsc::channel(1);
     let service = service_fn(|request| {
-        let (shared, grant, open) = (Arc::clone(&shared), grant.clone(), seat.open());
+        let (shared, grant, open) = (Arc::clone(&shared), grant.clone(), permit.open());
         Box::pin(async move {
             let mut response = route(&shared, request).await;
             if let Some(stream) = response.extensions_mut().remove::<Granted>() {
@@ -110,15 +110,15 @@ async fn serve(mut door: watch::Receiver<Door>, accepted: Accepted, seat: Seat, 
         biased;
         served = &mut connection => served,
         Some((granted, head)) = granted.recv() => {
-            let _open = seat.open();
+            let _open = permit.open();
             let (io, _) = connection.into_parts().io.into_inner().into_parts();
             return stream::serve(granted, head, io.into_parts().0.into_inner()).await;
         }
-        () = seat.asked_to_leave() => {
+        () = permit.asked_to_leave() => {
             std::pin::Pin::new(&mut connection).graceful_shutdown();
             tokio::select! {
                 served = connection => served,
-                () = seat.overstayed() => return,
+                () = permit.close_grace_elapsed() => return,
             }
         }
     };
@@ -189,7 +189,7 @@ fn with_cluster_id(shared: &Shared, mut response: Response<Outgoing>) -> Respons
 fn add_remote<T>(shared: &Arc<Shared>, request: &Request<T>) {
     if let Some(from) = sender(request) {
         if let Some(peer) = shared.peer(from) {
-            peer.greeted(request.headers());
+            peer.record_peer_headers(request.headers());
         }
         shared.add_remote(from, version::text(request.headers(), &PEER_URLS));
     }
@@ -289,7 +289,7 @@ fn attach(shared: &Arc<Shared>, request: &Request<Incoming>) -> Response<Outgoin
         return reject(shared, request, StatusCode::PRECONDITION_FAILED, version::MEMBER_ID_MISMATCH);
     }
     shared.stats.conditions.clear(Kind::PeerRejected, &remote_peer_id_from);
-    peer.greeted(request.headers());
+    peer.record_peer_headers(request.headers());
     let mut response = Response::new(Outgoing::empty());
     response.extensions_mut().insert(Granted { peer, kind, timeline: timeline::announced(request.headers()) });
     timeline::announce(response.headers_mut(), shared.sink.timeline_id());

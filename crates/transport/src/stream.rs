@@ -139,7 +139,7 @@ impl Link {
     }
 
     /// The task's turn: notices the end of the connection, and writes what others have left.
-    fn tend(&mut self, peer: &Peer, cx: &mut Context<'_>) -> io::Result<()> {
+    fn drive(&mut self, peer: &Peer, cx: &mut Context<'_>) -> io::Result<()> {
         self.task.clone_from(cx.waker());
         // The peer has nothing more to say on this connection.
         if Pin::new(&mut self.io).poll_read(cx, &mut ReadBuf::new(&mut [0]))?.is_ready() {
@@ -260,7 +260,7 @@ pub(crate) async fn serve(Granted { peer, kind, timeline }: Granted, head: Vec<u
 
     // Three heartbeats in the time for which the peer waits. They also make the task look at a write that hangs.
     let mut heartbeat = pin!(sleep(IO_TIMEOUT / 3));
-    let tended = std::future::poll_fn(|cx| {
+    let driven = std::future::poll_fn(|cx| {
         let mut state = slot.state.lock();
         let is_current = state.generation == generation;
         let Some(link) = state.link.as_mut().filter(|_| is_current) else { return Poll::Ready(Ok(())) };
@@ -270,10 +270,10 @@ pub(crate) async fn serve(Granted { peer, kind, timeline }: Granted, head: Vec<u
                 link.queue.push_back(link_heartbeat());
             }
         }
-        link.tend(&peer, cx)?;
+        link.drive(&peer, cx)?;
         Poll::<io::Result<()>>::Pending
     });
-    if let Err(error) = tended.await {
+    if let Err(error) = driven.await {
         let lost = slot.close(&peer);
         peer.stats.deactivate(stream_writer_type, "write", &error);
         peer.record(Condition::new(Kind::PeerDisconnected, &error).because(Reason::Sending));

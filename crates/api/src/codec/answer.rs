@@ -29,7 +29,7 @@ pub struct Answer {
 impl Answer {
     /// Encodes a message.
     pub fn new(message: &impl Message) -> Self {
-        let mut head = Self::room(message.encoded_len());
+        let mut head = Self::buffer(message.encoded_len());
         message.encode_raw(&mut head);
         Self { head, rest: Vec::new(), count: 0 }
     }
@@ -51,13 +51,13 @@ impl Answer {
     }
 
     /// A buffer for the first `len` bytes of a message, to be filled and given to [`Answer::of`].
-    pub fn room(len: usize) -> Vec<u8> {
+    pub fn buffer(len: usize) -> Vec<u8> {
         let mut head = Vec::with_capacity(PREFIX + len);
         head.put_bytes(0, PREFIX);
         head
     }
 
-    /// Makes a response from `head`, a filled buffer from [`Answer::room`], and the remaining pieces, which are not
+    /// Makes a response from `head`, a filled buffer from [`Answer::buffer`], and the remaining pieces, which are not
     /// copied.
     pub fn of(head: Vec<u8>, rest: Vec<Bytes>) -> Self {
         Self { head, rest, count: 0 }
@@ -188,11 +188,11 @@ mod tests {
 
     #[test]
     fn the_prefix_counts_all_pieces() {
-        let mut head = Answer::room(2);
+        let mut head = Answer::buffer(2);
         head.put_slice(b"ab");
         let answer = Answer::of(head, vec!["cde".into(), "f".into()]);
         assert_eq!(answer.message(), b"abcdef");
-        let mut head = Answer::room(2);
+        let mut head = Answer::buffer(2);
         head.put_slice(b"ab");
         assert_eq!(Answer::of(head, vec!["cd".into()]).into_message(), "abcd");
         assert_eq!(answer.frame().unwrap().0.as_ref(), [0, 0, 0, 0, 6, b'a', b'b']);

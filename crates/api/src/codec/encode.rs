@@ -104,7 +104,7 @@ struct Pieces {
 
 impl Pieces {
     fn new(copied: usize) -> Self {
-        Self { head: None, done: Vec::new(), buf: Answer::room(copied.min(CHUNK)), left: PREFIX + copied }
+        Self { head: None, done: Vec::new(), buf: Answer::buffer(copied.min(CHUNK)), left: PREFIX + copied }
     }
 
     fn put(&mut self, bytes: &Bytes) {
@@ -294,8 +294,8 @@ mod tests {
         let (head, rest) = answer.frame().unwrap();
         for piece in [head].into_iter().chain(rest) {
             let len = piece.len();
-            let room = piece.try_into_mut().map_or(len, |piece| piece.capacity());
-            assert!(room <= len.max(64), "{room} bytes for {len}");
+            let buffer = piece.try_into_mut().map_or(len, |piece| piece.capacity());
+            assert!(buffer <= len.max(64), "{buffer} bytes for {len}");
         }
     }
 

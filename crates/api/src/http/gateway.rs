@@ -7,8 +7,8 @@
 //! `dolmen_gateway` defines the JSON form of messages. Everything else (permissions, memory limits, metrics) works as
 //! if the call had arrived over gRPC.
 //!
-//! Short texts are parsed and written on the runtime's thread; helpers do it for requests above [`MAX_READ_HERE`] and
-//! responses above [`MAX_WRITTEN_HERE`].
+//! Short texts are parsed and written on the runtime's thread; helpers do it for requests above [`MAX_INLINE_REQUEST`] and
+//! responses above [`MAX_INLINE_RESPONSE`].
 //!
 //! The response to a stream has one line per message, `{"result":...}`, and ends with `{"error":...}` if the call
 //! fails. As in etcd, status and headers are sent with the first message.
@@ -40,10 +40,10 @@ use crate::status::{self, Code, Status};
 const TEXT_PER_BYTE: usize = 4;
 /// Bytes of a request's text that are parsed on the caller's thread. That takes up to a millisecond, even if it is all
 /// brackets; a helper parses longer ones.
-const MAX_READ_HERE: usize = 16 * 1024;
+const MAX_INLINE_REQUEST: usize = 16 * 1024;
 /// Bytes of a response that are converted to text on the caller's thread, which takes up to two milliseconds; a helper
 /// converts larger ones.
-const MAX_WRITTEN_HERE: usize = 64 * 1024;
+const MAX_INLINE_RESPONSE: usize = 64 * 1024;
 /// Header fields with this prefix are passed to the call without it.
 const METADATA: &str = "grpc-metadata-";
 
@@ -66,7 +66,7 @@ pub async fn serve(
         Ok(response) => response,
         // Some errors quote the request and are therefore long.
         Err(status) => {
-            let refused = local.aside(status.message.len() > MAX_WRITTEN_HERE, move || refusal(&status)).await;
+            let refused = local.offload_if(status.message.len() > MAX_INLINE_RESPONSE, move || refusal(&status)).await;
             refused.unwrap_or_else(|status| refusal(&status))
         }
     }
@@ -120,7 +120,7 @@ async fn unary_text(local: &Local, gives: &'static Message, pieces: Vec<Bytes>) 
         drop(hold);
         Ok(budget.keep((text.into(), Vec::new()))?.0)
     };
-    local.aside(len > MAX_WRITTEN_HERE, write).await?
+    local.offload_if(len > MAX_INLINE_RESPONSE, write).await?
 }
 
 /// Converts a message to JSON, with text before and after it.
@@ -189,15 +189,15 @@ impl Lines {
         let next = within(self.deadline, status::DEADLINE_EXCEEDED, self.answers.next());
         let message = self.rest.discard_during(next).await???;
         let Some(message) = message else { return Ok(None) };
-        let (gives, long) = (self.gives, message.len() > MAX_WRITTEN_HERE);
-        let text = self.local.aside(long, move || json("{\"result\":", gives, &message, "}\n")).await??;
+        let (gives, long) = (self.gives, message.len() > MAX_INLINE_RESPONSE);
+        let text = self.local.offload_if(long, move || json("{\"result\":", gives, &message, "}\n")).await??;
         Ok(Some(text.into()))
     }
 }
 
 async fn error_line(local: &Local, status: Status) -> String {
     let line = |status: &Status| format!("{{\"error\":{}}}\n", status_json(status));
-    let text = local.aside(status.message.len() > MAX_WRITTEN_HERE, move || line(&status)).await;
+    let text = local.offload_if(status.message.len() > MAX_INLINE_RESPONSE, move || line(&status)).await;
     text.unwrap_or_else(|status| line(&status))
 }
 
@@ -328,7 +328,7 @@ impl Requests {
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<BytesMut>, Status>> {
         loop {
             let read = match &mut self.reading {
-                None => self.text.read(MAX_READ_HERE)?,
+                None => self.text.read(MAX_INLINE_REQUEST)?,
                 Some(reading) => {
                     let read = ready!(reading.as_mut().poll(cx));
                     self.reading = None;
@@ -478,7 +478,7 @@ mod tests {
         let json = br#"{"ID":"5"} {"ID":6}{"x":"}"}"#;
         for cut in 0..json.len() {
             let inbox = Arc::new(Inbox::default());
-            let mut requests = renewals(RequestBody::Coming(inbox.clone()), 100);
+            let mut requests = renewals(RequestBody::Streaming(inbox.clone()), 100);
             inbox.put(BytesMut::from(&json[..cut]), false);
             let mut seen = Vec::new();
             while let Poll::Ready(Ok(Some(request))) = next(&mut requests) {

@@ -259,9 +259,9 @@ impl PeerHttp {
     async fn time_left(&self, id: LeaseId, found: Option<TimeToLive>) -> Result<PeerResponse, Status> {
         let mut response = lease::time_left(&self.local, id, found).await?;
         response.header = Some(Default::default());
-        let long = response.keys.len() > lease::MAX_LISTED_HERE;
+        let long = response.keys.len() > lease::MAX_INLINE_KEYS;
         let encode = move || protobuf(&LeaseInternalResponse { lease_time_to_live_response: Some(response) });
-        self.local.aside(long, encode).await
+        self.local.offload_if(long, encode).await
     }
 }
 

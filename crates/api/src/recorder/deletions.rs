@@ -13,9 +13,9 @@ use crate::state::server::Server;
 use crate::telemetry::recent::{self, SAMPLE_INTERVAL};
 
 /// Number of keys from which a revision is an event.
-const IN_ONE_REVISION: u64 = 20;
+const MIN_KEYS_PER_REVISION: u64 = 20;
 /// Number of keys that smaller deletions must delete, and the store lose, in each interval of a stretch.
-const IN_ONE_INTERVAL: u64 = 50;
+const MIN_KEYS_PER_INTERVAL: u64 = 50;
 /// Maximum number of revisions that become events in one interval.
 const MAX_REVISIONS: usize = 16;
 /// Maximum length of a prefix in bytes.
@@ -26,7 +26,7 @@ const SCAN_TIME: Duration = Duration::from_secs(10);
 pub async fn record(server: Arc<Server>) {
     let node = &server.node;
     let state = || (node.revision(), node.reader().keys(), node.metrics().snapshots_applied.get());
-    let (mut before, mut stretch) = (state(), None);
+    let (mut before, mut burst) = (state(), None);
     loop {
         tokio::time::sleep(SAMPLE_INTERVAL).await;
         let (mut now, mut found, mut is_cut) = (state(), Found::default(), false);
@@ -45,7 +45,7 @@ pub async fn record(server: Arc<Server>) {
                 (found, is_cut) = (all, tokio::time::Instant::now() >= until);
             }
         }
-        for deletion in found.events(before.1.saturating_sub(now.1), &mut stretch) {
+        for deletion in found.events(before.1.saturating_sub(now.1), &mut burst) {
             let known = node.times().time_of(deletion.revision) as i64;
             let time = if known == 0 { recent::now() } else { known };
             let text = format!("{}{}", if is_cut { "at least " } else { "" }, deletion.text());
@@ -117,22 +117,24 @@ impl Found {
 
     fn end_revision(&mut self) {
         match self.current.take() {
-            Some(large) if large.keys >= IN_ONE_REVISION && self.large.len() < MAX_REVISIONS => self.large.push(large),
+            Some(large) if large.keys >= MIN_KEYS_PER_REVISION && self.large.len() < MAX_REVISIONS => {
+                self.large.push(large)
+            }
             Some(small) => merge(&mut self.small, small),
             None => {}
         }
     }
 
-    /// The new and the grown events. `lost`: by how many keys the store has shrunk. `stretch`: the smaller deletions of
+    /// The new and the grown events. `lost`: by how many keys the store has shrunk. `burst`: the smaller deletions of
     /// the intervals just before.
-    fn events(mut self, lost: u64, stretch: &mut Option<Deletion>) -> Vec<Deletion> {
+    fn events(mut self, lost: u64, burst: &mut Option<Deletion>) -> Vec<Deletion> {
         self.end_revision();
         let lost = lost.saturating_sub(self.large.iter().map(|large| large.keys).sum());
-        match self.small.filter(|small| small.keys.min(lost) >= IN_ONE_INTERVAL) {
-            Some(small) => merge(stretch, small),
-            None => *stretch = None,
+        match self.small.filter(|small| small.keys.min(lost) >= MIN_KEYS_PER_INTERVAL) {
+            Some(small) => merge(burst, small),
+            None => *burst = None,
         }
-        self.large.extend(stretch.clone());
+        self.large.extend(burst.clone());
         self.large
     }
 }
@@ -142,14 +144,14 @@ mod tests {
     use super::*;
 
     /// Deletes `keys` keys under a prefix in each of `revisions`.
-    fn events(deleted: &[(std::ops::Range<i64>, &str, u64)], lost: u64, stretch: &mut Option<Deletion>) -> Vec<String> {
+    fn events(deleted: &[(std::ops::Range<i64>, &str, u64)], lost: u64, burst: &mut Option<Deletion>) -> Vec<String> {
         let mut found = Found::default();
         for (revisions, prefix, keys) in deleted {
             for revision in revisions.clone() {
                 (0..*keys).for_each(|key| found.add(revision, format!("{prefix}{revision}-{key}").as_bytes()));
             }
         }
-        found.events(lost, stretch).iter().map(|event| format!("{}: {}", event.revision, event.text())).collect()
+        found.events(lost, burst).iter().map(|event| format!("{}: {}", event.revision, event.text())).collect()
     }
 
     #[test]
@@ -162,11 +164,11 @@ mod tests {
 
     #[test]
     fn small_deletions_are_one_event_while_the_store_shrinks() {
-        let stretch = &mut None;
-        assert_eq!(events(&[(100..200, "/a/b/", 1)], 3, stretch), [""; 0]);
-        assert_eq!(events(&[(200..300, "/a/b/", 1)], 90, stretch), ["200: 100 keys under /a/b/ were deleted"]);
-        assert_eq!(events(&[(300..360, "/a/c/", 1)], 60, stretch), ["200: 160 keys under /a/ were deleted"]);
-        assert_eq!(events(&[], 0, stretch), [""; 0]);
-        assert_eq!(events(&[(400..450, "a", 1), (450..451, "b", 1)], 51, stretch), ["400: 51 keys were deleted"]);
+        let burst = &mut None;
+        assert_eq!(events(&[(100..200, "/a/b/", 1)], 3, burst), [""; 0]);
+        assert_eq!(events(&[(200..300, "/a/b/", 1)], 90, burst), ["200: 100 keys under /a/b/ were deleted"]);
+        assert_eq!(events(&[(300..360, "/a/c/", 1)], 60, burst), ["200: 160 keys under /a/ were deleted"]);
+        assert_eq!(events(&[], 0, burst), [""; 0]);
+        assert_eq!(events(&[(400..450, "a", 1), (450..451, "b", 1)], 51, burst), ["400: 51 keys were deleted"]);
     }
 }

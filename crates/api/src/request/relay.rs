@@ -44,5 +44,5 @@ pub async fn ask(call: &Call, request: Bytes) -> Result<Option<Answer>, Status> 
 async fn pass_on(call: &Call, request: Bytes) -> Result<Answer, Status> {
     let relayed = call.local.server.host.as_ref().and_then(|host| host.relay(call.method.info().path, request));
     let response = relayed.ok_or(status::NOT_SUPPORTED_FOR_LEARNER)?.await?;
-    Ok(Answer::of(Answer::room(0), vec![response]))
+    Ok(Answer::of(Answer::buffer(0), vec![response]))
 }

@@ -66,11 +66,11 @@ pub fn call(call: &Call, took: Duration, request: Bytes, answer: Option<(usize, 
     }
     let begun = SystemTime::now().checked_sub(took).and_then(|begun| begun.duration_since(SystemTime::UNIX_EPOCH).ok());
     let info = call.method.info();
-    let told = LogFields::of(call.method, request, answer);
+    let fields = LogFields::of(call.method, request, answer);
     if !call.method.is_long_by_nature() {
         let outcome = answer.map_or_else(|| "failed".to_owned(), |(len, _)| format!("response of {len} bytes"));
         let caller = call.transport.peer.map(|peer| format!(", from {}", peer.ip().to_canonical())).unwrap_or_default();
-        let detail = format!("{outcome}{caller}: {}", told.content);
+        let detail = format!("{outcome}{caller}: {}", fields.content);
         call.local.server.recent.add_slow_request(info.name, took, detail.trim_end_matches([':', ' ']));
     }
     tracing::warn!(
@@ -78,11 +78,11 @@ pub fn call(call: &Call, took: Duration, request: Bytes, answer: Option<(usize, 
         "start time" = timestamp(begun.unwrap_or_default()),
         "time spent" = ?took,
         "response type" = format!("/{}/{}", info.service, info.name),
-        "request count" = told.requests,
-        "request size" = told.request_size,
-        "response count" = told.responses,
-        "response size" = told.response_size,
-        "request content" = told.content,
+        "request count" = fields.requests,
+        "request size" = fields.request_size,
+        "response count" = fields.responses,
+        "response size" = fields.response_size,
+        "request content" = fields.content,
         "request stats"
     );
 }
@@ -106,30 +106,30 @@ impl LogFields {
     fn of(method: Method, request: Bytes, answer: Option<(usize, i64)>) -> Self {
         let size = request.len() as i64;
         let (response_size, count) = answer.map_or((0, 0), |(len, count)| (len as i64, count));
-        let told = |requests, request_size, responses, content| Self {
+        let fields = |requests, request_size, responses, content| Self {
             requests,
             request_size,
             responses,
             response_size,
             content,
         };
-        let told = match method {
+        let fields = match method {
             Method::Range => {
-                RangeRequest::decode(request).map(|request| told(0, size, count, describe::range(&request)))
+                RangeRequest::decode(request).map(|request| fields(0, size, count, describe::range(&request)))
             }
-            Method::Put => PutRequest::decode(request).map(|request| told(1, size, 0, describe::put(&request))),
+            Method::Put => PutRequest::decode(request).map(|request| fields(1, size, 0, describe::put(&request))),
             Method::DeleteRange => DeleteRangeRequest::decode(request)
-                .map(|request| told(0, size, count, describe::delete_range(&request))),
-            Method::Txn if answer.is_none() => Ok(told(0, 0, 0, String::new())),
+                .map(|request| fields(0, size, count, describe::delete_range(&request))),
+            Method::Txn if answer.is_none() => Ok(fields(0, 0, 0, String::new())),
             Method::Txn => TxnRequest::decode(request).map(|request| {
                 // The operations that were executed.
                 let ran = if count > 0 { &request.success } else { &request.failure };
                 let size = ran.iter().map(RequestOp::encoded_len).sum::<usize>();
-                told(ran.len() as i64, size as i64, 0, describe::txn(&request))
+                fields(ran.len() as i64, size as i64, 0, describe::txn(&request))
             }),
             _ => return Self::NOTHING,
         };
-        told.unwrap_or(Self::NOTHING)
+        fields.unwrap_or(Self::NOTHING)
     }
 }
 
@@ -142,7 +142,7 @@ mod tests {
     /// The expected figures are what Go's etcd logs for the same requests.
     #[test]
     fn calls_are_told_of_as_in_etcds_log() {
-        let told = |requests, request_size, responses, response_size, content: &str| LogFields {
+        let fields = |requests, request_size, responses, response_size, content: &str| LogFields {
             requests,
             request_size,
             responses,
@@ -153,12 +153,12 @@ mod tests {
         let range = RangeRequest { key: "a".into(), ..RangeRequest::default() };
         let put = PutRequest { key: "a".into(), value: "2".into(), prev_kv: true, ..PutRequest::default() };
         let delete = DeleteRangeRequest { key: "a".into(), prev_kv: true, ..DeleteRangeRequest::default() };
-        assert_eq!(of(Method::Range, range.encode_to_vec(), Some((42, 1))), told(0, 3, 1, 42, r#"key:"a""#));
-        assert_eq!(of(Method::Range, range.encode_to_vec(), None), told(0, 3, 0, 0, r#"key:"a""#));
+        assert_eq!(of(Method::Range, range.encode_to_vec(), Some((42, 1))), fields(0, 3, 1, 42, r#"key:"a""#));
+        assert_eq!(of(Method::Range, range.encode_to_vec(), None), fields(0, 3, 0, 0, r#"key:"a""#));
         let content = r#"key:"a" value_size:1 prev_kv:true "#;
-        assert_eq!(of(Method::Put, put.encode_to_vec(), Some((40, 0))), told(1, 8, 0, 40, content));
+        assert_eq!(of(Method::Put, put.encode_to_vec(), Some((40, 0))), fields(1, 8, 0, 40, content));
         let content = r#"key:"a" prev_kv:true"#;
-        assert_eq!(of(Method::DeleteRange, delete.encode_to_vec(), Some((42, 1))), told(0, 5, 1, 42, content));
+        assert_eq!(of(Method::DeleteRange, delete.encode_to_vec(), Some((42, 1))), fields(0, 5, 1, 42, content));
         let operation = |request| RequestOp { request: Some(request) };
         let txn = TxnRequest {
             success: vec![operation(Request::RequestPut(put))],
@@ -166,8 +166,11 @@ mod tests {
             ..TxnRequest::default()
         };
         let both = [1, 0].map(|held| of(Method::Txn, txn.encode_to_vec(), Some((66, held))));
-        assert_eq!(both.map(|told| (told.requests, told.request_size, told.responses)), [(1, 10, 0), (2, 10, 0)]);
-        assert_eq!(of(Method::Txn, txn.encode_to_vec(), None), told(0, 0, 0, 0, ""));
+        assert_eq!(
+            both.map(|fields| (fields.requests, fields.request_size, fields.responses)),
+            [(1, 10, 0), (2, 10, 0)]
+        );
+        assert_eq!(of(Method::Txn, txn.encode_to_vec(), None), fields(0, 0, 0, 0, ""));
         assert_eq!(of(Method::UserAdd, vec![0; 9], Some((28, 0))), LogFields::NOTHING);
     }
 }

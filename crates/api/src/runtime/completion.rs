@@ -139,12 +139,12 @@ impl Mailbox {
         self.for_pump(|slots, slot| slots.posted.push((request, ReplyAddress { runtime: self.runtime, slot })))
     }
 
-    /// Takes a slot, has `leave` note what it waits for, and makes the pump run.
-    fn for_pump(self: &Arc<Self>, leave: impl FnOnce(&mut Slots, u64)) -> Answer {
+    /// Takes a slot, has `register` note what it waits for, and makes the pump run.
+    fn for_pump(self: &Arc<Self>, register: impl FnOnce(&mut Slots, u64)) -> Answer {
         let mut slots = self.slots.lock();
         let is_first = slots.posted.is_empty() && slots.next_round.is_empty();
         let slot = slots.insert(State::Waiting(None));
-        leave(&mut slots, slot);
+        register(&mut slots, slot);
         drop(slots);
         if is_first {
             self.wake_pump();

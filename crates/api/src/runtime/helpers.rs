@@ -42,7 +42,7 @@ struct Waiting {
     in_turns: VecDeque<Job>,
     whole: VecDeque<Job>,
     /// Number of threads running jobs that cannot be interrupted.
-    at_whole: usize,
+    running_whole: usize,
     stopping: bool,
 }
 
@@ -81,7 +81,7 @@ impl Helpers {
                     dolmen_env::lower_priority();
                 } else {
                     // Applies to this thread only. If it is not permitted, helpers run at normal priority.
-                    let _as_others = rustix::process::setpriority_process(None, NICE);
+                    let _ignored = rustix::process::setpriority_process(None, NICE);
                 }
                 queue.run(memory);
             })?;
@@ -148,7 +148,7 @@ impl Queue {
                 while sender.as_ref().is_some_and(|sender| !sender.is_closed()) {
                     if let ControlFlow::Break(result) = turn() {
                         // The caller may be gone.
-                        let _unheard = sender.take().map(|sender| sender.send(result));
+                        let _ignored = sender.take().map(|sender| sender.send(result));
                     } else if Instant::now() >= until {
                         return false;
                     }
@@ -166,7 +166,7 @@ impl Queue {
         self.push(
             Box::new(move || {
                 if let Some((work, sender)) = once.take().filter(|(_, sender)| !sender.is_closed()) {
-                    let _unheard = sender.send(work());
+                    let _ignored = sender.send(work());
                 }
                 true
             }),
@@ -202,15 +202,15 @@ impl Queue {
         let mut waiting = self.waiting.lock();
         while !waiting.stopping {
             let sleep = std::mem::replace(&mut next_sleep, IDLE.0);
-            if waiting.at_whole + 1 < self.threads
+            if waiting.running_whole + 1 < self.threads
                 && let Some(mut job) = waiting.whole.pop_front()
             {
-                waiting.at_whole += 1;
+                waiting.running_whole += 1;
                 drop(waiting);
                 job();
                 drop(job);
                 waiting = self.waiting.lock();
-                waiting.at_whole -= 1;
+                waiting.running_whole -= 1;
                 // Another job may have been waiting for a free thread.
                 self.arrived.notify_one();
             } else if let Some(mut job) = waiting.in_turns.pop_front() {

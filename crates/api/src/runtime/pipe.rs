@@ -2,7 +2,7 @@
 //!
 //! The sender waits while the pipe is full, so it runs at the client's speed. If a client stops reading, its call stops
 //! as well (the body of a stream is not polled while its window is closed), so the sender enforces the time limit: when
-//! it could not add anything for [`STALLED`], it gives up, which ends its thread and releases the view that it reads.
+//! it could not add anything for [`STALL_TIMEOUT`], it gives up, which ends its thread and releases the view that it reads.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,20 +12,20 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 
 /// How long a client may read nothing at all.
-pub const STALLED: Duration = Duration::from_secs(60);
+pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct State<T> {
     pieces: VecDeque<T>,
     /// The waker of the call, while it waits.
     waiting: Option<Waker>,
     ended: bool,
-    given_up: bool,
+    abandoned: bool,
 }
 
 struct Shared<T> {
     state: Mutex<State<T>>,
-    room: Condvar,
-    ahead: usize,
+    not_full: Condvar,
+    capacity: usize,
     stalled: Duration,
 }
 
@@ -40,18 +40,18 @@ pub struct Receiver<T>(Arc<Shared<T>>);
 pub enum Closed {
     #[error("the client has disconnected or cancelled the call")]
     Gone,
-    #[error("the client has read nothing for {} s", STALLED.as_secs())]
+    #[error("the client has read nothing for {} s", STALL_TIMEOUT.as_secs())]
     Stalled,
 }
 
-/// Creates a pipe that holds up to `ahead` pieces.
-pub fn pipe<T>(ahead: usize) -> (Sender<T>, Receiver<T>) {
-    with_limit(ahead, STALLED)
+/// Creates a pipe that holds up to `capacity` pieces.
+pub fn pipe<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
+    with_limit(capacity, STALL_TIMEOUT)
 }
 
-fn with_limit<T>(ahead: usize, stalled: Duration) -> (Sender<T>, Receiver<T>) {
-    let state = State { pieces: VecDeque::with_capacity(ahead), waiting: None, ended: false, given_up: false };
-    let shared = Arc::new(Shared { state: Mutex::new(state), room: Condvar::new(), ahead, stalled });
+fn with_limit<T>(capacity: usize, stalled: Duration) -> (Sender<T>, Receiver<T>) {
+    let state = State { pieces: VecDeque::with_capacity(capacity), waiting: None, ended: false, abandoned: false };
+    let shared = Arc::new(Shared { state: Mutex::new(state), not_full: Condvar::new(), capacity, stalled });
     (Sender(shared.clone()), Receiver(shared))
 }
 
@@ -59,16 +59,16 @@ impl<T> Sender<T> {
     /// Adds a piece; blocks until there is room.
     ///
     /// # Errors
-    /// The call has ended, or took nothing for [`STALLED`].
+    /// The call has ended, or took nothing for [`STALL_TIMEOUT`].
     pub fn put(&self, piece: T) -> Result<(), Closed> {
         let mut state = self.0.state.lock();
-        while state.pieces.len() >= self.0.ahead && !state.given_up {
+        while state.pieces.len() >= self.0.capacity && !state.abandoned {
             let left = state.pieces.len();
-            if self.0.room.wait_for(&mut state, self.0.stalled).timed_out() && state.pieces.len() == left {
+            if self.0.not_full.wait_for(&mut state, self.0.stalled).timed_out() && state.pieces.len() == left {
                 return Err(Closed::Stalled);
             }
         }
-        if state.given_up {
+        if state.abandoned {
             return Err(Closed::Gone);
         }
         state.pieces.push_back(piece);
@@ -84,7 +84,7 @@ impl<T> Sender<T> {
 impl<T> Sender<T> {
     /// Whether the call has ended.
     pub fn is_abandoned(&self) -> bool {
-        self.0.state.lock().given_up
+        self.0.state.lock().abandoned
     }
 }
 
@@ -106,7 +106,7 @@ impl<T> Receiver<T> {
         std::future::poll_fn(|cx| {
             let mut state = self.0.state.lock();
             if let Some(piece) = state.pieces.pop_front() {
-                self.0.room.notify_one();
+                self.0.not_full.notify_one();
                 return Poll::Ready(Some(piece));
             }
             if state.ended {
@@ -122,10 +122,10 @@ impl<T> Receiver<T> {
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
-        state.given_up = true;
+        state.abandoned = true;
         let pieces = std::mem::take(&mut state.pieces);
         drop(state);
-        self.0.room.notify_one();
+        self.0.not_full.notify_one();
         drop(pieces);
     }
 }

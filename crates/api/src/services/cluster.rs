@@ -28,7 +28,7 @@ use crate::state::server::{Local, refusal, unexpected_reply};
 use crate::status::{self, Status};
 
 /// A member counts as healthy after being connected for this long.
-const HEALTHY: Duration = Duration::from_secs(5);
+const HEALTHY_AFTER: Duration = Duration::from_secs(5);
 /// Time between two attempts to reach a leader.
 const RETRY: Duration = Duration::from_millis(50);
 
@@ -106,7 +106,7 @@ fn new_id(local: &Local, peer_urls: &[String]) -> MemberId {
 pub async fn member_remove(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let local = &*call.local;
     let request: MemberRemoveRequest = decode(message)?;
-    let id = named(request.id)?;
+    let id = parse_member_id(request.id)?;
     let removed = local.node().members().members.get(&id).cloned();
     if removed.is_none_or(|member| !member.is_learner) {
         let voters = Voters::seen_by(local.node(), Some(id));
@@ -129,7 +129,7 @@ pub async fn member_update(call: &Call, message: Bytes) -> Result<Answer, Status
     let local = &*call.local;
     let request: MemberUpdateRequest = decode(message)?;
     let peer_urls = peer_urls(&request.peer_ur_ls)?;
-    let id = named(request.id)?;
+    let id = parse_member_id(request.id)?;
     // Some releases of etcd take the role from here as well.
     let is_learner = local.node().members().members.get(&id).is_some_and(|member| member.is_learner);
     let context = ConfChangeContext::new(Configured { is_learner, ..Configured::new(id, peer_urls) });
@@ -150,7 +150,7 @@ pub async fn member_promote(call: &Call, message: Bytes) -> Result<Answer, Statu
         return Err(status::NOT_SUPPORTED_FOR_LEARNER);
     }
     let request: MemberPromoteRequest = decode(message)?;
-    let id = named(request.id)?;
+    let id = parse_member_id(request.id)?;
     let give_up = Instant::now() + local.config().request_timeout;
     let give_up = call.deadline.map_or(give_up, |deadline| deadline.min(give_up));
     let members = loop {
@@ -298,7 +298,7 @@ fn peer_urls(texts: &[String]) -> Result<Vec<String>, Status> {
 }
 
 /// The member id of a request.
-fn named(id: u64) -> Result<MemberId, Status> {
+fn parse_member_id(id: u64) -> Result<MemberId, Status> {
     MemberId::new(id).ok_or(status::MEMBER_NOT_FOUND)
 }
 
@@ -341,7 +341,7 @@ struct Voters {
 impl Voters {
     fn seen_by(node: &Handle, removed: Option<MemberId>) -> Self {
         let own = node.status().member_id;
-        let healthy = |id| id == own || node.connected_for(id).is_some_and(|time| time > HEALTHY);
+        let healthy = |id| id == own || node.connected_for(id).is_some_and(|time| time > HEALTHY_AFTER);
         Self::count(&node.members(), removed, healthy)
     }
 
@@ -401,10 +401,10 @@ mod tests {
         let mut members = Membership::default();
         for id in 1..=all {
             let name = if id <= started { "m".to_owned() } else { String::new() };
-            let id = named(id).unwrap();
+            let id = parse_member_id(id).unwrap();
             members.members.insert(id, Configured { name, ..Configured::new(id, Vec::new()) });
         }
-        let learner = named(100).unwrap();
+        let learner = parse_member_id(100).unwrap();
         let member = Configured { is_learner: true, name: "l".into(), ..Configured::new(learner, Vec::new()) };
         members.members.insert(learner, member);
         Voters::count(&members, removed.and_then(MemberId::new), |id| id.get() <= healthy)

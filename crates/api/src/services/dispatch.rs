@@ -137,7 +137,7 @@ async fn while_allowed(call: &Call, work: impl Future<Output = Result<(), Status
     let interrupted = async {
         tokio::select! {
             biased;
-            status = unfit(call) => status,
+            status = until_unavailable(call) => status,
             _ = stopping.wait_for(|stopping| *stopping), if ends_with_server => status::STOPPED,
             () = sleep_until(call.deadline) => status::DEADLINE_EXCEEDED,
         }
@@ -150,7 +150,7 @@ async fn while_allowed(call: &Call, work: impl Future<Output = Result<(), Status
 }
 
 /// Waits until the member can no longer serve this call.
-async fn unfit(call: &Call) -> Status {
+async fn until_unavailable(call: &Call) -> Status {
     let mut leader_lost = call.local.server.leader_lost.clone();
     leader_lost.mark_unchanged();
     loop {

@@ -102,40 +102,40 @@ pub async fn observe(call: &Call, message: Bytes, answers: &Answers) -> Result<(
         let revision = found.header.map_or(0, |header| header.revision);
         let (header, kv, revision) = match found.kvs.into_iter().next() {
             Some(kv) => (found.header, kv, revision),
-            None => arrival(call, first, revision).await?,
+            None => wait_for_first_key(call, first, revision).await?,
         };
         let own = WatchCreateRequest { key: kv.key.clone(), start_revision: revision + 1, ..Default::default() };
         answers.send(Answer::new(&LeaderResponse { header, kv: Some(kv) })).await?;
         let mut watcher = Watcher::start(call, own).await?;
         let mut leads = true;
         while leads {
-            let told = watcher.next().await?;
-            for event in told.events {
+            let watched = watcher.next().await?;
+            for event in watched.events {
                 leads = event.r#type == EventType::Put as i32;
                 if !leads {
                     break;
                 }
-                answers.send(Answer::new(&LeaderResponse { header: told.header, kv: event.kv })).await?;
+                answers.send(Answer::new(&LeaderResponse { header: watched.header, kv: event.kv })).await?;
             }
         }
     }
 }
 
 /// Waits for the first key in a line that was empty at `revision`; returns the revision at which it was created.
-async fn arrival(
+async fn wait_for_first_key(
     call: &Call,
-    line: RangeRequest,
+    queue: RangeRequest,
     revision: i64,
 ) -> Result<(Option<ResponseHeader>, KeyValue, i64), Status> {
-    let RangeRequest { key, range_end, .. } = line;
+    let RangeRequest { key, range_end, .. } = queue;
     let any = WatchCreateRequest { key, range_end, start_revision: revision + 1, ..Default::default() };
     let mut watcher = Watcher::start(call, any).await?;
     loop {
-        let told = watcher.next().await?;
-        let mut puts = told.events.into_iter().filter(|event| event.r#type == EventType::Put as i32);
+        let watched = watcher.next().await?;
+        let mut puts = watched.events.into_iter().filter(|event| event.r#type == EventType::Put as i32);
         if let Some(kv) = puts.find_map(|event| event.kv) {
             let revision = kv.mod_revision;
-            return Ok((told.header.map(|header| ResponseHeader { revision, ..header }), kv, revision));
+            return Ok((watched.header.map(|header| ResponseHeader { revision, ..header }), kv, revision));
         }
     }
 }

@@ -128,7 +128,11 @@ impl Report {
 }
 
 /// The checks to run, with their positions: all of a probe that are not excluded, or only one.
-fn asked(probe: Probe, only: Option<Check>, excluded: &BTreeSet<String>) -> impl Iterator<Item = (usize, Check)> {
+fn selected_checks(
+    probe: Probe,
+    only: Option<Check>,
+    excluded: &BTreeSet<String>,
+) -> impl Iterator<Item = (usize, Check)> {
     probe.checks().iter().copied().enumerate().filter(move |(_, check)| match only {
         Some(only) => only == *check,
         None => !excluded.contains(check.name()),
@@ -138,7 +142,7 @@ fn asked(probe: Probe, only: Option<Check>, excluded: &BTreeSet<String>) -> impl
 /// Runs a probe's checks, or only one of them.
 pub async fn probe(local: &Local, probe: Probe, only: Option<Check>, excluded: &BTreeSet<String>) -> Report {
     let mut report = Report { healthy: true, lines: String::new() };
-    for (index, check) in asked(probe, only, excluded) {
+    for (index, check) in selected_checks(probe, only, excluded) {
         let result = run(local, check).await;
         let stats = &local.server.health.checks[probe as usize][index];
         stats.last.store(result.is_ok(), std::sync::atomic::Ordering::Relaxed);
@@ -158,7 +162,7 @@ pub async fn probe(local: &Local, probe: Probe, only: Option<Check>, excluded: &
 /// Like [`probe`], before the node exists: reports a member without a leader and with a readable store.
 pub fn probe_before_start(probe: Probe, only: Option<Check>, excluded: &BTreeSet<String>) -> Report {
     let mut report = Report { healthy: true, lines: String::new() };
-    for (_, check) in asked(probe, only, excluded) {
+    for (_, check) in selected_checks(probe, only, excluded) {
         let result = if check == Check::LinearizableRead { Err(&*status::NO_LEADER.message) } else { Ok(()) };
         report.add(check, result);
     }
@@ -229,8 +233,8 @@ pub fn before_start(serializable: bool) -> Option<HealthFailure> {
 /// Reports a NOSPACE alarm. The cause is only known for this member.
 fn no_space(local: &Local, member: u64) -> HealthFailure {
     let own = member == local.node().status().member_id.get();
-    let lacks = Shortage::of(local.node(), quota(local.config().quota_bytes)).filter(|_| own);
-    HealthFailure { reason: "ALARM NOSPACE".into(), detail: lacks.map(|lacks| lacks.to_string()) }
+    let shortage = Shortage::of(local.node(), quota(local.config().quota_bytes)).filter(|_| own);
+    HealthFailure { reason: "ALARM NOSPACE".into(), detail: shortage.map(|shortage| shortage.to_string()) }
 }
 
 async fn first_failure(local: &Local, excluded: &BTreeSet<String>, serializable: bool) -> Option<HealthFailure> {
@@ -245,9 +249,9 @@ async fn first_failure(local: &Local, excluded: &BTreeSet<String>, serializable:
             _ => "ALARM UNKNOWN".to_owned().into(),
         });
     }
-    let lacks = Shortage::of(local.node(), quota(local.config().quota_bytes));
-    if let Some(lacks) = lacks.filter(|_| !serializable && !excluded.contains("NOSPACE")) {
-        return Some(HealthFailure { reason: "NOSPACE".into(), detail: Some(lacks.to_string()) });
+    let shortage = Shortage::of(local.node(), quota(local.config().quota_bytes));
+    if let Some(shortage) = shortage.filter(|_| !serializable && !excluded.contains("NOSPACE")) {
+        return Some(HealthFailure { reason: "NOSPACE".into(), detail: Some(shortage.to_string()) });
     }
     // Liveness probes ask with `serializable`, and a restart would not help.
     if let Some(cause) = local.server.suspension.cause().filter(|_| !serializable) {

@@ -40,7 +40,7 @@ const MAX_PURGES: usize = 1000;
 /// Maximum length of a filter in bytes, which bounds the cost of matching a key.
 const MAX_CONTAINS: usize = 256;
 /// Maximum number of bytes of a key in an error.
-const MAX_NAMED: usize = 256;
+const MAX_KEY_IN_ERROR: usize = 256;
 
 /// Maximum number of characters of a command in the log.
 const MAX_COMMAND: usize = 1000;
@@ -114,7 +114,7 @@ enum Gaps {
 impl Gaps {
     fn pass(self, local: &Local, gaps: Vec<dolmen_mvcc::Gap>) -> Result<Vec<Gap>, Status> {
         if let Some(gap) = gaps.first().filter(|_| self == Self::Refuse) {
-            let key = String::from_utf8_lossy(&gap.key[..gap.key.len().min(MAX_NAMED)]);
+            let key = String::from_utf8_lossy(&gap.key[..gap.key.len().min(MAX_KEY_IN_ERROR)]);
             let missing = match gap.after {
                 0 => format!("Events and controllers' pods that were deleted before revision {}", gap.before),
                 after => format!("versions of {key:?} between revisions {after} and {}", gap.before),

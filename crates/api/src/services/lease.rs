@@ -30,11 +30,11 @@ use crate::status::{self, Status};
 /// Time between two attempts to reach a leader.
 const RETRY: Duration = Duration::from_millis(50);
 /// Number of a lease's keys that are listed on the caller's thread, which takes a millisecond; a helper lists more.
-pub const MAX_LISTED_HERE: usize = 8 * 1024;
+pub const MAX_INLINE_KEYS: usize = 8 * 1024;
 /// Bytes of another member's response that are decoded on the caller's thread: about the same number of keys.
-const MAX_READ_HERE: usize = 128 * 1024;
+const MAX_INLINE_RESPONSE: usize = 128 * 1024;
 /// Interval for checking whether the member that was asked still leads.
-const LOOK: Duration = Duration::from_millis(200);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Grants a lease.
 ///
@@ -94,7 +94,7 @@ pub async fn time_to_live(call: &Call, message: Bytes) -> Result<Answer, Status>
     };
     // A forwarded response has no header or an empty one.
     response.header = Some(local.header(0));
-    local.aside(response.keys.len() > MAX_LISTED_HERE, move || Answer::new(&response)).await
+    local.offload_if(response.keys.len() > MAX_INLINE_KEYS, move || Answer::new(&response)).await
 }
 
 /// Converts the node's information about a lease to a response without a header.
@@ -108,7 +108,7 @@ pub async fn time_left(
 ) -> Result<LeaseTimeToLiveResponse, Status> {
     let id = id.get();
     let Some(found) = found else { return Ok(LeaseTimeToLiveResponse { id, ttl: -1, ..Default::default() }) };
-    let long = found.keys.len() > MAX_LISTED_HERE;
+    let long = found.keys.len() > MAX_INLINE_KEYS;
     let list = move || LeaseTimeToLiveResponse {
         header: None,
         id,
@@ -116,7 +116,7 @@ pub async fn time_left(
         granted_ttl: found.granted_ttl,
         keys: found.keys.iter().cloned().collect(),
     };
-    local.aside(long, list).await
+    local.offload_if(long, list).await
 }
 
 async fn ask_time_to_live(local: &Local, id: LeaseId, keys: bool) -> Result<LeaseTimeToLiveResponse, Status> {
@@ -131,15 +131,16 @@ async fn ask_time_to_live(local: &Local, id: LeaseId, keys: bool) -> Result<Leas
         let body = LeaseInternalRequest { lease_time_to_live_request: Some(request) }.encode_to_vec().into();
         match forward(local, leader, "/leases/internal", body, give_up).await {
             Forwarded::Answer(body) => {
-                let answer =
-                    local.aside(body.len() > MAX_READ_HERE, move || LeaseInternalResponse::decode(body)).await?;
+                let answer = local
+                    .offload_if(body.len() > MAX_INLINE_RESPONSE, move || LeaseInternalResponse::decode(body))
+                    .await?;
                 let answer = answer.ok().and_then(|answer| answer.lease_time_to_live_response);
                 if let Some(answer) = answer.filter(|answer| answer.id == id.get()) {
                     return Ok(answer);
                 }
             }
             Forwarded::NotFound => return time_left(local, id, None).await,
-            Forwarded::Nothing => {}
+            Forwarded::Retry => {}
         }
         retry(give_up).await.map_err(status::of)?;
     }
@@ -179,7 +180,7 @@ pub async fn renew(local: &Local, id: LeaseId) -> Result<i64, RequestError> {
                 }
             }
             Forwarded::NotFound => return Ok(0),
-            Forwarded::Nothing => {}
+            Forwarded::Retry => {}
         }
         retry(give_up).await?;
     }
@@ -189,7 +190,7 @@ enum Forwarded {
     Answer(Bytes),
     NotFound,
     /// There is no leader, no connection, or the member does not lead: worth another attempt.
-    Nothing,
+    Retry,
 }
 
 async fn forward(
@@ -201,9 +202,9 @@ async fn forward(
 ) -> Forwarded {
     // A newly elected leader does not track remaining times yet.
     let own = local.node().status().member_id;
-    let Some(leader) = leader.filter(|leader| *leader != own) else { return Forwarded::Nothing };
+    let Some(leader) = leader.filter(|leader| *leader != own) else { return Forwarded::Retry };
     let members = local.node().members();
-    let Some(member) = members.members.get(&leader) else { return Forwarded::Nothing };
+    let Some(member) = members.members.get(&leader) else { return Forwarded::Retry };
     let forwarder = &local.server.forwarder;
     let mut post = match path {
         "/leases" => forwarder.renew(local.mailbox.runtime(), leader, &member.peer_urls, body),
@@ -212,12 +213,12 @@ async fn forward(
     // A frozen leader keeps its connections open without responding, while another may already have been elected.
     let has_changed = || local.node().status().leader != Some(leader);
     loop {
-        let look = give_up.min(Instant::now() + LOOK);
-        match tokio::time::timeout_at(look, &mut post).await {
+        let next_poll = give_up.min(Instant::now() + LEADER_POLL_INTERVAL);
+        match tokio::time::timeout_at(next_poll, &mut post).await {
             Ok(Ok((200, body))) => return Forwarded::Answer(body),
             Ok(Ok((404, _))) => return Forwarded::NotFound,
-            Err(_late) if look < give_up && !has_changed() => {}
-            _ => return Forwarded::Nothing,
+            Err(_late) if next_poll < give_up && !has_changed() => {}
+            _ => return Forwarded::Retry,
         }
     }
 }

@@ -149,7 +149,7 @@ pub async fn hash(call: &Call, message: Bytes) -> Result<Answer, Status> {
 
 /// The status for a store that could not be read completely.
 fn source_failed(local: &Local, error: &(dyn Error + 'static)) -> Status {
-    let damage = local.server.damage.status_below(&local.node().reader(), error);
+    let damage = local.server.damage.status_from_chain(&local.node().reader(), error);
     damage.unwrap_or_else(|| Status::owned(Code::Unknown, error_chain(error)))
 }
 
@@ -216,7 +216,7 @@ pub async fn snapshot(call: &Call, message: Bytes, answers: &Answers) -> Result<
         }
         drop((source, permit, output));
         // The call may have ended.
-        let _unheard = sender.send(result);
+        let _ignored = sender.send(result);
     });
     writing.map_err(|error| {
         Status::owned(Code::ResourceExhausted, format!("etcdserver: cannot start a thread: {error}"))

@@ -25,14 +25,14 @@ use crate::status::{self, Code, Status};
 /// The period in which changes are counted, in milliseconds.
 const WINDOW: u64 = 60_000;
 /// Maximum number of groups in a response.
-const TOLD: usize = 1000;
+const MAX_REPORTED_GROUPS: usize = 1000;
 /// Number of groups to keep while counting. At twice this number, the smaller half is merged, so the numbers of a group
 /// that grows late may be too low.
-const APART: usize = 8192;
+const KEPT_GROUPS: usize = 8192;
 /// Size limit for a group's name in bytes; longer ones are truncated.
 const MAX_NAME: usize = 256;
 /// Approximate memory for a full table of groups, in bytes.
-const HELD: usize = 2 * APART * (2 * MAX_NAME + 160);
+const TABLE_BYTES: usize = 2 * KEPT_GROUPS * (2 * MAX_NAME + 160);
 /// The name for keys without the requested part.
 const NONE: &[u8] = b"(none)";
 
@@ -46,8 +46,8 @@ pub async fn usage(call: &Call, message: Bytes) -> Result<Answer, Status> {
         .map_err(|_| Status::new(Code::InvalidArgument, "dolmen: unknown key grouping in the request"))?;
     let local = &*call.local;
     let mut hold = local.server.budget.hold();
-    hold.set(HELD)?;
-    let since = a_while_ago(local);
+    hold.set(TABLE_BYTES)?;
+    let since = revision_before_window(local);
     let depth = usize::try_from(request.depth).unwrap_or(0).max(1);
     let mut tally = Tally { by, depth, since: since.unwrap_or(i64::MAX), ..Tally::default() };
     let mut walk = local.node().reader().usage();
@@ -103,7 +103,7 @@ async fn count_watchers(call: &Call, tally: &mut Tally) -> Result<(), Status> {
 }
 
 /// The last revision before the window; `None` when it is not known, or what came after may be gone in part.
-fn a_while_ago(local: &Local) -> Option<i64> {
+fn revision_before_window(local: &Local) -> Option<i64> {
     let reader = local.node().reader();
     let revision = local.node().times().revision_at(RealClock::unix_millis().saturating_sub(WINDOW))?;
     let revision = revision.min(reader.revision());
@@ -206,8 +206,8 @@ impl Tally {
             return;
         }
         self.groups.entry(name.into()).or_default().add_key(key, counts);
-        if self.groups.len() >= 2 * APART {
-            let largest = self.largest(APART);
+        if self.groups.len() >= 2 * KEPT_GROUPS {
+            let largest = self.largest(KEPT_GROUPS);
             self.groups = largest.into_iter().collect();
         }
     }
@@ -223,13 +223,13 @@ impl Tally {
     }
 
     fn groups(mut self) -> Vec<KeyGroup> {
-        let told = self.largest(TOLD).into_iter();
-        let mut told: Vec<_> =
-            told.map(|(name, counts)| counts.named(String::from_utf8_lossy(&name).into_owned())).collect();
+        let reported = self.largest(MAX_REPORTED_GROUPS).into_iter();
+        let mut reported: Vec<_> =
+            reported.map(|(name, counts)| counts.named(String::from_utf8_lossy(&name).into_owned())).collect();
         if self.others.live_bytes() + self.others.changes + self.others.watchers > 0 {
-            told.push(self.others.named(String::new()));
+            reported.push(self.others.named(String::new()));
         }
-        told
+        reported
     }
 
     /// The superseded share of the live bytes: the overhead of records is divided in proportion to payloads.
@@ -341,7 +341,7 @@ mod tests {
     #[test]
     fn the_table_of_groups_has_an_end_and_loses_nothing() {
         let mut tally = Tally { by: Grouping::Prefix, depth: 1, since: i64::MAX, ..Tally::default() };
-        let count = 5 * APART as i64;
+        let count = 5 * KEPT_GROUPS as i64;
         for at in 0..count {
             tally.add(
                 format!("{at}/{}", "x".repeat(300)).as_bytes(),
@@ -349,10 +349,13 @@ mod tests {
                 if at == 0 { 1000 } else { 10 },
                 Standing::Current,
             );
-            assert!(tally.groups.len() < 2 * APART);
+            assert!(tally.groups.len() < 2 * KEPT_GROUPS);
         }
         let groups = tally.groups();
-        assert_eq!((groups.len(), groups[0].name.as_str(), groups[TOLD].name.as_str()), (TOLD + 1, "0/", ""));
+        assert_eq!(
+            (groups.len(), groups[0].name.as_str(), groups[MAX_REPORTED_GROUPS].name.as_str()),
+            (MAX_REPORTED_GROUPS + 1, "0/", "")
+        );
         assert_eq!(groups.iter().map(|group| group.keys).sum::<i64>(), count);
     }
 }

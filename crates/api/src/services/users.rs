@@ -15,7 +15,7 @@ use dolmen_proto::etcdserverpb::{
     AuthUserListRequest, AuthUserListResponse, AuthenticateRequest, AuthenticateResponse, InternalAuthenticateRequest,
 };
 
-use crate::auth::logins::Party;
+use crate::auth::logins::LoginSource;
 use crate::codec::answer::Answer;
 use crate::codec::decode::decode;
 use crate::codec::encode::Command;
@@ -124,12 +124,12 @@ pub async fn user_change_password(call: &Call, message: Bytes) -> Result<Answer,
 async fn hashed(call: &Call, user: &str, is_login: bool, password: String) -> Result<String, Status> {
     let cost = call.local.config().bcrypt_cost;
     let work = move || hash_password(&password, cost);
-    let hash = call.local.server.logins.slowly(party(call, user), is_login, work).await?;
+    let hash = call.local.server.logins.run_limited(source(call, user), is_login, work).await?;
     hash.map_err(|error| Status::owned(Code::Unknown, error.to_string()))
 }
 
-fn party(call: &Call, user: &str) -> Party {
-    call.local.server.logins.party(user, call.transport.peer.map(|peer| peer.ip()))
+fn source(call: &Call, user: &str) -> LoginSource {
+    call.local.server.logins.source(user, call.transport.peer.map(|peer| peer.ip()))
 }
 
 /// Compares the password here, has the log assign a token, and does both again if users changed in between: a password changed
@@ -209,13 +209,13 @@ async fn authenticate_suspended(
 /// delayed, so that the right one succeeds however many others are tried.
 pub async fn login(call: &Call, request: &AuthenticateRequest) -> Result<u64, Status> {
     let logins = &call.local.server.logins;
-    let whose = party(call, &request.name);
+    let whose = source(call, &request.name);
     let found = call.local.node().auth().password_of(&request.name);
     let outcome = match found {
         Ok(stored) => {
             let revision = stored.revision;
             let given = request.password.clone();
-            let is_right = logins.slowly(whose, true, move || stored.is(&given)).await?;
+            let is_right = logins.run_limited(whose, true, move || stored.is(&given)).await?;
             if is_right { Ok(revision) } else { Err(AuthError::AuthFailed) }
         }
         Err(AuthError::NotEnabled) => return Err(status::AUTH_NOT_ENABLED),
@@ -226,7 +226,7 @@ pub async fn login(call: &Call, request: &AuthenticateRequest) -> Result<u64, St
         }
         Err(refused) => Err(refused),
     };
-    let delay = logins.note(whose, outcome.is_err());
+    let delay = logins.record_result(whose, outcome.is_err());
     if outcome.is_err() {
         logins.failed.add(1);
         tokio::time::sleep(delay).await;

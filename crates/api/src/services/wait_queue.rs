@@ -68,7 +68,7 @@ impl<'a> QueueEntry<'a> {
                 let found = range(self.call, &before).await?;
                 let Some(kv) = found.kvs.first() else { return Ok(()) };
                 let revision = found.header.map_or(0, |header| header.revision);
-                match gone(self.call, &kv.key, revision).await {
+                match wait_for_deletion(self.call, &kv.key, revision).await {
                     // The revision was compacted in the meantime: look again.
                     Err(status) if status == status::COMPACTED => {}
                     result => result?,
@@ -96,7 +96,7 @@ impl Drop for QueueEntry<'_> {
         let who = self.who.take().map(|who| Identity { revision: local.node().auth().revision(), ..who });
         let txn = if_created(&self.key, self.created, delete(&self.key));
         // If this is lost, the key is deleted with its lease.
-        local.propose_unheard(Command::Txn, &txn, who.as_ref());
+        local.propose_detached(Command::Txn, &txn, who.as_ref());
     }
 }
 
@@ -191,7 +191,7 @@ pub fn read<M: Message + Default>(answer: Result<Answer, Status>) -> Result<M, S
 }
 
 /// Waits until `key`, which existed at `revision`, is deleted.
-async fn gone(call: &Call, key: &Bytes, revision: i64) -> Result<(), Status> {
+async fn wait_for_deletion(call: &Call, key: &Bytes, revision: i64) -> Result<(), Status> {
     let filters = vec![FilterType::Noput as i32];
     let request = WatchCreateRequest { key: key.clone(), start_revision: revision, filters, ..Default::default() };
     let mut watcher = Watcher::start(call, request).await?;

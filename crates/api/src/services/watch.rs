@@ -74,11 +74,11 @@ impl<'a> Stream<'a> {
         if drained.room {
             self.submit(Request::WatchRoom { stream: self.id });
         }
-        self.let_go_on(&drained.others);
+        self.resume_watchers(&drained.others);
         drained
     }
 
-    fn let_go_on(&self, others: &[StreamId]) {
+    fn resume_watchers(&self, others: &[StreamId]) {
         others.iter().for_each(|stream| self.submit(Request::WatchRoom { stream: *stream }));
     }
 
@@ -119,7 +119,7 @@ impl<'a> Stream<'a> {
 
 impl Drop for Stream<'_> {
     fn drop(&mut self) {
-        self.let_go_on(&self.outbox.abandon());
+        self.resume_watchers(&self.outbox.abandon());
         self.submit(Request::WatchClose { stream: self.id });
     }
 }
@@ -215,7 +215,7 @@ enum Event {
 pub async fn watch(call: &Call, mut requests: MessageReader, answers: &Answers) -> Result<(), Status> {
     let stream = Stream::open(call);
     // A client that has closed its side still gets responses.
-    let mut asks = true;
+    let mut is_reading = true;
     loop {
         let event = {
             let mut next = pin!(requests.next());
@@ -224,7 +224,7 @@ pub async fn watch(call: &Call, mut requests: MessageReader, answers: &Answers) 
                 if stream.notifier.poll_notified(cx).is_ready() {
                     return Poll::Ready(Event::Responses);
                 }
-                if !asks || stream.outbox.waiting() >= MAX_WAITING {
+                if !is_reading || stream.outbox.waiting() >= MAX_WAITING {
                     return Poll::Pending;
                 }
                 next.as_mut().poll(cx).map(Event::Request)
@@ -236,7 +236,7 @@ pub async fn watch(call: &Call, mut requests: MessageReader, answers: &Answers) 
                 answers.received((PREFIX + message.len()) as u64);
                 stream.request(call, message).await?;
             }
-            Event::Request(Ok(None)) => asks = false,
+            Event::Request(Ok(None)) => is_reading = false,
             Event::Request(Err(status)) => return Err(status),
             Event::Responses => {
                 if let Some(reason) = forward(&stream, answers).await {

@@ -27,7 +27,7 @@ pub struct Damage {
     /// Descriptions of the damage, by revision.
     records: Mutex<BTreeMap<Revision, String>>,
     /// Notified when a record is added.
-    news: Notify,
+    added: Notify,
 }
 
 impl Damage {
@@ -43,7 +43,7 @@ impl Damage {
     }
 
     /// Like [`Damage::status`], for a read error somewhere in the source chain of `error`.
-    pub fn status_below(&self, reader: &Reader, error: &(dyn Error + 'static)) -> Option<Status> {
+    pub fn status_from_chain(&self, reader: &Reader, error: &(dyn Error + 'static)) -> Option<Status> {
         let mut below = Some(error);
         while let Some(error) = below {
             // An I/O error does not report the error it wraps as its source.
@@ -84,14 +84,14 @@ impl Damage {
         if records.len() < MAX_RECORDS && !records.contains_key(&revision) {
             records.insert(revision, what.clone());
             drop(records);
-            self.news.notify_one();
+            self.added.notify_one();
             report(reader.clone(), revision, what);
         }
     }
 
     /// Returns when a record has been found since the last call. Only one caller may wait at a time.
     pub async fn noticed(&self) {
-        self.news.notified().await;
+        self.added.notified().await;
     }
 
     /// The known damaged records, some of which may have been repaired since.
@@ -145,12 +145,12 @@ fn record(error: &dolmen_revlog::Error) -> Option<Revision> {
 
 /// Logs which record is damaged. Finding its key takes a walk through the index, which does not delay the caller.
 fn report(reader: Reader, revision: Revision, what: String) {
-    let say = move || {
+    let log_damage = move || {
         let key = reader.key_of(revision).map(|key| key.escape_ascii().to_string());
         let (main, sub) = (revision.main, revision.sub);
         tracing::error!(key, main, sub, error = what.as_str(), "a record of the store is damaged");
     };
-    if let Err(error) = std::thread::Builder::new().name("damage".into()).spawn(say) {
+    if let Err(error) = std::thread::Builder::new().name("damage".into()).spawn(log_damage) {
         tracing::error!(error = %error, main = revision.main, sub = revision.sub, "a record of the store is damaged");
     }
 }
@@ -188,8 +188,8 @@ mod tests {
 
         // The nesting that occurs in snapshots: wrapped in an I/O error, which the writer wraps again.
         let below = std::io::Error::other(std::io::Error::other(damaged(6)));
-        assert_eq!(damage.status_below(&reader, &below).map(|status| status.code), Some(Code::DataLoss));
-        assert_eq!(damage.status_below(&reader, &std::io::Error::other("the caller has gone")), None);
+        assert_eq!(damage.status_from_chain(&reader, &below).map(|status| status.code), Some(Code::DataLoss));
+        assert_eq!(damage.status_from_chain(&reader, &std::io::Error::other("the caller has gone")), None);
         assert_eq!((damage.known(), damage.reads.get()), (2, 2));
 
         // This store has neither record, so both are forgotten.

@@ -84,7 +84,7 @@ pub struct Config {
     /// How long open requests may continue after the server has been asked to stop.
     pub drain_timeout: Duration,
     /// How long a client may leave its responses unread while others are refused for lack of memory.
-    pub standstill: Duration,
+    pub stall_timeout: Duration,
     /// Host names allowed in plain HTTP requests. If empty or containing `*`: any.
     pub host_whitelist: BTreeSet<String>,
     /// Origins allowed by CORS. If empty: none; `*`: any.
@@ -125,7 +125,7 @@ impl Default for Config {
             keepalive_interval: Duration::from_secs(2 * 3600),
             keepalive_timeout: Duration::from_secs(20),
             drain_timeout: Duration::from_secs(2),
-            standstill: Duration::from_secs(10),
+            stall_timeout: Duration::from_secs(10),
             host_whitelist: BTreeSet::from(["*".into()]),
             cors: BTreeSet::from(["*".into()]),
             enable_gateway: true,
@@ -361,7 +361,7 @@ impl Local {
     }
 
     /// Replicates a request without waiting for the outcome.
-    pub fn propose_unheard(&self, command: Command, request: &impl Message, who: Option<&Identity>) {
+    pub fn propose_detached(&self, command: Command, request: &impl Message, who: Option<&Identity>) {
         let id = self.node().next_id();
         let data = encode::raft_request(id, command, request, who, RealClock::unix_millis(), &[]);
         drop(self.mailbox.post(Request::Propose { id, data, kind: ProposeKind::Normal, sender: Default::default() }));
@@ -382,7 +382,7 @@ impl Local {
     ///
     /// # Errors
     /// Too many jobs are waiting for helpers, or the server is stopping.
-    pub async fn aside<T: Send + 'static>(
+    pub async fn offload_if<T: Send + 'static>(
         &self,
         long: bool,
         work: impl FnOnce() -> T + Send + 'static,

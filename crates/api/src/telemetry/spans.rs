@@ -38,7 +38,7 @@ pub struct Span {
 #[derive(Debug)]
 pub struct Tracer {
     /// A trace that begins here is sampled if the last 63 bits of its id are below this.
-    below: u64,
+    sample_threshold: u64,
     queue: mpsc::Sender<Span>,
     dropped: AtomicU64,
 }
@@ -48,8 +48,8 @@ impl Tracer {
     pub fn new(per_million: u32) -> (Arc<Self>, mpsc::Receiver<Span>) {
         let (queue, spans) = mpsc::channel(QUEUE);
         let share = u64::from(per_million).min(MILLION);
-        let below = (u128::from(share) << 63) / u128::from(MILLION);
-        (Arc::new(Self { below: below as u64, queue, dropped: AtomicU64::new(0) }), spans)
+        let sample_threshold = (u128::from(share) << 63) / u128::from(MILLION);
+        (Arc::new(Self { sample_threshold: sample_threshold as u64, queue, dropped: AtomicU64::new(0) }), spans)
     }
 
     /// Number of spans that did not reach a collector.
@@ -65,7 +65,7 @@ impl Tracer {
     /// Begins the span of a call if it is sampled.
     pub(crate) fn begin(self: &Arc<Self>, method: Method, headers: &HeaderMap) -> Option<Box<OpenSpan>> {
         let parent = Parent::read(headers);
-        let sampled = parent.as_ref().map_or(self.below > 0, |parent| parent.sampled);
+        let sampled = parent.as_ref().map_or(self.sample_threshold > 0, |parent| parent.sampled);
         if !sampled {
             return None;
         }
@@ -85,7 +85,7 @@ impl Tracer {
         let span = match parent {
             Some(Parent { trace_id, id, trace_state, .. }) => Span { trace_id, parent: Some(id), trace_state, ..span },
             // etcd's sampling rule, so that all members decide alike about a trace.
-            None if last >> 1 < self.below => span,
+            None if last >> 1 < self.sample_threshold => span,
             None => return None,
         };
         Some(Box::new(OpenSpan { tracer: self.clone(), span }))

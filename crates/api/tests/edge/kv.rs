@@ -289,7 +289,11 @@ async fn a_deadline_ends_a_wait_and_a_timeout_must_be_one() {
 #[tokio::test]
 async fn what_is_in_flight_holds_no_more_than_it_may() {
     let member = TestMember::with(
-        Config { max_in_flight_bytes: 1 << 20, standstill: std::time::Duration::from_millis(500), ..Config::default() },
+        Config {
+            max_in_flight_bytes: 1 << 20,
+            stall_timeout: std::time::Duration::from_millis(500),
+            ..Config::default()
+        },
         Mode::GrpcAndHttp,
     );
     let client = Client::connect(member.address).await;
@@ -338,9 +342,11 @@ async fn what_is_in_flight_holds_no_more_than_it_may() {
 
 #[tokio::test]
 async fn answers_over_http1_that_nobody_takes_make_room_for_others() {
-    let standstill = std::time::Duration::from_millis(500);
-    let member =
-        TestMember::with(Config { max_in_flight_bytes: 32 << 20, standstill, ..Config::default() }, Mode::GrpcAndHttp);
+    let stall_timeout = std::time::Duration::from_millis(500);
+    let member = TestMember::with(
+        Config { max_in_flight_bytes: 32 << 20, stall_timeout, ..Config::default() },
+        Mode::GrpcAndHttp,
+    );
     let client = Client::connect(member.address).await;
     // More than a socket takes.
     for n in 0..10 {

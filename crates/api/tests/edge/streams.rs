@@ -68,7 +68,7 @@ async fn watchers_see_the_past_the_present_and_their_end() {
 #[tokio::test]
 async fn connections_that_take_no_events_go_when_others_need_the_room() {
     const CONNECTIONS: usize = 40;
-    let config = Config { standstill: Duration::from_millis(500), ..Config::default() };
+    let config = Config { stall_timeout: Duration::from_millis(500), ..Config::default() };
     let member = TestMember::with(config, Mode::GrpcAndHttp);
     let client = Client::connect(member.address).await;
     let first = put(&client, "big", "").await;

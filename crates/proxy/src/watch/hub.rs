@@ -64,7 +64,7 @@ struct Watcher {
     feed: FeedId,
     next: i64,
     /// The highest revision that the client knows to be complete.
-    told: i64,
+    reported: i64,
 }
 
 struct Stream {
@@ -248,7 +248,8 @@ impl Hub {
             (stream.creating, stream.header) = (None, header);
             self.effects.push(Effect::Wake(at));
             let created = WatchResponse { header: Some(header), created: true, ..Default::default() };
-            let Some(watch_id) = stream.add(wanted, Watcher { feed: id, next: feed.next, told: feed.next - 1 }) else {
+            let Some(watch_id) = stream.add(wanted, Watcher { feed: id, next: feed.next, reported: feed.next - 1 })
+            else {
                 let cancel_reason = DUPLICATE_ID.to_owned();
                 stream
                     .queue
@@ -294,7 +295,7 @@ impl Hub {
                     for response in batch.responses(*watch_id, watcher.next) {
                         stream.queue.push(response, std::mem::take(&mut new_bytes));
                     }
-                    (watcher.next, watcher.told) = (batch.last.saturating_add(1), batch.last);
+                    (watcher.next, watcher.reported) = (batch.last.saturating_add(1), batch.last);
                     served += 1;
                 }
             }
@@ -344,7 +345,7 @@ impl Hub {
                 }
                 watcher.next = header.revision.saturating_add(1);
                 if !is_answer && !stream.queue.is_full() {
-                    watcher.told = header.revision;
+                    watcher.reported = header.revision;
                     stream.queue.push(progress(header, *watch_id, header.revision), 0);
                     self.effects.push(Effect::Wake(*at));
                 }
@@ -524,13 +525,13 @@ impl Hub {
         if stream.queue.is_full() {
             return;
         }
-        if stream.watchers.values().all(|watcher| watcher.told <= common) {
-            stream.watchers.values_mut().for_each(|watcher| watcher.told = common);
+        if stream.watchers.values().all(|watcher| watcher.reported <= common) {
+            stream.watchers.values_mut().for_each(|watcher| watcher.reported = common);
             stream.queue.push(progress(stream.header, NO_WATCHER, common), 0);
         } else {
             for (watch_id, watcher) in &mut stream.watchers {
-                watcher.told = watcher.next - 1;
-                stream.queue.push(progress(stream.header, *watch_id, watcher.told), 0);
+                watcher.reported = watcher.next - 1;
+                stream.queue.push(progress(stream.header, *watch_id, watcher.reported), 0);
             }
         }
         self.effects.push(Effect::Wake(at));

@@ -99,7 +99,7 @@ impl Watches {
         }
         if self.memory.is_short() {
             // Closes the connections of clients that have read nothing for a while.
-            self.upstream.budget.press();
+            self.upstream.budget.signal_pressure();
         }
         output
     }

@@ -29,7 +29,7 @@ use super::queue::{Batch, Memory};
 use crate::retry::{Backoff, is_transient};
 
 /// A lack of memory ends a feed after this time. By then, clients that read nothing have been disconnected.
-const MEMORY_PATIENCE: Duration = Duration::from_secs(15);
+const MEMORY_RETRY_PERIOD: Duration = Duration::from_secs(15);
 /// etcd's Go client reopens a watch after every other `Unavailable`, and does not tell its caller.
 const NO_LEADER: Status = Status::new(Code::Unavailable, text::NO_LEADER);
 
@@ -278,7 +278,7 @@ impl Failures {
         }
         if *error == IN_FLIGHT_EXHAUSTED {
             self.memory.fail(now);
-            if !self.memory.has_lasted(if call.added == 1 { MEMORY_PATIENCE } else { Duration::ZERO }, now) {
+            if !self.memory.has_lasted(if call.added == 1 { MEMORY_RETRY_PERIOD } else { Duration::ZERO }, now) {
                 return Ok(());
             }
         }

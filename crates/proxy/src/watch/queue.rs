@@ -10,9 +10,9 @@ use dolmen_proto::mvccpb::Event;
 
 /// Bytes at which the queue of a stream is full, and takes no further events or progress.
 const LIMIT: usize = 4 << 20;
-/// Bytes in all queues at which memory is short, and a queue is full at [`SHORT_LIMIT`].
-const SHORT: usize = 256 << 20;
-const SHORT_LIMIT: usize = 64 << 10;
+/// Bytes in all queues at which memory is short, and a queue is full at [`LIMIT_UNDER_PRESSURE`].
+const PRESSURE_THRESHOLD: usize = 256 << 20;
+const LIMIT_UNDER_PRESSURE: usize = 64 << 10;
 /// Bytes that a response costs without its events.
 const OVERHEAD: usize = size_of::<Entry>();
 /// Bytes that are taken from a queue at a time.
@@ -33,7 +33,7 @@ impl Memory {
     }
 
     pub fn is_short(&self) -> bool {
-        self.used() >= SHORT
+        self.used() >= PRESSURE_THRESHOLD
     }
 
     fn hold(&self, bytes: usize) -> Held {
@@ -138,7 +138,7 @@ impl Queue {
     }
 
     fn limit(&self) -> usize {
-        if self.memory.is_short() { SHORT_LIMIT } else { LIMIT }
+        if self.memory.is_short() { LIMIT_UNDER_PRESSURE } else { LIMIT }
     }
 
     pub fn is_empty(&self) -> bool {

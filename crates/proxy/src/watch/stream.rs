@@ -24,7 +24,7 @@ use crate::upstream::VIA;
 static IDENTITY: [HeaderName; 4] =
     [HeaderName::from_static("token"), AUTHORIZATION, HeaderName::from_static("hasleader"), VIA];
 /// Events of more bytes are sent by reference.
-const COPIED: usize = 16 << 10;
+const MAX_COPIED: usize = 16 << 10;
 
 /// A stream in the hub; dropping it removes its watchers.
 pub struct Stream {
@@ -122,7 +122,7 @@ async fn send(responses: Vec<Response>, emitter: &Emitter) {
     for Response { head, events } in responses {
         put_prefix(&mut piece, head.encoded_len() + events.len());
         head.encode(&mut piece).expect("the buffer grows");
-        if events.len() > COPIED {
+        if events.len() > MAX_COPIED {
             emitter.send(piece.split().freeze()).await;
             emitter.send(events).await;
         } else {

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::Watches;
 use super::mux::{CallId, End};
 use crate::methods::WATCH;
-use crate::namespace::{Leave as _, decode};
+use crate::namespace::{RemoveNamespace as _, decode};
 use crate::retry::CLOSED;
 use crate::upstream::{next_held, status};
 
@@ -74,7 +74,7 @@ async fn follow(
             response = next_held(&mut responses, &mut hold, fragment_bytes) => {
                 let Some(response) = response? else { return Ok(()) };
                 let mut response: WatchResponse = decode(response)?;
-                response.leave(&watches.upstream.namespace);
+                response.remove_namespace(&watches.upstream.namespace);
                 fragment_bytes = watches.with_mux(|mux| mux.receive(call, response));
                 hold.set(fragment_bytes)?;
                 count += 1;

@@ -25,11 +25,11 @@ use crate::metrics::SnapshotCounts;
 use crate::net::BodyReader;
 use crate::shared::Shared;
 
-/// How long an upload may be slower than [`SLOWEST`].
+/// How long an upload may be slower than [`MIN_BYTES_PER_SECOND`].
 const GRACE: Duration = Duration::from_secs(30);
 /// Minimum number of bytes per second after that. An upload without any data ends earlier, because of the timeout for each
 /// read.
-const SLOWEST: u64 = 16 << 10;
+const MIN_BYTES_PER_SECOND: u64 = 16 << 10;
 
 /// Bytes that hold both meta pages of a bbolt file, at any usual page size.
 const METAS: usize = 128 << 10;
@@ -59,9 +59,9 @@ pub(crate) enum ReceiveError {
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 pub(crate) enum SizeError {
     #[error(
-        "the database is larger than {most} bytes, which is more than --quota-backend-bytes allows a member to hold"
+        "the database is larger than {max_bytes} bytes, which is more than --quota-backend-bytes allows a member to hold"
     )]
-    TooLarge { most: u64 },
+    TooLarge { max_bytes: u64 },
     #[error("the disk has no room for it: at least {} MiB must be free", needed.div_ceil(1 << 20))]
     NoRoom { needed: u64 },
 }
@@ -70,7 +70,7 @@ pub(crate) enum SizeError {
 /// consecutive refusals is logged.
 pub(crate) fn admit(shared: &Shared, len: u64, needed: u64) -> Result<(), SizeError> {
     let result = match shared.config.max_snapshot_bytes {
-        most if len > most => Err(SizeError::TooLarge { most }),
+        max_bytes if len > max_bytes => Err(SizeError::TooLarge { max_bytes }),
         _ if !shared.sink.has_room_for(needed) => Err(SizeError::NoRoom { needed }),
         _ => Ok(()),
     };
@@ -171,7 +171,7 @@ enum UploadError {
     Read(#[from] DecodeError),
     #[error(transparent)]
     Size(#[from] SizeError),
-    #[error("the snapshot transfer is slower than {SLOWEST} bytes per second")]
+    #[error("the snapshot transfer is slower than {MIN_BYTES_PER_SECOND} bytes per second")]
     TooSlow,
     #[error("writing the snapshot to disk has made no progress for {GRACE:?}")]
     Stalled,
@@ -261,7 +261,7 @@ async fn pump(
     while let Some(bytes) = body.chunk().await? {
         // Something else may fill the disk meanwhile. A file has yet to be converted.
         admit(shared, body.received, if is_file { body.received } else { bytes.len() as u64 })?;
-        if body.received < began.elapsed().saturating_sub(GRACE).as_secs() * SLOWEST {
+        if body.received < began.elapsed().saturating_sub(GRACE).as_secs() * MIN_BYTES_PER_SECOND {
             return Err(UploadError::TooSlow);
         }
         // An etcd leader sets no timeout, and keeps a read transaction open until the transfer ends.
@@ -285,8 +285,8 @@ impl Read for Parts {
             if !bytes.is_empty() {
                 return bytes.reader().read(buffer);
             }
-            let broke_off = || io::Error::new(io::ErrorKind::UnexpectedEof, "the transfer was interrupted");
-            self.current = self.receiver.blocking_recv().ok_or_else(broke_off)?;
+            let interrupted = || io::Error::new(io::ErrorKind::UnexpectedEof, "the transfer was interrupted");
+            self.current = self.receiver.blocking_recv().ok_or_else(interrupted)?;
         }
         Ok(0)
     }

@@ -43,7 +43,7 @@ pub(crate) async fn send(peer: Arc<Peer>, message: Message, source: Store) {
     let began = Instant::now();
     counts.inflight.fetch_add(1, Relaxed);
     // Raft must be told the result in every case, even if the task is aborted.
-    let mut ending = Ending { peer: &peer, arrived: false };
+    let mut ending = ReportOnDrop { peer: &peer, arrived: false };
     let url = peer.picker.pick();
     match post(&peer, &url, message, source).await {
         Ok(bytes) => {
@@ -69,7 +69,7 @@ pub(crate) async fn send(peer: Arc<Peer>, message: Message, source: Store) {
                 "failed to send database snapshot"
             );
             if matches!(error, PostError::Removed) {
-                removal::told(&peer.shared, &peer.picker.pick());
+                removal::verify_claim(&peer.shared, &peer.picker.pick());
             }
             peer.stats.deactivate("sendMsgSnap", "post", &error_text);
             peer.report_unreachable();
@@ -77,12 +77,12 @@ pub(crate) async fn send(peer: Arc<Peer>, message: Message, source: Store) {
     }
 }
 
-struct Ending<'a> {
+struct ReportOnDrop<'a> {
     peer: &'a Peer,
     arrived: bool,
 }
 
-impl Drop for Ending<'_> {
+impl Drop for ReportOnDrop<'_> {
     fn drop(&mut self) {
         self.peer.stats.snapshot_send.inflight.fetch_sub(1, Relaxed);
         self.peer.shared.sink.snapshot_status(self.peer.id, self.arrived);

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use common::{Member, Tls, append, bind, connect, heartbeat, wait};
-use dolmen_net::{LOOK_INTERVAL, Port, TlsError, TlsInfo, TlsVersion};
+use dolmen_net::{Port, RELOAD_INTERVAL, TlsError, TlsInfo, TlsVersion};
 use dolmen_transport::{PeerClient, PeerSender, PeerUrl, RequestError};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
@@ -246,7 +246,7 @@ fn names_and_revocations_restrict_clients() {
     wait("the new list is in force", || ask(&strict, &authority.info("bob")).is_ok());
     assert!(ask(&strict, &authority.info("ann")).is_err());
     std::fs::write(authority.path("revoked.crl"), &file(&authority.path("revoked.crl"))[..40]).expect("file");
-    std::thread::sleep(LOOK_INTERVAL);
+    std::thread::sleep(RELOAD_INTERVAL);
     assert!(ask(&strict, &authority.info("ann")).is_err());
     assert!(ask(&strict, &authority.info("bob")).is_ok());
     let broken = TlsInfo { crl_file: Some(authority.path("revoked.crl")), ..authority.info("ann") };
@@ -265,7 +265,7 @@ fn renewed_files_are_taken_up_and_bad_ones_are_not() {
     authority.sign("member", &["127.0.0.1"], &BOTH);
     wait("the new certificate is shown", || ask(&server, &client).is_ok());
     std::fs::write(authority.path("member.key"), b"junk").expect("file");
-    std::thread::sleep(LOOK_INTERVAL);
+    std::thread::sleep(RELOAD_INTERVAL);
     assert!(ask(&server, &client).is_ok());
 }
 

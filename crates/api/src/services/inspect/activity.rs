@@ -28,7 +28,7 @@ const KEPT_ROWS: usize = 1024;
 /// A child with a longer name, in bytes, is counted with the others.
 const MAX_NAME: usize = 1024;
 /// Approximate memory for a full table, in bytes.
-const HELD: usize = 2 * KEPT_ROWS * (MAX_NAME + MAX_INTERVALS * size_of::<Cell>());
+const TABLE_BYTES: usize = 2 * KEPT_ROWS * (MAX_NAME + MAX_INTERVALS * size_of::<Cell>());
 /// Revision 1 is the empty store.
 const FIRST_CHANGE: i64 = 2;
 
@@ -50,7 +50,7 @@ pub async fn activity(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let keys = call.readable_keys().await?.under(&request.prefix);
     let _admitted = server.pace.admit()?;
     let mut hold = server.budget.hold();
-    hold.set(HELD)?;
+    hold.set(TABLE_BYTES)?;
 
     let node = server.node.clone();
     let begin = move || {
@@ -61,7 +61,7 @@ pub async fn activity(call: &Call, message: Bytes) -> Result<Answer, Status> {
         let changes = reader.newest_changes(times.first_from(from)..=times.first_from(to) - 1, MAX_CHANGES);
         (times, from, to, changes)
     };
-    let (times, from, to, changes) = local.aside(true, begin).await?;
+    let (times, from, to, changes) = local.offload_if(true, begin).await?;
     let narrow = |(changes, first): &mut (NewestChanges, Option<i64>)| -> Result<bool, RangeError> {
         *first = changes.find_first();
         Ok(first.is_some())

@@ -21,7 +21,7 @@ const MAX_LIMIT: usize = 1000;
 const PAGE_TURNS: usize = 128;
 const COUNT_KEYS: usize = 1 << 18;
 /// Approximate memory for the names in a page, in bytes.
-const HELD: usize = 1 << 20;
+const PAGE_BYTES: usize = 1 << 20;
 /// Maximum length of the text to search for, in bytes.
 const MAX_TEXT: usize = 4096;
 /// The budget of a turn of a search, for which a write may have to wait: some two hundred keys.
@@ -48,7 +48,7 @@ pub async fn children(call: &Call, message: Bytes) -> Result<Answer, Status> {
     };
     let readable = call.readable_keys().await?;
     let mut hold = local.server.budget.hold();
-    hold.set(HELD)?;
+    hold.set(PAGE_BYTES)?;
     let mut listing = local.node().reader().children(&readable, options).map_err(|error| local.read_failed(error))?;
     let turn =
         move || listing.turn(&mut Budget::turn()).transpose().map_or(ControlFlow::Continue(()), ControlFlow::Break);
