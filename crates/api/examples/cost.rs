@@ -1,7 +1,8 @@
 //! What a request costs this server: `cargo run --release -p dolmen-api --example cost`.
 //!
-//! Starts itself again as a member of one (a disk in memory, so that the edge is what is measured), asks it with 100
-//! connections, and prints requests a second and the member's CPU time per request. Compare runs of one machine only.
+//! Starts a copy of itself as a single-member cluster (on an in-memory disk, so that only the edge is measured), sends
+//! it requests over 100 connections, and prints requests per second and the member's CPU time per request. Only compare
+//! runs on the same machine.
 
 #![allow(clippy::disallowed_methods, reason = "an example has the real clock and real files")]
 
@@ -142,7 +143,7 @@ fn member() {
     };
     let _edge = serve(runtimes, vec![listener], options).expect("threads");
     println!("{address}");
-    // Until the parent kills it.
+    // Runs until the parent process kills it.
     let _stopped = running.wait();
 }
 

@@ -56,7 +56,7 @@ const MAX_LEADERLESS_TIMEOUTS: u32 = 3;
 const BLOCKING_THREADS: usize = 8;
 /// Number of threads that render metrics pages.
 const PAGE_THREADS: usize = 2;
-/// A completion stores its runtime in 16 bits.
+/// The limit exists because a reply address stores the runtime's number in 16 bits.
 const MAX_RUNTIMES: usize = 1024;
 /// Maximum number of runtimes, and of helper threads, unless more runtimes are asked for. Each thread has its own heap, and
 /// a container without a CPU limit sees all cores of its machine.
@@ -141,7 +141,7 @@ impl Edge {
         self.reserve.clone()
     }
 
-    /// What suspends and resumes the client ports.
+    /// The switch that suspends and resumes the client ports.
     pub fn suspension(&self) -> Arc<Suspension> {
         self.peer.local.server.suspension.clone()
     }
@@ -160,7 +160,7 @@ impl Edge {
         self.peer.local.done(NodeRequest::HandOver, deadline, status::TIMEOUT_LEADER_TRANSFER).await
     }
 
-    /// Stops accepting, asks clients to leave, and lets open requests finish within the configured drain timeout;
+    /// Stops accepting, asks clients to disconnect, and lets open requests finish within the configured drain timeout;
     /// endless streams are ended. The node must keep answering in the meantime. Returns at once.
     pub fn stop(&self) {
         self.stop.send_replace(true);
@@ -179,7 +179,7 @@ impl Edge {
 /// Starts the runtimes and serves `listeners`.
 ///
 /// # Errors
-/// The operating system provides no thread or no event queue.
+/// A thread or an event queue cannot be created.
 pub fn serve(runtimes: Runtimes, listeners: Vec<Listener>, options: Options) -> io::Result<Edge> {
     let (stop, stopping) = watch::channel(false);
     let (lost, leader_lost) = watch::channel(0);
@@ -368,7 +368,7 @@ impl Service for Local {
         Box::pin(router::serve(self, request, pages, &transport)).await
     }
 
-    /// Calls of the JSON gateway begin like this; probes and scrapers do not.
+    /// Recognises calls of the JSON gateway by their first bytes, which differ from those of probes and scrapers.
     fn is_call(beginning: &[u8]) -> bool {
         beginning.starts_with(b"POST ") || beginning.starts_with(b"GET /v3/")
     }

@@ -1,7 +1,8 @@
 //! The client port: everything between accepted sockets and the node.
 //!
-//! etcd clients speak gRPC; probes, scrapers and operators speak plain HTTP on the same port. A request is validated here,
-//! then either answered directly from the store or submitted to the node, which replies once the log has decided.
+//! etcd clients speak gRPC; probes, scrapers and operators speak plain HTTP on the same port. A request is validated
+//! here, then either answered directly from the store or submitted to the node, which replies once the entry is
+//! committed and applied.
 //!
 //! Each module imports only from those below it. Connections and framing are in `dolmen_grpc`.
 //!

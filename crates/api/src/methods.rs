@@ -192,7 +192,7 @@ methods! {
     }
 }
 
-/// The service whose calls are left out of what it reports.
+/// The name of the inspection service. Its own calls are excluded from its reports.
 pub const INSPECT: &str = "dolmen.v1.Inspect";
 
 impl Method {
@@ -231,7 +231,8 @@ impl Method {
         ) && !matches!(self, Method::Children | Method::Search | Method::Activity)
     }
 
-    /// Whether a suspended member serves it: what is needed to find out why, to save its data, and to pass a liveness probe.
+    /// Whether a suspended member serves it: the methods needed to diagnose the suspension, to save the data, and to
+    /// pass a liveness probe.
     pub fn is_for_suspended(self) -> bool {
         matches!(
             self,
@@ -274,7 +275,7 @@ mod tests {
             assert!(std::ptr::eq(method.info(), info));
         }
         assert_eq!(Method::find("/etcdserverpb.KV/Nope"), None);
-        // Those of etcd, and of gRPC's health service.
+        // The methods of etcd, plus those of gRPC's health service.
         assert_eq!(METHODS.iter().filter(|info| !info.service.starts_with("dolmen.")).count(), 49 + 3);
     }
 
@@ -294,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn who_changes_the_cluster_is_root() {
+    fn cluster_changes_require_root() {
         for method in [Method::MemberRemove, Method::UserAdd, Method::Snapshot, Method::Compact, Method::Downgrade] {
             assert_eq!(method.info().access, Access::Root);
         }

@@ -44,7 +44,8 @@ pub struct Startup {
     pub conditions: Arc<Conditions>,
     /// The member will enable authentication. Until it has, callers get no evidence and no member list.
     pub expects_users: bool,
-    /// Only some host names may be used in requests. Until there is an edge to check that, the same applies.
+    /// Whether requests are restricted to certain host names. Until the edge exists to check them, callers get no
+    /// evidence and no member list.
     pub checks_hosts: bool,
 }
 
@@ -63,10 +64,10 @@ pub struct StartupGate {
 }
 
 impl StartupGate {
-    /// Starts to accept connections, on a thread of its own: opening the data blocks the caller's.
+    /// Starts to accept connections, on a thread of its own: opening the data blocks the caller's thread.
     ///
     /// # Errors
-    /// The operating system provides no thread or no event queue.
+    /// A thread or an event queue cannot be created.
     pub fn hold(listeners: Vec<Listener>, startup: Startup) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let state = Arc::new(State { startup, since: recent::now(), local: OnceLock::new() });
@@ -94,7 +95,7 @@ impl StartupGate {
     }
 }
 
-/// Accepts connections until the gate opens. The listener's room limits how many wait.
+/// Accepts connections until the gate opens. The listener's connection limit bounds how many wait.
 async fn accept(listener: Listener, state: Arc<State>, mut released: watch::Receiver<()>) -> Option<Listener> {
     let socket = dolmen_net::Listener::new(listener.socket).ok()?;
     let (mut connections, mut waiting) = (JoinSet::new(), Vec::new());
@@ -117,7 +118,7 @@ async fn accept(listener: Listener, state: Arc<State>, mut released: watch::Rece
             };
             let Some(asks) = asks else { return stream.leave(peer).ok() };
             if asks {
-                // A task of its own, so that it cannot delay the opening.
+                // A separate task, so that a slow client cannot delay the opening of the gate.
                 tokio::spawn(async move {
                     let _too_slow = timeout(TIMEOUT, serve(stream, peer, plain, tls, &state)).await;
                     drop(permit);
@@ -130,7 +131,7 @@ async fn accept(listener: Listener, state: Arc<State>, mut released: watch::Rece
     Some(Listener { socket: Bound::Resumed(Box::new(socket.leave().ok()?), waiting), ..listener })
 }
 
-/// Returns true if the client asks for the conditions or liveness, or else false once it has left.
+/// Returns true if the client asks for the conditions or liveness, or else false once it has disconnected.
 async fn is_status_request(stream: &Stream) -> bool {
     let asks = stream.first_bytes_contain(PATH).await.unwrap_or(false)
         || stream.first_bytes_contain("GET /livez").await.unwrap_or(false);
@@ -158,7 +159,7 @@ async fn answer<S: AsyncRead + AsyncWrite + Unpin>(stream: S, client: &Peer, sta
     let service = service_fn(move |request: Request<Incoming>| async move {
         Ok::<_, Infallible>(state.page(&request.into_parts().0, client).await)
     });
-    // The client may have left.
+    // The client may have disconnected.
     let _gone = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service).await;
 }
 

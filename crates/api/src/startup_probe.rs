@@ -36,7 +36,7 @@ impl StartupProbeServer {
     /// Starts to serve health and metrics. `server_version`: as in `Config`.
     ///
     /// # Errors
-    /// The operating system provides no thread or no event queue.
+    /// A thread or an event queue cannot be created.
     pub fn open(listeners: Vec<Listener>, server_version: &'static str) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (close, closing) = watch::channel(false);
@@ -122,7 +122,7 @@ async fn answer<S: AsyncRead + AsyncWrite + Unpin>(stream: S, server_version: &'
     let service = service_fn(async |request: Request<Incoming>| {
         Ok::<_, Infallible>(router::before_start(request.into_parts().0, server_version))
     });
-    // The client may have left.
+    // The client may have disconnected.
     let _gone = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service).await;
 }
 
@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_asks_before_there_is_a_node_hears_that_it_lives() {
+    async fn probes_report_a_live_member_before_the_node_exists() {
         let socket = bind_tcp("127.0.0.1", 0).unwrap();
         let Bound::Tcp(bound) = &socket else { unreachable!("a TCP socket") };
         let address = bound.local_addr().unwrap();

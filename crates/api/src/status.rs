@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn every_error_from_below_keeps_its_words() {
+    fn errors_of_lower_layers_keep_their_text() {
         // Each `Display` below only names its own layer; the edge adds the prefix.
         for error in [
             ApplyError::Compacted,

@@ -1,4 +1,4 @@
-//! Why there is no connection, in Go's words.
+//! Why there is no connection, with Go's error texts.
 
 use std::io;
 use std::net::SocketAddr;

@@ -6,7 +6,7 @@
 //! * `dialer`: chooses between the two routes.
 //! * [`urls`]: compares URLs by their addresses, for a first start.
 //!
-//! TLS and time limits are the caller's.
+//! The caller is responsible for TLS and timeouts.
 
 #![forbid(unsafe_code)]
 // This crate is at the edge: it uses the real clock.

@@ -25,7 +25,7 @@ impl Proxies {
         let variable = |name: &str| get(name).or_else(|| get(&name.to_ascii_uppercase())).unwrap_or_default().trim();
         let proxy = |name: &str| {
             let url = variable(name);
-            // The library would take a part of such a password for the host, which errors show.
+            // The library would mistake part of such a password for the host, and error messages would then reveal it.
             let credentials = url.split_once("://").map_or(url, |(_, rest)| rest).rsplit_once('@');
             if credentials.is_some_and(|(credentials, _)| credentials.contains(['@', '/', '?', '#'])) {
                 return Err(format!("invalid {name}: percent-encode @, /, ? and # in the user name and password"));
@@ -87,7 +87,8 @@ fn is_subdomain(address: &str, entry: &str) -> bool {
     host.parse::<IpAddr>().is_err() && labels.is_some_and(|labels| labels.ends_with('.'))
 }
 
-/// Credentials must not pass through a proxy, which would also get those of its own machine.
+/// Whether `host` is a cloud metadata service. Credentials must not pass through a proxy, which would also fetch those
+/// of its own machine instead.
 fn is_metadata(host: &str) -> bool {
     METADATA_V6.contains(&host) || matches!(host.parse(), Ok(IpAddr::V4(address)) if address.is_link_local())
 }

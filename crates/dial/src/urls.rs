@@ -17,7 +17,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub enum Mismatch {
     #[error("len([{}]) != len([{}])", quoted(.0), quoted(.1))]
     Count(Vec<String>, Vec<String>),
-    /// They may turn out to be equal later.
+    /// A name does not resolve yet, so the lists may still turn out to be equal.
     #[error("failed to resolve {url:?} ({cause})")]
     Unresolved { url: String, cause: Error },
     #[error("resolved urls: {0:?} != {1:?}")]

@@ -47,7 +47,7 @@ impl Decoder<'_> {
         if open.kind != TokenKind::Object {
             return Err(self.reader.unexpected(&open));
         }
-        // Messages have a dozen fields at most.
+        // Vectors are fast enough: messages have a dozen fields at most.
         let (mut seen, mut one_ofs) = (Vec::new(), Vec::new());
         loop {
             let name = self.reader.next()?;
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_go_by_both_names_and_unknown_ones_are_passed_over() {
+    fn both_field_names_are_accepted_and_unknown_fields_are_skipped() {
         let expected = RangeRequest { key: "foo".into(), range_end: "fop".into(), limit: 5, ..Default::default() };
         let json = r#"{"key":"Zm9v", "rangeEnd":"Zm9w", "limit":"5", "x":{"y":[{}]}, "sort_order":"NOPE"}"#;
         assert_eq!(range(json).unwrap(), expected);
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_in_messages_have_their_lengths() {
+    fn nested_messages_get_length_prefixes() {
         let put = PutRequest { key: "k".into(), value: vec![7; 300].into(), ..Default::default() };
         let inner = TxnRequest {
             success: vec![RequestOp { request: Some(Request::RequestPut(put)) }; 2],
@@ -377,7 +377,7 @@ mod tests {
 
     /// Each text is etcd 3.7.3's response.
     #[test]
-    fn what_does_not_fit_is_refused_in_gos_words() {
+    fn schema_errors_have_the_texts_of_go() {
         for (json, expected) in [
             ("null", "proto: syntax error (line 1:1): unexpected token null"),
             (r#"{"key":5}"#, "proto: (line 1:8): invalid value for bytes field key: 5"),

@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_passed_over_whole() {
+    fn skip_consumes_a_whole_value() {
         let mut reader = Reader::new(br#"{"a":[{"b":"]"},2],"c":true}"#);
         reader.next().unwrap();
         reader.next().unwrap();

@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_value_is_refused_in_gos_words() {
+    fn syntax_errors_have_the_texts_of_go() {
         for (text, expected) in [
             ("x", "invalid character 'x' looking for beginning of value"),
             ("{x", "invalid character 'x' looking for beginning of object key string"),

@@ -121,7 +121,7 @@ impl<'a> Value<'a> {
                 *encoded = rest;
                 Ok(Self::Bytes(value))
             }
-            // The messages use no others.
+            // etcd's messages use no other wire types.
             _ => Err(Malformed),
         }
     }
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_read_as_etcds() {
+    fn responses_match_those_of_etcd() {
         let kv = KeyValue {
             key: "foo".into(),
             create_revision: 2,
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_one_of_several_is_there_though_it_is_empty() {
+    fn an_empty_oneof_field_is_still_written() {
         let put = ResponseOp { response: Some(Response::ResponsePut(PutResponse::default())) };
         let txn = TxnResponse {
             header: Some(ResponseHeader::default()),
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_message_are_refused() {
+    fn malformed_messages_are_refused() {
         let range = Method::find("/etcdserverpb.KV/Range").unwrap().gives;
         for bytes in
             [&[0x08][..], &[0x12, 5, 0], &[0x20, 1, 0x18, 1], &[0x0a, 0, 0x0a, 0], &[0x12, 2, 8, 1], &[0xff; 12]]

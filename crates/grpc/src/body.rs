@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_is_read_once_counted_and_ended() {
+    fn a_streamed_body_is_read_once_counted_and_ended() {
         let inbox = Arc::new(Inbox::default());
         let mut body = RequestBody::Streaming(inbox.clone());
         let mut cx = Context::from_waker(Waker::noop());

@@ -75,7 +75,7 @@ impl Budget {
         self.refused.load(Ordering::Relaxed)
     }
 
-    /// Returns at the next refusal: connections that hold much and make no progress should then be closed.
+    /// Returns at the next refusal: connections that hold much memory and make no progress should then be closed.
     pub async fn under_pressure(&self) {
         self.under_pressure.notified().await;
     }
@@ -205,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_held_is_given_back_when_the_last_piece_goes() {
+    fn memory_is_released_when_the_last_piece_is_dropped() {
         let budget = Budget::new(100_000);
         let mut request = budget.hold();
         request.set(SMALL - 1).unwrap();

@@ -1,4 +1,4 @@
-//! Detects that an HTTP/1 client has left while nothing reads its connection.
+//! Detects that an HTTP/1 client has disconnected while nothing reads its connection.
 //!
 //! hyper stops reading after a broken or abandoned request body, and while it holds bytes of a later request. A call that
 //! has nothing to send, such as a quiet watch, would then never end.
@@ -23,7 +23,7 @@ pub(crate) struct ReadAhead<S>(Arc<Mutex<Shared<S>>>);
 struct Shared<S> {
     io: S,
     ahead: BytesMut,
-    /// How the input has ended behind `ahead`.
+    /// How the input ended after the bytes in `ahead`; `None` while it is open.
     end: Option<Result<(), io::ErrorKind>>,
 }
 
@@ -52,7 +52,7 @@ impl<S: AsyncRead + Unpin> Shared<S> {
                 Ok(()) if !buf.filled().is_empty() => self.ahead.extend_from_slice(buf.filled()),
                 end => self.end = Some(end.map_err(|error| error.kind())),
             }
-            // The reader may be waiting for just this.
+            // The reader may be waiting for what was just read ahead, so poll it again.
             cx.waker().wake_by_ref();
         }
         Poll::Ready(())

@@ -276,7 +276,7 @@ mod tests {
     use crate::budget::Budget;
 
     #[test]
-    fn prefixes_are_believed_only_within_the_limit() {
+    fn a_length_prefix_is_checked_against_the_limit() {
         let parse_prefix = |buf: &[u8], max| parse_prefix(buf, Encoding::Identity, max);
         assert_eq!(parse_prefix(&[0, 0, 0, 0], 10), Ok(None));
         assert_eq!(parse_prefix(&[0, 0, 0, 0, 10, 1], 10), Ok(Some((false, 10))));
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn grpc_is_told_by_its_content_type() {
+    fn grpc_is_detected_by_its_content_type() {
         assert!(is_grpc(b"application/grpc") && is_grpc(b"application/grpc+proto"));
         assert!(!is_grpc(b"application/grpc-web") && !is_grpc(b"application/json") && !is_grpc(b""));
     }
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn an_announced_message_takes_the_room_of_what_has_come() {
+    fn memory_grows_with_received_bytes_not_with_the_announced_length() {
         let inbox = Arc::new(Inbox::default());
         let mut reader = MessageReader::new(
             RequestBody::Streaming(inbox.clone()),

@@ -24,7 +24,8 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(300);
 /// still read the response.
 const LINGER: Duration = Duration::from_secs(3);
 
-/// Serves pages over HTTP/1 until the client leaves, or is asked to leave and the open request is finished.
+/// Serves pages over HTTP/1 until the client disconnects, or the connection is asked to close and the open request is
+/// finished.
 pub(crate) async fn serve<S, H: Service>(
     handler: Arc<H>,
     stream: S,

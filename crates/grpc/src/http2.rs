@@ -62,7 +62,7 @@ const TIME_SLICE: Duration = Duration::from_micros(500);
 const KEEPALIVE: (Duration, Duration) = (Duration::from_secs(2 * 3600), Duration::from_secs(20));
 /// Time limit for closing a connection, and for receiving the rest of a request that has been answered.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Number of bytes that are still received and discarded then.
+/// Maximum number of bytes that are received and discarded during [`CLOSE_TIMEOUT`].
 const MAX_DISCARDED: u64 = 1 << 20;
 /// The headers of every gRPC response.
 const GRPC: &[(&str, &str)] = &[("content-type", "application/grpc")];
@@ -82,12 +82,12 @@ pub(crate) struct Handler<H: Service> {
     pub remote: Option<SocketAddr>,
 }
 
-/// Serves a connection until the client closes it, or is asked to leave and the open calls are finished.
+/// Serves a connection until the client closes it, or it is asked to close and the open calls are finished.
 pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin, H: Service>(io: S, handler: Handler<H>, permit: &Permit) {
     let mut stopping = handler.service.stopping().clone();
     let budget = handler.service.budget().clone();
     let mut connection = Connection::new(io, handler, permit);
-    // Whether the client is asked to leave, and whether that is because another connection needs its place.
+    // Whether the connection must close, and whether that is an eviction because of the connection limit.
     let (must_close, evicted) = loop {
         tokio::select! {
             biased;
@@ -101,7 +101,7 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin, H: Service>(io: S, 
         connection.shut_down();
         tokio::select! {
             () = &mut connection => {}
-            // The client did not react to the announcement.
+            // The client did not react to the GOAWAY.
             () = permit.close_grace_elapsed() => {}
         }
     }
@@ -246,7 +246,7 @@ struct Connection<'a, S, H: Service> {
     woken: Arc<Mutex<Woken>>,
     /// Slots of the calls to poll next.
     turn: VecDeque<usize>,
-    /// How many of them are polled before the next read, which may take several time slices.
+    /// How many of the calls in `turn` are polled before the next read, which may take several time slices.
     batch: usize,
     large: LargeRequests,
     /// When the current time slice ends. Not tokio's clock, which tests pause.
@@ -268,8 +268,8 @@ struct Connection<'a, S, H: Service> {
 enum Stopping {
     No,
     Announced,
-    /// A ping was sent after the announcement. Its response proves that the client knows, and that all its earlier
-    /// requests have arrived.
+    /// A ping was sent after the GOAWAY. Its response proves that the client knows, and that all its earlier requests
+    /// have arrived.
     PingSent,
 }
 
@@ -322,7 +322,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin, H: Service> Connection<'a, S, H> {
         sent == before && since.elapsed() >= self.handler.service.settings().stall_timeout
     }
 
-    /// Asks the client to leave; repeated calls have no effect.
+    /// Starts a graceful shutdown with a GOAWAY; repeated calls have no effect.
     fn shut_down(&mut self) {
         if self.stopping == Stopping::No {
             self.stopping = Stopping::Announced;
@@ -538,7 +538,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin, H: Service> Connection<'a, S, H> {
             self.poll_calls();
             self.large.poll_timeout(&mut self.session, cx);
             if self.handler.service.stopping().has_changed().unwrap_or(true) {
-                // Must precede the end of the streams that the stop ends, or the client would reopen them on this
+                // Send GOAWAY before the server's shutdown ends any streams, or the client would reopen them on this
                 // connection.
                 self.shut_down();
             }
@@ -563,7 +563,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin, H: Service> Connection<'a, S, H> {
                 return Ok(());
             }
         }
-        // Unlike a plain wake-up, this lets the runtime look at the other sockets first.
+        // Unlike a plain wake-up, this lets the runtime poll the other sockets first.
         let _pending = pin!(tokio::task::yield_now()).poll(cx);
         Ok(())
     }

@@ -1,8 +1,8 @@
 //! Limits how many large requests of a connection are received and served at a time.
 //!
 //! A stream begins with a small flow-control window. A request that needs more gets a wide one when its turn comes, and
-//! keeps that place until it is answered. So a flood of large requests waits in its sender's memory rather than in ours,
-//! and the small requests of the same connection pass it.
+//! keeps that slot until it is answered. So a flood of large requests waits in its sender's memory rather than in ours,
+//! and the small requests of the same connection overtake it.
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
@@ -14,16 +14,17 @@ use tokio::time::Sleep;
 
 /// The window with which a stream begins, in bytes; gRPC's default.
 pub(crate) const INITIAL_WINDOW: u32 = 64 << 10;
-/// The window of a request that has its turn.
+/// The window of an admitted large request, in bytes.
 const WIDE_WINDOW: u32 = 1 << 20;
-/// Number of unanswered requests with a wide window.
+/// Maximum number of unanswered requests with a wide window.
 const MAX_CONCURRENT: usize = 32;
-/// If no place is released for so long, all are: their requests may wait for one that has none, as a `Campaign` can.
+/// If no slot is released for this long, all slots are. This prevents a deadlock: admitted requests, such as a
+/// `Campaign`, may be waiting for a request that has no slot.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The state of one stream's window.
 pub(crate) enum Window {
-    /// So many bytes of the initial window are used.
+    /// The number of bytes of the initial window that are used.
     Initial(usize),
     /// The stream waits for a wide window, or has one.
     Large,
@@ -31,7 +32,7 @@ pub(crate) enum Window {
 
 #[derive(Default)]
 pub(crate) struct LargeRequests {
-    /// Ids grow, so the first is the oldest.
+    /// Streams that wait for a wide window. Ids increase, so the first is the oldest.
     waiting: BTreeSet<StreamId>,
     admitted: BTreeSet<StreamId>,
     timeout: Option<Pin<Box<Sleep>>>,
@@ -39,7 +40,7 @@ pub(crate) struct LargeRequests {
 
 impl LargeRequests {
     /// Records that `len` more bytes of an incomplete request have arrived. A request whose response has begun can last
-    /// for any time, and takes no place.
+    /// for any time, and takes no slot.
     pub(crate) fn receive(
         &mut self,
         session: &mut Session,

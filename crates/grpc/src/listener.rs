@@ -122,7 +122,7 @@ async fn connection<H: Service>(service: Arc<H>, arrival: Arrival, probes: Optio
     if let Ok((stream, protocol)) = established {
         match (protocol, &served.tls) {
             (Protocol::Tls, Some(tls)) => {
-                // Probes and scrapers would otherwise choose HTTP/2.
+                // Offer only HTTP/1 while HTTP/2 is refused: probes and scrapers would otherwise choose HTTP/2.
                 let http1_only = refuses_http2(service.admission().as_ref()).then(|| tls.with_http1_only());
                 if let Some(stream) = http1_only.as_ref().unwrap_or(tls).accept(stream, peer).await {
                     let session = stream.get_ref().1;
@@ -160,7 +160,7 @@ async fn connection<H: Service>(service: Arc<H>, arrival: Arrival, probes: Optio
                 )
                 .await;
             }
-            // Plain on a TLS listener or the reverse.
+            // A plain-text client on a TLS listener, or the reverse.
             (_, Some(tls)) => tls.reject(peer, NOT_TLS),
             _ => {}
         }

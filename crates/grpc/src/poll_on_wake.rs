@@ -1,11 +1,11 @@
-//! Waiting for rare events beside frequent ones.
+//! Avoids polling a rarely woken future each time another future in its task is woken.
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 
-/// Notes a wake-up, and passes it on.
+/// A waker that records the wake-up and forwards it to the task.
 struct Relay {
     is_woken: AtomicBool,
     task: Waker,
@@ -18,8 +18,8 @@ impl Wake for Relay {
     }
 }
 
-/// Awaits `future`, but polls it only when it has asked for that. `select!` polls all its branches whenever one is woken, and
-/// those for the server's signals take locks that all cores share.
+/// Awaits `future`, but polls it only after its own waker was called. `select!` polls all its branches whenever one is
+/// woken, and those for the server's signals take locks that all cores share.
 pub async fn poll_on_wake<F: Future>(future: F) -> F::Output {
     let mut future = pin!(future);
     let mut relay: Option<Arc<Relay>> = None;
@@ -45,7 +45,7 @@ mod tests {
     #[test]
     fn a_future_is_polled_when_it_is_woken_or_has_moved() {
         let tasks = [(); 2].map(|()| Arc::new(Relay { is_woken: AtomicBool::new(false), task: Waker::noop().clone() }));
-        // A clone, because only those compare equal for certain.
+        // Use clones, because only clones of a waker are certain to compare equal.
         let wakers = tasks.clone().map(Waker::from).clone();
         let polls = RefCell::new(Vec::new());
         let mut future = pin!(poll_on_wake(std::future::poll_fn(|cx| {

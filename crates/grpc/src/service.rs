@@ -64,7 +64,7 @@ pub trait Service: Send + Sync + 'static {
 pub enum Admission {
     #[default]
     All,
-    /// HTTP/2 is closed before its handshake, so that gRPC clients take the server for down.
+    /// HTTP/2 is closed before its handshake, so that gRPC clients treat the server as down.
     Http1,
 }
 

@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn protocols_are_told_by_as_few_bytes_as_possible() {
+    fn protocols_are_detected_from_as_few_bytes_as_possible() {
         assert_eq!(recognize(b""), None);
         assert_eq!(recognize(&[0x16]), Some(Protocol::Tls));
         assert_eq!(recognize(b"P"), None);
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_that_ends_before_it_begins_is_an_error() {
+    async fn a_connection_that_closes_before_detection_is_an_error() {
         let (client, server) = tokio::io::duplex(64);
         drop(client);
         assert!(sniff(&mut Rewind::new(server)).await.is_err());

@@ -10,7 +10,7 @@ use dolmen_proto::Code;
 pub struct Status {
     pub code: Code,
     pub message: Cow<'static, str>,
-    /// Under which the member counts the failure. Clients do not get it, so comparisons ignore it.
+    /// The category under which the member counts the failure. It is not sent to clients, so comparisons ignore it.
     pub reason: Reason,
 }
 

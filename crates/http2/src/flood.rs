@@ -1,9 +1,9 @@
-//! Limits the frames that cost the sender nothing.
+//! Rate limit for frames that are cheap to send and could be used to flood the server.
 
 use std::time::Instant;
 
-/// Number allowed at once, and per second from then on. Counted are empty frames, and resets of streams that never
-/// became a call. Resetting a call is free: the call is dropped, so it costs no more than one that completes.
+/// The burst size, and the refill rate per second. Counted are empty frames, and resets of streams that never became a
+/// call. Resetting a call is free: the call is dropped, so it costs no more than one that completes.
 pub const FRAME_BUDGET: (u32, u32) = (10_000, 1_000);
 
 /// The remaining allowance of a connection.
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_budget_ends_and_comes_back_with_time() {
+    fn the_budget_runs_out_and_refills_over_time() {
         let begin = Instant::now();
         let mut budget = FrameBudget::new(begin);
         let mut borne = |at: u64| {

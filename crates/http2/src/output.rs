@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_read_in_order_however_it_is_cut() {
+    fn output_is_read_in_order_with_any_read_size() {
         for step in [1, 8, 9, 10, LARGE, LARGE + 9, 5 * LARGE, usize::MAX] {
             let (mut output, all) = output();
             let mut read = Vec::new();

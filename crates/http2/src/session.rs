@@ -182,8 +182,8 @@ impl Session {
     /// Processes data received from the peer.
     ///
     /// # Errors
-    /// The peer floods the connection, or speaks another protocol. (What only breaks the rules is told to the peer by the
-    /// session itself, which then is [over](SessionStatus::Over).)
+    /// The peer floods the connection, or speaks another protocol. (The session itself reports other protocol
+    /// violations to the peer, and is then [over](SessionStatus::Over).)
     pub fn receive(&mut self, bytes: &[u8]) -> Result<(), Error> {
         // SAFETY: the session is valid, and the bytes outlive the call.
         let taken = unsafe { sys::nghttp2_session_mem_recv2(self.raw.as_ptr(), bytes.as_ptr(), bytes.len()) };

@@ -1,4 +1,4 @@
-//! A session against a client made of frames: what it does for honest ones, and what others cannot make it do.
+//! Tests a session with raw frames: how it serves correct clients, and how it resists abusive ones.
 
 use bytes::{Buf as _, Bytes};
 use dolmen_http2::{
@@ -63,7 +63,7 @@ struct Frame {
     payload: Vec<u8>,
 }
 
-/// A session that has been greeted with settings of the client, and what it says.
+/// A session that has received the client's preface and settings, with its output.
 struct Server {
     session: Session,
     said: Vec<u8>,
@@ -94,7 +94,7 @@ impl Server {
         events
     }
 
-    /// Everything that it has to say now.
+    /// All frames that the session has to send now.
     fn frames(&mut self) -> Vec<Frame> {
         loop {
             let mut out = Output::default();
@@ -122,7 +122,7 @@ impl Server {
         self.session.answer(stream, &[("content-type", "application/grpc")], body, [Some(status), None]);
     }
 
-    /// Pours pieces in until the session has had enough, and returns the code of its farewell.
+    /// Feeds pieces to the session until it fails, and returns the error code of its GOAWAY frame.
     fn feed_until_closed(&mut self, pieces: impl Iterator<Item = Vec<u8>>) -> Option<u32> {
         for piece in pieces {
             if let Err(error) = self.session.receive(&piece) {
@@ -165,7 +165,7 @@ fn a_call_that_came_whole_is_answered_at_once() {
 }
 
 #[test]
-fn a_body_that_comes_bit_by_bit_is_told_and_its_window_opens_when_it_is_consumed() {
+fn a_partial_body_is_reported_and_its_window_opens_when_it_is_consumed() {
     let mut server = Server::new();
     server.receive(&open(1));
     assert_eq!(server.events(), [Event::Request(1)]);
@@ -176,7 +176,7 @@ fn a_body_that_comes_bit_by_bit_is_told_and_its_window_opens_when_it_is_consumed
     for _ in 0..40 {
         server.receive(&piece);
     }
-    // Told once, until it is taken.
+    // The event is reported only once until the body is taken.
     assert_eq!(server.events(), [Event::Data(0)]);
     assert!(server.frames().is_empty());
     let (taken, ended) = server.session.take_body(1);
@@ -190,7 +190,7 @@ fn a_body_that_comes_bit_by_bit_is_told_and_its_window_opens_when_it_is_consumed
 }
 
 #[test]
-fn what_is_not_read_of_a_stream_that_ends_does_not_close_the_connections_window() {
+fn unread_data_of_a_closed_stream_returns_to_the_connection_window() {
     let mut server = Server::new();
     let mut opened = 0;
     for stream in (1..200).step_by(2) {
@@ -206,7 +206,7 @@ fn what_is_not_read_of_a_stream_that_ends_does_not_close_the_connections_window(
 
 #[test]
 fn answers_wait_for_the_clients_window() {
-    // Windows of no byte.
+    // The initial stream window is 0 bytes.
     let mut server = Server::with_settings(&[0, 4, 0, 0, 0, 0]);
     server.receive(&frame(HEADERS, END_HEADERS | END_STREAM, 1, &call()));
     server.session.accept(1, 0);
@@ -218,7 +218,7 @@ fn answers_wait_for_the_clients_window() {
     server.session.finish(1, [None, None]);
     assert_eq!(data(&server.frames(), 1).len(), 0);
     server.receive(&frame(WINDOW_UPDATE, 0, 1, &200_000u32.to_be_bytes()));
-    // The connection's window is what it is.
+    // The connection's window still limits the output.
     let first = data(&server.frames(), 1);
     assert_eq!(first.len(), INITIAL_WINDOW);
     server.receive(&frame(WINDOW_UPDATE, 0, 0, &200_000u32.to_be_bytes()));
@@ -230,7 +230,7 @@ fn answers_wait_for_the_clients_window() {
 #[test]
 fn a_small_answer_does_not_wait_for_a_large_one() {
     for streaming in [false, true] {
-        // Windows of a megabyte.
+        // The initial stream window is 1 MiB.
         let mut server = Server::with_settings(&[0, 4, 0, 0x10, 0, 0]);
         server.receive(&frame(WINDOW_UPDATE, 0, 0, &0x10_0000u32.to_be_bytes()));
         for stream in [1, 3] {
@@ -270,7 +270,7 @@ fn a_stream_asks_for_more_when_all_is_sent_and_ends_with_its_status() {
     let frames = server.frames();
     assert_eq!((frames.len(), frames[0].kind, frames[0].flags), (1, HEADERS, END_HEADERS | END_STREAM));
     assert_eq!(server.events(), [Event::Closed(3)]);
-    // Too late, and nothing happens.
+    // Output for a closed stream is ignored.
     assert_eq!(server.session.push(1, Bytes::from_static(b"c")), 0);
     server.session.finish(1, [None, None]);
     server.answer(1, &["d"]);
@@ -278,7 +278,7 @@ fn a_stream_asks_for_more_when_all_is_sent_and_ends_with_its_status() {
 }
 
 #[test]
-fn once_a_call_is_answered_the_rest_of_it_is_not_wanted() {
+fn the_rest_of_a_request_is_refused_after_its_response() {
     let mut server = Server::new();
     server.receive(&open(1));
     server.session.accept(1, 0);
@@ -298,7 +298,7 @@ fn a_stop_is_announced_and_open_calls_are_finished() {
     assert_eq!(frames[0].payload[..4], 0x7fff_ffffu32.to_be_bytes());
     server.session.ping();
     assert_eq!(server.frames()[0].kind, PING);
-    // On its way before the client knew.
+    // This request was sent before the client received the GOAWAY.
     server.receive(&[open(3), frame(PING, ACK, 0, &[0; 8])].concat());
     assert!(server.events().contains(&Event::Pong));
     server.session.shut_down();
@@ -392,7 +392,7 @@ fn rapid_resets_end_the_connection_and_bring_no_request() {
         let stream = 2 * n + 1;
         [open(stream), frame(RST_STREAM, 0, stream, &8u32.to_be_bytes())].concat()
     };
-    // Over before anybody looked: the head is gone.
+    // The stream was reset before its request was taken, so its headers are gone.
     server.receive(&reset(0));
     assert_eq!(server.events(), [Event::Request(1)]);
     assert!(server.session.take_request(1).is_none());
@@ -421,22 +421,22 @@ fn resets_that_the_client_provokes_count_as_its_own() {
         [open(stream), frame(WINDOW_UPDATE, 0, stream, &[0; 4])].concat()
     };
     let ended = server.feed_until_closed((0..3 * FRAME_BUDGET.0).map(provoke));
-    // nghttp2 may call it a fault of the connection at once.
+    // nghttp2 may treat this as a connection error at once.
     assert!(ended == Some(ENHANCE_YOUR_CALM) || server.session.status() == SessionStatus::Over, "{ended:?}");
 }
 
 /// CVE-2019-9518.
 #[test]
-fn data_without_data_ends_the_connection() {
+fn a_flood_of_empty_data_frames_ends_the_connection() {
     let mut server = Server::new();
     server.receive(&open(1));
     let empty = frame(DATA, 0, 1, &[]);
     assert_eq!(server.feed_until_closed((0..3 * FRAME_BUDGET.0).map(|_| empty.clone())), Some(ENHANCE_YOUR_CALM));
 }
 
-/// CVE-2024-28182 and its like.
+/// CVE-2024-28182 and similar attacks.
 #[test]
-fn a_head_without_an_end_ends_the_connection() {
+fn endless_headers_end_the_connection() {
     for piece in [Vec::new(), field("x", &"y".repeat(1000), false).repeat(10)] {
         let mut server = Server::new();
         let more = frame(CONTINUATION, 0, 1, &piece);
@@ -447,7 +447,7 @@ fn a_head_without_an_end_ends_the_connection() {
 
 /// CVE-2016-6581: a field stored once and named thousands of times.
 #[test]
-fn a_head_that_is_far_larger_than_it_looks_ends_the_connection() {
+fn a_header_compression_bomb_ends_the_connection() {
     let mut server = Server::new();
     let bomb = [call(), field("x-bomb", &"y".repeat(3900), true), vec![0xbe; 12_000]].concat();
     assert_eq!(
@@ -456,9 +456,9 @@ fn a_head_that_is_far_larger_than_it_looks_ends_the_connection() {
     );
 }
 
-/// CVE-2019-9516: fields of hardly a byte count too.
+/// CVE-2019-9516: tiny header fields also count towards the limit.
 #[test]
-fn a_head_that_is_too_large_is_refused_alone() {
+fn oversized_headers_fail_only_their_request() {
     let large = field("x", &"y".repeat(8_000), false).repeat(9);
     let empty = field("x", "", false).repeat(5_000);
     for more in [large, empty] {
@@ -479,9 +479,9 @@ fn a_head_that_is_too_large_is_refused_alone() {
     }
 }
 
-/// CVE-2019-9512, CVE-2019-9515, and others that want an answer or just time.
+/// CVE-2019-9512, CVE-2019-9515, and other floods that force responses or waste CPU time.
 #[test]
-fn pings_settings_and_priorities_are_borne_and_leave_nothing() {
+fn pings_settings_and_priorities_are_tolerated_and_leak_nothing() {
     for (piece, answers) in [
         (frame(PING, 0, 0, b"12345678"), true),
         (frame(SETTINGS, 0, 0, &[]), true),
@@ -500,9 +500,9 @@ fn pings_settings_and_priorities_are_borne_and_leave_nothing() {
     }
 }
 
-/// CVE-2026-27135: what comes behind the end of a connection.
+/// CVE-2026-27135: frames that arrive after a connection error.
 #[test]
-fn frames_behind_a_fault_are_ignored_however_broken() {
+fn frames_after_a_connection_error_are_ignored() {
     for fault in [frame(DATA, 0, 0, b"x"), frame(SETTINGS, 0, 0, &[1]), frame(HEADERS, END_HEADERS, 2, &call())] {
         let mut server = Server::new();
         server.receive(&fault);
@@ -517,7 +517,7 @@ fn frames_behind_a_fault_are_ignored_however_broken() {
 }
 
 #[test]
-fn windows_cannot_be_made_larger_than_there_are_numbers() {
+fn a_window_overflow_is_refused() {
     for stream in [0, 1] {
         let mut server = Server::new();
         server.receive(&open(1));
@@ -528,7 +528,7 @@ fn windows_cannot_be_made_larger_than_there_are_numbers() {
 }
 
 #[test]
-fn another_protocol_is_told_that_this_is_http2() {
+fn another_protocol_gets_a_protocol_error() {
     let mut session = Session::new(LIMITS);
     let error = session.receive(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n").unwrap_err();
     assert_eq!(code(&error.goaway_frame()), 1);
@@ -536,7 +536,7 @@ fn another_protocol_is_told_that_this_is_http2() {
 }
 
 #[test]
-fn sessions_end_in_the_middle_of_everything() {
+fn a_session_can_be_dropped_in_any_state() {
     let mut server = Server::new();
     server.receive(&[open(1), open(3), frame(DATA, 0, 3, b"half")].concat());
     server.session.respond_static(1, &[], true);

@@ -16,8 +16,8 @@ use crate::tls::TlsError;
 
 const NAME: &str = "Dolmen peer CA";
 
-/// A CA, in PEM. Neither it nor its certificates expire: every holder of a certificate can read the key as well, so
-/// only a new CA shuts one out.
+/// A CA, in PEM. Neither it nor its certificates expire: every holder of a certificate can read the CA's key as well,
+/// so only replacing the CA revokes access.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Authority {
     pub certificate: String,
@@ -37,7 +37,7 @@ impl Authority {
     /// Writes a new certificate for the member `name` at `host`, its key, and the certificate of this CA, each atomically.
     ///
     /// # Errors
-    /// This CA is not one of [`Authority::generate`], or a file cannot be written.
+    /// This CA was not created by [`Authority::generate`], or a file cannot be written.
     pub fn issue(&self, name: &str, host: &str, [cert, key, ca]: [&Path; 3]) -> Result<(), TlsError> {
         let issuer = self.issuer().ok_or_else(|| TlsError::Config("the CA was not created by a member".into()))?;
         let mut params = params(name);

@@ -5,7 +5,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use dolmen_types::conditions::{Condition, Kind, Reason};
 use parking_lot::Mutex;
 
-/// Beyond this many of one kind and reason, the one that was observed longest ago is dropped. So a flood hides no other.
+/// Maximum number of conditions with the same kind and reason; beyond it, the least recently observed is dropped. So a
+/// flood of one kind cannot displace the others.
 const MAX_OF_KIND: usize = 16;
 /// Longer texts are cut.
 const MAX_TEXT_BYTES: usize = 1024;
@@ -20,7 +21,8 @@ impl Conditions {
         merge(&mut self.0.lock(), shortened(condition), now());
     }
 
-    /// Replaces the conditions of some kinds by those that hold now. Those that were listed keep their beginning.
+    /// Replaces the conditions of some kinds by those that hold now. Those that were already listed keep their start
+    /// time.
     pub fn set(&self, kinds: &[Kind], current: impl IntoIterator<Item = Condition>) {
         let current: Vec<Condition> = current.into_iter().map(shortened).collect();
         let mut list = self.0.lock();
@@ -66,7 +68,7 @@ fn shortened(mut condition: Condition) -> Condition {
     condition
 }
 
-/// The clock may also have been set back.
+/// Removes expired conditions, allowing for a clock that was set back.
 fn expire(list: &mut Vec<Condition>, now: i64) {
     list.retain(|known| (now - known.last).abs() < known.kind.lifetime_millis());
 }

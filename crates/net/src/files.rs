@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bad_section_of_a_bundle_is_passed_over() {
+    fn an_invalid_section_of_a_bundle_is_skipped() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("ca");
         let trust = |pem: &str| {
@@ -165,7 +165,7 @@ mod tests {
 
     /// A key without newlines is a common result of Helm templates and environment variables.
     #[test]
-    fn what_broken_files_hold_is_told_to_nobody() {
+    fn errors_do_not_quote_invalid_files() {
         let dir = tempfile::tempdir().expect("a folder");
         let pair = (dir.path().join("cert"), dir.path().join("key"));
         let made = rcgen::generate_simple_self_signed(vec!["a".into()]).expect("a certificate");

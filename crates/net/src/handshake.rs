@@ -81,7 +81,7 @@ impl ServerTls {
         let mut hello = None;
         let handshake = async {
             match self.tls_handshake(io, &mut hello).await {
-                // It may query a DNS server.
+                // The check is inside the timeout, because it may query a DNS server.
                 Ok(stream) => self.check(stream, remote).await,
                 Err(error) => Err(Rejection::of(&error)),
             }
@@ -180,7 +180,7 @@ impl ServerTls {
 /// Why a connection was rejected.
 struct Rejection {
     why: String,
-    /// `None` if the client just left or said nothing, as TCP probes do.
+    /// `None` if the client just disconnected or sent nothing, as TCP probes do.
     reason: Option<Reason>,
     fault: Option<CertificateFault>,
     /// Set if the certificate was valid, but may not be used from the client's address.

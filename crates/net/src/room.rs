@@ -1,8 +1,8 @@
 //! Limits the number of connections of a port, and decides which ones must close when it is full.
 //!
 //! File descriptors are a server's scarcest resource, and storage and peers need them too: clients must not be able to
-//! use them up. So [`Shares`] divides the system's limit, and each port has a [`Room`] for its share. When a room is
-//! full, connections without an open stream are asked to close, those idle for longest first; their clients simply
+//! use them up. So [`Shares`] divides the system's limit, and each port has a [`Room`] for its share. When a limit is
+//! reached, connections without an open stream are asked to close, those idle for longest first; their clients simply
 //! reconnect. When every connection has a stream, new ones are refused.
 
 use std::collections::HashMap;
@@ -25,13 +25,14 @@ const MAX_CLIENTS: u64 = 100_000;
 const MAX_PEERS: u64 = 4096;
 /// Maximum number of descriptors reserved for files and for the member's own outgoing connections.
 const MAX_RESERVED: u64 = 4096;
-/// A full room asks this fraction of its connections to close at once, so that the search costs little per connection.
+/// At the limit, one in this many connections is asked to close at once, so that the search costs little per
+/// connection.
 const EVICTION_DIVISOR: usize = 16;
 /// A connection that was asked to close is dropped when it has had no stream for this long.
 pub const CLOSE_GRACE: Duration = Duration::from_secs(1);
 /// How long a new connection waits for others to close.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(2);
-/// After a search of a full room that found no idle connection, the next search is at least this much later.
+/// After a search that found no idle connection, the next search is at least this much later.
 const SEARCH_INTERVAL_MILLIS: u64 = 100;
 
 /// Raises the limit of open files as far as the system allows, and returns the new limit.
@@ -78,16 +79,16 @@ pub struct Room {
 struct State {
     connections: HashMap<u64, Arc<ConnectionState>>,
     next: u64,
-    /// Until this time (milliseconds of the room) a search would find no idle connection.
+    /// Until this time (in milliseconds since `created`) a search would find no idle connection.
     searched_until: u64,
 }
 
 struct ConnectionState {
-    /// Copied from the room, so that streams do not access memory shared by all cores.
+    /// Copied from the [`Room`], so that streams do not access memory shared by all cores.
     created: Instant,
     /// Number of open streams.
     open: AtomicU32,
-    /// Since when there is no stream, in milliseconds of the room.
+    /// When the connection became idle, in milliseconds since `created`.
     idle_since: AtomicU64,
     closing: AtomicBool,
     /// Whether it has had a stream.
@@ -96,7 +97,7 @@ struct ConnectionState {
 }
 
 impl Room {
-    /// Creates a room for `capacity` connections, at least one.
+    /// Creates a limit of `capacity` connections, at least one.
     pub fn new(capacity: usize) -> Arc<Self> {
         Arc::new(Self {
             capacity: capacity.max(1),
@@ -133,8 +134,8 @@ impl Room {
         self.refused.load(Ordering::Relaxed)
     }
 
-    /// Admits a new connection. If the room is full, this waits for idle connections to close; `None` when there are
-    /// none.
+    /// Admits a new connection. If the limit is reached, this waits for idle connections to close; `None` when there
+    /// are none.
     pub async fn admit(self: &Arc<Self>) -> Option<Permit> {
         if let Some(permit) = self.take() {
             return Some(permit);
@@ -188,7 +189,7 @@ impl Room {
         }
         let mut idle = Vec::new();
         for connection in state.connections.values().filter(|connection| connection.open.load(Ordering::Relaxed) == 0) {
-            // One that is already closing makes room as well.
+            // A connection that is already closing frees a permit too.
             if connection.closing.load(Ordering::Relaxed) {
                 return true;
             }
@@ -219,7 +220,7 @@ impl ConnectionState {
     }
 }
 
-/// A connection's place in its room, which is released on drop.
+/// A connection's share of the connection limit, which is released on drop.
 pub struct Permit {
     room: Arc<Room>,
     id: u64,
@@ -246,7 +247,7 @@ impl Permit {
         self.connection.touch();
     }
 
-    /// Asks the connection to close, as a full room does.
+    /// Asks the connection to close, as an eviction does.
     pub fn request_close(&self) {
         self.connection.closing.store(true, Ordering::Relaxed);
         self.connection.close_signal.notify_one();
@@ -337,7 +338,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_idle_make_room_and_those_with_streams_stay() {
+    async fn idle_connections_are_evicted_and_busy_ones_stay() {
         let room = Room::new(2);
         let (busy, idle) = (room.admit().await.expect("room"), room.admit().await.expect("room"));
         let stream = busy.open();
@@ -355,7 +356,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn strangers_go_at_once_and_clients_are_given_time() {
+    async fn unused_connections_close_at_once_and_used_ones_get_a_grace_period() {
         let room = Room::new(2);
         let (stranger, client) = (room.take().expect("room"), room.take().expect("room"));
         drop(client.open());
@@ -365,7 +366,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn those_idle_for_longest_go_first() {
+    async fn the_longest_idle_connections_are_evicted_first() {
         let room = Room::new(3);
         let permits = [room.take().expect("room"), room.take().expect("room"), room.take().expect("room")];
         for (at, since) in [30, 10, 20].into_iter().enumerate() {
@@ -382,7 +383,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_room_of_busy_ones_is_not_searched_for_each_newcomer() {
+    async fn a_failed_search_for_idle_connections_is_not_repeated_at_once() {
         let room = Room::new(1);
         let permit = room.take().expect("room");
         let stream = permit.open();

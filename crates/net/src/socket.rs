@@ -34,7 +34,7 @@ const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(10);
 pub enum Bound {
     Tcp(TcpListener),
     Unix(UnixListener),
-    /// With connections that were accepted but not read. A [`Listener`] returns them first.
+    /// A socket together with connections that were accepted but not read. A [`Listener`] returns them first.
     Resumed(Box<Bound>, Vec<Accepted>),
 }
 
@@ -278,7 +278,7 @@ pub struct Accepted {
 }
 
 impl Accepted {
-    /// The client's address. IPv4 addresses have their own form, even if they came through an IPv6 socket.
+    /// The client's address. IPv4 addresses are returned as IPv4, even if they came through an IPv6 socket.
     pub fn remote(&self) -> Option<SocketAddr> {
         self.remote
     }
@@ -405,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shared_port_is_had_by_all_who_share() {
+    fn a_shared_port_can_be_bound_by_all_sockets_that_share_it() {
         let first = bind_tcp_shared("127.0.0.1", 0).expect("binds");
         let _second = bind_tcp_shared("127.0.0.1", port(&first)).expect("shares");
         assert_eq!(bind_tcp("127.0.0.1", port(&first)).expect_err("does not").kind(), io::ErrorKind::AddrInUse);
@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_socket_file_goes_with_its_listener() {
+    async fn a_socket_file_is_removed_with_its_listener() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("s");
         let listener = Listener::new(bind_unix(&path.display().to_string()).expect("binds")).expect("registers");
@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn many_may_wait_to_be_accepted() {
+    fn the_backlog_holds_many_connections() {
         let bound = bind_tcp("127.0.0.1", 0).expect("binds");
         let port = port(&bound);
         // More than the standard library's backlog of 128. Nothing is accepted here, so connections beyond the backlog
@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn callers_through_a_socket_of_both_families_keep_their_form() {
+    async fn ipv4_clients_of_a_dual_stack_socket_have_ipv4_addresses() {
         let bound = bind_tcp("0.0.0.0", 0).expect("binds");
         let port = port(&bound);
         let listener = Listener::new(bound).expect("registers");

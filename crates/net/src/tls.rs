@@ -291,11 +291,11 @@ impl TlsInfo {
         if chosen.is_empty() { Err(TlsError::Versions) } else { Ok(chosen) }
     }
 
-    /// Checks the names of cipher suites, and says which of them are left out. That none is left
-    /// matters only to ports with TLS.
+    /// Checks the names of cipher suites, and logs the unsupported ones. If no supported suite remains, that is an
+    /// error only for ports with TLS.
     ///
     /// # Errors
-    /// One is unknown.
+    /// A cipher suite name is unknown.
     pub fn check_cipher_suites(&self) -> Result<(), TlsError> {
         if let Err(error @ TlsError::CipherSuite(_)) = self.provider() {
             return Err(error);

@@ -1,4 +1,5 @@
-//! A process without descriptors; alone in its file, as the limit is the process's.
+//! Tests a process that runs out of file descriptors. The test has its own binary, because the limit applies to the
+//! whole process.
 
 #![allow(clippy::disallowed_methods, reason = "a test looks at its own process")]
 
@@ -10,13 +11,13 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[tokio::test]
-async fn want_of_descriptors_is_waited_out() {
+async fn accept_waits_while_file_descriptors_are_exhausted() {
     let bound = bind_tcp("127.0.0.1", 0).expect("binds");
     let dolmen_net::Bound::Tcp(socket) = &bound else { unreachable!("a TCP socket") };
     let address = socket.local_addr().expect("bound");
     let listener = Listener::new(bound).expect("registers");
     let room = Room::new(100);
-    // They wait in the kernel; nobody needs a descriptor for them yet.
+    // These connections wait in the kernel's backlog; the server needs no descriptor for them yet.
     let clients: Vec<_> = (0..5).map(|_| std::net::TcpStream::connect(address).expect("connects")).collect();
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: Some(256), maximum }).expect("lowered");

@@ -14,7 +14,7 @@ pub struct Config {
     pub namespace: Vec<u8>,
     /// This proxy's name in the member list.
     pub name: String,
-    /// Its address there; empty: the member list is the cluster's.
+    /// This proxy's address in the member list. If empty, clients get the cluster's member list.
     pub advertised: String,
     pub registration: Option<Registration>,
     /// Maximum number of calls on one connection of a client.

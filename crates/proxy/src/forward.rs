@@ -52,8 +52,8 @@ impl Call {
         let mut responses =
             forwarder.call(&self.path, &self.metadata, self.deadline, &request).await.map_err(status)?;
         loop {
-            // While the client does not read, a window of further responses arrives. The budget is smaller than the
-            // connection's window, so such streams are refused before they could stop the connection.
+            // While the client does not read, up to one flow-control window of further responses arrives. The budget is
+            // smaller than the connection's window, so such streams are refused before they could block the connection.
             let mut hold = self.upstream.budget.hold();
             let Some(response) = next_held(&mut responses, &mut hold, Forwarder::WINDOW).await? else { return Ok(()) };
             let response = framed(&self.remove_namespace(response)?);

@@ -117,7 +117,7 @@ impl Members {
     }
 }
 
-/// The member that a registration describes; `None` if the value is no registration.
+/// The member that a registration describes; `None` if the value is not a registration.
 fn parse(value: &[u8]) -> Option<pb::Member> {
     let value: Value = serde_json::from_slice(value).ok()?;
     let metadata: Value = serde_json::from_str(value["Metadata"].as_str()?).ok()?;

@@ -133,7 +133,7 @@ static METHODS: &[Method] = &[
     stream("/grpc.health.v1.Health/Watch", Keys::None),
 ];
 
-/// The method with this path, or the one that stands for all others.
+/// The method with this path, or the fallback for unknown methods.
 pub fn find(path: &str) -> &'static Method {
     METHODS.iter().find(|method| method.path == path).unwrap_or(&OTHER)
 }

@@ -14,7 +14,7 @@ use dolmen_proto::{etcdserverpb as pb, v3electionpb as election, v3lockpb as loc
 use prost::Message;
 
 const EMPTY_KEY: Status = Status::new(Code::InvalidArgument, "etcdserver: key is not provided");
-/// As a key, the smallest one. As the end of a range, no end.
+/// As a key, the smallest key. As a range end, it means that the range is unbounded.
 const ZERO: Bytes = Bytes::from_static(&[0]);
 
 /// A prefix of keys. The empty one is the whole key space.
@@ -35,7 +35,7 @@ impl Namespace {
         [&self.0[..], key].concat().into()
     }
 
-    /// The cluster's end for the end of a range in the namespace.
+    /// Converts a range end in the namespace to the range end in the cluster.
     pub fn end(&self, end: &[u8]) -> Bytes {
         match end {
             [] => Bytes::new(),
@@ -75,7 +75,7 @@ impl Namespace {
             if *end != ZERO && end <= key {
                 return None;
             }
-            // An end above a key of the namespace, and not in it, is beyond all of it.
+            // The end is above a key of the namespace here. If it is outside the namespace, it is above all its keys.
             *end = if self.contains(end) { end.slice(self.0.len()..) } else { ZERO };
         }
         self.strip_key(key);

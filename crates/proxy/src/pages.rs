@@ -23,7 +23,7 @@ const PROBED: &[u8] = b"a";
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Answers a request that is no call.
+/// Answers a plain HTTP request.
 pub async fn page(upstream: &Upstream, watches: &Arc<Watches>, calls: &Calls, request: Parts) -> Response<Body> {
     match request.uri.path() {
         "/health" | "/proxy/health" if request.method != Method::GET => {
@@ -67,7 +67,7 @@ async fn read(upstream: &Upstream) -> Result<(), String> {
     }
 }
 
-/// Creates a watcher as a client would. A refusal is an answer, too.
+/// Creates a watcher as a client would. A refusal also counts as healthy.
 async fn watch(watches: &Arc<Watches>) -> Result<(), String> {
     let stream = watches.open(&HeaderMap::new());
     stream.create(&WatchCreateRequest { key: PROBED.into(), ..Default::default() });

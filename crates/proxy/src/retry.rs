@@ -9,10 +9,10 @@ use tokio::time::Instant;
 /// The pause before another attempt doubles with each failure in a row, this many times.
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
 const DOUBLINGS: u32 = 7;
-/// How long failures are hidden from a client that wants to know of them: enough for an election and a health check.
+/// How long to retry before failing a client that has asked to see failures: enough for an election and a health check.
 const RETRY_PERIOD: Duration = Duration::from_secs(5);
 
-/// Stands for the end of a call that should have none.
+/// The error for an endless stream that the member has closed without an error.
 pub const CLOSED: Status = Status::new(Code::Unavailable, "dolmen: the member has closed the stream");
 
 /// Whether the error is that of one member or connection, so that another may serve the stream.
@@ -22,7 +22,7 @@ pub fn is_transient(error: &Status) -> bool {
         || error.message == text::NOT_SUPPORTED_FOR_LEARNER
 }
 
-/// Failures in a row.
+/// Counts consecutive failures.
 #[derive(Clone, Copy, Default)]
 pub struct Backoff {
     failures: u32,
@@ -55,7 +55,7 @@ impl Backoff {
     /// `error`, if the client has to see it.
     pub async fn wait(&mut self, began: Instant, error: Status) -> Result<(), Status> {
         let now = Instant::now();
-        // A stream without responses has worked, too, if it stayed open.
+        // A stream that stayed open this long counts as a success, even if it had no responses.
         if now >= began + 2 * RETRY_PERIOD {
             *self = Self::default();
         }

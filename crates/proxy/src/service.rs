@@ -137,7 +137,7 @@ impl Proxy {
                 Kind::Unary | Kind::ServerStream => call.stream(requests.only().await.0?, emitter).await,
             }
         };
-        // The others may end by themselves in time.
+        // Only endless streams are ended at shutdown; the others may finish within the drain timeout.
         let is_endless = matches!(call.method.kind, Kind::Watch | Kind::KeepAlive | Kind::Observe);
         let mut stopping = self.stopping.clone();
         tokio::select! {

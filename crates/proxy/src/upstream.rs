@@ -31,7 +31,7 @@ pub fn status(error: Error) -> Status {
     Status::owned(error.sent_code(), error.message().to_owned())
 }
 
-/// Receives the next response. Before it is buffered, `hold` becomes its length and `more` bytes. Cancel-safe.
+/// Receives the next response. Before it is buffered, `hold` is set to its length plus `more` bytes. Cancel-safe.
 ///
 /// # Errors
 /// The status of the call; the budget is exhausted.
@@ -74,7 +74,7 @@ impl Upstream {
     /// Adds this proxy to those that a request has passed.
     ///
     /// # Errors
-    /// It is among them already.
+    /// The request has already passed through this proxy: the endpoints form a loop.
     pub fn mark(&self, headers: &mut HeaderMap) -> Result<(), Status> {
         if headers.get_all(VIA).iter().any(|id| *id == self.id) {
             return Err(LOOP);

@@ -1,4 +1,4 @@
-//! Takes DER values apart without interpreting more of them than is needed.
+//! Parses DER values without interpreting more of them than is needed.
 //!
 //! The typed structures of `x509-cert` reject certificates that Go accepts: long serial numbers, dates before 1970, path
 //! lengths above 255. They also do not keep the bytes that a signature covers.
@@ -47,7 +47,7 @@ impl<'a> Value<'a> {
         self.of(SEQUENCE).and_then(|_| self.children())
     }
 
-    /// The value of a boolean, which DER spells in one way only.
+    /// The value of a boolean, which DER encodes in one way only.
     pub(crate) fn boolean(self) -> Option<bool> {
         match self.of(BOOLEAN)? {
             [0] => Some(false),

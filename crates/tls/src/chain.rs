@@ -1,9 +1,9 @@
 //! Finds a valid chain from a certificate to a trusted one, by the rules of Go's verifier.
 //!
 //! webpki, which rustls uses by default, has the rules of browsers. It ignores the dates, usages and path length of a
-//! root, and rejects certificates that are common in private clusters: those of version 1, for any usage, or marked as an
-//! authority. Here a root is checked like an intermediate authority. Every issuer of the right name is tried, so an expired
-//! authority does no harm beside its renewed twin.
+//! root, and rejects certificates that are common in private clusters: those of version 1, for any usage, or marked as
+//! an authority. Here a root is checked like an intermediate authority. Every issuer of the right name is tried, so an
+//! expired authority does no harm if its renewed certificate is present too.
 
 use std::time::Duration;
 
@@ -18,8 +18,8 @@ use crate::x509::{Certificate, Oid};
 
 /// Maximum number of signatures checked for one chain, as in Go.
 const MAX_CHECKS: usize = 100;
-/// Maximum number of those with keys that the peer has sent. Each takes up to a millisecond of a thread that others wait
-/// for, and an unknown client may send hundreds of certificates with matching names.
+/// Maximum number of signature checks with keys that the peer has sent. Each takes up to a millisecond of a thread that
+/// others wait for, and an unknown client may send hundreds of certificates with matching names.
 const MAX_INTERMEDIATE_CHECKS: usize = 16;
 
 /// Checks what each certificate of a chain must satisfy by itself.
@@ -41,7 +41,7 @@ pub(crate) fn check_alone(certificate: &Certificate, now: UnixTime) -> Result<()
 /// and that the chain is valid `now` and for `usage`. The caller has checked `first` with [`check_alone`].
 ///
 /// # Errors
-/// The fault of the first issuer or chain that was rejected; `UnknownIssuer` if there was none to try.
+/// The error of the first issuer or chain that was rejected; `UnknownIssuer` if there was none to try.
 pub(crate) fn verify(
     first: &Certificate,
     intermediates: &[Certificate],

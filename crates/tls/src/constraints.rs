@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use crate::asn1;
 use crate::x509::{Certificate, DNS, EMAIL, IP, URI, ascii, ip};
 
-/// The extension of that name.
+/// The X.509 name constraints extension.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NameConstraints {
     permitted: Subtrees,

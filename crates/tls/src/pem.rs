@@ -66,7 +66,7 @@ impl Pem {
         let mut pem = Self { sections: Vec::new(), unreadable: Vec::new() };
         let mut open: Option<(usize, &str, String)> = None;
         let (text, mut is_encrypted) = (decode(bytes), false);
-        // Files that were joined have a mark in front of each part.
+        // Concatenated files have a byte order mark before each part.
         for (line, text) in (1..).zip(text.lines().map(|line| line.trim_end().trim_start_matches('\u{feff}'))) {
             if let Some(label) = text.strip_prefix("-----BEGIN ") {
                 pem.unreadable.extend(open.take().map(|(begin, ..)| begin));
@@ -160,7 +160,7 @@ mod tests {
     const FILE: &str = include_str!("../tests/fixtures/p256.pem");
 
     #[test]
-    fn broken_sections_are_passed_over() {
+    fn invalid_sections_are_skipped() {
         let whole = Pem::parse(FILE.as_bytes());
         assert_eq!(labels(&whole.sections), ["CERTIFICATE", "CERTIFICATE", "PRIVATE KEY", "EC PRIVATE KEY"]);
         assert!(whole.unreadable.is_empty());

@@ -13,7 +13,7 @@ const ANY: Oid = &[0x55, 29, 32, 0];
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Policies {
     listed: Vec<Vec<u8>>,
-    /// A policy of the issuer, and what it is called below.
+    /// Pairs of a policy of the issuer and the equivalent policy in the certificates below.
     mappings: Vec<(Vec<u8>, Vec<u8>)>,
     /// The number of further certificates after which a policy is required, mappings are ignored, and "any" is ignored.
     require: Option<usize>,

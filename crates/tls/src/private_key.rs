@@ -70,7 +70,7 @@ pub enum Mismatch {
 /// Checks that the private key is that of the first certificate. rustls's own check rejects certificates of version 1.
 ///
 /// # Errors
-/// It is not.
+/// The key does not match the certificate, or the certificate cannot be parsed.
 pub fn check_pair(pair: &CertifiedKey) -> Result<(), Mismatch> {
     let certificate = pair.cert.first().and_then(|der| Certificate::parse(der)).ok_or(Mismatch::Malformed)?;
     match pair.key.public_key().and_then(|der| PublicKey::parse(&der)) {

@@ -12,7 +12,7 @@ use crate::asn1::unsigned;
 use crate::pem::Pem;
 use crate::x509::{Certificate, unix_seconds};
 
-/// A byte that every list in DER has, and no text.
+/// A byte that occurs in every DER revocation list, but never in text.
 const OID_TAG: u8 = 0x06;
 
 /// Allows serial numbers of more than 20 bytes, as Go does.
@@ -30,7 +30,7 @@ impl Profile for AnySerial {
 pub struct Revoked {
     /// The revoked serial numbers, by the encoded name of the list's issuer.
     serials: HashMap<Vec<u8>, HashSet<Vec<u8>>>,
-    /// Those of the file's first list.
+    /// The revoked serial numbers of the file's first list.
     first: HashSet<Vec<u8>>,
     /// When the first of the lists is due for renewal, in seconds since 1970.
     pub next_update: Option<i64>,

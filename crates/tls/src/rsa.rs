@@ -53,7 +53,7 @@ fn private_key(fields: &[Value<'_>]) -> Option<PrivateKey> {
     for other in more.first().map_or(Some(Vec::new()), |others| others.sequence())? {
         primes.push(*other.sequence()?.first()?);
     }
-    // Secret numbers get the width of the modulus, so that theirs does not show.
+    // Secret numbers are padded to the width of the modulus, so that timing does not reveal their length.
     let number = |value: Value<'_>, width: Value<'_>| {
         let bits = u32::try_from(asn1::unsigned(width.content).len() * 8).ok()?;
         BoxedUint::from_be_slice(asn1::unsigned(value.of(INTEGER)?), bits).ok()

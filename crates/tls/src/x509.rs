@@ -119,7 +119,7 @@ impl Certificate {
             }),
         };
         if let Some(extensions) = optional.iter().find(|field| field.tag == 0xa3) {
-            // An old version with extensions would be an authority whatever they say.
+            // Reject extensions before version 3: such a certificate would count as an authority regardless of them.
             (version == 3).then(|| certificate.read_extensions(extensions.content))??;
         }
         Some(certificate)

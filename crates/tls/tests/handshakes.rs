@@ -1,4 +1,5 @@
-//! Handshakes with certificates of each kind of key, made by Go (`fixtures/make.go`), and who is believed in them.
+//! Handshakes with certificates of each kind of key, made by Go (`fixtures/make.go`), and which certificates are
+//! trusted.
 
 use std::sync::Arc;
 
@@ -57,7 +58,7 @@ fn client_verifier(trusted: &CertificateDer<'static>) -> Arc<dyn ClientCertVerif
     Arc::new(verifier.expect("somebody is trusted"))
 }
 
-/// Both sides show the certificate of `identity`.
+/// Runs a handshake in which both sides present the certificate of `identity`.
 fn handshake(
     version: &'static SupportedProtocolVersion,
     identity: &Identity,
@@ -103,12 +104,12 @@ fn run_handshake(client: ClientConfig, server: ServerConfig) -> Result<(), Error
 }
 
 #[test]
-fn each_kind_of_key_serves_and_is_believed() {
+fn each_key_type_works_for_servers_and_clients() {
     for (kind, pem) in KINDS {
         let identity = Identity::read(pem);
         for version in [&version::TLS12, &version::TLS13] {
             let at = format!("{kind} {version:?}");
-            // By its authority, and by itself although it is none.
+            // The certificate is trusted through its authority, and also directly although it is not an authority.
             for trusted in [&identity.authority, &identity.leaf] {
                 let outcome = handshake(version, &identity, server_verifier(trusted), client_verifier(trusted));
                 assert_eq!(outcome, Ok(()), "{at}");
@@ -128,7 +129,7 @@ fn each_kind_of_key_serves_and_is_believed() {
 }
 
 #[test]
-fn who_is_not_on_the_list_hears_of_a_bad_certificate() {
+fn a_name_that_is_not_allowed_gets_a_bad_certificate_error() {
     let identity = Identity::read(KINDS[4].1);
     for allowed in [Allowed::CommonNames(vec!["other".into()]), Allowed::Hostnames(vec!["other".into()])] {
         let verifier = ClientVerifier::new(trust(&identity.authority), &Arc::new(provider()), allowed, None);
@@ -140,7 +141,7 @@ fn who_is_not_on_the_list_hears_of_a_bad_certificate() {
     }
 }
 
-/// Signs something else than it is asked to, as somebody does who has not the key.
+/// Signs the wrong message, to imitate a peer that does not have the private key.
 #[derive(Debug)]
 struct Forger(Arc<dyn SigningKey>);
 
@@ -172,7 +173,7 @@ impl Signer for Forged {
 }
 
 #[test]
-fn a_bearer_without_the_key_is_refused_by_all() {
+fn all_verifiers_refuse_a_peer_without_the_private_key() {
     for (kind, pem) in KINDS {
         let identity = Identity::read(pem);
         for version in [&version::TLS12, &version::TLS13] {
@@ -254,7 +255,7 @@ fn signatures_of_go_are_verified_and_others_are_not() {
     assert_eq!(count, 60);
 }
 
-/// What is said of a self-signed certificate made by `change`, trusted itself, shown by 127.0.0.1.
+/// The result of verifying a directly trusted, self-signed certificate for 127.0.0.1, modified by `change`.
 fn verdict(change: impl FnOnce(&mut CertificateParams)) -> Result<(), Error> {
     let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).expect("names");
     change(&mut params);
@@ -265,7 +266,7 @@ fn verdict(change: impl FnOnce(&mut CertificateParams)) -> Result<(), Error> {
 }
 
 #[test]
-fn a_trusted_certificate_still_has_a_name_a_time_and_a_purpose() {
+fn a_trusted_certificate_is_still_checked_for_name_dates_and_usage() {
     let plain = |_: &mut CertificateParams| {};
     assert_eq!(verdict(plain), Ok(()));
     assert_eq!(verdict(|params| params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained)), Ok(()));
@@ -291,7 +292,7 @@ fn a_trusted_certificate_still_has_a_name_a_time_and_a_purpose() {
     assert_eq!(why, CertificateError::InvalidPurpose);
     let other = |params: &mut CertificateParams| {
         params.subject_alt_names = vec![rcgen::SanType::DnsName("a.example".try_into().expect("name"))];
-        // The dates come before the name, as Go has it.
+        // As in Go, the dates are checked before the name.
         params.distinguished_name.push(DnType::CommonName, "127.0.0.1");
     };
     let why = invalid(verdict(other));
@@ -312,7 +313,7 @@ fn a_trusted_certificate_still_has_a_name_a_time_and_a_purpose() {
 }
 
 #[test]
-fn a_trusted_certificate_that_is_no_authoritys_signs_for_nobody() {
+fn a_trusted_certificate_that_is_not_a_ca_cannot_sign_others() {
     let named = || CertificateParams::new(vec!["127.0.0.1".to_owned()]).expect("names");
     let (key, other_key) = (KeyPair::generate().expect("key"), KeyPair::generate().expect("key"));
     for (is_ca, believed) in
@@ -332,9 +333,9 @@ fn a_trusted_certificate_that_is_no_authoritys_signs_for_nobody() {
         assert_eq!(of_server, expected, "server, {at}");
         let verifier = client_verifier(&trusted);
         assert_eq!(verifier.verify_client_cert(&signed, &[], now).map(|_| ()), expected, "client, {at}");
-        // Clients are told whose certificates are believed, those that sign for nobody among them.
+        // Clients get the subjects of all trusted certificates, including those that are not authorities.
         assert_eq!(verifier.root_hint_subjects().len(), 1, "{at}");
-        // As a chain it ends in itself, and as a middle it is nobody's.
+        // Sending the trusted certificate as an intermediate does not change the result.
         let of_server = server_verifier(&trusted)
             .verify_server_cert(&signed, std::slice::from_ref(&trusted), &name, &[], now)
             .map(|_| ());
@@ -361,7 +362,7 @@ fn authority(
 }
 
 #[test]
-fn an_authoritys_certificate_is_believed_when_another_one_has_signed_it() {
+fn a_ca_certificate_is_accepted_if_a_trusted_ca_has_signed_it() {
     let plain = |_: &mut CertificateParams| {};
     let verdict = |root: &CertificateDer<'static>, shown: &CertificateDer<'static>, between: &[CertificateDer<'_>]| {
         let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs(1_800_000_000));
@@ -383,7 +384,7 @@ fn an_authoritys_certificate_is_believed_when_another_one_has_signed_it() {
     assert_eq!(verdict(&root, &shown, std::slice::from_ref(&middle)), Ok(()));
     assert_eq!(verdict(&root, &shown, &[]), unknown, "a link is missing");
 
-    // A signature takes long to check: of all that fit by their names some are looked at.
+    // Signature checks are slow, so only a limited number of the issuers with a matching name are tried.
     let mut many: Vec<_> = (0..4).map(|_| authority("middle", None, plain).0).collect();
     let (shown, _) = authority("server", Some(&second), plain);
     many.push(middle.clone());
@@ -398,7 +399,7 @@ fn an_authoritys_certificate_is_believed_when_another_one_has_signed_it() {
     assert_eq!(judge(&[short], &below, &[shown]), "too many intermediates for path length constraint");
 }
 
-/// What both a client and a server say of a chain: nothing, or the reason after Go's prefix.
+/// The result of verifying a chain, as client and as server: empty on success, or the error without Go's prefix.
 fn judge(trusted: &[CertificateDer<'static>], shown: &CertificateDer<'_>, between: &[CertificateDer<'_>]) -> String {
     let (trust, provider) = (Trust::lenient(trusted.to_vec()), Arc::new(provider()));
     let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs(1_800_000_000));

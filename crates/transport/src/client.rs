@@ -46,7 +46,7 @@ impl PeerClient {
         Self::over(HttpClient::new(Dialer { timeout: dial_timeout, tls, local_addr }))
     }
 
-    /// Makes the requests those of a running member, which members of another timeline refuse with 412.
+    /// Marks requests with the timeline of a running member. Members of another timeline refuse them with 412.
     #[must_use]
     pub fn on_behalf_of(self, member: Arc<dolmen_node::Shared>) -> Self {
         Self { member: Some(member), ..self }
@@ -146,21 +146,21 @@ impl PeerClient {
         self.send(url, Method::GET, &path, HeaderMap::new(), Bytes::new(), timeout).await
     }
 
-    /// Asks a member who it is ([`MEMBER_PATH`]), and tells it who asks: `own` is the same JSON of this member. `None`: it is
-    /// a Go member.
+    /// Requests a member's report ([`MEMBER_PATH`]). `own`: this member's report as JSON, sent along to identify it.
+    /// Returns `None` for an etcd member.
     pub async fn get_member(
         &self,
         url: &PeerUrl,
         own: Option<&str>,
         timeout: Duration,
     ) -> Result<Option<Bytes>, RequestError> {
-        // A name that no header can hold is not worth a failure.
+        // If the report is not a valid header value, omit it rather than fail.
         let own = own.and_then(|own| HeaderValue::from_bytes(own.as_bytes()).ok());
         let headers = own.map(|own| (HeaderName::from_static(ASKER), own)).into_iter().collect();
         self.get_own_with(url, MEMBER_PATH, headers, timeout).await
     }
 
-    /// What a member says of itself under a path of Dolmen's own, `/dolmen/v1/...`; `None` from a Go member.
+    /// Gets one of Dolmen's own paths, `/dolmen/v1/...`, from a member. Returns `None` for an etcd member.
     pub async fn get_own(&self, url: &PeerUrl, path: &str, timeout: Duration) -> Result<Option<Bytes>, RequestError> {
         self.get_own_with(url, path, HeaderMap::new(), timeout).await
     }

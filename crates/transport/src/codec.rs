@@ -412,7 +412,7 @@ mod tests {
         ];
         assert_eq!(bytes_of(std::mem::take(&mut out)), golden[..]);
 
-        // So does one without entries, which updates the commit index.
+        // A message without entries, which updates the commit index, also has the short form.
         encoder.encode(app(5, 5, 13, &[], 13), &mut out);
         assert_eq!(bytes_of(std::mem::take(&mut out)), [1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 13][..]);
 
@@ -473,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_promise_too_much_are_refused() {
+    fn oversized_lengths_are_refused() {
         let frame = |form: u8, numbers: &[u64]| {
             let mut bytes = BytesMut::new();
             bytes.put_u8(form);

@@ -10,7 +10,7 @@ use dolmen_types::{ClusterId, Index, Revision};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// Who a member is: a [`MemberReport`]. Also served before the member has started.
+/// A member's identity: a [`MemberReport`]. Also served before the member has started.
 pub const MEMBER_PATH: &str = "/dolmen/v1/member";
 /// A member's timeline: a [`TimelineReport`]. The only path that answers members of other timelines.
 pub const TIMELINE_PATH: &str = "/dolmen/v1/timeline";
@@ -76,7 +76,7 @@ pub struct MemberReport {
     /// The token of the restore from a backup repository with which its data began.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore_token: Option<String>,
-    /// A random id of the process that waits.
+    /// A random id of the process that waits for its first start.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub start: Option<String>,
     /// The `start` of the process for which `members` and `confirmed` are meant.
@@ -104,19 +104,21 @@ impl MemberReport {
     }
 }
 
-/// What a member knows of a backup repository, and others cannot read from it.
+/// A member's state for a backup repository, which other members cannot read from the repository itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BackupReport {
     /// The URL without its options.
     pub repository: String,
-    /// Why its last base failed; empty if it did not. The other texts are alike.
+    /// Why the member's last base backup failed; empty if it succeeded. The next two fields are likewise empty without
+    /// a problem.
     pub error: String,
     pub drill_error: String,
     pub damage: String,
     /// Present if it writes the archive.
     pub archive: Option<ArchiveReport>,
-    /// Changes whenever it finds the repository changed; absent if it does not monitor it.
+    /// Changes whenever the member sees a change in the repository; absent if the member does not monitor the
+    /// repository.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub survey: Option<u64>,
 }

@@ -1,8 +1,9 @@
 //! The receiving side of streams, which the node's thread reads itself: a message wakes one thread instead of two.
 //!
-//! The transport's thread dials a member, shakes hands and checks the response. Only then does it hand the socket over
-//! ([`Inbound::read`]), so nothing that a stranger sends reaches the node this way. That thread also learns why a stream has
-//! ended, and dials again. A node that is slow reads less, which slows the sender down; nothing piles up here.
+//! The transport's thread dials a member, performs the TLS handshake and checks the response. Only then does it hand
+//! the socket over ([`Inbound::read`]), so nothing that an unknown client sends reaches the node this way. That thread
+//! also learns why a stream has ended, and dials again. A node that is slow reads less, which slows the sender down;
+//! nothing piles up here.
 
 use std::fs::File;
 use std::io;
@@ -22,12 +23,12 @@ use tokio::sync::oneshot;
 use crate::codec::DecodeError;
 use crate::net::IO_TIMEOUT;
 
-/// How often all streams are tried while the system has no memory to wait for them.
+/// The interval at which all streams are read while `poll` fails for lack of memory.
 const POLL_RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The open streams from all members.
 pub(crate) struct Inbound {
-    /// An event counter that ends the wait.
+    /// An eventfd that wakes the waiting thread.
     wake_fd: OwnedFd,
     /// Streams that were handed over since the last [`PeerReceiver::receive`].
     new: Mutex<Vec<Stream>>,
@@ -92,7 +93,7 @@ impl PeerReceiver for Inbound {
         }
         let sockets = streams.iter().map(|stream| PollFd::new(&stream.socket, PollFlags::IN));
         let mut polled: Vec<_> = sockets.chain([PollFd::new(&self.wake_fd, PollFlags::IN)]).collect();
-        // Taken first, so that a pause of this process does not count as the silence of others.
+        // Read the clock first, so that a pause of this process is not counted as silence of the peers.
         let now = Instant::now();
         let timeout = Timespec::try_from(limit.min(IO_TIMEOUT)).unwrap_or_default();
         let mut readable: Vec<bool> = match poll(&mut polled, Some(&timeout)) {

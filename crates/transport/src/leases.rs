@@ -13,8 +13,9 @@
 //!                     <── answer answer answer ──────
 //! ```
 //!
-//! One slow response delays all those after it. So if there is no progress on a connection for [`MIN_RESPONSE_TIMEOUT`], it is abandoned,
-//! and its requests are sent again individually with [`crate::PeerClient::post_leases`].
+//! One slow response delays all those after it. So if there is no progress on a connection for
+//! [`MIN_RESPONSE_TIMEOUT`], it is abandoned, and its requests are sent again individually with
+//! [`crate::PeerClient::post_leases`].
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -58,8 +59,8 @@ pub(crate) enum Left {
     Other(Vec<u8>),
 }
 
-/// Answers renewals until another kind of request arrives. `time_limit`: time limit for receiving a complete request. `used`:
-/// called after each batch.
+/// Answers renewals until another kind of request arrives. `time_limit` applies to receiving a complete request.
+/// `used`: called after each batch.
 pub(crate) async fn serve<S>(api: &dyn PeerApi, io: &mut S, time_limit: Duration, used: impl Fn()) -> Left
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -386,7 +387,7 @@ impl LeasePipe {
         self.shared.lock().state
     }
 
-    /// The patience for the next connection.
+    /// The response timeout for the next connection.
     fn next_time_limit(&self) -> Duration {
         let shared = self.shared.lock();
         match shared.state {

@@ -1,11 +1,12 @@
 //! The peer port before this member has started.
 //!
-//! A first start asks the others whether it may happen (see `dolmen_node::first_start`), and they may be asking as well: so
-//! the port answers while nobody serves behind it. It says what [`Lobby::answer`] was told; a request of raft's is kept until
-//! the [`Transport`](crate::Transport) starts, and is then served as if it had just come; to anything else it answers 503.
+//! On its first start, a member asks the others whether it may start (see `dolmen_node::first_start`). They may be
+//! asking at the same time, so the port must respond before the node exists. A request for the member's report gets the
+//! JSON set by [`Lobby::answer`]. A raft request is held until the [`Transport`](crate::Transport) starts, and is then
+//! served normally. Any other request gets 503.
 //!
-//! Whoever asks says who it is, in a header: where connections are possible in one direction only, this member hears so what
-//! it cannot ask ([`Lobby::heard`]).
+//! A member that asks sends its own report in a header. So even if connections work in only one direction, this member
+//! gets the reports of members that it cannot reach ([`Lobby::heard`]).
 
 use std::collections::VecDeque;
 use std::io;
@@ -29,25 +30,26 @@ use crate::shared::Shared;
 /// The body of the 503 response of a member that is still starting.
 pub const NOT_STARTED: &str = "this member has not started yet\n";
 
-/// The header in which a member that asks there says who it is itself, in the same JSON.
+/// The header in which a member that requests [`MEMBER_PATH`] sends its own report, in the same JSON format.
 pub(crate) const ASKER: &str = "x-dolmen-asker";
 
-/// Bytes of a request that are read while nobody can serve it.
+/// Maximum number of bytes of a request that are read before the transport has started.
 const MAX_AHEAD: usize = 16 << 10;
-/// How long a member's word counts for an answer: those that cannot be asked repeat it every second or so.
+/// How long a report from a request header stays valid. Members that cannot be reached repeat it about every second.
 const ANNOUNCEMENT_TTL: Duration = Duration::from_secs(5);
-/// Words that are kept, of 1 MiB at most in all; the oldest goes first.
+/// Maximum number of stored reports, at most 1 MiB in total; the oldest is dropped first.
 const MAX_ANNOUNCEMENTS: usize = 64;
 
 /// How connections are handled.
 #[derive(Clone)]
 pub(crate) enum PortState {
-    /// Nobody serves yet; the answer to [`MEMBER_PATH`], once it is known, and what those that ask say.
+    /// The transport has not started. Holds the response for [`MEMBER_PATH`], once it is known, and the reports
+    /// received so far.
     Closed(Option<Bytes>, Arc<Announcements>),
     Open(Arc<Shared>),
 }
 
-/// What others have said of themselves, the newest last.
+/// The reports that other members have sent with their requests, the newest last.
 #[derive(Default)]
 pub(crate) struct Announcements(Mutex<VecDeque<(Instant, Bytes)>>);
 
@@ -108,7 +110,7 @@ impl Lobby {
         self.port_state.send_replace(PortState::Closed(Some(json.into()), self.heard.clone()));
     }
 
-    /// What members have said of themselves in the last few seconds when they asked here, the newest last: JSON.
+    /// The JSON reports that other members have sent with their requests in the last few seconds, the newest last.
     pub fn heard(&self) -> Vec<Bytes> {
         let announcements = self.heard.0.lock();
         announcements
@@ -135,8 +137,8 @@ async fn give_back(memory: Memory) {
     }
 }
 
-/// Waits until a connection can be served, and returns what was read of its first request in the meantime. `None` if the
-/// request was answered here, or the connection is gone. `time_limit`: time limit for the head of the request.
+/// Waits until a connection can be served, and returns what was read of its first request in the meantime. `None` if
+/// the request was answered here, or the connection is gone. `time_limit` applies to the head of the request.
 pub(crate) async fn wait_for_start<S>(
     port_state: &mut watch::Receiver<PortState>,
     io: &mut S,
@@ -189,7 +191,7 @@ fn path(head: &[u8]) -> &[u8] {
     target.split(|byte| *byte == b'?').next().unwrap_or_default()
 }
 
-/// What [`ASKER`] holds in the head of a request.
+/// The value of the [`ASKER`] header in the head of a request.
 fn asker(head: &[u8]) -> Option<&[u8]> {
     head.split(|byte| *byte == b'\n').find_map(|line| {
         let (name, value) = line.split_at_checked(ASKER.len())?;

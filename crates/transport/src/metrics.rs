@@ -124,7 +124,7 @@ pub struct NetworkStats {
     pub unknown_snapshot_failures: AtomicU64,
 }
 
-/// Limit for the number of sets: members come and go, and a sender can claim any id.
+/// Limit for the number of per-member counter sets: members come and go, and a sender can claim any id.
 const MAX_SETS: usize = 1024;
 
 impl NetworkStats {

@@ -118,7 +118,7 @@ impl Peer {
         }
     }
 
-    /// Whether a queued message is a forwarded proposal of an earlier term, which a Dolmen would drop.
+    /// Whether a queued message is a forwarded proposal of an earlier term, which a Dolmen member would drop.
     pub(crate) fn is_outdated(&self, message: &Message) -> bool {
         message.sent_term != 0 && message.sent_term < self.term.load(Relaxed)
     }
@@ -306,7 +306,7 @@ fn explain_precondition(peer: &Peer, body: &[u8], remote_cluster: &str) -> Strin
             remedy = version::TWO_CLUSTERS,
             "request sent was ignored by remote peer due to cluster ID mismatch"
         ),
-        // The comparison of timelines logs this, with both sides.
+        // Not logged here: the timeline service logs the mismatch, with both timelines.
         timeline::MISMATCH => {}
         version::MEMBER_ID_MISMATCH => {}
         _ => return format!("unhandled error {text:?} when precondition failed"),

@@ -20,7 +20,7 @@ pub(crate) struct Presence {
 
 #[derive(Default)]
 struct State {
-    /// Whether the peer's process is a Dolmen, if known.
+    /// Whether the peer runs Dolmen, if known.
     dolmen: Option<bool>,
     /// Number of open streams in both directions.
     open: usize,
@@ -46,7 +46,7 @@ pub struct Streams {
 }
 
 impl Presence {
-    /// Records whether the process is a Dolmen; returns true if this has changed.
+    /// Records whether the peer runs Dolmen; returns true if this has changed.
     pub(crate) fn set_dolmen(&self, dolmen: bool) -> bool {
         self.state.lock().dolmen.replace(dolmen) != Some(dolmen)
     }
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_whole_picture_counts_and_only_once() {
+    fn a_dead_peer_is_reported_once_after_all_streams_close_and_all_urls_refuse() {
         let presence = Presence::default();
         assert!(presence.set_dolmen(true));
         assert!(!presence.set_dolmen(true));

@@ -24,7 +24,7 @@ const SECOND_PROBE: Duration = Duration::from_millis(100);
 /// Time between two reports about a peer that responds, and about one that does not.
 const REPORT_HEALTHY: Duration = Duration::from_secs(30);
 const REPORT_UNHEALTHY: Duration = Duration::from_secs(5);
-/// Number of probes of which the fastest is the recent round trip. A single one may include connecting.
+/// The recent round-trip time is the minimum of this many probes, because a single probe may include connecting.
 const RECENT: usize = 3;
 /// A larger clock difference than this is logged.
 const MAX_CLOCK_DRIFT: Duration = Duration::from_secs(1);

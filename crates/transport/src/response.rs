@@ -18,8 +18,8 @@ use crate::net::Connection;
 use crate::url::PeerUrl;
 use crate::version;
 
-/// Bytes that are read at a time, and the limit for the head of a response. It is more than TLS ever has decrypted, so all
-/// that is unread is in the socket, where waiting finds it.
+/// Bytes that are read at a time, and the limit for the head of a response. It exceeds what TLS can buffer as plain
+/// text, so any unread data is still in the socket, where `poll` sees it.
 const BUFFER: usize = 64 << 10;
 /// Bytes that are read of one stream before the thread does something else: half a millisecond of work, or a few if all
 /// entries are tiny.
@@ -27,7 +27,7 @@ const READ_AT_ONCE: usize = 512 << 10;
 const MAX_HEADERS: usize = 100;
 /// Limit for the line that begins a chunk, with its extensions.
 const MAX_CHUNK_LINE: usize = 1024;
-/// Bytes of a refusal that are read.
+/// Maximum number of bytes that are read from the body of an error response.
 const MAX_TEXT: usize = 4096;
 
 /// A response whose head has been read.
@@ -67,7 +67,7 @@ impl StreamResponse {
         }
     }
 
-    /// As much of a short body as can be had, for the log. The caller limits the time.
+    /// Reads as much of a short body as is available, for the log. The caller limits the time.
     pub(crate) async fn text(mut self) -> Vec<u8> {
         let len = version::text(&self.headers, &CONTENT_LENGTH).parse().unwrap_or(MAX_TEXT).min(MAX_TEXT);
         loop {
@@ -103,13 +103,14 @@ impl StreamResponse {
     }
 }
 
-/// The body of a stream. Its futures are pending until the socket is readable, and wake nobody.
+/// The body of a stream. Its futures are pending until the socket is readable, and register no waker.
 ///
-/// Everything is copied out of the buffer: entries stay in memory for long, and only their own size is counted there.
+/// All data is copied out of the buffer. Entries stay in memory for a long time, and raft only accounts for their own
+/// size, not for a buffer that they keep alive.
 pub(crate) struct Body {
     /// Does not block.
     reader: Box<dyn Read + Send>,
-    /// Whether a read that does not fill the buffer has emptied the socket, which spares another one.
+    /// Whether a read that does not fill the buffer has emptied the socket, which saves another read.
     reads_all: bool,
     buffer: Vec<u8>,
     unread: Range<usize>,
@@ -139,7 +140,7 @@ impl Body {
         }
     }
 
-    /// Reads more into the buffer, which holds the beginning of a line at most.
+    /// Reads more into the buffer, which at this point holds at most an incomplete line.
     fn poll_fill(&mut self) -> Poll<Result<(), DecodeError>> {
         self.buffer.copy_within(self.unread.clone(), 0);
         self.unread = 0..self.unread.len();
@@ -177,7 +178,7 @@ impl Body {
         }
     }
 
-    /// Up to `max_bytes` bytes, and whether those or the last chunk have arrived.
+    /// Reads up to `max_bytes` bytes. The flag is true if that limit or the end of the body was reached.
     async fn text(&mut self, max_bytes: usize) -> (Vec<u8>, bool) {
         let mut text = Vec::new();
         while text.len() < max_bytes {
@@ -240,7 +241,7 @@ mod tests {
     use super::*;
     use crate::codec::{Decoder, Encoder, Segments};
 
-    /// Gives `step` bytes at a time, and nothing in between.
+    /// A reader that returns `step` bytes at a time, and no data in between.
     struct Trickle {
         bytes: io::Cursor<Vec<u8>>,
         step: u64,

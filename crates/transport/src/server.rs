@@ -60,13 +60,15 @@ pub(crate) async fn listen(port_state: watch::Receiver<PortState>, listener: Pee
     }
 }
 
-/// Serves a connection until it ends. An idle one may be closed to make room for others; a raft stream is never idle.
+/// Serves a connection until it ends. An idle one may be closed when the connection limit is reached; a raft stream is
+/// never idle.
 async fn serve(mut port_state: watch::Receiver<PortState>, accepted: Accepted, permit: Permit, tls: Option<ServerTls>) {
     let remote = accepted.remote();
     let beginning = async {
         let io = accepted.adopt().ok()?;
         if let Stream::Tcp(socket) = &io {
-            // Heartbeats fit into the socket's buffer for minutes, so a stream to a lost machine would count as open.
+            // Without this timeout, a stream to a lost machine would count as open for minutes, while heartbeats fill
+            // the socket's buffer.
             let _unsupported = rustix::net::sockopt::set_tcp_user_timeout(socket, IO_TIMEOUT.as_millis() as u32);
         }
         let secured: Box<dyn Io> = match tls {
@@ -106,7 +108,7 @@ async fn serve(mut port_state: watch::Receiver<PortState>, accepted: Accepted, p
         .header_read_timeout(HEAD_TIMEOUT)
         .serve_connection(TokioIo::new(io), service);
     let served = tokio::select! {
-        // In this order, so that a stream begins in the poll that grants it, while its peer is still there.
+        // Poll in this order, so that a stream starts in the same poll that accepts it, before its peer can be removed.
         biased;
         served = &mut connection => served,
         Some((granted, head)) = granted.recv() => {
@@ -148,8 +150,9 @@ async fn route(shared: &Arc<Shared>, request: Request<Incoming>) -> Response<Out
     }
 }
 
-/// Whether a request must be refused because it comes from another timeline. A member of another cluster is told that instead,
-/// and one that this member's rescue has removed is told so. No other is: it would be advised to delete its data.
+/// Whether a request must be refused because it comes from another timeline. A member of another cluster gets a cluster
+/// id mismatch instead, and a member that this member's rescue has removed gets the removal error. No other member may
+/// get the removal error, because it would be advised to delete its data.
 fn is_foreign<T>(shared: &Shared, request: &Request<T>) -> bool {
     let timeline = timeline::announced(request.headers());
     let is_other_cluster = || request.headers().get(CLUSTER_ID).is_some_and(|id| id != shared.cluster_hex.as_str());
@@ -200,7 +203,7 @@ fn refused(refusal: Refusal) -> Response<Outgoing> {
     let status = match refusal {
         Refusal::Type => return error(StatusCode::BAD_REQUEST, "wrong raft message type"),
         Refusal::RemovedSender => StatusCode::FORBIDDEN,
-        // As etcd answers. It takes any 403 for its own removal, and exits.
+        // 500, as in etcd. An etcd member treats any 403 as its own removal, and exits.
         Refusal::WrongAddressee => StatusCode::INTERNAL_SERVER_ERROR,
     };
     answer(status, "application/json", format!("{{\"message\":\"{refusal}\"}}"))

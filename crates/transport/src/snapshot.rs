@@ -1,6 +1,6 @@
 //! Snapshot transfers: a length, a `MsgSnap`, and the store up to the end of the body.
 //!
-//! The sender first asks at [`crate::ext::SNAPSHOT_PATH`] whether the receiver has room for a
+//! The sender first asks at [`crate::ext::SNAPSHOT_PATH`] whether the receiver has disk space for a
 //! [stream](dolmen_machine::snapshot_stream). A receiver that does not know this path gets a bbolt file, as from etcd.
 //!
 //! The store is read and written on blocking threads, which are connected to the network by short channels. So the slower

@@ -76,22 +76,23 @@ pub(crate) enum Push {
     Full,
 }
 
-/// A connection, and what waits for it.
+/// A connection, and the messages queued for it.
 struct Link {
     io: Box<dyn Io>,
     /// The receiver's timeline when it connected.
     timeline: Option<TimelineId>,
     queue: VecDeque<Message>,
     encoder: Encoder,
-    /// Whole chunks, but for what has been written.
+    /// Complete HTTP chunks, minus the bytes that have already been written.
     encoded: Segments,
-    /// While the task has to write: when the socket last took anything.
+    /// When the socket last accepted data; only set while the connection's task has a backlog to write.
     behind_since: Option<Instant>,
     task: Waker,
 }
 
 impl Link {
-    /// Writes once, and returns whether that was all. If the socket is full, the task is woken when it has room.
+    /// Writes once, and returns whether everything was written. If the socket is full, the task is woken when it
+    /// becomes writable.
     fn poll_write(&mut self, peer: &Peer) -> Poll<io::Result<bool>> {
         if peer.shared.is_foreign(self.timeline) {
             return Poll::Ready(Err(io::Error::other(timeline::MISMATCH)));
@@ -138,10 +139,10 @@ impl Link {
         !self.queue.is_empty() || !self.encoded.is_empty()
     }
 
-    /// The task's turn: notices the end of the connection, and writes what others have left.
+    /// Run by the connection's task: detects a closed connection, and writes what other threads could not.
     fn drive(&mut self, peer: &Peer, cx: &mut Context<'_>) -> io::Result<()> {
         self.task.clone_from(cx.waker());
-        // The peer has nothing more to say on this connection.
+        // The peer sends nothing after its request, so any result of a read ends the connection.
         if Pin::new(&mut self.io).poll_read(cx, &mut ReadBuf::new(&mut [0]))?.is_ready() {
             return Err(io::Error::other("the connection was closed"));
         }
@@ -160,7 +161,7 @@ impl Link {
         Ok(())
     }
 
-    /// Closes the connection. If the socket takes it, the body gets its proper end, so that the peer sees no failure.
+    /// Closes the connection. If the socket is writable, the final chunk is sent, so that the peer sees no failure.
     /// Returns true if messages were lost.
     fn close(mut self, peer: &Peer) -> bool {
         let lost = self.has_unsent();
@@ -206,7 +207,7 @@ impl StreamSlot {
             && link.has_unsent()
             && !matches!(link.poll_write(peer), Poll::Ready(Ok(true)))
         {
-            // After an error, the task gets one as well.
+            // Let the task continue. If the write failed, the task will get an error too.
             link.behind_since = Some(Instant::now());
             link.task.wake_by_ref();
         }
@@ -258,7 +259,7 @@ pub(crate) async fn serve(Granted { peer, kind, timeline }: Granted, head: Vec<u
     peer.activate();
     tracing::info!(remote_peer_id, stream_writer_type, "established TCP streaming connection with remote peer");
 
-    // Three heartbeats in the time for which the peer waits. They also make the task look at a write that hangs.
+    // Send three heartbeats within the peer's read timeout. They also wake the task to check for a stalled write.
     let mut heartbeat = pin!(sleep(IO_TIMEOUT / 3));
     let driven = std::future::poll_fn(|cx| {
         let mut state = slot.state.lock();

@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn the_picker_moves_on_once_a_failure() {
+    fn the_picker_advances_once_per_failure() {
         let [a, b] = ["http://a:1", "http://b:1"].map(|url| PeerUrl::parse(url).expect("parses"));
         let picker = UrlPicker::new(vec![a.clone(), b.clone()]);
         picker.unreachable(&a);

@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_good_for_its_time_and_with_its_key() {
+    fn a_token_is_valid_until_it_expires_and_only_with_its_key() {
         let token = tokens(b"secret").assign(&ann(), NOW).expect("signs");
         let who = |tokens: SignedTokens, after: u64| tokens.identity(&token, NOW + Duration::from_secs(after));
         let found = who(tokens(b"secret"), 299).expect("good");
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn an_end_is_a_time_or_there_is_none_as_in_etcd() {
+    fn the_expiry_is_a_number_or_unset_as_in_etcd() {
         let signed = |claims: &str| {
             let header = URL_SAFE_NO_PAD.encode(r#"{"alg":"HS256","typ":"JWT"}"#);
             let signed = format!("{header}.{}", URL_SAFE_NO_PAD.encode(claims));
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_without_an_end_is_good_for_ever_as_in_etcd() {
+    fn a_token_without_expiry_stays_valid_as_in_etcd() {
         let header = URL_SAFE_NO_PAD.encode(r#"{"alg":"HS256","typ":"JWT"}"#);
         let claims = URL_SAFE_NO_PAD.encode(r#"{"revision":7,"username":"root"}"#);
         let keys = TokenKeys::new("HS256", b"", b"secret").expect("a secret");
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_changed_is_refused() {
+    fn a_modified_token_is_refused() {
         let tokens = tokens(b"secret");
         let token = tokens.assign(&ann(), NOW).expect("signs");
         for at in 0..token.len() {

@@ -18,7 +18,8 @@ use crate::status::{self, Status};
 /// Number of passwords hashed or compared concurrently; each takes a tenth of a second of one core at etcd's default
 /// cost.
 const MAX_CONCURRENT: usize = 2;
-/// Maximum number of callers waiting for that; beyond, a caller from the busiest user and address is refused.
+/// Maximum number of callers that wait for password hashing. Beyond it, a caller of the busiest user and address is
+/// refused.
 const MAX_WAITING: usize = 1_000;
 /// Number of failed logins remembered; beyond that, the oldest tenth is forgotten.
 const MAX_TRACKED_FAILURES: usize = 10_000;
@@ -30,7 +31,7 @@ const LONGEST_DELAY: Duration = Duration::from_millis(1_600);
 /// Failures older than this no longer count.
 const FAILURE_EXPIRY: Duration = Duration::from_secs(60);
 
-/// The origin of a password: a user at an address.
+/// The source of a login attempt: a user name and a client address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LoginSource {
     address: Option<IpAddr>,
@@ -61,7 +62,7 @@ pub struct Logins {
 
 /// The callers waiting for their turn. Turns rotate among the addresses, and among the users at each address, so that
 /// many logins from one of them do not delay the others. For the same user, the newest caller is next and the oldest is
-/// refused first: when the line is long enough to matter, the old ones have given up or will do so before their turn.
+/// refused first: when the queue is long enough to matter, the old ones have given up or will do so before their turn.
 #[derive(Default)]
 struct FairQueue {
     running: usize,
@@ -71,10 +72,10 @@ struct FairQueue {
 }
 
 struct Waiting {
-    /// When the address last had a turn, or joined the line: leaving and joining again gives no advantage over other
+    /// When the address last had a turn, or joined the queue: leaving and joining again gives no advantage over other
     /// addresses.
     address_turn: u64,
-    /// When this user at this address last had a turn; 0: not since joining the line.
+    /// When this user at this address last had a turn; 0: not since joining the queue.
     turn: u64,
     newest: u64,
     callers: VecDeque<oneshot::Sender<HashPermit>>,
@@ -135,7 +136,7 @@ impl FairQueue {
         }
     }
 
-    /// Removes the next caller from the line.
+    /// Removes the next caller from the queue.
     fn next(&mut self) -> Option<oneshot::Sender<HashPermit>> {
         let order = |waiting: &Waiting| (waiting.address_turn, waiting.turn, Reverse(waiting.newest));
         let (source, _) = self.sources.iter().min_by_key(|(_, waiting)| order(waiting))?;
@@ -155,9 +156,9 @@ impl FairQueue {
 }
 
 impl Logins {
-    /// Runs slow work on a password when it is its turn. Once started, it completes and keeps its turn even if the
-    /// caller leaves, so that leaving does not make room for more attempts. A login (`is_login`) whose caller leaves in
-    /// the meantime counts as failed.
+    /// Runs a password hash or comparison once it gets a permit. Started work completes and keeps its permit even if
+    /// the caller cancels, so that cancelling does not allow more concurrent attempts. A login (`is_login`) that is
+    /// cancelled during the work counts as failed.
     ///
     /// # Errors
     /// Too many callers are waiting; the server is stopping.
@@ -181,7 +182,7 @@ impl Logins {
         result_receiver.await.map_err(|_| status::STOPPED)
     }
 
-    /// Gives a free turn to the next caller.
+    /// Gives a free permit to the next waiting caller.
     fn next(self: &Arc<Self>) {
         let mut queue = self.queue.lock();
         while queue.running < MAX_CONCURRENT
@@ -190,15 +191,15 @@ impl Logins {
             if !caller.is_closed() {
                 queue.running += 1;
                 drop(queue);
-                // A caller that has just left returns the turn.
+                // If the caller has just cancelled, the permit is dropped and so released.
                 let _left = caller.send(HashPermit(self.clone()));
                 return;
             }
         }
     }
 
-    /// Identifies the origin of a password. `address`: the caller's; all addresses of an IPv6 network (/64) count as
-    /// one, since a client usually has all of them.
+    /// Identifies the source of a login attempt. `address`: the caller's; all addresses of an IPv6 network (/64) count
+    /// as one, since a client usually has all of them.
     pub fn source(&self, name: &str, address: Option<IpAddr>) -> LoginSource {
         let address = address.map(|address| match address.to_canonical() {
             IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
@@ -245,7 +246,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_leaves_makes_no_room_for_more_work_and_has_failed() {
+    async fn a_cancelled_login_keeps_its_permit_and_counts_as_failed() {
         let logins = Arc::<Logins>::default();
         let (begun, ready) = std::sync::mpsc::channel();
         let (free, held) = std::sync::mpsc::channel::<()>();
@@ -275,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn turns_go_round_addresses_and_users_and_who_has_the_most_is_refused() {
+    fn turns_rotate_among_addresses_and_users_and_the_busiest_is_refused() {
         let (logins, mut queue) = (Logins::default(), FairQueue::default());
         let join = |queue: &mut FairQueue, name: &str, from| {
             let (caller, turn) = oneshot::channel();
@@ -298,7 +299,7 @@ mod tests {
         }
         assert_eq!((gone(&mut flood), gone(&mut others)), (504, 3), "each had its turn");
         assert_eq!(gone(&mut flood[MAX_WAITING + 499..]), 1, "the newest");
-        // Neither does a client that uses a new address after each turn delay those who wait.
+        // A client that changes its address after each turn does not delay the waiting callers either.
         for _ in 0..10 {
             let _anew = join(&mut queue, "carol", 0);
             drop(queue.next());
@@ -307,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn many_names_at_an_address_keep_no_other_out() {
+    fn many_names_from_one_address_do_not_starve_another_user() {
         let (logins, mut queue) = (Logins::default(), FairQueue::default());
         let join = |queue: &mut FairQueue, name: &str| {
             let (caller, turn) = oneshot::channel();
@@ -322,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn failed_logins_delay_the_answer_to_the_next_and_a_good_one_forgives() {
+    fn failed_logins_add_a_delay_and_a_successful_one_resets_it() {
         let logins = Logins::default();
         let alice = logins.source("alice", address(1));
         for expected in [0, 50, 100, 200, 400, 800, 1600, 1600] {
@@ -347,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_remembered_of_failures_has_an_end() {
+    fn tracked_failures_are_bounded() {
         let logins = Logins::default();
         for n in 0..MAX_TRACKED_FAILURES * 2 {
             logins.record_result(logins.source(&n.to_string(), address(1)), true);

@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_is_framed_in_the_room_before_it() {
+    fn the_prefix_is_written_into_the_reserved_bytes() {
         let answer = Answer::new(&LeaseKeepAliveRequest { id: 300 });
         assert_eq!((answer.len(), answer.message()), (3, vec![8, 0xac, 2]));
         let at = answer.head.as_ptr();

@@ -11,8 +11,8 @@ use crate::status::{Code, Status};
 /// message.
 ///
 /// # Errors
-/// `Internal`, as in grpc-go, for invalid bytes. Transactions beyond the nesting limit have too many operations by any
-/// count.
+/// `Internal`, as in grpc-go, for invalid bytes. A transaction beyond the nesting limit is reported as having too many
+/// operations.
 pub fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
     let mut prefix = [0; 10];
     let mut rest = prefix.as_mut_slice();
@@ -22,7 +22,8 @@ pub fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
     let merged = merge(WireType::LengthDelimited, &mut request, &mut nested, DecodeContext::default());
     merged.map(|()| request).map_err(|error| {
         let text = error.to_string();
-        // The error names the fields it went through: deeply nested unknown groups do not contain operations.
+        // The decoder's error lists the enclosing fields. That distinguishes nested transactions from nested unknown
+        // groups.
         if text.contains("recursion limit reached") && text.contains("RequestOp.") {
             return crate::status::TOO_MANY_OPS;
         }

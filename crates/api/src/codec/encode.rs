@@ -163,7 +163,7 @@ pub enum Command {
     RoleGrantPermission = 1203,
     RoleRevokePermission = 1204,
     DowngradeInfoSet = 1302,
-    /// Dolmen's own.
+    /// A Dolmen extension, unknown to etcd.
     Purge = 7006,
     Quota = 7012,
 }
@@ -179,9 +179,9 @@ pub fn own_len(author: &[u8]) -> usize {
     TIME_TAG.len() + 8 + author
 }
 
-/// Encodes a log entry: `request` in an `InternalRaftRequest` with request id `id`. `who`: the user, if authentication is
-/// enabled. `time`: milliseconds since 1970. `author`: the field of that name.
-/// Allocates once, and copies each key and value once.
+/// Encodes a log entry: `request` in an `InternalRaftRequest` with request id `id`. `who`: the user, if authentication
+/// is enabled. `time`: milliseconds since 1970. `author`: the value of the entry's `author` field. Allocates once, and
+/// copies each key and value once.
 ///
 /// The client's own bytes must never reach the log. Decoders disagree about encodings that no encoder of etcd writes: to
 /// etcd 3.6, an explicitly empty `range_end` means all following keys, and a oneof that is set twice is replaced, not merged.

@@ -24,7 +24,7 @@ use crate::telemetry::recent;
 /// How long to wait for the latest users and tokens.
 const CATCH_UP: Duration = Duration::from_millis(300);
 
-/// Answers every known user. `serving`: whether the member serves clients.
+/// Serves the page to any authenticated user. `serving`: whether the member serves clients.
 pub async fn serve(local: &Arc<Local>, transport: &Transport, headers: &HeaderMap, serving: bool) -> Response<Body> {
     let is_root = match is_root(local, transport, headers).await {
         Ok(is_root) => is_root,
@@ -42,7 +42,7 @@ pub fn render(report: &Report) -> Response<Body> {
     page(JSON, serde_json::to_string(report).expect("a report has only texts and numbers") + "\n")
 }
 
-/// Fails unless the caller is a user.
+/// Returns whether the caller is root. Fails if the caller is not a known user.
 async fn is_root(local: &Arc<Local>, transport: &Transport, headers: &HeaderMap) -> Result<bool, Status> {
     if !local.node().is_auth_enabled() {
         return Ok(true);

@@ -179,7 +179,7 @@ struct Lines {
     local: Arc<Local>,
     gives: &'static Message,
     answers: MessageReader,
-    /// What the call does not read of its request body.
+    /// The part of the request body that the call does not read.
     rest: RequestBody,
     deadline: Deadline,
 }
@@ -255,7 +255,7 @@ fn metadata(headers: &HeaderMap) -> HeaderMap {
             metadata.append(own, value.clone());
         }
     }
-    // The gateway determines how the message is sent.
+    // The gateway sets the encoding and the timeout itself, so the client's values are dropped.
     for ours in ["grpc-encoding", "grpc-timeout"] {
         metadata.remove(ours);
     }
@@ -399,7 +399,7 @@ struct Text {
 enum Read {
     /// The first value, framed for gRPC and removed from the text.
     Request(BytesMut),
-    /// The first value is longer than may be parsed here.
+    /// The first value is too long to parse on this thread.
     Long,
     /// The text contains no complete value yet.
     All,
@@ -508,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_request_says_so() {
+    fn invalid_requests_get_an_error() {
         for (json, expected) in [
             ("x", "Failed to decode request: invalid character 'x' looking for beginning of value"),
             (r#"{"ID":1"#, "Failed to decode request: unexpected EOF"),
@@ -520,7 +520,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_the_calls_own_is_passed_on() {
+    fn only_call_metadata_is_forwarded() {
         let mut headers = HeaderMap::new();
         for (name, value) in [
             ("authorization", "a.1"),

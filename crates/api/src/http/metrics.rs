@@ -129,7 +129,7 @@ fn roles(page: &mut Page, [has_leader, is_leader, is_learner]: [bool; 3]) {
     }
 }
 
-/// Metrics need no login, and reading the names of keys does.
+/// The label for a prefix. With authentication it hides the prefix, because metrics need no login but key names do.
 fn prefix_label(server: &Server, number: usize, prefix: &[u8]) -> String {
     if server.node.is_auth_enabled() { format!("(hidden {number})") } else { prefix.escape_ascii().to_string() }
 }
@@ -549,7 +549,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_process_has_a_size_and_an_age() {
+    fn process_memory_and_start_time_are_read() {
         let stat = ProcessStat::read().unwrap();
         assert!(stat.resident_bytes > 100_000 && stat.virtual_bytes > stat.resident_bytes);
         assert!(stat.start_seconds > 1e9);

@@ -118,8 +118,8 @@ impl PeerHttp {
         }
     }
 
-    /// The body of the response to a renewal (`POST /leases`) that only moves a deadline here. `None`: the request
-    /// needs [`PeerHttp::handle`].
+    /// The body of the response to a renewal (`POST /leases`) if it only needs to extend the lease's deadline on this
+    /// member. `None`: the request needs [`PeerHttp::handle`].
     pub fn renew_at_once(&self, body: &[u8]) -> Option<Bytes> {
         let request = LeaseKeepAliveRequest::decode(body).ok()?;
         let ttl = self.local.node().renew_lease(LeaseId::new(request.id)?)?;
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_asked_of_the_wrong_member_says_so() {
+    fn a_lease_request_to_a_non_leader_reports_the_cause() {
         let answer = |error| lease_error(error, StatusCode::BAD_REQUEST);
         let wrong = answer(RequestError::NotLeader { leader: None });
         assert_eq!((wrong.status, wrong.body.as_ref()), (StatusCode::BAD_REQUEST, &b"not a primary lessor\n"[..]));

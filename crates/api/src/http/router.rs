@@ -344,7 +344,7 @@ fn check_host(local: &Local, head: &Parts) -> Option<Response<Body>> {
 /// With an empty `--cors`, refuses requests of web pages. Without CORS headers alone, a page could still write.
 fn check_origin(local: &Local, headers: &HeaderMap) -> Option<Response<Body>> {
     let origin = headers.get(ORIGIN).filter(|_| local.config().cors.is_empty())?;
-    // Some WebSocket libraries name the server itself.
+    // Some WebSocket libraries send the server's own address as the origin.
     let host = origin.to_str().ok().and_then(|origin| origin.split_once("://")).map(|(_, host)| host.as_bytes());
     let is_own = host.is_some() && host == headers.get(HOST).map(HeaderValue::as_bytes);
     (!is_own).then(|| error(StatusCode::FORBIDDEN, "requests from web pages are refused: see --cors"))
@@ -438,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_is_told_from_its_port() {
+    fn the_port_is_stripped_from_a_host() {
         for (text, host) in [
             ("example.com:2379", "example.com"),
             ("example.com", "example.com"),

@@ -35,7 +35,7 @@ struct Cluster {
     leader: Option<(MemberId, Term)>,
     members: Arc<Membership>,
     alarms: Arc<Vec<AlarmMember>>,
-    /// Until then, members are learned from old entries of the log.
+    /// Whether this member has joined the cluster. Until then, membership changes come from replaying old log entries.
     has_joined: bool,
 }
 

@@ -11,7 +11,8 @@ use crate::state::server::Server;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const SLOW_SYNC_SECONDS: f64 = 0.1;
-/// A number only grows if it has risen in this many intervals, by this much and to twice its value, without a fall.
+/// A gauge counts as growing once it has risen in `MIN_RISES` intervals, by `MIN_GROWTH` in total and to twice its
+/// initial value, without falling.
 const MIN_RISES: u32 = 15;
 const MIN_GROWTH: i64 = 1000;
 /// Number of intervals without a new peak after which growth has ended.
@@ -73,7 +74,7 @@ fn slow_syncs(syncs: &Histogram) -> (u64, f64) {
     bucket.map_or((0, 0.0), |(bound, within)| (all.saturating_sub(within), bound))
 }
 
-/// The current rise of a number.
+/// Tracks the current period of growth of a gauge.
 #[derive(Default)]
 struct Growth {
     from: i64,

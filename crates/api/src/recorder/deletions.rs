@@ -1,7 +1,7 @@
 //! Records mass deletions, from the store's log.
 //!
-//! One revision that deletes many keys is an event. So is a stretch of smaller deletions that makes the store shrink,
-//! which is how Kubernetes empties a namespace; a queue that deletes as much as it adds is none.
+//! One revision that deletes many keys is an event. So is a burst of smaller deletions that makes the store shrink,
+//! which is how Kubernetes empties a namespace; a queue that deletes as much as it adds is not an event.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,9 +12,10 @@ use dolmen_mvcc::{Deletions, RangeError};
 use crate::state::server::Server;
 use crate::telemetry::recent::{self, SAMPLE_INTERVAL};
 
-/// Number of keys from which a revision is an event.
+/// Minimum number of keys that one revision must delete to be recorded as an event.
 const MIN_KEYS_PER_REVISION: u64 = 20;
-/// Number of keys that smaller deletions must delete, and the store lose, in each interval of a stretch.
+/// In each interval of a burst, small deletions must delete at least this many keys, and the store must shrink by as
+/// many.
 const MIN_KEYS_PER_INTERVAL: u64 = 50;
 /// Maximum number of revisions that become events in one interval.
 const MAX_REVISIONS: usize = 16;
@@ -30,14 +31,14 @@ pub async fn record(server: Arc<Server>) {
     loop {
         tokio::time::sleep(SAMPLE_INTERVAL).await;
         let (mut now, mut found, mut is_cut) = (state(), Found::default(), false);
-        // What a snapshot has replaced is not in the log.
+        // Skip the interval if a snapshot was installed: the deletions that it covers are not in the store's log.
         if now.0 > before.0 && now.2 == before.2 {
             let turn = |(scan, found): &mut (Deletions, Found)| -> Result<bool, RangeError> {
                 scan.turn(|revision, key| found.add(revision, key))
             };
             let scan = node.reader().deletions(before.0);
             now.0 = scan.revision();
-            // A damaged record is reported by those who need it.
+            // Errors are ignored here: a damaged record is reported by the reads that need it.
             let until = tokio::time::Instant::now() + SCAN_TIME;
             if let Ok(Ok((_, all))) =
                 server.pace.run(&server.helpers, (scan, Found::default()), turn, Some(until)).await
@@ -60,7 +61,7 @@ struct Deletion {
     /// The first revision.
     revision: i64,
     keys: u64,
-    /// Common to all keys.
+    /// The longest prefix that all deleted keys share.
     prefix: Vec<u8>,
 }
 
@@ -97,10 +98,10 @@ fn merge(sum: &mut Option<Deletion>, more: Deletion) {
 /// The deletions of one interval.
 #[derive(Default)]
 struct Found {
-    /// Of the revision that is being scanned.
+    /// The deletions of the revision that is being scanned.
     current: Option<Deletion>,
     large: Vec<Deletion>,
-    /// All others together.
+    /// The sum of all deletions that are not in `large`.
     small: Option<Deletion>,
 }
 
@@ -125,8 +126,8 @@ impl Found {
         }
     }
 
-    /// The new and the grown events. `lost`: by how many keys the store has shrunk. `burst`: the smaller deletions of
-    /// the intervals just before.
+    /// Returns the events that are new or have grown. `lost`: by how many keys the store has shrunk. `burst`: the
+    /// smaller deletions of the intervals just before.
     fn events(mut self, lost: u64, burst: &mut Option<Deletion>) -> Vec<Deletion> {
         self.end_revision();
         let lost = lost.saturating_sub(self.large.iter().map(|large| large.keys).sum());

@@ -41,7 +41,7 @@ pub async fn record(server: Arc<Server>) {
 struct Sampler {
     server: Arc<Server>,
     before: Totals,
-    /// The seconds and the calls of the last intervals.
+    /// The duration in seconds and the call counts of each recent interval.
     calls: VecDeque<(f64, Calls)>,
 }
 

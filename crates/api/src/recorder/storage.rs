@@ -28,7 +28,7 @@ pub async fn record(server: Arc<Server>) {
     }
 }
 
-/// Bases from before `started` are no news.
+/// Describes what has changed in a repository. Base backups made before `started` are not reported.
 fn backup_changes(before: &BackupRepository, now: &BackupRepository, started: i64) -> Vec<String> {
     let url = &now.url;
     let mut texts = Vec::new();
@@ -40,7 +40,7 @@ fn backup_changes(before: &BackupRepository, now: &BackupRepository, started: i6
     if now.failures > before.failures {
         texts.push(format!("a backup to {url} failed: {}", now.error));
     }
-    // These are retried often, so only the beginning of a failure counts.
+    // Archiving, drills and verification are retried often, so only the first of consecutive failures is reported.
     let lasting = |repository: &BackupRepository| {
         let archive = repository.archive.as_ref().map(|archive| archive.error.clone()).unwrap_or_default();
         [archive, repository.drill_error.clone(), repository.damage.clone()]
@@ -54,7 +54,7 @@ fn backup_changes(before: &BackupRepository, now: &BackupRepository, started: i6
     texts
 }
 
-/// `was_read`: a read has met damage between the two counts of damaged records.
+/// Describes a change in the number of damaged records. `was_read`: a read has found damage between the two counts.
 fn damage_change(before: usize, now: usize, was_read: bool) -> Option<String> {
     match (before, now) {
         _ if now > before => Some(format!("the store has damaged records: {now}")),

@@ -1,4 +1,4 @@
-//! Decides which calls the audit log has, and what it says of them: `docs/reference/audit-log.md`.
+//! Decides which calls the audit log records, and with which fields: `docs/reference/audit-log.md`.
 //!
 //! Only the fields that are named here are read from a request, so no value or password can reach the log. Requests are
 //! not decoded, because those of callers without permission have not been validated.
@@ -18,14 +18,14 @@ use crate::codec::answer::Answer;
 use crate::methods::Method;
 use crate::status::{Code, Status};
 
-/// Longer keys and names are truncated, in bytes.
+/// Maximum length of keys and names in bytes; longer ones are truncated.
 const MAX_TEXT: usize = 512;
-/// Further operations of a transaction are only counted, and further URLs are left out.
+/// Maximum number of operations or URLs in a record. Further operations are only counted, and further URLs are omitted.
 const MAX_LISTED: usize = 128;
 /// The decoder refuses transactions that are nested deeper.
 const MAX_DEPTH: usize = 50;
 
-/// What is known of a call.
+/// The data collected about a call for its audit record.
 #[derive(Default)]
 pub struct Facts {
     /// Empty unless the caller was authenticated.
@@ -33,7 +33,7 @@ pub struct Facts {
     pub request: Bytes,
     /// `None` if the call was cancelled.
     pub outcome: Option<Result<(), Status>>,
-    /// Of the response: [`Answer::revision`] and [`Answer::count`].
+    /// Copied from the response: [`Answer::revision`] and [`Answer::count`].
     pub revision: i64,
     pub count: i64,
 }
@@ -98,7 +98,7 @@ pub fn is_probe(method: Method, request: &[u8]) -> bool {
     }
 }
 
-/// The user that a login names.
+/// The user name in a login request.
 pub fn login_name(request: &[u8]) -> Option<String> {
     Encoded(request).text(1)
 }
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_health_check_is_no_denied_access() {
+    fn a_health_check_is_not_logged_as_denied_access() {
         let read = |key: &'static str, end: &'static str, error| {
             let request = RangeRequest { key: key.into(), range_end: end.into(), ..RangeRequest::default() };
             let request = request.encode_to_vec().into();

@@ -21,13 +21,13 @@ use crate::state::server::Local;
 use crate::status::{self, Status};
 use crate::telemetry::callers::{CallCounter, Callers, address_text};
 
-// See the names in `frame`.
+// Header names are parsed once, because every call looks them up.
 static CLIENT_API_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 static TOKEN: HeaderName = HeaderName::from_static("token");
 static HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 static GATEWAY_ACCEPT: HeaderName = HeaderName::from_static("grpcgateway-accept");
 
-/// What handlers get in addition to the message.
+/// The context of a call, which handlers get in addition to the request message.
 pub struct Call {
     pub local: Arc<Local>,
     pub method: Method,
@@ -45,7 +45,7 @@ pub struct Call {
 pub struct Caller {
     /// The unmodified value of `token`, or else of `authorization`.
     pub token: Option<HeaderValue>,
-    /// The caller prefers an error to a member without a leader.
+    /// The caller requires a leader: it wants an error if this member has none.
     pub wants_leader: bool,
     /// The call was forwarded by a JSON gateway.
     pub through_gateway: bool,
@@ -96,7 +96,7 @@ impl Call {
         headers: &HeaderMap,
     ) -> Result<Self, Status> {
         let refuse = |error: Status| {
-            // Doctor tests members with a revocation.
+            // `dolmen doctor` probes members with a lease revocation, so refusals of that method are not recorded.
             if method.is_for_applications() && method != Method::LeaseRevoke {
                 local.server.conditions.record(transport.failure(error.reason, format_args!("{method:?}: {error}")));
             }
@@ -133,7 +133,8 @@ impl Call {
         Ok(Self { local, method, deadline, encoding, caller, transport, observation })
     }
 
-    /// [`Local::propose`] within this call's deadline, in the share of its user or certificate, and of its connection.
+    /// [`Local::propose`] with this call's deadline. Admission control charges the write to the caller's user or
+    /// certificate, and to its connection.
     pub fn propose(
         &self,
         command: Command,
@@ -145,7 +146,7 @@ impl Call {
         self.local.propose(command, request, who, connection.sender(name), &connection.author, self.deadline)
     }
 
-    /// Adds to what is known of the call, if it is audited or sampled.
+    /// Updates the data collected about the call, if it is audited or sampled.
     pub fn observe(&self, add: impl FnOnce(&mut Facts)) {
         if let Some(observation) = &self.observation {
             observation.update(add);
@@ -167,7 +168,7 @@ impl Caller {
     /// The token without its scheme, if there is one.
     ///
     /// # Errors
-    /// It is no text.
+    /// The token is not valid text.
     pub fn bare_token(&self) -> Result<Option<&str>, Status> {
         let Some(token) = &self.token else { return Ok(None) };
         let token = token.to_str().map_err(|_| status::INVALID_AUTH_TOKEN)?;
@@ -180,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_comes_under_two_names() {
+    fn a_token_is_read_from_either_header() {
         let token = |headers: &[(&'static str, &'static str)]| {
             let headers = headers
                 .iter()

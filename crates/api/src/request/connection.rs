@@ -20,7 +20,7 @@ pub struct Connection {
     id: u64,
     /// `InternalRaftRequest.author`.
     pub author: Bytes,
-    /// The name under which it last wrote, and its hash. A proxy's connection has many users.
+    /// The user name of the connection's last write, and its hash. It can change: a proxy's connection has many users.
     last_user: Mutex<(String, u64)>,
 }
 
@@ -30,7 +30,7 @@ impl Connection {
         Self { id: NEXT_ID.fetch_add(1, Relaxed), author, ..Self::default() }
     }
 
-    /// The sender of a write under the name of a user or certificate.
+    /// Identifies the sender of a write for admission control. `name`: that of the user or certificate.
     pub fn sender(&self, name: Option<&str>) -> Sender {
         let user = name.map_or(0, |name| {
             let mut last = self.last_user.lock();

@@ -1,4 +1,4 @@
-//! Follows a call for the audit log, or as a sample of its client's requests.
+//! Collects data about a call for the audit log, or as a sample of its client's requests.
 
 use std::sync::Arc;
 

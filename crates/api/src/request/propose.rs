@@ -47,7 +47,7 @@ pub trait Logged: Message + Default {
         0
     }
 
-    /// Bytes by which the store may grow, about; 0 for what needs no room.
+    /// The approximate number of bytes by which the store may grow; 0 for requests that need no space.
     fn cost(&self) -> u64 {
         0
     }
@@ -190,7 +190,7 @@ pub async fn admit<R: Logged>(call: &Call, request: &R) -> Result<(), Status> {
 /// Replicates a request that has been checked.
 ///
 /// # Errors
-/// A full disk; the outcome of the log.
+/// A full disk; a failure to commit or apply the entry.
 pub async fn replicate<R: Logged>(call: &Call, request: R) -> Result<Answer, Status> {
     if relay::applies(call) {
         return Box::pin(relay::send(call, request.encode_to_vec().into())).await;

@@ -12,7 +12,8 @@ use crate::status::{self, Code, Status};
 use crate::telemetry::callers::prefix_of;
 use crate::telemetry::stats::CallGuard;
 
-/// A client that gives up earlier says nothing about the member. Just below a second, which is a common time limit.
+/// A cancelled call only counts as a timeout after this long; an earlier cancellation does not show that the member is
+/// slow. The value is just below one second, which is a common client timeout.
 const MIN_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// A unary call in progress. Most clients cancel a call at their deadline, which drops it without a result.
@@ -47,7 +48,7 @@ pub fn record(call: &Call, request: &[u8], error: &Status, waited: Duration) {
         _ => format!("{method:?}: {error}"),
     };
     let mut condition = describe(call, audit::first_key(method, request), reason, &evidence);
-    // An unknown name may be a password in the wrong field.
+    // Only record names of existing users: an unknown name may be a password typed into the wrong field.
     if method == Method::Authenticate
         && let Some(name) = audit::login_name(request).filter(|name| call.local.node().auth().roles_of(name).is_ok())
     {
@@ -66,13 +67,14 @@ fn describe(call: &Call, key: &[u8], reason: Reason, evidence: &str) -> Conditio
     Condition { user: call.token_user().unwrap_or(failure.user), prefix: audit::text(prefix_of(key)), ..failure }
 }
 
-/// `None` if the error is a normal end of such a call.
+/// The reason under which the error is counted; `None` if the error is a normal end of such a call.
 fn reason(method: Method, error: &Status, waited: Duration) -> Option<Reason> {
     let waits_by_design = method.info().is_stream() || matches!(method, Method::Lock | Method::Campaign);
     match (error.code, error.reason) {
-        // Applications make these too, and older releases of etcd let them.
+        // Applications call these methods too, and older etcd releases allowed that, so a denial is worth reporting.
         (_, Reason::Permission) if matches!(method, Method::MemberList | Method::Compact) => Some(Reason::Permission),
-        // Administrators see their errors, and tools try calls to find out whether they may.
+        // Most errors of administrative calls are not counted: administrators see them anyway, and tools try calls to
+        // test their permissions.
         (_, reason) if !method.is_for_applications() => {
             (reason.kind_of_request() != Kind::RequestFailed && reason != Reason::Permission).then_some(reason)
         }

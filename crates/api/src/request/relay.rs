@@ -1,4 +1,5 @@
-//! Writes and logins at a shadow. It proposes nothing, so it sends them to etcd as a client, and etcd's own checks apply.
+//! Relays writes and logins that a shadow receives. A shadow proposes nothing, so it sends them to etcd as a client,
+//! and etcd's own checks apply.
 
 use bytes::Bytes;
 
@@ -21,7 +22,7 @@ pub fn applies(call: &Call) -> bool {
 pub async fn send(call: &Call, request: Bytes) -> Result<Answer, Status> {
     if call.method != Method::Authenticate {
         // etcd sees the shadow's credentials, so the caller must currently have every permission. A client shadow polls
-        // the users, so waiting for its copy of the previous write would not make them any newer.
+        // the users, so waiting for its copy of the previous write would not update its users.
         if !call.local.server.host.as_ref().is_some_and(|host| host.follows_closely()) {
             call.local.read_index(call.deadline).await?;
         }
@@ -30,7 +31,8 @@ pub async fn send(call: &Call, request: Bytes) -> Result<Answer, Status> {
     pass_on(call, request).await
 }
 
-/// At a client shadow that follows etcd, returns etcd's response to a request that the caller may make.
+/// If this member is a client shadow that is following etcd, forwards a request and returns etcd's response. The caller
+/// must be permitted to make the request.
 ///
 /// # Errors
 /// etcd's errors.

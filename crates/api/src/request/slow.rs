@@ -99,7 +99,7 @@ struct LogFields {
 }
 
 impl LogFields {
-    /// For all other methods, since some of their requests contain secrets.
+    /// Used for all other methods, whose requests are not logged because some contain secrets.
     const NOTHING: Self =
         Self { requests: -1, request_size: -1, responses: -1, response_size: -1, content: String::new() };
 
@@ -141,7 +141,7 @@ mod tests {
 
     /// The expected figures are what Go's etcd logs for the same requests.
     #[test]
-    fn calls_are_told_of_as_in_etcds_log() {
+    fn log_fields_match_those_of_etcd() {
         let fields = |requests, request_size, responses, response_size, content: &str| LogFields {
             requests,
             request_size,

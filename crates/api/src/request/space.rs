@@ -44,7 +44,7 @@ pub enum Shortage {
 }
 
 impl Shortage {
-    /// What this member currently lacks. `quota`: a result of [`quota`].
+    /// The space shortage that this member currently has, if any. `quota`: a result of [`quota`].
     pub fn of(node: &Handle, quota: i64) -> Option<Self> {
         if matches!(node.disk_room(), DiskRoom::Needed | DiskRoom::Out) {
             return Some(Self::Disk);
@@ -70,8 +70,8 @@ impl std::fmt::Display for Shortage {
     }
 }
 
-/// Whether this member votes. Only then may it raise NOSPACE: the cluster needs neither a learner, nor a member that has
-/// not yet applied its own addition.
+/// Whether this member votes. Only then may it raise NOSPACE: the cluster does not depend on a learner, or on a member
+/// that has not yet applied its own addition.
 pub fn is_voter(node: &Handle) -> bool {
     node.members().members.get(&node.status().member_id).is_some_and(|own| !own.is_learner)
 }
@@ -111,7 +111,7 @@ pub async fn admit<'r>(call: &Call, cost: u64, puts: impl FnOnce() -> Vec<&'r Pu
         }
         if prefix_refusal(call, &write).await?.is_some() {
             write.check_permission(call).await?;
-            // The caller may just have made room, created the key or raised the limit through another member.
+            // The caller may just have freed space, created the key or raised the limit through another member.
             call.local.read_index(call.deadline).await?;
             write.classify(&call.local).await?;
             prefix_refusal(call, &write).await?.map_or(Ok(()), Err)?;
@@ -128,7 +128,7 @@ struct Write<'r> {
 }
 
 impl<'r> Write<'r> {
-    /// Takes all keys as new, which needs no read.
+    /// Initially treats all keys as new, which needs no read of the store.
     fn new(mut puts: Vec<&'r PutRequest>) -> Self {
         // Both branches of a transaction may put a key.
         puts.sort_unstable_by_key(|put| (&put.key, Reverse(put.value.len())));

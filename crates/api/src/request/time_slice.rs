@@ -74,7 +74,8 @@ impl Turns for ReadOnly {
 
 /// Runs a read to its end. `then` processes the result on the thread that has read it.
 ///
-/// The first turns are taken at once, so that the read is no part of the future, for which every call would need room.
+/// The first turns run before the future is created. That keeps the read's state out of the future, which would
+/// otherwise be larger for every call.
 ///
 /// # Errors
 /// A damaged store, too many long reads or disk reads, or no memory left for results in flight.
@@ -110,7 +111,7 @@ struct Work<R, F> {
 /// The reason why a helper has stopped running a read.
 enum End<W, T> {
     Done(T),
-    /// It needs the disk and must continue on the threads for that.
+    /// The read needs the disk, and must continue on the disk threads.
     Cold(W),
     Failed(RangeError),
     Refused(Status),

@@ -128,7 +128,7 @@ pub fn txn_counts(message: &[u8], max_ops: usize) -> Result<(), Status> {
 /// operations, or a key written twice.
 pub fn txn(request: &TxnRequest, max_ops: usize) -> Result<(), Status> {
     txn_ops(request, max_ops, 1)?;
-    // After the counts, which limit the work below.
+    // This runs after the operations have been counted, because that limit bounds its cost.
     intervals(&request.success)?;
     intervals(&request.failure)?;
     Ok(())
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn puts_do_not_carry_what_they_tell_to_ignore() {
+    fn a_put_may_not_set_a_value_or_lease_that_it_ignores() {
         let request = |key: &'static str| PutRequest {
             key: key.into(),
             value: "v".into(),
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn nesting_ends_before_the_decoder_does() {
+    fn the_nesting_limit_is_below_that_of_the_decoder() {
         let mut op = put_op("a");
         for _ in 0..MAX_TXN_DEPTH - 1 {
             op = txn_op(vec![op], vec![]);
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn deletes_cover_what_one_of_them_covers() {
+    fn merged_deletes_cover_the_union_of_their_ranges() {
         let keys: Vec<Bytes> = (b'a'..=b'p').map(|letter| vec![letter].into()).collect();
         let mut rng = dolmen_env::Rng::new(3);
         for _ in 0..2000 {
@@ -447,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_costs_its_dearer_branch() {
+    fn a_transaction_costs_as_much_as_its_larger_branch() {
         let request = TxnRequest {
             compare: vec![],
             success: vec![put_op("abc"), delete_op("a", "")],
@@ -457,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_are_counted_before_they_are_taken_apart() {
+    fn operations_are_counted_before_decoding() {
         let nested = |count: usize, inner: TxnRequest| {
             let operation = RequestOp { request: Some(Op::RequestTxn(inner)) };
             TxnRequest { success: vec![operation; count], ..Default::default() }

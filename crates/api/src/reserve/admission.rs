@@ -18,7 +18,8 @@ pub enum Refusal {
 /// # Errors
 /// The write must not be proposed.
 pub fn admit(quota: Quota, after: u64, kind: Kind, restriction: Option<&Restriction>) -> Result<(), Refusal> {
-    // A leak of Leases must not stop the renewal of the others.
+    // A restriction caused by leaked Kubernetes Leases must not block the renewal of other Leases under the same
+    // prefix.
     let restriction = restriction.filter(|it| kind != Kind::Heartbeat || matches!(it.scope, Scope::Key(_)));
     let left = |kind| quota.limit(kind).saturating_sub(after);
     let Some(Restriction { scope, rewritten, .. }) = restriction else {
@@ -28,7 +29,8 @@ pub fn admit(quota: Quota, after: u64, kind: Kind, restriction: Option<&Restrict
             _ => Ok(()),
         };
     };
-    // Each compaction renews this allowance, so restricted keys remain deletable whatever the others have written.
+    // Each compaction renews this allowance, so restricted keys remain deletable however much was written to other
+    // keys.
     let allowance = match kind {
         Kind::Growth => 0,
         Kind::Update | Kind::Heartbeat => left(Kind::Update) / 4,
@@ -37,7 +39,8 @@ pub fn admit(quota: Quota, after: u64, kind: Kind, restriction: Option<&Restrict
     if *rewritten < allowance { Ok(()) } else { Err(Refusal::Restricted(scope.clone())) }
 }
 
-/// How far a kind of write may fill a prefix. Its quota may have been set far below its size, so recovery has no limit.
+/// The size up to which a kind of write may fill a prefix. Deletions and heartbeats have no limit, because the quota
+/// may have been set far below the current size of the prefix.
 pub fn prefix_limit(quota: Quota, kind: Kind) -> u64 {
     match kind {
         Kind::Growth => quota.0,

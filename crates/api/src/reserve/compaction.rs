@@ -7,7 +7,7 @@ use super::{Quota, Record};
 
 /// Watches and paged lists that are no older than this survive an early compaction.
 const RETENTION: Duration = Duration::from_secs(60);
-/// Number of revisions among which a compaction chooses.
+/// Number of candidate revisions that are considered for a compaction.
 const STEPS: u64 = 1024;
 
 /// The revisions that this member had in the last minute, at most one a second.
@@ -64,8 +64,9 @@ impl Reclaimable {
         live_bytes.min(self.total)
     }
 
-    /// The revision to compact at, and the bytes that this frees: the first that leaves 90 % of the quota, or else the
-    /// last that frees anything. `None` if the gain is not worth cancelling watches; while NOSPACE `is_raised`, any is.
+    /// The revision to compact at, and the bytes that this frees: the first revision that shrinks the store to 90 % of
+    /// the quota, or else the last that frees anything. `None` if the gain is not worth cancelling watches; while
+    /// NOSPACE `is_raised`, any gain is.
     pub fn choose(&self, quota: Quota, live_bytes: u64, is_raised: bool) -> Option<(i64, u64)> {
         let size = self.size(live_bytes);
         if size < quota.nearly_full() {

@@ -1,7 +1,7 @@
 //! The decisions about a full quota, without clock, locks or I/O. ADR 0017 gives the reasons.
 //!
-//! The *reserve* is a tenth of the quota on top of it. Keys that have more of the newest data than is left of the reserve
-//! are *restricted*: they may not grow, while all others may.
+//! The *reserve* is extra space above the quota, a tenth of its size. A set of keys is *restricted* if its share of the
+//! newest data is larger than the remaining reserve. Restricted keys may not grow; all others may.
 //!
 //! | module | decides |
 //! |---|---|
@@ -40,7 +40,7 @@ impl Quota {
         self.limit(Kind::Growth).saturating_sub(live_bytes)
     }
 
-    /// An amount that is too small to restrict keys or to scan the store for.
+    /// A size in bytes that is too small to justify restricting keys or scanning the store.
     pub(crate) fn negligible(self) -> u64 {
         self.0 / 400
     }

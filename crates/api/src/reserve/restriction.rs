@@ -1,8 +1,9 @@
 //! Which keys are restricted, as a function of the store's records.
 //!
-//! A *tenant* is the prefix of a Kubernetes cluster, or else a top-level folder. A *group* is a resource or folder in it.
-//! Both are measured by their bytes among the newest records, of which as many count as fit into the reserve for new data.
-//! Whatever enters the reserve pushes as much out of these, so keys that were written below the quota never reach a limit.
+//! A *tenant* is the prefix of a Kubernetes cluster, or else a top-level folder. A *group* is a resource or folder in
+//! it. Both are measured by their bytes in a sliding window of the newest records, which is as large as the part of the
+//! reserve for new data. Each byte written into the reserve pushes an older byte out of the window, so keys that were
+//! written below the quota never reach a limit.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -13,11 +14,11 @@ use dolmen_kubernetes::ObjectKey;
 
 use super::Quota;
 
-/// A tenant may have as much as this many groups.
+/// The limit of a tenant is this many times the limit of a group.
 const GROUPS_IN_TENANT: u64 = 4;
-/// Further Kubernetes clusters count as plain folders.
+/// Maximum number of Kubernetes clusters that are recognised. Further ones count as plain folders.
 const MAX_CLUSTERS: usize = 4096;
-/// A restriction is not narrowed to a longer name.
+/// Maximum length of the prefix or key to which a restriction is narrowed.
 const MAX_NAME_BYTES: usize = 512;
 
 /// A version of a key that counts towards the quota.
@@ -70,7 +71,7 @@ pub struct Restriction {
     pub scope: Scope,
     /// Their size among the newest records.
     pub bytes: u64,
-    /// The part of that which has replaced other versions since the last compaction.
+    /// The part of `bytes` that has replaced other versions since the last compaction.
     pub rewritten: u64,
 }
 
@@ -94,7 +95,7 @@ pub struct Newest {
 }
 
 impl Newest {
-    /// For a store that is `compacted` at that revision.
+    /// Creates an empty collection. `compacted`: the store's compact revision.
     pub fn new(quota: Quota, compacted: i64) -> Self {
         Self { quota, compacted, entries: BinaryHeap::new(), bytes: 0, clusters: BTreeSet::new() }
     }
@@ -117,7 +118,7 @@ impl Newest {
         }
     }
 
-    /// The groups and tenants that are over their limits. Of those that contain a key, the first applies.
+    /// The groups and tenants that are over their limits. If several contain a key, the first one applies.
     pub fn restrictions(self, live_bytes: u64) -> Vec<Restriction> {
         let limit = self.quota.left(live_bytes).max(self.quota.negligible());
         let mut rows: Vec<_> = self.entries.iter().map(|Reverse(entry)| self.row(entry)).collect();
@@ -151,7 +152,7 @@ impl Newest {
 
 struct Row<'e> {
     tenant: &'e [u8],
-    /// The same as `tenant` for the keys directly in that.
+    /// Equal to `tenant` for keys directly in the tenant's folder.
     group: &'e [u8],
     entry: &'e Entry,
 }
@@ -170,7 +171,8 @@ fn restrict(scope: fn(Bytes) -> Scope, name: &[u8], rows: &[Row<'_>]) -> Restric
     Restriction { scope: scope(Bytes::copy_from_slice(name)), bytes: size(rows), rewritten }
 }
 
-/// Restricts the innermost folder that has three quarters of a group, or the key whose versions have.
+/// Restricts the innermost folder that holds over three quarters of a group's bytes, or a single key if its versions
+/// do.
 fn narrow<'e>(mut rows: &[Row<'e>]) -> Restriction {
     let (mut name, most) = (rows[0].group, size(rows) / 4 * 3);
     loop {
@@ -222,7 +224,8 @@ mod tests {
             self.restrictions().iter().map(|it| it.scope.name().escape_ascii().to_string()).collect()
         }
 
-        /// Writes the keys in turn, with the revision for a `*`, until all are restricted. Returns how many it wrote.
+        /// Writes the keys in turn, replacing `*` with the revision, until all are restricted. Returns how many it
+        /// wrote.
         fn write(&mut self, patterns: &[&str], rounds: usize) -> usize {
             let (before, mut refused) = (self.records.len(), 0);
             for pattern in patterns.repeat(rounds) {

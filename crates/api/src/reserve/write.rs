@@ -1,10 +1,10 @@
-//! Tells the writes that Kubernetes needs to stay up and to recover from those that add data.
+//! Classifies writes: those that Kubernetes needs to stay up and to recover, and those that add data.
 
 use dolmen_kubernetes::{COMPACTION_KEY, is_encrypted, is_lease, is_of_api_server, is_plain_object, is_terminating};
 
 /// By how many bytes an update may grow an object: enough for a condition or a finalizer, with its `managedFields`.
 const MAX_UPDATE_GROWTH: usize = 1024;
-/// A Lease has some 500 bytes.
+/// Size limit of a heartbeat. A Kubernetes Lease has about 500 bytes.
 const MAX_HEARTBEAT_BYTES: usize = 4096;
 
 /// What a write is for, from the least important to the most.
@@ -12,10 +12,10 @@ const MAX_HEARTBEAT_BYTES: usize = 4096;
 pub enum Kind {
     /// It creates a key, makes a value larger, or has several puts.
     Growth,
-    /// It does not lengthen a value, or an object only a little, as scaling a Deployment does.
+    /// It does not enlarge the value, or enlarges a Kubernetes object only slightly, as scaling a Deployment does.
     Update,
-    /// An update of an object with a `deletionTimestamp`: it sets that, or removes a finalizer. Any encrypted object
-    /// may have one.
+    /// An update of an object with a `deletionTimestamp`: it sets that field, or removes a finalizer. Encrypted objects
+    /// cannot be inspected, so any of them may have the field.
     Deletion,
     /// It grants a lease, renews a Lease, or announces a compaction.
     Heartbeat,
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_is_known_by_its_key_and_by_what_it_changes() {
+    fn a_write_is_classified_by_its_key_and_its_change() {
         let (lease, map) = ("/registry/leases/kube-node-lease/n", "/registry/configmaps/leases/a");
         let object = b"k8s\0".repeat(257);
         let table: &[(&str, &[u8], Option<usize>, Kind)] = &[

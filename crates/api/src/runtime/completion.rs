@@ -9,11 +9,12 @@
 //! A slot's number contains a generation: a caller that gives up (deadline, cancelled call) frees its slot at once, and
 //! a late reply is dropped.
 //!
-//! Proposals go to the node in the same way: the pump hands in all that the runtime's connections have read since its last
-//! run ([`Mailbox::post`]).
+//! Proposals go to the node in the same way: the pump submits all proposals that the runtime's connections have read
+//! since its last run ([`Mailbox::post`]).
 //!
 //! Linearizable reads share rounds: all callers that ask between two runs of the pump wait for the same `ReadIndex`. It
-//! is sent after all of them have arrived, so it confirms leadership for each. A member that leads alone needs no round.
+//! is sent after all of them have arrived, so it confirms leadership for each. A leader that is the only voter needs no
+//! round.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -134,12 +135,13 @@ impl Mailbox {
         Answer { mailbox: self.clone(), slot, proposal: None }
     }
 
-    /// Like [`Mailbox::call`], but the request leaves together with others, when the runtime's ready tasks have run.
+    /// Like [`Mailbox::call`], but the request is submitted in a batch with others, after the runtime's ready tasks
+    /// have run.
     pub fn post(self: &Arc<Self>, request: Request) -> Answer {
         self.for_pump(|slots, slot| slots.posted.push((request, ReplyAddress { runtime: self.runtime, slot })))
     }
 
-    /// Takes a slot, has `register` note what it waits for, and makes the pump run.
+    /// Takes a slot, calls `register` to record what the slot waits for, and wakes the pump.
     fn for_pump(self: &Arc<Self>, register: impl FnOnce(&mut Slots, u64)) -> Answer {
         let mut slots = self.slots.lock();
         let is_first = slots.posted.is_empty() && slots.next_round.is_empty();
@@ -172,7 +174,7 @@ impl Mailbox {
         Notifier { mailbox: self.clone(), slot }
     }
 
-    /// A future that distributes replies and hands in requests until the runtime ends.
+    /// A future that distributes replies and submits requests until the runtime ends.
     pub fn pump(self: &Arc<Self>, node: Handle) -> Pump {
         Pump { mailbox: self.clone(), node, wake: Vec::new(), posted: Vec::new() }
     }
@@ -294,7 +296,7 @@ pub struct Notifier {
 }
 
 impl Notifier {
-    /// The address to give to whoever notifies.
+    /// The address to which notifications for this slot must be sent.
     pub fn completion(&self) -> ReplyAddress {
         ReplyAddress { runtime: self.mailbox.runtime, slot: self.slot }
     }
@@ -369,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_answer_finds_nobody_even_when_the_place_is_taken_again() {
+    fn a_late_reply_is_dropped_even_if_its_slot_is_reused() {
         let mailbox = Mailbox::new(0);
         let gone = waiting(&mailbox);
         let old = gone.slot;
@@ -387,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn one_read_round_answers_all_who_share_it_and_skips_who_left() {
+    fn one_read_round_answers_all_its_callers_and_skips_cancelled_ones() {
         let mailbox = Mailbox::new(0);
         let mut first = waiting(&mailbox);
         let left = waiting(&mailbox);

@@ -1,11 +1,11 @@
 //! Threads for slow work that would delay other requests on the runtimes: long reads, and computations over the whole
 //! store.
 //!
-//! A job in turns ([`Helpers::in_turns`]) yields its thread after a few milliseconds and queues for its next slice, so
-//! that many of them share the threads evenly. A job that cannot be interrupted ([`Helpers::whole`]) keeps its thread;
-//! such jobs never take the last one. Hashes take time proportional to the store's size and run one after another on a
-//! separate thread ([`Helpers::hash`]). No job waits for a client or the log, so threads always become free again. A
-//! job whose caller is gone is dropped at its next turn.
+//! A time-sliced job ([`Helpers::in_turns`]) yields its thread after a few milliseconds and queues for its next slice,
+//! so that many of them share the threads evenly. A job that cannot be interrupted ([`Helpers::whole`]) keeps its
+//! thread; such jobs never take the last one. Hashes take time proportional to the store's size and run one after
+//! another on a separate thread ([`Helpers::hash`]). No job waits for a client or the log, so threads always become
+//! free again. A job whose caller is gone is dropped at its next turn.
 //!
 //! Disk reads can be slow or hang, so they have separate threads as well ([`Helpers::on_disk`]) and only delay each
 //! other.
@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 
 use crate::status::{self, Status};
 
-/// How long a job in turns runs before the next one.
+/// How long a time-sliced job runs before it yields to the next one.
 const SLICE: Duration = Duration::from_millis(5);
 /// Maximum number of waiting jobs. Further ones are refused, because they would wait longer than their callers.
 const MAX_WAITING: usize = 4096;
@@ -64,10 +64,11 @@ impl Helpers {
     /// Starts `threads` threads, at least two; one for hashes, and some for disks.
     ///
     /// # Errors
-    /// The operating system provides no thread.
+    /// A thread cannot be created.
     pub fn start(threads: usize, memory: Memory) -> io::Result<Self> {
         let threads = threads.max(2);
-        // Each pool reserves one thread for jobs in turns. Hashes have none, so 2 stands for a single thread.
+        // Each pool reserves one thread for time-sliced jobs. The hash pool has no such jobs, so its count of 2 means
+        // one real thread.
         let [queue, hashes, disk] = [threads, 2, DISK_THREADS]
             .map(|threads| Arc::new(Queue { waiting: Mutex::default(), arrived: Condvar::new(), threads }));
         let helpers = Self { queue, hashes, disk };
@@ -104,7 +105,7 @@ impl Helpers {
     /// are eventually refused.
     ///
     /// # Errors
-    /// Too many of them wait, or the server stops.
+    /// Too many disk jobs are waiting, or the server is stopping.
     pub async fn on_disk<T: Send + 'static>(
         &self,
         turn: impl FnMut() -> ControlFlow<T> + Send + 'static,

@@ -1,7 +1,7 @@
 //! Limits the scans of consoles and of the recorder to a fifth of one core, all of them together.
 //!
-//! They take turns, a slice of half a millisecond each, and each slice is followed by a pause four times as long. A busy
-//! machine or a slow disk makes slices longer, and so the pauses.
+//! They take turns, a slice of half a millisecond each, and each slice is followed by a pause four times as long. A
+//! busy machine or a slow disk makes slices longer, and therefore the pauses too.
 
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::runtime::helpers::Helpers;
 use crate::status::{self, Status};
 
 const SLICE: Duration = Duration::from_micros(500);
-/// The pause after a slice, in multiples of its duration, and at most.
+/// The pause after a slice, as a multiple of the slice's duration, and its upper limit.
 const PAUSE: u32 = 4;
 const MAX_PAUSE: Duration = Duration::from_millis(100);
 /// Maximum number of scans for clients. Each keeps superseded revisions from being removed while it waits.
@@ -58,7 +58,7 @@ impl Pace {
             if *next > Instant::now() {
                 tokio::time::sleep_until(*next).await;
             }
-            // A caller that leaves during its slice does not shorten the pause.
+            // Set in advance, so that a caller that cancels during its slice does not shorten the pause.
             *next = Instant::now() + SLICE * (1 + PAUSE);
             let mut held = Some(work);
             let slice = move || {

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_maker_gives_up_a_taker_that_takes_nothing_or_has_gone() {
+    fn the_sender_fails_if_the_receiver_stalls_or_is_dropped() {
         let (sender, receiver) = with_limit(2, Duration::from_millis(10));
         assert_eq!((sender.put(1), sender.put(2)), (Ok(()), Ok(())));
         assert_eq!(sender.put(3), Err(Closed::Stalled));

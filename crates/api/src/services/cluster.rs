@@ -59,7 +59,7 @@ fn member(member: &Configured) -> Member {
 /// Adds a voting member or a learner. Like etcd, it checks the URLs before the caller.
 ///
 /// # Errors
-/// Invalid URLs or URLs in use; a caller other than root; a quorum in danger; too many learners.
+/// Invalid URLs or URLs in use; a caller other than root; a change that would endanger the quorum; too many learners.
 pub async fn member_add(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let local = &*call.local;
     let request: MemberAddRequest = decode(message)?;
@@ -102,7 +102,7 @@ fn new_id(local: &Local, peer_urls: &[String]) -> MemberId {
 /// Removes a member.
 ///
 /// # Errors
-/// An unknown member; a quorum in danger.
+/// An unknown member; a change that would endanger the quorum.
 pub async fn member_remove(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let local = &*call.local;
     let request: MemberRemoveRequest = decode(message)?;
@@ -130,7 +130,7 @@ pub async fn member_update(call: &Call, message: Bytes) -> Result<Answer, Status
     let request: MemberUpdateRequest = decode(message)?;
     let peer_urls = peer_urls(&request.peer_ur_ls)?;
     let id = parse_member_id(request.id)?;
-    // Some releases of etcd take the role from here as well.
+    // Some etcd releases also read the learner flag from an update, so it must be included.
     let is_learner = local.node().members().members.get(&id).is_some_and(|member| member.is_learner);
     let context = ConfChangeContext::new(Configured { is_learner, ..Configured::new(id, peer_urls) });
     let kind = ConfChangeType::ConfChangeUpdateNode;
@@ -142,7 +142,8 @@ pub async fn member_update(call: &Call, message: Bytes) -> Result<Answer, Status
 /// Turns a learner into a voting member. The leader decides, whichever member gets the request.
 ///
 /// # Errors
-/// An unknown member, a voter, or a learner that is behind; a quorum in danger; no leader reached in time.
+/// An unknown member, a voter, or a learner that is behind; a change that would endanger the quorum; no leader reached
+/// in time.
 pub async fn member_promote(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let local = &*call.local;
     if local.node().is_shadow() {
@@ -191,7 +192,8 @@ pub async fn may_promote(local: &Local, id: MemberId, deadline: Deadline) -> Res
     local.read_index(deadline).await?;
     local.done(Request::LearnerReady { id }, deadline, status::TIMEOUT).await?;
     if local.config().strict_reconfig_check {
-        // In a quiet cluster, the log of a learner that has died stays complete for long.
+        // In a cluster without writes, a dead learner still looks up to date for a long time, so check its connection
+        // too.
         let is_learner = local.node().members().members.get(&id).is_some_and(|member| member.is_learner);
         if is_learner && local.node().connected_for(id).is_none() {
             tracing::warn!(
@@ -311,7 +313,8 @@ fn voter_ids(local: &Local) -> Vec<MemberId> {
     local.node().members().voters().map(|voter| voter.id).collect()
 }
 
-/// Refuses a change after which a quorum of `voters` needs a log that hangs. etcd's checks only see connections.
+/// Refuses a change after which a quorum of `voters` would depend on a member whose disk hangs. etcd's checks only see
+/// connections.
 fn check_disks(local: &Local, what: &str, voters: impl Iterator<Item = MemberId>) -> Result<(), Status> {
     let voters: Vec<_> = voters.map(|id| (id, local.node().voter(id))).collect();
     if let Some((stalled, _)) = voters.iter().find(|(_, voter)| voter.is_stalled)
@@ -357,7 +360,8 @@ impl Voters {
         voters
     }
 
-    /// The new member does not count as healthy. A single member may always be extended.
+    /// Checks that adding a member keeps the quorum. The new member does not count as healthy. A single-member cluster
+    /// may always grow.
     fn may_add(&self, learner: bool) -> Result<(), Status> {
         let quorum = majority(self.all + 1);
         let alone = self.all == 1;
@@ -376,14 +380,14 @@ impl Voters {
         if self.others == 0 || (strict && self.others_started < majority(self.others)) {
             return Err(status::MEMBER_NOT_ENOUGH_STARTED);
         }
-        // The quorum of the remaining members, and one more.
+        // The healthy members must form a quorum of the remaining ones, without the member to be removed.
         if strict && connected && self.healthy < 1 + majority(self.all - 1) {
             return Err(status::UNHEALTHY);
         }
         Ok(())
     }
 
-    /// The learner counts as started.
+    /// Checks that a promotion keeps the quorum. The learner counts as started.
     fn may_promote(&self) -> Result<(), Status> {
         match self.others_started + 1 < majority(self.all + 1) {
             true => Err(status::MEMBER_NOT_ENOUGH_STARTED),
@@ -411,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_added_must_not_cost_the_quorum() {
+    fn adding_a_member_must_keep_the_quorum() {
         let add = |all, started, healthy, learner| voters(all, started, healthy, None).may_add(learner);
         assert_eq!(add(1, 1, 1, false), Ok(()));
         assert_eq!(add(2, 1, 2, false), Err(status::MEMBER_NOT_ENOUGH_STARTED));
@@ -424,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_removed_must_not_cost_the_quorum() {
+    fn removing_a_member_must_keep_the_quorum() {
         let remove = |all, started, healthy, id, connected, strict| {
             voters(all, started, healthy, Some(id)).may_remove(connected, strict)
         };
@@ -441,14 +445,14 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_that_is_promoted_has_started() {
+    fn a_promoted_learner_counts_as_started() {
         assert_eq!(voters(1, 1, 1, None).may_promote(), Ok(()));
         assert_eq!(voters(3, 1, 3, None).may_promote(), Err(status::MEMBER_NOT_ENOUGH_STARTED));
         assert_eq!(voters(3, 2, 3, None).may_promote(), Ok(()));
     }
 
     #[test]
-    fn urls_are_checked_before_anybody_is_asked() {
+    fn peer_urls_are_validated_locally() {
         let check = |texts: &[&str]| peer_urls(&texts.iter().map(|&text| text.into()).collect::<Vec<_>>());
         assert_eq!(check(&["http://b:1", " http://a:1 "]).unwrap(), ["http://a:1", "http://b:1"]);
         for bad in [&[][..], &[""], &["a:1"], &["http://a"], &["http://a:1/x"], &["http://a:1", "ftp://b:1"]] {

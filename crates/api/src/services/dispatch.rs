@@ -158,7 +158,7 @@ async fn until_unavailable(call: &Call) -> Status {
             // The server is stopping, which is handled separately.
             return std::future::pending().await;
         }
-        // The same signal is used for both.
+        // The signal fires both when the leader is lost and when this member is fenced.
         let fenced = call.local.node().agreement().is_fenced();
         if fenced && !call.method.is_for_inspection() {
             return status::CORRUPT;
@@ -191,7 +191,7 @@ mod tests {
         }
     }
 
-    /// Every call allocates it, whatever its method.
+    /// Every call allocates this future, regardless of its method.
     #[test]
     fn the_future_of_a_call_is_small() {
         fn size<A, B, C, D, F>(_: impl Fn(A, B, C, D) -> F) -> usize {

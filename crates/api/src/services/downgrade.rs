@@ -15,7 +15,8 @@ use crate::status::{self, Code, Status};
 /// Validates, enables or cancels a downgrade of the cluster.
 ///
 /// # Errors
-/// An invalid version, or not the one before the cluster's; another downgrade in progress; the outcome of the log.
+/// An invalid version, or not the one before the cluster's; another downgrade in progress; a failure to commit or apply
+/// the entry.
 pub async fn downgrade(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let request: DowngradeRequest = decode(message)?;
     match DowngradeAction::try_from(request.action) {
@@ -27,7 +28,7 @@ pub async fn downgrade(call: &Call, message: Bytes) -> Result<Answer, Status> {
             set(call, DowngradeInfoSetRequest { enabled: true, ver: format!("{major}.{minor}.0") }).await?;
         }
         Ok(DowngradeAction::Cancel) => {
-            // etcd reports success even if there was none to cancel.
+            // etcd reports success even if there was no downgrade to cancel.
             if let Err(error) = cancel(call).await {
                 tracing::warn!(%error, "failed to cancel downgrade");
             }

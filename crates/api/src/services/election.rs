@@ -1,4 +1,4 @@
-//! Elections: the first key in a line is the leader's, and its value is what the leader proclaims.
+//! Elections: the first key in a wait queue is the leader's, and its value is what the leader proclaims.
 
 use bytes::Bytes;
 use dolmen_proto::etcdserverpb::range_request::SortOrder;
@@ -27,7 +27,7 @@ const NO_LEADER: Status = Status::new(Code::Unknown, "election: no leader");
 /// Enters an election and responds once it is won.
 ///
 /// # Errors
-/// An unknown lease; the call's deadline; the outcome of the log.
+/// An unknown lease; the call's deadline; a failure to commit or apply the entry.
 pub async fn campaign(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let CampaignRequest { name, lease, value } = decode(message)?;
     let lease = wait_queue::lease(call, lease).await?;
@@ -37,7 +37,7 @@ pub async fn campaign(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let txn = wait_queue::txn(call, &txn).await?;
     let entry = QueueEntry::taken(call, key.clone(), &txn).await?;
     let leader = LeaderKey { name, key, rev: entry.created, lease: lease.get() };
-    // The lease already has a key in the line, with another value.
+    // The lease already has a key in the queue, with another value.
     if wait_queue::found(&txn, 0).is_some_and(|kv| kv.value != value) {
         proclaimed(call, &leader, lease, &value).await?;
     }
@@ -49,7 +49,7 @@ pub async fn campaign(call: &Call, message: Bytes) -> Result<Answer, Status> {
 /// Changes the value that a leader proclaims.
 ///
 /// # Errors
-/// The key is no longer in the line; the outcome of the log.
+/// The key is no longer in the queue; a failure to commit or apply the entry.
 pub async fn proclaim(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let ProclaimRequest { leader, value } = decode(message)?;
     let leader = leader.ok_or(MISSING_LEADER)?;
@@ -71,7 +71,7 @@ async fn proclaimed(
 /// Gives up leadership or the candidacy.
 ///
 /// # Errors
-/// The outcome of the log. Resigning without being in the line succeeds.
+/// A failure to commit or apply the entry. Resigning without being in the queue succeeds.
 pub async fn resign(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let leader = decode::<ResignRequest>(message)?.leader.ok_or(MISSING_LEADER)?;
     let txn = wait_queue::txn(call, &wait_queue::if_created(&leader.key, leader.rev, wait_queue::delete(&leader.key)))
@@ -82,7 +82,7 @@ pub async fn resign(call: &Call, message: Bytes) -> Result<Answer, Status> {
 /// Returns the leader's key and value.
 ///
 /// # Errors
-/// There is no leader; no confirmation in time.
+/// There is no leader; no quorum confirmed the read in time.
 pub async fn leader(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let LeaderRequest { name } = decode(message)?;
     let first = wait_queue::range(call, &wait_queue::one_of(&name, SortOrder::Ascend)).await?;
@@ -93,7 +93,7 @@ pub async fn leader(call: &Call, message: Bytes) -> Result<Answer, Status> {
 /// Reports the current leader and its value, then each change of either.
 ///
 /// # Errors
-/// No confirmation in time; the end of the watcher.
+/// No quorum confirmed the read in time; the end of the watcher.
 pub async fn observe(call: &Call, message: Bytes, answers: &Answers) -> Result<(), Status> {
     let LeaderRequest { name } = decode(message)?;
     loop {
@@ -121,7 +121,7 @@ pub async fn observe(call: &Call, message: Bytes, answers: &Answers) -> Result<(
     }
 }
 
-/// Waits for the first key in a line that was empty at `revision`; returns the revision at which it was created.
+/// Waits for the first key in a queue that was empty at `revision`; returns the revision at which it was created.
 async fn wait_for_first_key(
     call: &Call,
     queue: RangeRequest,

@@ -48,7 +48,7 @@ pub async fn list(_: &Call, message: Bytes) -> Result<Answer, Status> {
     Ok(Answer::new(&HealthListResponse { statuses }))
 }
 
-/// Tells the status once and then its changes, of which there are none.
+/// Sends the status once. The protocol would then send changes, but the status never changes.
 ///
 /// # Errors
 /// A request that cannot be decoded.
@@ -179,7 +179,7 @@ async fn run(local: &Local, check: Check) -> Result<(), String> {
             Ok(())
         }
         Check::SerializableRead => read(local, true, None).await,
-        // Scripts know etcd's list of checks, so a stall has none of its own.
+        // Scripts depend on etcd's list of checks, so a stall is reported here instead of in a new check.
         Check::LinearizableRead => match conditions::stall(&local.server) {
             Some(stall) => Err(stall),
             None => read(local, false, None).await,

@@ -45,10 +45,10 @@ const MAX_KEY_IN_ERROR: usize = 256;
 /// Maximum number of characters of a command in the log.
 const MAX_COMMAND: usize = 1000;
 
-/// Returns how far back the history reaches, and what is missing from it of the keys that the caller may read.
+/// Returns how far back the history reaches, and its gaps for the keys that the caller may read.
 ///
 /// # Errors
-/// No confirmation in time.
+/// No quorum confirmed the read in time.
 pub async fn coverage(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let _: CoverageRequest = decode(message)?;
     let local = &*call.local;
@@ -72,13 +72,14 @@ pub async fn coverage(call: &Call, message: Bytes) -> Result<Answer, Status> {
 /// Streams a range of keys as they were at an earlier moment.
 ///
 /// # Errors
-/// A moment before the history; a value that was thinned out; keys that the caller may not read; no confirmation in time.
+/// A moment before the history; a value that was thinned out; keys that the caller may not read; no quorum confirmed
+/// the read in time.
 pub async fn range_at(call: &Call, message: Bytes, answers: &Answers) -> Result<(), Status> {
     let request = QueryKeysRequest { range: Some(decode(message)?), ..QueryKeysRequest::default() };
     stream_keys(call, request, Gaps::Refuse, answers).await
 }
 
-/// Like [`range_at`], with a filter and with gaps.
+/// Like [`range_at`], but accepts a filter, and reports gaps instead of failing.
 ///
 /// # Errors
 /// As for [`range_at`], except for thinned values.
@@ -95,7 +96,7 @@ pub async fn changes(call: &Call, message: Bytes, answers: &Answers) -> Result<(
     stream_changes(call, request, Gaps::Refuse, answers).await
 }
 
-/// Like [`changes`], with filters and with gaps.
+/// Like [`changes`], but accepts filters, and reports gaps instead of failing.
 ///
 /// # Errors
 /// As for [`query_keys`].
@@ -106,7 +107,7 @@ pub async fn query_changes(call: &Call, message: Bytes, answers: &Answers) -> Re
 /// What a call does about versions that were thinned out.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Gaps {
-    /// Its callers may not know of them, and would take the rest for everything.
+    /// Fail the call: its clients may not know about gaps, and would mistake a partial result for a complete one.
     Refuse,
     Report,
 }
@@ -177,7 +178,7 @@ async fn stream_changes(
     let keys = admit(call, request.key, request.range_end, query.key_contains).await?;
     let reader = local.node().reader();
     let from = match request.from.unwrap_or_default() {
-        // A time before the history means all of it.
+        // A start time before the history selects the whole history.
         Moment { revision: ..=0, time } => {
             let known = local.node().times().revision_at(time.max(0) as u64).unwrap_or_default();
             let is_complete = on_gap == Gaps::Refuse && time > 0;
@@ -192,7 +193,7 @@ async fn stream_changes(
     let mut header = Some(local.header(0));
     let authors_hidden = call.is_root().await.is_err();
     let known = (!authors_hidden).then(|| local.node().authors().clone());
-    // A turn is enough: a page of rare changes in a large store may be empty.
+    // A turn may find nothing if changes are rare in a large store. Send a page as soon as a turn finds something.
     let turn = move |changes: &mut PastChanges| {
         let page = changes.turn(PAGE, !request.keys_only)?;
         let mut reader = known.clone().map(AuthorReader::new);
@@ -221,7 +222,7 @@ async fn stream_changes(
 /// follow when they return.
 ///
 /// # Errors
-/// Too many purges; the outcome of the log.
+/// Too many purges; a failure to commit or apply the entry.
 pub async fn purge(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let PurgeRequest { key, range_end } = decode(message)?;
     let local = &*call.local;
@@ -301,7 +302,7 @@ fn revision_of(local: &Local, moment: Moment) -> Result<Option<i64>, Status> {
     if revision > 0 || time <= 0 {
         return Ok((revision > 0).then_some(revision));
     }
-    // Times are known for longer than the history is kept.
+    // Timestamps are kept longer than the history, so a time may resolve to a revision that is no longer available.
     let floor = local.node().reader().history_floor();
     let resolved = local.node().times().resolve(time as u64, RealClock::unix_millis());
     let resolved = resolved.map_err(|untimed| Status::owned(Code::FailedPrecondition, format!("dolmen: {untimed}")))?;
@@ -373,7 +374,7 @@ enum Failed {
     Refused(Status),
 }
 
-/// The memory held by a read in turns.
+/// The memory held by a time-sliced read.
 trait Held {
     fn held_bytes(&self) -> usize;
 }

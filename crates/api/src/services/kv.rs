@@ -29,7 +29,7 @@ const FIRST_STREAM_CHUNK: i64 = 10;
 /// Reads a key or a range of keys.
 ///
 /// # Errors
-/// An invalid request, a revision out of bounds, or no confirmation in time.
+/// An invalid request, a revision out of bounds, or a read that no quorum confirmed in time.
 pub async fn range(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let local = &*call.local;
     let request: RangeRequest = decode(message)?;
@@ -62,7 +62,7 @@ async fn permitted_range(call: &Call, request: &RangeRequest) -> Result<(Answer,
 /// linearizable.
 ///
 /// # Errors
-/// A revision out of bounds, or no confirmation in time.
+/// A revision out of bounds, or a read that no quorum confirmed in time.
 pub async fn read_range(local: &Local, request: &RangeRequest, deadline: Deadline) -> Result<RangeResult, Status> {
     let timed = Timed::start(&local.stats, RequestType::Range);
     let result = async {
@@ -194,7 +194,7 @@ fn next_chunk(limit: i64, bytes: usize, target: usize) -> i64 {
 /// Runs a transaction: through the log if it can change anything, as a read otherwise.
 ///
 /// # Errors
-/// No space left, an invalid request, or the outcome of the log or of the read.
+/// No space left, an invalid request, or the error of committing, applying or reading.
 pub async fn txn(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let local = &*call.local;
     validate::txn_counts(&message, local.config().max_txn_ops)?;

@@ -39,7 +39,7 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Grants a lease.
 ///
 /// # Errors
-/// No space left, or the outcome of the log.
+/// No space left, or a failure to commit or apply the entry.
 pub async fn grant(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let mut request: LeaseGrantRequest = decode(message)?;
     admit(call, &request).await?;
@@ -85,7 +85,8 @@ pub async fn time_to_live(call: &Call, message: Bytes) -> Result<Answer, Status>
                 call.may_on_lease(Some(id), Access::Read).await?;
             }
             if local.node().mirrors() {
-                // Only etcd knows the deadline, and the keys may be others than those just checked.
+                // Only etcd knows the deadline. Its keys may differ from those just checked, so the relay checks
+                // permissions again.
                 return relay::send(call, request.encode_to_vec().into()).await;
             }
             let ask = ask_time_to_live(local, id, request.keys);
@@ -154,7 +155,7 @@ pub async fn renew(local: &Local, id: LeaseId) -> Result<i64, RequestError> {
     if local.node().mirrors() {
         return Err(RequestError::Learner);
     }
-    // On the leader, most renewals only move a deadline, which does not involve the node.
+    // On the leader, most renewals only extend a deadline, which does not involve the node.
     if let Some(ttl) = local.node().renew_lease(id) {
         return Ok(ttl);
     }

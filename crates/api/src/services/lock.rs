@@ -20,7 +20,7 @@ const SESSION_EXPIRED: Status = Status::new(Code::Unknown, "mutex: session is ex
 /// Acquires a lock and responds once it is held.
 ///
 /// # Errors
-/// An unknown lease, or one that ends while waiting; the call's deadline; the outcome of the log.
+/// An unknown lease, or one that ends while waiting; the call's deadline; a failure to commit or apply the entry.
 pub async fn lock(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let LockRequest { name, lease } = decode(message)?;
     let lease = wait_queue::lease(call, lease).await?;
@@ -48,7 +48,7 @@ pub async fn lock(call: &Call, message: Bytes) -> Result<Answer, Status> {
 /// Releases a lock by deleting its key.
 ///
 /// # Errors
-/// An empty key; the outcome of the log.
+/// An empty key; a failure to commit or apply the entry.
 pub async fn unlock(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let UnlockRequest { key } = decode(message)?;
     let request = DeleteRangeRequest { key, ..Default::default() };

@@ -15,7 +15,7 @@ use crate::request::call::Call;
 use crate::state::server::Server;
 use crate::status::{Code, Status};
 
-/// Every put is compared with every prefix.
+/// The number of quotas is limited because every put is compared with every prefix.
 const MAX_QUOTAS: usize = 256;
 const MAX_PREFIX_BYTES: usize = 1024;
 const COUNT_INTERVAL: Duration = Duration::from_secs(5);
@@ -31,7 +31,7 @@ pub async fn count_regularly(server: Arc<Server>) {
 /// Sets or removes a quota through the log.
 ///
 /// # Errors
-/// An invalid prefix; too many quotas; a member that would not enforce it; the outcome of the log.
+/// An invalid prefix; too many quotas; a member that would not enforce it; a failure to commit or apply the entry.
 pub async fn set(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let SetQuotaRequest { prefix, max_bytes, max_keys, keep_bytes, keep_keys } = decode(message)?;
     if !(1..=MAX_PREFIX_BYTES).contains(&prefix.len()) {

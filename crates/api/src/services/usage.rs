@@ -102,7 +102,7 @@ async fn count_watchers(call: &Call, tally: &mut Tally) -> Result<(), Status> {
     Ok(())
 }
 
-/// The last revision before the window; `None` when it is not known, or what came after may be gone in part.
+/// The last revision before the window; `None` when it is not known, or when some later changes may have been removed.
 fn revision_before_window(local: &Local) -> Option<i64> {
     let reader = local.node().reader();
     let revision = local.node().times().revision_at(RealClock::unix_millis().saturating_sub(WINDOW))?;
@@ -138,7 +138,7 @@ impl Counts {
         }
     }
 
-    /// What counts for the quota.
+    /// The bytes that count towards the quota.
     fn live_bytes(&self) -> i64 {
         self.bytes + self.superseded_bytes
     }
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_count_any_more_is_no_key() {
+    fn superseded_records_are_not_counted_as_keys() {
         let mut tally = Tally { by: Grouping::Prefix, depth: 1, since: 10, ..Tally::default() };
         tally.add(b"/a/1", 3, 100, Standing::Compacted);
         tally.add(b"/a/1", 9, 100, Standing::Superseded);
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_of_several_namespaces_invents_none() {
+    fn a_watch_across_namespaces_creates_no_false_group() {
         let mut tally = Tally { by: Grouping::Namespace, ..Tally::default() };
         for start in ["/registry/namespaces/", "/registry/namespaces/sh"] {
             tally.add_watcher(&KeyRange::parse(start.into(), "/registry/namespaces0".into()));
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_of_groups_has_an_end_and_loses_nothing() {
+    fn the_table_of_groups_is_bounded_and_keeps_its_totals() {
         let mut tally = Tally { by: Grouping::Prefix, depth: 1, since: i64::MAX, ..Tally::default() };
         let count = 5 * KEPT_GROUPS as i64;
         for at in 0..count {

@@ -97,7 +97,7 @@ pub async fn role_list(call: &Call, message: Bytes) -> Result<Answer, Status> {
 /// Adds a user. The log contains a hash of the password, never the password.
 ///
 /// # Errors
-/// A password that is too long; the outcome of the log.
+/// A password that is too long; a failure to commit or apply the entry.
 pub async fn user_add(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let mut request: AuthUserAddRequest = decode(message)?;
     if !request.options.is_some_and(|options| options.no_password) {
@@ -109,7 +109,7 @@ pub async fn user_add(call: &Call, message: Bytes) -> Result<Answer, Status> {
 /// Changes a user's password.
 ///
 /// # Errors
-/// A password that is too long; the outcome of the log.
+/// A password that is too long; a failure to commit or apply the entry.
 pub async fn user_change_password(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let mut request: AuthUserChangePasswordRequest = decode(message)?;
     // As in etcd, users without a password are detected when the change is applied, and a hash that is sent without a
@@ -120,7 +120,7 @@ pub async fn user_change_password(call: &Call, message: Bytes) -> Result<Answer,
     replicate(call, request).await
 }
 
-/// The password as the log carries it: never as it is.
+/// Hashes a password for the raft log, which never contains plain-text passwords.
 async fn hashed(call: &Call, user: &str, is_login: bool, password: String) -> Result<String, Status> {
     let cost = call.local.config().bcrypt_cost;
     let work = move || hash_password(&password, cost);
@@ -136,7 +136,7 @@ fn source(call: &Call, user: &str) -> LoginSource {
 /// meanwhile must not give a token.
 ///
 /// # Errors
-/// Authentication is disabled; a wrong name or password; the outcome of the log.
+/// Authentication is disabled; a wrong name or password; a failure to commit or apply the entry.
 pub async fn authenticate(call: &Call, message: Bytes) -> Result<Answer, Status> {
     if let Some(cause) = call.local.server.suspension.cause() {
         return authenticate_suspended(call, decode(message)?, cause).await;
@@ -178,14 +178,15 @@ pub async fn authenticate(call: &Call, message: Bytes) -> Result<Answer, Status>
     }
 }
 
-/// A suspended member cannot use the log. It gives a token of its own to users who may save a snapshot, and sends others on.
+/// A suspended member cannot use the log. It issues a local token to users who may save a snapshot, and refuses others
+/// so that they try another member.
 async fn authenticate_suspended(
     call: &Call,
     request: AuthenticateRequest,
     cause: SuspensionCause,
 ) -> Result<Answer, Status> {
     let node = call.local.node();
-    // Its users may be outdated, so a member that will serve again must not keep such a token.
+    // This member's copy of the users may be outdated, so it must not issue a local token if it will serve again later.
     if cause == SuspensionCause::DiskFull {
         return Err(cause.refusal(false));
     }
@@ -220,7 +221,8 @@ pub async fn login(call: &Call, request: &AuthenticateRequest) -> Result<u64, St
         }
         Err(AuthError::NotEnabled) => return Err(status::AUTH_NOT_ENABLED),
         Err(AuthError::AuthFailed) => {
-            // As slow as a wrong password, so that nobody learns which names exist.
+            // Hash anyway, so that an unknown user takes as long as a wrong password and timing does not reveal which
+            // names exist.
             hashed(call, &request.name, true, String::new()).await?;
             Err(AuthError::AuthFailed)
         }

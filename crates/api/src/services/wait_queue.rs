@@ -81,7 +81,7 @@ impl<'a> QueueEntry<'a> {
         }
     }
 
-    /// Leaves the key in entry until its lease ends.
+    /// Leaves the key in the queue until its lease ends.
     pub fn keep(mut self) {
         self.kept = true;
     }

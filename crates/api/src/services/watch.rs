@@ -68,7 +68,7 @@ impl<'a> Stream<'a> {
     }
 
     /// Takes some of the waiting responses, after the client has taken the previous ones, and notifies the node if that
-    /// makes room.
+    /// frees space in the outbox.
     fn drain(&self) -> Drained {
         let drained = self.outbox.drain(DRAIN);
         if drained.room {

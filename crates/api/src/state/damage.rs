@@ -78,7 +78,7 @@ impl Damage {
         Status::owned(Code::DataLoss, text)
     }
 
-    /// Records damage, whatever found it.
+    /// Records a damaged record, whether a read or another check found it.
     pub fn found(&self, reader: &Reader, revision: Revision, what: String) {
         let mut records = self.records.lock();
         if records.len() < MAX_RECORDS && !records.contains_key(&revision) {
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_told_remembered_and_forgotten_once_it_can_be_read() {
+    fn damage_is_reported_and_tracked_until_the_record_is_readable() {
         let disk = Arc::new(SimDisk::new(1));
         let options = Options { segment_bytes: 1 << 20, ..Options::default() };
         let (log, recovered) = Log::open(disk, &PathBuf::from("/store"), options).unwrap();
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_remembered_is_bounded() {
+    fn tracked_damaged_records_are_bounded() {
         let disk = Arc::new(SimDisk::new(1));
         let options = Options { segment_bytes: 1 << 20, ..Options::default() };
         let (log, recovered) = Log::open(disk, &PathBuf::from("/store"), options).unwrap();

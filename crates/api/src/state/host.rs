@@ -1,4 +1,4 @@
-//! The interface to what only the process around the edge knows.
+//! The interface through which the edge gets information that only the server process has.
 
 use bytes::Bytes;
 use dolmen_proto::dolmen::v1::{DescribeResponse, PeerLink};
@@ -13,7 +13,8 @@ pub trait Host: Send + Sync {
     /// May wait for a disk. The header and the times are left to the caller.
     fn describe(&self) -> DescribeResponse;
 
-    /// Makes a unary call at the cluster that this member shadows, with the shadow's credentials. `None`: it is no shadow.
+    /// Makes a unary call at the cluster that this member shadows, with the shadow's credentials. `None`: this member
+    /// is not a shadow.
     fn relay(&self, path: &'static str, request: Bytes) -> Option<BoxFuture<Result<Bytes, Status>>>;
 
     /// Whether this member is a client shadow that was up to date a moment ago. Returns at once.

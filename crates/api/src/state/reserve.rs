@@ -46,7 +46,7 @@ impl std::str::FromStr for QuotaProtection {
 pub struct Reserve {
     protection: QuotaProtection,
     is_kubernetes: AtomicBool,
-    /// Another member raises NOSPACE at the quota.
+    /// Whether another member does not support the reserve, and so raises NOSPACE at the quota.
     is_unsupported: AtomicBool,
     state: Mutex<State>,
     scan_wanted: Notify,
@@ -115,8 +115,9 @@ impl Reserve {
         self.state.lock().restrictions.clone()
     }
 
-    /// Decides about a write to `keys` that reaches the quota. Once the store has changed by an eighth of what is left,
-    /// all but heartbeats wait for a scan, so that a fast writer is found before it has used up the reserve.
+    /// Decides about a write to `keys` that reaches the quota. Once the store has changed by an eighth of the remaining
+    /// space, all writes except heartbeats wait for a scan, so that a fast writer is found before it has used up the
+    /// reserve.
     pub(crate) async fn admit(
         &self,
         node: &Handle,
@@ -162,7 +163,7 @@ fn holds_kubernetes(reader: &Reader) -> bool {
     let folders = std::iter::from_fn(|| {
         let mut key = first(KeyRange::Range(std::mem::take(&mut from).into(), "0".into()))?;
         key.truncate(key.iter().skip(1).position(|byte| *byte == b'/').map_or(key.len(), |at| at + 1));
-        // `0` follows the slash.
+        // `0` is the byte after `/`, so this skips to the next folder.
         from = [&key[..], b"0"].concat();
         Some(key)
     });

@@ -60,7 +60,7 @@ pub struct Config {
     pub quota_bytes: i64,
     /// Whether writes may use a reserve above the quota. Unless it is off, the caller must keep [`Reserve`] up to date.
     pub quota_protection: QuotaProtection,
-    /// The store is regularly read through to find damage.
+    /// Whether the store is scrubbed: read regularly to find damage.
     pub scrubs: bool,
     /// Ranges and read-only transactions that take longer are logged.
     pub slow_read: Duration,
@@ -73,7 +73,7 @@ pub struct Config {
     pub max_in_flight_bytes: u64,
     /// Maximum number of concurrent streams on an HTTP/2 connection.
     pub max_concurrent_streams: u32,
-    /// After three of these without a leader, streams that require one end.
+    /// After three election timeouts without a leader, streams that require one end.
     pub election_timeout: Duration,
     /// Time limit for requests whose client sets none.
     pub request_timeout: Duration,
@@ -311,10 +311,10 @@ impl Local {
         result
     }
 
-    /// Like [`Local::read_index`], for what a client shadow also serves while etcd is out of reach.
+    /// Like [`Local::read_index`], for requests that a client shadow also serves while etcd is unreachable.
     ///
     /// # Errors
-    /// As there, on all other members.
+    /// As for [`Local::read_index`], unless this member is a client shadow.
     pub async fn read_index_or_last_seen(&self, deadline: Deadline) -> Result<(), Status> {
         self.read_index(deadline).await.or_else(|error| if self.node().mirrors() { Ok(()) } else { Err(error) })
     }
@@ -330,7 +330,8 @@ impl Local {
     /// Replicates a request on behalf of `who`, and returns the outcome of applying it.
     ///
     /// # Errors
-    /// A message that is too large; the outcome of the log, which includes not knowing whether it was applied.
+    /// A message that is too large; a failure to commit or apply the entry. After some errors it is unknown whether the
+    /// entry was applied.
     pub async fn propose(
         &self,
         command: Command,
@@ -400,7 +401,7 @@ impl Local {
     }
 }
 
-/// The status for a reply of another kind than expected: the error that all requests can get, if it is one.
+/// The status for a reply of an unexpected kind: the node's error if the reply is one, otherwise an internal error.
 pub fn refusal(reply: Reply) -> Status {
     match reply {
         Reply::Done(Err(error)) => status::of(error),

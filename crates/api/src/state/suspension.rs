@@ -27,8 +27,8 @@ impl SuspensionCause {
         }
     }
 
-    /// The error for a call. etcd's Go client repeats reads and streams on its next endpoint after any such code, but other
-    /// calls only after one text.
+    /// The error for a refused call. etcd's Go client retries reads and streams on its next endpoint after any
+    /// `Unavailable`, but other calls only if the text is `NOT_EXECUTED`.
     pub(crate) fn refusal(self, names_cause: bool) -> Status {
         let text = if names_cause { self.to_string() } else { NOT_EXECUTED.to_owned() };
         Status::owned(Code::Unavailable, text)
@@ -54,7 +54,7 @@ impl std::fmt::Display for SuspensionCause {
 /// Whether the client ports are suspended.
 #[derive(Default)]
 pub struct Suspension {
-    /// Every call asks, and even a shared lock moves its memory from core to core.
+    /// An atomic, because every call reads it, and even a read lock would move a cache line between cores.
     is_suspended: AtomicBool,
     cause: Mutex<Option<SuspensionCause>>,
     admission: watch::Sender<Admission>,
@@ -66,7 +66,8 @@ impl Suspension {
         let mut current = self.cause.lock();
         if std::mem::replace(&mut *current, cause) != cause {
             self.is_suspended.store(cause.is_some(), Relaxed);
-            // `etcdctl snapshot save` needs gRPC. Clients that could use other members would keep coming back here.
+            // Keep gRPC only if the data is not replicated, for `etcdctl snapshot save`. Otherwise clients that could
+            // use other members would keep reconnecting to this one.
             let accepts_grpc = matches!(cause, None | Some(SuspensionCause::DataRemoved { is_replicated: false }));
             self.admission.send_replace(if accepts_grpc { Admission::All } else { Admission::Http1 });
         }

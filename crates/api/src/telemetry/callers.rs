@@ -1,4 +1,5 @@
-//! Counts calls and connections by the client's address. Each runtime has its own table, which only connecting locks.
+//! Counts calls and connections by the client's address. Each runtime has its own table, which new connections lock but
+//! calls do not.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -13,7 +14,8 @@ const MAX_ADDRESSES: usize = 4096;
 /// `None` on a Unix socket.
 pub type Address = Option<IpAddr>;
 
-/// One of this many calls is sampled. A prime, so that it does not follow a client's cycle of requests.
+/// One of this many calls is sampled. A prime, so that it does not line up with a client's repeating pattern of
+/// requests.
 const SAMPLE_EVERY: u64 = 31;
 /// Maximum number of workloads that are counted for an address.
 const MAX_WORKLOADS: usize = 4;
@@ -69,7 +71,7 @@ impl Workloads {
     }
 }
 
-/// Counts the calls of one connection. Its clones are the same connection.
+/// Counts the calls of one connection. Its clones count as the same connection.
 #[derive(Clone, Debug, Default)]
 pub struct CallCounter(Option<Arc<Connection>>);
 

@@ -9,9 +9,9 @@ use dolmen_proto::dolmen::v1::{Caller, Event, RecentResponse, Sample, SlowReques
 use parking_lot::Mutex;
 
 pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
-/// Half an hour.
+/// Half an hour of samples.
 const MAX_SAMPLES: usize = 900;
-/// For each kind, so that a frequent one does not displace the others.
+/// Maximum number of events of each kind, so that a frequent kind does not displace the others.
 const MAX_EVENTS: usize = 100;
 const MAX_SLOW_REQUESTS: usize = 100;
 /// Maximum number of characters of an event's text and of a request's detail.
@@ -108,7 +108,7 @@ impl Recent {
         push(&mut self.slow_requests.lock(), SlowRequest { time: now(), method, duration, detail }, MAX_SLOW_REQUESTS);
     }
 
-    /// Everything, as root may see it, with the samples after `since`.
+    /// The complete response, as root may see it, with only the samples after `since`.
     pub fn response(&self, since: i64) -> RecentResponse {
         let samples = self.samples.lock().iter().filter(|sample| sample.time > since).copied().collect();
         let events = self.events.lock().clone();

@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_callers_word_counts() {
+    fn the_sampling_decision_of_the_caller_applies() {
         let (tracer, mut spans) = Tracer::new(0);
         tracer.begin(Method::Put, &headers(SAMPLED)).unwrap().end(Duration::from_millis(2), Err(status::TIMEOUT));
         let span = spans.try_recv().unwrap();
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn of_the_others_so_many_of_a_million_are_traced() {
+    fn calls_without_a_parent_are_sampled_at_the_configured_rate() {
         let traced = |per_million: u32| {
             let (tracer, _spans) = Tracer::new(per_million);
             (0..4000).filter(|_| tracer.begin(Method::Range, &HeaderMap::new()).is_some()).count()
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_takes_is_dropped_and_counted() {
+    fn spans_are_dropped_and_counted_when_the_queue_is_full() {
         let (tracer, _spans) = Tracer::new(1_000_000);
         for _ in 0..QUEUE + 3 {
             tracer.begin(Method::Put, &HeaderMap::new()).unwrap().end(Duration::ZERO, Ok(()));

@@ -152,7 +152,7 @@ pub struct Stats {
     pub sent_bytes: Counter,
     /// By [`RequestType`], then failed and succeeded.
     pub requests: [[Histogram; 2]; RequestType::ALL.len()],
-    /// Failed and succeeded.
+    /// Durations of ranges: first the failed ones, then the successful ones.
     pub ranges: [Histogram; 2],
     pub read_index_failures: Counter,
     pub hash: Histogram,
@@ -287,7 +287,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn request_types_stand_in_their_own_order() {
+    fn request_types_are_listed_in_variant_order() {
         let mut names = std::collections::BTreeSet::new();
         for (index, kind) in RequestType::ALL.into_iter().enumerate() {
             assert_eq!(kind as usize, index, "{}", kind.name());

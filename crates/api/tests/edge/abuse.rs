@@ -1,4 +1,4 @@
-//! What no honest client sends.
+//! Malformed and abusive requests.
 
 use std::io::Write as _;
 
@@ -14,7 +14,7 @@ use crate::member::TestMember;
 const RANGE: &str = "/etcdserverpb.KV/Range";
 
 #[tokio::test]
-async fn bytes_that_are_no_protocol_end_the_connection_and_nothing_else() {
+async fn garbage_closes_only_its_own_connection() {
     let member = TestMember::start();
     let mut bytes = 0x9e37_79b9_7f4a_7c15u64;
     for round in 0..40 {
@@ -64,7 +64,7 @@ async fn broken_messages_are_refused_one_by_one() {
         Answers::new(response).end().await.unwrap_err(),
         Failed { code: 12, message: "grpc: Decompressor is not installed for grpc-encoding \"deflate\"".into() }
     );
-    // Whole, however it is cut.
+    // A message is reassembled however it is split.
     let response = client.raw(RANGE, &[], vec![key.slice(..2), key.slice(2..7), key.slice(7..)]).await;
     let mut answers = Answers::new(response);
     assert!(answers.next::<dolmen_proto::etcdserverpb::RangeResponse>().await.is_some());
@@ -73,7 +73,7 @@ async fn broken_messages_are_refused_one_by_one() {
     assert_eq!(response.status(), 404);
 }
 
-/// `message` as a client sends it that compresses what it sends.
+/// `message` compressed with gzip, as a client would send it.
 fn gzipped(message: &[u8]) -> Vec<u8> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
     encoder.write_all(message).unwrap();
@@ -101,15 +101,16 @@ async fn compressed_messages_are_read_and_no_larger_than_others() {
     let cut = gzipped(&[7; 1000]);
     let eof = "grpc: failed to read decompressed data: unexpected EOF";
     assert_eq!(ask(frame(&cut[..cut.len() - 9])).await, failed(13, eof));
-    // 64 MiB in 64 KiB.
+    // 64 MiB of data, compressed to 64 KiB.
     let max = dolmen_api::Config::default().max_request_bytes + 512 * 1024;
     let text = format!("grpc: received message after decompression larger than max {max}");
     assert_eq!(ask(frame(&gzipped(&vec![0; 64 << 20]))).await, failed(8, &text));
 }
 
-/// In the log a request lies inside of another message: what is just not too deep here would be too deep there, for good.
+/// The log wraps a request in another message. A request at the decoder's nesting limit could therefore never be
+/// decoded from the log.
 #[tokio::test]
-async fn nothing_is_taken_that_cannot_be_read_from_the_log() {
+async fn a_request_that_the_log_could_not_decode_is_refused() {
     let member = TestMember::start();
     let client = Client::connect(member.address).await;
     let groups = |depth: usize| [[0xfb, 0x3e].repeat(depth), [0xfc, 0x3e].repeat(depth)].concat();
@@ -130,7 +131,7 @@ async fn nothing_is_taken_that_cannot_be_read_from_the_log() {
 }
 
 #[tokio::test]
-async fn calls_given_up_leave_nothing_behind() {
+async fn cancelled_calls_leak_nothing() {
     let member = TestMember::start();
     let client = Client::connect(member.address).await;
     for _ in 0..50 {
@@ -149,13 +150,13 @@ async fn calls_given_up_leave_nothing_behind() {
     panic!("streams are left");
 }
 
-/// What a refused call has sent ahead counts against its connection until it is dropped.
+/// Data that a refused call has already sent uses the connection's flow-control window until it is discarded.
 #[tokio::test]
 async fn refused_uploads_do_not_use_up_their_connection() {
     let member = TestMember::start();
     let client = Client::connect(member.address).await;
     let announced = Bytes::from_static(&[0, 0x7f, 0, 0, 0]);
-    // Eight times what a connection may send ahead.
+    // Eight times the connection's flow-control window.
     for _ in 0..160 {
         let pieces = vec![announced.clone(), vec![0; 100_000].into(), vec![0; 100_000].into()];
         let response = client.raw(RANGE, &[], pieces).await;

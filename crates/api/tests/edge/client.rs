@@ -1,4 +1,4 @@
-//! A gRPC client in a page, so that what is on the wire can be looked at.
+//! A minimal gRPC client, which lets tests inspect the bytes on the wire.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
-/// What a call ended with.
+/// The error status of a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failed {
     pub code: u32,
@@ -50,7 +50,7 @@ impl Client {
         Self::over(TcpStream::connect(address).await.unwrap()).await
     }
 
-    /// One that takes no more of an answer than a few bytes unless it is asked to.
+    /// Connects with a tiny flow-control window, so that a response only arrives as the test reads it.
     pub async fn connect_narrow(address: SocketAddr) -> Self {
         let stream = TokioIo::new(TcpStream::connect(address).await.unwrap());
         let narrow = http2::Builder::new(TokioExecutor::new()).initial_stream_window_size(1000).handshake(stream).await;
@@ -120,7 +120,7 @@ impl Client {
     }
 }
 
-/// The answers of a call and what it ended with.
+/// The responses of a call, and its final status.
 pub struct Answers {
     head: HeaderMap,
     body: Incoming,

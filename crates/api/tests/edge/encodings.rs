@@ -60,7 +60,7 @@ const REQUESTS: [(&str, u64, Schema); 16] = [
 struct Pair {
     /// As etcd encodes it.
     plain: Vec<u8>,
-    /// The fields of an unusual one.
+    /// The fields of an unusual but valid encoding.
     odd: Vec<Vec<u8>>,
 }
 
@@ -160,7 +160,7 @@ impl Generator {
         [self.varint(number << 3 | kind), rest].concat()
     }
 
-    /// Sometimes longer than needed.
+    /// Encodes a varint, sometimes with more bytes than needed.
     fn varint(&mut self, value: u64) -> Vec<u8> {
         let mut bytes = Vec::new();
         prost::encoding::encode_varint(value, &mut bytes);

@@ -16,7 +16,7 @@ async fn post(member: &TestMember, path: &str, json: &str) -> (u16, String) {
 }
 
 #[tokio::test]
-async fn a_request_in_json_is_the_call_it_stands_for() {
+async fn a_json_request_is_equivalent_to_its_grpc_call() {
     let member = TestMember::start();
     let (status, put) = post(&member, "/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#).await;
     assert_eq!(status, 200, "{put}");
@@ -76,7 +76,7 @@ async fn a_stream_is_a_line_for_each_message() {
 }
 
 #[tokio::test]
-async fn a_gateway_can_be_left_out() {
+async fn the_gateway_can_be_disabled() {
     let member = TestMember::with(Config { enable_gateway: false, ..Config::default() }, Mode::GrpcAndHttp);
     assert_eq!(post(&member, "/v3/kv/range", "{}").await, (404, "404 page not found\n".into()));
 }

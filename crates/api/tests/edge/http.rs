@@ -1,4 +1,4 @@
-//! Plain HTTP on the client port, and what other members ask.
+//! Plain HTTP on the client port, and requests from other members.
 
 use std::collections::BTreeSet;
 

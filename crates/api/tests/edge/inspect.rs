@@ -55,7 +55,7 @@ impl User {
         self.call("/dolmen.v1.Inspect/Children", &request).await
     }
 
-    /// All messages as one.
+    /// Runs a search, and merges all its responses into one.
     async fn search(&self, request: SearchRequest) -> Result<SearchResponse, Failed> {
         let body = vec![framed(&request.encode_to_vec())];
         let mut answers = Answers::new(self.client.raw("/dolmen.v1.Inspect/Search", &self.headers(), body).await);

@@ -63,7 +63,7 @@ async fn a_key_is_put_read_and_deleted() {
 }
 
 #[tokio::test]
-async fn long_ranges_are_whole_whatever_the_pages() {
+async fn long_ranges_are_complete_with_any_page_size() {
     let member = TestMember::start();
     let client = Client::connect(member.address).await;
     const KEYS: usize = 2503;
@@ -233,7 +233,7 @@ async fn a_full_store_refuses_what_grows_it() {
         client.unary("/etcdserverpb.Maintenance/Alarm", &AlarmRequest::default()).await.unwrap();
     assert_eq!(alarms.alarms, [AlarmMember { member_id: MEMBER, alarm: AlarmType::Nospace as i32 }]);
     let (status, _, health) = http1(member.address, "GET", "/health", &[]).await;
-    // Who watches etcd compares the reason as a whole.
+    // Tools that monitor etcd compare the whole `reason` text.
     let expected = "{\"health\":\"false\",\"reason\":\"ALARM NOSPACE\",\"detail\":\"";
     assert!(status == 503 && health.starts_with(expected) && health.contains("quota"), "{status} {health}");
 }
@@ -273,7 +273,7 @@ async fn a_nearly_full_disk_refuses_only_without_a_quorum_that_has_room_and_neve
 }
 
 #[tokio::test]
-async fn a_deadline_ends_a_wait_and_a_timeout_must_be_one() {
+async fn a_deadline_ends_a_wait_and_a_malformed_timeout_is_refused() {
     let member = TestMember::start();
     let client = Client::connect(member.address).await;
     let read: RangeResponse = client.unary_with(RANGE, &[("grpc-timeout", "5S")], &get("a")).await.unwrap();
@@ -287,7 +287,7 @@ async fn a_deadline_ends_a_wait_and_a_timeout_must_be_one() {
 }
 
 #[tokio::test]
-async fn what_is_in_flight_holds_no_more_than_it_may() {
+async fn memory_in_flight_stays_within_its_limit() {
     let member = TestMember::with(
         Config {
             max_in_flight_bytes: 1 << 20,
@@ -310,7 +310,7 @@ async fn what_is_in_flight_holds_no_more_than_it_may() {
     let refused = client.unary::<PutResponse>(PUT, &put("key", vec![7; (1 << 20) + 1])).await;
     assert_eq!(refused, Err(failed(&status::IN_FLIGHT_EXHAUSTED)));
 
-    // Answers that nobody takes hold what they hold, until their connections go.
+    // Unread responses keep their memory until their connections close.
     let mut stalled = Vec::new();
     let refused = loop {
         let client = Client::connect_narrow(member.address).await;
@@ -323,7 +323,7 @@ async fn what_is_in_flight_holds_no_more_than_it_may() {
         assert!(stalled.len() < 100, "none is refused");
     };
     assert_eq!(refused, "8");
-    // As others need the room, they go.
+    // The stalled connections are closed when other requests need the memory.
     let served = async {
         while client.unary::<RangeResponse>(RANGE, &RangeRequest { limit: 5, ..all(0) }).await.is_err() {
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
@@ -341,14 +341,14 @@ async fn what_is_in_flight_holds_no_more_than_it_may() {
 }
 
 #[tokio::test]
-async fn answers_over_http1_that_nobody_takes_make_room_for_others() {
+async fn unread_http1_responses_are_dropped_under_memory_pressure() {
     let stall_timeout = std::time::Duration::from_millis(500);
     let member = TestMember::with(
         Config { max_in_flight_bytes: 32 << 20, stall_timeout, ..Config::default() },
         Mode::GrpcAndHttp,
     );
     let client = Client::connect(member.address).await;
-    // More than a socket takes.
+    // More data than fits into the socket buffers.
     for n in 0..10 {
         client.unary::<PutResponse>(PUT, &put(&format!("key{n}"), vec![7; 1_000_000])).await.unwrap();
     }
@@ -373,7 +373,7 @@ async fn answers_over_http1_that_nobody_takes_make_room_for_others() {
 }
 
 #[tokio::test]
-async fn a_member_tells_what_its_store_takes_and_which_keys_take_it() {
+async fn a_member_reports_the_space_used_by_its_store_and_keys() {
     let member = TestMember::start();
     let client = Client::connect(member.address).await;
     for (key, size) in [("/app/b/1", 3000), ("/app/a/1", 1000), ("/app/a/1", 5000), ("other", 10)] {

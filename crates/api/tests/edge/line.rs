@@ -21,7 +21,7 @@ async fn leases<const N: usize>(client: &Client) -> [i64; N] {
     leases
 }
 
-/// Waits until the line has keys of exactly these leases.
+/// Waits until the queue has keys of exactly these leases.
 async fn line(client: &Client, expected: &[&str]) {
     let request = RangeRequest { key: "name/".into(), range_end: "name0".into(), ..Default::default() };
     for _ in 0..500 {
@@ -35,7 +35,7 @@ async fn line(client: &Client, expected: &[&str]) {
 }
 
 #[tokio::test]
-async fn a_lock_goes_to_who_has_waited_longest() {
+async fn a_lock_goes_to_the_oldest_waiter() {
     let member = TestMember::start();
     let client = Client::connect(member.address).await;
     let [first, second, third] = leases(&client).await;
@@ -43,7 +43,7 @@ async fn a_lock_goes_to_who_has_waited_longest() {
     let held = lock(first).await.unwrap();
     assert_eq!((held.key.as_ref(), lock(first).await.unwrap().key), (&b"name/a0"[..], held.key.clone()));
 
-    // One that waits leaves the line with its connection.
+    // A waiter leaves the queue when its connection closes.
     let gone = Client::connect(member.address).await;
     let request = framed(&LockRequest { name: "name".into(), lease: second }.encode_to_vec());
     let waiting = tokio::spawn(async move { gone.raw(LOCK, &[], vec![request]).await.status() });
@@ -58,7 +58,7 @@ async fn a_lock_goes_to_who_has_waited_longest() {
     client.unary::<UnlockResponse>("/v3lockpb.Lock/Unlock", &unlock).await.unwrap();
     assert_eq!(next.await.unwrap().key, "name/a2");
 
-    // So does one whose time is up.
+    // A waiter also leaves the queue when its deadline passes.
     let late = LockRequest { name: "name".into(), lease: first };
     let late = client.unary_with::<LockResponse>(LOCK, &[("grpc-timeout", "1S")], &late).await;
     assert_eq!(late.unwrap_err().code, 4);
@@ -68,7 +68,7 @@ async fn a_lock_goes_to_who_has_waited_longest() {
 }
 
 #[tokio::test]
-async fn leaders_are_elected_heard_and_followed() {
+async fn leaders_are_elected_observed_and_replaced() {
     let member = TestMember::start();
     let client = Client::connect(member.address).await;
     let [first, second] = leases(&client).await;
@@ -80,7 +80,7 @@ async fn leaders_are_elected_heard_and_followed() {
     let nobody = client.unary::<LeaderResponse>("/v3electionpb.Election/Leader", &asked).await.unwrap_err();
     assert_eq!(nobody, Failed { code: 2, message: "election: no leader".into() });
 
-    // It may be there before the first leader is.
+    // An observer may start before there is a leader.
     let (requests, mut observed) = client.stream("/v3electionpb.Election/Observe", &[]).await;
     requests.send(framed(&asked.encode_to_vec())).unwrap();
     drop(requests);
@@ -90,7 +90,7 @@ async fn leaders_are_elected_heard_and_followed() {
     let proclaim = ProclaimRequest { leader: Some(leader.clone()), value: "two".into() };
     client.unary::<ProclaimResponse>("/v3electionpb.Election/Proclaim", &proclaim).await.unwrap();
     assert_eq!(heard().await, "two");
-    // Who leads already may say something else.
+    // The current leader may campaign again with another value.
     assert_eq!(campaign(first, "three").await, leader);
     assert_eq!(heard().await, "three");
     let resign = ResignRequest { leader: Some(leader) };

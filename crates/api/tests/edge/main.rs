@@ -1,4 +1,4 @@
-//! A whole member on a simulated disk, asked over real sockets.
+//! A whole member on a simulated disk, tested over real sockets.
 
 #![allow(clippy::disallowed_methods, reason = "a test has the real clock and real files")]
 

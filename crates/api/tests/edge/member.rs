@@ -1,4 +1,4 @@
-//! One member that is a cluster of its own.
+//! A single-member cluster for tests.
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
@@ -15,7 +15,7 @@ use dolmen_node::{
 };
 use dolmen_types::MemberId;
 
-/// Nobody to send anything to.
+/// A transport for a member without peers.
 struct NoPeers;
 
 impl PeerSender for NoPeers {
@@ -64,7 +64,7 @@ pub struct TestMember {
 }
 
 pub const MEMBER: u64 = 7;
-/// etcd's id of the cluster of that one member.
+/// The cluster id that etcd computes for this single member.
 pub const CLUSTER: u64 = 0xaebf_7400_96fe_a5f7;
 
 impl TestMember {
@@ -74,7 +74,7 @@ impl TestMember {
     }
 
     pub fn with(config: Config, mode: Mode) -> Self {
-        // Clients of a test end with it, on the same thread: there is nothing to wait for.
+        // A test's clients end with the test, on the same thread, so there is no need to wait for them.
         let config = Config { drain_timeout: Duration::from_millis(100), ..config };
         let disk = Arc::new(SimDisk::new(1));
         let id = MemberId::new(MEMBER).expect("not 0");

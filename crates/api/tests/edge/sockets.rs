@@ -93,7 +93,7 @@ async fn a_unix_socket_serves_as_well() {
     client.unary::<RangeResponse>("/etcdserverpb.KV/Range", &any()).await.unwrap();
     let odd = client.raw("/etcdserverpb.KV/Range", &[("content-type", "text/plain")], vec![]).await;
     assert_eq!(odd.status(), 415);
-    // HTTP/1 is not spoken here.
+    // A gRPC-only listener does not serve HTTP/1.
     let mut stream = UnixStream::connect(&dir).await.unwrap();
     stream.write_all(b"GET /health HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
     let mut text = Vec::new();

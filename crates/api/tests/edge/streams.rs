@@ -30,7 +30,7 @@ fn create(request: WatchCreateRequest) -> Bytes {
 }
 
 #[tokio::test]
-async fn watchers_see_the_past_the_present_and_their_end() {
+async fn watchers_get_past_events_live_events_and_their_cancellation() {
     let member = TestMember::start();
     let client = Client::connect(member.address).await;
     let first = put(&client, "a", "1").await;
@@ -55,7 +55,7 @@ async fn watchers_see_the_past_the_present_and_their_end() {
     let canceled: WatchResponse = answers.next().await.unwrap();
     assert!(canceled.canceled && canceled.watch_id == 0);
 
-    // Who has nothing more to ask goes on listening.
+    // A client that closes its sending side still receives events.
     requests.send(create(WatchCreateRequest { key: "a".into(), ..Default::default() })).unwrap();
     drop(requests);
     assert!(answers.next::<WatchResponse>().await.unwrap().created);
@@ -64,9 +64,9 @@ async fn watchers_see_the_past_the_present_and_their_end() {
     assert_eq!(live.events[0].kv.as_ref().unwrap().mod_revision, third);
 }
 
-/// Each leaves most of the room to the next, and dozens of them take it all the same.
+/// Each connection may only use a fraction of the free memory, but dozens of them together still exhaust it.
 #[tokio::test]
-async fn connections_that_take_no_events_go_when_others_need_the_room() {
+async fn connections_that_read_no_events_are_closed_under_memory_pressure() {
     const CONNECTIONS: usize = 40;
     let config = Config { stall_timeout: Duration::from_millis(500), ..Config::default() };
     let member = TestMember::with(config, Mode::GrpcAndHttp);
@@ -79,7 +79,7 @@ async fn connections_that_take_no_events_go_when_others_need_the_room() {
     for n in 0..CONNECTIONS {
         let client = Client::connect_narrow(member.address).await;
         let (requests, answers) = client.stream(WATCH, &[]).await;
-        // Each wants something else, so that they share no bytes.
+        // Each connection watches a different range, so that they share no buffers.
         let range_end = format!("c{n:02}").into();
         let past = WatchCreateRequest { key: "big".into(), range_end, start_revision: first, ..Default::default() };
         requests.send(create(past)).unwrap();
@@ -132,7 +132,7 @@ async fn a_refused_watch_says_why() {
     let refused: WatchResponse = answers.next().await.unwrap();
     assert!(refused.created && refused.canceled && refused.watch_id == -1);
     assert_eq!(refused.cancel_reason, "etcdserver: mvcc: required revision has been compacted");
-    // Bytes that are no message end the call.
+    // An invalid message ends the call.
     requests.send(framed(&[0xff; 4])).unwrap();
     let Err(Failed { code, .. }) = answers.end().await else { panic!("no error") };
     assert_eq!(code, 13);
@@ -178,7 +178,7 @@ async fn a_snapshot_is_a_bbolt_file_and_its_hash() {
 }
 
 #[tokio::test]
-async fn health_is_told_for_the_whole_server_only() {
+async fn health_is_reported_for_the_whole_server_only() {
     let member = TestMember::start();
     let client = Client::connect(member.address).await;
     let of = |service: &str| HealthCheckRequest { service: service.into() };
@@ -207,18 +207,18 @@ async fn a_stop_ends_streams_with_a_status() {
 }
 
 #[tokio::test]
-async fn nobody_takes_over_from_a_member_alone() {
+async fn a_single_member_has_no_successor_for_leadership() {
     let member = TestMember::start();
     let refused = member.edge.as_ref().unwrap().hand_over(std::time::Duration::from_secs(5)).await.unwrap_err();
     assert_eq!(refused, dolmen_api::status::BAD_LEADER_TRANSFEREE);
 }
 
 #[tokio::test]
-async fn snapshots_that_nobody_takes_hold_up_nobody_else() {
+async fn unread_snapshots_do_not_block_other_calls() {
     const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
     let member = TestMember::start();
     let client = Client::connect(member.address).await;
-    // More than a connection takes ahead.
+    // More data than a connection buffers.
     for n in 0..40 {
         put(&client, &format!("key{n}"), vec![7; 100_000]).await;
     }

@@ -34,7 +34,8 @@ fn login(name: &str, password: &str) -> AuthenticateRequest {
     AuthenticateRequest { name: name.into(), password: password.into() }
 }
 
-/// A cluster with root, alice (who may read and write `a..b`) and bob (who has no password), all of it switched on.
+/// A cluster with root, alice (who may read and write `a..b`) and bob (who has no password), with authentication
+/// enabled.
 pub async fn with_users(client: &Client) {
     let auth = |method: &str| format!("/etcdserverpb.Auth/{method}");
     for name in ["root", "alice"] {
@@ -48,7 +49,7 @@ pub async fn with_users(client: &Client) {
     client.unary::<AuthUserGrantRoleResponse>(&auth("UserGrantRole"), &grant).await.unwrap();
     let added: AuthRoleAddResponse =
         client.unary(&auth("RoleAdd"), &AuthRoleAddRequest { name: "r".into() }).await.unwrap();
-    // What changes no key tells the current revision, too.
+    // A request that changes no key also returns the current revision.
     assert_eq!(added.header.unwrap().revision, 1);
     let perm_type = permission::Type::Readwrite as i32;
     let perm = Some(Permission { perm_type, key: "a".into(), range_end: "b".into() });
@@ -73,7 +74,7 @@ fn quick() -> Config {
 }
 
 #[tokio::test]
-async fn who_has_no_token_or_a_wrong_one_is_refused() {
+async fn a_missing_or_invalid_token_is_refused() {
     let member = TestMember::with(quick(), Mode::GrpcAndHttp);
     let client = Client::connect(member.address).await;
     with_users(&client).await;
@@ -85,10 +86,10 @@ async fn who_has_no_token_or_a_wrong_one_is_refused() {
         let answer = client.unary_with::<PutResponse>(PUT, &[("token", wrong)], &put("a")).await;
         assert_eq!(answer, Err(failed(&status::INVALID_AUTH_TOKEN)), "{wrong:?}");
     }
-    // Whether it is on, anybody may ask.
+    // Anyone may ask whether authentication is enabled.
     let state: AuthStatusResponse = client.unary("/etcdserverpb.Auth/AuthStatus", &AuthStatusRequest {}).await.unwrap();
     assert_eq!((state.enabled, state.auth_revision), (true, 8));
-    // One answer for a wrong name and a wrong password.
+    // A wrong name and a wrong password get the same error.
     for wrong in [login("alice", "x"), login("nobody", "x"), login("", "")] {
         let answer = client.unary::<AuthenticateResponse>(LOGIN, &wrong).await;
         assert_eq!(answer, Err(failed(&status::AUTH_FAILED)), "{wrong:?}");
@@ -97,9 +98,10 @@ async fn who_has_no_token_or_a_wrong_one_is_refused() {
     assert_eq!(answer, Err(failed(&status::NO_PASSWORD_USER)));
 }
 
-/// As the log has it, a change brings the hash of a password; only the member that is asked may be given the password itself.
+/// In the log, a password change carries only a hash. Only the member that receives the request may get the plain-text
+/// password.
 #[tokio::test]
-async fn a_changed_password_lets_in_who_knows_it_and_nobody_else() {
+async fn only_the_new_password_works_after_a_change() {
     let member = TestMember::with(quick(), Mode::GrpcAndHttp);
     let client = Client::connect(member.address).await;
     with_users(&client).await;
@@ -122,7 +124,7 @@ async fn a_changed_password_lets_in_who_knows_it_and_nobody_else() {
 }
 
 #[tokio::test]
-async fn a_user_may_what_its_roles_permit() {
+async fn a_user_has_the_permissions_of_its_roles() {
     let member = TestMember::with(quick(), Mode::GrpcAndHttp);
     let client = Client::connect(member.address).await;
     with_users(&client).await;
@@ -140,7 +142,7 @@ async fn a_user_may_what_its_roles_permit() {
         let request = RangeRequest { serializable: !linearizable, ..get("a", "\0") };
         assert_eq!(client.unary_with::<RangeResponse>(RANGE, &as_alice, &request).await, denied());
     }
-    // A transaction is refused for what either branch would do.
+    // A transaction needs the permissions for both of its branches.
     let read = RequestOp { request: Some(request_op::Request::RequestRange(get("z", ""))) };
     let txn = TxnRequest { failure: vec![read], ..Default::default() };
     assert_eq!(client.unary_with::<TxnResponse>(TXN, &as_alice, &txn).await, denied());
@@ -148,7 +150,7 @@ async fn a_user_may_what_its_roles_permit() {
     let txn = TxnRequest { failure: vec![write], ..Default::default() };
     assert_eq!(client.unary_with::<TxnResponse>(TXN, &as_alice, &txn).await, denied());
 
-    // What is root's alone.
+    // Calls that only root may make.
     let compact = CompactionRequest { revision: 2, ..Default::default() };
     let answer = client.unary_with::<CompactionResponse>("/etcdserverpb.KV/Compact", &as_alice, &compact).await;
     assert_eq!(answer, denied());
@@ -158,7 +160,7 @@ async fn a_user_may_what_its_roles_permit() {
     let add = AuthUserAddRequest { name: "eve".into(), password: "x".into(), ..Default::default() };
     let answer = client.unary_with::<AuthUserAddResponse>("/etcdserverpb.Auth/UserAdd", &as_alice, &add).await;
     assert_eq!(answer, denied());
-    // Of a new member, what is wrong with its URLs is told first.
+    // When a member is added, invalid URLs are reported before a missing permission.
     for (urls, wanted) in
         [(vec![], &status::MEMBER_BAD_URLS), (vec!["http://127.0.0.1:1".into()], &status::PERMISSION_DENIED)]
     {
@@ -166,17 +168,17 @@ async fn a_user_may_what_its_roles_permit() {
         let answer = client.unary_with::<MemberAddResponse>("/etcdserverpb.Cluster/MemberAdd", &as_alice, &add).await;
         assert_eq!(answer, Err(failed(wanted)));
     }
-    // And what is one's own.
+    // Users may read their own account.
     let own = AuthUserGetRequest { name: "alice".into() };
     let roles: AuthUserGetResponse = client.unary_with("/etcdserverpb.Auth/UserGet", &as_alice, &own).await.unwrap();
     assert_eq!(roles.roles, ["r"]);
 
-    // A permission that is gone counts at once, for a token of before too.
+    // A revoked permission takes effect at once, also for existing tokens.
     let revoke = AuthUserRevokeRoleRequest { name: "alice".into(), role: "r".into() };
     let path = "/etcdserverpb.Auth/UserRevokeRole";
     client.unary_with::<AuthUserRevokeRoleResponse>(path, &[("token", &root)], &revoke).await.unwrap();
     assert_eq!(client.unary_with::<RangeResponse>(RANGE, &as_alice, &get("a", "b")).await, denied());
-    // And a new password ends all of a user's tokens.
+    // A password change invalidates all of the user's tokens.
     let change = AuthUserChangePasswordRequest { name: "alice".into(), password: "new".into(), ..Default::default() };
     let path = "/etcdserverpb.Auth/UserChangePassword";
     client.unary_with::<AuthUserChangePasswordResponse>(path, &[("token", &root)], &change).await.unwrap();
@@ -186,7 +188,7 @@ async fn a_user_may_what_its_roles_permit() {
 }
 
 #[tokio::test]
-async fn leases_and_watches_are_for_who_may_their_keys() {
+async fn leases_and_watches_require_permission_for_their_keys() {
     let member = TestMember::with(quick(), Mode::GrpcAndHttp);
     let client = Client::connect(member.address).await;
     with_users(&client).await;
@@ -263,7 +265,7 @@ async fn failed_logins_are_slowed_and_the_right_one_is_not() {
 }
 
 #[tokio::test]
-async fn ten_thousand_logins_at_once_keep_nobody_out() {
+async fn ten_thousand_concurrent_logins_do_not_starve_other_users() {
     let member = TestMember::with(quick(), Mode::GrpcAndHttp);
     let client = Client::connect(member.address).await;
     with_users(&client).await;
@@ -282,7 +284,7 @@ async fn ten_thousand_logins_at_once_keep_nobody_out() {
             attempts.spawn(async move { client.unary::<AuthenticateResponse>(LOGIN, &login("alice", "x")).await });
         }
     }
-    // Whoever finds too many before him is told at once; a thousand wait.
+    // A thousand logins wait in the queue; the excess is refused at once.
     for _ in 0..8_000 {
         let refused = attempts.join_next().await.unwrap().unwrap().unwrap_err();
         assert!([failed(&status::TOO_MANY_REQUESTS), failed(&status::AUTH_FAILED)].contains(&refused), "{refused:?}");
@@ -309,7 +311,7 @@ async fn signed_tokens_carry_their_user_and_revision() {
     let forged = format!("{}x", &alice[..alice.len() - 1]);
     let answer = client.unary_with::<PutResponse>(PUT, &[("token", &forged)], &put("a")).await;
     assert_eq!(answer, Err(failed(&status::INVALID_AUTH_TOKEN)));
-    // Whatever changes of users makes tokens of before old, and a login mends it.
+    // Any change of users makes existing tokens outdated. A new login gives a valid one.
     let add = AuthUserAddRequest { name: "eve".into(), password: "x".into(), ..Default::default() };
     let path = "/etcdserverpb.Auth/UserAdd";
     client.unary_with::<AuthUserAddResponse>(path, &[("token", &root)], &add).await.unwrap();

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::hub::{FeedId, Identity, NO_WATCHER};
 
-/// Creations that are sent ahead of their answers. Further ones wait here, where they can be withdrawn.
+/// Maximum number of unanswered create requests. Further ones wait here, where they can still be withdrawn.
 const MAX_UNCONFIRMED: usize = 128;
 /// A member ignores progress requests while a watcher is behind. The interval between them doubles up to the maximum, at
 /// which they continue for the sake of [`Call::checkpoint`], and keep load balancers from closing the call as idle.
@@ -41,8 +41,8 @@ pub enum Received {
     Answered(Vec<FeedId>, ResponseHeader),
 }
 
-/// Whether the member's answers to progress requests are true. Older versions of etcd answer at once, ahead of events. Only
-/// they answer on a call without watchers, so every call begins with a progress request.
+/// Whether the member's answers to progress requests are reliable. Older versions of etcd answer at once, ahead of
+/// events. Only they answer on a call without watchers, so every call begins with a progress request.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Progress {
     Unknown,
@@ -53,7 +53,7 @@ enum Progress {
 
 struct Watcher {
     id: i64,
-    /// [`Call::answers`] at its creation.
+    /// The value of [`Call::answers`] when the watcher was created.
     answers: u64,
 }
 
@@ -63,14 +63,15 @@ pub struct Call {
     /// The number of feeds that it has ever had.
     pub added: u64,
     unsent: BTreeMap<FeedId, WatchCreateRequest>,
-    /// In the order of their answers; `None` if the feed has left.
+    /// Feeds whose create requests are unanswered, in request order; `None` if the feed was removed meanwhile.
     unconfirmed: VecDeque<Option<FeedId>>,
     watchers: BTreeMap<FeedId, Watcher>,
     feeds: HashMap<i64, FeedId>,
     to_cancel: Vec<i64>,
     /// Incomplete responses, and their sizes in bytes.
     fragments: BTreeMap<FeedId, (Vec<Vec<Event>>, usize)>,
-    /// Feeds that may need progress since the last request, and those that did at that request.
+    /// `wanting`: feeds that may have needed progress since the last progress request. `asking`: those that the last
+    /// request was sent for.
     wanting: BTreeSet<FeedId>,
     asking: BTreeSet<FeedId>,
     /// When the last progress request was sent; before that, when the call began.
@@ -213,7 +214,7 @@ impl Call {
             return self.confirm(response);
         }
         if id == NO_WATCHER {
-            // Between fragments, progress would be ahead of their events.
+            // Ignore progress between fragments: it would overtake their events.
             if response.canceled || !self.fragments.is_empty() || self.progress == Progress::Unreliable {
                 return None;
             }

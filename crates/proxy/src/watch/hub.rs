@@ -1,4 +1,4 @@
-//! Decides which feed serves each watcher, and what each stream is told. It does no I/O: see [`Effect`].
+//! Decides which feed serves each watcher, and which responses each stream gets. It does no I/O: see [`Effect`].
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -80,13 +80,14 @@ struct Stream {
     /// The latest header from upstream, for responses that the proxy makes itself.
     header: ResponseHeader,
     queue: Queue,
-    /// Sent after the queue. Such a stream has no watchers, and takes no requests.
+    /// The final status, sent after the queued responses. Such a stream has no watchers, and takes no requests.
     end: Option<Status>,
 }
 
 /// A client's progress request.
 struct Round {
-    /// The watchers that have not heard from their feeds yet, and whether the feed has asked on their behalf.
+    /// The watchers that still wait for progress from their feeds, each with whether the feed has sent a request for
+    /// it.
     awaited: BTreeMap<i64, bool>,
     /// The client has asked again meanwhile.
     again: bool,
@@ -94,7 +95,7 @@ struct Round {
 
 struct Feed {
     query: Arc<Query>,
-    /// Before the first creation, the start revision of the request.
+    /// The next revision. Until the upstream watcher is first created, this is the request's start revision.
     next: i64,
     watchers: BTreeMap<StreamId, BTreeSet<i64>>,
     /// The stream that waits for the creation, and the watch id that it has asked for.
@@ -418,13 +419,14 @@ impl Hub {
     fn advance(&mut self, id: FeedId, revision: i64) {
         let Some(feed) = self.feeds.get_mut(&id) else { return };
         feed.next = feed.next.max(revision.saturating_add(1));
-        // Nobody could join a feed that starts in the future.
+        // A feed that starts at a future revision is not shared, because no other watcher could join it.
         if feed.next - 1 == revision && feed.origin.is_some_and(|origin| revision >= origin.revision) {
             self.merge(id);
         }
     }
 
-    /// Moves the watchers of a current feed to the shared one, unless that is ahead. If there is none, it becomes that.
+    /// Moves the watchers of an up-to-date feed to the shared feed, unless the shared feed is ahead. If there is no
+    /// shared feed, this feed becomes the shared one.
     fn merge(&mut self, id: FeedId) {
         let Some(feed) = self.feeds.get_mut(&id).filter(|feed| !feed.is_shared) else { return };
         let Some(origin) = feed.origin else { return };

@@ -1,9 +1,10 @@
 //! Multiplexes the hub's feeds on a few `Watch` calls upstream. It does no I/O: see [`Action`].
 //!
-//! A member answers a progress request only if no watcher of the call is behind or starts in the future, and an answer does
-//! not say which watchers it covers. So the feeds of one identity share a **live** call on which every watcher starts at the
-//! current revision, whatever its feed needs. The hub drops events that come too early. A feed that needs earlier ones also
-//! gets a watcher on a short-lived **replay** call, and ignores the live one until it has all that this has skipped.
+//! A member answers a progress request only if no watcher of the call is behind or starts in the future, and an answer
+//! does not say which watchers it covers. So the feeds of one identity share a **live** call on which every watcher
+//! starts at the current revision, whatever its feed needs. The hub drops events that come too early. A feed that needs
+//! earlier ones also gets a watcher on a short-lived **replay** call, and ignores the live one until the replay has
+//! delivered all revisions that were skipped there.
 //!
 //! ```text
 //! revision   5 6 7 8 9 10 11 12
@@ -69,7 +70,8 @@ struct Route {
 #[derive(Clone, Copy, Default)]
 struct Failures {
     all: Backoff,
-    /// Counted apart, because memory is likely to be short when everybody catches up after an outage.
+    /// Failures for lack of memory are counted separately, because memory is likely to be short when everybody catches
+    /// up after an outage.
     memory: Backoff,
     /// The feed may have caused the end of a shared call of this role, and gets one of its own.
     isolated: Option<Role>,
@@ -97,7 +99,8 @@ impl Mux {
         Stats { upstream_streams: self.calls.len() as u64, ..self.hub.stats() }
     }
 
-    /// Carries out the hub's effects, and takes the actions so far. It must follow every other method, and those of the hub.
+    /// Carries out the hub's effects, and takes the actions so far. Call it after every other method of the multiplexer
+    /// or the hub.
     pub fn actions(&mut self) -> Vec<Action> {
         for effect in self.hub.effects() {
             match effect {
@@ -152,7 +155,7 @@ impl Mux {
 
     fn open(&mut self, Opening { feed, query, start_revision }: Opening) {
         let failures = self.close(feed).unwrap_or_default();
-        // A negative revision is for the member to refuse.
+        // A negative revision is passed on, so that the member refuses it.
         let live = self.join(Role::Live, feed, &query, start_revision.min(0), failures);
         self.routes.insert(feed, Route { query, start_revision, live, replay: None, skipped: 0, failures });
     }

@@ -17,14 +17,14 @@ const LIMIT_UNDER_PRESSURE: usize = 64 << 10;
 const OVERHEAD: usize = size_of::<Entry>();
 /// Bytes that are taken from a queue at a time.
 const PIECE: usize = 64 << 10;
-/// The number of `WatchResponse::events`.
+/// The protobuf field number of `WatchResponse::events`.
 const EVENTS: u32 = 11;
 
 /// Counts the bytes of all responses. Events count once, however many queues have them.
 #[derive(Clone, Default)]
 pub struct Memory(Arc<AtomicUsize>);
 
-/// Bytes that count until this is dropped.
+/// A number of bytes that is counted in [`Memory`] until this is dropped.
 struct Held(Memory, usize);
 
 impl Memory {
@@ -171,7 +171,7 @@ impl Queue {
             taken.push(entry.response);
         }
         if self.entries.is_empty() {
-            // An idle stream keeps no memory of a burst.
+            // Shrink the buffer, so that an idle stream does not keep the capacity of a burst.
             self.entries.shrink_to(4);
         }
         taken

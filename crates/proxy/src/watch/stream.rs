@@ -23,7 +23,7 @@ use crate::upstream::VIA;
 /// The metadata that is forwarded, and that watchers must have in common to be merged.
 static IDENTITY: [HeaderName; 4] =
     [HeaderName::from_static("token"), AUTHORIZATION, HeaderName::from_static("hasleader"), VIA];
-/// Events of more bytes are sent by reference.
+/// Events larger than this many bytes are sent without a copy.
 const MAX_COPIED: usize = 16 << 10;
 
 /// A stream in the hub; dropping it removes its watchers.
@@ -91,7 +91,7 @@ impl Stream {
             ..*create
         };
         let query = Query { identity: self.identity.clone(), request };
-        // All negative revisions mean the same, and the hub calculates with this one.
+        // All negative revisions mean the same. Clamp them to -1, because the hub does arithmetic with the value.
         self.watches.with(|hub| hub.create(self.id, query, create.start_revision.max(-1), create.watch_id));
     }
 

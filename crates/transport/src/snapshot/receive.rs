@@ -34,10 +34,10 @@ const MIN_BYTES_PER_SECOND: u64 = 16 << 10;
 /// Bytes that hold both meta pages of a bbolt file, at any usual page size.
 const METAS: usize = 128 << 10;
 
-/// What follows the message.
+/// The format of the data that follows the raft message.
 pub(crate) enum Format {
     Bolt,
-    /// With the store that is built from it.
+    /// Dolmen's stream format, with the builder of the new store.
     Stream(Box<StoreBuilder>),
 }
 
@@ -87,7 +87,7 @@ pub(crate) fn admit(shared: &Shared, len: u64, needed: u64) -> Result<(), SizeEr
     result
 }
 
-/// Reads the beginning of a bbolt file, and decides by the length in it: etcd announces none.
+/// Reads the beginning of a bbolt file, and checks the size in its meta pages, because etcd sends no content length.
 async fn admit_file(shared: &Shared, body: &mut BodyReader) -> Result<Bytes, ReceiveError> {
     let mut head = Vec::new();
     while head.len() < METAS
@@ -99,7 +99,7 @@ async fn admit_file(shared: &Shared, body: &mut BodyReader) -> Result<Bytes, Rec
         Err(dolmen_bolt::Error::Truncated { needed, .. }) => needed,
         _ => head.len() as u64,
     };
-    // The store is built beside the file.
+    // Twice the size is needed, because the store is built while the file still exists.
     admit(shared, len, len.saturating_mul(2))?;
     Ok(head.into())
 }
@@ -236,7 +236,8 @@ async fn save(
     written.unwrap_or_else(|panicked| Err(panicked.into())).map_err(UploadError::Write)
 }
 
-/// Refuses a snapshot whose members are uncertain, so that the leader sends another. Once raft has it, that would be fatal.
+/// Refuses a snapshot whose membership cannot be determined, so that the leader sends another. Once raft has it, the
+/// same error would be fatal.
 fn check_if_from_etcd(message: &Message, path: &Path) -> Result<(), InstallError> {
     let (None, Some(snapshot)) = (message.chain, &message.snapshot) else { return Ok(()) };
     if let Err(error @ InstallError::Members(_)) = check_etcd_snapshot(&RealDisk, path, snapshot) {
@@ -259,7 +260,8 @@ async fn pump(
 ) -> Result<(), UploadError> {
     let began = Instant::now();
     while let Some(bytes) = body.chunk().await? {
-        // Something else may fill the disk meanwhile. A file has yet to be converted.
+        // Check again, because something else may fill the disk meanwhile. A bbolt file also needs space for its
+        // conversion.
         admit(shared, body.received, if is_file { body.received } else { bytes.len() as u64 })?;
         if body.received < began.elapsed().saturating_sub(GRACE).as_secs() * MIN_BYTES_PER_SECOND {
             return Err(UploadError::TooSlow);

@@ -136,7 +136,7 @@ async fn accepts_stream(peer: &Peer, url: &PeerUrl, Size { bytes, pairs }: Size)
         timeout: REFUSAL_DELAY + IO_TIMEOUT,
     };
     match peer.shared.http.call(url, call).await?.status {
-        // It has no room, or has not started yet.
+        // The receiver lacks disk space, or has not started yet.
         status @ (StatusCode::INSUFFICIENT_STORAGE | StatusCode::SERVICE_UNAVAILABLE) => Err(PostError::Status(status)),
         status => Ok(status == StatusCode::NO_CONTENT),
     }

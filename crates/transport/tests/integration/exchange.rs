@@ -1,4 +1,4 @@
-//! Messages between members on loopback: all of them, in order, through whatever way is open.
+//! Messages between members on loopback: all must arrive in order, over whichever path is available.
 
 #![allow(clippy::disallowed_methods, reason = "a test has the real clock and real files")]
 
@@ -58,7 +58,7 @@ fn a_hundred_thousand_messages_arrive_in_order() {
 }
 
 #[test]
-fn a_large_entry_crosses_whole() {
+fn a_large_entry_arrives_intact() {
     let (a, b) = (Member::start(1), Member::start(2));
     connect(&a, &b);
     let data = Bytes::from((0..20u32 << 20).map(|n| (n % 251) as u8).collect::<Vec<u8>>());
@@ -75,7 +75,7 @@ fn a_large_entry_crosses_whole() {
 fn an_entry_holds_no_more_memory_than_its_message() {
     let (a, b, stranger) = (Member::start(1), Member::start(2), Member::start(3));
     connect(&a, &b);
-    // It gets no stream, and posts its messages.
+    // An unknown member gets no stream, and posts its messages.
     stranger.transport.set_peers(vec![b.address()], vec![]);
     let mut sent = 0;
     for from in [&a, &stranger] {
@@ -117,11 +117,11 @@ fn a_restarted_peer_is_found_again() {
 }
 
 #[test]
-fn a_member_that_dies_shows_once() {
+fn the_death_of_a_member_is_reported_once() {
     let (a, b) = (Member::start(1), Member::start(2));
     connect(&a, &b);
     assert_eq!(a.sink.dolmens.lock().get(&2), Some(&true), "it has said what it is");
-    // One stream closes for a newer one now and then; that is no death.
+    // A stream that is replaced by a newer one must not be reported as the peer's death.
     b.transport.set_peers(vec![], vec![]);
     b.transport.set_peers(vec![a.address(), b.address()], vec![]);
     settle(&a, &b);
@@ -143,7 +143,7 @@ fn idle_links_stay_up() {
 }
 
 #[test]
-fn messages_of_strangers_and_for_others_are_refused() {
+fn messages_with_a_wrong_sender_or_receiver_are_refused() {
     let (a, b) = (Member::start(1), Member::start(2));
     connect(&a, &b);
     let mut local = heartbeat(1, 2, 0);
@@ -154,7 +154,7 @@ fn messages_of_strangers_and_for_others_are_refused() {
     wait("the good one arrives", || b.sink.received.load(SeqCst) == 1);
     assert_eq!(b.sink.messages.lock()[0].commit, 9);
 
-    // To a URL where another member lives.
+    // Send to a URL that belongs to another member.
     let c = Member::start(3);
     c.transport.set_peers(vec![PeerAddress { id: id_of(9), urls: vec![b.url.clone()] }], vec![]);
     c.transport.send(vec![heartbeat(3, 9, 1)]);
@@ -174,7 +174,7 @@ fn a_removed_member_is_told_so() {
 
 #[test]
 fn an_unknown_member_is_answered_through_the_pipeline() {
-    // `b` knows `a`, while `a` has not read in its log yet that there is a `b`.
+    // `b` knows `a`, but `a` has not yet applied the addition of `b`.
     let (a, b) = (Member::start(1), Member::start(2));
     b.transport.set_peers(vec![a.address()], vec![]);
     b.transport.send(vec![heartbeat(2, 1, 1)]);
@@ -195,7 +195,7 @@ fn another_url_of_a_peer_is_tried() {
 }
 
 #[test]
-fn the_api_is_asked_for_what_is_not_rafts() {
+fn requests_outside_raft_go_to_the_api() {
     let a = Member::start(1);
     let url = PeerUrl::parse(&a.url).expect("parses");
     let client = PeerClient::new(None, Duration::from_secs(1), None);
@@ -220,9 +220,9 @@ fn the_api_is_asked_for_what_is_not_rafts() {
     });
 }
 
-/// Peers may look at the address behind a certificate.
+/// Peers may check a certificate against the source address.
 #[test]
-fn questions_come_from_the_address_that_was_chosen() {
+fn requests_use_the_configured_source_address() {
     let socket = bind();
     let url = PeerUrl::parse(&format!("http://{}", socket.local_addr().expect("address"))).expect("parses");
     let from = std::net::IpAddr::from([127, 0, 0, 7]);

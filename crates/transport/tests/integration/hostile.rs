@@ -1,4 +1,4 @@
-//! Bytes that no member sends. They may be refused in any way, as long as the port goes on working.
+//! Malformed input on the peer port. It may be refused in any way, as long as the port goes on working.
 
 #![allow(clippy::disallowed_methods, reason = "a test has the real clock and real files")]
 
@@ -129,7 +129,7 @@ fn refusals_have_etcds_statuses_and_bodies() {
 fn a_thousand_idle_connections_do_no_harm() {
     let (a, b) = (Member::start(1), Member::start(2));
     connect(&a, &b);
-    // Both ends are in this process; where that is over its limit of descriptors, as many as there may be.
+    // Both ends are in this process. If it runs out of file descriptors, use as many connections as were opened.
     let mut idle = Vec::new();
     for number in 0..1000 {
         let address = a.url.split_once("://").expect("url").1;
@@ -145,7 +145,7 @@ fn a_thousand_idle_connections_do_no_harm() {
     }
     assert!(idle.len() >= 200);
     still_works(&a, &b);
-    // They are closed before long.
+    // The server closes idle connections after its timeout.
     let stream = idle.last_mut().expect("some");
     stream.set_read_timeout(Some(Duration::from_secs(20))).expect("timeout");
     let mut rest = Vec::new();
@@ -153,7 +153,7 @@ fn a_thousand_idle_connections_do_no_harm() {
     still_works(&a, &b);
 }
 
-/// A peer whose streams are bad: whatever is dialled answers with these bytes.
+/// A peer with invalid streams: it answers every connection with these bytes.
 fn bad_peer(answers: &'static [u8]) -> String {
     let listener = common::bind();
     let url = format!("http://{}", listener.local_addr().expect("address"));

@@ -1,4 +1,4 @@
-//! Renewals of leases between members: in a row, in order, and never in the way of anything else.
+//! Lease renewals between members: they are pipelined, answered in order, and do not block other requests.
 
 #![allow(clippy::disallowed_methods, reason = "a test has the real clock and real sockets")]
 
@@ -32,7 +32,7 @@ fn answers_come_in_the_order_of_the_requests() {
     let pipes = pipes();
     runtime().block_on(async {
         for round in 0..3 {
-            // Some are answered at once and some are not; nobody is overtaken.
+            // Some are answered at once and some later; the responses keep their order.
             let bodies: Vec<String> = (0..500).map(|i| format!("{}{round}-{i}", ["!", "?"][i % 7 / 6])).collect();
             let pending: Vec<_> = bodies.iter().map(|body| pipes.post(0, &member.url, body.as_bytes())).collect();
             for (body, pending) in bodies.iter().zip(pending) {
@@ -49,7 +49,7 @@ fn answers_come_in_the_order_of_the_requests() {
 }
 
 #[test]
-fn who_gives_up_leaves_the_others_their_answers() {
+fn a_cancelled_renewal_does_not_affect_other_responses() {
     let member = Member::start(1);
     let pipes = pipes();
     runtime().block_on(async {
@@ -62,7 +62,7 @@ fn who_gives_up_leaves_the_others_their_answers() {
     });
 }
 
-/// A server that hands over what it reads and answers what it is told.
+/// A server that reports the requests it reads, and sends the given responses.
 fn server(answers: Vec<&'static str>) -> (String, Receiver<String>, JoinHandle<()>) {
     let listener = bind();
     let url = format!("http://{}", listener.local_addr().expect("address"));
@@ -80,14 +80,14 @@ fn serve(listener: &TcpListener, answers: &[&str], seen: &std::sync::mpsc::Sende
         seen.send(String::from_utf8_lossy(&buffer[..read]).into_owned()).expect("is waited for");
         stream.write_all(answer.as_bytes()).expect("writes");
         if answer.is_empty() {
-            // Until the client goes.
+            // Wait until the client disconnects.
             assert_eq!(stream.read(&mut buffer).expect("reads"), 0);
         }
     }
 }
 
 #[test]
-fn requests_are_etcds() {
+fn requests_have_the_format_of_etcd() {
     let (url, requests, thread) = server(vec!["HTTP/1.1 404 Not Found\r\ncontent-length: 2\r\n\r\nno"]);
     let host = url.strip_prefix("http://").expect("a URL").to_owned();
     runtime().block_on(async {
@@ -147,7 +147,7 @@ fn a_peer_far_away_is_given_more_time_until_it_answers() {
 }
 
 #[test]
-fn what_cannot_be_told_apart_is_no_answer() {
+fn a_response_without_clear_framing_is_refused() {
     for answer in [
         "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n",
         "HTTP/1.1 200 OK\r\n\r\nok",
@@ -165,7 +165,7 @@ fn what_cannot_be_told_apart_is_no_answer() {
         });
         thread.join().expect("served");
     }
-    // Nobody there, and no URL at all.
+    // A closed port, and an invalid URL.
     let nobody = format!("http://{}", bind().local_addr().expect("address"));
     runtime().block_on(async {
         assert_eq!(ask(&pipes(), &nobody, "id").await, None);
@@ -181,7 +181,7 @@ fn dial(member: &Member) -> TcpStream {
     stream
 }
 
-/// Bodies of answers until the other side closes, or as many as are wanted.
+/// Reads response bodies until there are `wanted` of them, or the connection closes.
 fn bodies(stream: &mut TcpStream, wanted: usize) -> Vec<String> {
     let mut bytes = Vec::new();
     let mut buffer = [0; 4096];
@@ -245,7 +245,7 @@ fn renewals_may_come_in_pieces() {
 }
 
 #[test]
-fn whatever_is_not_plain_is_left_to_the_web_server() {
+fn unusual_renewals_are_left_to_the_http_server() {
     let member = Member::start(1);
     for (request, expected) in [
         (

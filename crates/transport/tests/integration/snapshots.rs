@@ -1,4 +1,4 @@
-//! Snapshots: a store's worth of bytes, whole or not at all.
+//! Snapshot transfers: a store arrives completely or not at all.
 
 #![allow(clippy::disallowed_methods, reason = "a test has the real clock and real files")]
 
@@ -115,7 +115,7 @@ fn a_transfer_that_breaks_off_leaves_nothing() {
 fn a_store_that_cannot_even_be_planned_is_reported() {
     let (a, b) = (Member::start(1), Member::start(2));
     connect(&a, &b);
-    // A key that no file can hold.
+    // An empty key, which a bbolt file cannot hold.
     let bad = BTreeMap::from([(Bytes::new(), Bytes::new())]);
     a.transport.send_snapshot(message(1, 2, 7), Box::new(BTreeMap::from([(Bytes::from_static(b"key"), bad)])));
     wait("the sender hears of it", || *a.sink.statuses.lock() == [(2, false)]);
@@ -123,10 +123,10 @@ fn a_store_that_cannot_even_be_planned_is_reported() {
 }
 
 #[test]
-fn a_receiver_that_breaks_off_says_nothing_about_the_store() {
+fn a_failed_receiver_is_not_reported_as_store_damage() {
     let (a, b) = (Member::start(1), Member::start(2));
     connect(&a, &b);
-    // Its directory is gone: it refuses.
+    // The receiver refuses the snapshot, because its directory is gone.
     std::fs::remove_dir_all(b.dir.path()).expect("removes");
     a.transport.send_snapshot(message(1, 2, 7), Box::new(store(20)));
     wait("the sender hears of it", || *a.sink.statuses.lock() == [(2, false)]);

@@ -1,4 +1,4 @@
-//! Members that speak TLS, with certificates of their own and of an authority.
+//! Members that use TLS, with self-signed certificates and with those of an authority.
 
 #![allow(clippy::disallowed_methods, reason = "a test has the real clock and real files")]
 
@@ -131,7 +131,7 @@ fn members_with_automatic_certificates_talk() {
     let b = Member::start_on(2, bind(), tls(&second));
     talk(&a, &b);
 
-    // Kept from start to start, and private.
+    // The files are reused across restarts, and only their owner can read them.
     let cert = dir.path().join("a/cert.pem");
     let before = file(&cert);
     make("a");
@@ -159,7 +159,8 @@ fn members_with_automatic_certificates_talk() {
 #[test]
 fn automatic_certificates_of_etcd_are_kept_and_used() {
     let dir = tempfile::tempdir().expect("directory");
-    // An authority, a certificate of it with a key on P-521, and that key: the second is the one that counts here.
+    // The file has an authority, a P-521 certificate that it signed, and that certificate's key. The test uses the
+    // second certificate.
     let text = include_str!("../../../tls/tests/fixtures/p521.pem");
     let mut sections = text.split_inclusive("-----END CERTIFICATE-----\n");
     let (authority, certificate) = (sections.next().expect("authority"), sections.next().expect("certificate"));
@@ -173,7 +174,7 @@ fn automatic_certificates_of_etcd_are_kept_and_used() {
     let a = Member::start_on(1, bind(), tls(&theirs));
     let b = Member::start_on(2, bind(), tls(&ours));
     talk(&a, &b);
-    // As a client's and as a server's, with either as the authority.
+    // The certificate works for both client and server, whether it or its authority is trusted.
     for trusted in ["ca.pem", "cert.pem"] {
         let info = TlsInfo { trusted_ca_file: Some(dir.path().join(trusted)), self_signed: false, ..theirs.clone() };
         assert!(ask(&alone(&info), &info).is_ok(), "{trusted}");
@@ -241,7 +242,7 @@ fn names_and_revocations_restrict_clients() {
     assert!(ask(&strict, &authority.info("ann")).is_ok());
     assert!(ask(&strict, &authority.info("bob")).is_err());
 
-    // The next list counts without a restart, and half a one does not.
+    // A new revocation list takes effect without a restart; a truncated one is ignored.
     authority.revoke(&["ann"]);
     wait("the new list is in force", || ask(&strict, &authority.info("bob")).is_ok());
     assert!(ask(&strict, &authority.info("ann")).is_err());
@@ -255,7 +256,7 @@ fn names_and_revocations_restrict_clients() {
 }
 
 #[test]
-fn renewed_files_are_taken_up_and_bad_ones_are_not() {
+fn renewed_files_are_reloaded_and_invalid_ones_are_ignored() {
     let authority = Authority::new();
     authority.sign("member", &["192.0.2.1"], &BOTH);
     let server = alone(&TlsInfo { skip_client_san_verify: true, ..authority.info("member") });
@@ -293,7 +294,7 @@ fn members_move_to_another_authority_while_they_run() {
     std::fs::write(old.path("ca.crt"), other).expect("file");
     let ends: Vec<_> = old.info("member").client().expect("client").expiries();
     assert_eq!(ends.iter().map(|expiry| expiry.kind).collect::<Vec<_>>(), ["certificate", "authority"]);
-    // The connection of before is still the one in use.
+    // The original connection is still in use.
     a.transport.send(vec![heartbeat(1, 2, 1)]);
     wait("a message arrives", || b.sink.received.load(SeqCst) == 3);
 }
@@ -326,7 +327,7 @@ fn flags_that_contradict_are_refused() {
 }
 
 #[test]
-fn versions_and_suites_are_kept_to() {
+fn versions_and_cipher_suites_are_enforced() {
     let authority = Authority::new();
     authority.sign("a", &["127.0.0.1"], &BOTH);
     let info = authority.info("a");

@@ -1,7 +1,7 @@
 //! Counts the changes in the history by child of a prefix and by interval of time.
 //!
-//! Revisions have their times to the second ([`dolmen_machine::Times`]). One without a time, which an etcd member has
-//! proposed, counts with the last one before it that has one.
+//! Revision times have a resolution of one second ([`dolmen_machine::Times`]). A revision that an etcd member proposed
+//! has no time, and uses that of the last earlier revision that has one.
 
 use std::collections::HashMap;
 
@@ -85,7 +85,7 @@ pub async fn activity(call: &Call, message: Bytes) -> Result<Answer, Status> {
 
 /// The times of the revisions in the history, in milliseconds since 1970.
 struct RevisionTimes {
-    /// The first revision of each second; ascending in both.
+    /// The first revision of each second; ascending by both revision and time.
     marks: Vec<Moment>,
     last: i64,
 }
@@ -101,7 +101,7 @@ impl RevisionTimes {
         Self { marks, last }
     }
 
-    /// The period that a request means. `has_lost`: older changes have left the history.
+    /// Resolves the requested period, applying defaults. `has_lost`: older changes have left the history.
     fn period(&self, from: i64, to: i64, has_lost: bool, now: i64) -> (i64, i64) {
         // The clock of another member may be ahead.
         let to = if to == 0 { self.marks.last().map_or(now, |mark| mark.time.max(now)) + 1 } else { to };
@@ -144,7 +144,7 @@ struct Cell {
 struct Row {
     folder: bool,
     changes: usize,
-    /// Only of the intervals with changes, in order.
+    /// One cell for each interval that has changes, in order.
     cells: Vec<Cell>,
 }
 

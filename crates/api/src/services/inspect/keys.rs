@@ -17,14 +17,15 @@ use crate::status::Status;
 
 /// Maximum number of children in a page, and of matches in a search.
 const MAX_LIMIT: usize = 1000;
-/// The work for one page of children, some tens of milliseconds at most: turns, and keys that are visited for counts.
+/// Limits of the work for one page of children, which keep it within tens of milliseconds: the number of turns, and the
+/// number of keys visited for counting.
 const PAGE_TURNS: usize = 128;
 const COUNT_KEYS: usize = 1 << 18;
 /// Approximate memory for the names in a page, in bytes.
 const PAGE_BYTES: usize = 1 << 20;
 /// Maximum length of the text to search for, in bytes.
 const MAX_TEXT: usize = 4096;
-/// The budget of a turn of a search, for which a write may have to wait: some two hundred keys.
+/// The work budget for one turn of a search: about 200 keys. A write may have to wait for one turn.
 const SEARCH_TURN: usize = 16 << 10;
 /// Interval between the messages of a search, and the time after which it ends.
 const PROGRESS: Duration = Duration::from_millis(200);

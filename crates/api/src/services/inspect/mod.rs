@@ -1,4 +1,4 @@
-//! `dolmen.v1.Inspect`: what a console and a diagnosis need of one member.
+//! `dolmen.v1.Inspect`: information about one member for the console and for `dolmen doctor`.
 //!
 //! No call asks the leader, so all work without a quorum. Those that show keys answer as if the store had only the keys
 //! that the caller may read.
@@ -35,7 +35,7 @@ pub async fn recent(call: &Call, message: Bytes) -> Result<Answer, Status> {
     if !is_root {
         let is_visible = |event: &Event| match event.kind.as_str() {
             kind if kind == EventKind::Deletion.name() => readable.contains_prefix(&event.prefix),
-            // They name repositories, which only root may know.
+            // Backup events name repositories, which only root may see.
             kind => kind != EventKind::Backup.name(),
         };
         response.events.retain(is_visible);
@@ -64,7 +64,7 @@ pub async fn describe(call: &Call, message: Bytes) -> Result<Answer, Status> {
     Ok(Answer::new(&DescribeResponse { header, time, started, ..described }))
 }
 
-/// The delimiter that a request means.
+/// Validates the requested delimiter; the default is `/`.
 fn delimiter(given: Bytes) -> Result<Bytes, Status> {
     check_length("delimiter", &given, MAX_DELIMITER)?;
     Ok(if given.is_empty() { Bytes::from_static(b"/") } else { given })
@@ -78,7 +78,7 @@ fn check_length(field: &str, given: &[u8], max: usize) -> Result<(), Status> {
     Err(Status::owned(Code::InvalidArgument, text))
 }
 
-/// The number that a request means: `default` for 0, and at most `max`.
+/// Resolves a requested count: `default` for 0, and at most `max`.
 fn count(field: &str, given: i64, default: usize, max: usize) -> Result<usize, Status> {
     match usize::try_from(given) {
         Ok(0) => Ok(default),

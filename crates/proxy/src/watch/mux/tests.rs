@@ -12,7 +12,7 @@ use crate::watch::queue::Response;
 
 const KEYS: [&str; 2] = ["a", "b"];
 const MEMBERS: usize = 2;
-/// A few of them fill a queue.
+/// A value so large that a few events fill a queue.
 static LARGE: [u8; 1 << 20] = [0; 1 << 20];
 
 /// A call at a member. As in etcd, confirmations and other responses have separate queues, and overtake each other.
@@ -266,7 +266,7 @@ impl World {
         self.carry_out();
     }
 
-    /// Lets everything arrive.
+    /// Runs until all pending messages are delivered.
     fn settle(&mut self) {
         self.carry_out();
         self.applied = [self.revision; MEMBERS];
@@ -293,7 +293,7 @@ fn watchers_get_each_event_once_and_true_progress_whatever_happens() {
         println!("seed {seed}");
         let mut world = World::new(seed);
         (0..3000).for_each(|_| world.step());
-        // Beyond all start revisions, and with an event that lets all feeds meet.
+        // Advance beyond all start revisions, with an event that lets all feeds merge.
         world.revision += 4;
         world.events.push(world.revision);
         world.settle();

@@ -1,4 +1,4 @@
-//! Members made of a transport and a sink that remembers.
+//! Test members, each made of a transport and a sink that records its calls.
 
 #![allow(dead_code, reason = "each test uses its part")]
 #![allow(clippy::disallowed_methods, reason = "real sockets need the real clock")]
@@ -28,7 +28,7 @@ pub fn id_of(member: u64) -> MemberId {
     MemberId::new(member).expect("members count from 1")
 }
 
-/// What a node would have been told.
+/// Records the calls that a node would have received.
 #[derive(Default)]
 pub struct Recorder {
     pub messages: Mutex<Vec<Message>>,
@@ -83,7 +83,7 @@ impl RaftSink for Recorder {
     }
 }
 
-/// Answers with what was asked.
+/// Echoes each request.
 pub struct EchoApi;
 
 impl PeerApi for EchoApi {
@@ -179,7 +179,7 @@ pub fn bind() -> TcpListener {
     TcpListener::bind("127.0.0.1:0").expect("binds")
 }
 
-/// Makes two members peers, and waits until all four streams stand.
+/// Makes two members peers, and waits until all four streams are open.
 pub fn connect(a: &Member, b: &Member) {
     a.transport.set_peers(vec![a.address(), b.address()], vec![]);
     b.transport.set_peers(vec![a.address(), b.address()], vec![]);
