@@ -246,7 +246,7 @@ impl Site {
     }
 
     /// Makes `latest` mean a timeline, and those that are later restored from it. All others that exist now are set
-    /// aside, whatever they continue to write. Nothing is deleted, and a later choice replaces this one.
+    /// aside, whatever they write later. Nothing is deleted, and a later choice replaces this one.
     ///
     /// # Errors
     /// `NoTimeline`, `NoPoint` if it has no backups, and errors of the object store.

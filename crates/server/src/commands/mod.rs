@@ -53,7 +53,8 @@ static UP: Command = Command {
     usage: "up",
     short: "Start a test cluster on this machine",
     long: "Starts one member or three on 127.0.0.1, waits until they are ready, and prints their endpoints. Ctrl-C stops them; their data\n\
-           is kept for the next run. To change the number of members, or the ports of a three-member cluster, use another --dir.\n\n\
+           is kept for the next run. To change the number of members, or the ports of a three-member cluster,\n\
+           use another --dir.\n\n\
            If a member exits, this is reported and the others keep running: kill one of three to see a failover.\n\n\
            Flags of `dolmen serve`, such as --backup-repo, go to every member. Names, directories and URLs cannot be changed.",
     example: "  dolmen up\n  dolmen up --members 3 --restart\n  dolmen up --backup-repo \"$PWD/backups\" --auto-compaction-retention 1h",

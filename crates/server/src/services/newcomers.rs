@@ -25,10 +25,10 @@ pub async fn run(services: Services) {
         let connected = services.node.connected();
         let disconnected: Vec<Other> =
             services.others().into_iter().filter(|(id, _)| !connected.contains_key(id)).collect();
-        let payload = requests::get(&services.client, &disconnected, MEMBER_PATH).await;
+        let replies = requests::get(&services.client, &disconnected, MEMBER_PATH).await;
         let waiting: Vec<(&Other, String)> = disconnected
             .iter()
-            .zip(&payload)
+            .zip(&replies)
             .filter_map(|(other, (_, word))| Some((other, word.decode::<MemberReport>()?.start?)))
             .collect();
         if !waiting.is_empty() {

@@ -133,7 +133,10 @@ pub fn occupied(set: &StatefulSet, pods: &[Ordinal]) -> Notice {
 pub fn wait(set: &StatefulSet, wait: &Wait, round: &Round) -> Notice {
     match wait {
         Wait::NotWanted => {
-            (format!("the StatefulSet has {} replicas", round.seen.replicas), "no action needed; this pod is being removed".into())
+            (
+                format!("the StatefulSet has {} replicas", round.seen.replicas),
+                "no action needed; this pod is being removed".into(),
+            )
         }
         Wait::Duplicate => (
             format!("another pod answers at {}", set.url(set.ordinal)),

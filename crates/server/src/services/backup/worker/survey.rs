@@ -132,8 +132,8 @@ impl RepositoryWorker {
         if missing.is_empty() {
             return;
         }
-        let error = "the newest backup has lost objects: does a lifecycle rule or a script delete them? A new base backup \
-             will be made";
+        let error = "the newest backup has lost objects: does a lifecycle rule or a script delete them? A new base \
+             backup will be made";
         tracing::error!(repository = self.url, objects = missing.len(), error, "backups have been deleted");
         self.note_verified(missing, false);
         let mut state = self.state.lock();
