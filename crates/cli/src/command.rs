@@ -179,12 +179,13 @@ pub enum Complete {
     Choices(&'static [&'static str]),
 }
 
-/// What of a flag's value is repeated in suggested commands, so that they reach the same cluster as the same user.
+/// Which part of a flag's value is repeated in suggested commands, so that they reach the same cluster as the same
+/// user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Carry {
-    /// Nothing: it does not matter for that, or is a secret.
+    /// Nothing: the flag does not affect the connection, or is a secret.
     No,
-    /// All of it.
+    /// The whole value.
     Value,
     /// `name` of `name:password`.
     UpToColon,

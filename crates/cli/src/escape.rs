@@ -1,9 +1,9 @@
 //! Keeps text from users, servers and files from acting on a terminal or forging lines of output.
 //!
-//! While one of Dolmen's own commands runs, all that it prints passes [`output`], so no control character but newline
-//! and tab gets through, whatever the command forgets. Newlines are the command's part: it builds its output with
-//! [`lines`], a table, [`crate::note`] or [`crate::Failure`], which all apply [`line`]. [`name`] is for keys and values,
-//! which the reader must be able to tell apart and to type.
+//! While one of Dolmen's own commands runs, everything it prints goes through [`output`], which escapes all control
+//! characters except newline and tab, even if the command forgets to. The command must escape newlines itself: it
+//! builds its output with [`lines`], a table, [`crate::note`] or [`crate::Failure`], which all apply [`line`]. [`name`]
+//! is for keys and values, which the reader must be able to distinguish and to type.
 
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -16,7 +16,8 @@ fn is_unsafe(c: char) -> bool {
         || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Escapes what is unsafe, except `kept`. What JSON allows unescaped in a string gets an escape that JSON knows.
+/// Escapes unsafe characters, except those in `kept`. Characters that may appear unescaped in a JSON string get JSON
+/// escapes, so that JSON stays valid.
 fn escape(bytes: &[u8], kept: &[char]) -> String {
     let mut out = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
@@ -36,17 +37,17 @@ fn escape(bytes: &[u8], kept: &[char]) -> String {
     out
 }
 
-/// A text as one harmless line, without a newline at its end. Applying it twice changes nothing.
+/// Escapes a text so that it is safe to print as one line; adds no newline. Applying it twice changes nothing.
 pub fn line(text: impl AsRef<str>) -> String {
     escape(&words::bytes(text.as_ref()), &[])
 }
 
-/// Each text as one harmless line, with a newline.
+/// Escapes each text with [`line`], and ends it with a newline.
 pub fn lines(texts: impl IntoIterator<Item = impl AsRef<str>>) -> String {
     texts.into_iter().map(|text| line(text) + "\n").collect()
 }
 
-/// A text with only newlines and tabs left of its control characters. JSON stays valid and keeps its value.
+/// Escapes all control characters except newlines and tabs. JSON stays valid and keeps its value.
 pub fn text(bytes: &[u8]) -> String {
     escape(bytes, &['\n', '\t'])
 }
@@ -93,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn own_commands_are_escaped_without_asking_and_etcds_are_not() {
+    fn only_the_output_of_dolmen_commands_is_escaped_automatically() {
         fn careless(_: &Call) -> Result<(), Failure> {
             print("\x1b\n");
             print(table::draw(&["a"], &[vec!["b\nc".to_owned()]]));

@@ -75,7 +75,7 @@ impl Failure {
         self
     }
 
-    /// With its text escaped, for Dolmen's own commands. etcd's print theirs as it is.
+    /// Escapes the error text, for Dolmen's own commands. etcd's commands print their errors unescaped.
     pub(crate) fn escaped(self) -> Failure {
         Failure { text: self.text.map(escape::line), ..self }
     }

@@ -477,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn deprecated_flags_speak() {
+    fn deprecated_flags_print_a_warning() {
         let (_, found) = parse(&["--size=1"]).expect("parses");
         assert_eq!(found.notes, "Flag --size has been deprecated, use --limit\n");
     }

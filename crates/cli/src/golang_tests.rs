@@ -16,7 +16,7 @@ fn answer(outcome: Result<String, impl std::fmt::Display>) -> Vec<u8> {
 }
 
 #[test]
-fn as_go_answers() {
+fn results_match_go() {
     let mut wrong = Vec::new();
     for line in include_str!("testdata/golang.golden").lines() {
         let mut parts = line.split(' ');
@@ -62,7 +62,7 @@ fn as_go_answers() {
 }
 
 #[test]
-fn the_system_speaks_as_in_go() {
+fn os_errors_are_worded_as_in_go() {
     let error = std::fs::metadata("/no/such/file").expect_err("is not there");
     let said = golang::path_error("stat", "/no/such/file", &error);
     assert_eq!(said, "stat /no/such/file: no such file or directory");

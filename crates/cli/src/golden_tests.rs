@@ -117,7 +117,7 @@ fn the_table_has_no_faults() {
 }
 
 #[test]
-fn as_etcdutl_answers() {
+fn output_matches_etcdutl() {
     let golden = include_str!("testdata/etcdutl.golden");
     let mut wrong = Vec::new();
     let mut count = 0;

@@ -1,7 +1,7 @@
 //! Points in a cluster's history as people type them: a revision, an age, or a date and time.
 //!
-//! Every part of the text counts, or the text is refused. A text with several meanings is refused with the choices.
-//! `docs/reference/times-and-sizes.md` lists the forms.
+//! No part of the input is ignored: it is parsed completely or refused. For ambiguous input, the error lists the
+//! choices. `docs/reference/times-and-sizes.md` lists the forms.
 
 mod calendar;
 #[cfg(test)]
@@ -30,11 +30,11 @@ pub enum Moment {
 pub enum MomentError {
     /// None of the known forms, or no such date.
     Syntax,
-    /// An age with a wrong duration.
+    /// A relative time with an invalid duration.
     Age(DurationError),
     /// Neither a zone in the system's database nor the local zone's abbreviation at that time.
     UnknownZone(String),
-    /// It has several meanings; each choice is a text with one of them.
+    /// The text is ambiguous. `choices` has an unambiguous spelling of each meaning.
     Ambiguous { why: Ambiguity, choices: Vec<String> },
 }
 
@@ -132,7 +132,7 @@ fn check_quoted(flag: &str, text: &str, now: &ZonedDateTime) -> Result<(), Failu
     // The argument after `--diff` is a second moment.
     let Some(call) = crate::running::call().filter(|_| flag != "diff") else { return Ok(()) };
     let words = &call.args()[..call.args_before_dash().unwrap_or(call.args().len())];
-    // `z` ends many ranges.
+    // Skip single letters: `z` is a common range end, but would parse as the zone UTC.
     let mut joined = words.iter().filter(|word| word.len() > 1).map(|word| format!("{text} {word}"));
     let Some(whole) = joined.find(|whole| time(whole, now).is_ok()) else { return Ok(()) };
     let failure = Failure::bad_args(format!("put the whole time in quotes: --{flag} {}", golang::quote(&whole)));

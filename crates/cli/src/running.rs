@@ -1,5 +1,5 @@
-//! The command that this thread runs. Output and suggested commands depend on it, and are produced in places that have
-//! no [`Call`] at hand.
+//! The command that this thread runs. Output and suggested commands depend on it, and are produced by code that has no
+//! access to the [`Call`].
 
 use std::cell::RefCell;
 
@@ -9,7 +9,7 @@ thread_local! {
     static RUNNING: RefCell<Option<Call>> = const { RefCell::new(None) };
 }
 
-/// Runs a command. The error of one of Dolmen's own is escaped like the rest of its output.
+/// Runs a command. For Dolmen's own commands, the error is escaped like the rest of the output.
 pub(crate) fn run(run: Run, call: &Call) -> Result<(), Failure> {
     let outer = RUNNING.replace(Some(call.clone()));
     let outcome = run(call).map_err(|failure| if is_own() { failure.escaped() } else { failure });
@@ -22,7 +22,8 @@ pub(crate) fn call() -> Option<Call> {
     RUNNING.with_borrow(Clone::clone)
 }
 
-/// Whether the running command is one that etcd's tools do not have. cobra's `__complete` is hidden too, but raw.
+/// Whether the running command is one that etcd's tools do not have. cobra's `__complete` is also `hidden`, but is
+/// excluded by its `raw` field.
 pub(crate) fn is_own() -> bool {
     let is_own = |call: &Call| call.is_own() && !call.command().raw;
     RUNNING.with_borrow(|call| call.as_ref().is_some_and(is_own))

@@ -9,7 +9,7 @@ use crate::command::Carry;
 use crate::flags::Value;
 use crate::{Call, env, golang, running, words};
 
-/// The names under which the binary is each program, and its subcommand for that program under any other name.
+/// For each program: the executable name that selects it, and the subcommand that selects it under any other name.
 const PROGRAMS: [(&str, &str); 3] = [("etcd", "serve"), ("etcdctl", "ctl"), ("etcdutl", "utl")];
 
 static DISCOVERED: OnceLock<Vec<(&'static str, String)>> = OnceLock::new();
@@ -27,7 +27,8 @@ pub fn quote(word: &str) -> String {
     } else if word.chars().all(golang::printable) {
         format!("'{}'", word.replace('\'', r"'\''"))
     } else if word.contains('\0') {
-        // Bash would end the argument there, and a prefix would mean other keys. This makes it refuse the command.
+        // Bash would truncate the argument at the NUL, and the shorter prefix would select other keys. This expansion
+        // makes bash refuse the command.
         escaped(&words::bytes(word)) + "\"${NUL?cannot be in an argument}\""
     } else {
         escaped(&words::bytes(word))
@@ -99,7 +100,7 @@ impl Suggestion {
         Self { words, can_be_top_level: command == "dolmen ctl", ..Self::default() }
     }
 
-    /// Adapts the command to follow `call`.
+    /// Adapts the suggestion to the program name and the connection flags of `call`.
     fn after(mut self, call: &Call, started_as: &str, discovered: &[(&'static str, String)]) -> Self {
         let named = self.words.remove(0);
         let program = if named == "dolmen" { program_with(&self.words) } else { &named };
@@ -121,7 +122,7 @@ impl Suggestion {
         if std::mem::take(&mut self.can_be_top_level) {
             self.words.remove(1);
             self.is_top_level = true;
-            // `cluster rescue` is `rescue` there.
+            // At the top level, `cluster rescue` is called `rescue`.
             if self.words.len() == 1 && self.args.first().is_some_and(|word| word == "cluster") {
                 self.args.remove(0);
             }
@@ -164,8 +165,8 @@ impl Suggestion {
         self
     }
 
-    /// A variable is repeated because it may have been set for one command only. It stays a variable because etcdctl
-    /// refuses a flag whose variable is set.
+    /// Copies the connection flags and environment variables of `call`. A variable is repeated because it may have been
+    /// set for one command only. It is not turned into a flag, because etcdctl refuses a flag whose variable is set.
     fn carry(&mut self, call: &Call, variable: impl Fn(&str) -> Option<String>) {
         for entry in call.set.entries() {
             let public = |value: String| match entry.flag.carry {
@@ -188,7 +189,7 @@ impl Suggestion {
     }
 }
 
-/// The program that also has a top-level command; `dolmen` if none has.
+/// The program that also provides this top-level command; `dolmen` if no other does.
 fn program_with(command: &[String]) -> &'static str {
     match command.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["restore", "points", ..] | ["backup", "now" | "status", ..] => "etcdctl",
@@ -259,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn an_argument_with_a_leading_dash_is_no_flag() {
+    fn an_argument_with_a_leading_dash_is_not_parsed_as_a_flag() {
         let add = |name| Suggestion::elsewhere("etcdctl member add").arg(name).flag("urls", "-a b").to_string();
         assert_eq!(add("m1"), "etcdctl member add m1 --urls='-a b'");
         assert_eq!(add("--help"), "etcdctl member add --urls='-a b' -- --help");

@@ -60,7 +60,7 @@ impl<S: Write + AsFd> Write for Output<S> {
     }
 }
 
-/// Performs an operation on a stream, repeating it when the stream is ready, until it succeeds or fails for good.
+/// Performs an operation on a stream. If it would block, waits until the stream is ready and retries.
 fn retry_when_ready<S: AsFd, T>(
     stream: &mut S,
     ready: PollFlags,
@@ -96,7 +96,7 @@ mod tests {
         let (mut buffer, mut attempts) = ([0; 8], 0);
         let read = retry_when_ready(&mut ours, PollFlags::IN, |stream| {
             let read = stream.read(&mut buffer);
-            // There is no data before this.
+            // The stream is empty during the first attempt.
             if attempts == 0 {
                 theirs.write_all(b"late").expect("a socket");
             }

@@ -147,7 +147,8 @@ impl Tool {
         self.own || path.iter().any(|command| command.own || command.hidden)
     }
 
-    /// Names the flags that have lost a value. etcd's commands and global flags stay silent: aliases rely on overriding them.
+    /// Warns of single-value flags that were given more than once. Not for etcd's commands and global flags, because
+    /// shell aliases rely on overriding them.
     fn warn_of_repeated_flags(&self, call: &Call) {
         let repeated = call.set.entries().iter().filter(|entry| !entry.earlier.is_empty() && !entry.flag.repeatable);
         for name in repeated.map(|entry| entry.flag.name) {
@@ -216,7 +217,8 @@ impl Tool {
         }
         let command = last(&path);
         let mut unknown = None;
-        // cobra prints the help of a group below the root, and scripts take that for a success. Groups of our own refuse.
+        // For an unknown subcommand below the root, cobra prints the help, which scripts see as success. Dolmen's own
+        // command groups report an error instead.
         let refuses = path.len() == 1 || command.run.is_none() && path.iter().any(|one| one.hidden || one.own);
         if refuses && command.args == Args::Any && !command.commands.is_empty() {
             let set = self.set(&path, false);
@@ -262,7 +264,7 @@ pub(crate) struct Found {
     pub rest: Vec<String>,
     /// The last name as it was typed.
     pub called_as: String,
-    /// The error for a word that is no command.
+    /// The error for an unknown command.
     pub unknown: Option<String>,
 }
 
@@ -363,7 +365,7 @@ fn suggestions(above: &Command, word: &str) -> String {
     format!("\n\nDid you mean this?\n{lines}")
 }
 
-/// How many letters have to be put in, taken out or exchanged, as cobra counts it: by bytes, case aside.
+/// The Levenshtein distance as cobra computes it: on bytes, ignoring case.
 pub fn distance(a: &str, b: &str) -> usize {
     let (a, b) = (a.to_lowercase().into_bytes(), b.to_lowercase().into_bytes());
     let mut row: Vec<usize> = (0..=b.len()).collect();

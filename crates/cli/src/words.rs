@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_word_comes_back() {
+    fn every_argument_round_trips() {
         let words: [&[u8]; 6] = [
             b"plain",
             "täglich".as_bytes(),

@@ -1,11 +1,11 @@
-//! Writes and watches for a while, whatever happens to the members, and says whether the watch was whole:
+//! Writes and watches for some time, even while members fail, and reports whether the watch received every write:
 //!
 //! ```text
 //! cargo run -p dolmen-client --example endure -- 30 127.0.0.1:2379,127.0.0.1:22379,127.0.0.1:32379
 //! ```
 //!
-//! Each write puts the next number; one whose outcome is unknown may or may not have happened, one acknowledged has. The
-//! watch must show revisions that only grow, every acknowledged number once, and no number that was never sent.
+//! Each write puts the next number. An acknowledged write has taken effect; one with an unknown outcome may have. The
+//! watch must show increasing revisions, every acknowledged number once, and no number that was never sent.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -28,7 +28,7 @@ async fn main() -> Result<(), Error> {
     let client = Client::connect(Config::new(endpoints.split(','))).await?;
     let prefix = format!("endure/{}/", std::process::id());
     let mut watcher = client.watch([Watch::new(prefix.clone()).prefix()]);
-    // The creation: all writes come after it.
+    // Wait until the watch is created, so that it sees all writes.
     let _ = watcher.next().await;
     let watching = tokio::spawn(async move {
         let mut seen = Vec::new();

@@ -222,7 +222,8 @@ impl Core {
         retry == Retry::Repeatable && error.code() == Code::Unavailable
     }
 
-    /// A member with a full disk has not proposed the write. Concurrent calls share the rotation, hence several rounds.
+    /// Whether to retry elsewhere a write that a member refused because its disk is full. That is safe: the member has
+    /// not proposed it. Several rounds are allowed, because concurrent calls advance the same rotation of endpoints.
     fn should_retry_full_disk(&self, error: &Error, attempt: u32) -> bool {
         let cause = error.message().strip_prefix(text::NO_SPACE).and_then(|rest| rest.strip_prefix(": "));
         cause.is_some_and(|cause| cause.starts_with(dolmen_types::conditions::DISK_FULL))
@@ -286,7 +287,8 @@ impl Core {
                 // No server processed it: send it again, on any available connection.
                 Some(Err(None)) => {
                     unprocessed += 1;
-                    // Once means that the connection was lost in the meantime; more often, that a server is unhealthy.
+                    // One unprocessed attempt only means that the connection was just lost. Several mean that a server
+                    // is unhealthy.
                     if unprocessed > 1 {
                         self.pause(0, deadline).await.map_err(failed)?;
                     }

@@ -167,10 +167,10 @@ calls! {
     /// Makes all members delete the compacted history of a range of keys. Only in Dolmen.
     history_purge(key: Bytes, range_end: Bytes) -> history::PurgeResponse
         = "/dolmen.v1.History/Purge", Repeatable, history::PurgeRequest { key, range_end };
-    /// Tells a member what is about to be undone, for its log, and returns the caller's name. Dolmen's own.
+    /// Sends an undo command to a member for its log, and returns the caller's user name. Only in Dolmen.
     history_announce(command: String) -> history::AnnounceResponse
         = "/dolmen.v1.History/Announce", Repeatable, history::AnnounceRequest { command };
-    /// What one member's store takes, and which keys take it: use [`Client::at`]. Dolmen's own.
+    /// The space used by one member's store, in total and by keys: use [`Client::at`]. Only in Dolmen.
     space_usage(request: history::UsageRequest) -> history::UsageResponse
         = "/dolmen.v1.Space/Usage", Repeatable, request;
     /// Sets or removes the quota of a prefix. Only in Dolmen.
@@ -223,7 +223,7 @@ impl Client {
     /// As [`Client::connect`], but logs in only when a call needs it, so it also succeeds without a quorum.
     ///
     /// # Errors
-    /// Those of the configuration.
+    /// The errors of the configuration.
     pub fn connect_lazily(config: Config) -> Result<Client, Error> {
         Ok(Client { core: Core::new(config)? })
     }
@@ -288,7 +288,7 @@ impl Client {
     /// Reads a range of keys as of an earlier point in time. Only in Dolmen, as is [`Client::history_changes`].
     ///
     /// # Errors
-    /// Those that occur before the first keys; later ones come from [`Streaming::next`].
+    /// Errors that occur before the first keys; later ones come from [`Streaming::next`].
     pub async fn history_range_at(
         &self,
         request: history::RangeAtRequest,
@@ -299,7 +299,7 @@ impl Client {
     /// Returns every change in a range of keys, oldest first.
     ///
     /// # Errors
-    /// Those that occur before the first change; later ones come from [`Streaming::next`].
+    /// Errors that occur before the first change; later ones come from [`Streaming::next`].
     pub async fn history_changes(
         &self,
         request: history::ChangesRequest,
@@ -332,7 +332,7 @@ impl Client {
     /// Searches the names or values of the keys under a prefix. Dropping the stream cancels it. Only in Dolmen.
     ///
     /// # Errors
-    /// Those that occur before the first message; later ones come from [`Streaming::next`].
+    /// Errors that occur before the first message; later ones come from [`Streaming::next`].
     pub async fn inspect_search(&self, request: v1::SearchRequest) -> Result<Streaming<v1::SearchResponse>, Error> {
         self.core.server_stream("/dolmen.v1.Inspect/Search", &request).await
     }
@@ -341,7 +341,7 @@ impl Client {
     /// everything before them.
     ///
     /// # Errors
-    /// Those that occur before the first chunk; later ones come from [`Streaming::next`].
+    /// Errors that occur before the first chunk; later ones come from [`Streaming::next`].
     pub async fn snapshot(&self) -> Result<Streaming<pb::SnapshotResponse>, Error> {
         self.core.server_stream("/etcdserverpb.Maintenance/Snapshot", &pb::SnapshotRequest {}).await
     }

@@ -50,7 +50,7 @@ impl Session {
     /// Grants a lease of `ttl_seconds` ([`DEFAULT_SESSION_TTL`] if not positive) and keeps it alive.
     ///
     /// # Errors
-    /// Those of the grant.
+    /// The errors of the grant.
     pub async fn new(client: &Client, ttl_seconds: i64) -> Result<Session, Error> {
         let ttl = if ttl_seconds > 0 { ttl_seconds } else { DEFAULT_SESSION_TTL };
         let granted = client.lease_grant(ttl).await?;
@@ -93,7 +93,7 @@ impl Session {
     /// Stops renewing and revokes the lease, which deletes the session's keys at once.
     ///
     /// # Errors
-    /// Those of the revocation; the lease then expires by itself.
+    /// The errors of the revocation; the lease then expires by itself.
     pub async fn close(self) -> Result<(), Error> {
         self.renewal.abort();
         // After its TTL the lease is gone anyway.
@@ -290,7 +290,7 @@ impl<'a> Election<'a> {
     /// withdraw it.
     ///
     /// # Errors
-    /// Those of the calls.
+    /// The errors of the calls.
     pub async fn campaign(&mut self, value: impl Into<Bytes>) -> Result<(), Error> {
         let value = value.into();
         let client = self.session.client();
@@ -340,7 +340,7 @@ impl<'a> Election<'a> {
     /// Resigns as leader, or withdraws the candidacy. Otherwise does nothing.
     ///
     /// # Errors
-    /// Those of the call.
+    /// The errors of the call.
     pub async fn resign(&mut self) -> Result<(), Error> {
         let Some(claim) = self.claim.take() else { return Ok(()) };
         // If the creation got no response, only the key is known; the lease in it makes it ours.
@@ -412,7 +412,7 @@ impl Observer {
     /// The next announced value: one key-value, and the header of the response that contained it.
     ///
     /// # Errors
-    /// Those of the calls and of the watch; the observer can still be used afterwards.
+    /// The errors of the calls and of the watch; the observer can still be used afterwards.
     pub async fn next(&mut self) -> Result<pb::RangeResponse, Error> {
         loop {
             if let Some(next) = self.announced.pop_front() {

@@ -32,7 +32,7 @@ use crate::wire::Outgoing;
 /// Flow control: unread bytes of one response, and of all responses on a connection.
 const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
-/// The same on a shared connection, which stops only when 2,048 responses are unread.
+/// The window of one response on a shared connection, which stalls only when 2,048 responses are unread.
 pub(crate) const SHARED_STREAM_WINDOW: u32 = 1 << 20;
 const LARGEST_WINDOW: u32 = (1 << 31) - 1;
 /// Largest frame accepted from a server.
@@ -259,7 +259,7 @@ pub(crate) async fn http2_handshake<S: Stream>(
     preface_result.map_err(|error| handshake_failure(&error, endpoint.host()).during(STEP))?;
     let max_streams = Arc::new(AtomicUsize::new(connection.current_max_send_streams()));
     let latest = max_streams.clone();
-    // Its errors are reported by the calls that use it.
+    // Drives the connection. Its errors are reported by the calls that use it.
     tokio::spawn(std::future::poll_fn(move |cx| {
         latest.store(connection.current_max_send_streams(), Ordering::Relaxed);
         Pin::new(&mut connection).poll(cx)
@@ -280,7 +280,8 @@ const HEAD_LEN: usize = 4;
 const SETTINGS: u8 = 4;
 
 impl<S> PrefaceStream<S> {
-    /// Judges the server's first bytes, including `read`; `None` when there are too few.
+    /// Checks whether the server's first bytes, including `read`, begin a SETTINGS frame; `None` when there are too
+    /// few.
     fn check_preface(&mut self, read: &[u8]) -> Option<io::Result<()>> {
         if read.is_empty() {
             return Some(Err(io::Error::from(io::ErrorKind::UnexpectedEof)));

@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_zone_without_records_is_told_in_gos_words() {
+    async fn the_error_for_a_zone_without_records_matches_go() {
         let (resolver, server) = serve(ZONE).await;
         for (domain, why) in
             [("empty.test", "no such host"), ("none.test", "no such host"), ("ill.test", "server misbehaving")]

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_endpoints_mean() {
+    fn endpoints_are_parsed() {
         let tcp = |host: &str| Address::Tcp(host.to_owned());
         let unix = |path: &str| Address::Unix(PathBuf::from(path));
         // text, TLS configured, address, authority, TLS

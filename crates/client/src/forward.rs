@@ -22,7 +22,7 @@ use crate::pool::{SharedTls, random_below};
 use crate::streaming::{Requests, Streaming};
 use crate::wire::{Outgoing, begin_frame};
 
-/// How long a call looks for an endpoint that takes it, and how long each endpoint may take for a page.
+/// How long a call waits for an available endpoint, and the time limit for fetching an HTTP page from one endpoint.
 const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause before a call that no endpoint has executed is sent again.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
@@ -154,7 +154,7 @@ impl Forwarder {
     /// Fetches a page over HTTP/1.1 from the first endpoint that has it.
     ///
     /// # Errors
-    /// That of the last endpoint.
+    /// The error of the last endpoint.
     pub async fn page(&self, path: &str, headers: &HeaderMap) -> Result<Vec<u8>, Error> {
         let mut last = Error::client("etcdclient: no available endpoints");
         for endpoint in self.endpoints().iter().cycle().skip(self.first_for_pages).take(self.endpoints().len()) {

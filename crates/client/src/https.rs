@@ -47,7 +47,7 @@ impl Tls {
     /// Connects to `host:port` for HTTP/1.1, which members serve on the same port as gRPC.
     ///
     /// # Errors
-    /// Those of [`Tls::check`]; the connection cannot be made; the handshake fails.
+    /// The errors of [`Tls::check`]; the connection cannot be made; the handshake fails.
     pub async fn connect(&self, address: &str) -> Result<TlsStream<TcpStream>, Error> {
         let mut config = tls::client_config(self)?;
         config.alpn_protocols.clear();

@@ -102,7 +102,8 @@ pub(crate) async fn get_page_with(
         let date = head.headers.get(DATE).and_then(|date| date.to_str().ok()).map(str::to_owned);
         Ok(Page { status: head.status.as_u16(), date, body })
     };
-    // Not a task of its own, so that the connection closes with this future. Its errors reach the exchange.
+    // The connection is polled here and not spawned, so that it closes when this future is dropped. Its errors are
+    // reported by the request.
     let drive = async {
         let _ = connection.await;
         std::future::pending().await

@@ -70,8 +70,8 @@ impl SharedTls {
         SharedTls { tls, is_anonymous: false, built: Arc::new(OnceLock::new()) }
     }
 
-    /// For calls on behalf of others, whom the cluster would take for the user that a certificate names: refuses one with a
-    /// common name.
+    /// For a proxy. Refuses a certificate with a common name, because the cluster would authenticate the proxy's
+    /// clients as that user.
     pub fn anonymous(tls: Option<Tls>) -> SharedTls {
         SharedTls { is_anonymous: true, ..SharedTls::new(tls) }
     }

@@ -83,7 +83,8 @@ pub async fn probe_with_cause(endpoint: &str, tls: Option<&Tls>, limit: Duration
     (probe, cause)
 }
 
-/// After `delay`, tries the only handshake that a member makes before it serves: that for its conditions.
+/// After `delay`, tries a TLS handshake for the conditions endpoint, the only one that a member completes before it
+/// serves clients.
 async fn rejection_before_serving(endpoint: &Endpoint, tls: Option<&Tls>, delay: Duration) -> Option<Failure> {
     tokio::time::sleep(delay).await;
     let failure = match Progress::default().open(endpoint, tls, &["http/1.1", conditions::PATH]).await {
@@ -94,7 +95,7 @@ async fn rejection_before_serving(endpoint: &Endpoint, tls: Option<&Tls>, delay:
     matches!(failure.0, ConnectionReason::ServerCertificate | ConnectionReason::ClientCertificate).then_some(failure)
 }
 
-/// How far connecting has come.
+/// The progress of a connection attempt.
 pub(crate) struct Progress {
     step: Step,
     certificates: Vec<Certificate>,

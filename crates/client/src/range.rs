@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_of_any_size_are_one_answer() {
+    fn chunks_of_any_size_decode_to_the_same_response() {
         let bytes = answer().encode_to_vec();
         for size in (1..200).chain([1000, bytes.len()]) {
             assert_eq!(through(&bytes, size).unwrap(), answer(), "{size}");
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_bytes_are_judged_as_by_decoding_them_whole() {
+    fn damaged_bytes_give_the_same_result_as_a_full_decode() {
         let bytes = answer().encode_to_vec();
         for len in 0..bytes.len() {
             assert_eq!(through(&bytes[..len], 50).ok(), pb::RangeResponse::decode(&bytes[..len]).ok(), "cut at {len}");

@@ -245,7 +245,7 @@ impl Get<&Client> {
     /// fields, and no `kvs`.
     ///
     /// # Errors
-    /// Those of the call, even after some key-values: the status comes last.
+    /// The errors of the call, even after some key-values: the status comes last.
     pub async fn each(self, to: &mut (dyn KeyValues + Send)) -> Result<pb::RangeResponse, Error> {
         let mut intake = RangeIntake::new(to);
         self.client
@@ -258,7 +258,7 @@ impl Get<&Client> {
     /// Reads the range in pieces, for results too large for one message.
     ///
     /// # Errors
-    /// Those that occur before the first piece; later ones come from [`Streaming::next`].
+    /// Errors that occur before the first piece; later ones come from [`Streaming::next`].
     pub async fn stream(self) -> Result<Streaming<pb::RangeStreamResponse>, Error> {
         self.client.core.server_stream("/etcdserverpb.KV/RangeStream", &self.message).await
     }

@@ -78,8 +78,8 @@ impl<T: Message + Default> Streaming<T> {
         Ok(())
     }
 
-    /// Waits until the next message begins, and returns its length in bytes. Until it is asked for, no more of it arrives
-    /// than the stream's window holds. Cancel-safe.
+    /// Waits until the next message begins, and returns its length in bytes. Until the caller reads the message, at
+    /// most one flow-control window of it is received. Cancel-safe.
     ///
     /// # Errors
     /// As [`Streaming::next_encoded`].

@@ -299,7 +299,7 @@ impl Task {
             tokio::select! {
                 command = self.inbox.recv() => match command {
                     Some(command) => self.command(stream, command),
-                    // The watcher holds a handle too, so it has been dropped.
+                    // All handles are gone. The watcher holds one, so it has been dropped too.
                     None => return StreamEnd::Done,
                 },
                 answer = stream.answers.next() => match answer {

@@ -21,7 +21,7 @@ use tokio::sync::mpsc;
 use crate::error::Error;
 
 const PREFIX_LEN: usize = 5;
-/// The buffer of a longer message is not used again.
+/// After a message larger than this many bytes, the buffer is freed instead of reused.
 const MAX_REUSED_BUFFER: usize = 64 << 10;
 
 /// Encodes a message with its prefix.
@@ -34,7 +34,7 @@ pub(crate) fn frame<M: Message>(message: &M, limit: usize) -> Result<Bytes, Erro
     Ok(out.freeze())
 }
 
-/// The prefix of a message of `len` bytes, with room for it.
+/// A buffer with the prefix of a message of `len` bytes, and capacity for the message.
 ///
 /// # Errors
 /// As [`frame`].

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use common::{Call, Fake};
 use dolmen_client::{Code, pb};
 
-/// Everything the client has told, a line an event.
+/// Everything the client has logged, one line per event.
 #[derive(Clone, Default)]
 struct CapturedLog(Arc<Mutex<Vec<String>>>);
 
@@ -44,7 +44,7 @@ impl tracing::Subscriber for CapturedLog {
 }
 
 #[tokio::test]
-async fn attempts_that_failed_are_told() {
+async fn failed_attempts_are_logged() {
     let logged = CapturedLog::default();
     tracing::subscriber::set_global_default(logged.clone()).unwrap();
     let fake = Fake::start(|mut call: Call| async move {

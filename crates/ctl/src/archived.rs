@@ -8,10 +8,11 @@ use dolmen_cli::moment::Moment;
 use dolmen_cli::progress::Bar;
 use dolmen_cli::{Failure, note};
 
-/// Has `read` look at the state at a moment, by default the newest, as a snapshot file. Returns the state's revision, too.
+/// Writes the state at a time or revision (by default the newest) to a snapshot file, and calls `read` on it. Also
+/// returns the state's revision.
 ///
 /// # Errors
-/// There is no such repository or state; something in it is damaged, or takes a key; those of `read`.
+/// The repository or state does not exist, is damaged, or needs a decryption key; or `read` fails.
 pub(crate) fn read<T>(
     url: &str,
     identity: &str,

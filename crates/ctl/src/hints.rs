@@ -116,7 +116,7 @@ mod tests {
     use dolmen_client::{ConnectionError, text};
 
     #[test]
-    fn a_full_store_is_explained_and_other_errors_stand_alone() {
+    fn a_full_store_gets_hints_and_other_errors_do_not() {
         let full = Error::status(Code::ResourceExhausted, text::NO_SPACE);
         let failure = failure_with(1, &full, "failed to grant lease");
         assert_eq!(

@@ -1,6 +1,6 @@
-//! Chooses this machine's cluster for a top-level command that names none.
+//! Discovers the cluster on this machine for a top-level command that was given no endpoints.
 //!
-//! The choice among clusters never rests on who answers: the right one may be the one that is down.
+//! The choice never depends on which cluster responds, because the intended one may be down.
 
 mod address;
 pub(crate) mod shadow;
@@ -71,14 +71,14 @@ fn names_endpoints(call: &Call) -> bool {
     call.changed("endpoints") || call.changed("discovery-srv")
 }
 
-/// Whether nothing listens where a command goes if it finds no cluster.
+/// Whether nothing listens on the default endpoint, which a command uses if it discovers no cluster.
 async fn is_default_unused() -> bool {
     let connected = tokio::time::timeout(PROBE_TIMEOUT, tokio::net::TcpStream::connect(DEFAULT_ENDPOINT)).await;
     matches!(connected, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
 }
 
-/// The local cluster that `call` means, with the given flags in place of what was found. `endpoints`: the given or default
-/// ones. Prints the choice on stderr.
+/// The local cluster for `call`; flags that were given override the discovered settings. `endpoints`: the given or
+/// default ones. Prints the choice on stderr.
 pub(crate) async fn choose(call: &Call, endpoints: &[String]) -> Result<Option<Cluster>, Failure> {
     let Some(search) = SEARCH.get() else { return Ok(None) };
     let search = || {
@@ -110,7 +110,8 @@ pub(crate) async fn choose(call: &Call, endpoints: &[String]) -> Result<Option<C
     Ok(chosen)
 }
 
-/// Adds what was found for the same endpoint to some given flags. A command that works without that stays as it is.
+/// Fills in the TLS flags that were not given from the local cluster with the same endpoint. A command that works
+/// without them is not affected.
 async fn complete(call: &Call, endpoints: &[String], found: Vec<Result<Cluster, String>>) -> Option<Cluster> {
     let may_replace_endpoint = !names_endpoints(call) && matches!(found[..], [Ok(_)]) && is_default_unused().await;
     let mut matching = found.into_iter().flatten().filter(|cluster| match may_replace_endpoint {
@@ -122,7 +123,8 @@ async fn complete(call: &Call, endpoints: &[String], found: Vec<Result<Cluster, 
     if names_endpoints(call) {
         connection.endpoints = endpoints.join(",");
         if call.changed("cert") && endpoints.iter().any(|endpoint| address::has_domain(endpoint)) {
-            // The system's authorities may have signed the server's certificate, and this one only the clients'.
+            // The server's certificate may be signed by a system CA, while the discovered CA only signs client
+            // certificates.
             connection.cacert.clear();
         }
     }

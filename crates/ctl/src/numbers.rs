@@ -1,7 +1,7 @@
 //! Keeps the numbers of stored JSON as they were written, for display.
 //!
-//! `serde_json` rounds numbers to 64 bits, and its feature against that would change parsing in the whole program. So each
-//! number is replaced by its position in a table before parsing, and put back when the value is printed.
+//! `serde_json` rounds numbers to 64 bits, and its `arbitrary_precision` feature would change parsing in the whole
+//! program. So each number is replaced by its index in a table before parsing, and put back when the value is printed.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +9,14 @@ use serde_json::{Number, Value};
 
 use crate::yaml;
 
-/// The texts of a value's numbers. Empty if it was not stored as JSON: its numbers then stand for themselves.
+/// The original text of each number in a value. Empty if the value was not stored as JSON: its numbers are then real
+/// values, not indices.
 #[derive(Default)]
 pub struct Numbers(Vec<String>);
 
 impl Numbers {
-    /// Takes the numbers out of `decoded`, which was made from `stored`. From then on, only the result can print it.
+    /// Replaces the numbers in `decoded`, which was decoded from `stored`, by indices. Afterwards `decoded` must be
+    /// printed through the returned table.
     pub fn extract(stored: &[u8], decoded: &mut Value) -> Self {
         let plain = dolmen_kubernetes::decompress(stored).unwrap_or_default();
         let Ok(json) = str::from_utf8(&plain) else { return Self::default() };

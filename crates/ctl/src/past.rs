@@ -17,7 +17,7 @@ use crate::{hints, undo};
 /// # Errors
 /// As for [`Moment::read`].
 pub fn moment(flag: &str, word: &str, now: &ZonedDateTime) -> Result<history::Moment, Failure> {
-    // A range of changes may extend into the future; a state cannot be there.
+    // A period of changes may end in the future, but the time of a state to read must be in the past.
     let read = if matches!(flag, "at" | "diff") { Moment::read_past } else { Moment::read };
     Ok(match read(flag, word, now)? {
         Moment::Revision(revision) => history::Moment { revision, time: 0 },

@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_ends_in_gos_words() {
+    fn child_process_errors_match_go() {
         assert_eq!(run_shell("test \"$WORD\" = 'x y'"), Ok(()));
         assert_eq!(run_shell("exit 55"), Err(("exit status 55".to_owned(), 55)));
         assert_eq!(run_shell("kill -9 $$"), Err(("signal: killed".to_owned(), 255)));

@@ -15,7 +15,8 @@ pub fn text(value: &[u8]) -> String {
         Decoded::Encrypted(with) => escape::lines([format!("encrypted with {with} {}", sum(value))]),
         Decoded::Object(mut object) if object["apiVersion"].is_string() && object["kind"].is_string() => {
             let numbers = Numbers::extract(value, &mut object);
-            // Records which client wrote which field. It is longer than the object, and differs after most writes.
+            // Omit `managedFields`, which records which client wrote which field: it is longer than the rest of the
+            // object, and differs after most writes.
             if let Some(Value::Object(metadata)) = object.get_mut("metadata") {
                 metadata.remove("managedFields");
             }

@@ -108,7 +108,7 @@ const fn with_optional_repo<const N: usize>(flags: &[Flag]) -> [Flag; N] {
 }
 
 fn on_member_or_repository(call: &Call, on_member: &Command, on_repository: &Command) -> Result<(), Failure> {
-    // ETCDCTL_ENDPOINTS does not count: it is still set when the cluster is gone.
+    // ETCDCTL_ENDPOINTS is ignored here, because it may still be set after the cluster is lost.
     let command = if call.changed("repo") && !call.changed("endpoints") { on_repository } else { on_member };
     let mut given = call.command().flags.iter().map(|flag| flag.name).filter(|name| call.changed(name));
     if let Some(name) = given.find(|name| command.flags.iter().all(|flag| flag.name != *name)) {
@@ -136,7 +136,7 @@ pub fn accepts(args: &[String]) -> bool {
 
 /// Runs a command. `args`: the words after `dolmen`.
 pub fn main(args: Vec<String>) -> ExitCode {
-    // These take paths but no keys.
+    // The arguments of these commands are paths, never keys, so they must be UTF-8.
     if args.first().is_some_and(|name| ["backup", "restore", "rescue", "branch"].contains(&name.as_str()))
         && let Err(error) = words::require_utf8(&args)
     {

@@ -145,7 +145,7 @@ mod tests {
 
     /// Users who look for a way to restore data find it in the help.
     #[test]
-    fn commands_of_our_own_are_listed_behind_those_of_etcd() {
+    fn dolmen_commands_are_listed_after_etcd_commands() {
         let help = TOOL.help(&[]);
         let (etcds, own) = help.split_once("\nOnly in Dolmen:\n").expect("they are listed");
         assert!(etcds.ends_with("such as --endpoints.\n") && !etcds.contains("undo"), "{etcds}");
@@ -156,7 +156,7 @@ mod tests {
 
     /// `history`, `restore`, `rewind` and `undo` have the same prefixes as these.
     #[test]
-    fn commands_of_our_own_take_no_short_form_away() {
+    fn dolmen_commands_do_not_break_abbreviations_of_etcd_commands() {
         for short in [&["h"][..], &["u"], &["r"], &["__comp", "r"]] {
             let words: Vec<String> = short.iter().map(ToString::to_string).collect();
             assert_eq!(TOOL.run(&words), 0, "{short:?}");

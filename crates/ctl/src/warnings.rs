@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ends_of_connections_are_told_in_gos_words() {
+    fn connection_addresses_are_formatted_as_in_go() {
         let none = Attempt { pool: 0xc0de, endpoint: "https://a:1".into(), ..Attempt::default() };
         assert_eq!(none.target(), "etcd-endpoints://0xc0de/a:1");
         assert_eq!(none.peer(), "Peer{Addr: <nil>, LocalAddr: <nil>, AuthInfo: <nil>}");

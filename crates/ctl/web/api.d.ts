@@ -32,7 +32,7 @@ export interface Member {
   error: string | null;
   /** It does not answer the console, but another member receives its messages. */
   connected: boolean;
-  /** Also of a member that does not serve clients yet. */
+  /** Available even for a member that does not serve clients yet. */
   conditions: Condition[] | null;
   status: {
     endpoint: string;
@@ -168,7 +168,7 @@ export interface PlanRow {
   what: string;
   count: number;
   names: Raw[];
-  /** For each of the names, what selects only its key. */
+  /** For each name, the selector that matches only its key. */
   selectors: Raw[];
   grantsAccess: boolean;
   excludedBy: Raw | null;
@@ -410,7 +410,7 @@ export interface Shadow {
   notes: string[];
 }
 
-/** The arguments and each piece of the calls that answer in pieces. */
+/** The arguments and the item type of each streaming call. */
 export interface Streams {
   search: [
     { prefix: Raw; text: Raw; values: boolean; from: Raw; revision: Revision; reveal: boolean },

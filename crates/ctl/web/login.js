@@ -6,7 +6,7 @@ import { command, field, form, input, perform, prose, stack } from "./lib/ui.js"
 
 /** @import { Content } from "./lib/dom.js" */
 
-/** Only pages of the same origin, port included, hear it. */
+/** Only pages of the same origin, including the port, receive messages on this channel. */
 const tabs = new BroadcastChannel("token");
 
 tabs.onmessage = (/** @type {MessageEvent} */ { data }) => {

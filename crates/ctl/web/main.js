@@ -63,7 +63,7 @@ function showAlerts() {
   const alarms = new Set(errors.flatMap((error) => /\balarm:(\w+)/.exec(error)?.[1] ?? []));
   const texts = [...alarms].map((alarm) => `Alarm ${alarm}`);
   if (failures) texts.push(`${count(failures, "check")} failed`);
-  // A link keeps the focus.
+  // Do not redraw unchanged alerts, so that a focused link keeps the focus.
   if (alerts.dataset.text === texts.join()) return;
   alerts.dataset.text = texts.join();
   fill(
@@ -118,7 +118,7 @@ function showState() {
               ? "No quorum: the members that run cannot serve this console. The overview says why."
               : "No member answers.",
         ];
-  // A screen reader would announce it again.
+  // Do not redraw an unchanged banner, because a screen reader would announce it again.
   if (banner.dataset.text !== lines.join()) fill(banner, lines.length > 0 && callout("fail", lines.map(prose)));
   banner.dataset.text = lines.join();
 }
@@ -182,7 +182,7 @@ async function start() {
     h("div", { id: "toasts", role: "status" }),
   );
   await refresh();
-  // Pages depend on what kind of cluster this is, so they begin anew when it first answers.
+  // Pages depend on the kind of cluster, so they are rebuilt when it first responds.
   let isKnown = state.cluster !== null;
   follow(forever, () => {
     showState();

@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn like_keys_have_unlike_hashes() {
+    fn similar_keys_have_different_hashes() {
         let mut seen = BTreeMap::new();
         for at in 0..200_000_u32 {
             for key in [at.to_be_bytes().to_vec(), format!("/a/{at:032}").into_bytes(), vec![0; at as usize % 500]] {

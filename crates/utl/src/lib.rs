@@ -41,7 +41,7 @@ pub use commands::{
     TIMELINE, VERIFY, base_line, run_line,
 };
 
-/// The whole tool, for who needs its table: help, completion, documents.
+/// The root of etcdutl's command table; also used for help, completion and the reference pages.
 pub static ROOT: Command = Command {
     usage: "etcdutl",
     short: "Work offline on snapshots, backups and data directories.",
@@ -60,7 +60,7 @@ static TOOL: Tool = Tool { prefix_matching: true, help: Help::Usage, repeat_erro
 
 /// Runs one command line. `args`: the arguments after the program name.
 pub fn main(args: Vec<String>) -> ExitCode {
-    // Only `bbolt` takes keys.
+    // Only `bbolt` takes keys, which may be any bytes. Other commands take paths, which must be UTF-8.
     if !args.iter().any(|word| word == "bbolt")
         && let Err(error) = dolmen_cli::words::require_utf8(&args)
     {

@@ -90,7 +90,7 @@ impl Revision {
     }
 }
 
-/// The current bucket, as far as it matters.
+/// The kind of bucket that is being read.
 #[derive(PartialEq, Eq)]
 enum Bucket {
     Key,

@@ -50,12 +50,12 @@ pub(super) fn parse(text: &str, now: &ZonedDateTime) -> Result<Timestamp, Moment
     }
 }
 
-/// The words of a text, by what they say.
+/// The words of the input, sorted into date, time of day and zone.
 #[derive(Default)]
 struct Parts<'a> {
     date: Vec<&'a str>,
     time: Option<Time>,
-    /// Go writes two: `+0000 UTC`.
+    /// A list, because Go prints two zones: `+0000 UTC`.
     zones: Vec<TimeZone>,
     /// `CET`. Abbreviations are not unique, so one is either the label of an offset, or must be the local zone's.
     abbreviation: Option<&'a str>,
@@ -203,7 +203,8 @@ fn on_date(date: Date, time: Option<Time>, zone: &TimeZone) -> Result<Timestamp,
     Err(MomentError::Ambiguous { why, choices: offsets.into_iter().filter_map(choice).collect() })
 }
 
-/// The instant at which `zone` shows this time under this abbreviation, which also decides a time that occurs twice.
+/// The instant of a local time in `zone` with this abbreviation. The abbreviation also disambiguates a time that occurs
+/// twice.
 fn abbreviated(time: DateTime, zone: &TimeZone, abbreviation: &str) -> Result<Timestamp, MomentError> {
     let ambiguous = zone.to_ambiguous_timestamp(time);
     let fits =

@@ -52,7 +52,7 @@ struct Backend {
     is_dialing: bool,
     dial_at: Instant,
     pause: Duration,
-    /// Of the last dial.
+    /// The error of the last dial.
     error: Option<ConnectionError>,
     /// A check has failed while no connection was healthy, and none has passed since.
     is_failing: bool,
@@ -70,11 +70,11 @@ struct Slot {
 struct Channel {
     connection: Connection,
     calls: AtomicUsize,
-    /// True while resumable streams should leave it.
+    /// True while resumable streams should move to another connection.
     draining: watch::Sender<bool>,
 }
 
-/// One of the streams that a connection allows, until it is dropped.
+/// Reserves one of a connection's concurrent streams until it is dropped.
 pub struct Permit {
     balancer: Arc<Balancer>,
     channel: Arc<Channel>,
@@ -103,7 +103,7 @@ impl Balancer {
             if now >= give_up {
                 return Err(self.lock().unavailable());
             }
-            // Nobody announces the end of a pause.
+            // There is no notification when a backoff ends, so wake up periodically.
             let _elapsed = timeout(INITIAL_BACKOFF, changed).await;
         }
     }
@@ -195,7 +195,8 @@ impl Balancer {
         let mut failing_since = None;
         while self.lock().keeps(at, &channel) {
             let began = Instant::now();
-            // During an election all checks fail. Streams leave only a member that fails again after another has passed.
+            // During an election the checks of all members fail. So a connection is drained only if it fails again
+            // after another has passed.
             let has_alternative = failing_since.is_some_and(|since| self.lock().has_passed_since(since));
             // A server that allows only one stream may have none for the check.
             let has_stream = channel.calls.load(Ordering::Relaxed) < channel.connection.max_streams();

@@ -11,7 +11,7 @@ use crate::dial::Connection;
 use crate::error::{Error, text};
 use crate::wire::{Frames, Outgoing, frame};
 
-/// From the start of one check to the start of the next, at least.
+/// Minimum time between the starts of two checks.
 pub const INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Size limit of the request and the response in bytes.
@@ -40,7 +40,8 @@ impl Health {
 pub async fn check(connection: &Connection) -> Option<Result<(), Error>> {
     match tokio::time::timeout(TIMEOUT, read(connection)).await {
         Ok(Ok(())) => Some(Ok(())),
-        // The check has no token. A member looks at that only after a quorum has confirmed the read.
+        // The check sends no token. An auth error still means healthy, because a member checks the token only after a
+        // quorum has confirmed the read.
         Ok(Err(Lost::Unknown(error))) if error.is(text::USER_EMPTY) || error.is(text::PERMISSION_DENIED) => {
             Some(Ok(()))
         }

@@ -1,4 +1,4 @@
-//! Which calls are made again, where, and with which token.
+//! Tests of retries: which calls are retried, on which endpoint, and with which token.
 
 use crate::common;
 
@@ -20,7 +20,7 @@ async fn answer(mut call: Call) {
 }
 
 #[tokio::test]
-async fn calls_go_where_somebody_answers() {
+async fn calls_go_to_a_reachable_endpoint() {
     let mut gone = Fake::start(answer).await;
     gone.stop().await;
     let up = Fake::start(answer).await;
@@ -48,7 +48,7 @@ async fn a_client_of_one_call_makes_one_connection_and_a_busy_one_uses_all() {
 }
 
 #[tokio::test]
-async fn an_unavailable_read_is_made_again() {
+async fn an_unavailable_read_is_retried() {
     let fake = Fake::start(|mut call: Call| async move {
         let _: pb::RangeRequest = call.next().await.unwrap();
         match call.number {
@@ -64,7 +64,7 @@ async fn an_unavailable_read_is_made_again() {
 }
 
 #[tokio::test]
-async fn other_errors_are_told_at_once() {
+async fn other_errors_are_returned_at_once() {
     let fake = Fake::start(|call: Call| async move { call.end(Code::OutOfRange, text::COMPACTED) }).await;
     let error = fake.client().await.get("a").await.unwrap_err();
     assert!(error.is(text::COMPACTED), "{error}");
@@ -72,7 +72,7 @@ async fn other_errors_are_told_at_once() {
 }
 
 #[tokio::test]
-async fn an_unavailable_write_is_not_made_again() {
+async fn an_unavailable_write_is_not_retried() {
     let fake = Fake::start(|mut call: Call| async move {
         let _: pb::PutRequest = call.next().await.unwrap();
         call.end(Code::Unavailable, "etcdserver: request timed out");
@@ -84,7 +84,7 @@ async fn an_unavailable_write_is_not_made_again() {
 }
 
 #[tokio::test]
-async fn a_write_that_was_under_way_when_the_connection_broke_is_not_made_again() {
+async fn a_write_in_flight_on_a_broken_connection_is_not_retried() {
     let cut = |mut call: Call| async move {
         let _: pb::PutRequest = call.next().await.unwrap();
         call.cut();
@@ -104,7 +104,7 @@ async fn a_write_that_was_not_sent_goes_to_another_endpoint() {
     let config = Config::new([one.address.to_string(), other.address.to_string()]);
     let client = bounded(Client::connect(config).await.unwrap());
     client.put("a", "v").await.unwrap();
-    // Which endpoint comes first is drawn by lot.
+    // The first endpoint is chosen at random.
     let (mut first, second) = if one.count("/Put") == 1 { (one, other) } else { (other, one) };
     assert_eq!(first.count("/Put"), 1);
     first.stop().await;
@@ -142,7 +142,7 @@ async fn a_learner_s_refusal_is_tried_elsewhere() {
 }
 
 #[tokio::test]
-async fn time_is_up() {
+async fn a_call_fails_at_its_deadline() {
     let hanging = Fake::start(|call: Call| async move {
         assert!(call.header("grpc-timeout").ends_with('u'), "{:?}", call.headers);
         assert_eq!(call.header("hasleader"), "true");
@@ -230,7 +230,7 @@ async fn configurations_that_contradict_themselves() {
     for (config, text) in table {
         assert_eq!(Client::connect(config).await.err().unwrap().to_string(), text);
     }
-    // A limit that nobody set contradicts nothing.
+    // A limit left at its default never conflicts with the other limit.
     for config in [
         Config { max_request_bytes: 3_000_000_000, ..some() },
         Config { max_recv_bytes: 1, ..some() },
@@ -240,7 +240,7 @@ async fn configurations_that_contradict_themselves() {
     }
 }
 
-/// Takes the token `t<n>` where n is how often somebody has logged in, and no other.
+/// Accepts only the token `t<n>`, where n is the number of logins so far.
 async fn guarded(logins: Arc<Mutex<usize>>, mut call: Call) {
     if call.path.ends_with("/Authenticate") {
         let request: pb::AuthenticateRequest = call.next().await.unwrap();
@@ -257,7 +257,7 @@ async fn guarded(logins: Arc<Mutex<usize>>, mut call: Call) {
 }
 
 #[tokio::test]
-async fn a_refused_token_is_renewed_once_for_all() {
+async fn concurrent_calls_renew_a_refused_token_once() {
     let logins = Arc::new(Mutex::new(0));
     let seen = Arc::clone(&logins);
     let fake = Fake::start(move |call| guarded(Arc::clone(&seen), call)).await;
@@ -265,7 +265,7 @@ async fn a_refused_token_is_renewed_once_for_all() {
     let client = bounded(Client::connect(config).await.unwrap());
     assert_eq!(*logins.lock().unwrap(), 1);
     client.put("a", "v").await.unwrap();
-    // As if the token had expired: from now on `t2` is wanted, which nobody has.
+    // Simulates an expired token: the server now expects `t2`, which no client has.
     *logins.lock().unwrap() = 2;
     let (one, two) = tokio::join!(client.put("a", "v").into_future(), client.put("b", "v").into_future());
     one.unwrap();
@@ -317,7 +317,7 @@ async fn a_login_is_bounded_by_the_dial_timeout() {
 }
 
 #[tokio::test]
-async fn answers_of_no_grpc_server_are_told_as_such() {
+async fn responses_that_are_not_grpc_are_reported() {
     // Trailers without a status.
     let fake = Fake::start(|call: Call| async move { drop(call) }).await;
     let error = fake.client().await.put("a", "v").await.unwrap_err();
@@ -347,7 +347,7 @@ async fn pieces_of_an_answer_come_in_order_and_end() {
     assert_eq!(fake.count("/Snapshot"), 2);
 }
 
-/// Keys that came with the last answer begun.
+/// The keys received since the last response began.
 #[derive(Default)]
 struct Keys {
     begun: usize,
@@ -366,7 +366,7 @@ impl KeyValues for Keys {
 }
 
 #[tokio::test]
-async fn a_range_taken_as_it_comes_counts_only_with_its_status() {
+async fn a_streamed_range_is_valid_only_with_an_ok_status() {
     let fake = Fake::start(|mut call: Call| async move {
         let request: pb::RangeRequest = call.next().await.unwrap();
         let kv = |at: u32| dolmen_client::mvccpb::KeyValue {
@@ -378,7 +378,7 @@ async fn a_range_taken_as_it_comes_counts_only_with_its_status() {
         let answer = pb::RangeResponse { count: 20_000, kvs, ..Default::default() };
         call.send(&answer);
         match (&request.key[..], call.number) {
-            // The first time only.
+            // Fails only on the first attempt.
             (b"ill", 0) => call.end(Code::Unavailable, "it went away"),
             (b"refused", _) => call.end(Code::ResourceExhausted, "no more"),
             _ => call.end(Code::Ok, ""),
@@ -392,7 +392,7 @@ async fn a_range_taken_as_it_comes_counts_only_with_its_status() {
     assert_eq!((keys.keys.len(), &keys.keys[19_999][..]), (20_000, &b"ill19999"[..]));
     let error = client.get("refused").each(&mut keys).await.unwrap_err();
     assert_eq!(error.to_string(), "rpc error: code = ResourceExhausted desc = no more");
-    // Larger than the client takes: told before anything is handed on.
+    // A response above the client's size limit fails before any key is delivered.
     let config = Config { max_recv_bytes: 1_000_000, ..Config::new([fake.address.to_string()]) };
     let client = bounded(Client::connect(config).await.unwrap());
     let begun = keys.begun;

@@ -1,4 +1,4 @@
-//! Following an election: who leads, and all that they say, in order.
+//! Tests of observing an election: the leaders and all their values, in order.
 
 use crate::common;
 
@@ -23,7 +23,8 @@ fn deletion(key: &str, revision: i64) -> mvccpb::Event {
     mvccpb::Event { r#type: 1, ..put(key, "", revision) }
 }
 
-/// Nobody leads at revision 5. Then two stand at once, the first one speaks three times and goes, and the second one leads.
+/// There is no leader at revision 5. Then two candidates campaign at once; the first announces three values and
+/// resigns, and the second becomes the leader.
 async fn election(mut call: Call) {
     if call.path.ends_with("Range") {
         let second = put("q/b", "second", 6).kv;
@@ -44,7 +45,7 @@ async fn election(mut call: Call) {
 }
 
 #[tokio::test]
-async fn the_first_to_stand_leads_and_all_it_says_is_told() {
+async fn the_first_candidate_leads_and_all_its_values_are_observed() {
     let fake = Fake::start(election).await;
     let mut observer = Observer::of(&fake.client().await, "q");
     let expected = [("first", 6), ("2", 30), ("3", 30), ("4", 30), ("second", 20), ("5", 30)]

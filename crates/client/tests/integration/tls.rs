@@ -1,6 +1,6 @@
-//! Who is believed, and who believes us.
+//! Tests of certificate verification, by the client and by the server.
 
-// Certificates are read from files, so there must be some.
+// The client reads certificates from files, so the tests write files.
 #![allow(clippy::disallowed_methods)]
 
 use crate::common;
@@ -21,7 +21,7 @@ async fn answer(mut call: Call) {
     call.reply(&pb::PutResponse::default());
 }
 
-/// An authority, and certificates in files of a folder.
+/// A certificate authority, with its certificate files in a directory.
 struct Authority {
     dir: tempfile::TempDir,
     issuer: CertifiedIssuer<'static, KeyPair>,
@@ -59,7 +59,7 @@ impl Authority {
         Identity { certificate, key }
     }
 
-    /// `clients`: they must show a certificate of this authority.
+    /// `clients`: require a client certificate signed by this authority.
     fn server(&self, names: &[&str], clients: bool) -> Arc<rustls::ServerConfig> {
         let identity = self.sign(names);
         let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -97,7 +97,7 @@ fn ca(path: Option<PathBuf>) -> Option<Tls> {
 }
 
 #[tokio::test]
-async fn a_server_of_the_authority_is_believed() {
+async fn a_server_signed_by_the_ca_is_trusted() {
     let authority = Authority::new();
     let fake = Fake::start_with(Some(authority.server(&["127.0.0.1"], false)), answer).await;
     put(format!("https://{}", fake.address), ca(authority.path("ca.pem"))).await.unwrap();
@@ -106,7 +106,7 @@ async fn a_server_of_the_authority_is_believed() {
 }
 
 #[tokio::test]
-async fn others_are_not_but_by_request() {
+async fn other_servers_are_accepted_only_with_skip_verify() {
     let (authority, other) = (Authority::new(), Authority::new());
     let fake = Fake::start_with(Some(other.server(&["127.0.0.1"], false)), answer).await;
     let endpoint = format!("https://{}", fake.address);
@@ -147,7 +147,7 @@ fn serving(certificate: CertificateDer<'static>, key: PrivateKeyDer<'static>) ->
 }
 
 #[tokio::test]
-async fn a_servers_own_certificate_is_believed_as_authority() {
+async fn a_servers_own_certificate_can_be_the_ca_file() {
     let authority = Authority::new();
     let own = |params: CertificateParams| {
         let key = KeyPair::generate().unwrap();
@@ -173,7 +173,7 @@ async fn certificates_as_etcd_makes_them_are_verified() {
     let fake = Fake::start_with(serving(certificate, key), answer).await;
     let endpoint = format!("https://{}", fake.address);
     let path = dir.path().join("p521.pem");
-    // What may be trusted is certificates, and in this file are keys as well.
+    // A CA file may contain only certificates, but this one also contains keys.
     std::fs::write(&path, pem).unwrap();
     let error = put(endpoint.clone(), ca(Some(path.clone()))).await.unwrap_err();
     assert_eq!(error.to_string(), "x509: malformed tbs certificate");
@@ -184,7 +184,7 @@ async fn certificates_as_etcd_makes_them_are_verified() {
 }
 
 #[tokio::test]
-async fn a_certificate_out_of_its_time_is_refused_with_the_times() {
+async fn a_certificate_outside_its_validity_is_refused_with_the_dates() {
     let authority = Authority::new();
     let dates = [
         (rcgen::date_time_ymd(2020, 1, 1), rcgen::date_time_ymd(2021, 2, 3), " is after 2021-02-03T00:00:00Z"),
@@ -203,7 +203,7 @@ async fn a_certificate_out_of_its_time_is_refused_with_the_times() {
 }
 
 #[tokio::test]
-async fn a_server_may_want_to_know_us() {
+async fn a_server_may_require_a_client_certificate() {
     let authority = Authority::new();
     let fake = Fake::start_with(Some(authority.server(&["127.0.0.1"], true)), answer).await;
     let endpoint = format!("https://{}", fake.address);
@@ -222,7 +222,7 @@ async fn a_server_may_want_to_know_us() {
 
     let other = authority.write("other.key", &KeyPair::generate().unwrap().serialize_pem());
     let empty = authority.write("empty", "");
-    // As a variable or a template leaves them.
+    // PEM without line breaks, as an environment variable or a template may produce it.
     let one_line = |name: &str, pem: String| authority.write(name, &pem.replace('\n', ""));
     let bad_cert = one_line("one-line.pem", identity.certificate.pem());
     let bad_key = one_line("one-line.key", identity.key.serialize_pem());
@@ -242,7 +242,7 @@ async fn a_server_may_want_to_know_us() {
 }
 
 #[tokio::test]
-async fn both_sides_must_mean_tls() {
+async fn both_sides_must_agree_on_tls() {
     let authority = Authority::new();
     let secure = Fake::start_with(Some(authority.server(&["127.0.0.1"], false)), answer).await;
     let (_, text) = refusal(put(format!("http://{}", secure.address), None).await);
@@ -250,6 +250,6 @@ async fn both_sides_must_mean_tls() {
     let plain = Fake::start(answer).await;
     let (_, text) = refusal(put(format!("https://{}", plain.address), ca(authority.path("ca.pem"))).await);
     assert!(text.starts_with("transport: authentication handshake failed: "), "{text}");
-    // Nothing was taken for a call.
+    // Neither server received a call.
     assert_eq!((secure.count("/Put"), plain.count("/Put")), (0, 0));
 }

@@ -1,4 +1,4 @@
-//! Watches over lost connections: no gap, no repetition, and ends that are told.
+//! Tests that watches resume after a lost connection without gaps or duplicates, and report why they end.
 
 use crate::common;
 
@@ -28,7 +28,7 @@ fn events(watch_id: i64, revisions: &[i64]) -> pb::WatchResponse {
         kv: Some(mvccpb::KeyValue { mod_revision: *mod_revision, ..Default::default() }),
         ..Default::default()
     };
-    // The header is of the store, which may be far ahead of the events.
+    // The header has the store's revision, which may be far ahead of the events.
     let header = header(revisions.last().unwrap() + 100);
     pb::WatchResponse { header, watch_id, events: revisions.iter().map(event).collect(), ..Default::default() }
 }
@@ -49,14 +49,14 @@ impl Call {
         self.next::<pb::WatchRequest>().await.unwrap().request_union.unwrap()
     }
 
-    /// Leaves the stream open until the client goes.
+    /// Keeps the stream open until the client closes it.
     async fn linger(mut self) {
         while self.next::<pb::WatchRequest>().await.is_some() {}
     }
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_where_it_was_cut() {
+async fn a_watch_resumes_where_it_was_interrupted() {
     let fake = Fake::start(|mut call: Call| async move {
         let request = call.create().await;
         assert_eq!(request.key, "a");
@@ -69,7 +69,7 @@ async fn a_watch_goes_on_where_it_was_cut() {
                 call.cut();
             }
             1 => {
-                // Cut again before anything came.
+                // The connection is dropped again before any event is sent.
                 assert_eq!(request.start_revision, 10);
                 call.cut();
             }
@@ -110,7 +110,7 @@ async fn a_watch_cut_before_its_first_event_starts_after_its_creation() {
 }
 
 #[tokio::test]
-async fn progress_moves_the_place_to_go_on_from() {
+async fn progress_advances_the_revision_to_resume_from() {
     let fake = Fake::start(|mut call: Call| async move {
         let request = call.create().await;
         call.send(&created(0, 7));
@@ -177,7 +177,7 @@ async fn a_history_compacted_meanwhile_ends_the_watch() {
 #[tokio::test]
 async fn many_watches_keep_their_numbers() {
     let fake = Fake::start(|mut call: Call| async move {
-        // The server numbers them backwards on its first stream.
+        // On the first stream, the server assigns the watch IDs in descending order.
         let (a, b) = if call.number == 0 { (9, 4) } else { (0, 1) };
         assert_eq!(call.create().await.key, "a");
         call.send(&created(a, 7));
@@ -190,7 +190,7 @@ async fn many_watches_keep_their_numbers() {
         }
         call.send(&events(a, &[8]));
         call.send(&events(b, &[9]));
-        // Answers to both, then the end of one.
+        // Responds to both watches, then ends one.
         let pb::watch_request::RequestUnion::ProgressRequest(_) = call.request().await else { panic!() };
         call.send(&pb::WatchResponse { header: header(9), watch_id: -1, ..Default::default() });
         let pb::watch_request::RequestUnion::CancelRequest(cancel) = call.request().await else { panic!() };
@@ -216,7 +216,7 @@ async fn many_watches_keep_their_numbers() {
         let response = next(&mut watcher).await;
         assert_eq!((response.watch_id, response.header.unwrap().revision), (id, 9));
     }
-    // What the server still sends of an ended watch is not shown.
+    // Late responses for a cancelled watch are discarded.
     handle.cancel(0);
     let response = next(&mut watcher).await;
     assert_eq!((response.watch_id, revisions(&response)), (1, vec![11]));
@@ -239,7 +239,7 @@ async fn a_watch_is_added_while_others_run() {
 }
 
 #[tokio::test]
-async fn a_refused_watch_is_told_and_leaves_the_others() {
+async fn a_refused_watch_is_reported_and_the_others_continue() {
     let refusals =
         [("etcdserver: permission denied", "etcdserver: permission denied"), ("something odd", "something odd")];
     for (reason, shown) in refusals {
@@ -262,7 +262,7 @@ async fn a_refused_watch_is_told_and_leaves_the_others() {
 }
 
 #[tokio::test]
-async fn errors_that_no_new_stream_removes_end_the_watcher() {
+async fn permanent_errors_end_the_watcher() {
     for (code, reason) in [(Code::Unavailable, text::NO_LEADER), (Code::PermissionDenied, text::PERMISSION_DENIED)] {
         let fake = Fake::start(move |mut call: Call| async move {
             let _ = call.create().await;

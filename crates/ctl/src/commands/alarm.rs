@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_disk_is_told_from_a_full_quota() {
+    fn a_full_disk_is_distinguished_from_a_full_quota() {
         let alarm = |alarm: pb::AlarmType| pb::AlarmMember { member_id: 1, alarm: alarm as i32 };
         let full = pb::StatusResponse { db_size_in_use: 9, db_size_quota: 8, ..Default::default() };
         let disk = pb::StatusResponse { errors: vec!["the disk of this member is nearly full".into()], ..full.clone() };

@@ -39,7 +39,7 @@ pub static COMMAND: Command = Command {
         &RELEASE,
         &RESTORE,
     ],
-    // etcdctl has no such command, and its help is compared with ours.
+    // Listed separately in the help, so that the main list of commands matches etcdctl's.
     hidden: true,
     ..Command::NEW
 };
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repository_is_a_line() {
+    fn a_repository_is_formatted_as_one_line() {
         let base =
             BackupBase { id: "1-2-a".into(), revision: 45, bytes: 2000, member: "m1".into(), ..Default::default() };
         assert_eq!(line(&base), "1-2-a    revision 45, 2.0 kB, by m1\n");

@@ -298,7 +298,7 @@ struct RateLimiter {
 }
 
 impl RateLimiter {
-    /// Timers have a resolution of milliseconds: delays up to this are caught up on.
+    /// The longest delay that is made up for by sending faster. Needed because timers only have millisecond resolution.
     const MAX_CATCH_UP: Duration = Duration::from_millis(5);
 
     fn new(per_second: u32) -> RateLimiter {
@@ -454,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn a_report_is_gos_arithmetic() {
+    fn statistics_are_computed_as_in_go() {
         let report = Report::of(BTreeMap::new(), &[0.1, 0.3], 2.0);
         assert_eq!((report.puts_per_second, report.slowest_seconds), (1.0, 0.3));
         assert!((report.stddev_seconds - 0.1).abs() < 1e-9);

@@ -18,7 +18,7 @@ use crate::output::{Format, write_stdout};
 pub static COMMAND: Command = Command {
     usage: "cluster <subcommand>",
     short: "Helps a cluster that has lost its quorum. Use `etcdctl cluster --help` to see subcommands",
-    // Hidden, because etcdctl does not have it and the help texts are compared.
+    // Listed separately in the help, so that the main list of commands matches etcdctl's.
     hidden: true,
     commands: &[&BY_MEMBERS],
     ..Command::NEW
@@ -124,7 +124,8 @@ fn advice(asked: &[Asked]) -> String {
     if let Verdict::HasLeader(id) = verdict {
         let leader = asked.iter().find(|asked| asked.member.id == id);
         let name = leader.map_or_else(|| hex_id(id), |leader| escape::name(&leader.member.name));
-        // The suggested commands would use this command's endpoint, which may be that member's.
+        // A suspended member needs separate advice: the usual suggested commands reuse this command's endpoint, which
+        // may belong to that member.
         let suspended = asked.iter().find_map(|asked| Some((&asked.member, asked.report.as_ref()?.suspension()?)));
         if let Some((member, condition)) = suspended {
             return format!(

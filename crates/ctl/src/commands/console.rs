@@ -24,7 +24,7 @@ pub static COMMAND: Command = Command {
     long: "Opens a web console for the cluster: health, keys, history, undo, space, backups and access.\n\n\
            It listens on loopback, uses this command's endpoints and credentials, and prints a link that works once.\n\
            With --listen it serves a team instead: over TLS, and each visitor logs in as an etcd user.\n",
-    // etcdctl has no such command, and its help is compared with ours.
+    // Listed separately in the help, so that the main list of commands matches etcdctl's.
     hidden: true,
     flags: &[
         Flag::boolean("write", "Allow changes: edits, imports, undo, backups and drills"),
@@ -63,7 +63,7 @@ fn run(call: &Call) -> Result<(), Failure> {
         let hosts = if is_team { Hosts::named(&call.list("host")) } else { Hosts::loopback() };
         let link = hosts.link(port);
         let etcd_prefix = call.text("etcd-prefix").to_owned();
-        // Visitors have no right to this machine's logs.
+        // Users of a shared console must not be able to read this machine's logs.
         let cluster = options.etcd.map_or(options.local, |etcd| etcd.local);
         let local = cluster.filter(|_| !is_team).and_then(|cluster| cluster.member);
         let layout = Layout::of(&etcd_prefix);
@@ -152,7 +152,7 @@ fn open_browser(link: &str) {
     if ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| std::env::var_os(name).is_some()) {
         let mut open = std::process::Command::new("xdg-open");
         open.arg(link).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        // The link is printed anyway.
+        // A failure to start the browser is ignored, because the link is also printed.
         std::thread::spawn(move || open.status());
     }
 }
@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn beyond_loopback_it_needs_tls_and_names() {
+    fn listen_requires_tls_and_host_names() {
         let read = |line: &str| {
             let words: Vec<String> = line.split_whitespace().map(String::from).collect();
             listening(&dolmen_cli::parse(&COMMAND, &words).unwrap())

@@ -22,7 +22,7 @@ pub static COMMAND: Command = Command {
            It changes nothing, ends within ten seconds, and works without a quorum and on etcd. It exits with 1 if a check\n\
            fails. Most checks need the role root if authentication is on.\n\n\
            --migration hashes a store of any size, and etcd can stall writes meanwhile. --command-timeout lengthens that wait.\n",
-    // Hidden, because etcdctl does not have it and the help texts are compared.
+    // Listed separately in the help, so that the main list of commands matches etcdctl's.
     hidden: true,
     flags: &[
         Flag::boolean("all", "Show every check with its evidence"),
@@ -93,7 +93,8 @@ fn run(call: &Call) -> Result<(), Failure> {
     })
 }
 
-/// Unusable TLS files of the local member are a finding, unless they are only closed to this user.
+/// The client configuration. If the local member's TLS files are unusable, doctor reports that as a finding instead of
+/// failing here, unless this user merely lacks permission to read them.
 fn config(global: &Options, has_own_files: bool) -> Result<Config, Failure> {
     let files = [&global.secure.cacert, &global.secure.cert, &global.secure.key];
     let is_denied = |file: &&String| File::open(file).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
@@ -134,14 +135,15 @@ fn verdict(report: &Report) -> String {
         (0, 0) => "No problems found.".to_owned(),
         (0, 1) => "No failures, 1 warning.".to_owned(),
         (0, warnings) => format!("No failures, {warnings} warnings."),
-        // That says nothing against the cluster.
+        // A failed login does not mean that the cluster has a problem.
         (1, _) if report.findings[0].check == "reach.login" => format!("Not fully examined. {first}"),
         (1, _) => format!("1 failure: {first}"),
         (failures, _) => format!("{failures} failures. The first: {first}"),
     }
 }
 
-/// The report for people. Without `all`, passes are only counted, and so are unknowns that the user cannot settle.
+/// The report as text. Without `all`, passed checks are only counted, as are unknown results that the user cannot
+/// resolve.
 fn lines(report: &Report, all: bool, is_migration: bool) -> Vec<String> {
     let mut lines = vec![verdict(report), String::new()];
     for finding in &report.findings {

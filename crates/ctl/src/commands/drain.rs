@@ -18,7 +18,7 @@ pub static COMMAND: Command = Command {
     short: "Checks that a member is safe to stop, and moves leadership away from it",
     long: "Checks that a member is safe to stop, and moves leadership away from it. The other voting members must answer, be up\n\
            to date and form a majority. Otherwise it changes nothing, prints the reason and exits with 1.\n",
-    // Hidden, because etcdctl does not have it and the help texts are compared.
+    // Listed separately in the help, so that the main list of commands matches etcdctl's.
     hidden: true,
     run: Some(run),
     ..Command::NEW

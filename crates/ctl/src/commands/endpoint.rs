@@ -91,7 +91,8 @@ pub(crate) async fn probe(config: Config, limit: Option<std::time::Duration>) ->
     let read = client.with_timeout(limit).get("health").await;
     let spent = start.elapsed();
     let took = golang::format_duration(i64::try_from(spent.as_nanos()).unwrap_or(i64::MAX));
-    // A quorum has been asked before permission is denied.
+    // The member confirms the read with a quorum before it checks permissions, so "permission denied" counts as
+    // healthy.
     if let Err(e) = read
         && !e.is(text::PERMISSION_DENIED)
     {

@@ -123,7 +123,7 @@ fn print(call: &Call, printer: &Printer, response: &pb::RangeResponse) -> Result
             true if at > 0 => "---\n".to_owned(),
             true => String::new(),
         };
-        // `get` is one of etcd's commands, whose output is not escaped by itself.
+        // Escaped explicitly: `get` is one of etcd's commands, whose output is not escaped automatically.
         write_stdout((heading + &escape::text(readable::text(&kv.value).as_bytes())).as_bytes())?;
     }
     Ok(())

@@ -35,7 +35,7 @@ pub static COMMAND: Command = Command {
     short: "Shows the changes of a key or a prefix and their authors, including compacted changes",
     example: "  dolmen history --prefix /app/ --since -1h\n  dolmen history --namespace shop\n  dolmen history /app/flags --diff 9670101 9670131",
     group: KV,
-    // Hidden, because etcdctl does not have it and the help texts are compared.
+    // Listed separately in the help, so that the main list of commands matches etcdctl's.
     hidden: true,
     commands: &[&history_members::STATUS, &history_members::PURGE],
     flags: &[
@@ -77,7 +77,7 @@ fn run(call: &Call) -> Result<(), Failure> {
     let (key, range_end) = match (call.args(), namespace) {
         ([_], _) => range(call.arg_bytes(0), None, call.boolean("prefix"), false),
         ([], Some(_)) => {
-            // One range around all prefixes keeps the changes in order.
+            // Requesting a single range that spans all prefixes returns the changes in revision order.
             let (starts, ends): (Vec<_>, Vec<_>) = layout.ranges().into_iter().unzip();
             (starts.into_iter().min().unwrap_or_default().into(), ends.into_iter().max().unwrap_or_default().into())
         }
@@ -170,7 +170,8 @@ async fn show(link: &Link, request: ChangesRequest, view: View<'_>) -> Result<()
     };
     let (client, coverage) = past::history_source(link).await?;
     let first = history::beginning(&coverage);
-    // The server refuses such a time, but answers such a revision with no changes.
+    // The server refuses a time before its history, but returns an empty result for such a revision, so check that
+    // here.
     if let Some(to) = request.to.filter(|to| (1..first.revision).contains(&to.revision)) {
         let begins = past::revision_and_time(first);
         let text = format!("revision {} is before the server's history, which begins at {begins}", to.revision);
@@ -187,7 +188,7 @@ async fn show(link: &Link, request: ChangesRequest, view: View<'_>) -> Result<()
     while let Some(page) = pages.next().await {
         let mut page = page.map_err(|error| past::refused(&error))?;
         page.changes.retain(|change| change.kv.as_ref().is_none_or(|kv| view.includes(&kv.key)));
-        // A gap without a beginning is about a whole prefix.
+        // A gap with `after == 0` applies to a whole prefix, not to one key.
         page.gaps.retain(|gap| gap.after == 0 || view.includes(&gap.key));
         if page.authors_hidden && view.author.is_some() {
             return Err(past::authors_hidden());
@@ -343,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_a_line() {
+    fn a_change_is_formatted_as_one_line() {
         let kv =
             KeyValue { key: "k".into(), value: "v".into(), create_revision: 5, mod_revision: 7, version: 3, lease: 0 };
         let change = Row { change: Change { kv: Some(kv), value_size: 1, ..Change::default() }, ..Row::default() };

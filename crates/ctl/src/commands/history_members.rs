@@ -193,7 +193,7 @@ fn shown(superseded: &Superseded, link: &Link, members: &[(String, Option<String
     out + &format!("Forgotten: {values} of {keys}, {bytes}, by {done} of {all}.\n")
 }
 
-/// What follows for a member that failed to report its history.
+/// Explains the state of the purge on a member that failed to report its history.
 fn unconfirmed(error: &Error) -> String {
     match error.code() {
         _ if error.is(text::NOT_SUPPORTED_FOR_LEARNER) => {
@@ -215,14 +215,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_member_that_is_away_purges_when_it_is_back() {
+    fn only_an_unreachable_member_is_reported_to_purge_later() {
         let learner = Error::status(Code::FailedPrecondition, text::NOT_SUPPORTED_FOR_LEARNER);
         let errors = [Error::deadline(), Error::status(Code::Unimplemented, "unknown service"), learner];
         assert_eq!(errors.map(|error| unconfirmed(&error).contains("when it is back")), [true, false, false]);
     }
 
     #[test]
-    fn a_member_is_a_row() {
+    fn a_member_is_formatted_as_a_row() {
         let coverage = |first: i64| CoverageResponse {
             first: Some(Moment { revision: first, time: 0 }),
             last: Some(Moment { revision: 9_670_131, time: 0 }),

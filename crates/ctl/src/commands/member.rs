@@ -185,7 +185,8 @@ pub(crate) struct MemberArg<'a> {
 pub(crate) const MEMBER_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl<'a> MemberArg<'a> {
-    /// `mistake` makes the error for a word that is neither a name nor an id; it gets the reason why the word is no id.
+    /// `mistake` builds the error for an argument that is neither a member's name nor an ID, from the error of parsing
+    /// the ID.
     pub(crate) fn new(word: &'a str, mistake: impl FnOnce(golang::ParseError) -> Failure) -> Self {
         Self { word, id: golang::parse_uint(word, 16).map_err(mistake) }
     }
@@ -206,7 +207,7 @@ impl<'a> MemberArg<'a> {
 
     fn among(self, members: &[pb::Member]) -> Result<u64, Failure> {
         let Self { word, id } = self;
-        // Whoever has not started has no name yet.
+        // A member that has never started has an empty name, which must not match.
         let mut found = members.iter().filter(|member| !word.is_empty() && member.name == word);
         match (found.next(), found.next()) {
             (Some(member), None) => Ok(member.id),
@@ -306,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn the_new_member_is_told_of_every_peer_url() {
+    fn the_initial_cluster_lists_every_peer_url() {
         let members = vec![
             member(1, "a", &["http://a:1", "http://a:2"]),
             member(2, "", &["http://b:1"]),
@@ -317,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_goes_by_its_name_when_nobody_else_does() {
+    fn a_member_is_found_by_its_name_if_that_is_unique() {
         let members =
             [member(1, "a", &[]), member(2, "b", &[]), member(3, "b", &[]), member(4, "", &[]), member(5, "db1", &[])];
         let named = |word| MemberArg::new(word, |_| Failure::bad_args("no ID")).among(&members);
@@ -330,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn urls_among_the_words_are_suspected_to_lack_their_flag() {
+    fn a_url_argument_suggests_the_peer_urls_flag() {
         let words = ["m4".to_owned(), "HTTP://x".to_owned(), "other".to_owned(), "http://y".to_owned()];
         assert_eq!(
             too_many(&words).text(),
@@ -339,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn peer_urls_are_looked_at_before_they_are_sent() {
+    fn peer_urls_are_validated_before_they_are_sent() {
         let table = [
             ("http://127.0.0.1:2380", Ok(())),
             ("https://[::1]:2380", Ok(())),

@@ -40,7 +40,7 @@ fn run(call: &Call) -> Result<(), Failure> {
         let deadline = Instant::now() + options.command_timeout;
         let target = match target {
             Some(member) => Some(match options.connect().await {
-                // Where nobody answers, the mistake is told soon.
+                // A short timeout, so that an invalid argument is reported quickly if no member responds.
                 Ok(client) => {
                     member.find(&within(&client, deadline.min(Instant::now() + MEMBER_LOOKUP_TIMEOUT))).await?
                 }

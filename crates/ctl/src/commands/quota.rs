@@ -16,7 +16,7 @@ pub static COMMAND: Command = Command {
     usage: "quota <subcommand>",
     short: "Limit the bytes and keys under a prefix",
     commands: &[&SET, &LIST, &REMOVE],
-    // etcdctl has no such command, and its help is compared with ours.
+    // Listed separately in the help, so that the main list of commands matches etcdctl's.
     hidden: true,
     ..Command::NEW
 };

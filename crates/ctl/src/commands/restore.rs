@@ -26,7 +26,7 @@ use crate::undo;
 pub static COMMAND: Command = Command {
     short: "Restores a data directory from a backup, and finds points to restore",
     group: KV,
-    // Hidden, because etcdctl does not have it and the help texts are compared.
+    // Listed separately in the help, so that the main list of commands matches etcdctl's.
     hidden: true,
     commands: &[&POINTS],
     ..dolmen_utl::RESTORE
@@ -55,7 +55,8 @@ static POINTS: Command = Command {
     ..Command::NEW
 };
 
-/// How many of a period's last revisions the table counts. Deletions are found in all of them.
+/// The table counts changes in at most this many revisions at the end of the period. Deletions are searched for in the
+/// whole period.
 const MAX_COUNTED_REVISIONS: i64 = 20_000;
 
 /// `authors`: `None` for a repository, which has neither authors nor the IDs of `undo --deletion`.
@@ -228,7 +229,7 @@ fn print(
     Ok(())
 }
 
-/// Says what the history lacks of a period that begins at the time `from`.
+/// Notes on which parts of the period starting at time `from` are missing from the history.
 fn omissions(coverage: &CoverageResponse, from: i64) -> impl Iterator<Item = String> {
     let before = move |moment: Moment, what: &str| {
         let is_reached = moment.revision > 1 && (from < moment.time || moment.time == 0);

@@ -13,7 +13,7 @@ pub static COMMAND: Command = Command {
     long: "Restores all keys to an earlier state, as new revisions. Keys created since then are deleted.\n\n\
            Without --apply it only prints the plan and its hash. `undo list` shows the run, and `undo --revert` reverts it.\n",
     group: KV,
-    // Hidden, because etcdctl does not have it and the help texts are compared.
+    // Listed separately in the help, so that the main list of commands matches etcdctl's.
     hidden: true,
     flags: &[
         Flag::text(

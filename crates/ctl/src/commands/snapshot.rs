@@ -126,7 +126,8 @@ async fn save_to(client: &Client, endpoint: &str, file: &str) -> Result<String, 
 
 async fn save_via_part_file(client: &Client, endpoint: &str, file: &str, part_name: &str) -> Result<String, Failure> {
     let (path, part_path) = (path_of(file), path_of(part_name));
-    // A leftover file would pass its mode and owner on to the snapshot. A directory fails to open, in etcd's words.
+    // Remove a leftover file, or the snapshot would inherit its mode and owner. If the path is a directory, the open
+    // below fails with etcd's message.
     let _usually_absent = fs::remove_file(&part_path);
     let open = OpenOptions::new().write(true).create_new(!part_path.is_dir()).mode(0o600).open(&part_path);
     let mut part = open
@@ -266,14 +267,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_file_is_written_to_and_not_replaced() {
+    fn a_special_file_is_written_to_and_not_replaced() {
         assert!(open_special("/dev/null").expect("opens").is_some());
         assert!(open_special("/").expect("left to who saves").is_none());
         assert!(open_special("/no/such/file").expect("left to who saves").is_none());
     }
 
     #[test]
-    fn a_checksum_is_seen_by_the_size() {
+    fn a_checksum_is_detected_from_the_size() {
         assert!(has_checksum(20480 + 32) && !has_checksum(20480) && !has_checksum(0));
     }
 }

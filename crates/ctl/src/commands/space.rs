@@ -20,7 +20,7 @@ pub static COMMAND: Command = Command {
            and `undo`, and LOG is the raft log; each has its own limit. GARBAGE is freed in the background. FULL IN estimates when\n\
            the quota is reached, from the last day's growth; it appears an hour after a start. SCRUB is the progress of the\n\
            background integrity check (`--scrub-interval`). DAMAGED counts records that wait for repair.\n",
-    // etcdctl has no such command, and its help is compared with ours.
+    // Listed separately in the help, so that the main list of commands matches etcdctl's.
     hidden: true,
     flags: &[Flag::boolean("cluster", "Include every member, not only those in --endpoints")],
     run: Some(run),
@@ -137,7 +137,8 @@ fn full_in(seconds: i64) -> String {
     }
 }
 
-/// As in the table: what is live and what is superseded are the quota's together.
+/// A member's usage as JSON. As in the table, `live_bytes` excludes `superseded_bytes`; their sum counts towards the
+/// quota.
 fn object(endpoint: &str, usage: &UsageResponse) -> Object {
     let scrub = usage.scrub.as_ref().map_or("null".to_owned(), |scrub| {
         Object::new().int("percent", scrub.percent).int("finished_unix_millis", scrub.finished).end()
@@ -180,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_is_a_row() {
+    fn a_member_is_formatted_as_a_row() {
         let usage = UsageResponse {
             keys: 7,
             disk_bytes: 3_100_000,

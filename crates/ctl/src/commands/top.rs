@@ -22,7 +22,7 @@ pub static COMMAND: Command = Command {
            key prefix, the default without Kubernetes objects. WRITES/S are puts and deletions of the last minute,\n\
            WATCHERS the watches on all members. SUPERSEDED are old versions, which count for the quota until compacted.\n\
            Rows are ordered by BYTES plus SUPERSEDED.\n",
-    // etcdctl has no such command, and its help is compared with ours.
+    // Listed separately in the help, so that the main list of commands matches etcdctl's.
     hidden: true,
     flags: &[
         Flag::text("by", "resource", "Group keys by resource, namespace or prefix").choices(&[
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_is_a_row() {
+    fn a_group_is_formatted_as_a_row() {
         let group = |name: &str, changes| KeyGroup {
             name: name.into(),
             keys: 2,

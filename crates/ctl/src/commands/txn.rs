@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn comparisons_that_are_none() {
+    fn invalid_comparisons_are_refused() {
         let table = [
             ("foo", "malformed comparison: foo"),
             (r#"mod(key) > "0""#, r#"malformed comparison: mod(key) > "0"; got mod("")  """#),

@@ -37,7 +37,7 @@ use crate::undo::revisions::Findings;
 use crate::undo::{alternatives, deletions, revisions, rows, snapshot};
 use crate::{past, undo};
 
-/// In a data directory of etcd.
+/// The path of the database within an etcd data directory.
 const DATABASE: &str = "member/snap/db";
 
 /// The command `undo`.
@@ -54,7 +54,7 @@ pub static COMMAND: Command = Command {
            With -w yaml, it prints the objects for `kubectl create` and writes nothing; --from then needs no member.\n\
            `undo list` shows earlier runs, which you can continue or revert.\n",
     group: KV,
-    // Hidden, because etcdctl does not have it and the help texts are compared.
+    // Listed separately in the help, so that the main list of commands matches etcdctl's.
     hidden: true,
     commands: &[&LIST],
     flags: &[
@@ -352,7 +352,7 @@ pub(super) fn restore(call: &Call, target: Target, exact: bool) -> Result<Restor
 /// Neither flag for a rewind; an invalid point in time; no such repository.
 fn source(call: &Call, target: &Target) -> Result<Source, Failure> {
     match (call.text("at"), call.text("from")) {
-        // Most likely a shell variable that is not set.
+        // An empty `--at` most likely comes from an unset shell variable.
         ("", from) if call.changed("at") && !from.is_empty() => {
             Err(Failure::bad_args("--at is empty: give a time or rev:N, or leave the flag out for the newest state"))
         }
@@ -413,7 +413,7 @@ async fn connect(call: &Call) -> Result<Link, Failure> {
 /// A driver that prints its progress.
 type PrintingDriver<'a> = Driver<&'a mut dyn FnMut(Event<'_>)>;
 
-/// Has `work` use a driver, and prints the result if it has made a run.
+/// Runs `work` with a driver, and prints the result if `work` has applied a plan.
 async fn drive(
     call: &Call,
     link: &Link,
@@ -473,7 +473,7 @@ async fn plan_and_apply(
         }
         warn_of_missed(&driver.history, &proposal).await;
         let remark = || findings.remarks.iter().chain(&earlier_states).for_each(note);
-        // Without steps they come last, because they are then the way on.
+        // If the plan has no steps, the remarks are printed after it instead, because they say what to do next.
         if !proposal.plan.steps.is_empty() {
             remark();
         }
@@ -509,7 +509,8 @@ async fn apply(link: &Link, driver: &mut PrintingDriver<'_>, proposal: Proposal)
     driver.apply(&link.client, proposal, command).await
 }
 
-/// Only a command that would ask anyway offers that, and only if the user has not said how long to wait.
+/// Whether to offer to cancel a deletion in progress: only if the command would prompt anyway, and `--wait` is not
+/// given.
 fn may_offer_to_cancel(call: &Call, link: &Link, request: &UndoRequest) -> bool {
     matches!(request, UndoRequest::Restore(Restore { source: Source::Deletion, exact: false, .. }))
         && !call.boolean("apply")
@@ -527,7 +528,7 @@ fn agrees_to_cancel(early: &Proposal) -> Result<bool, Failure> {
     process::confirm("Cancel the deletion now with this plan, to save the volumes? Otherwise undo waits.")
 }
 
-/// Applies an early plan, and then offers one for the rest.
+/// Cancels a deletion in progress by applying a first plan at once, then offers a second plan for the remaining keys.
 async fn cancel_deletion(
     link: &Link,
     driver: &mut PrintingDriver<'_>,
@@ -563,7 +564,8 @@ async fn cancel_deletion(
         .map_err(|failure| failure.hint(format!("`{again}` plans the rest")))
 }
 
-/// A shadow that was cut off knows only that keys have vanished, and not their last values.
+/// Warns of deletions that happened while the shadow was disconnected: it knows that the keys are gone, but not their
+/// last values.
 async fn warn_of_missed(client: &Client, proposal: &Proposal) {
     let ids: Vec<i64> = proposal.deletions.iter().map(|it| it.id).collect();
     let authors = RevisionAuthors::read(client, ids.clone()).await.unwrap_or_default();
@@ -642,7 +644,7 @@ async fn choose(call: &Call) -> Result<(), Failure> {
     plan_and_apply(call, &link, &UndoRequest::Restore(restore), None, Findings::default()).await
 }
 
-/// Asks until the answer has only listed ids. None: the user quits.
+/// Prompts until the answer contains only IDs from `listed`. An empty result means that the user quit.
 fn ask_for_ids(listed: &[i64], mut ask: impl FnMut(&str) -> Result<String, Failure>) -> Result<Vec<i64>, Failure> {
     loop {
         let answer = ask("IDs of the deletions to undo, or Enter to quit:")?;
@@ -750,7 +752,7 @@ fn resume(call: &Call, id: i64) -> Result<(), Failure> {
         let run = Run::find(&link.client, id).await.map_err(undo::failure)?;
         Ok((link.options, run))
     })?;
-    // A run that began on etcd goes on there, even if a shadow has started since.
+    // A run that started on etcd is continued on etcd, even if a shadow has been started since.
     let options = options.etcd.clone().filter(|_| run.lists_created).map_or(options, |etcd| *etcd);
     if run.ended {
         return Err(Failure::error(format!("run {id} has finished: nothing is left to do")));
@@ -813,7 +815,7 @@ fn list(call: &Call) -> Result<(), Failure> {
 fn text(run: &Run) -> String {
     let keys = format!("{} of {} keys", run.done, run.total());
     let left = if run.ended { String::new() } else { format!("  (not ended: {})", continue_command(run.id)) };
-    // Who continued their own run is named once.
+    // A user who continued their own run is listed only once.
     let mut users: Vec<&str> = std::iter::once(&run.user).chain(&run.continued_by).map(String::as_str).collect();
     users.retain(|user| !user.is_empty());
     users.dedup();
@@ -875,7 +877,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_go_together_is_refused() {
+    fn conflicting_arguments_are_refused() {
         for words in [
             &[][..],
             &["a", "--at", ""],

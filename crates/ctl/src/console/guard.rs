@@ -1,4 +1,5 @@
-//! Keeps other web sites out: by the `Host` of every request, against DNS rebinding, and by the origin of every call.
+//! Rejects requests from other web sites. Checks the `Host` header of every request, against DNS rebinding, and the
+//! origin of every API call.
 
 use std::net::Ipv6Addr;
 
@@ -73,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn only_its_own_names_are_admitted() {
+    fn only_configured_host_names_are_accepted() {
         for (host, admitted) in [
             ("127.0.0.1:80", true),
             ("LOCALHOST", true),

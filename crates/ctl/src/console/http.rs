@@ -56,11 +56,11 @@ pub async fn serve(console: Rc<Console>, listener: TcpListener, tls: Option<Serv
     loop {
         let place = places.clone().acquire_owned().await;
         let Ok((stream, remote)) = listener.accept().await else {
-            // Such as when there is no file descriptor left.
+            // Accepting can fail temporarily, for example when the process is out of file descriptors.
             sleep(Duration::from_millis(100)).await;
             continue;
         };
-        // Only slower without it.
+        // A failure to set `TCP_NODELAY` only makes the connection slower.
         let _ = stream.set_nodelay(true);
         let (console, tls) = (console.clone(), tls.clone());
         spawn_local(async move {
@@ -137,7 +137,7 @@ async fn answer(console: Rc<Console>, request: Request<Incoming>) -> Answer {
             Ok(json!({"needsPassword": sessions.needs_password(), "loggedIn": session.is_some()}).into())
         }
         (_, Some(session)) if is_change => {
-            // A change goes on if the browser leaves.
+            // A change runs to completion even if the browser disconnects.
             let name = name.to_owned();
             let change = spawn_local(async move {
                 let _held = (console.changes.read().await, turn);
@@ -147,7 +147,7 @@ async fn answer(console: Rc<Console>, request: Request<Incoming>) -> Answer {
         }
         (_, Some(session)) => api::call(&console.settings, &session, name, &body).await,
     };
-    // The cluster's refusals are states of a page, and no errors of HTTP.
+    // Errors from the cluster are sent in the body for the page to display, not as HTTP error codes.
     match reply {
         Ok(Reply::One(value)) => whole("application/json", json!({"result": value}).to_string()),
         Ok(Reply::Many(lines)) => with_content_type("application/x-ndjson", Either::Right(Lines(lines))),

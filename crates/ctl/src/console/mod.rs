@@ -22,14 +22,14 @@ pub use self::guard::Hosts;
 pub use self::http::serve;
 pub use self::sessions::{Entry, Sessions};
 
-/// What the flags decide.
+/// The settings from the command-line flags.
 pub struct Settings {
     /// What the pages call the cluster.
     pub name: String,
     /// Changes are allowed.
     pub write: bool,
     pub layout: Layout,
-    /// As given; empty: any well-known one.
+    /// The value of `--etcd-prefix`; if empty, any well-known prefix is recognized.
     pub etcd_prefix: String,
     /// The member on this machine, whose files doctor may read.
     pub local: Option<dolmen_admin::doctor::Local>,
@@ -42,7 +42,7 @@ pub struct Console {
     settings: Settings,
     hosts: Hosts,
     sessions: Sessions,
-    /// Every change holds it for reading while it runs.
+    /// Every running change holds a read lock, so taking the write lock waits for all of them.
     changes: RwLock<()>,
 }
 

@@ -1,4 +1,4 @@
-//! One identity's connections to the cluster, and what it has lately learned from them.
+//! One user's connections to the cluster, with a cache of recent responses.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -17,18 +17,18 @@ use super::wire::{Kind, Problem};
 pub const TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit of a call that reads the whole history or index.
 pub const LONG_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long the choice of a member holds. An open page renews it sooner.
+/// How long the choice of a member is cached. An open page refreshes it sooner.
 const MEMBERS_AGE: Duration = Duration::from_secs(8);
 /// How long a user's permissions are remembered. They only narrow requests, which the member checks anyway.
 const READABLE_AGE: Duration = Duration::from_secs(15);
 
-/// See the module.
+/// The clients and cached cluster state of one user.
 pub struct Session {
     pub config: Config,
     finder: Mutex<Finder>,
     members: RefCell<Option<(Instant, Rc<Members>)>>,
     readable: RefCell<(Option<Instant>, Readable)>,
-    /// The last metrics of the members that do not sample themselves, with the times of reading, by member id.
+    /// By member ID: the last metrics read from members that keep no samples themselves, and when they were read.
     pub metrics: RefCell<BTreeMap<u64, (i64, Metrics)>>,
     /// The members' own versions, with the times of reading, by member id.
     pub versions: RefCell<BTreeMap<u64, (Instant, Option<String>)>>,
@@ -72,7 +72,7 @@ impl Session {
         Ok(best.client.with_timeout(Some(TIMEOUT)))
     }
 
-    /// As [`Session::client`], for calls that would wait for a leader in vain.
+    /// As [`Session::client`], but fails at once if the cluster has no leader. For calls that need a quorum.
     pub async fn quorum(&self) -> Result<Client, Problem> {
         let client = self.client().await?;
         self.members().await?.leader().map(|_| client).ok_or_else(no_quorum)

@@ -1,4 +1,5 @@
-//! Lets visitors in, and knows them by a bearer token afterwards. Cookies would be shared with every port of localhost.
+//! Logs users in, and identifies them by a bearer token afterwards. Cookies are not used, because browsers send them to
+//! every port of localhost.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -18,12 +19,12 @@ use super::wire::{Kind, Problem};
 
 /// Maximum number of tokens. A new one replaces the one that has been idle longest.
 const MAX_TOKENS: usize = 100;
-/// A login by password ends after this long without a call, and after this long in any case.
+/// The idle timeout and the maximum lifetime of a login by password.
 const LIFETIME: (Duration, Duration) = (Duration::from_secs(3600), Duration::from_secs(12 * 3600));
-/// Maximum number of passwords that are checked at once, and the time that a wrong one occupies its place.
+/// Maximum number of concurrent password checks, and how long a failed check keeps its permit.
 const LOGIN_THROTTLE: (usize, Duration) = (4, Duration::from_secs(1));
 
-/// How visitors get in.
+/// How users log in to the console.
 pub enum Entry {
     /// By a link that works once. All share the credentials in the configuration.
     Code(Config),
@@ -31,7 +32,7 @@ pub enum Entry {
     Password(Config),
 }
 
-/// What a visitor presents.
+/// The credentials in a login request.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Login {
@@ -43,10 +44,10 @@ pub(super) struct Login {
 /// All sessions.
 pub struct Sessions {
     config: Config,
-    /// The session of everybody who came with a code.
+    /// The session shared by all users who logged in with a one-time code.
     shared: Option<Rc<Session>>,
     code: watch::Sender<Option<String>>,
-    /// By the hash of the token, so that the time of a lookup says nothing about tokens.
+    /// Keyed by the hash of the token, so that the duration of a lookup reveals nothing about valid tokens.
     tokens: RefCell<BTreeMap<[u8; 32], Visitor>>,
     login_permits: Arc<Semaphore>,
 }
@@ -57,7 +58,8 @@ struct Visitor {
     seen: Instant,
 }
 
-/// Logs in. That needs a quorum, so it is put off if a member accepts the password for its conditions.
+/// Connects and logs in. A login needs a quorum; without one, it is deferred if a member's conditions endpoint accepts
+/// the password.
 async fn connect(config: &Config) -> Result<Client, Error> {
     let error = match Client::connect(config.clone()).await {
         Err(error)
@@ -124,14 +126,14 @@ impl Sessions {
     }
 
     async fn authenticate(&self, Login { user, password, .. }: Login) -> Result<Rc<Session>, Problem> {
-        // The client would then not log in at all.
+        // With an empty user or password, the client would skip the login instead of failing it.
         if user.is_empty() || password.is_empty() {
             return Err(Problem::new(Kind::Denied, "a user and a password are needed"));
         }
         let place = self.login_permits.clone().acquire_owned().await;
         let config = Config { user: Some((user, password)), ..self.config.clone() };
         let connecting = Client::connect(config.clone());
-        // In a task, so that hanging up does not free the place.
+        // Runs in a separate task, so that a client cannot release the permit early by disconnecting.
         let attempt = tokio::task::spawn_local(async move {
             let (_place, client) = (place, connecting.await);
             if client.is_err() {

@@ -49,7 +49,7 @@ impl TryFrom<String> for Revision {
     }
 }
 
-/// Which of its states a page shows for a [`Problem`].
+/// The category of a [`Problem`], which determines how a page displays it.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {

@@ -6,7 +6,7 @@
 
 use dolmen_cli::{Call, Command, Failure, Flag, ValueKind, golang, words};
 
-/// The words etcd-defrag has for each flag: name, letter, kind, default, usage.
+/// The definition of a flag: name, short letter, type, default and help text.
 type Row = (&'static str, Option<char>, ValueKind, &'static str, &'static str);
 
 const ROWS: [Row; 28] = [
@@ -106,7 +106,7 @@ pub(super) fn of_process(run: fn(&Call) -> Result<(), Failure>) -> &'static Comm
     command(from_environment, run)
 }
 
-/// A variable's value as it would be typed behind the flag.
+/// Converts an environment variable's value to the text that its flag would take.
 fn as_flag_value(kind: ValueKind, value: &str) -> String {
     match kind {
         ValueKind::Bool => golang::parse_bool(value).unwrap_or(false).to_string(),
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_is_sound_whatever_the_environment_says() {
+    fn the_command_table_is_valid_in_any_environment() {
         for value in [None, Some("x"), Some("\"")] {
             let faults = command(|_| value.map(str::to_owned), nothing).faults();
             assert_eq!(faults, Vec::<String>::new(), "{value:?}");

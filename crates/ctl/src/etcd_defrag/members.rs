@@ -333,7 +333,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_local() {
+    fn local_endpoints_are_recognized() {
         let table = [
             ("http://127.0.0.1:2379", Ok(true)),
             ("https://127.8.0.1:2379/", Ok(true)),
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn no_space_is_no_illness() {
+    fn a_member_with_a_nospace_alarm_counts_as_healthy() {
         let alarm = |alarm| pb::AlarmMember { member_id: 1, alarm };
         let table = [
             (vec![], "health: true, took: 1ms, error: "),

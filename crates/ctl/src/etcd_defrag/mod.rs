@@ -123,7 +123,7 @@ fn check_rule(rule: &str) -> Result<(), Failure> {
 
 /// The result for one endpoint.
 enum Outcome {
-    /// Defragmented, or skipped by the rule; `defragmented`: whether it was defragmented, so that the pause applies.
+    /// Defragmented, or skipped by the rule. The pause between members applies only if `defragmented`.
     Done { defragmented: bool },
     /// Counts as a failure.
     Failed,

@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn expressions_mean_what_they_mean_to_etcd_defrag() {
+    fn expressions_evaluate_as_in_etcd_defrag() {
         let mut wrong = Vec::new();
         for line in GOLDEN.lines() {
             let (expression, expected) = line.split_once('\t').expect("every line has a tab");
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn a_caret_shows_the_place() {
+    fn a_caret_marks_the_position_of_an_error() {
         let table = [
             ("dbSize > 1 &&", "  dbSize > 1 &&\n               ^"),
             ("\"é\" == dbSiz", "  \"é\" == dbSiz\n         ^"),

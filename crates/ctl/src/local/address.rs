@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_spelling_may_differ() {
+    fn different_spellings_of_one_endpoint_match() {
         for same in ["127.0.0.1:1", "localhost:1", "https://localhost:1/", "https://0.0.0.0:1", "https://[::]:1"] {
             assert!(is_same("https://127.0.0.1:1", same), "{same}");
         }

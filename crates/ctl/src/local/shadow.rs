@@ -20,9 +20,9 @@ static FLAGS: OnceLock<Vec<(&'static str, String)>> = OnceLock::new();
 /// What a command needs of a shadow.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Need {
-    /// It must be up to date.
+    /// The shadow's history, which must be up to date.
     History,
-    /// Its backups or its report, which say themselves that it is behind.
+    /// The shadow's backups or report. It may lag behind etcd, because their output shows that.
     State,
 }
 
@@ -90,7 +90,8 @@ pub(crate) async fn choose(call: &Call, options: Options) -> Result<Options, Fai
     Ok(Options { etcd: (!target.is_absent).then(|| Box::new(options)), ..at_shadow })
 }
 
-/// Given endpoints stay. If they name a shadow whose TLS the other flags do not satisfy, its socket is the way to it.
+/// Endpoints that the user gave are kept. The exception is a shadow that cannot be reached with the given TLS flags:
+/// its Unix socket is used instead.
 async fn with_given_endpoints(shadows: &[Found], need: Need, options: Options) -> Options {
     for shadow @ Found { record, .. } in shadows {
         if let [endpoint] = &options.endpoints[..]
@@ -122,9 +123,9 @@ async fn accepts(endpoint: &str, options: &Options) -> bool {
 /// The cluster that the command would reach without a shadow.
 #[derive(Default)]
 struct Target {
-    /// This machine has none, so a shadow of any cluster will do.
+    /// No cluster was found on this machine, so a shadow of any cluster is acceptable.
     is_absent: bool,
-    /// It has its own history and backups.
+    /// The cluster runs Dolmen, and so has its own history and backups.
     is_dolmen: bool,
     /// `None` if it does not answer.
     cluster_id: Option<u64>,
@@ -148,7 +149,8 @@ impl Target {
         Ok(target)
     }
 
-    /// The ID alone is not enough: all clusters with etcd's default flags have the same.
+    /// Checks that the shadow follows this cluster. The cluster ID is not enough: it is the same for all clusters with
+    /// etcd's default flags.
     fn check(&self, record: &Record) -> Result<(), String> {
         if self.cluster_id.is_some_and(|id| id != record.cluster_id) {
             Err("that is another cluster".into())
@@ -191,7 +193,7 @@ async fn options_for(shadow: &Found, need: Need, options: &Options) -> Result<Op
     Ok(Options { endpoints: vec![endpoint], secure, local: None, ..options.clone() })
 }
 
-/// Checks that the shadow has etcd's current revision, and has never answered differently.
+/// Checks that the shadow has etcd's current revision, and that no comparison with etcd has found a difference.
 async fn check_history(record: &Record, options: &Options) -> Result<(), String> {
     let shadow = client(options).map_err(|failure| failure.text().unwrap_or_default().to_owned())?;
     let advice = format!("See `dolmen shadow report`, or add {} to use it anyway", flag(record));
@@ -232,7 +234,7 @@ fn announce(record: &Record, Options { endpoints, secure, .. }: &Options) {
     });
 }
 
-/// Points a command of etcdctl, which finds no shadow, to the one that this process uses.
+/// Adds the flags for the shadow in use to a suggested etcdctl command, because etcdctl does not discover shadows.
 pub(crate) fn suggest(command: Suggestion) -> Suggestion {
     let flags = FLAGS.get().into_iter().flatten().filter(|(_, value)| !value.is_empty());
     flags.fold(command, |command, (name, value)| command.instead(name, value))

@@ -117,7 +117,7 @@ fn status_in_every_format() {
 }
 
 #[test]
-fn a_store_of_no_size_is_no_division_by_zero() {
+fn a_store_size_of_zero_causes_no_division_by_zero() {
     let mut empty = status();
     empty.status.db_size = 0;
     assert_eq!(table_cluster::status_rows(&[empty])[0][6], "0%");

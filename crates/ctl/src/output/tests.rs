@@ -133,7 +133,7 @@ fn odd_short() -> KeyValue {
 }
 
 #[test]
-fn json_is_gos() {
+fn json_matches_go() {
     let ended = |value: dolmen_cli::json::Object| value.end();
     assert_eq!(
         ended(json::range(&range())),

@@ -1,4 +1,4 @@
-//! Turns a request into the command that makes it.
+//! Converts an undo request to the equivalent command line.
 
 use dolmen_admin::undo::journal::{Run, StoredRequest};
 use dolmen_admin::undo::request::{Point, Restore, Source, Target, UndoRequest};
@@ -83,8 +83,8 @@ pub fn command_of(run: &Run) -> Vec<String> {
     }
 }
 
-/// The command that makes a request again, for the same deletion or the state at `revision`. Without that, it would undo
-/// the last deletion, which by then may be one that the user was told to make.
+/// The command that repeats a request, pinned to the same deletion or to the state at `revision`. Otherwise it would
+/// undo the last deletion, which by then may be one that a hint told the user to make.
 pub fn repeat_command(request: &UndoRequest, revision: i64) -> Suggestion {
     suggest(&request.clone().pinned(revision))
 }
@@ -96,7 +96,7 @@ pub fn scope_command(Restore { target, etcd_prefix, selection, .. }: &Restore) -
     suggest(&UndoRequest::Restore(Restore { etcd_prefix: etcd_prefix.clone(), ..bare }))
 }
 
-/// The command that makes a request.
+/// The command line that is equivalent to a request.
 pub fn suggest(request: &UndoRequest) -> Suggestion {
     let (name, flags, argument) = parts(request);
     let (exact, flags): (Vec<Flag>, Vec<Flag>) = flags.into_iter().partition(|(name, _)| *name == "exact");

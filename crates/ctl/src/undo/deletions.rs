@@ -30,7 +30,7 @@ fn subject(deletion: &Deletion) -> String {
         Subject::Routine(_) => deletion.members.keys().take(1).map(escape::name).collect(),
     };
     match deletion.terminating() {
-        // The record of a release whose history was kept counts as marked.
+        // Not for Helm releases: if one is uninstalled with its history kept, its record counts as marked for deletion.
         objects @ 1.. if !matches!(deletion.subject, Subject::Release(_)) => {
             format!("{subject} ({objects} Terminating)")
         }

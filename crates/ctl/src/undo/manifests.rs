@@ -19,7 +19,8 @@ use crate::output::write_stdout;
 /// Maximum number of keys under one remark, unless they grant access.
 const MAX_LISTED: usize = 20;
 
-/// Reserves a volume for any claim with the name of its last one. A claim that is still bound would become Lost.
+/// The patch that lets a released volume bind to a new claim with the name of its last claim. It tests the phase first,
+/// because a claim that is still bound would become Lost.
 const REBIND: &str =
     r#"[{"op":"test","path":"/status/phase","value":"Released"},{"op":"remove","path":"/spec/claimRef/uid"}]"#;
 
@@ -84,7 +85,7 @@ fn note_left_out(restore: &Restore, result: &Manifests) {
     for row in rows::left_out(&layout, &result.left_out) {
         let (name, why) = (shell::quote(&words::from_bytes(row.name.to_vec())), super::rows::explain(&row.kind).1);
         match row.kind {
-            // These are no part of what was asked for. A plan offers them.
+            // The user did not ask for these objects; only a plan lists them as optional.
             Reason::Nearby { .. } | Reason::Routine => continue,
             Reason::Excluded(_) => note(format!("left out ({why}):")),
             _ => note(format!("left out ({why}); --include {name} adds them:")),

@@ -103,7 +103,7 @@ pub fn text(proposal: &Proposal) -> String {
     }
     for (warning, keys) in &plan.warnings {
         lines.push(format!("Warning: {}", explain(request, plan, warning).1));
-        // These are about most of the plan.
+        // These two warnings apply to most keys of the plan, so their keys are not listed.
         if !matches!(warning, Warning::Encrypted | Warning::Unchecked) {
             list(&mut lines, keys.iter());
         }
@@ -129,7 +129,7 @@ fn found(proposal: &Proposal) -> Vec<String> {
         let list = Suggestion::here("dolmen undo");
         lines.push(format!("Warning: this is a routine removal, not one of the deletions that `{list}` lists."));
     }
-    // Without steps, they are the command's last lines.
+    // If the plan has no steps, the earlier deletions are printed at the end of the output instead.
     if !plan.steps.is_empty() {
         lines.extend(earlier(proposal));
     }
@@ -604,7 +604,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stored_bytes_cannot_do_is_left_to_a_manifest_from_the_same_source() {
+    fn unrestorable_objects_suggest_a_manifest_from_the_same_source() {
         let request =
             UndoRequest::Restore(Restore::new(Target::Namespace("shop".into()), Source::Snapshot("f".into())));
         for warning in [

@@ -59,7 +59,7 @@ pub fn update_hint(hint: &mut Option<String>, event: Event) {
 #[derive(Default)]
 pub struct Progress {
     wait: Duration,
-    /// Zero: the last wait is not announced.
+    /// How long the final check waits. If zero, no message announces it.
     watch: Duration,
     next_line: Duration,
     bar: Option<Bar>,

@@ -1,4 +1,4 @@
-//! Prints what a run has done, what is not as the user asked, and what to do about that.
+//! Prints the result of an undo run: what it did, what it could not do, and the next steps.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ use super::deletions::count;
 use super::plan::{explain, manifest_command};
 use crate::output::{Format, write_stdout};
 
-/// The exit code if some keys are neither back nor left out on purpose.
+/// The exit code if some keys are neither restored nor deliberately left out.
 pub const INCOMPLETE: u8 = 3;
 
 /// Describes a finished run.
@@ -33,12 +33,12 @@ impl Report {
         if self.is_complete() { Ok(()) } else { Err(Failure::silent(INCOMPLETE)) }
     }
 
-    /// Whether all keys are back, or left out on purpose.
+    /// Whether every key is either restored or deliberately left out.
     pub fn is_complete(&self) -> bool {
         self.0.not_back().is_empty()
     }
 
-    /// Remarks, and last the keys that are not back with what to do about them, a line each.
+    /// The lines for stderr: remarks first, then the keys that were not restored, with advice.
     pub fn notes(&self) -> Vec<String> {
         let (mut notes, not_back) = (Notes::default(), self.0.not_back());
         self.remark(&not_back, &mut notes);
@@ -49,14 +49,14 @@ impl Report {
         notes.0
     }
 
-    /// Only the remarks, for a run that another one completes.
+    /// Only the remarks, for a run whose remaining keys a second run will restore.
     pub fn remarks(&self) -> Vec<String> {
         let mut notes = Notes::default();
         self.remark(&self.0.not_back(), &mut notes);
         notes.0
     }
 
-    /// The numbers of keys that were restored and deleted, and have stayed so.
+    /// The numbers of restored and of deleted keys, without those whose change was reversed afterwards.
     fn counts(&self) -> (usize, usize) {
         let is_put = |key: &&Bytes| self.0.applied.written.get(*key).is_some_and(|revision| *revision != 0);
         let puts = self.0.applied.written.keys().filter(is_put).count();
@@ -116,7 +116,7 @@ impl Report {
         format!("{done}.{exceptions}")
     }
 
-    /// What the user should know of keys that do not make the run incomplete.
+    /// Adds notes on keys that need the user's attention, but do not make the run incomplete.
     fn remark(&self, not_back: &BTreeSet<&Bytes>, notes: &mut Notes) {
         let Finished { request, plan, applied: Applied { replaced, changed, .. }, reversed, .. } = &self.0;
         notes.list("restored in place of a new one that its controller had just created", replaced);
@@ -210,8 +210,8 @@ impl Report {
 /// Ends a command whose plan has no steps. `is_of_last_deletion`: the user gave neither `--at` nor `--from`.
 ///
 /// # Errors
-/// The last deletion of a namespace or CRD was asked for, and one may be under way; exit code 3 if keys are left that should
-/// have been reverted, which it names.
+/// The user asked to undo the last deletion of a namespace or CRD, and a deletion may still be in progress. Exit code 3
+/// if some keys should have been reverted but were not; those are printed.
 pub fn without_steps(request: &UndoRequest, plan: &Plan, is_of_last_deletion: bool) -> Result<(), Failure> {
     if let Some(key) = plan.warnings.get(&Warning::MaybeDeleting).and_then(BTreeSet::first) {
         let text = format!("cannot tell whether {} is being deleted, because it is encrypted", escape::name(key));
@@ -244,7 +244,7 @@ fn explain_not_reverted(request: &UndoRequest, plan: &Plan, notes: &mut Notes) {
             "hint: `{undo}` reverts a key together with its later changes; it also takes --prefix, or --namespace instead of KEY"
         ));
     }
-    // These may be about a skipped key too, but are never why it is skipped.
+    // These warnings may apply to a skipped key, but are never the reason for skipping it.
     let is_remark =
         |warning: &Warning| matches!(warning, Warning::MayRunAgain | Warning::ReleaseHidden | Warning::StillDeleting);
     for (warning, keys) in plan.warnings.iter().filter(|(warning, _)| !is_remark(warning)) {

@@ -20,8 +20,8 @@ use crate::connect::{Limit, Link};
 use crate::output::{Format, write_stdout};
 use crate::past;
 
-/// The name that hints give to a snapshot that is saved after the mistake. It differs from command to command, so that a
-/// snapshot from after a compaction does not replace the one with the revisions.
+/// The file name that hints suggest for saving a snapshot. It contains the time, so that a later snapshot, taken after
+/// a compaction, does not overwrite the one that still has the revisions.
 static FILE: LazyLock<String> = LazyLock::new(|| format!("after-{}.db", Timestamp::now().as_second()));
 
 /// A past state of etcd.
@@ -30,16 +30,16 @@ pub struct Opened {
     pub findings: Findings,
 }
 
-/// What a search has to say about a plan.
+/// The results of searching etcd's revisions, to print with the plan.
 #[derive(Default)]
 pub struct Findings {
-    /// Evidence chose its revision, and not the user.
+    /// The search chose the plan's revision; the user did not give it.
     pub is_found: bool,
-    /// The other removals, which it leaves as they are.
+    /// Lines on the other removals that were found, which the plan does not undo.
     pub remarks: Vec<String>,
 }
 
-/// A local shadow comes first, unless it began after the deletion. Then the link is replaced by one to etcd.
+/// Prefers a local shadow. If its history begins after the deletion, returns a link to etcd instead.
 pub async fn shadow_or_etcd(link: Link, request: &UndoRequest) -> Result<Link, Failure> {
     let (Some(options), UndoRequest::Restore(restore)) = (&link.options.etcd, request) else { return Ok(link) };
     if needs_history(restore) || only_history_reverts(restore) {
@@ -75,7 +75,7 @@ fn only_history_reverts(restore: &Restore) -> bool {
     restore.exact && !matches!(restore.target, Target::Key(_))
 }
 
-/// Whether etcd's revisions cannot serve it.
+/// Whether the request needs Dolmen's history, because etcd's revisions are not enough.
 fn needs_history(restore: &Restore) -> bool {
     restore.target == Target::All || restore.deletion.is_some() || restore.selection.edits.is_some()
 }
@@ -88,7 +88,8 @@ pub async fn open(link: &Link, request: &mut UndoRequest) -> Result<Option<Opene
     if needs_history(restore) || is_saved {
         return Ok(None);
     }
-    // This choice is made once more for the driver, so a Dolmen at the endpoint is spared the survey of all members.
+    // Ask the endpoint first. If it runs Dolmen, there is no need to query all members here: that is done later, for
+    // the driver.
     let endpoint = link.client.with_timeout(Some(link.options.command_timeout));
     if !matches!(sources::has_history(&endpoint).await, Ok(false)) || past::history_if_any(link).await?.is_some() {
         if restore.selection.release.is_some() {
@@ -114,17 +115,18 @@ pub async fn open(link: &Link, request: &mut UndoRequest) -> Result<Option<Opene
     Ok(Some(Opened { snapshot, findings: Findings { is_found, remarks } }))
 }
 
-/// Kubernetes deletes what an object owns. For a scope of objects by key or prefix: the later removals around them.
+/// Lists later removals near the objects selected by key or prefix, because Kubernetes also deletes the objects that
+/// they own.
 async fn deleted_with(link: &Link, restore: &Restore, revision: i64) -> Option<Vec<String>> {
     let (Target::Key(key) | Target::Prefix(key)) = &restore.target else { return None };
     let scope = UndoRequest::Restore(restore.clone()).scope();
     let inside = [&key[..], if key.ends_with(b"/") { b"name" } else { b"" }].concat();
-    // Nodes, volumes and the like own nothing that anybody misses.
+    // Skip cluster-scoped objects such as nodes and volumes: nothing that they own needs restoring.
     let name = scope.layout.name(&inside).filter(|it| it.is_container() || it.containers().next().is_some())?;
     let target = name.namespace.map_or_else(|| Target::Prefix(name.root.to_vec()), |it| Target::Namespace(it.to_vec()));
     let etcd_prefix = restore.etcd_prefix.clone();
     let mut wider = UndoRequest::Restore(Restore { etcd_prefix, ..Restore::new(target, Source::Deletion) });
-    // The user may have no permission for it.
+    // Errors are ignored, because the user may lack permission to read the wider scope.
     wider.detect_prefix(&link.client).await.ok()?;
     let mut later = revisions::search(&link.client, &wider.scope()).await.ok()?.list;
     later.retain(|it| it.before >= revision && it.missing > 0 && it.cause != Cause::Routine);
@@ -137,7 +139,8 @@ async fn deleted_with(link: &Link, restore: &Restore, revision: i64) -> Option<V
     (!later.is_empty()).then(|| [vec![heading], removals::table(&scope.layout, &later)].concat())
 }
 
-/// On etcd, names the volumes that a namespace is about to take with it. Reading the source may take longer than they have.
+/// On etcd, warns of the volumes that a namespace's deletion is about to erase. Runs first, because they may be erased
+/// before the source has been read.
 pub async fn warn_of_volumes(link: &Link, request: &UndoRequest) {
     let client = link.client.with_timeout(Some(link.options.command_timeout));
     if let Ok(Some(volumes)) = cancel::at_risk_now(&client, &request.scope()).await
@@ -147,7 +150,7 @@ pub async fn warn_of_volumes(link: &Link, request: &UndoRequest) {
     }
 }
 
-/// The revision that the evidence points to, and [`Findings::remarks`].
+/// Chooses the revision to restore from the removals found. Also returns [`Findings::remarks`].
 fn find(restore: &Restore, found: &Removals) -> Result<(i64, Vec<String>), Failure> {
     if found.list.is_empty() {
         return Err(nothing_found(restore, found));
@@ -176,14 +179,15 @@ fn remarks(restore: &Restore, found: &Removals, choice: &Choice) -> Vec<String> 
     let earlier: Vec<Removal> =
         found.list.iter().filter(|it| is_earlier(it) && !it.keys.iter().all(is_chosen)).cloned().collect();
     let mut lines = Vec::new();
-    // The scope of a release is the whole cluster.
+    // For a Helm release the whole cluster is searched, so the other removals are unrelated.
     if restore.selection.release.is_some() {
         return lines;
     }
     if choice.removals.iter().any(|it| it.cause == Cause::Request) {
         lines.extend(unsearched(found).map(|text| format!("warning: {text}")));
     }
-    // The last write of an object may be that of its replacement, and reverting it would bring nothing back.
+    // Only for keys outside Kubernetes: an object's last write may belong to its replacement, so reverting it would
+    // restore nothing.
     let is_plain = found.overwritten.as_ref().is_some_and(|(key, _)| layout.name(key).is_none());
     if is_plain && matches!(restore.target, Target::Key(_)) {
         lines.extend(overwritten(restore, found).map(|text| format!("hint: {text}")));
@@ -273,7 +277,7 @@ fn overwritten(restore: &Restore, found: &Removals) -> Option<String> {
     Some(format!("{} was overwritten; `{command}` plans to restore the value before its last write", escape::name(key)))
 }
 
-/// What is left when etcd's revisions are gone.
+/// The hint on other sources to restore from, once etcd has compacted the revisions.
 pub fn other_sources_hint() -> String {
     format!(
         "`{}` restores from an older snapshot, a backup repository, or member/snap/db of a member that has been down \
@@ -286,7 +290,7 @@ fn save_command() -> Suggestion {
     Suggestion::here("etcdctl snapshot save").arg(&FILE)
 }
 
-/// The advice for as long as nothing is restored.
+/// The advice to save a snapshot before etcd compacts, shown until something is restored.
 pub fn save_now() -> String {
     format!(
         "etcd may compact these revisions at any moment. Save them now: `{}`. Undo reads that file with --from {}",
@@ -311,7 +315,8 @@ pub async fn list(link: &Link, restore: Restore) -> Result<(), Failure> {
     Ok(())
 }
 
-/// For the newest state of a file that was saved after deletions in the scope: how to reach the state before them.
+/// Hints for a snapshot that was saved after keys in the scope were deleted: how to select the state before those
+/// deletions.
 pub fn in_file(request: &UndoRequest, snapshot: &Snapshot) -> Vec<String> {
     let UndoRequest::Restore(restore @ Restore { source: Source::Snapshot(_), .. }) = request else {
         return Vec::new();

@@ -82,7 +82,8 @@ pub async fn warn(link: &Link, request: &UndoRequest, snapshot: Option<&Snapshot
     }
     let why = match missing::mismatch(&link.client, snapshot, &request.scope().layout).await {
         Some(Mismatch::SystemNamespace) => "its namespace kube-system differs from this cluster's",
-        // A repository outlives restores, which change both.
+        // A repository is kept across restores, which change both members and revisions, so these mismatches are
+        // expected.
         _ if matches!(source, Source::Repository { .. }) => return,
         Some(Mismatch::Members) => "none of its members is in this cluster, as is also the case after a restore",
         Some(Mismatch::Revisions) => "it has revisions that this cluster has not had",

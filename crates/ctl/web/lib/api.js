@@ -82,7 +82,7 @@ export async function* stream(name, request, signal) {
 export const sleep = (millis) => new Promise((resolve) => setTimeout(resolve, millis));
 
 /**
- * Runs `work` now and `millis` after each end, until the signal. A tab that is hidden rests.
+ * Runs `work` now, and again `millis` after each run, until `signal` aborts. Pauses while the tab is hidden.
  * @param {number} millis @param {AbortSignal} signal @param {() => Promise<unknown>} work
  */
 export async function repeat(millis, signal, work) {

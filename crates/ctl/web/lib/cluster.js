@@ -5,7 +5,7 @@ import { line } from "./bytes.js";
 
 /** @import { Cluster, Problem } from "../api.js" */
 
-/** @type {{cluster: Cluster | null, problem: Problem | null}} `cluster` stays while there is a problem. */
+/** @type {{cluster: Cluster | null, problem: Problem | null}} `cluster` keeps its last value on a problem. */
 export const state = { cluster: null, problem: null };
 
 const events = new EventTarget();
@@ -25,7 +25,7 @@ export function follow(signal, listener) {
   listener();
 }
 
-/** Changes when doctor should look again. */
+/** A value that changes whenever doctor's checks should run again. */
 export const health = () =>
   state.cluster?.members
     .map(({ id, status, connected }) => [id === state.cluster?.leader, connected, status?.errors])
@@ -51,7 +51,7 @@ export const memberName = (id) => line(state.cluster?.members.find((member) => m
 
 export const canWrite = () => state.cluster?.write ?? false;
 
-/** Whether all members that answer are etcd's. */
+/** Whether all members that respond run etcd. */
 export const isEtcd = () => state.cluster?.dolmen === false && state.cluster.members.some((member) => member.status);
 
 /** Whether only kubectl should change this key or prefix. @param {string} key */

@@ -25,7 +25,7 @@ export function duration(seconds) {
 export function time(millis) {
   if (!millis) return "unknown";
   const date = new Date(millis);
-  // The Swedish forms are those of ISO 8601.
+  // The Swedish locale formats dates and times as ISO 8601 does.
   return date.toDateString() === new Date().toDateString() ? date.toLocaleTimeString("sv") : date.toLocaleString("sv");
 }
 

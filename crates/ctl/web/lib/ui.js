@@ -165,7 +165,7 @@ export const needsDolmen = (what) =>
     command(state.cluster?.migration ?? ""),
   );
 
-/** The way back on etcd, for which the console has no pages. */
+/** Explains how to undo a deletion on etcd, which the console itself cannot do. */
 export const undoOnEtcd = () =>
   card(
     "Undo a deletion on etcd",
@@ -203,8 +203,8 @@ export function failure(error) {
 }
 
 /**
- * An area that loads its content, shows why it could not, and tries again while that may pass by itself.
- * `reload` keeps the old content until there is new.
+ * An area that loads its content, shows an error if that fails, and retries while the error may be temporary. `reload`
+ * keeps the old content until the new one has loaded.
  * @param {AbortSignal} signal @param {(signal: AbortSignal) => Promise<Content>} load
  */
 export function region(signal, load) {

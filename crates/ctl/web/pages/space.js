@@ -1,4 +1,4 @@
-// What takes the space, and when the quota will be full.
+// What uses the space, and when the quota will be full.
 
 import { call } from "../lib/api.js";
 import { encode, line } from "../lib/bytes.js";

@@ -47,7 +47,7 @@ pub(super) static COMMAND: Command = Command {
         &CHECK_REPO,
         &backup_drill::COMMAND,
     ],
-    // etcdutl has no such command, and its help is compared with ours.
+    // Listed separately in the help, so that the main list of commands matches etcdutl's.
     hidden: true,
     ..Command::NEW
 };
@@ -134,7 +134,7 @@ pub(super) fn warn(text: &str) {
     note(format!("warning: {text}"));
 }
 
-/// The repository in a folder below the site's URL that `latest` means; empty if there is none.
+/// The repository that `latest` selects, if it is in a subdirectory of the site's URL; otherwise empty.
 pub(super) fn newer(site: &Site) -> &str {
     let latest = site.timelines().iter().find(|timeline| timeline.standing == Standing::Latest);
     latest.map(|timeline| site.repository_of(timeline).url()).filter(|url| *url != site.url()).unwrap_or_default()
@@ -207,7 +207,7 @@ fn ls(call: &Call) -> Result<(), Failure> {
                 object.list("bases", bases).list("archived", runs.map(run_object))
             };
             let each = timelines.iter().map(|one| contents(Object::new().text("id", &one.id), &[one]).end());
-            // The fields at the top are about the repository that was named, without its subdirectories.
+            // The top-level JSON fields describe only the given repository, without its subdirectories.
             let is_named = |one: &&Timeline| only.is_some() || site.repository_of(one).url() == site.url();
             let named: Vec<&Timeline> = timelines.iter().copied().filter(is_named).collect();
             let object = contents(Object::new(), &named).list("damaged", findings_json(&findings));
@@ -374,7 +374,7 @@ fn prune(call: &Call) -> Result<(), Failure> {
         more.map(|more| done.and(more))
     });
     bar.finish();
-    // Anything that prevents pruning also prevents data loss.
+    // Pruning a damaged repository could lose data, so damage gives exit code 4 (refused).
     let done =
         done.map_err(|error| if error.is_damage() { Failure::new(4, with_causes(&error)) } else { refused(&error) })?;
     print_pruning(format, &done, apply)

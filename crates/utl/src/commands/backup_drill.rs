@@ -99,7 +99,8 @@ fn print_report(report: &DrillReport) -> Result<(), Failure> {
 /// A directory that only its owner can access, removed on drop.
 struct Scratch {
     path: PathBuf,
-    /// The largest store that fits twice. The size of a compressed archive gives only an estimate beforehand.
+    /// The size of the largest store of which two copies fit. It is checked while writing, because a compressed archive
+    /// only gives an estimate.
     max_store_bytes: u64,
 }
 
@@ -129,7 +130,7 @@ impl Scratch {
 const PREFIX: &str = "drill-";
 const SUFFIX: &str = ".restoring";
 
-/// Removes what killed drills have left.
+/// Removes the scratch directories of drills that were killed.
 fn remove_leftovers(folder: &Path) {
     for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();

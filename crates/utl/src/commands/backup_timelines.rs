@@ -1,4 +1,4 @@
-//! `backup timeline` and `backup release`: decide which backups count, and which may go.
+//! `backup timeline` and `backup release`: choose which backups `latest` selects, and which may be deleted.
 
 use dolmen_backup::command_line::refused;
 use dolmen_backup::{Site, Standing, Timeline, rfc3339};

@@ -25,7 +25,7 @@ pub static COMMAND: Command = Command {
     long: "Creates a test copy of a member or a backup at an earlier time.\n\n\
            The copy is a separate single-member cluster. It shares unchanged files with the original, and neither affects the other.\n\
            If the original is running, its writes of the last second may be missing.",
-    // etcdutl does not have this command, and its help is compared with ours.
+    // Listed separately in the help, so that the main list of commands matches etcdutl's.
     hidden: true,
     flags: &[
         Flag::text("data-dir", "", "Path to the data directory of a Dolmen member").dir(),

@@ -41,10 +41,10 @@ pub static EXPORT: Command = Command {
 /// `backup restore`
 pub static RESTORE: Command = RESTORING;
 
-/// `restore`, as people look for it.
+/// `restore`: a short form of `backup restore`, under the name that users expect.
 pub(super) static RESTORE_AT_TOP: Command = Command {
     short: "Restore a data directory from a backup repository; short for `backup restore`",
-    // etcdutl has no such command, and its help is compared with ours.
+    // Listed separately in the help, so that the main list of commands matches etcdutl's.
     hidden: true,
     ..RESTORING
 };
@@ -59,7 +59,7 @@ const RESTORING: Command = Command {
     flags: &RESTORE_FLAGS,
     args: Args::AtMost(1),
     run: Some(|call| match restore_point(call) {
-        // It may also be a label.
+        // The hint is only added after a failure, because `points` may also be the label of a backup.
         Err(failure) if call.args() == ["points"] => {
             Err(failure.hint("to find a point to restore, run `dolmen restore points --from REPOSITORY`"))
         }
@@ -112,7 +112,7 @@ fn export(call: &Call) -> Result<(), Failure> {
     let state = resolve(&site, &wanted)?;
     let point = &state.point;
     if file == STDOUT {
-        // By way of a file, as a database is not written from its begin to its end.
+        // Uses a temporary file, because a database is not written sequentially.
         let snapshot = TemporarySnapshot::new().map_err(|error| refused(&error))?;
         let path = snapshot.path();
         reading(point, &path, |progress| state.write_snapshot(&path, progress, &warn))?;
@@ -186,7 +186,7 @@ fn restore_point(call: &Call) -> Result<(), Failure> {
     }
     let site = open_selected(call)?;
     let plan_only = call.boolean("plan");
-    // Checked before the work, not after it.
+    // Check the target directory first, so that the command fails before it reads the backup.
     if !plan_only {
         refuse_used_directory(&options)?;
     }
@@ -233,7 +233,8 @@ pub(super) fn advise_start(options: &RestoreOptions) {
     note(format!("note: start this member with `{start}` and its usual flags"));
 }
 
-/// Prints what is left to decide. It comes last, where it is not overlooked. `cluster_id`: that of the new cluster.
+/// Prints the decisions that the user still has to make; last, so that they are not overlooked. `cluster_id`: the ID of
+/// the new cluster.
 fn advise(site: &Site, summary: &Summary, cluster_id: Option<String>) {
     if !summary.rivals.is_empty() {
         // The first timeline of a cluster id has a name that is known in advance.
@@ -313,7 +314,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_who_asks_for_nothing_gets_the_newest_state() {
+    fn the_newest_state_is_used_only_if_no_other_is_requested() {
         let asked = |base: &str, flags: &[&str]| {
             let words: Vec<String> = [&[base], flags].concat().into_iter().map(str::to_owned).collect();
             wanted(&dolmen_cli::parse(&RESTORE, &words).expect("known flags"), base)

@@ -27,7 +27,7 @@ pub static RESCUE: Command = Command {
     long: "Finds the surviving member with the most data, and makes it a single-member cluster.\n\n\
            Use it when the quorum is permanently lost. Stop the remaining members and name their data directories; add a backup\n\
            repository to compare it with them. Nothing changes without --apply. The other members must rejoin with empty directories.\n",
-    // etcdutl has no such command, and its help is compared with ours.
+    // Listed separately in the help, so that the main list of commands matches etcdutl's.
     hidden: true,
     flags: &[
         Flag::boolean("apply", "Make the best member a single-member cluster at its next start"),
@@ -114,7 +114,8 @@ fn run(call: &Call) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Refuses to choose between different histories: the longer log may be that of a cluster that was founded by mistake.
+/// Refuses to choose between different timelines: the longer log may belong to a cluster that was bootstrapped by
+/// mistake.
 fn check_one_timeline(survivors: &[Survivor]) -> Result<(), Failure> {
     let mut ids = survivors.iter().filter_map(|one| Some(one.timeline.as_ref()?.id));
     let first = ids.next();
@@ -132,7 +133,7 @@ fn check_one_timeline(survivors: &[Survivor]) -> Result<(), Failure> {
     Err(failure.hint("nothing was changed. Run the command again with only the directories of the timeline to keep"))
 }
 
-/// A folder may be either.
+/// Whether an argument is a backup repository. A local path may be either that or a data directory.
 fn is_repository(word: &str) -> bool {
     word.contains("://") || {
         let folder = Path::new(dolmen_backup::place(word));
@@ -144,14 +145,14 @@ fn archive(call: &Call, word: &str, known: &mut Vec<Counters>) -> Result<Archive
     let site = open_at(call, word)?;
     known.push(site.highest());
     let timeline = site.timeline_for(&Wanted::Latest).map_err(|error| refused(&error))?;
-    // For a comparison with the members, what can be restored counts, even if something later is damaged.
+    // The members are compared with the newest restorable state, even if later backups are damaged.
     let point = timeline.catalog.latest().map_err(|error| refused(&error))?;
     timeline.catalog.gap().iter().chain(timeline.catalog.findings()).for_each(|finding| warn(&finding.to_string()));
     Ok(Archive { url: word.to_owned(), revision: point.revision, time_ms: point.time_ms() })
 }
 
-/// The newest states in the repositories that a member has used. They may be lost as well, which must not stop a rescue.
-/// `known` gets their highest counters, also if no state is the newest.
+/// The newest states in the repositories that a member has used. An unreadable repository must not stop a rescue. The
+/// highest counters of each are added to `known`, even if its newest state cannot be determined.
 fn own_archives(member: &Survivor, known: &mut Vec<Counters>) -> Vec<Archive> {
     let read = |url: String| {
         let (sender, opened) = mpsc::channel();
@@ -226,7 +227,8 @@ fn next_steps(call: &Call, best: &Survivor, archives: &[Archive], first: i64, ap
         ));
     }
     let (own, mut others): (Vec<_>, Vec<_>) = best.members.iter().partition(|member| member.id == best.member_id);
-    // Learners may be read replicas. They are not promoted, and come last because they keep their places.
+    // Learners may be read replicas, so they are not promoted. They are added last, because they keep counting towards
+    // the limit on learners.
     others.sort_by_key(|member| member.is_learner);
     if !applied {
         lines.push(format!("{name} ({dir}) has the most recent data, and can become a single-member cluster. Writes that only the lost members had will be lost."));
@@ -261,7 +263,7 @@ fn next_steps(call: &Call, best: &Survivor, archives: &[Archive], first: i64, ap
     lines
 }
 
-/// Members as `--initial-cluster` has them.
+/// Formats members as entries of `--initial-cluster`.
 fn named<'a>(members: impl Iterator<Item = &'a dolmen_datadir::Member>, name: &str) -> Vec<String> {
     members.flat_map(|member| member.peer_urls.iter().map(|url| format!("{name}={url}"))).collect()
 }

@@ -1,4 +1,4 @@
-//! The hash of a file is the hash of the server.
+//! Tests that the hash of a database file equals the hash that a server reports.
 
 use crate::common;
 
@@ -7,7 +7,7 @@ use common::{OF_ETCD, Scratch, deleted, put, revision, snapshot_of};
 use dolmen_bolt::MemorySource;
 use dolmen_utl::hashkv::{HashKv, hash_kv};
 
-/// Answers of the etcd 3.6.16 that the snapshot is of, and of Go's etcdutl 3.7.3.
+/// The expected hashes come from the etcd 3.6.16 that wrote the snapshot, and from Go's etcdutl 3.7.3.
 #[test]
 fn a_snapshot_of_etcd_has_the_hashes_of_etcd() {
     let scratch = Scratch::new("hash-etcd", OF_ETCD);
@@ -55,7 +55,7 @@ fn what_a_compaction_would_drop_does_not_count() {
         (-1, 4, &[2, 3, 4]),
         (4, 4, &[3, 4]),
         (4, 5, &[3, 5]),
-        // No key is alive at 6: what stood at the compact revision counts.
+        // No key exists at revision 6, so the records that were current at the compact revision are included.
         (4, 6, &[3, 4, 5, 6]),
         (6, 6, &[]),
     ];

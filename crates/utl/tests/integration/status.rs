@@ -1,4 +1,4 @@
-//! Snapshots that are whole, and every way of not being whole.
+//! Tests of `snapshot status` on intact and damaged snapshots.
 
 use crate::common;
 
@@ -38,7 +38,7 @@ fn keys_that_were_deleted_do_not_count() {
     keys.insert(revision(52, 0, true), deleted("never"));
     let found = of("deleted", &snapshot_of(&source)).expect("whole");
     assert_eq!((found.total_key, found.revision), (40, 52));
-    // What a restore with --bump-revision writes: a value of no bytes, which is a key of no bytes.
+    // A restore with --bump-revision writes an empty value, which counts as the empty key.
     source.get_mut(&b"key"[..]).expect("there").insert(revision(1_000, 0, false), Bytes::new());
     let found = of("bumped", &snapshot_of(&source)).expect("whole");
     assert_eq!((found.total_key, found.revision), (41, 1_000));
@@ -51,7 +51,7 @@ fn ten_thousand_flipped_bits_are_refused() {
         let mut random: u64 = 11;
         for round in 0..5_000_u64 {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            // The metas and the SHA-256 oftener than their size.
+            // The meta pages and the SHA-256 are small, so they are chosen more often than their size would imply.
             let at = match round % 8 {
                 0 => random as usize % 80,
                 1 => 4_096 + random as usize % 80,
@@ -69,19 +69,19 @@ fn ten_thousand_flipped_bits_are_refused() {
 }
 
 #[test]
-fn every_cut_is_refused() {
+fn every_truncation_is_refused() {
     for (name, bytes) in [("cut-etcd", OF_ETCD.to_vec()), ("cut-own", snapshot_of(&small()))] {
         let scratch = Scratch::new(name, &bytes);
         for len in (0..bytes.len()).rev() {
             scratch.file.set_len(len as u64).expect("cuts");
             let outcome = status(&scratch.file, &|_, _| {});
-            // Cut exactly where the SHA-256 begins it is a database as it lies in a data directory.
+            // Truncated exactly before the SHA-256, the file is a valid database, as in a data directory.
             assert_eq!(outcome.is_ok(), len == bytes.len() - 32, "cut at {len}: {outcome:?}");
         }
     }
 }
 
-/// Without SHA-256, damage in what pages say of each other is found all the same, and nothing panics.
+/// Without a SHA-256, damaged references between pages are still detected, and nothing panics.
 #[test]
 fn without_sha256_headers_and_tables_are_still_covered() {
     let body = &OF_ETCD[..OF_ETCD.len() - 32];
@@ -92,7 +92,8 @@ fn without_sha256_headers_and_tables_are_still_covered() {
             for bit in 0..8 {
                 scratch.file.write_all_at(&[body[at] ^ 1 << bit], at as u64).expect("writes");
                 let outcome = status(&scratch.file, &|_, _| {});
-                // Overflow into a page that is free, and a shorter last key of a branch, contradict nothing.
+                // Two kinds of damage cannot be detected: overflow into a free page, and a shortened last key of a
+                // branch.
                 let silent = at % 4_096 / 4 == 3 || (page, at % 4_096) == (8, 52);
                 assert!(outcome.is_err() || silent, "bit {bit} at {at}, page {page}");
             }
@@ -102,7 +103,7 @@ fn without_sha256_headers_and_tables_are_still_covered() {
 }
 
 #[test]
-fn a_refusal_says_what_and_where() {
+fn an_error_names_the_fault_and_its_location() {
     let mut swapped = small();
     let keys = swapped.get_mut(&b"key"[..]).expect("there");
     keys.insert(revision(44, 0, false), put("k", 1, 43, 1, b""));

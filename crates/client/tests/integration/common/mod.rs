@@ -1,5 +1,5 @@
-//! A gRPC server in this process that does what a test tells it to: each call is handed to the test's function, which
-//! reads messages and answers as it likes. Connections can be cut and the port closed.
+//! A fake gRPC server in this process. Each call is passed to the test's handler, which reads requests and sends
+//! responses. A test can drop the connections and close the port.
 
 #![allow(dead_code)]
 
@@ -67,13 +67,13 @@ impl Call {
         let _ = self.answers.send(Answer::Status(code.number(), text.to_owned()));
     }
 
-    /// An answer and its good end.
+    /// Sends a response, and ends the call with the status OK.
     pub fn reply<M: Message>(&self, message: &M) {
         self.send(message);
         self.end(Code::Ok, "");
     }
 
-    /// Long enough for what was sent to arrive.
+    /// Waits long enough for the sent messages to arrive.
     pub async fn flushed(&self) {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -164,11 +164,11 @@ impl Fake {
         self.accepting.abort();
         let _ = (&mut self.accepting).await;
         self.cut();
-        // The client's side notices in its own time; this is well above it.
+        // Gives the client ample time to notice the closed connections.
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 
-    /// How many calls whose path ends so have come.
+    /// The number of calls received whose path ends with `method`.
     pub fn count(&self, method: &str) -> usize {
         self.calls.lock().unwrap().iter().filter(|path| path.ends_with(method)).count()
     }
@@ -182,7 +182,7 @@ impl Fake {
     }
 }
 
-/// No test waits longer.
+/// Gives the client a timeout, so that no test hangs.
 pub fn bounded(client: Client) -> Client {
     client.with_timeout(Some(Duration::from_secs(10)))
 }

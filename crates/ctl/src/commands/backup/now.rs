@@ -1,4 +1,4 @@
-//! `backup now`: asks a member for a base, or with a label for one in each of its repositories.
+//! `backup now`: asks a member to create a base backup; with a label, one in each of its repositories.
 
 use dolmen_backup::without_keys;
 use dolmen_cli::json::Object;
@@ -11,7 +11,7 @@ use super::{line, object, refused, show};
 use crate::connect::{self, Limit, Link};
 use crate::tasks;
 
-/// A new base.
+/// A base backup that was just created.
 struct NewBase {
     base: BackupBase,
     new_bytes: i64,
@@ -63,7 +63,8 @@ pub fn run(call: &Call) -> Result<(), Failure> {
     })
 }
 
-/// Makes a call for each repository. One call for all would tell only of the first base, and after a failure of none.
+/// Makes one call per repository. A single call for all would report only the first base backup, and after a failure
+/// would not report those that succeeded.
 async fn make_in_each(link: &Link, label: &str) -> Result<Vec<Outcome>, Failure> {
     let (member, urls) = repositories(link).await?;
     let start = |url: &String| {
@@ -79,7 +80,8 @@ async fn make_in_each(link: &Link, label: &str) -> Result<Vec<Outcome>, Failure>
     Ok(outcomes)
 }
 
-/// The first member to name its repositories, and their URLs. Other members may have others.
+/// Returns the first member that reports its repositories, and their URLs. Other members may use different
+/// repositories.
 async fn repositories(link: &Link) -> Result<(Client, Vec<String>), Failure> {
     let mut calls = JoinSet::new();
     for endpoint in &link.options.endpoints {

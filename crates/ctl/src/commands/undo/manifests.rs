@@ -12,7 +12,7 @@ use dolmen_kubernetes::PREFIXES;
 use crate::undo::{self, alternatives, revisions, snapshot};
 use crate::{connect, past};
 
-/// The flags that write, or that are about changing what exists.
+/// Flags that cannot be combined with `-w yaml`, because they write to the cluster or concern changes to existing keys.
 const REFUSED: &[&str] = &["apply", "plan-hash", "continue", "revert", "exact", "since", "until", "author"];
 
 pub(super) fn is_wanted(call: &Call) -> bool {
@@ -43,7 +43,7 @@ fn restore_of(request: &mut UndoRequest) -> &mut Restore {
     }
 }
 
-/// Needs no member.
+/// Reads the objects from a snapshot or repository, without connecting to a member.
 fn read_saved(request: &mut UndoRequest) -> Result<Objects, Failure> {
     let saved = snapshot::open(request)?.expect("--from names a snapshot or repository");
     let earlier_states = revisions::in_file(request, &saved);
@@ -73,7 +73,7 @@ fn read_saved(request: &mut UndoRequest) -> Result<Objects, Failure> {
     Ok(objects)
 }
 
-/// Does not wait for a deletion to end, because it may be stuck.
+/// Reads the objects from the cluster. Does not wait for a deletion in progress to end, because it may be stuck.
 async fn read_cluster(call: &Call, request: &mut UndoRequest) -> Result<Objects, Failure> {
     let link = super::connect(call).await?;
     request.detect_prefix(&link.client).await.map_err(undo::failure)?;
@@ -86,7 +86,7 @@ async fn read_cluster(call: &Call, request: &mut UndoRequest) -> Result<Objects,
     }
     let (history, wait) = (past::history_source(&link).await?.0, Duration::ZERO);
     let mut driver = Driver { history, wait, watch: wait, may_plan_early: false, report: |_: Event<'_>| {} };
-    // Some selectors mean nothing to a plan, such as that of a Job which it restores anyway.
+    // `propose_again` accepts selectors that have no effect on the plan, such as one for a Job that is restored anyway.
     let proposal =
         driver.propose_again(request.clone()).await.map_err(|error| alternatives::failure(request, wait, error))?;
     super::warn_of_missed(&driver.history, &proposal).await;

@@ -58,7 +58,8 @@ fn repository(it: &BackupRepository) -> Value {
         "unknown": it.unknown,
         "practice": it.practice,
         "errors": errors.collect::<Value>(),
-        // At the top level, --repo would make the others read the repository from the user's machine.
+        // Only `now` is suggested as a top-level command: with --repo, the top-level list, verify and drill would read
+        // the repository from the user's machine.
         "commands": {
             "list": command("etcdctl backup list"),
             "now": command("dolmen backup now"),

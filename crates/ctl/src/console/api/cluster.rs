@@ -57,7 +57,8 @@ pub async fn members(settings: &Settings, session: &Session) -> Outcome {
     }))
 }
 
-/// Dolmen's status has the version of etcd's API. Its own is in the metrics, which need no role.
+/// Reads each member's Dolmen version from its metrics, which need no role. Its status only has the version of etcd's
+/// API.
 async fn read_versions(session: &Session, members: &Members) {
     let dolmens = || members.reached().filter(|it| it.is_dolmen).map(|it| (it.header().member_id, &it.endpoint));
     session.versions.borrow_mut().retain(|id, (at, _)| at.elapsed() < VERSION_AGE && dolmens().any(|it| it.0 == *id));
@@ -201,7 +202,7 @@ pub async fn doctor(
     };
     let mut config = settings.etcd.as_ref().unwrap_or(&session.config).clone();
     if settings.etcd.is_none() {
-        // With the members that the console has found, doctor can go on when the configured ones are down.
+        // Passing the members that the console already knows lets doctor work when the configured endpoints are down.
         let members = session.members().await.unwrap_or_default();
         let found = members.reached().map(|member| member.endpoint.clone());
         options.discovered = found.filter(|endpoint| !session.config.endpoints.contains(endpoint)).collect();

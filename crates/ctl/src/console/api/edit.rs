@@ -24,7 +24,7 @@ const MAX_LISTED: usize = 50;
 pub struct Write {
     key: Raw,
     value: Raw,
-    /// Of the key's last change; 0: it does not exist.
+    /// The revision of the key's last change; 0 if the key does not exist.
     revision: Revision,
     #[serde(default)]
     reveal: bool,
@@ -66,7 +66,7 @@ pub async fn put(settings: &Settings, session: &Session, Write { key, value, rev
 pub struct Delete {
     key: Raw,
     prefix: bool,
-    /// At which the plan was made.
+    /// The revision at which the plan was made.
     #[serde(default)]
     revision: Revision,
 }
@@ -90,7 +90,7 @@ pub async fn delete(settings: &Settings, session: &Session, Delete { key, prefix
 
 #[derive(Deserialize)]
 pub struct Revoke {
-    /// In hexadecimal.
+    /// The lease ID, in hexadecimal.
     id: String,
     /// The number of keys in the plan.
     #[serde(default)]

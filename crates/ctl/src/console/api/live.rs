@@ -1,4 +1,4 @@
-//! The calls that answer in pieces: a search, and the changes under a prefix as they happen.
+//! The streaming calls: a search, and live changes under a prefix.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -20,17 +20,18 @@ use crate::console::wire::{Kind, Problem, Raw, Revision, raw};
 
 /// Changes are sent this often.
 const BATCH_TIME: Duration = Duration::from_millis(400);
-/// With more changes than this in a batch, the watch is closed for this long, so that a busy member has no further watcher
-/// to serve.
+/// A number of changes per batch, and a pause. Above that number, the watch is closed for the pause, so that it adds no
+/// load to a busy member.
 const BUSY: (usize, Duration) = (50, Duration::from_secs(10));
-/// Number of batches after which the page has to ask again, and so to show that it is still logged in.
+/// Number of batches after which the stream ends. The page must then call again, which checks that it is still logged
+/// in.
 const BATCHES: usize = 500;
 
 type Lines = mpsc::Sender<Outcome>;
 
 /// Runs `work` until it ends or the browser leaves.
 fn stream<F: Future<Output = Result<(), Problem>> + 'static>(work: impl FnOnce(Lines) -> F) -> Reply {
-    // When it is full, the work waits.
+    // When the channel is full, `work` waits for the browser.
     let (lines, receiver) = mpsc::channel(4);
     let work = work(lines.clone());
     tokio::task::spawn_local(async move {

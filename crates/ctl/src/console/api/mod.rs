@@ -30,7 +30,7 @@ type Outcome = Result<Value, Problem>;
 /// What a call returns.
 pub enum Reply {
     One(Value),
-    /// Dropping it cancels the work.
+    /// A stream of results. Dropping the receiver cancels the work.
     Many(mpsc::Receiver<Outcome>),
 }
 

@@ -1,4 +1,4 @@
-//! What takes the space of each member, and which keys do.
+//! Space usage, by member and by group of keys.
 
 use dolmen_admin::browse::watchers;
 use dolmen_admin::metrics::{self, Metrics};
@@ -77,7 +77,7 @@ pub async fn groups(session: &Session, GroupsParams { by, depth }: GroupsParams)
     let quotas = match client.with_timeout(Some(TIMEOUT)).list_quotas().await {
         Ok(list) => Some(list.quotas),
         Err(error) if error.code() == Code::Unimplemented => Some(Vec::new()),
-        // The groups need no leader, and are shown all the same.
+        // The groups can be read without a leader, so they are shown even if the quotas cannot be read.
         Err(_) => None,
     };
     let quota = |it: &PrefixQuota| {

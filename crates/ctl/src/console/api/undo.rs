@@ -49,7 +49,8 @@ enum TargetKind {
 pub struct UndoParams {
     kind: TargetKind,
     name: Raw,
-    /// To restore (0: undo the last deletion), or the id of the deletion, or of the run to revert.
+    /// Depending on `kind`: the revision to restore (0: undo the last deletion), the ID of a deletion, or the ID of the
+    /// run to revert.
     revision: Revision,
     exact: bool,
     leased: bool,

@@ -33,13 +33,13 @@ export function liveChanges(prefix, changed, signal) {
         changed(changes, isResumed);
         isResumed = busy;
         newest = [...changes.map((change) => ({ ...change, seen: Date.now() })).reverse(), ...newest].slice(0, ROWS);
-        // Rows do not move away under the pointer or the focus.
+        // Do not move rows while the pointer or the focus is on them.
         isDrawn &&= !changes.length;
         if (!isDrawn && !list.matches(":hover, :focus-within")) {
           fill(list, table(["Seen", "Revision", "Change", "Key"], newest.map(cells)));
           isDrawn = true;
         }
-        // A browser has few connections for all its tabs.
+        // A hidden tab closes its stream, because a browser shares a few connections among all tabs.
         if (document.hidden) break;
       }
     } catch (error) {

@@ -151,7 +151,7 @@ export function tree(signal) {
   const shown = () => [...open].filter((prefix) => ancestors(prefix).every((outer) => open.has(outer)));
 
   repeat(1500, signal, async () => {
-    // Reading the first page again would drop the others.
+    // Only refresh folders with one loaded page: reloading the first page would drop the others.
     const due = shown().filter((prefix) => stale.has(prefix) && folders.get(prefix)?.pages === 1);
     stale.clear();
     for (const prefix of due) await load(prefix);
@@ -160,7 +160,7 @@ export function tree(signal) {
   return {
     element,
     refresh: () => shown().forEach((prefix) => load(prefix)),
-    /** Selects a key or folder, and opens the way to it. @param {Raw} key @param {boolean} isFolder @param {string} rev */
+    /** Selects a key or folder, and expands its parents. @param {Raw} key @param {boolean} isFolder @param {string} rev */
     show(key, isFolder, rev) {
       const needsReading = rev !== revision || !folders.has("");
       [revision, selected, focused] = [rev, idOf(key, isFolder), idOf(key, isFolder)];
@@ -168,7 +168,7 @@ export function tree(signal) {
       ancestors(key).forEach((prefix) => toggle(prefix, true));
       draw();
     },
-    /** @param {Change[]} changes @param {boolean} isPartial Others were made that are not among them. */
+    /** @param {Change[]} changes @param {boolean} isPartial Some changes are missing from `changes`. */
     changed(changes, isPartial) {
       const keys = changes.filter((change) => change.created || change.deleted).map((change) => change.key);
       for (const prefix of open) if (isPartial || keys.some((key) => key.startsWith(prefix))) stale.add(prefix);

@@ -11,7 +11,7 @@ import { badge, command, note, prose, region, row, stack } from "../../lib/ui.js
 
 /** @param {boolean} full Includes the checks that read the whole store, and so runs once. @param {AbortSignal} signal */
 export function verdict(full, signal) {
-  /** What the user has opened or closed stays so. @type {Map<string, boolean>} */
+  /** The sections that the user has opened or closed, kept across redraws. @type {Map<string, boolean>} */
   const toggled = new Map();
 
   /** @param {string} id @param {boolean} isOpen @param {Node[]} title @param {Node} body */

@@ -88,7 +88,7 @@ export function overview(root, params, signal) {
       );
     }
     fill(numbers, figures(answers));
-    // What the user has selected or focused stays.
+    // Do not redraw a part that contains the user's selection or focus.
     const idle = (/** @type {Element} */ part) =>
       !part.contains(document.activeElement) && getSelection()?.type !== "Range";
     if (idle(memberTable)) fill(memberTable, members(answers));

@@ -39,7 +39,7 @@ export function selectionCards(plan, selection, hasEdits, changed) {
   }
   /** The names in a row, with a checkbox each if they can be chosen one by one. @param {PlanRow} row @param {boolean} checked */
   function keyBoxes({ name, count, names, selectors, excludedBy }, checked) {
-    // An exclusion can be split only if it is that of this row, and all its keys are known.
+    // An exclusion can be split into single keys only if it names this row, and all keys of the row are known.
     const isDivisible =
       !hasEdits && count > 1 && (excludedBy === null || (excludedBy === name && count === names.length));
     return selectors.flatMap((selector, at) => {

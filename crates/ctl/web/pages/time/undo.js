@@ -108,7 +108,7 @@ export function undo(root, params, signal) {
 
   /** Makes the plan again. Until then, the old one can be neither applied nor changed. @param {string} row */
   async function changed(row) {
-    // In the URL, the selection outlasts a change of options and a reload.
+    // The selection is stored in the URL, so that it survives a change of options and a reload.
     history.replaceState(null, "", here(selection()));
     element.inert = true;
     await reload();

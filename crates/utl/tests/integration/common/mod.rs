@@ -1,4 +1,4 @@
-//! Snapshots made here and by etcd, and files for them.
+//! Test snapshots, generated or taken from etcd, and temporary files for them.
 
 #![allow(dead_code, reason = "each test file uses its part")]
 #![allow(clippy::disallowed_methods)]
@@ -61,7 +61,7 @@ pub fn snapshot_of(source: &MemorySource) -> Vec<u8> {
     writer.finish().expect("memory").0
 }
 
-/// A file that is removed in the end.
+/// A temporary file that is removed on drop.
 pub struct Scratch {
     path: PathBuf,
     pub file: File,
