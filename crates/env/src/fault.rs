@@ -33,7 +33,7 @@ extern "C" fn on_bus(_: libc::c_int, info: *mut libc::siginfo_t, _: *mut libc::c
     // (open, read, write, _exit) and use buffers of this function.
     unsafe {
         let address = (*info).si_addr() as usize;
-        say(b"fatal: a file in use was cut short, or its disk cannot be read (SIGBUS): ");
+        say(b"fatal: a file in use was truncated, or its disk cannot be read (SIGBUS): ");
         let mut lines = Maps::new(address);
         let maps = libc::open(c"/proc/self/maps".as_ptr(), libc::O_RDONLY | libc::O_CLOEXEC);
         let mut buf = [0u8; 4096];
@@ -52,10 +52,10 @@ extern "C" fn on_bus(_: libc::c_int, info: *mut libc::siginfo_t, _: *mut libc::c
             }
         }
         if !named {
-            say(b"of no name that could be found");
+            say(b"unknown file name");
         }
-        say(b"; check the disk and who else writes to the data directory, then restore the directory from a backup, or remove \
-              the member from its cluster and add it again with an empty one\n");
+        say(b"; check the disk and whether another process writes to the data directory, then restore the directory \
+              from a backup, or remove the member from its cluster and add it again with an empty one\n");
         libc::_exit(EXIT_CODE.load(Ordering::Relaxed));
     }
 }

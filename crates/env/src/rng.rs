@@ -21,7 +21,7 @@ impl Rng {
 
     /// Uniform in `0..bound`; `bound` must not be 0.
     pub fn below(&mut self, bound: u64) -> u64 {
-        assert!(bound > 0, "an empty range has no member");
+        assert!(bound > 0, "the range must not be empty");
         ((u128::from(self.next_u64()) * u128::from(bound)) >> 64) as u64
     }
 

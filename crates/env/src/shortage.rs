@@ -30,10 +30,10 @@ fn errno(error: &io::Error) -> Option<Errno> {
 fn remedy(errno: Errno) -> Option<&'static str> {
     match errno {
         Errno::MFILE => {
-            Some("raise this process's limit of open files (ulimit -n, LimitNOFILE=), or have fewer clients connect")
+            Some("raise this process's limit of open files (ulimit -n, LimitNOFILE=), or reduce client connections")
         }
         Errno::NFILE => Some("raise the system's limit of open files (sysctl fs.file-max)"),
-        Errno::NOMEM => Some("give this process more memory, or mappings (sysctl vm.max_map_count)"),
+        Errno::NOMEM => Some("give this process more memory, or raise the mapping limit (sysctl vm.max_map_count)"),
         _ => None,
     }
 }
@@ -48,7 +48,13 @@ struct Shortage {
 impl std::fmt::Display for Shortage {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let waited = PAUSE * TRIES;
-        write!(f, "{}, for {} s; the disk is not to blame: {}", self.source, waited.as_secs(), self.remedy)
+        write!(
+            f,
+            "{}, after retrying for {} s; this is not a disk failure: {}",
+            self.source,
+            waited.as_secs(),
+            self.remedy
+        )
     }
 }
 
@@ -92,7 +98,7 @@ mod tests {
             let mut waited = Duration::ZERO;
             let error = patiently_with(failure, |pause| waited += pause).unwrap_err();
             assert_eq!(waited, Duration::from_secs(5));
-            assert!(is_shortage(&error) && error.to_string().contains("the disk is not to blame"), "{error}");
+            assert!(is_shortage(&error) && error.to_string().contains("this is not a disk failure"), "{error}");
         }
         for errno in [Errno::IO, Errno::NOSPC, Errno::ACCESS, Errno::NOENT] {
             let mut calls = 0;

@@ -23,9 +23,9 @@ pub struct LeaseRecord {
 /// Why a row of table `lease` is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
-    #[error("a lease record does not decode: {what}")]
+    #[error("a lease record cannot be decoded: {what}")]
     Malformed { what: String },
-    #[error("a lease record carries id 0")]
+    #[error("a lease record has the invalid id 0")]
     NoId,
 }
 

@@ -182,7 +182,7 @@ impl Machine {
 
     /// Takes the next entry, which [`Machine::step`] then applies.
     pub fn begin(&mut self, entry: &Entry, now: Mono) {
-        assert!(self.work.is_none(), "one entry after the other");
+        assert!(self.work.is_none(), "the previous entry is complete");
         let LogPosition { index, term } = entry.position();
         assert!(index == self.applied.next(), "entry {index} after {}", self.applied);
         self.work = Some(Work {
@@ -471,7 +471,7 @@ impl Machine {
             }
             Command::Nothing | Command::Users(_) => Response::Empty,
             Command::DeleteRange(_) | Command::Txn(_) | Command::LeaseRevoke(_) => {
-                unreachable!("what may be long goes in slices")
+                unreachable!("long requests are applied in slices")
             }
             Command::Unknown => return Err(ApplyError::NotSupported.into()),
         })
@@ -526,7 +526,7 @@ impl Asked {
                 let context = ConfChangeContext::of(&change).map_err(|e| format!("conf change context: {e}"))?;
                 Ok(Self::ConfChange(change, context.map(Box::new)))
             }
-            Ok(EntryType::EntryConfChangeV2) => Err("joint configuration changes are not etcd's".into()),
+            Ok(EntryType::EntryConfChangeV2) => Err("joint configuration changes are not supported".into()),
             Err(_) => Err(format!("unknown entry type {kind}")),
         }
     }

@@ -30,7 +30,7 @@ impl Downgrade {
     pub(crate) fn set(&mut self, request: DowngradeInfoSetRequest, ops: &mut Vec<TableOp>) {
         let target = if request.enabled { request.ver } else { String::new() };
         *self = Self { target, enabled: request.enabled };
-        let json = serde_json::to_vec(self).expect("a text and a flag");
+        let json = serde_json::to_vec(self).expect("a string and a boolean always serialize");
         ops.push(TableOp {
             table: Table::Cluster,
             key: Bytes::from_static(DOWNGRADE.as_bytes()),

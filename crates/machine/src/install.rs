@@ -32,7 +32,7 @@ pub enum InstallError {
     #[error("rebuilding the store from the snapshot")]
     Restore(#[from] RestoreError),
     #[error(
-        "the snapshot ends at index {} of term {}, its message says index {} of term {}",
+        "the snapshot ends at index {} of term {}, but its raft message says index {} of term {}",
         found.index, found.term, wanted.index, wanted.term
     )]
     Position { found: LogPosition, wanted: LogPosition },

@@ -171,7 +171,7 @@ pub enum OpenError {
     Log(#[from] dolmen_revlog::Error),
     #[error("rebuilding the key index")]
     Mvcc(#[from] dolmen_mvcc::OpenError),
-    #[error("the store's table {table} holds what no release writes: {what}")]
+    #[error("the store's table {table} contains invalid data: {what}")]
     Table { table: &'static str, what: String },
 }
 

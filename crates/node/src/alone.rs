@@ -173,8 +173,11 @@ impl<'a> Marker<'a> {
     fn jump(&self) -> Result<Option<Jump>, StartError> {
         let text = self.is_set()?.then(|| self.disk.read(&self.dir.join(self.name))).transpose();
         let text = text.map_err(|source| self.failed(source))?.filter(|text| !text.is_empty());
-        let damaged =
-            || self.failed(std::io::Error::other(format!("{MARKER} is damaged: delete it, and rescue again")));
+        let damaged = || {
+            self.failed(std::io::Error::other(format!(
+                "{MARKER} is damaged: delete this file and run the rescue again"
+            )))
+        };
         text.map(|text| Jump::parse(&String::from_utf8_lossy(&text)).ok_or_else(damaged)).transpose()
     }
 
@@ -267,7 +270,7 @@ fn raise(machine: &mut Machine, entries: Vec<Entry>, revision: i64, now: Mono) -
     while machine.store_mut().compact_step(usize::MAX) {}
     let (position, log) = (machine.position(), machine.store_mut().log());
     while log.durable_index() < position.index {
-        let job = log.next_job(now, Hint::Sync).expect("no job is out, and a batch is unwritten");
+        let job = log.next_job(now, Hint::Sync).expect("a batch is unwritten and no job is running");
         log.finish_job(job.run().map_err(OpenError::from)?);
     }
     Ok(walpb::Snapshot {

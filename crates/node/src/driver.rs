@@ -82,7 +82,7 @@ pub struct DiskFailure {
 
 impl DiskFailure {
     fn of_panic(what: &'static str) -> Self {
-        Self { what, error: "it panicked; see the log above".into(), is_not_found: false }
+        Self { what, error: "the thread panicked; see the log above".into(), is_not_found: false }
     }
 }
 

@@ -74,7 +74,7 @@ impl Inbox {
     /// Moves all waiting items into `into`, which must be empty, after waiting for the first that `patience` does not cover,
     /// at most `until` that time. The streams are read in any case, so that a busy node still hears the other members.
     pub fn take(&self, into: &mut VecDeque<Input>, streams: &Arc<dyn PeerReceiver>, until: Mono, patience: Patience) {
-        debug_assert!(into.is_empty(), "what was taken before has been handled");
+        debug_assert!(into.is_empty(), "the previous inputs have been handled");
         let (mut has_read, mut covered) = (false, 0);
         loop {
             let mut limit = Duration::from_nanos(until.since(RealClock::mono()));

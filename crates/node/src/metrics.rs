@@ -260,14 +260,14 @@ metrics! {
     late_heartbeats: Counter = Counter::default(), counter "etcd_server_heartbeat_send_failures_total",
         "Heartbeats that this leader sent late.";
     slow_applies: Counter = Counter::default(), counter "etcd_server_slow_apply_total",
-        "Applying that took longer than --warning-apply-duration, and reading.";
+        "Applies and reads that took longer than --warning-apply-duration.";
     apply: ApplyTimes = ApplyTimes::default(), counter "etcd_server_apply_duration_seconds",
-        "Latency of applying a request, its share of the turn that applied it.";
+        "Latency of applying a request, averaged over the requests applied together.";
     snapshots_applied: Counter = Counter::default(), counter "dolmen_snapshots_installed_total",
-        "Snapshots of other members put in place of the store.";
+        "Snapshots received from other members and installed.";
     lease_granted: Counter = Counter::default(), counter "etcd_debugging_lease_granted_total", "Granted leases.";
     lease_ttl: Histogram = Histogram::new(SECOND, 24), counter "etcd_debugging_lease_ttl_total",
-        "Seconds that leases were granted for.";
+        "TTLs of granted leases, in seconds.";
     lease_revoked: Counter = Counter::default(), counter "etcd_debugging_lease_revoked_total", "Revoked leases.";
     lease_renewed: Counter = Counter::default(), counter "etcd_debugging_lease_renewed_total",
         "Renewals seen by the leader.";
@@ -278,7 +278,7 @@ metrics! {
     txns: Counter = Counter::default(), counter "etcd_mvcc_txn_total", "Txns seen by this member.";
     put_bytes: Counter = Counter::default(), gauge "etcd_debugging_mvcc_total_put_size_in_bytes",
         "Key and value bytes put.";
-    events: Gauge = Gauge::default(), counter "etcd_debugging_mvcc_events_total", "Events put out to watchers.";
+    events: Gauge = Gauge::default(), counter "etcd_debugging_mvcc_events_total", "Events sent to watchers.";
     watchers: Gauge = Gauge::default(), gauge "etcd_debugging_mvcc_watcher_total", "Watchers.";
     watch_streams: Gauge = Gauge::default(), gauge "etcd_debugging_mvcc_watch_stream_total", "Watch streams.";
     slow_watchers: Gauge = Gauge::default(), gauge "etcd_debugging_mvcc_slow_watcher_total",
@@ -286,17 +286,17 @@ metrics! {
     pending_events: Gauge = Gauge::default(), gauge "etcd_debugging_mvcc_pending_events_total",
         "Events waiting to be sent.";
     watch_bytes: Gauge = Gauge::default(), gauge "dolmen_watch_waiting_bytes",
-        "Bytes of events that wait until their clients take them.";
+        "Bytes of watch events that clients have not read yet.";
     compactions: Counter = Counter::default(), counter "dolmen_compactions_total", "Compactions applied.";
     wal_bytes: Counter = Counter::default(), gauge "etcd_disk_wal_write_bytes_total",
         "Bytes of entries written to the WAL.";
-    wal_disk: Gauge = Gauge::default(), gauge "dolmen_wal_disk_bytes", "Bytes that the files of the WAL take.";
+    wal_disk: Gauge = Gauge::default(), gauge "dolmen_wal_disk_bytes", "Size of the WAL files, in bytes.";
     wal_write: Histogram = Histogram::new(MILLI, 14), counter "etcd_disk_wal_write_duration_seconds",
         "Latency of write called by WAL.";
     wal_fsync: Histogram = Histogram::new(MILLI, 14), counter "etcd_disk_wal_fsync_duration_seconds",
         "Latency of fsync called by WAL.";
     scrub_bytes: Counter = Counter::default(), counter "dolmen_scrub_bytes_total",
-        "Bytes of the store read to see whether they are still as written.";
+        "Bytes of the store that were read to check for corruption.";
     scrub_percent: Gauge = Gauge::default(), gauge "dolmen_scrub_progress_percent",
         "Progress of the current scrub of the store.";
     scrub_passes: Counter = Counter::default(), counter "dolmen_scrub_passes_total",

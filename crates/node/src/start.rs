@@ -90,8 +90,8 @@ pub enum StartError {
         source: std::io::Error,
     },
     #[error(
-        "{db} is the database of an etcd that has run on this member's data: move this file away to go on with the store of \
-         this server, or choose another --data-dir"
+        "{db} is the database of an etcd that has run in this data directory: move this file away to continue with \
+         Dolmen's store, or choose another --data-dir"
     )]
     ForeignDatabase { db: PathBuf },
     #[error("opening the write-ahead log")]
@@ -99,30 +99,31 @@ pub enum StartError {
     #[error(transparent)]
     Machine(#[from] OpenError),
     #[error(
-        "the store is at index {applied}, but no log begins at or below it: files of {dir} are missing; bring them back, or \
-         remove the member from its cluster and start it again with an empty data directory"
+        "the store is at index {applied}, but no log begins at or before that index: write-ahead log files in {dir} \
+         are missing; bring them back, or remove the member from its cluster and start it again with an empty data \
+         directory"
     )]
     MissingLog { applied: Index, dir: PathBuf },
     #[error(
-        "the first start of {dir} was cut off, and it was for other members than those configured now: remove {dir}, which \
-         holds nothing yet, or start with --initial-cluster and --initial-cluster-token as they were"
+        "the first start of {dir} was interrupted, and its member list differs from the one configured now: remove \
+         {dir}, which has no data yet, or start with the original --initial-cluster and --initial-cluster-token"
     )]
     Unfinished { dir: PathBuf },
     #[error(
-        "the store is at index {} of term {}, where the log of {dir} has committed term {in_log}: the two are not of one member; \
-         bring both back from the same copy, or remove the member from its cluster and start it again with an empty data \
-         directory",
+        "the store is at index {} of term {}, but the write-ahead log in {dir} has committed term {in_log} at that \
+         index: the store and the log do not belong to the same member; restore both from the same copy, or remove \
+         the member from its cluster and start it again with an empty data directory",
         applied.index, applied.term
     )]
     Disagree { applied: LogPosition, in_log: Term, dir: PathBuf },
     #[error(
-        "{dir} is of a member that was removed from its cluster, and cannot go on alone: use --force-new-cluster with a member that \
-         was not, or restore a snapshot"
+        "{dir} belongs to a member that was removed from its cluster, so it cannot start a new cluster: use \
+         --force-new-cluster on a member that was not removed, or restore a snapshot"
     )]
     Removed { dir: PathBuf },
     #[error(
-        "--force-new-cluster was already set at the last start, and members were added since: start without the flag. If those \
-         members are lost too, run `dolmen rescue` on {dir} first"
+        "--force-new-cluster was already set at the last start, and members were added since: start without the flag. \
+         If those members are lost too, run `dolmen rescue` on {dir} first"
     )]
     FlagLeftInPlace { dir: PathBuf },
     #[error("applying the log of the rescued member")]

@@ -409,7 +409,7 @@ impl<S: Storage> RawNode<S> {
     /// Closes a Ready: everything in it is stored, sent and applied. Its fields may have been taken out before. Not
     /// used with async storage writes.
     pub fn advance(&mut self, _ready: Ready) {
-        assert!(!self.async_storage_writes, "with async storage writes, responses close the work");
+        assert!(!self.async_storage_writes, "with async storage writes, use step_local instead of advance");
         let mut steps = std::mem::take(&mut self.outstanding.steps);
         let applied = self.outstanding.applied.take();
         self.outstanding.handed_out = false;
@@ -455,7 +455,7 @@ impl<S: Storage> RawNode<S> {
     /// Makes a follower forget its leader, so that it may vote for another at once. Ignored by a leader, and with
     /// lease-based reads.
     pub fn forget_leader(&mut self) {
-        self.command(MessageType::MsgForgetLeader, NONE).expect("forgetting is done or ignored");
+        self.command(MessageType::MsgForgetLeader, NONE).expect("MsgForgetLeader never fails");
     }
 
     /// Reports that the last message to `id` was not delivered.

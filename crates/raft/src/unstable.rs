@@ -217,7 +217,7 @@ impl Unstable {
         let end = self.end();
         assert!(
             self.offset <= low && low <= high && high <= end,
-            "unstable entries {low}..{high} asked of {}..{end}",
+            "unstable entries {low}..{high} are outside {}..{end}",
             self.offset
         );
         self.entries.range((low - self.offset) as usize..(high - self.offset) as usize)

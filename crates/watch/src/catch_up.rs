@@ -162,7 +162,7 @@ impl Hub {
 
     fn join(&self, scan: &mut Scan, slot: u32) {
         let watcher = self.watcher(slot);
-        let State::Unsynced { ticket } = watcher.state else { unreachable!("only unsynced watchers have a turn") };
+        let State::Unsynced { ticket } = watcher.state else { unreachable!("only unsynced watchers join a scan") };
         scan.add(slot, ticket, watcher.next, watcher.audience());
     }
 

@@ -115,7 +115,7 @@ impl Node {
         if !job.entries.is_empty()
             && let Err(error) = storage.append(job.entries)
         {
-            self.ending.fatal(format!("the log does not continue: {error}"));
+            self.ending.fatal(format!("appending entries would leave a gap in the raft log: {error}"));
         }
         for answer in job.own_answers {
             let _refused = self.raft.step_local(answer);

@@ -138,7 +138,7 @@ impl Node {
                 self.snapshots.installing = Some((message, file));
                 self.cx.effects.install = Some(if self.publication.is_done() { job } else { job.unpaced() });
             }
-            None => self.ending.fatal(format!("the database of the snapshot at index {index} is gone")),
+            None => self.ending.fatal(format!("the database of the snapshot at index {index} is missing")),
         }
     }
 

@@ -108,7 +108,7 @@ impl Node {
             let reason = match (self.log_hangs(), self.is_held_up()) {
                 (true, _) => "the leader's write-ahead log does not finish syncing",
                 (_, true) => "the leader's storage does not keep up with the writes",
-                _ => "the leader reaches no quorum that can sync",
+                _ => "the leader cannot reach a quorum of members that can write to disk",
             };
             self.succession.decline(&self.cx);
             self.cx.shared.metrics.handovers.add(1);

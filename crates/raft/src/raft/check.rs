@@ -61,13 +61,13 @@ impl<S: Storage> Raft<S> {
         }
         let refuse = |reason| Err(Error::InvalidMessage { message_type: kind, from: message.from, reason });
         if message.from == NONE || is_local_target(message.from) {
-            return refuse("the sender is no member");
+            return refuse("the sender id is invalid");
         }
         if message.from == self.id && !is_forwarded(kind) {
             return refuse("the sender is this member");
         }
         if message.to != self.id && message.to != NONE {
-            return refuse("it is for another member");
+            return refuse("the message is addressed to another member");
         }
         if is_response(kind) && !self.tracker.progress.contains(message.from) {
             return Err(Error::PeerNotFound);
@@ -76,7 +76,7 @@ impl<S: Storage> Raft<S> {
             return refuse("the term is out of bounds");
         }
         match kind {
-            MsgProp | MsgReadIndex if message.term != 0 => return refuse("what is passed on belongs to no term"),
+            MsgProp | MsgReadIndex if message.term != 0 => return refuse("a forwarded request must have no term"),
             MsgProp | MsgReadIndex | MsgTransferLeader => {}
             _ if message.term == 0 => return refuse("the term is missing"),
             _ => {}
@@ -85,7 +85,7 @@ impl<S: Storage> Raft<S> {
             return refuse("an index is out of bounds");
         }
         if !message.responses.is_empty() {
-            return refuse("responses do not travel");
+            return refuse("a message from a peer must not contain storage responses");
         }
         match kind {
             MsgApp => self.check_append(message),
@@ -95,14 +95,14 @@ impl<S: Storage> Raft<S> {
                 }
                 self.conf_changes_in(message).map(drop)
             }
-            MsgReadIndex if message.entries.len() != 1 => refuse("a read carries one context"),
+            MsgReadIndex if message.entries.len() != 1 => refuse("a read must have exactly one context"),
             MsgSnap => {
                 let Some(snapshot) = &message.snapshot else {
                     return refuse("the snapshot is missing");
                 };
                 let position = snapshot.position();
                 if position.index.get() > MAX_COUNTER || position.term.get() > message.term {
-                    return refuse("the snapshot is from the future");
+                    return refuse("the snapshot's index or term is too high");
                 }
                 Ok(())
             }
@@ -124,12 +124,12 @@ impl<S: Storage> Raft<S> {
             }
             index += 1;
             if entry.index != index || entry.term < term {
-                return refuse("entries do not follow on each other");
+                return refuse("the entries are not consecutive, or their terms decrease");
             }
             term = entry.term;
         }
         if term > append.term || index > MAX_COUNTER {
-            return refuse("an entry is from the future");
+            return refuse("an entry's index or term is too high");
         }
         Ok(())
     }

@@ -191,7 +191,7 @@ impl<S: Storage> Raft<S> {
         changer.restore(&conf_state)?;
         let (membership, progress) = changer.into_parts();
         if !equivalent(&conf_state, &raft.switch_to(membership, progress)) {
-            return Err(Error::StoredState(format!("membership repeats or contradicts itself: {conf_state:?}")));
+            return Err(Error::StoredState(format!("the membership has duplicate or conflicting ids: {conf_state:?}")));
         }
         if hard_state != HardState::default() {
             raft.load_state(hard_state)?;
@@ -323,7 +323,7 @@ impl<S: Storage> Raft<S> {
             }
             MsgVote if self.durable_candidacies => {
                 assert_ne!(message.term, 0, "a candidate names its term");
-                assert_ne!(message.to, self.id, "a candidate asks others");
+                assert_ne!(message.to, self.id, "a candidate does not ask itself for a vote");
                 self.messages_after_append.push(message);
             }
             kind => {
@@ -406,7 +406,7 @@ impl<S: Storage> Raft<S> {
         // An entry of its own term, so that it learns the commit index (paper section 8). Its payload is empty, so no
         // size bound rejects it.
         let appended = self.append_entries(vec![Entry::default()]);
-        assert!(appended, "an empty entry weighs nothing");
+        assert!(appended, "an empty entry exceeds no size limit");
         log!(self.logger, Info, "{:x} became leader at term {}", self.id, self.term);
     }
 
@@ -453,7 +453,7 @@ impl<S: Storage> Raft<S> {
 
 /// The type of a message that was validated on arrival or created here.
 pub(crate) fn message_type(message: &Message) -> MessageType {
-    MessageType::try_from(message.r#type).expect("types are checked at the door")
+    MessageType::try_from(message.r#type).expect("message types are validated on arrival")
 }
 
 /// Creates an otherwise empty message.

@@ -27,7 +27,7 @@ impl<S: Storage> Raft<S> {
             log!(
                 self.logger,
                 Debug,
-                "{:x} [term {}] was passed a proposal in term {}; dropping proposal",
+                "{:x} [term {}] received a proposal that was forwarded in term {}; dropping proposal",
                 self.id,
                 self.term,
                 proposal.sent_term

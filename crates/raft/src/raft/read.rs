@@ -18,7 +18,7 @@ impl<S: Storage> Raft<S> {
     /// Handles a read request as the leader.
     pub(super) fn handle_read_index(&mut self, request: Message) -> Result<(), Error> {
         if request.entries.len() != 1 {
-            return Err(self.invalid(&request, "a read carries one context"));
+            return Err(self.invalid(&request, "a read must have exactly one context"));
         }
         if self.postponed_reads.len() + self.read_only.waiting() >= MAX_WAITING_READS {
             log!(self.logger, Warning, "{:x} has too many waiting reads; dropping index reading msg", self.id);

@@ -302,7 +302,7 @@ impl<S: Storage> Raft<S> {
                     log!(
                         self.logger,
                         Debug,
-                        "{:x} does not pass on what {:x} passed on; dropping proposal",
+                        "{:x} not forwarding a proposal that {:x} has already forwarded; dropping proposal",
                         self.id,
                         message.from
                     );
