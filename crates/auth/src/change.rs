@@ -25,7 +25,7 @@ pub enum Change {
     RoleDelete(pb::AuthRoleDeleteRequest),
     RoleGrantPermission(pb::AuthRoleGrantPermissionRequest),
     RoleRevokePermission(pb::AuthRoleRevokePermissionRequest),
-    /// A login whose password the edge has already verified.
+    /// A login whose password the API layer has already verified.
     Authenticate(pb::InternalAuthenticateRequest),
 }
 
@@ -33,7 +33,7 @@ pub enum Change {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Done,
-    /// The simple token of a login. If tokens are signed, the edge creates one itself.
+    /// The simple token of a login. If tokens are signed, the API layer creates one itself.
     Token(String),
 }
 

@@ -1,4 +1,4 @@
-//! Checks whether a user may perform a request: at the edge, and again when the entry is applied.
+//! Checks whether a user may perform a request: at the API layer, and again when the entry is applied.
 //!
 //! A check costs a binary search in the user's merged ranges for each key or range in the request. A put with a lease
 //! requires write access to all keys of that lease, because it could otherwise be used to delete them: this costs one
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_of_many_keys_costs_a_look_for_each_range() {
+    fn a_lease_with_many_keys_costs_one_lookup_per_range() {
         let grant = |key: &'static [u8], end: &'static [u8]| authpb::Permission {
             perm_type: Type::Readwrite as i32,
             key: key.into(),

@@ -11,15 +11,16 @@
 //!
 //! Each change of users, roles or permissions increments the **auth revision**. An identity carries the revision at
 //! which its token or certificate was checked. If the revision has changed when the entry is applied, the check fails
-//! as outdated, and the caller retries. So a permission checked at the edge cannot outlast its revocation in the log.
+//! as outdated, and the caller retries. So a permission checked at the API layer cannot outlast its revocation in the
+//! log.
 //!
 //! [`Auth`] is a plain value. The machine owns it and changes it through [`Auth::apply`], which returns the resulting
-//! table changes as [`Record`]s; the edge reads a published copy that shares all users and roles. [`Tokens`] holds the
-//! simple tokens of this process. They are assigned through the log, so every member knows them, and each member
+//! table changes as [`Record`]s; the API layer reads a published copy that shares all users and roles. [`Tokens`] holds
+//! the simple tokens of this process. They are assigned through the log, so every member knows them, and each member
 //! expires those that are not used on it.
 //!
 //! Not included: password hashing during requests (it is slow by design; [`hash_password`] and [`Auth::password_of`]
-//! are for a separate thread of the edge), signed tokens, and request headers.
+//! are for a separate thread of the API layer), signed tokens, and request headers.
 
 #![forbid(unsafe_code)]
 

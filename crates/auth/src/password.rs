@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hash_is_that_of_its_password_alone() {
+    fn a_hash_matches_only_its_password() {
         let hash = decode(&hash_password("secret", 4).expect("short enough")).expect("base64");
         assert!(hash.starts_with(b"$2a$04$"), "as Go's bcrypt writes it");
         let stored = Password { hash, revision: 1 };
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hash_of_go_is_taken() {
+    fn a_hash_from_go_is_accepted() {
         // bcrypt's own published test vector, also used by golang.org/x/crypto.
         let hash = "$2a$10$XajjQvNhvvRt5GSeFk1xFeyqRrsxkhBkUiQeg0dt.wU1qD4aFDcga";
         let stored = Password { hash: hash.into(), revision: 1 };

@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_is_held_by_the_union_of_what_was_granted() {
+    fn the_union_of_the_grants_decides_a_request() {
         let grants = granted(&[
             (b"a", b"c", Type::Read),
             (b"c", b"e", Type::Readwrite),
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn the_merge_agrees_with_a_look_at_each_grant() {
+    fn merged_ranges_agree_with_checking_each_grant() {
         // Every pair of grants over a small alphabet, and every request, compared with the union key by key.
         let keys: [&[u8]; 5] = [b"a", b"b", b"c", b"d", b"e"];
         let mut ranges = Vec::new();

@@ -124,7 +124,7 @@ impl Auth {
     /// Replaces the state by that of another cluster.
     ///
     /// # Errors
-    /// A name is no text; nothing has changed.
+    /// A name is not valid UTF-8; nothing has changed.
     pub fn replace(&mut self, new: &MirrorUsers, records: &mut Vec<Record>) -> Result<(), std::str::Utf8Error> {
         let roles = new.roles.iter().map(|role| str::from_utf8(&role.name)).collect::<Result<Vec<_>, _>>()?;
         let users = new.users.iter().map(|user| str::from_utf8(&user.name)).collect::<Result<Vec<_>, _>>()?;

@@ -1,8 +1,8 @@
 //! Simple tokens, made of random letters and the index of the entry that assigned them. Every member knows them from
 //! the log. They are not stored on disk, so a restart invalidates them, and clients log in again.
 //!
-//! Go etcd ends the same token in the index before that entry. Both forms are accepted, but Go members and the first release
-//! of Dolmen each know only their own: [`Tokens::for_client`] chooses.
+//! In Go etcd, the same token ends with the index of the preceding entry. Both forms are accepted, but Go members and
+//! the first release of Dolmen each know only their own: [`Tokens::for_client`] chooses.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use dolmen_env::Mono;
 use dolmen_types::{Index, MemberId};
 use parking_lot::Mutex;
 
-/// Length of the part before the dot: random letters of [`TOKEN_LETTERS`], chosen by the edge.
+/// Length of the part before the dot: random letters of [`TOKEN_LETTERS`], chosen by the API layer.
 pub const TOKEN_PREFIX_BYTES: usize = 16;
 /// The characters of a token's random part, as in etcd.
 pub const TOKEN_LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn users_and_switching_off_take_tokens_with_them() {
+    fn removing_a_user_or_disabling_auth_invalidates_tokens() {
         let tokens = Tokens::new(0);
         tokens.enable();
         tokens.assign("alice", "a.1", at(0));
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn their_number_has_an_end() {
+    fn the_number_of_tokens_is_limited() {
         let tokens = Tokens::new(1_000_000);
         tokens.enable();
         for n in 0..=MAX_TOKENS as u64 {
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn ended_tokens_are_forgotten() {
+    fn expired_tokens_are_removed() {
         let tokens = Tokens::new(10);
         tokens.enable();
         for n in 0..100 {

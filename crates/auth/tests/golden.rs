@@ -1,4 +1,5 @@
-//! Plays the scripts in `tests/golden`. After each change the state is loaded from its own records and has to be the same.
+//! Runs the scripts in `tests/golden`. After each change the state is loaded from its own records and has to be the
+//! same.
 //!
 //! ```text
 //! > as NAME [REVISION]          whose the next changes are, at the present auth revision unless said; `as -`: nobody's

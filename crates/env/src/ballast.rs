@@ -1,8 +1,9 @@
 //! Holds disk space in a file, and releases it when an allocation fails
 //! (`docs/internals/adr/0023-serve-until-space-runs-out.md`).
 //!
-//! The file has no content and is never synced: whatever length it has, if it exists at all, is what it holds.
-//! A whole ballast has the maximum size, or that halved several times. So after a restart, its length shows what it lacks.
+//! The file has no content and is never synced: its length, if it exists at all, is the space that it reserves. A
+//! complete ballast has the maximum size, or that size halved several times. So after a restart, its length shows how
+//! much was released.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,15 +14,17 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
 use crate::disk::{Disk, DiskFile, DiskLock, Need, OpenMode, is_full};
 
-/// The file shrinks and grows back in so many steps. What a step frees and the member does not use, others may take.
+/// The file shrinks and grows back in this many steps. Other programs may take any space that a step frees and the
+/// member does not use.
 const STEPS: u64 = 256;
 
-// In sixteenths of the ballast.
-/// So much is spent at [`BallastLevel::Full`]. It covers the time in which history and log shrink.
+// The following thresholds are in sixteenths of the ballast.
+/// The share that is spent at [`BallastLevel::Full`]. It covers the time in which history and log shrink.
 const FULL: u64 = 2;
-/// So much is spent at [`BallastLevel::Critical`]. The rest can still rewrite a segment that is half garbage.
+/// The share that is spent at [`BallastLevel::Critical`]. The rest is still enough to rewrite a segment that is half
+/// garbage.
 const CRITICAL: u64 = 10;
-/// Deferrable work leaves so much to the log and the store.
+/// The share that deferrable work must leave for the log and the store.
 const FLOOR: u64 = 1;
 
 /// How much of a ballast has been released, from the least to the most.
@@ -69,7 +72,7 @@ pub struct BallastDisk {
 
 struct Ballast {
     path: PathBuf,
-    /// Locked while space changes hands. `None` until the file is first used.
+    /// Locked while space is being released or taken back. `None` until the file is first used.
     released: Mutex<Option<Released>>,
     /// Has its own lock, which is never held during a call to the disk.
     level: Mutex<BallastLevel>,
@@ -84,7 +87,7 @@ struct Released {
 }
 
 impl Released {
-    /// So many sixteenths of the whole ballast, of which `held` bytes are left.
+    /// The given number of sixteenths of the complete ballast, in bytes. `held`: the bytes that it still holds.
     fn share(self, held: u64, sixteenths: u64) -> u64 {
         (held + self.total) * sixteenths / 16
     }
@@ -93,7 +96,7 @@ impl Released {
 impl Ballast {
     fn update_level(&self, held: u64, released: Released) {
         let mut level = self.level.lock();
-        // Not all may come back: other programs take some of what is freed.
+        // The ballast may never refill completely: other programs take some of what is freed.
         let full = if *level >= BallastLevel::Full { FULL / 2 } else { FULL };
         *level = if released.total == 0 {
             BallastLevel::Intact
@@ -140,7 +143,8 @@ impl BallastDisk {
             .map_or(0, |(held, released)| held.saturating_sub(released.share(held, FLOOR)))
     }
 
-    /// Takes back what was released, as far as the disk has room. After that, a ballast grows if it leaves as much free.
+    /// Takes back the released space, as far as the disk allows. After that, a ballast grows if at least its own size
+    /// remains free.
     ///
     /// # Errors
     /// The disk fails in another way than by being full.

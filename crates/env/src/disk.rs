@@ -21,7 +21,7 @@ pub enum OpenMode {
 /// What depends on an allocation, which decides what a [`crate::BallastDisk`] does for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// The member cannot go on without it. It gets the whole ballast, and then waits for space.
+    /// The member cannot continue without it. It gets the whole ballast, and then waits for space.
     Required,
     /// The caller can give up, and try again later. It leaves a sixteenth of the ballast, and never waits.
     Deferrable,
@@ -61,8 +61,8 @@ pub trait Disk: Send + Sync {
     /// Bytes that any user may still allocate on the file system that contains `path`.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
 
-    /// Calls `allocate`, which takes about `bytes` for the file at `path`, and has no effect if the disk is full. A disk that
-    /// can make room then does so, and calls it again.
+    /// Calls `allocate`, which takes about `bytes` for the file at `path`, and has no effect if the disk is full. A
+    /// disk that can free space then does so, and calls `allocate` again.
     fn with_space(
         &self,
         _path: &Path,
@@ -73,14 +73,14 @@ pub trait Disk: Send + Sync {
         allocate()
     }
 
-    /// Opens a file with [`OpenMode::Truncate`], making room for it if necessary.
+    /// Opens a file with [`OpenMode::Truncate`], freeing space for it if necessary.
     fn create(&self, path: &Path, need: Need) -> io::Result<Box<dyn DiskFile>> {
         let mut created = None;
         self.with_space(path, 0, need, &mut || self.open(path, OpenMode::Truncate).map(|file| created = Some(file)))?;
         Ok(created.expect("the last attempt has succeeded"))
     }
 
-    /// Like [`Disk::rename`], making room if the new name needs a new block in its directory.
+    /// Like [`Disk::rename`], freeing space if the new name needs a new block in its directory.
     fn rename_with(&self, from: &Path, to: &Path, need: Need) -> io::Result<()> {
         self.with_space(to, 0, need, &mut || self.rename(from, to))
     }
@@ -91,7 +91,8 @@ pub trait Disk: Send + Sync {
         if range.is_empty() {
             return Ok(range.start);
         }
-        // Room is made for all of it, and a little for rounding: on a full disk, others take whatever stays free.
+        // Free space for the whole allocation, plus a little for rounding: on a full disk, other programs take any
+        // space that stays free.
         let wanted = range.end - range.start + ahead + ahead / 16;
         let mut len = range.start;
         self.with_space(path, wanted, need, &mut || {
@@ -169,8 +170,9 @@ pub trait DiskFile: Send + Sync {
 
     /// Asks the system to drop the file's clean pages from its cache. Only a hint.
     fn drop_cache(&self) {}
-    /// Makes reads show only what is durable. After a failed sync, the cache has clean pages that the disk never received.
-    /// Writing them to a new file is surer, because this relies on [`DiskFile::drop_cache`], but it needs no space.
+    /// Makes reads show only what is durable. After a failed sync, the cache has clean pages that the disk never
+    /// received. Writing them to a new file is safer, because this method relies on [`DiskFile::drop_cache`], but this
+    /// method needs no disk space.
     fn reload(&self) -> io::Result<()> {
         self.sync_data()?;
         self.drop_cache();
@@ -184,7 +186,7 @@ pub trait DiskFile: Send + Sync {
     /// Truncates the file, or extends it with zeroes.
     fn set_len(&self, len: u64) -> io::Result<()>;
     /// Reserves space for the first `len` bytes and extends the file to that length with zeroes. `StorageFull` when the
-    /// disk has no room; the file then keeps its length, and the call may be repeated.
+    /// disk is full; the file then keeps its length, and the call may be repeated.
     fn allocate(&self, len: u64) -> io::Result<()>;
     /// Copies `len` bytes at `offset` of `source` to the same offset here, inside the kernel or by sharing blocks if
     /// the platform supports it. `UnexpectedEof` when the source is too short.

@@ -3,7 +3,7 @@
 //! A file system that is mounted with `discard` tells the disk about every freed block, and syncs of other files wait
 //! meanwhile: about 50 ms for a log segment. Parts with pauses between them let the syncs of the log through.
 
-#![allow(clippy::disallowed_methods, reason = "only the real disk waits, on the thread of whoever called it")]
+#![allow(clippy::disallowed_methods, reason = "only the real disk waits, on the calling thread")]
 
 use std::fs::File;
 use std::io;
@@ -41,7 +41,8 @@ fn is_only_handle(file: &File) -> bool {
     #[allow(unsafe_code)]
     let control = |command, value: libc::c_int| unsafe { libc::fcntl(file.as_raw_fd(), command, value) == 0 };
     has_known_leases(file)
-        // Whoever opens a leased file, here through /proc, sends its holder a signal. SIGIO would end the process.
+        // When a leased file is opened, which is possible through /proc, the lease holder gets a signal. The default,
+        // SIGIO, would end the process.
         && control(F_SETSIG, libc::SIGURG)
         && control(libc::F_SETLEASE, libc::F_WRLCK)
         && control(libc::F_SETLEASE, libc::F_UNLCK)

@@ -65,7 +65,8 @@ impl Mapping {
     }
 }
 
-/// Has the kernel access a page, and returns whether it could: a fault inside a system call is `EFAULT`, not a signal.
+/// Makes the kernel access a page, and returns whether it could: a fault inside a system call is `EFAULT`, not a
+/// signal.
 ///
 /// `MADV_POPULATE_READ` is made for this, but needs Linux 5.14, and `pread` would need an open file for each mapping. A futex
 /// wait without a duration reads one word and has no other effect.
@@ -96,7 +97,7 @@ impl Deref for Mapping {
 
 /// Number of pages checked by one system call, which takes about two microseconds.
 const STRETCH: usize = u64::BITS as usize;
-/// Seconds after which they are checked again.
+/// Seconds after which the pages are checked again.
 const KNOWN_FOR: u32 = 3;
 
 /// Which pages of a mapping are in memory, as of the last checks.
@@ -123,7 +124,7 @@ impl Pages {
         Self { path, size, stretches: (0..len.div_ceil(size * STRETCH)).map(|_| Stretch::default()).collect() }
     }
 
-    /// `look` asks the system about a stretch, and returns one bit per page, set if it is in memory.
+    /// `look` asks the system about a chunk, and returns one bit per page, set if it is in memory.
     fn are_at_hand(&self, range: Range<usize>, now: u32, look: impl Fn(Range<usize>) -> u64) -> bool {
         if range.is_empty() {
             return true;
@@ -148,10 +149,10 @@ impl Pages {
     }
 }
 
-/// One bit per page of a stretch, set if it is in memory. The stretch starts at a page boundary.
+/// One bit per page of a chunk, set if it is in memory. The chunk starts at a page boundary.
 fn resident(stretch: &[u8]) -> u64 {
     let mut pages = [0; STRETCH];
-    // SAFETY: the kernel writes one byte for each page within the length, and a stretch has no more pages than `pages`
+    // SAFETY: the kernel writes one byte for each page within the length, and a chunk has no more pages than `pages`
     // has bytes. It does not read the memory; an address that is not mapped or not at a page boundary is an error.
     #[allow(unsafe_code)]
     let asked = unsafe { libc::mincore(stretch.as_ptr().cast_mut().cast(), stretch.len(), pages.as_mut_ptr()) };
@@ -175,7 +176,7 @@ mod tests {
     use crate::{Disk, OpenMode, RealDisk};
 
     #[test]
-    fn each_page_counts_and_is_asked_for_once_in_a_while() {
+    fn residency_is_tracked_per_page_and_cached() {
         const BYTES: usize = STRETCH * 10;
         let pages = Pages { path: PathBuf::new(), size: 10, stretches: (0..3).map(|_| Stretch::default()).collect() };
         let asked = RefCell::new(Vec::new());
@@ -200,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_that_left_memory_are_at_hand_once_they_are_read() {
+    fn evicted_pages_are_resident_again_after_a_read() {
         let path = std::env::temp_dir().join(format!("dolmen-mapping-{}", std::process::id()));
         let (size, file) = (rustix::param::page_size(), RealDisk.open(&path, OpenMode::Truncate).unwrap());
         let len = 2 * STRETCH * size + 1;

@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_thread_that_rests_often_gives_back_once_an_interval() {
+    fn an_idle_thread_returns_memory_once_per_interval() {
         static GIVEN: AtomicU32 = AtomicU32::new(0);
         let mut rests = Rests::new(Memory::new(|| {
             GIVEN.fetch_add(1, Ordering::Relaxed);

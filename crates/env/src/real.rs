@@ -120,7 +120,8 @@ pub struct PacedWriter {
 }
 
 impl PacedWriter {
-    /// `file` is the empty file at `path`. Only local file systems are paced: a sync may make others upload the whole file.
+    /// `file` is the empty file at `path`. Only local file systems are paced: a sync may make other file systems upload
+    /// the whole file.
     pub fn new(file: File, path: &Path) -> Self {
         // ext4, XFS, Btrfs, overlayfs.
         const LOCAL: [u32; 4] = [0xef53, 0x5846_5342, 0x9123_683e, 0x794c_7630];
@@ -219,7 +220,8 @@ impl DiskFile for RealFile {
                 Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
                     return if before.len() < len { self.set_len(len) } else { Ok(()) };
                 }
-                // ext4 leaves the blocks that it did find in the file, and they are the last ones.
+                // After a failure, ext4 leaves the blocks that it did allocate in the file, and they were the last free
+                // ones.
                 Err(errno @ (Errno::NOSPC | Errno::DQUOT)) => {
                     self.set_len(before.len())?;
                     if from == before.len() || len <= before.len() {
@@ -239,7 +241,7 @@ impl DiskFile for RealFile {
         };
         let (mut read_at, mut write_at) = (offset, offset);
         while read_at < end {
-            // The kernel copies no more in one call.
+            // The limit for one call: the kernel does not copy more at once.
             let left = (end - read_at).min(1 << 30) as usize;
             match rustix::fs::copy_file_range(from, Some(&mut read_at), &self.file, Some(&mut write_at), left) {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
@@ -401,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_is_one_to_the_byte() {
+    fn a_copy_is_byte_identical() {
         let dir = Scratch::new("copy");
         let from = RealDisk.open(&dir.0.join("from"), OpenMode::CreateNew).unwrap();
         let bytes: Vec<u8> = (0..1_000_003_u32).map(|at| (at % 251) as u8).collect();
@@ -434,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_does_not_conflict_with_what_nfs_makes_of_flock() {
+    fn a_lock_does_not_conflict_with_flock_as_emulated_by_nfs() {
         let dir = Scratch::new("lock-nfs");
         let file = writable(&dir.0.join("LOCK"));
         lock_records(&file).unwrap();

@@ -4,7 +4,7 @@
 //! used by clients, which come and go. So the call is repeated for a while; after that, the error says which limit to
 //! change.
 
-#![allow(clippy::disallowed_methods, reason = "only the real disk waits, on the thread of whoever called it")]
+#![allow(clippy::disallowed_methods, reason = "only the real disk waits, on the calling thread")]
 
 use std::io;
 use std::time::Duration;
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shortage_is_waited_for_and_then_named_and_nothing_else_is_tried_twice() {
+    fn only_shortages_are_retried_and_then_reported() {
         for errno in [Errno::MFILE, Errno::NFILE, Errno::NOMEM] {
             let failure = || Err::<u32, _>(io::Error::from(errno));
             let (mut left, mut pauses) = (3, 0);

@@ -143,7 +143,7 @@ fn a_removal_that_is_not_synced_may_come_back_with_its_bytes() {
 }
 
 #[test]
-fn handles_and_locks_end_with_the_power() {
+fn a_power_loss_invalidates_handles_and_locks() {
     let disk = disk(1);
     let file = durable(&disk, "/d/f", b"x");
     let held = disk.lock(p("/d/LOCK")).unwrap();
@@ -261,7 +261,7 @@ fn a_cut_file_reads_zeroes_when_it_grows_again() {
 }
 
 #[test]
-fn the_same_seed_has_the_same_accidents() {
+fn the_same_seed_gives_the_same_faults() {
     let run = |seed| {
         let disk = disk(seed);
         let file = durable(&disk, "/d/f", &[0; 4096]);
@@ -289,7 +289,7 @@ fn an_atomic_replacement_is_whole_at_every_crash_point() {
 }
 
 #[test]
-fn a_file_on_its_way_to_another_directory_is_in_one_of_them() {
+fn a_file_moved_between_directories_survives_in_one_of_them() {
     let mut seen = BTreeSet::new();
     for seed in 0..40 {
         for shape in PowerLoss::ALL {

@@ -21,7 +21,7 @@
 //! moved only when it comes up, so renewing a lease a hundred times moves it once.
 //!
 //! Most requests are renewals, which only change a deadline. [`Renewals`] holds the deadlines in a form that other
-//! threads can update directly, as long as the lessor's owner confirms that this member is the primary. All other than
+//! threads can update directly, as long as the lessor's owner confirms that this member is the primary. All but the
 //! simple cases are left to the owner.
 //!
 //! Not included: threads, clocks, storage, proposals and authentication. Time is an argument. The machine reads what

@@ -91,8 +91,8 @@ impl Renewals {
         self.0.lock().deadlines.remove(&id);
     }
 
-    /// Tells until when another primary may have renewed leases. What it told their holders must remain true, so no renewal
-    /// here may end earlier.
+    /// Records until when another primary may have renewed leases. The TTLs that it promised to their holders must
+    /// remain valid, so no renewal here may expire earlier.
     pub(crate) fn contested(&self, until: Mono) {
         self.0.lock().contested_until = until;
     }

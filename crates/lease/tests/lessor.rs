@@ -64,7 +64,7 @@ fn grants_raise_short_ttls_and_refuse_bad_ones() {
 }
 
 #[test]
-fn keys_leave_with_their_lease_in_order() {
+fn a_revoke_returns_the_keys_in_order() {
     let mut lessor = lessor();
     for id in [1, 2] {
         lessor.grant(lease(id), 10, at(0)).expect("granted");
@@ -89,7 +89,7 @@ fn keys_leave_with_their_lease_in_order() {
 }
 
 #[test]
-fn only_a_primary_knows_the_time() {
+fn only_a_primary_keeps_deadlines() {
     let mut lessor = lessor();
     lessor.grant(lease(1), 10, at(0)).expect("granted");
     assert_eq!(lessor.renew(lease(1), at(1)), Err(RenewError::NotPrimary));
@@ -103,7 +103,7 @@ fn only_a_primary_knows_the_time() {
     assert_eq!(lessor.renew(lease(1), at(105)), Ok(10));
     assert_eq!(lessor.remaining(lease(1), at(106)), Some(Duration::from_secs(9)));
 
-    // An old leader stops naming leases the moment it knows.
+    // A former leader stops reporting expired leases as soon as it is demoted.
     assert_eq!(lessor.expired(at(115), 10), leases([1]));
     lessor.demote();
     assert!(lessor.expired(at(1_000_000), 10).is_empty());
@@ -122,7 +122,7 @@ fn time_to_live_rounds_down_and_lists_keys() {
 }
 
 #[test]
-fn an_expired_lease_is_named_once_and_again_when_its_revoke_was_lost() {
+fn an_expired_lease_is_reported_again_only_if_its_revoke_was_lost() {
     let mut lessor = primary();
     for id in 1..=3 {
         lessor.grant(lease(id), 10, Mono::from_millis(id as u64)).expect("granted");
@@ -256,7 +256,7 @@ fn long_leases_are_checkpointed_and_renewals_clear_it() {
     assert_eq!(lessor.checkpoints_due(at(601), 10), [Checkpoint { id: lease(1), remaining_ttl: 399 }]);
     lessor.apply_checkpoint(lease(1), 399, at(601));
 
-    // A renewal has to clear it in the log first: the next leader would cut the lease short.
+    // A renewal has to clear the checkpoint in the log first: the next leader would cut the lease short.
     assert_eq!(lessor.renew(lease(1), at(602)), Err(RenewError::Checkpointed));
     lessor.apply_checkpoint(lease(1), 0, at(602));
     assert_eq!(lessor.renew(lease(1), at(603)), Ok(1000));
@@ -279,13 +279,14 @@ fn a_lost_checkpoint_is_asked_for_again() {
     lessor.grant(lease(1), 10_000, at(0)).expect("granted");
     assert_eq!(lessor.checkpoints_due(at(300), 10), [Checkpoint { id: lease(1), remaining_ttl: 9_700 }]);
     assert_eq!(lessor.checkpoints_due(at(600), 10), [Checkpoint { id: lease(1), remaining_ttl: 9_400 }]);
-    // Either may still be applied, so a renewal is not answered before a 0 behind them is. None is handed out meanwhile.
+    // Either checkpoint may still be applied, so a renewal is answered only after a later checkpoint of 0 is applied.
+    // No new checkpoint is returned meanwhile.
     assert_eq!(lessor.renew(lease(1), at(700)), Err(RenewError::Checkpointed));
     assert!(lessor.checkpoints_due(at(800), 10).is_empty());
     lessor.apply_checkpoint(lease(1), 9_700, at(800));
     assert_eq!(lessor.renew(lease(1), at(800)), Err(RenewError::Checkpointed));
     lessor.apply_checkpoint(lease(1), 0, at(600));
-    // A lease that was renewed this very moment has nothing to tell, now.
+    // A lease that was just renewed needs no checkpoint yet.
     lessor.renew(lease(1), at(900)).expect("renewed");
     assert!(lessor.checkpoints_due(at(900), 10).is_empty());
     assert_eq!(lessor.checkpoints_due(at(1200), 10), [Checkpoint { id: lease(1), remaining_ttl: 9_700 }]);
@@ -329,7 +330,7 @@ fn a_restored_lessor_is_what_was_stored() {
     restored.promote(at(0), NONE);
     assert_eq!(restored.remaining(lease(-2), at(0)), Some(Duration::from_secs(500)));
 
-    // What does not decode changes nothing.
+    // An invalid record leaves the lessor unchanged.
     let mut bad = values;
     bad.push(Bytes::from_static(b"\xff"));
     assert!(restored.restore(bad, []).is_err());
@@ -350,7 +351,7 @@ fn hostile_numbers_do_not_overflow() {
     assert_eq!(lessor.record(lease(1)), Some(LeaseRecord { id: lease(1), ttl: MAX_TTL_SECONDS, remaining_ttl: 0 }));
 }
 
-/// A lease as the model keeps it: its deadline, and when it may be named next.
+/// A lease as the model keeps it: its deadline, and when it may be reported as expired next.
 struct Model {
     ttl: i64,
     deadline: u64,
@@ -359,7 +360,7 @@ struct Model {
 }
 
 #[test]
-fn the_lessor_does_what_a_list_does() {
+fn the_lessor_matches_a_simple_model() {
     for seed in 0..40 {
         let mut rng = Rng::new(seed);
         let mut lessor = primary();
@@ -438,7 +439,7 @@ fn the_lessor_does_what_a_list_does() {
 }
 
 #[test]
-fn renewals_beside_the_owner_are_those_that_are_plain() {
+fn other_threads_handle_only_simple_renewals() {
     let mut lessor = lessor();
     let renewals = lessor.renewals().clone();
     lessor.grant(lease(1), 10, at(0)).expect("granted");
@@ -451,10 +452,10 @@ fn renewals_beside_the_owner_are_those_that_are_plain() {
     assert_eq!(lessor.remaining(lease(1), at(6)), Some(Duration::from_secs(9)));
     assert_eq!(renewals.renew(lease(2), at(5)), None, "unknown");
 
-    // The owner finds it where the renewal has put it.
+    // The owner sees the renewed deadline.
     assert!(lessor.expired(at(13), 10).is_empty());
     assert_eq!(lessor.expired(at(15), 10), leases([1]));
-    // What was decided at 15 is not undone by a clock that was read before.
+    // The expiry at 15 is not undone by a thread that read its clock earlier.
     assert_eq!(renewals.renew(lease(1), at(14)), None);
     assert_eq!(lessor.renew(lease(1), at(14)), Err(RenewError::PendingRevoke));
     assert_eq!(lessor.revoke(lease(1)), Some(vec![]));
@@ -471,7 +472,7 @@ fn renewals_beside_the_owner_are_those_that_are_plain() {
 }
 
 #[test]
-fn renewals_beside_the_owner_leave_checkpoints_to_it() {
+fn other_threads_leave_checkpointed_leases_to_the_owner() {
     let mut lessor = with_checkpoints();
     let renewals = lessor.renewals().clone();
     renewals.open(at(100_000));

@@ -1,7 +1,7 @@
 //! What long requests cost the thread that applies them: how long a slice takes, how many there are, how much memory. Run with
 //! `cargo run --release -p dolmen-machine --example slices [keys]`.
 
-// A program at the edge: it measures, so it needs the clock and the real file system.
+// This is a benchmark, so it needs the clock and the real file system.
 #![allow(clippy::disallowed_methods)]
 
 use std::path::Path;
@@ -21,7 +21,7 @@ use dolmen_proto::raftpb::Entry;
 use dolmen_revlog::Hint;
 use prost::Message;
 
-/// As the node's.
+/// The same budget as the node uses.
 const BUDGET: usize = 512 << 10;
 
 struct World {
@@ -59,7 +59,7 @@ impl World {
                 self.machine.commit();
             }
             let took = start.elapsed();
-            // The edge's to let go of.
+            // In a server, the API layer drops this.
             drop(progress);
             (total, longest, slices) = (total + took, longest.max(took), slices + 1);
             self.jobs();

@@ -122,7 +122,7 @@ pub(crate) struct Work {
     time: u64,
     op: Option<Op>,
     doing: Doing,
-    /// The last record that it had to wait for.
+    /// The last record that the entry had to wait for.
     waited_for: Option<Revision>,
 }
 
@@ -268,7 +268,7 @@ impl Machine {
                 op: op.clone(),
             });
         }
-        // An entry of a shadow has many revisions, and notes each itself.
+        // An entry of a shadow contains many revisions, whose authors and times `mirror` has already recorded.
         if let Some(revision) = made.filter(|_| work.op != Some(Op::Mirror)) {
             self.authors.record(revision, &self.author, &mut self.ops);
             self.clock.note(&self.times, revision, work.time, &mut self.ops);
@@ -387,7 +387,8 @@ impl Machine {
                 {
                     txn.suspend();
                     suspended = true;
-                    // If the value was read and has left memory again, this waits for the disk, so as not to go on for ever.
+                    // If the value was read but has been evicted from memory again, wait for the disk instead of
+                    // retrying forever.
                     if error.is_cold() && waited_for.replace(record) == Some(record) {
                         *budget = budget.patient();
                         continue;
@@ -481,7 +482,7 @@ impl Machine {
         match self.store.compact_with_hash(request.revision) {
             Ok(hash) => {
                 self.compaction = Some(Compaction { hash, physical: request.physical });
-                // etcd reads a key then, to have the revision.
+                // etcd reads a key after a compaction to get the revision, and counts that read.
                 self.ranges += 1;
                 Ok(self.compacted())
             }

@@ -7,7 +7,7 @@ use crate::Machine;
 
 /// A step of a backfill.
 pub enum Backfill {
-    /// The dead records in the order in which they died, after a start.
+    /// The superseded records in the order in which they were superseded; needed after a start.
     Order(Deaths),
     Begin,
     /// Earlier records: newest first, and all of them later than those of the previous steps.
@@ -19,13 +19,13 @@ pub enum Backfill {
 
 /// Data that completes the backfilled records.
 pub struct Past {
-    /// All records that are dead now.
+    /// All records that are superseded now.
     pub deaths: Deaths,
-    /// The revision from which the past is known; `None` if not all records were received.
+    /// The revision from which the history is known; `None` if not all records were received.
     pub floor: Option<i64>,
-    /// How far that past is thinned out; 0 if it is not.
+    /// The revision up to which that history is thinned out; 0 if it is not.
     pub thinned_to: i64,
-    /// How far it lacks routine objects; 0 if it does not.
+    /// The revision up to which that history lacks routine objects; 0 if it has them all.
     pub routine_to: i64,
     /// When revisions were made, in order.
     pub times: Vec<Moment>,

@@ -24,7 +24,7 @@ pub fn branch(tables: &Tables, member: &Member, at: i64) -> Vec<TableOp> {
         meta(CONF_STATE, Some(conf_state_json(&state).into())),
         // There are no other members with which to compare the hash.
         meta(CHAIN, None),
-        // A branch is another history.
+        // A branch is a different history, so it must not keep the timeline.
         meta(TIMELINE, None),
     ];
     gone.chain(own).chain(times::end_at(tables, at)).collect()
@@ -38,7 +38,7 @@ mod tests {
     use crate::{Membership, Times};
 
     #[test]
-    fn one_member_is_left_with_nothing_from_later() {
+    fn a_branch_has_one_member_and_no_later_state() {
         let mut tables = Tables::default();
         let mut put = |table, key: &'static str, value: &'static str| {
             tables.apply(TableOp { table, key: key.into(), value: Some(value.into()) });

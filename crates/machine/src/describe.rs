@@ -1,8 +1,8 @@
-//! Requests as text for a log, in the form that etcd's log has: keys are shown, of values only the size, of users' secrets
-//! nothing.
+//! Formats requests for logging as etcd does: keys are shown, values are replaced by their size, and users' secrets are
+//! omitted.
 //!
-//! etcd prints what holds a value in another way than the rest: `<..>` around it where others have `{..}`, and a blank behind
-//! each field. Whoever searches a log for such a text finds it here too.
+//! etcd formats messages that contain a value differently from the others: with `<..>` instead of `{..}`, and a space
+//! after each field. This module does the same, so that searches written for etcd's logs still match.
 
 use std::fmt::Write as _;
 
@@ -46,7 +46,7 @@ impl Fields {
         if value.is_empty() { self } else { self.put(name, format_args!("\"{}\"", shown.escape_ascii())) }
     }
 
-    /// A message in this one, of which nothing is left out.
+    /// Adds a nested message that is not redacted.
     fn message(self, name: &str, fields: Self) -> Self {
         self.put(name, format_args!("{{{}}}", fields.0))
     }
@@ -55,7 +55,7 @@ impl Fields {
         if value.is_empty() { self } else { self.put(name, format_args!("{value:?}")) }
     }
 
-    /// Of a message whose value is left out.
+    /// Finishes the text of a message whose value is redacted.
     fn end_redacted(mut self) -> String {
         if !self.0.is_empty() {
             self.0.push(' ');
@@ -166,14 +166,15 @@ fn operation(operation: &RequestOp) -> String {
         Some(Op::RequestRange(request)) => format!("request_range:{{{}}}", range(request)),
         Some(Op::RequestPut(request)) => format!("request_put:<{}>", put(request)),
         Some(Op::RequestDeleteRange(request)) => format!("request_delete_range:{{{}}}", delete_range(request)),
-        // Deeper ones are not unfolded: what is nested thousands deep would be walked for a line that is cut anyway.
+        // Nested transactions are not expanded: that could walk thousands of levels for a line that is truncated
+        // anyway.
         Some(Op::RequestTxn(request)) => {
             format!("request_txn:<{} operations>", request.success.len() + request.failure.len())
         }
     }
 }
 
-/// What an entry of the log asks for: `header:<ID:7> put:<key:"a" value_size:3 >`.
+/// Describes the request in a log entry: `header:<ID:7> put:<key:"a" value_size:3 >`.
 pub fn entry(data: &Bytes) -> String {
     let Ok(request) = decode_request(data) else { return String::new() };
     let header = request.header.clone().unwrap_or_default();
@@ -204,7 +205,7 @@ pub fn entry(data: &Bytes) -> String {
     format!("header:<{header}> {redacted}")
 }
 
-/// A request that holds neither values nor secrets.
+/// Describes a request that contains neither values nor secrets.
 fn plain(request: &InternalRaftRequest) -> Fields {
     let (all, fields) = (Fields::default(), Fields::default());
     if let Some(request) = &request.delete_range {
@@ -261,7 +262,7 @@ fn plain(request: &InternalRaftRequest) -> Fields {
             fields.text("role", &request.role).bytes("key", &request.key).bytes("range_end", &request.range_end);
         return all.message("auth_role_revoke_permission", fields);
     }
-    // Nothing more is to be told of these.
+    // All other requests are shown by name only.
     all.put(crate::Op::of(request).name(), "{}")
 }
 
@@ -288,7 +289,7 @@ mod tests {
         assert_eq!(entry(&logged.encode_to_vec().into()), r#"header:<ID:7> put:<key:"a" value_size:6 >"#);
     }
 
-    /// The texts are those of Go's etcd.
+    /// The expected texts come from Go etcd.
     #[test]
     fn entries_without_values_read_as_in_etcds_log() {
         let told =
@@ -313,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_has_an_end() {
+    fn long_descriptions_are_truncated() {
         let long = PutRequest { key: vec![b'k'; 1 << 20].into(), ..Default::default() };
         let operation = RequestOp { request: Some(Op::RequestPut(long)) };
         let request = TxnRequest { success: vec![operation; 1000], ..Default::default() };

@@ -100,14 +100,14 @@ pub fn agrees(state: &ConfState, members: &BTreeMap<MemberId, Member>) -> bool {
     state.voters.len() + state.learners.len() == members.len() && members.values().all(is_listed)
 }
 
-/// What the database says.
+/// The membership data stored in the database.
 struct Stored {
     meta: BTreeMap<Bytes, Bytes>,
     applied: u64,
     state: Option<ConfState>,
     members: BTreeMap<MemberId, Member>,
     removed: BTreeMap<Bytes, Bytes>,
-    /// Whether etcd 3.6 or later has written it.
+    /// Whether etcd 3.6 or later has written the database.
     has_current_rows: bool,
 }
 
@@ -186,7 +186,8 @@ impl Replay {
         let unreadable = || MembersError::Entry { index: entry.index };
         let change = ConfChange::decode(entry.data.clone()).map_err(|_| unreadable())?;
         let Some(context) = ConfChangeContext::of(&change).map_err(|_| unreadable())? else { return Ok(()) };
-        // etcd's limit is a flag, and not in its data. But each learner that it has accepted has left a row.
+        // etcd's limit on learners is a flag, and not in its data. But each learner that it has accepted has left a
+        // row.
         let max_learners = if stored.was_added(context.member.id) { u32::MAX } else { 1 };
         let context = ConfChangeContext { max_learners: None, ..context };
         if self.membership.validate(&change, &context, max_learners).is_ok() {

@@ -63,7 +63,7 @@ pub fn decode_request(data: &Bytes) -> Result<Box<InternalRaftRequest>, prost::D
     let mut request = Box::<InternalRaftRequest>::default();
     match request.merge(data.clone()) {
         Ok(()) => Ok(request),
-        // The lenient decoder would take some of these for a put.
+        // The lenient decoder would mistake some v2 requests for a put.
         Err(error) if is_v2_request(data) => Err(error),
         Err(error) => v2_request(data).or_else(|| lenient::decode(data)).map(Box::new).ok_or(error),
     }
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn version_2_requests_become_those_that_took_their_place() {
+    fn version_2_requests_are_converted_to_their_replacements() {
         let request = decode_request(&put("/0/version", "3.5.0")).expect("known");
         assert_eq!((request.id, request.cluster_version_set.expect("set").ver), (7, "3.5.0".to_owned()));
         let attributes = r#"{"name":"n","clientURLs":["http://a:1"]}"#;

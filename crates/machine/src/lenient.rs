@@ -3,8 +3,9 @@
 //! type (3.7); field numbers and varints that are too large (3.6). Its transactions may also be nested in more than a hundred
 //! levels of messages.
 //!
-//! Our own edge rejects them. But an etcd member may have accepted one, which is then in the log permanently: a member that
-//! stopped at it would do so at every start. So it is decoded field by field, ignoring what is invalid, as Go does.
+//! Our own API layer rejects them. But an etcd member may have accepted one, which is then in the log permanently: a
+//! member that stopped at it would do so at every start. So it is decoded field by field, ignoring what is invalid, as
+//! Go does.
 
 use dolmen_proto::etcdserverpb::request_op::Request as Op;
 use dolmen_proto::etcdserverpb::{InternalRaftRequest, RequestOp, TxnRequest};
@@ -102,8 +103,8 @@ fn keep(data: &[u8], nested: Option<u64>, takes: &dyn Fn(&[u8]) -> bool) -> Opti
     Some(kept)
 }
 
-/// The fields of a message outside of its groups, by the loosest rules of any etcd release: the numbers of groups need not
-/// match, and bits beyond the 64th are dropped. `None` if the bytes are no message even so.
+/// The fields of a message outside of its groups, by the loosest rules of any etcd release: the numbers of groups need
+/// not match, and bits beyond the 64th are dropped. `None` if the bytes are not a valid message even by these rules.
 fn fields(mut data: &[u8]) -> Option<Vec<(u64, Value<'_>)>> {
     let (mut found, mut groups) = (Vec::new(), 0usize);
     while !data.is_empty() {
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_in_a_request_is_passed_over() {
+    fn invalid_fields_of_a_request_are_skipped() {
         let put = PutRequest { key: "k".into(), value: "v".into(), lease: 5, ..PutRequest::default() };
         let expected = InternalRaftRequest { id: 7, put: Some(put.clone()), ..InternalRaftRequest::default() };
         let put = put.encode_to_vec();
@@ -193,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn what_etcd_passes_on_changes_no_request() {
+    fn unknown_fields_from_etcd_do_not_change_a_request() {
         for (what, junk) in passed_on() {
             let read = |number, message: &[u8]| decode_request(&entry(number, message).into()).expect(what);
             let with_junk = |message: Vec<u8>| [message, junk.clone()].concat();

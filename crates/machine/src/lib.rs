@@ -112,7 +112,7 @@ pub struct Config {
     pub table_changes_bytes: usize,
 }
 
-/// The response to an applied request. Headers only contain the revision; the edge adds the rest.
+/// The response to an applied request. Headers only contain the revision; the API layer adds the rest.
 #[derive(Debug, PartialEq)]
 pub enum Response {
     Put(PutResponse),
@@ -136,12 +136,12 @@ pub enum Response {
 #[derive(Debug)]
 pub struct Applied {
     pub index: Index,
-    /// `None`: it was no request.
+    /// `None` if the entry is not a request.
     pub op: Option<Op>,
     pub outcome: Outcome,
 }
 
-/// What an entry was, and what it led to.
+/// The kind of an applied entry, and its result.
 #[derive(Debug)]
 pub enum Outcome {
     /// The empty entry of a new leader.
@@ -182,9 +182,9 @@ pub struct Machine {
     membership: Membership,
     alarms: Alarms,
     auth: Auth,
-    /// Simple tokens. They are assigned by the log, kept in memory, and shared with the edge, which looks them up.
+    /// Simple tokens. They are assigned by the log, kept in memory, and shared with the API layer, which looks them up.
     tokens: Arc<Tokens>,
-    /// When revisions were made; also shared with the edge.
+    /// When revisions were made; also shared with the API layer.
     times: Arc<Times>,
     clock: LogClock,
     /// Who made revisions; also shared.

@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn json_is_gos() {
+    fn json_matches_go() {
         let mut m = member(7, "http://a:1");
         assert_eq!(serde_json::to_string(&m).expect("json"), r#"{"id":7,"peerURLs":["http://a:1"]}"#);
         m.is_learner = true;

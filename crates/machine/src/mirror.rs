@@ -13,7 +13,7 @@ use crate::{ApplyError, Machine, Response, users};
 
 /// The row of table `Meta` with the missed revisions: `after` and `before` of each, 8 bytes, big-endian.
 pub(crate) const MISSED: &str = "dolmenMissed1";
-/// Beyond this number, the two oldest are merged.
+/// Limit for the number of ranges of missed revisions. Above it, the two oldest are merged.
 const MAX_MISSED: usize = 1000;
 /// The TTL of a lease that is only known from a key.
 const ASSUMED_TTL_SECONDS: i64 = 3600;
@@ -69,7 +69,7 @@ impl Machine {
             self.set_lease(id, ttl, now);
         }
         for id in ended_leases.into_iter().filter_map(LeaseId::new) {
-            // Otherwise the deletion of its keys is still on its way.
+            // Remove the lease only if it has no keys; otherwise their deletion has not arrived yet.
             if self.lessor.first_key_from(id, &[]).is_none() && self.lessor.revoke(id).is_some() {
                 self.ops.push(TableOp { table: Table::Lease, key: dolmen_lease::record_key(id), value: None });
             }
@@ -137,7 +137,7 @@ impl Machine {
         let mut records = Vec::new();
         self.auth.replace(new, &mut records).map_err(|_| ApplyError::NotSupported)?;
         self.ops.extend(records.into_iter().map(users::table_op));
-        // Any password may have changed, so all tokens end.
+        // Any password may have changed, so all tokens are invalidated.
         self.tokens.set_enabled(false);
         self.tokens.set_enabled(new.enabled);
         Ok(())

@@ -4,7 +4,7 @@ use dolmen_proto::etcdserverpb::InternalRaftRequest;
 
 macro_rules! kinds {
     ($($field:ident => $kind:ident,)*) => {
-        /// What a request in the log is for.
+        /// The kind of a request in the log.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Op {
             $($kind,)*
@@ -14,10 +14,10 @@ macro_rules! kinds {
         }
 
         impl Op {
-            /// All, in order of their numbers.
+            /// All kinds, in the order of their discriminants.
             pub const ALL: &[Self] = &[$(Self::$kind,)* Self::V2Write, Self::Unknown];
 
-            /// By the first field that is set; what is frequent comes first.
+            /// Classifies a request by the first field that is set; frequent kinds are checked first.
             pub(crate) fn of(request: &InternalRaftRequest) -> Self {
                 $(if request.$field.is_some() {
                     return Self::$kind;
@@ -25,7 +25,7 @@ macro_rules! kinds {
                 Self::Unknown
             }
 
-            /// As a metric's label.
+            /// The name that is used as a metric label.
             pub const fn name(self) -> &'static str {
                 match self {
                     $(Self::$kind => stringify!($kind),)*

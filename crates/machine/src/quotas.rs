@@ -11,7 +11,7 @@ use dolmen_revlog::{Table, TableOp, Tables};
 use parking_lot::RwLock;
 use prost::Message as _;
 
-/// Begins the key of a row, and has the version of its format. The quota's prefix follows.
+/// The start of a row's key, including the format version. The quota's prefix follows.
 const ROW: &[u8] = b"dolmenQuota1/";
 
 /// The quotas by prefix. Can be read on any thread.

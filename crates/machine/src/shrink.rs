@@ -8,11 +8,11 @@ use crate::Machine;
 
 /// A way to make the history smaller.
 pub enum Shrink {
-    /// Drops these records, and sends their size in bytes. The channel must have room for that.
+    /// Drops these records, and sends their size in bytes. The channel must have capacity for that message.
     Thin(Vec<Thinned>, SyncSender<u64>),
-    /// The same for the records of routine objects.
+    /// Like `Thin`, for the records of routine objects.
     DropRoutine(Vec<Thinned>, SyncSender<u64>),
-    /// Drops so many bytes of the oldest records.
+    /// Drops this many bytes of the oldest records.
     DropOldest(u64),
 }
 

@@ -30,16 +30,16 @@ pub struct Size {
 }
 
 impl Size {
-    /// About how much disk the store takes. It adds a header to each record, and its key to two indexes.
+    /// Estimates the disk space of the resulting store, which adds a header to each record, and its key to two indexes.
     pub fn on_disk(self) -> u64 {
         self.bytes.saturating_add(self.pairs.saturating_mul(200))
     }
 }
 
-/// What [`write`] produces. It reads no record.
+/// The size of the stream that [`write`] produces, computed without reading any record.
 ///
 /// # Errors
-/// Those of the source.
+/// The source cannot be read.
 pub fn size(source: &dyn Source) -> io::Result<Size> {
     let mut size = Size { bytes: 3 * WORD as u64, pairs: 0 };
     for bucket in source.buckets() {
@@ -56,7 +56,7 @@ pub fn size(source: &dyn Source) -> io::Result<Size> {
 /// Writes the stream, in many small writes.
 ///
 /// # Errors
-/// Those of the source and of `out`.
+/// The source cannot be read, or `out` cannot be written.
 pub fn write(source: &dyn Source, out: &mut dyn Write) -> io::Result<()> {
     let mut summed = Crc32cWriter::new(&mut *out);
     for bucket in source.buckets().iter().filter(|bucket| *bucket != KEY) {

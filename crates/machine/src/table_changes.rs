@@ -38,7 +38,7 @@ pub struct TableChanges {
 struct Inner {
     changes: VecDeque<TableChange>,
     bytes: usize,
-    /// All changes after this index are there.
+    /// All changes after this index are still recorded.
     complete_after: u64,
     /// The store's revision at that index.
     revision_then: i64,

@@ -117,7 +117,7 @@ impl Origin {
 pub struct Timeline {
     pub id: TimelineId,
     pub origin: Origin,
-    /// When it began, in milliseconds since 1970 by the proposer's clock. Only for people to read.
+    /// When it began, in milliseconds since 1970 by the proposer's clock. For display only.
     pub time: u64,
     /// The revision at which it began. 0 in an entry means the revision at which that entry is applied.
     pub revision: i64,

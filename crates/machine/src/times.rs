@@ -5,9 +5,9 @@
 //! checkpoint contains some 300 KB for a busy day. A timestamp that goes back begins a new row. Only later marks can show
 //! which clock was wrong, so readers decide that ([`clear_contradicted`]).
 //!
-//! etcd's members do not add timestamps. Their entries get the time at which they are applied here, if this member was up to
-//! date just before ([`Times::confirm`]). Otherwise it is catching up: the first such revision gets a mark without a time, and
-//! the last one the time by which it was here. These marks differ between members.
+//! etcd's members do not add timestamps. Their entries get the time at which they are applied here, if this member was
+//! up to date just before ([`Times::confirm`]). Otherwise it is catching up: the first such revision gets a mark
+//! without a time, and the last one the time by which it had arrived. These marks differ between members.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ use parking_lot::{Mutex, RwLock};
 use prost::encoding::{decode_varint, encode_varint};
 
 const MARKS_IN_ROW: usize = 64;
-/// Number of marks after a reversal within which the earlier clock may turn out to be still running.
+/// Number of marks after a backward jump of the time within which timestamps from the previous clock may appear again.
 const INTERLEAVED_MARKS: usize = 8;
 /// An entry without a timestamp gets the time of its arrival if it was committed at most this long before.
 const MAX_DELAY_MILLIS: u64 = 2_000;
@@ -97,7 +97,7 @@ impl Times {
     pub fn time_of(&self, revision: i64) -> u64 {
         let rows = self.rows.read();
         let Some((_, row)) = rows.range(..=revision).next_back() else { return 0 };
-        // A second mark of such a revision only tells by when it had arrived.
+        // If a revision has a mark without a time, its second mark only records by when it had arrived.
         if row.binary_search(&(revision, 0)).is_ok() {
             return 0;
         }
@@ -145,7 +145,8 @@ impl Times {
         let first = rows.values().flatten().find(|mark| mark.1 != 0).copied().unwrap_or((i64::MAX, u64::MAX));
         let (mut earlier, mut before) = (BTreeMap::new(), Mark::default());
         for mark in moments.iter().map(|moment| (moment.revision, moment.time.max(0) as u64)) {
-            // Left out, its revisions would get the time of the previous mark, however old that is.
+            // Keep a mark that is too late, but without its time. If it were dropped, its revisions would get the time
+            // of the previous mark, however old that is.
             let mark = if mark.1 < first.1 { mark } else { (mark.0, 0) };
             let goes_on = mark.1 > before.1 || mark.1 == 0 && !earlier.is_empty();
             if mark.0 > before.0 && goes_on && mark.0 < first.0 {
@@ -181,7 +182,8 @@ impl LogClock {
         if let Some(pending) = pending.filter(|pending| pending.0 == revision - 1) {
             let mut rows = times.rows.write();
             if rows.is_empty() {
-                // It may be much older, which matters once earlier marks are copied from another member.
+                // The revision may be much older than its mark, which matters once earlier marks are copied from
+                // another member.
                 add(&mut rows, (pending.0, 0));
             }
             ops.push(add(&mut rows, pending));
@@ -201,7 +203,8 @@ impl LogClock {
             times.rows.write().insert(revision, row);
         } else if time >= self.last.saturating_add(MARK_MILLIS) {
             let (mut rows, mut first) = (times.rows.write(), revision);
-            // Members whose clocks differ take turns. The marks follow the clock that is ahead, or each turn would add a row.
+            // Timestamps from members with different clocks alternate. The marks follow the clock that is ahead;
+            // otherwise each switch would add a row.
             if let Some(reversal) = interleaved(&rows, time).filter(|_| is_reversal(time, self.last)) {
                 (first, self.last) = reversal;
                 ops.extend(rows.split_off(&first).into_keys().map(|first| write(first, None)));
@@ -230,7 +233,7 @@ impl Times {
     }
 }
 
-/// Adds a mark after all others. A mark without a time begins no row but the first.
+/// Adds a mark after all others. A mark without a time starts a new row only if there is none yet.
 fn add(rows: &mut BTreeMap<i64, Vec<Mark>>, mark: Mark) -> TableOp {
     let has_room = |row: &Vec<Mark>| row.len() < MARKS_IN_ROW || mark.1 == 0 || row.last() == Some(&(mark.0, 0));
     let first = rows.last_key_value().filter(|(_, row)| has_room(row)).map_or(mark.0, |(first, _)| *first);
@@ -250,8 +253,8 @@ fn reversal(before: &[Mark], row: &[Mark]) -> Option<Mark> {
     is_reversal(high, first.1).then_some((first.0, high))
 }
 
-/// A recent [`reversal`] whose earlier clock `time` continues, and that can be forgotten. A large one is evidence of a wrong
-/// clock, unless the row before it has such evidence too.
+/// Finds a recent [`reversal`] that can be discarded because `time` continues the clock from before it. A large
+/// reversal is kept as evidence of a wrong clock, unless the previous row has such evidence too.
 fn interleaved(rows: &BTreeMap<i64, Vec<Mark>>, time: u64) -> Option<Mark> {
     let recent: Vec<&Vec<Mark>> = rows.values().rev().take(INTERLEAVED_MARKS + 2).collect();
     let reversal_at = |at: usize| reversal(recent.get(at + 1)?, recent[at]);
@@ -348,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revision_has_the_time_of_its_second_and_back() {
+    fn revisions_map_to_seconds_and_back() {
         let mut world = World::default();
         assert_eq!((world.times.time_of(5), world.times.revision_at(5)), (0, None));
         for at in 0..1_000 {
@@ -372,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_know_of_the_time_before_is_put_in_front() {
+    fn earlier_times_from_other_members_are_prepended() {
         let (mut others, mut world) = (World::default(), World::default());
         for at in 0..300 {
             others.note(2 + at, 1_000_000 + at as u64 * 1000);
@@ -408,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_never_takes_in_what_was_made_later() {
+    fn a_time_never_resolves_to_a_later_revision() {
         let (mut world, mut rng) = (World::default(), Rng::new(7));
         let (mut now, mut made) = (1_000_000, vec![0, 0]);
         // One member's clock is 20 seconds ahead for a while, and some requests come through an etcd member.
@@ -478,7 +481,7 @@ mod tests {
                 let refused = Err(Untimed { before: 199, after: Some(after), cause: Cause::Contradicted });
                 let found = [start - 90_000, start, start + 27_000].map(|time| world.times.resolve(time, NOW));
                 assert_eq!(found, [Ok(Some(198)), refused, Ok(Some(after + 1))], "{offset}, {writes}");
-                // The history is forgotten by this.
+                // History retention uses this lookup.
                 assert_eq!(world.times.revision_at(start - 90_000), Some(198));
                 world.restart();
             }

@@ -93,8 +93,8 @@ impl From<RangeError> for ReadError {
     }
 }
 
-/// The options of a range request, without its consistency flags. The edge checks sort options; an entry with unknown ones
-/// reads in key order on every member.
+/// The options of a range request, without its consistency flags. The API layer checks sort options; an entry with
+/// unknown ones reads in key order on every member.
 pub fn range_options(request: &RangeRequest) -> RangeOptions {
     RangeOptions {
         revision: request.revision,
@@ -225,7 +225,7 @@ struct Plan {
     undecided: Vec<Undecided>,
     /// Number of steps that have been checked.
     checked: usize,
-    /// Compares that were looked into.
+    /// Number of compares that were evaluated.
     compared: u64,
 }
 
@@ -358,7 +358,7 @@ struct Answer {
     /// Ranges to read after the transaction.
     later: Vec<Later>,
     at_once: AtOnce,
-    /// Operations that read keys.
+    /// Number of operations that read keys.
     ranges: u64,
 }
 
@@ -502,12 +502,13 @@ fn key_satisfies(compare: &Compare, kv: &KeyValue) -> bool {
     }
 }
 
-/// Whether a put looks at what was there.
+/// Whether a put reads the previous state of its key.
 pub(crate) fn reads(request: &PutRequest) -> bool {
     request.prev_kv || request.ignore_value || request.ignore_lease
 }
 
-/// A put outside of a txn that keeps no value, and the previous value where that is still to be read.
+/// Executes a put that is not in a transaction and does not set `ignore_value`. Also returns the read of the previous
+/// value, if it was deferred.
 pub(crate) fn put(
     txn: &mut Txn<'_>,
     lessor: &Lessor,
@@ -608,7 +609,7 @@ impl Run {
         !matches!(self.stage, Stage::Execute(..))
     }
 
-    /// How often it has read keys since the last call.
+    /// Number of key reads since the last call.
     pub(crate) fn take_ranges(&mut self) -> u64 {
         std::mem::take(&mut self.plan.compared) + std::mem::take(&mut self.answer.ranges)
     }
@@ -745,7 +746,7 @@ mod tests {
     }
 
     #[test]
-    fn compares_go_on_at_the_value_that_was_not_at_hand() {
+    fn compares_resume_at_the_value_that_was_not_in_memory() {
         let holds = |key: &'static str| Compare {
             result: CompareResult::Equal as i32,
             target: CompareTarget::Value as i32,

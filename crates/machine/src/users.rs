@@ -63,8 +63,8 @@ impl Keys for LeaseKeys<'_> {
 }
 
 impl Machine {
-    /// Checks whether a user may read or write all keys of a lease, or of all leases for `None`. For the edge, which does
-    /// not know the keys of leases.
+    /// Checks whether a user may read or write all keys of a lease, or of all leases for `None`. For the API layer,
+    /// which does not know the keys of leases.
     ///
     /// # Errors
     /// There is no user, or the access is not permitted.
@@ -80,8 +80,8 @@ impl Machine {
         }
     }
 
-    /// Checks whether the user named in the header may execute a command, according to the current permissions: an earlier
-    /// entry may have revoked what the edge had permitted.
+    /// Checks whether the user named in the header may execute a command, according to the current permissions: an
+    /// earlier entry may have revoked what the API layer had permitted.
     pub(crate) fn authorise(&self, who: Option<&Identity>, command: &Command) -> Result<(), ApplyError> {
         let (auth, leases) = (&self.auth, LeaseKeys(&self.lessor));
         match command {
@@ -93,8 +93,8 @@ impl Machine {
                     auth.check_lease(who, lease, Access::Write, &leases)?;
                 }
             }
-            // Changes of users have their own checks. As in etcd, only the edge checks grants and compactions; the other
-            // commands come from members.
+            // Changes of users have their own checks. As in etcd, only the API layer checks grants and compactions; the
+            // other commands come from members.
             _ => {}
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Plays the scripts in `tests/golden`: a command answers what the entry answers, and indented what it changed.
+//! Runs the scripts in `tests/golden`. Each command prints the entry's response and, indented, its changes.
 //!
 //! ```text
 //! > put KEY=VALUE [lease=N] [prev] [ignore-value] [ignore-lease]
@@ -47,13 +47,13 @@ struct World {
     disk: SimDisk,
     machine: Option<Machine>,
     term: u64,
-    /// As headers carry it.
+    /// The user and the auth revision for request headers.
     who: (String, u64),
-    /// What a slice of an entry may cost; none: no slices.
+    /// The budget for one slice of an entry; `None` to apply entries whole.
     budget: Option<usize>,
     /// Whether somebody waits for the answers.
     wanted: bool,
-    /// What changes of the membership say of it.
+    /// The limit on learners that membership changes carry.
     max_learners: Option<u32>,
 }
 
@@ -77,7 +77,7 @@ fn is_option(word: &str) -> bool {
     word.contains('=') || ["prev", "ignore-value", "ignore-lease", "count", "keys"].contains(&word)
 }
 
-/// KEY [END], and the options behind.
+/// Parses KEY [END]; also returns the options that follow.
 fn range<'a>(words: &'a [&'a str]) -> (Bytes, Bytes, &'a [&'a str]) {
     match words {
         [key, end, rest @ ..] if !is_option(end) => (bytes(key), bytes(end), rest),
@@ -340,8 +340,8 @@ impl World {
         }
     }
 
-    /// Applies an entry, in slices if there is a budget: whatever it has done by then, nothing is to be seen of it. Returns
-    /// the changes of all slices but the last as well.
+    /// Applies an entry, in slices if there is a budget: its partial changes must not be visible between slices.
+    /// Returns the changes of all slices but the last as well.
     fn apply(&mut self, entry: &Entry) -> Result<(Applied, Vec<Change>), FatalError> {
         let (budget, wanted) = (self.budget.map_or(Budget::unlimited(), Budget::new), self.wanted);
         let machine = self.machine();
@@ -572,7 +572,7 @@ fn scripts_answer_as_written() {
         for budget in [1, 100, 400] {
             assert_eq!(replay(script, Some(budget), true), now, "in slices of {budget}");
         }
-        // Who waits for no answer changes the same and refuses the same.
+        // A member on which no caller waits makes the same changes and returns the same errors.
         let effects = |answers: &str| {
             let kept = |line: &&str| [">", "  ", "error:", "index"].iter().any(|start| line.starts_with(start));
             answers.lines().filter(kept).map(|line| format!("{line}\n")).collect::<String>()

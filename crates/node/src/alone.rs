@@ -6,13 +6,14 @@
 //! is told that it was removed, and must rejoin with an empty data directory. An entry before them begins a new
 //! [`Timeline`].
 //!
-//! Half of these changes would be a poison: a member that began with them in its log could win an election among the others,
-//! who know better. So a marker beside the log says that they are being written. As long as it is there, every start writes
-//! them anew, whether it was asked to or not. To set that marker on a member that is stopped is all it takes to have it go on
-//! alone from its next start ([`go_on_from_next_start`]).
+//! Writing only some of these changes is dangerous: a member that started with them in its log could win an election
+//! among the old members, whose logs are the correct ones. So a marker file next to the log records that they are being
+//! written. While it exists, every start writes them again, with or without the flag. Setting the marker on a stopped
+//! member is enough to make it the only member at its next start ([`go_on_from_next_start`]).
 //!
-//! The marker of a rescue also holds a [`Jump`]. No entry could make etcd or an older release skip revisions, so the start
-//! applies the log, raises the store's revision, and has the log begin after that. New members then get a snapshot.
+//! The marker of a rescue also holds a [`Jump`]. No entry could make etcd or an older release skip revisions, so the
+//! start applies the log, raises the store's revision, and makes the log begin after the last applied entry. New
+//! members then get a snapshot.
 //!
 //! A flag that is left in place would repeat all this after the cluster has grown again, whenever this member starts before
 //! the others, and lose the writes that it has missed. So the flag removes members only if the start before did not have it.
@@ -33,7 +34,7 @@ use crate::start::{Layout, StartError, lock};
 const MARKER: &str = "force-new-cluster";
 /// Exists if the last start had the flag.
 const FLAG_USED: &str = "force-new-cluster.used";
-/// Exists beside the marker if the end of the log was given up.
+/// Exists next to the marker if the loss of the log's last entries was accepted.
 const INCOMPLETE: &str = "force-new-cluster.incomplete";
 
 /// Where a rescued member continues, so that clients see no revision or term twice. The numbers are absolute, so a start that
@@ -47,7 +48,7 @@ pub struct Jump {
 }
 
 impl Jump {
-    /// The first word of its text.
+    /// The format version: the first word in the marker file.
     const VERSION: &str = "v1";
 
     fn text(self) -> String {
@@ -64,7 +65,7 @@ impl Jump {
 /// As [`go_on_from_next_start`], with a jump.
 ///
 /// # Errors
-/// The member runs; the disk.
+/// The member is running, or the disk fails.
 pub fn jump_at_next_start(disk: &dyn Disk, layout: &Layout, jump: Jump) -> Result<(), StartError> {
     let _lock = lock(disk, layout)?;
     let marker = Marker::new(disk, layout);
@@ -79,10 +80,10 @@ pub fn pending_jump(disk: &dyn Disk, layout: &Layout) -> Result<Option<Jump>, St
     Marker::new(disk, layout).jump()
 }
 
-/// Has the next start of a stopped member make it the only one. Durable on return.
+/// Marks a stopped member so that its next start makes it the only member. Durable on return.
 ///
 /// # Errors
-/// The member runs; the disk.
+/// The member is running, or the disk fails.
 pub fn go_on_from_next_start(disk: &dyn Disk, layout: &Layout) -> Result<(), StartError> {
     let _lock = lock(disk, layout)?;
     Marker::new(disk, layout).set()
@@ -104,7 +105,7 @@ pub fn is_to_go_on(disk: &dyn Disk, layout: &Layout) -> Result<bool, StartError>
 pub fn accept_incomplete_log(disk: &dyn Disk, layout: &Layout) -> Result<bool, StartError> {
     let _lock = lock(disk, layout)?;
     let marker = Marker::new(disk, layout);
-    // A flag that was left in place is no decision to give up writes.
+    // A flag left over from an earlier start does not mean that the operator accepts losing writes.
     let is_left_in_place = marker.flag_used().is_set()? && !marker.is_set()?;
     if is_left_in_place || !Wal::is_incomplete(disk, &layout.wal)? {
         return Ok(false);
@@ -115,7 +116,8 @@ pub fn accept_incomplete_log(disk: &dyn Disk, layout: &Layout) -> Result<bool, S
     Ok(true)
 }
 
-/// Whether [`accept_incomplete_log`] has given up the end of the log, and the member is not yet the only one.
+/// Whether [`accept_incomplete_log`] has accepted the loss of the log's last entries, and the member is not yet the
+/// only one.
 ///
 /// # Errors
 /// The folder cannot be read.
@@ -123,7 +125,7 @@ pub fn has_accepted_incomplete_log(disk: &dyn Disk, layout: &Layout) -> Result<b
     Marker::new(disk, layout).incomplete().is_set()
 }
 
-/// The log of a member behind what its store has applied.
+/// The part of a member's log that follows the entries its store has applied.
 pub(crate) struct Log<'a> {
     pub(crate) wal: &'a mut Wal,
     pub(crate) entries: &'a mut Vec<Entry>,
@@ -148,12 +150,12 @@ impl<'a> Marker<'a> {
         Self { disk: self.disk, dir: self.dir.clone(), name: FLAG_USED }
     }
 
-    /// Marks that entries were given up, so that even a sole member begins a new timeline.
+    /// Marks that entries were lost, so that even a sole member begins a new timeline.
     fn incomplete(&self) -> Self {
         Self { disk: self.disk, dir: self.dir.clone(), name: INCOMPLETE }
     }
 
-    /// Sets or removes the marker, durably, unless it is as wanted.
+    /// Sets or removes the marker, durably, unless it is already in that state.
     pub(crate) fn update(&self, wanted: bool) -> Result<(), StartError> {
         match (self.is_set()?, wanted) {
             (false, true) => self.set(),
@@ -197,9 +199,9 @@ impl<'a> Marker<'a> {
     }
 }
 
-/// Makes this member the only one. `state`: raft's configuration as `machine` has applied it. `timeline` begins if there
-/// are other members to remove, entries were given up, or the revision jumps. Otherwise, this only commits the whole log.
-/// After a jump, returns the mark at which the log now begins.
+/// Makes this member the only one. `state`: raft's configuration as `machine` has applied it. `timeline` begins if
+/// there are other members to remove, entries were lost, or the revision jumps. Otherwise, this only commits the whole
+/// log. After a jump, returns the mark at which the log now begins.
 ///
 /// # Errors
 /// The member is no longer part of the cluster, the flag was left in place, or the disk fails.
@@ -237,7 +239,7 @@ pub(crate) fn go_on(
         }
         entries.retain(|entry| entry.position().index <= last);
         let from = entries.len();
-        // First, so that no crash leaves the removals without it.
+        // The timeline entry comes first, so that a crash cannot leave the removals without it.
         let begin = begins_timeline.then(|| timeline.request(Term::new(term)).encode_to_vec());
         let begin = begin.map(|request| (EntryType::EntryNormal, request));
         let changes = changes.iter().map(|change| (EntryType::EntryConfChange, change.encode_to_vec()));
@@ -280,8 +282,8 @@ fn raise(machine: &mut Machine, entries: Vec<Entry>, revision: i64, now: Mono) -
     })
 }
 
-/// How far the log reaches that a member goes on with alone, and raft's configuration there. `state`: that of `applied`.
-/// `None`: it is no member any more.
+/// Returns raft's configuration and the last index of the log that a member keeps when it continues alone. `state`: the
+/// configuration at `applied`. `None` if the member was removed.
 pub fn kept(
     own: MemberId,
     state: &ConfState,
@@ -295,7 +297,7 @@ pub fn kept(
         let before = state.clone();
         follow_conf_change(&mut state, entry);
         if is_member(&before) && !is_member(&state) && entry.position().index > commit {
-            // Its own removal, on which nobody may have agreed.
+            // This entry removes the member itself and may never have been committed, so stop before it.
             state = before;
             break;
         }

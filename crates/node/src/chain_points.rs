@@ -11,12 +11,12 @@ pub struct ChainPoint {
     pub term: Term,
     pub from: Index,
     pub value: u32,
-    /// The revision of the key space after that entry. The hash says nothing of the state before `from`; this does.
+    /// The revision of the key space after that entry. Unlike the hash, it also depends on the state before `from`.
     pub revision: i64,
 }
 
-/// Points are kept at multiples of these. Members compare every few seconds: the fine ones serve when few entries are
-/// written, and the coarse ones reach back over a quarter of a million entries.
+/// Points are kept at multiples of these intervals. Members compare every few seconds: the fine ones serve when few
+/// entries are written, and the coarse ones reach back over a quarter of a million entries.
 const FINE: u64 = 64;
 const COARSE: u64 = 4096;
 /// Number of points kept of each kind.

@@ -1,11 +1,12 @@
-//! How much room this member has. Whoever looks at the disk and the quota says so here; the node and the edge act on it.
+//! The state of this member's free space. The services that check the disk and the quota record it here; the node and
+//! the API layer act on it.
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
 use dolmen_env::BallastLevel;
 use parking_lot::Mutex;
 
-/// What a member still accepts.
+/// How short of disk space a member is, which decides what it still accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum DiskRoom {
@@ -14,18 +15,19 @@ pub enum DiskRoom {
     Low,
     /// The disk is full, and the cluster needs this member: only the writes that recovery needs are accepted.
     Needed,
-    /// The member serves no clients and accepts no entries, until there is room again.
+    /// The member serves no clients and accepts no entries, until disk space is free again.
     Out,
 }
 
 /// What the other voters report about their disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerRoom {
-    /// A quorum has room, and can commit without this member.
+    /// A quorum has free space, and can commit without this member.
     Quorum,
-    /// Not at the moment, but it may once all are back: the restart of a member is no reason to refuse writes.
+    /// No quorum is known to have free space, but there may be one once all members are back. The restart of a member
+    /// is no reason to refuse writes.
     Unknown,
-    /// No quorum has room.
+    /// No quorum has free space.
     Full,
 }
 
@@ -46,11 +48,11 @@ impl DiskRoom {
 pub(crate) struct Disk {
     room: AtomicU8,
     pub(crate) ballast: Mutex<BallastLevel>,
-    /// The most bytes that a snapshot can take.
+    /// Disk space available for an incoming snapshot, in bytes.
     spare: AtomicU64,
-    /// Seconds until the quota is reached, as things go; 0: not known.
+    /// Seconds until the quota is reached at the current rate of growth; 0 if unknown.
     full_in: AtomicU64,
-    /// Thousandths of its space that history may take.
+    /// The share of its size limit that history may use, in thousandths.
     history: AtomicU64,
 }
 
@@ -89,7 +91,7 @@ impl Disk {
         self.full_in.store(seconds, Ordering::Relaxed);
     }
 
-    /// The past is worth less than the present: none of it stays on a disk that is nearly full.
+    /// Current data has priority over history, so no history is kept on a nearly full disk.
     pub(crate) fn for_history(&self) -> u64 {
         if self.room() == DiskRoom::Enough { self.history.load(Ordering::Relaxed) } else { 0 }
     }

@@ -32,7 +32,7 @@ const STEPPING: Duration = Duration::from_millis(10);
 const INPUTS: u32 = 8;
 /// How long a thread that handles requests must be idle before it returns memory to the system, which may take 20 ms.
 const QUIET: Duration = Duration::from_secs(1);
-/// How long the store's or history thread must be idle before it does the same.
+/// How long the store's or history thread must be idle before it returns memory to the system.
 const STORE_IDLE: Duration = Duration::from_millis(300);
 
 thread_local! {
@@ -101,8 +101,8 @@ impl Running {
         self.wait_with(|| true)
     }
 
-    /// Like [`Running::wait`]. After a disk thread has missed a file, `has_files` says whether the member's data is
-    /// still there. If not, the halted node may have the only copy, and runs until it is stopped.
+    /// Like [`Running::wait`]. After a disk thread has failed because a file is missing, `has_files` says whether the
+    /// member's data is still there. If not, the halted node may have the only copy, and runs until it is stopped.
     ///
     /// # Errors
     /// As [`Running::wait`].
@@ -124,8 +124,8 @@ impl Running {
 
 /// Starts the threads of a node.
 ///
-/// `sinks`: one for each runtime, in the order of [`crate::ReplyAddress::runtime`]. `memory`: how each thread gives freed
-/// memory back while it rests.
+/// `sinks`: one for each runtime, in the order of [`crate::ReplyAddress::runtime`]. `memory`: how each thread returns
+/// freed memory to the system while it is idle.
 ///
 /// # Errors
 /// The operating system cannot create a thread.
@@ -182,7 +182,7 @@ pub fn spawn(
     let hash_thread = spawn_named("hash").spawn(move || make_hashes(&hash_queue, &to_node, memory))?;
     let (store_reads, read_queue) = channel();
     let to_node = shared.clone();
-    // Reads what may only be on disk. Its jobs are short, unless the disk is slow.
+    // Reads records that may not be in memory. Its jobs are short, unless the disk is slow.
     let history_thread = spawn_named("history").spawn(move || read_store(&read_queue, &to_node, memory))?;
     let (log_reads, log_queue) = channel();
     let to_node = shared.clone();
@@ -244,8 +244,8 @@ struct Driver {
 }
 
 impl Driver {
-    /// Notes applying that took long: from the beginning of an entry, which may have taken several turns, to the end of this
-    /// one.
+    /// Records a slow apply. The time counts from the start of the entry, which may have taken several turns, to the
+    /// end of this turn.
     fn note_if_slow(&self, nanos: u64, Done { entry, answer, .. }: Done) {
         if nanos <= self.node.config().slow_apply_nanos {
             return;
@@ -348,7 +348,7 @@ impl Driver {
             let _ended = self.log_reads.send(job);
         }
         for snapshot in effects.remove {
-            // The thread lives as long as its queue has this end.
+            // Sending cannot fail: the thread runs as long as this sender exists.
             let _lives = self.gone.send(Gone::Snapshot(snapshot));
         }
         if let Some((peers, removed)) = effects.peers {
@@ -406,7 +406,7 @@ fn write_ahead(
     let mut rests = Rests::new(memory);
     let defer = |Deferred { removed, writes_slot }| {
         if let Some(segment) = removed {
-            // The thread lives as long as its queue has this end.
+            // Sending cannot fail: the thread runs as long as this sender exists.
             let _lives = released.send(Gone::Segment(segment));
         }
         if writes_slot {
@@ -458,7 +458,8 @@ fn write_ahead(
     if shared.has_lost_files() { Ok(()) } else { wal.close() }
 }
 
-/// Whether the space of removed files can wait: not once history has to give up some of its own.
+/// Whether freeing the space of removed files can be delayed. It cannot once history is being cut for lack of disk
+/// space.
 fn has_room(shared: &Shared) -> bool {
     shared.history_room() >= 1000
 }
@@ -481,7 +482,7 @@ fn keep_store(
             Some(StoreWork::Job(job)) => {
                 let begin = RealClock::mono();
                 let done = job.run_with(&RealClock::mono, |file| {
-                    // Otherwise the next job may need the space.
+                    // If space is short, the file is freed at once, because the next job may need the space.
                     if has_room(shared) {
                         let _lives = removed.send(Gone::Store(file));
                     }

@@ -49,11 +49,11 @@ impl Queue for VecDeque<Item> {
 
 #[derive(Default)]
 pub(crate) struct Fair<Q> {
-    /// None is empty.
+    /// The queue of each flow. Empty queues are removed.
     flows: BTreeMap<u64, Q>,
     /// Each flow, by the virtual time at which its first item would finish.
     order: BTreeSet<(u64, u64)>,
-    /// That time of the last item that left.
+    /// The virtual finish time of the last item that was popped.
     now: u64,
 }
 

@@ -30,7 +30,7 @@ use dolmen_wal::Wal;
 
 use crate::start::{Layout, StartError, is_initialized, lock};
 
-/// What a member's directory tells about its past.
+/// A member's earlier state, according to its data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Past {
     /// There is no log.
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn one_word_of_an_earlier_life_refuses() {
+    fn one_report_of_an_earlier_start_is_enough_to_refuse() {
         let refused = Verdict::Refuse(Refusal::Published { id: named(3) });
         // This holds even for an outdated list, and beside a majority without data.
         assert_eq!(may_found(&founder(3, 3), &[runs(2, 3, &[2, 3])]), refused);
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_founded_by_a_majority_that_holds_nothing() {
+    fn a_cluster_is_founded_by_a_majority_without_data() {
         let own = founder(1, 3);
         assert_eq!(may_found(&own, &[]), Verdict::Wait);
         assert_eq!(may_found(&own, &[NEW]), Verdict::Start(()));
@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_first_start_wants_the_word_of_the_cluster() {
+    fn a_late_first_start_needs_confirmation_by_the_cluster() {
         let own = founder(3, 3);
         assert_eq!(may_found(&own, &[confirmed(1, 3, &[1, 2])]), Verdict::Start(()));
         // Member 2 may have missed that the other two served.
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn a_founder_with_other_flags_than_the_others_is_told() {
+    fn a_founder_with_different_flags_is_refused() {
         let other = Newcomer { cluster_id: 0xc9, ..founder(3, 2) };
         let refused = may_found(&other, &[confirmed(1, 3, &[1, 2])]);
         assert!(matches!(refused, Verdict::Refuse(Refusal::Founders { cluster_id: CLUSTER, .. })), "{refused:?}");
@@ -421,7 +421,7 @@ mod tests {
 
     /// In a cluster of two there is no quorum until the second member starts, so the list of the first cannot be confirmed.
     #[test]
-    fn one_that_a_quorum_waits_for_is_told_what_is_wrong_with_its_flags() {
+    fn wrong_flags_are_reported_to_a_member_that_the_quorum_needs() {
         let all: Vec<Vec<String>> = (1..=3).map(url).collect();
         let joined = may_join(&Configured { own: &url(2), all: &all, same: &|_, _| false }, &[runs(1, 2, &[1])]);
         assert!(matches!(joined, Verdict::Refuse(Refusal::Count { .. })), "{joined:?}");
@@ -434,7 +434,7 @@ mod tests {
 
     /// As in a recovery, machine by machine: the old cluster may still hold data that the new one does not have.
     #[test]
-    fn a_cluster_in_the_place_of_another_waits_until_that_is_gone() {
+    fn a_replacement_cluster_waits_until_the_old_one_is_gone() {
         let own =
             Newcomer { id: named(11), cluster_id: 0xc2, founders: [11, 12, 13].map(named).to_vec(), ..founder(1, 3) };
         let new = Answer::Newcomer { cluster_id: 0xc2, revision: 1 };
@@ -472,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_that_was_removed_says_nothing_of_its_successor() {
+    fn a_removed_id_does_not_block_a_new_member_with_the_same_url() {
         // Member 2 has missed that 3 was removed and added again as 9, with the same URL.
         let mut anew = roster(1, 3, &[1, 2]);
         anew.members[2].id = named(9);

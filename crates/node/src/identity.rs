@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_and_starts_count_in_different_places() {
+    fn request_ids_differ_between_members_and_starts() {
         let places = [(1, 1_000), (1, 1_001), (2, 1_000), (0x1_0001, 999)]
             .map(|(id, start)| first_id(MemberId::new(id).expect("not 0"), start));
         assert!(

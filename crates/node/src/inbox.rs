@@ -1,7 +1,7 @@
 //! The queue into the node: many producers, and one consumer that takes everything at once.
 //!
-//! The consumer sleeps while nothing urgent waits, and is woken only once for everything that arrives before it looks. It
-//! sleeps on the streams of the other members, whose messages it puts into the queue itself.
+//! The consumer sleeps while nothing urgent waits, and is woken only once for everything that arrives before it next
+//! reads the queue. It sleeps on the streams of the other members, whose messages it puts into the queue itself.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ struct State {
     queue: VecDeque<Input>,
     /// What counts for [`MAX_BYTES`].
     bytes: usize,
-    /// What the consumer sleeps through, and where, if it sleeps.
+    /// While the consumer sleeps: the inputs that need not wake it, and the receiver on which it waits.
     sleeping: Option<(Patience, Arc<dyn PeerReceiver>)>,
 }
 
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_counted_has_an_end_until_it_is_taken() {
+    fn queued_bytes_are_limited_until_they_are_taken() {
         let proposal = |bytes| {
             let request = Request::Propose {
                 id: 1,
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sleeper_is_woken_for_what_cannot_wait() {
+    fn urgent_inputs_wake_the_consumer() {
         let inbox = Arc::new(Inbox::default());
         let other = inbox.clone();
         let long = Mono(RealClock::mono().0 + 600_000_000_000);
@@ -151,7 +151,7 @@ mod tests {
         assert!(inbox.state.lock().sleeping.is_some(), "the log can wait");
         inbox.push(Input::Hashed(1));
         assert_eq!(sleeper.join().unwrap(), 2, "and is taken with the next input");
-        // It is not slept upon if it was there before, and cannot wait any more.
+        // The consumer does not sleep if an input that is already queued has become urgent.
         inbox.push(Input::WalDone(crate::WalJob::default()));
         let mut taken = VecDeque::new();
         inbox.take(&mut taken, &no_streams(), long, Patience::default());

@@ -142,7 +142,8 @@ impl Default for ApplyTimes {
 }
 
 impl ApplyTimes {
-    /// Takes a turn's: its time is shared out among them, as a clock for each would cost more than most of them.
+    /// Records the requests of one turn. Its duration is divided equally among them, because timing each request would
+    /// cost more than applying most of them.
     pub fn observe(&self, nanos: u64, applied: &Applied) {
         let all: u64 = applied.0.iter().map(|(.., count)| count).sum();
         for (op, success, count) in &applied.0 {
@@ -152,7 +153,7 @@ impl ApplyTimes {
         }
     }
 
-    /// Those that have been seen: kind, success, times.
+    /// The histograms that have observations, each with its kind of request and whether the requests succeeded.
     pub fn seen(&self) -> impl Iterator<Item = (Op, bool, &Histogram)> {
         let both =
             Op::ALL.iter().zip(&self.0).flat_map(|(op, [failed, done])| [(*op, false, failed), (*op, true, done)]);
@@ -211,8 +212,8 @@ const SECOND: u64 = 1_000 * MILLI;
 
 macro_rules! metrics {
     ($($field:ident: $type:ident = $value:expr, $as:ident $name:literal, $help:literal;)*) => {
-        /// The node's figures, each with its name on the metrics page. Whatever stands here is on the page, and
-        /// `cargo xtask tidy` refuses what nothing writes.
+        /// The node's metrics, each with its name on the metrics page. Every field is exported, and `cargo xtask tidy`
+        /// rejects a field that no code writes.
         #[derive(Debug)]
         pub struct Metrics {
             $(pub $field: $type,)*
@@ -325,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn every_family_is_shown_once_with_what_was_written() {
+    fn every_family_is_exported_once_with_its_value() {
         let metrics = Metrics::default();
         metrics.puts.add(3);
         let mut turn = Applied::default();

@@ -5,8 +5,8 @@
 //! never delayed by one, and the simulator drives the same code.
 //!
 //! Everything relies on this order: an entry is applied only once a quorum has it durably, and answered only once it is
-//! applied. The store writes it only once it is in our own WAL ([`Input::WalDone`]), and the WAL is cut only below what the
-//! store holds durably.
+//! applied. The store writes it only once it is in our own WAL ([`Input::WalDone`]), and the WAL is truncated only
+//! below what the store holds durably.
 //!
 //! This file contains the list of inputs, the order of a turn, and the state. Each task has its own file; a write passes
 //! through them in this order:
@@ -24,12 +24,12 @@
 //!   mirror       linearizable reads at a client shadow
 //!   leadership   the current leader, and leadership transfers
 //!   fitness      what members tell each other about their disks and connections
-//!   succession   a leader hands over if it cannot go on, or to a member with a higher priority
+//!   succession   a leader hands over if it is blocked, or to a member with a higher priority
 //!   stalls       notices that writes make no progress
 //!   replica      a learner that serves clients notices that it is cut off or behind
 //!   catch_up     followers that need entries which are only on disk
 //!   members      membership changes, one at a time, and their consequences
-//!   snapshots    creating and installing them, and cutting the log behind them
+//!   snapshots    creating and installing them, and truncating the log behind them
 //!   publication  when a member that starts may serve
 //!   upkeep       compaction, watchers that are behind, the store's jobs
 //!   halt         what is left to do when the files can no longer be written
@@ -134,14 +134,16 @@ pub struct Config {
     pub shadow: bool,
     /// A leader hands over to a healthy voter with a higher priority.
     pub leader_priority: i32,
-    /// Number of applied entries between raft snapshots (marks at which the WAL can be cut).
+    /// Number of applied entries between raft snapshots (marks at which the WAL can be truncated).
     pub snapshot_count: u64,
     /// Number of entries kept in memory behind a snapshot, for followers that are slightly behind.
     pub catch_up_entries: u64,
-    /// Whether one that is later gets a snapshot, though the log on disk has what it lacks.
+    /// Whether a follower that is further behind than `catch_up_entries` gets a snapshot, even if the log on disk has
+    /// the entries it needs.
     pub snapshot_beyond: bool,
-    /// Bytes of entries that raft's log holds in memory, and that are written between two marks, whatever their number. What
-    /// is not applied or not durable in the store yet comes on top; a follower that is further behind gets what is on disk.
+    /// Limit for the bytes of entries that raft's log holds in memory, and that are written between two snapshot marks,
+    /// regardless of their number. Entries that are not yet applied or not yet durable in the store are kept in
+    /// addition. A follower that is further behind gets entries from the log on disk.
     pub log_bytes: u64,
     /// Bytes that the log may use on disk, or half of the store's live data if that is more, so that a follower that was
     /// away for a while needs no snapshot. Segments that are still needed are kept in any case. With 0, only those are kept.
@@ -201,9 +203,9 @@ impl Config {
 #[derive(Debug)]
 pub struct Done {
     pub begun: Mono,
-    /// What it holds.
+    /// The content of the entry.
     pub entry: Bytes,
-    /// Bytes of the answer, if it has one.
+    /// The size of the response in bytes, if there is one.
     pub answer: Result<Option<usize>, ApplyError>,
 }
 
@@ -217,13 +219,13 @@ pub enum Input {
     /// Shortens the wait for the first election after a start.
     AdvanceElection,
     Submit(Submission),
-    /// A proposal for which there was no room in the inbox.
+    /// A proposal that was rejected because the inbox is full.
     Overflow(ReplyAddress),
     /// A checked message of a peer.
     Peer(Message),
     /// A snapshot message, and its database.
     PeerSnapshot(Message, ReceivedSnapshot),
-    /// Whether a member's process is a Dolmen. Sent before the first message from that process.
+    /// Whether a member's process runs Dolmen. Sent before the first message from that process.
     PeerIsDolmen(MemberId, bool),
     /// A member's process has apparently died; see [`crate::RaftSink::peer_gone`].
     PeerGone(MemberId),
@@ -247,9 +249,9 @@ pub enum Input {
     Hashed(u64),
     /// A slice of history for watchers has been read.
     Scanned(Scanned),
-    /// A stretch of the log has been read, or could not be.
+    /// A chunk of the log has been read, or could not be.
     LogRead(LogRead),
-    /// A record that decides an entry has been read, or could not be.
+    /// A record on which an entry's outcome depends has been read, or could not be.
     RecordRead(RecordRead),
     /// A received snapshot has been converted to a store, or could not be.
     Installed(Result<Installed, InstallError>),
@@ -275,10 +277,10 @@ pub struct WalJob {
     pub release: Option<(Index, u64)>,
     /// Whether the term, vote or entries changed, so that the job is done only after a sync.
     pub must_sync: bool,
-    /// Answers to other members, which promise what the job contains. The driver may send them as soon as the job is durable;
-    /// otherwise, the node does.
+    /// Responses to other members, which confirm that the job's content is durable. The driver may send them as soon as
+    /// the job is durable; otherwise, the node does.
     pub answers: Vec<Message>,
-    /// The same for this member's own raft.
+    /// Responses of the same kind for this member's own raft instance.
     own_answers: Vec<Message>,
 }
 
@@ -291,18 +293,18 @@ pub struct Effects {
     pub wal: Vec<WalJob>,
     pub store: Vec<Job>,
     pub install: Option<InstallJob>,
-    /// The first entry that was done in this turn.
+    /// The first entry that was completed in this turn.
     pub applied: Option<Done>,
-    /// The requests that were done in it.
+    /// The requests that were applied in this turn.
     pub requests: Applied,
-    /// The hash of a compaction, to be made anywhere and reported as [`Input::Hashed`] with the id.
+    /// The hash of a compaction, to be computed on any thread and reported as [`Input::Hashed`] with the id.
     pub hashes: Vec<(u64, CompactionHash)>,
     /// A slice of history to read on any thread and report as [`Input::Scanned`]. There is only one at a time.
     pub history: Option<HistoryJob>,
-    /// Stretches of the log to read for members that are behind, on any thread; report each as [`Input::LogRead`].
+    /// Chunks of the log to read for members that are behind, on any thread; report each as [`Input::LogRead`].
     pub log_reads: Vec<LogJob>,
-    /// A record that decides an entry, to read on any thread and report as [`Input::RecordRead`]. There is only one at a
-    /// time.
+    /// A record on which an entry's outcome depends, to read on any thread and report as [`Input::RecordRead`]. There
+    /// is only one at a time.
     pub record: Option<RecordJob>,
     /// Received snapshots that are not needed any more.
     pub remove: Vec<ReceivedSnapshot>,
@@ -314,7 +316,7 @@ pub struct Effects {
     pub busy: bool,
     /// Start a turn at this time, even if no input arrives.
     pub wake_at: Option<Mono>,
-    /// Inputs that need not start one.
+    /// The inputs that need not start a turn.
     pub patience: Patience,
     pub stopped: Option<StopReason>,
 }
@@ -333,8 +335,8 @@ impl Effects {
         let messages = Output::Messages(std::mem::take(&mut self.messages));
         let wal = Output::Wal(std::mem::take(&mut self.wal));
         let replies = Output::Replies(std::mem::take(&mut self.replies));
-        // Messages leave while our own disk still writes the same entries. Without new entries, callers go before the notices
-        // of their commit.
+        // Messages are sent while our own disk still writes the same entries. Without new entries, callers get their
+        // replies before followers are notified of the commit.
         if has_wal_jobs { [messages, wal, replies] } else { [wal, replies, messages] }
     }
 }
@@ -498,7 +500,8 @@ impl Node {
             Input::AdvanceElection => self.advance_election(),
             Input::Submit(submission) => self.submit(submission),
             Input::Peer(message) => self.receive(message),
-            // As if it were lost. A slow disk would otherwise collect snapshots, and install them one after the other.
+            // Drop the snapshot as if the network had lost it. A slow disk would otherwise collect snapshots, and
+            // install them one after the other.
             Input::PeerSnapshot(_, db) if self.snapshots.is_installing() => self.cx.effects.remove.push(db),
             Input::PeerSnapshot(message, db) => {
                 self.cx.effects.remove.extend(self.snapshots.arrived(&message, db));
@@ -535,7 +538,7 @@ impl Node {
 
     /// Handles a message from the network. Peers are not trusted: a false or unknown message is rejected and has no effect.
     fn receive(&mut self, mut message: Message) {
-        // An entry that cannot be applied would stop every member, so it is rejected whoever sends it.
+        // An entry that cannot be applied would stop every member, so it is rejected regardless of its sender.
         if message.r#type == MessageType::MsgProp as i32 {
             let proposed = message.entries.len();
             message.entries.retain(dolmen_machine::is_well_formed);
@@ -553,7 +556,8 @@ impl Node {
                 self.stalls.heard_of_commit(Index::new(message.commit));
                 !message.entries.is_empty() || Index::new(message.index) > self.raft.raft().last_index()
             }
-            // The member that forwarded it proposes it again, or reports that the outcome is unknown.
+            // A proposal may be dropped too: the member that forwarded it proposes it again, or reports that the
+            // outcome is unknown.
             Ok(MessageType::MsgProp) => true,
             Ok(MessageType::MsgPreVote) if self.is_syncing() => return,
             _ => false,
@@ -570,11 +574,11 @@ impl Node {
         let answer = (message.r#type == MessageType::MsgAppResp as i32).then(|| {
             (message.from, Index::new(message.index), message.reject.then(|| Index::new(message.reject_hint)))
         });
-        // Messages that a leader only sends to its own members; it answers others too.
+        // A leader sends these messages only to members of its cluster, whereas it sends responses to other nodes too.
         let leads = [MessageType::MsgApp, MessageType::MsgHeartbeat, MessageType::MsgSnap].map(|kind| kind as i32);
         let from = Some(message.from).filter(|_| leads.contains(&message.r#type));
         if let Err(error @ dolmen_raft::Error::CommitOutOfRange { .. }) = self.raft.step(message) {
-            // The leader knows that this member held entries that it does not have: its log was lost or cut.
+            // The leader knows that this member held entries that it does not have: its log was lost or truncated.
             self.fatal(&error);
         }
         if let Some((from, index, hint)) = answer

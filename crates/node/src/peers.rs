@@ -10,8 +10,8 @@ use dolmen_revlog::Builder;
 use dolmen_types::MemberId;
 use parking_lot::{Condvar, Mutex};
 
-/// The path on the peer port that tells whether the learner whose decimal id follows may be promoted: 200, or 412 and the
-/// reason. The transport asks and the leader's edge answers; etcd does not have it.
+/// The path on the peer port that tells whether the learner whose decimal id follows may be promoted: 200, or 412 and
+/// the reason. The transport asks and the leader's API layer answers; etcd does not have it.
 pub const MAY_PROMOTE_PATH: &str = "/dolmen/v1/may-promote/";
 
 /// A member's id and addresses.
@@ -90,7 +90,7 @@ pub trait RaftSink: Send + Sync {
     }
     /// Takes a snapshot.
     fn receive_snapshot(&self, message: Message, db: ReceivedSnapshot);
-    /// Reports whether a member's process is a Dolmen, before its first message.
+    /// Reports whether a member's process runs Dolmen, before its first message.
     fn peer_is_dolmen(&self, id: MemberId, dolmen: bool);
     /// Reports whether a member runs a release of Dolmen that refuses simple tokens in Go's form.
     fn peer_has_legacy_tokens(&self, _id: MemberId, _is_legacy: bool) {}
@@ -107,11 +107,11 @@ pub trait RaftSink: Send + Sync {
     /// Reports a peer's claim, backed by the quorum of its cluster, that this member has been removed. The member stops,
     /// unless it has a leader: then two clusters share an id, and it belongs to the other one.
     fn removed_from_cluster(&self);
-    /// This member's timeline. Nothing from a member of another one may reach it.
+    /// This member's timeline. The transport must reject all messages from members of another timeline.
     fn timeline_id(&self) -> Option<TimelineId> {
         None
     }
-    /// Whether this member's timeline is a rescue of that one.
+    /// Whether this member's timeline was created by a rescue from the given timeline.
     fn descends_from(&self, _timeline: TimelineId) -> bool {
         false
     }

@@ -1,11 +1,11 @@
 //! Linearizable reads: leadership is confirmed once for all waiting readers, which then wait until everything committed by
 //! then is applied here.
 //!
-//! A question to raft confirms all readers that were waiting when it was asked; later ones share the next question. If there
-//! is no answer (no leader, a lost message, an election, or just a long distance), another question with a new context
-//! follows. All of them remain valid: a late answer still confirms the readers that waited when its question was asked, and
-//! no others. If only the newest one were accepted, a confirmation that takes longer than [`RETRY_NANOS`] would never
-//! arrive. Contexts are never reused, so an answer cannot be attributed to another question (etcd issue 20418).
+//! A read index request confirms all readers that were waiting when it was sent; later ones share the next request. If
+//! there is no answer (no leader, a lost message, an election, or high latency), another request with a new context
+//! follows. All of them remain valid: a late answer still confirms the readers that waited when its request was sent,
+//! and no others. If only the newest one were accepted, a confirmation that takes longer than [`RETRY_NANOS`] would
+//! never arrive. Contexts are never reused, so an answer cannot be attributed to another request (etcd issue 20418).
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -22,19 +22,20 @@ pub(crate) struct Waiting<T> {
 
 #[derive(Debug)]
 pub(crate) struct Reads<T> {
-    /// Readers that arrived after the last question.
+    /// Readers that arrived after the last read index request.
     waiting: VecDeque<Waiting<T>>,
-    /// Unanswered questions, oldest first. Bounded by the number asked within a request's timeout, since a question is
-    /// forgotten when all its readers have timed out.
+    /// Unanswered read index requests, oldest first. Bounded by the number sent within a read's timeout, since a
+    /// request is forgotten when all its readers have timed out.
     asked: VecDeque<Question<T>>,
-    /// When the newest question was asked; `None` if the next one is due immediately.
+    /// When the newest read index request was sent; `None` if the next one is due immediately.
     asked_at: Option<Mono>,
     /// Confirmed readers, by the index that must be applied first.
     confirmed: BTreeMap<Index, Vec<Waiting<T>>>,
     next_context: u64,
 }
 
-/// A question, and the readers that arrived between the previous one and this one. Its answer also confirms earlier readers.
+/// A read index request, and the readers that arrived between the previous one and this one. Its answer also confirms
+/// earlier readers.
 #[derive(Debug)]
 struct Question<T> {
     context: u64,
@@ -45,8 +46,8 @@ struct Question<T> {
 const RETRY_NANOS: u64 = 500_000_000;
 
 impl<T> Reads<T> {
-    /// `first_context` must differ between members, because the leader sees the questions of all of them, and between starts
-    /// of a member; see [`crate::identity::first_id`].
+    /// `first_context` must differ between members, because the leader sees the read index requests of all of them, and
+    /// between starts of a member; see [`crate::identity::first_id`].
     pub(crate) fn new(first_context: u64) -> Self {
         Self {
             waiting: VecDeque::new(),
@@ -61,17 +62,17 @@ impl<T> Reads<T> {
         self.waiting.push_back(Waiting { what, since });
     }
 
-    /// Whether readers wait for the next question.
+    /// Whether readers wait for the next read index request.
     pub(crate) fn is_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }
 
-    /// Whether a question is under way, so that new readers wait for its answer.
+    /// Whether a read index request is in flight, so that new readers wait for its answer.
     pub(crate) fn is_asking(&self, now: Mono) -> bool {
         !self.asked.is_empty() && self.asked_at.is_some_and(|at| now.since(at) < RETRY_NANOS)
     }
 
-    /// The context with which to ask raft now, if a question is due.
+    /// The context with which to ask raft now, if a read index request is due.
     pub(crate) fn ask(&mut self, now: Mono) -> Option<Bytes> {
         if self.is_asking(now) || (self.asked.is_empty() && self.waiting.is_empty()) {
             return None;
@@ -83,12 +84,12 @@ impl<T> Reads<T> {
         Some(Bytes::copy_from_slice(&self.next_context.to_be_bytes()))
     }
 
-    /// Makes the next question due immediately, so that a new leader is asked without delay.
+    /// Makes the next read index request due immediately, so that a new leader is asked without delay.
     pub(crate) fn ask_again(&mut self) {
         self.asked_at = None;
     }
 
-    /// Handles raft's answer to a question: all readers that waited when it was asked are confirmed.
+    /// Handles raft's answer to a read index request: all readers that waited when it was sent are confirmed.
     pub(crate) fn answered(&mut self, context: &[u8], index: Index) {
         let Ok(context) = context.try_into().map(u64::from_be_bytes) else { return };
         let Some(at) = self.asked.iter().position(|question| question.context == context) else { return };
@@ -120,8 +121,8 @@ impl<T> Reads<T> {
         };
         sweep(&mut self.waiting);
         self.asked.iter_mut().for_each(|question| sweep(&mut question.readers));
-        // Of the questions without readers, only the newest may still be useful, and not even that if there are no readers
-        // at all.
+        // Of the read index requests without readers, only the newest may still be useful, and not even that if there
+        // are no readers at all.
         while self.asked.front().is_some_and(|question| question.readers.is_empty()) {
             self.asked.pop_front();
         }
@@ -171,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_question_covers_those_before_it() {
+    fn a_read_index_response_also_confirms_earlier_requests() {
         let mut reads = Reads::new(7);
         reads.push("a", Mono::from_millis(1));
         let _lost = reads.ask(Mono::from_millis(1)).expect("asked");
@@ -205,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn questions_that_nobody_waits_for_are_forgotten() {
+    fn read_index_requests_without_readers_are_dropped() {
         let mut reads = Reads::new(0);
         reads.push("a", Mono::from_millis(0));
         for now in (0..20_000).step_by(100) {
@@ -218,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn everybody_is_answered_or_expires() {
+    fn every_read_is_answered_or_expires() {
         let mut reads = Reads::new(0);
         for i in 0..3 {
             reads.push(i, Mono::from_millis(i));

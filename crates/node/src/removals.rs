@@ -24,7 +24,7 @@ impl Gone {
         match self {
             Self::Segment(segment) => segment.into_file(),
             Self::Store(file) => Some(file),
-            // Dropping it frees its index, and has the store remove its files.
+            // Dropping it frees its index, and makes the store remove its files.
             Self::Snapshot(ReceivedSnapshot::Staged(_)) => None,
             Self::Snapshot(ReceivedSnapshot::File(path)) => {
                 let file = disk.open(&path, OpenMode::ReadWrite).ok();
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_waits_on_a_disk_without_room() {
+    fn files_are_freed_at_once_when_space_is_short() {
         assert_eq!(freed_whole([5, 3], false), [3, 5]);
     }
 }

@@ -1,8 +1,8 @@
 //! Requests to the node and its replies: two closed lists.
 //!
-//! A caller hands over a [`Request`] with the address of its own waiting slot ([`ReplyAddress`]). The node answers every
-//! request exactly once, in batches: one [`Sink::complete`] call a runtime and loop, so that a thousand answers cost one
-//! wake-up.
+//! A caller hands over a [`Request`] with the address of its own waiting slot ([`ReplyAddress`]). The node answers
+//! every request exactly once, in batches: one [`Sink::complete`] call per runtime and turn, so that a thousand answers
+//! cost one wake-up.
 
 use std::sync::Arc;
 
@@ -44,8 +44,8 @@ pub enum Request {
     ChangeMembers {
         change: ConfChange,
     },
-    /// The caller of the proposal or change `id` has left. If that has not reached raft yet, it is refused. Has no answer
-    /// of its own.
+    /// Cancel the proposal or membership change `id`, because its caller no longer waits. It is refused if it has not
+    /// reached raft yet. This request gets no reply.
     Cancel {
         id: u64,
     },
@@ -92,7 +92,7 @@ pub enum Request {
     Defragment,
     /// Pin a view of the whole state, to be streamed as a bbolt file. Answered by [`Reply::Snapshot`].
     Snapshot,
-    /// What a part of the watchers want: see [`dolmen_watch::Hub::wanted`]. Answered by [`Reply::Watched`].
+    /// List one page of the watched key ranges: see [`dolmen_watch::Hub::wanted`]. Answered by [`Reply::Watched`].
     Watched {
         from: usize,
     },
@@ -127,7 +127,7 @@ pub enum Request {
     },
 }
 
-/// Whose share of the log a proposal uses. The default is that of the member itself.
+/// The user and connection that a proposal is charged to in fair queueing. The default is the member itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sender {
     /// Equal for all proposals of one user.
@@ -157,7 +157,7 @@ pub enum Reply {
     Alarms(Vec<AlarmMember>),
     Done(Result<(), RequestError>),
     Snapshot(Box<SnapshotSource>),
-    /// Ranges, and where to go on.
+    /// One page of the watched key ranges, and the start of the next page.
     Watched(Vec<KeyRange>, Option<usize>),
     WatchReady,
 }
@@ -165,7 +165,7 @@ pub enum Reply {
 /// Why a request failed. Each variant's comment tells whether a write may have been applied regardless.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
-    /// The log's own result; see [`ApplyError`].
+    /// The entry was applied, and returned this error; see [`ApplyError`].
     #[error(transparent)]
     Apply(#[from] ApplyError),
     /// Not proposed: the apply backlog exceeds etcd's 5,000 entries, or the queue is full.
@@ -209,6 +209,6 @@ pub enum RequestError {
 pub struct Submission {
     pub request: Request,
     pub completion: ReplyAddress,
-    /// When the caller took it up; timeouts count from here.
+    /// When the caller submitted the request; timeouts count from here.
     pub since: Mono,
 }

@@ -85,7 +85,7 @@ pub struct SlowApply {
     pub nanos: u64,
     /// The content of the entry.
     pub entry: Bytes,
-    /// Bytes of the answer, if it has one.
+    /// The size of the response in bytes, if there is one.
     pub answer: Result<Option<usize>, ApplyError>,
 }
 
@@ -106,7 +106,7 @@ pub struct Shared {
     learner: AtomicBool,
     read_replica: bool,
     shadow: bool,
-    /// The peers whose process was not a Dolmen when it last connected.
+    /// The peers whose process did not run Dolmen when it last connected.
     etcd_peers: RwLock<BTreeSet<MemberId>>,
     /// See [`Shared::lags`].
     lags: AtomicBool,
@@ -127,7 +127,7 @@ pub struct Shared {
     membership: RwLock<Arc<Membership>>,
     alarms: RwLock<Arc<Vec<AlarmMember>>>,
     auth: RwLock<Arc<Auth>>,
-    /// Copies of what every request asks for. Even a shared lock moves its memory from core to core.
+    /// Copies of the values that every request reads. Even a read lock would move its cache line between cores.
     auth_enabled: AtomicBool,
     live_bytes: AtomicU64,
     tokens: Arc<Tokens>,
@@ -153,7 +153,7 @@ pub struct Shared {
     /// The lessor's deadlines; open while this node is sure to lead.
     pub(crate) renewals: Renewals,
     pub metrics: Metrics,
-    /// How often requests of the log have read keys.
+    /// Number of key reads made while applying log entries.
     pub(crate) ranges: Counter,
     /// Nanoseconds that the last sync of the log took.
     pub(crate) last_sync: AtomicU64,
@@ -245,7 +245,8 @@ impl Shared {
         self.alone.load(Ordering::Acquire)
     }
 
-    /// Whether this member has a leader, or is replacing one that has died and that etcd would still count on.
+    /// Whether this member has a leader, or is electing a successor to one that died so recently that etcd would not
+    /// have noticed yet.
     pub fn expects_leader(&self) -> bool {
         self.expects_leader.load(Ordering::Acquire)
     }
@@ -327,12 +328,12 @@ impl Shared {
         self.disk.room()
     }
 
-    /// Records the result of checking the disk. `spare`: the most bytes that a snapshot can take.
+    /// Records the result of checking the disk. `spare`: the bytes available for an incoming snapshot.
     pub fn set_disk_room(&self, room: DiskRoom, spare: u64) {
         self.disk.set(room, spare);
     }
 
-    /// How much of its space history may take while other things need the disk, in thousandths.
+    /// Sets the share of its size limit that history may use while disk space is short, in thousandths.
     pub fn set_history_room(&self, thousandths: u64) {
         self.disk.set_for_history(thousandths);
     }
@@ -414,7 +415,7 @@ impl Shared {
         self.published.store(true, Ordering::Release);
     }
 
-    /// Sets who tells which members are connected.
+    /// Sets the transport, which reports which members are connected.
     pub fn set_peers(&self, peers: Arc<dyn PeerSender>) {
         *self.peers.write() = Some(peers);
     }
@@ -444,12 +445,12 @@ impl Handle {
         self.shared.next_id()
     }
 
-    /// Hands a request in. The answer comes to `completion`, once.
+    /// Submits a request. Exactly one reply is sent to `completion`.
     pub fn submit(&self, request: Request, completion: ReplyAddress) {
         self.submit_all([(request, completion)]);
     }
 
-    /// Hands in several requests, with one wake-up.
+    /// Submits several requests, with one wake-up.
     pub fn submit_all(&self, requests: impl IntoIterator<Item = (Request, ReplyAddress)>) {
         let since = (self.clock)();
         let input = |(request, completion)| Input::Submit(Submission { request, completion, since });
@@ -588,7 +589,7 @@ impl Handle {
         self.shared.withholds_snapshots.store(withholds, Ordering::Relaxed);
     }
 
-    /// Whether this member receives new writes: it has a leader, room for what the leader sends, and does not lag.
+    /// Whether this member receives new writes: it has a leader, has disk space for new entries, and does not lag.
     pub fn follows(&self) -> bool {
         self.status().leader.is_some() && self.keeps_up()
     }
@@ -617,7 +618,7 @@ impl Handle {
         Index::new(self.shared.logged.load(Ordering::Relaxed))
     }
 
-    /// Whether this member's log does not finish a write. It may still serve, but counts for no quorum.
+    /// Whether this member's log is stuck in a write. The member may still serve, but does not count toward a quorum.
     pub fn log_hangs(&self) -> bool {
         self.shared.log_hangs.load(Ordering::Relaxed)
     }
@@ -637,12 +638,13 @@ impl Handle {
         self.shared.disk_room()
     }
 
-    /// Seconds until the quota is reached if live data grows on as it has; 0: it does not, or that is not known yet.
+    /// Seconds until the quota is reached if live data keeps growing at its current rate; 0 if it is not growing, or
+    /// the rate is not known yet.
     pub fn full_in(&self) -> u64 {
         self.shared.disk.full_in()
     }
 
-    /// Takes what [`Handle::full_in`] tells.
+    /// Sets the value that [`Handle::full_in`] returns.
     pub fn set_full_in(&self, seconds: u64) {
         self.shared.disk.set_full_in(seconds);
     }
@@ -668,7 +670,7 @@ impl Handle {
         self.shared.inbox.push(Input::Halt);
     }
 
-    /// Whether that has happened.
+    /// Whether the node has halted because its files were removed.
     pub fn has_lost_files(&self) -> bool {
         self.shared.has_lost_files()
     }
@@ -678,12 +680,12 @@ impl Handle {
         self.shared.set_history_room(thousandths);
     }
 
-    /// Thousandths of its space that history may take, as of the last look at the disk.
+    /// The share of its size limit that history may use, in thousandths, as of the last disk check.
     pub fn history_room(&self) -> u64 {
         self.shared.history_room()
     }
 
-    /// Where the running hash over applied entries stood, newest first.
+    /// Recent samples of the running hash over applied entries, newest first.
     pub fn chain(&self) -> Vec<ChainPoint> {
         self.shared.chain.lock().known()
     }
@@ -693,13 +695,13 @@ impl Handle {
         self.shared.published.load(Ordering::Acquire)
     }
 
-    /// The entry up to which the store was durable when the log was last cut since the start, which etcd calls a snapshot; 0:
-    /// it has not been.
+    /// The index up to which the store was durable when the log was last truncated, which etcd calls a snapshot; 0 if
+    /// the log has not been truncated since the start.
     pub fn marked(&self) -> Index {
         Index::new(self.shared.marked.load(Ordering::Relaxed))
     }
 
-    /// What took long to apply since this was last asked, for the log.
+    /// Returns the slow applies since the last call, for logging.
     pub fn take_slow_applies(&self) -> Vec<SlowApply> {
         std::mem::take(&mut self.shared.slow_applies.lock())
     }
@@ -709,12 +711,12 @@ impl Handle {
         &self.shared.metrics
     }
 
-    /// How often requests of the log have read keys: for compares, for previous values, for ranges of a transaction.
+    /// Number of key reads made while applying log entries: for compares, previous values, and ranges in transactions.
     pub fn ranges(&self) -> u64 {
         self.shared.ranges.get()
     }
 
-    /// Since when each member that is connected has been so.
+    /// The connected members, each with the time at which it connected.
     pub fn connected(&self) -> BTreeMap<MemberId, Mono> {
         let peers = self.shared.peers.read();
         let ids = self.members().members.keys().copied().collect::<Vec<_>>();
@@ -769,7 +771,7 @@ impl Handle {
         self.shared.shadow && !self.shared.read_replica
     }
 
-    /// Whether this member is the first to make backups. The leader that a shadow follows runs etcd, and makes none.
+    /// Whether this member has priority for making backups. The leader that a shadow follows runs etcd, and makes none.
     pub fn leads_backups(&self) -> bool {
         self.status().is_leader() || self.is_shadow()
     }

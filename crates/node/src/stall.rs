@@ -17,7 +17,7 @@ pub enum Stall {
 }
 
 impl Stall {
-    /// As the reason of a condition.
+    /// The corresponding reason of a condition.
     pub fn reason(self) -> Reason {
         match self {
             Self::Log => Reason::Log,

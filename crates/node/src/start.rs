@@ -46,7 +46,8 @@ impl Layout {
         self.member.join("store")
     }
 
-    /// The files for a [`dolmen_env::BallastDisk`]. Earlier releases give up the first one too, and etcd removes the second.
+    /// The files for a [`dolmen_env::BallastDisk`]. Earlier releases also free the first one, and etcd removes the
+    /// second.
     pub fn ballasts(&self) -> Vec<PathBuf> {
         let of_log = (!self.wal.starts_with(&self.member)).then(|| self.wal.join("spare.tmp"));
         [self.store().join("spare")].into_iter().chain(of_log).collect()

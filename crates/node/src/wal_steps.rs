@@ -83,7 +83,7 @@ impl Schedule {
         if let Some((index, keep_bytes)) = release {
             wal.release(index, keep_bytes);
         }
-        // A log that keeps nothing for others is short of space.
+        // If the log keeps no segments for followers, disk space is short.
         let keeps_nothing = release.is_some_and(|(_, keep_bytes)| keep_bytes == 0);
         let removed = if keeps_nothing || wal.released() > RELEASED_SEGMENTS { wal.remove_released()? } else { None };
         let writes_slot = Duration::from_nanos(now.since(self.slot_written)) > SLOT_INTERVAL;
@@ -106,7 +106,7 @@ impl Schedule {
         }
         let removed = wal.remove_released()?;
         if removed.is_none() {
-            // The slot waits for its turn: a few writes a second would otherwise cost two syncs each.
+            // Delay the write of the slot: a few writes a second would otherwise cost two syncs each.
             self.timeout = Some(SLOT_INTERVAL);
         }
         Ok(Deferred { removed, writes_slot: false })

@@ -43,7 +43,7 @@ pub enum ConfChangeError {
     Inconsistent { id: u64, set: &'static str, but: &'static str },
     #[error("a membership that is not joint has {0}")]
     JointLeftover(&'static str),
-    /// The changes derived from a `ConfState` lead to a different one: it repeats or contradicts itself.
+    /// The changes derived from a `ConfState` lead to a different one: it has duplicate or conflicting ids.
     #[error("conf state is inconsistent")]
     BadConfState,
 }
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_words_are_refused() {
+    fn unknown_types_and_transitions_are_refused() {
         let change = |transition, kind| ConfChangeV2 {
             transition,
             changes: vec![ConfChangeSingle { r#type: kind, node_id: 1 }],

@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_bound_the_window_and_the_limit_the_bound() {
+    fn compaction_by_size_stops_at_the_limit_index() {
         let size = encoded_size(&storage().entries[0]);
         for (bytes, limit, first, terms) in [
             (3 * size, 6, 4, &[4, 5, 6][..]),

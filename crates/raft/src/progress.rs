@@ -41,21 +41,21 @@ impl fmt::Display for ProgressState {
 /// What the leader knows about one member. Invariant: `matched < next`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Progress {
-    /// Its log equals the leader's up to this index.
+    /// The member's log equals the leader's up to this index.
     pub matched: Index,
-    /// By its last report, it has the entries up to this index in memory; 0 if its storage keeps up. This only paces what is
-    /// sent. It never counts toward a commit, and a restart of the member may take it back.
+    /// According to its last report, the member has the entries up to this index in memory; 0 if its storage keeps up.
+    /// This only paces what is sent. It never counts toward a commit, and a restart of the member may lower it.
     pub received: Index,
     /// The next entry to send; those in `(matched, next)` are in flight.
     pub next: Index,
-    /// The highest commit index sent to it, unless that message may have been lost.
+    /// The highest commit index sent to the member, unless that message may have been lost.
     pub sent_commit: Index,
     pub state: ProgressState,
     /// In `Snapshot`: index of the snapshot that was sent; else 0.
     pub pending_snapshot: Index,
     /// In `Snapshot`: the entry that was to be sent when the log no longer had it, or the one before it.
     pub needs: Index,
-    /// It was heard from since the last quorum check. Always true for the leader itself.
+    /// The member was heard from since the last quorum check. Always true for the leader itself.
     pub recent_active: bool,
     /// Appends wait for a heartbeat response: set by a probe, or by a full window.
     pub append_paused: bool,

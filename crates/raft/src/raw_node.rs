@@ -69,7 +69,7 @@ pub struct Status {
 struct Outstanding {
     /// A Ready was handed out.
     handed_out: bool,
-    /// This member's promises to itself, and the storage response.
+    /// This member's own votes and acknowledgements, and the storage response.
     steps: Vec<Message>,
     /// Last index, encoded and payload bytes of the committed entries.
     applied: Option<(Index, u64, u64)>,
@@ -328,7 +328,8 @@ impl<S: Storage> RawNode<S> {
         ready
     }
 
-    /// Promises to others are sent with the Ready, which is stored first; those to itself count when it is closed.
+    /// Votes and acknowledgements for other members are sent with the Ready, which is stored first. Those for this
+    /// member count once the Ready is advanced.
     fn hold_until_advance(&mut self, ready: &mut Ready, promises: Vec<Message>, committed_size: u64) {
         let own = self.raft.id;
         let mut steps = std::mem::take(&mut self.outstanding.steps);

@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn lying_echoes_are_refused() {
+    fn invalid_heartbeat_contexts_are_refused() {
         let mut reads = ReadOnly::new(ReadOnlyOption::Safe);
         reads.add(1, Index::new(10), Message::default());
         assert!(reads.receive_ack(2, b"short").is_err());

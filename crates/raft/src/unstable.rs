@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_from_before_a_replacement_says_nothing() {
+    fn a_write_from_before_a_replacement_is_ignored() {
         let mut unstable = unstable(5, &[1, 1]);
         let epoch = unstable.epoch();
         unstable.truncate_and_append(entries(6, &[2]));

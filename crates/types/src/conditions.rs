@@ -38,7 +38,7 @@ pub enum Kind {
     SnapshotRefused,
     RequestFailed,
     FlagMismatch,
-    /// Of a later release.
+    /// A kind that only a later release knows.
     #[serde(other)]
     Unknown,
 }
@@ -137,7 +137,7 @@ pub enum Reason {
     Unsupported,
     PeerUrls,
     InitialCluster,
-    /// Only the evidence tells.
+    /// Any other cause; only the evidence describes it.
     #[serde(other)]
     Other,
 }
@@ -183,7 +183,7 @@ pub struct Condition {
     /// Up to two path segments of that request's first key.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub prefix: String,
-    /// Details [`Reason::Certificate`].
+    /// The details for [`Reason::Certificate`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<CertificateFault>,
 }

@@ -27,12 +27,12 @@ impl Index {
     /// Greater than the index of any entry.
     pub const MAX: Self = Self(u64::MAX);
 
-    /// From a message's field.
+    /// Converts from the integer in a protobuf message.
     pub const fn new(index: u64) -> Self {
         Self(index)
     }
 
-    /// As a message's field.
+    /// The integer for a protobuf message.
     pub const fn get(self) -> u64 {
         self.0
     }
@@ -100,12 +100,12 @@ impl Term {
     /// Before the first election.
     pub const ZERO: Self = Self(0);
 
-    /// From a message's field.
+    /// Converts from the integer in a protobuf message.
     pub const fn new(term: u64) -> Self {
         Self(term)
     }
 
-    /// As a message's field.
+    /// The integer for a protobuf message.
     pub const fn get(self) -> u64 {
         self.0
     }
@@ -131,7 +131,7 @@ pub struct LogPosition {
 }
 
 impl LogPosition {
-    /// From a message's fields.
+    /// Converts from the integers in a protobuf message.
     pub const fn new(index: u64, term: u64) -> Self {
         Self { index: Index(index), term: Term(term) }
     }
@@ -147,7 +147,7 @@ pub type ClusterId = u64;
 pub struct MemberId(NonZeroU64);
 
 impl MemberId {
-    /// From a message's field; `None` for 0.
+    /// Converts from the integer in a protobuf message; `None` for 0.
     pub const fn new(id: u64) -> Option<Self> {
         match NonZeroU64::new(id) {
             Some(id) => Some(Self(id)),
@@ -155,7 +155,7 @@ impl MemberId {
         }
     }
 
-    /// As a message's field.
+    /// The integer for a protobuf message.
     pub const fn get(self) -> u64 {
         self.0.get()
     }
@@ -173,7 +173,7 @@ impl fmt::Display for MemberId {
 pub struct LeaseId(NonZeroI64);
 
 impl LeaseId {
-    /// From a message's field; `None` for 0.
+    /// Converts from the integer in a protobuf message; `None` for 0.
     pub const fn new(id: i64) -> Option<Self> {
         match NonZeroI64::new(id) {
             Some(id) => Some(Self(id)),
@@ -181,7 +181,7 @@ impl LeaseId {
         }
     }
 
-    /// As a message's field.
+    /// The integer for a protobuf message.
     pub const fn get(self) -> i64 {
         self.0.get()
     }
@@ -274,7 +274,7 @@ impl Event {
     }
 }
 
-/// A set of keys as specified by a request, parsed once at the edge from `key` and `range_end`.
+/// A set of keys as specified by a request, parsed once at the API layer from `key` and `range_end`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum KeyRange {
     /// A single key: `range_end` is empty.
@@ -329,7 +329,7 @@ impl KeyRange {
     }
 }
 
-/// How an error of `Status` begins that reports a member of another history. Tools look for it.
+/// The prefix of an error in `Status` that reports a member on another timeline. Tools match it.
 pub const TIMELINE_CONFLICT: &str = "timeline conflict";
 
 /// Formats a cluster's id, or one that may be 0, as etcd prints it: hexadecimal, no leading zeroes.
@@ -359,7 +359,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn indexes_stay_between_their_ends() {
+    fn index_arithmetic_saturates() {
         let at = Index::new(3);
         assert_eq!((at + 2 - at, at.checked_sub(Index::new(4)), at.saturating_sub(Index::new(4))), (2, None, 0));
         assert_eq!([at.back(2), at.back(4), Index::ZERO.previous()], [Index::new(1), Index::ZERO, Index::ZERO]);
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_hold_what_their_request_names() {
+    fn ranges_contain_the_requested_keys() {
         let parse = |key: &'static [u8], end: &'static [u8]| KeyRange::parse(key.into(), end.into());
         assert!(parse(b"a", b"").contains(b"a") && !parse(b"a", b"").contains(b"a\0"));
         assert!(parse(b"a", b"c").contains(b"b") && !parse(b"a", b"c").contains(b"c"));

@@ -13,7 +13,7 @@ pub const TOLERANCE_MILLIS: u64 = 5_000;
 /// How far the clocks of two members may differ before their times are refused, in milliseconds.
 pub const SKEW_MILLIS: u64 = 60_000;
 
-/// How far from a reversal its leap is searched, in milliseconds.
+/// How far from a backward jump of the clock to search for the matching forward jump, in milliseconds.
 const SEARCHED_MILLIS: u64 = 86_400_000;
 
 /// A clock that is contradicted within this time of its first mark may have been ahead from the start.
@@ -22,8 +22,9 @@ const SETTLED_MILLIS: u64 = 3_600_000;
 /// The last revision that was certainly created by `time`: `i64::MAX` when that holds for all, `None` when there is no
 /// mark by then.
 ///
-/// A user who asks for the state before a mistake wants nothing of the mistake, and would rather miss the changes just
-/// before it: until a full second has passed by `time`, only the marked revision is known to be old enough.
+/// A user who asks for the state before a mistake must not get any part of the mistake, and would rather miss the
+/// changes just before it: until a full second has passed by `time`, only the marked revision is known to be old
+/// enough.
 pub fn made_by(marks: impl IntoIterator<Item = Mark>, time: u64) -> Option<i64> {
     let (mut last, mut next) = (None::<Mark>, None);
     for mark in marks {
@@ -94,9 +95,9 @@ pub fn is_reversal(earlier: u64, later: u64) -> bool {
 
 /// Sets to 0 the times that may be those of a wrong clock. `marks` must be in the order of the log.
 ///
-/// After a reversal, two runs of marks claim the same period. A clock that was ahead leapt forward before the reversal, and
-/// one that was behind leaps forward after it. A run is kept if only the other one has such a leap. The later run is also kept
-/// while the earlier one lies in its future.
+/// After a reversal, two runs of marks cover the same period. A clock that was ahead jumped forward before the
+/// reversal, and one that was behind jumps forward after it. A run is kept if only the other one has such a jump. The
+/// later run is also kept as long as its times have not caught up with the earlier run.
 pub fn clear_contradicted(marks: &mut [Mark]) {
     let (places, times): (Vec<usize>, Vec<u64>) =
         marks.iter().map(|mark| mark.1).enumerate().filter(|(_, time)| *time != 0).unzip();
@@ -110,10 +111,10 @@ pub fn clear_contradicted(marks: &mut [Mark]) {
         let was_behind = end.is_some_and(|end| leaps(&times[at..=end]));
         let mut from = if was_behind && !was_ahead { at } else { before.map_or(0, |before| before + 1) };
         let mut to = if was_ahead && !was_behind { at } else { end.unwrap_or(at) };
-        // A clock that was wrong for longer than its offset has its leap outside that period.
+        // A clock that was wrong for longer than its offset has its forward jump outside that period.
         if !was_ahead && !was_behind && high - low > SKEW_MILLIS {
             let is_near = |at: &usize| times[*at].abs_diff(high) <= SEARCHED_MILLIS;
-            // The pauses around both steps add to it.
+            // Idle time around the two clock changes makes the forward jump look larger.
             let leap = high - low..=(high - low).saturating_add(2 * SKEW_MILLIS);
             let is_leap = |at: &usize| leap.contains(&times[*at].saturating_sub(times[at - 1]));
             from = (1..from).rev().take_while(is_near).find(is_leap).unwrap_or(from);
@@ -178,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_taken_in_that_may_be_later() {
+    fn revisions_that_may_be_later_are_excluded() {
         let marks = [(2, 1_000), (5, 2_100), (9, 7_000), (12, 0), (20, 9_000), (22, 0)];
         let at = |time| made_by(marks, time);
         assert_eq!((at(999), at(1_000), at(1_999), at(2_000)), (None, Some(2), Some(2), Some(4)));

@@ -1,10 +1,12 @@
-//! Whether a set of voters can commit. Handovers, membership changes, drain and the members of a StatefulSet ask here.
+//! Whether a set of voters can commit. Handovers, membership changes, drain and the members of a StatefulSet all use
+//! this check.
 
 /// The evidence about one voter. The speed of its disk is not part of it.
 #[derive(Clone, Copy, Debug)]
 pub struct Voter {
     pub is_reachable: bool,
-    /// It has reported that it stores no entries. Members of etcd report nothing, so their connection decides.
+    /// The voter has reported that it cannot store entries. Members of etcd report nothing, so their connection
+    /// decides.
     pub is_stalled: bool,
 }
 
@@ -15,7 +17,7 @@ impl Voter {
     }
 }
 
-/// The size of a quorum of so many voters.
+/// The size of a quorum of this many voters.
 pub const fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }

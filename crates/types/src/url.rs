@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn peer_urls_are_judged_with_etcds_messages() {
+    fn peer_urls_are_validated_with_etcds_messages() {
         let table = [
             (" HTTP://a:1", "http://a:1"),
             ("http://[::1]:99999", "http://[::1]:99999"),

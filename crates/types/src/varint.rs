@@ -1,6 +1,6 @@
 //! Protobuf's variable-length integers, which the store's files use as well: 7 bits in a byte, the lowest first.
 
-/// The most bytes of one number.
+/// The maximum length of an encoded number, in bytes.
 pub const MAX_VARINT_LEN: usize = 10;
 
 /// Number of bytes that [`put_varint`] appends: 1 to 10.
@@ -19,7 +19,8 @@ pub fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-/// Takes a number off the bytes. `None` if it goes on beyond them or beyond 64 bits; they are then unchanged.
+/// Decodes a number from the front of `bytes` and advances them. `None` if it is truncated or exceeds 64 bits; `bytes`
+/// is then unchanged.
 #[inline]
 pub fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
     take(bytes, 1)

@@ -9,11 +9,12 @@ use bytes::Bytes;
 /// an outbox or a connection, releases it.
 ///
 /// No more responses are created once the total is used up (see [`Budget::is_spent`]): watchers fall behind instead,
-/// and read from the store when there is room again. So memory use is limited to the total plus one slice of history.
+/// and read from the store when memory is available again. So memory use is limited to the total plus one slice of
+/// history.
 ///
-/// No single client can use it up. A stream or a connection may hold a share of the free part without the reserve
-/// ([`Budget::spare`]), so that each one that is not read leaves most of it to the others. The reserve, a quarter, is
-/// for the first response to streams that hold nothing.
+/// No single client can exhaust the budget. A stream or a connection may hold only a fraction of the free memory
+/// outside the reserve ([`Budget::spare`]), so a client that does not read leaves most of it to the others. The
+/// reserve, a quarter of the total, is for the first response to streams that hold nothing.
 #[derive(Debug)]
 pub(crate) struct Budget {
     total: usize,
@@ -38,7 +39,7 @@ impl Budget {
         self.free() == 0
     }
 
-    /// Whether half of it is used: connections that hold much and read nothing should then be closed.
+    /// Whether half of the budget is used: connections that hold much and read nothing should then be closed.
     pub(crate) fn is_pressed(&self) -> bool {
         self.used() > self.total / 2
     }

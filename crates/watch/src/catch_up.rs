@@ -8,7 +8,7 @@
 //!
 //! Where the near lane would have to wait for a disk, which may hang, the far one takes over.
 //!
-//! Both lanes pause while responses use up their memory ([`Budget::is_spent`]). Sending responses makes room, and the
+//! Both lanes pause while responses use up their memory ([`Budget::is_spent`]). Sending responses frees memory, and the
 //! node's next turn, at the latest on its next tick, continues. Until then the lanes continue even if some clients do
 //! not read: their outboxes refuse more, and the remaining memory serves clients that hold nothing.
 //!
@@ -25,9 +25,9 @@ use crate::scan::{Bounds, Member, Scan, Scanned, Share, Slice};
 const MAX_GROUP: usize = 4096;
 /// Estimated number of revisions in a slice before the first one was read. Watchers further ahead join a later slice.
 const REACH: i64 = 1 << 14;
-/// Bounds of a slice read on another thread. Its encoded form may be this many times as large before it is cut short.
+/// Bounds of a slice read on another thread. Its encoded form may be much larger than the data read.
 const FAR: Bounds = Bounds { read: 1 << 20, encoded: 16 << 20, give_up: false };
-/// The same when memory is short.
+/// Bounds of such a slice when memory is short.
 const SHORT: Bounds = Bounds { encoded: 1 << 20, ..FAR };
 
 /// Maximum number of watchers in the near lane; the bounds of its slices follow.
@@ -101,7 +101,7 @@ impl Hub {
         self.lanes.in_flight = false;
         let slice = scanned.result?;
         let sweep = &mut self.lanes.sweep;
-        // Those for whom there was no room come first in the next slice.
+        // Watchers that did not fit into this slice come first in the next one.
         let leaves_some = slice.shares.iter().any(|share| matches!(share, Share::Later));
         sweep.at = if leaves_some { sweep.from } else { slice.through + 1 };
         sweep.reach = (4 * (slice.through - sweep.from)).max(REACH);
@@ -171,7 +171,8 @@ impl Hub {
         let mut runs: Vec<(Run, u32)> = Vec::with_capacity(members.len());
         for member in members {
             let Some(watcher) = self.watchers.get(member.slot as usize).and_then(Option::as_ref) else { continue };
-            // Closed, or served by the other lane in the meantime, or beyond the slice.
+            // Skip a watcher that was closed, was served by the other lane in the meantime, or is already past the
+            // slice.
             if watcher.state != (State::Unsynced { ticket: member.ticket }) || member.next > slice.through {
                 continue;
             }
@@ -189,7 +190,8 @@ impl Hub {
     fn serve_run(&mut self, slice: &Slice, run: Run, slots: &[u32]) {
         let (stream, _, audience, next) = run;
         let (responses, damaged) = match &slice.shares[audience as usize] {
-            // It is for other members of this audience, which are further behind.
+            // The responses end before this run's next revision: they are for watchers of this audience that are
+            // further behind.
             Share::Responses { damaged: Some(damaged), .. } if *damaged < next => return,
             Share::Responses { responses, damaged } => (responses, *damaged),
             Share::Later => return,

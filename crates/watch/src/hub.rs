@@ -474,8 +474,8 @@ impl Hub {
         std::mem::take(&mut self.wakeups)
     }
 
-    /// What watchers want, from one place of their list on, and the next place; `None`: that was the end. A bounded part a
-    /// call: who comes or goes between two may be missed.
+    /// Returns one page of the watched key ranges, starting at position `from`, and the position of the next page;
+    /// `None` after the last page. Watchers that are added or removed between two calls may be missed.
     pub fn wanted(&self, from: usize) -> (Vec<KeyRange>, Option<usize>) {
         let end = self.watchers.len().min(from.saturating_add(TURN));
         let part = self.watchers.get(from..end).unwrap_or_default();
@@ -832,9 +832,10 @@ mod tests {
     use super::*;
     use crate::index::tests::chain;
 
-    /// A seed that is known from the source code, or from another member, must be of no use.
+    /// A client must not be able to unbalance the tree with a seed that it knows from the source code or from another
+    /// member.
     #[test]
-    fn the_order_of_creation_makes_no_tree_deep() {
+    fn no_order_of_creation_unbalances_the_tree() {
         const KNOWN: [u64; 3] = [0, 1, 0x7265_6970];
         for known in KNOWN {
             // The index's seed, and the one it would have if it used the hub's seed directly.

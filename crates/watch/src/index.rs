@@ -407,7 +407,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn only_who_knows_the_seed_can_make_a_chain_of_the_tree() {
+    fn unbalancing_the_tree_requires_its_seed() {
         let ranges = chain(7, 500);
         let depth = |seed| {
             let mut index = Index::new(seed);

@@ -2,8 +2,8 @@
 //!
 //! All changes are in one queue and are processed in order, a bounded part per turn. A revision with few events is sent
 //! to the watchers at once. One with many events, or with events for very many ranges, is not sent directly: its
-//! watchers fall behind and read it from the store, where that can take its time. Such a revision may arrive in parts,
-//! before readers see it.
+//! watchers fall behind and read it from the store, which may be slow without delaying others. Such a revision may
+//! arrive in parts, before readers see it.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -234,7 +234,7 @@ impl Hub {
             pairs.sort_unstable();
         }
         for run in pairs.chunk_by(|a, b| a.0 == b.0) {
-            // All ranges that match a single event want the same.
+            // If the revision has a single event, all matching ranges share one list of positions.
             if to > 1 || spread.positions.is_empty() {
                 spread.positions.push(run.iter().map(|(_, at)| *at).collect());
             }
@@ -332,7 +332,7 @@ impl Hub {
             return Ok(Form::TooMuch);
         }
         match spread.batch.make(events, &positions, watcher.prev_kv, source, &self.budget) {
-            // Watchers that read it from the store wait there.
+            // These watchers fall behind and read the revision from the store, where they can wait for the record.
             Err(HistoryError::Damaged | HistoryError::Cold) => Ok(Form::TooMuch),
             made => made.map(Form::Made),
         }

@@ -22,7 +22,8 @@ use crate::hub::StreamId;
 
 /// One stream may fill this fraction of the hub's spare memory, so that many slow streams leave some of it to the next.
 const SHARE: usize = 8;
-/// The same for all streams of a connection. Responses that they share are counted for each, so the fraction is larger.
+/// The corresponding fraction for all streams of a connection together. Responses that they share are counted for each,
+/// so the fraction is larger.
 const CONNECTION_SHARE: usize = 4;
 
 /// Bytes of events after which a drain takes no more responses.
@@ -272,7 +273,8 @@ impl Outbox {
             // An idle outbox uses no memory.
             queue.entries = VecDeque::new();
         }
-        // Not as soon as anything fits: a watcher that continues from the store should find room for a few responses.
+        // Report free space only when the queue is half empty, so that a watcher that resumes from the store can queue
+        // several responses.
         let room = queue.starved
             && queue.responses <= self.limits.responses / 2
             && queue.bytes <= queue.limit(self.limits.bytes) / 2;

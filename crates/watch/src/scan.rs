@@ -103,7 +103,7 @@ impl Response {
 pub(crate) enum Share {
     /// `damaged`: the revision after them that needs a damaged record, if any. Nothing after that is included.
     Responses { responses: Vec<Response>, damaged: Option<i64> },
-    /// It did not fit with the others. Its watchers do not advance.
+    /// The audience did not fit into this slice. Its watchers do not advance.
     Later,
     /// A single revision exceeds the maximum size of a message.
     TooLarge(usize),
@@ -341,7 +341,7 @@ impl<'a> Work<'a> {
                 self.read += PREVIOUS_COST;
             }
             if event.is_damaged() || previous && previous_damaged {
-                // Audiences that do not need it continue.
+                // Audiences that do not need the damaged record continue.
                 pile.damaged = Some(event.rev.main);
                 self.encoded -= pile.drop_revision(event.rev.main);
                 continue;

@@ -131,7 +131,7 @@ impl Authors {
         Some(state.first()).filter(|first| *first > floor.max(2) && state.closed_bytes < MAX_BYTES / 2)
     }
 
-    /// The blocks that begin before a revision, for another member; none until this one has come that far.
+    /// The blocks that begin before a revision, for another member; empty until this member has reached that revision.
     pub fn blocks_before(&self, revision: i64) -> Vec<AuthorBlock> {
         let state = self.0.read();
         if state.next() < revision {

@@ -149,7 +149,7 @@ fn a_block_ends_at_its_first_invalid_byte() {
 }
 
 #[test]
-fn an_entry_names_only_what_it_proves() {
+fn an_author_has_only_the_fields_that_the_entry_proves() {
     let of = |request: &InternalRaftRequest, author: &[u8]| {
         let (header, mut out) = (Some(RequestHeader { username: "root".into(), ..Default::default() }), vec![1]);
         encode(&InternalRaftRequest { header, author: author.to_vec().into(), ..request.clone() }, &mut out);

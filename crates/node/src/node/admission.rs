@@ -1,10 +1,10 @@
 //! Admission: which of this member's proposals go to raft next.
 //!
-//! The log is one queue for all, so a small write waits for everything that is ahead of it there. A member therefore keeps
-//! only a window of proposals on their way: what the cluster has lately applied of them in a part of a heartbeat interval.
-//! The others wait here, and leave fairly by cost: among users, and among each user's connections. Every member has a window
-//! of its own, so a flood through one leaves room for the clients of the others. A connection with nothing queued
-//! passes a full window, within [`BYPASS`].
+//! All clients share one log, so a small write waits for every entry ahead of it. A member therefore limits its
+//! proposals in flight to a window: the amount that the cluster has recently applied for it in a fraction of a
+//! heartbeat interval. Further proposals wait here, and are admitted fairly by cost: among users, and among each user's
+//! connections. Every member has its own window, so a flood through one member leaves capacity for the clients of the
+//! others. A connection with nothing queued bypasses a full window, up to [`BYPASS`].
 
 use std::collections::VecDeque;
 
@@ -17,9 +17,9 @@ use crate::request::Sender;
 const BASE_COST: u64 = 4096;
 /// Bounds of the window.
 const WINDOW: (u64, u64) = (2 << 20, 16 << 20);
-/// The cost of all proposals that may be on their way beside the window.
+/// Limit for the total cost of the proposals in flight that have bypassed the window.
 const BYPASS: u64 = WINDOW.0 / 16;
-/// The window is this part of what was applied in the last tick.
+/// The window is the cost applied in the last tick, divided by this number.
 const PARTS_OF_TICK: u64 = 4;
 
 /// The window also covers the latency of a commit at 20 MB/s, which keeps distant members and slow disks busy.
@@ -38,7 +38,8 @@ pub(super) struct Admission {
     queue: Fair<Fair<VecDeque<Item>>>,
     /// The cost of this epoch's proposals that have no outcome yet.
     in_flight: u64,
-    /// That of those which have passed a full window. They do not count for it, so the queue cannot starve.
+    /// The cost of the proposals that have bypassed a full window. It does not count against the window, so the queue
+    /// cannot starve.
     bypassing: u64,
     epoch: u64,
     /// The lowest latency of a proposal since the last one that ended while none was queued.
@@ -112,7 +113,8 @@ impl Admission {
         self.queue.has((sender.user, (sender.connection, ())))
     }
 
-    /// Handles a tick. If nothing has ended for `patience` ticks, the window may be full of lost proposals, and opens anew.
+    /// Handles a tick. If nothing has ended for `patience` ticks, the window may be full of lost proposals, and is
+    /// reset.
     pub(super) fn tick(&mut self, patience: usize, is_over: impl Fn(u64) -> bool) {
         self.queue.expire(&is_over);
         self.ended_before = std::mem::take(&mut self.ended);

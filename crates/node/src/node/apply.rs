@@ -35,8 +35,8 @@ pub(super) struct Applying {
     done: usize,
     /// When the current entry was begun, and its content.
     begun: (Mono, Bytes),
-    /// Who asked for a lease and its keys in the midst of an entry. Bounded as callers are, and never there for longer than
-    /// that entry.
+    /// Callers that asked for a lease and its keys while an entry was partly applied. The limit on callers bounds their
+    /// number, and they wait only until that entry is complete.
     held: Vec<(LeaseId, ReplyAddress)>,
 }
 
@@ -206,7 +206,7 @@ impl Node {
         match applied.outcome {
             Outcome::Empty => {}
             Outcome::Request { id, result, changes, sliced } => {
-                // As etcd counts it, a compaction that comes too late has done no harm.
+                // As in etcd's metrics, compacting a revision that is already compacted counts as a success.
                 let succeeded = matches!(result, Ok(_) | Err(ApplyError::Compacted));
                 self.cx.effects.requests.add(applied.op.unwrap_or(Op::Unknown), succeeded);
                 self.count(&result);
@@ -322,7 +322,7 @@ impl Node {
     }
 }
 
-/// Bytes of an answer, as far as the state machine has made it.
+/// The size of a response in bytes, without the ranges that are read later.
 fn answer_size(outcome: &Outcome) -> Result<Option<usize>, ApplyError> {
     let (Outcome::Request { result, .. } | Outcome::ConfChange { result, .. }) = outcome else { return Ok(None) };
     let response = match result {

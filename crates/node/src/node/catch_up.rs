@@ -1,15 +1,15 @@
 //! Followers that need entries which are no longer in memory.
 //!
-//! Raft's core can only send them a snapshot of everything. The log on disk reaches further back than the one in memory, so
-//! such a follower is first sent the missing entries from there, one stretch at a time, as ordinary appends:
+//! Raft's core can only send them a snapshot of everything. The log on disk reaches further back than the one in
+//! memory, so such a follower is first sent the missing entries from there, one chunk at a time, as ordinary appends:
 //!
 //! ```text
-//!   core: MsgSnap ──> read a stretch ──> MsgApp ──> its response ──> read the next ...
+//!   core: MsgSnap ──> read a chunk ────> MsgApp ──> its response ──> read the next ...
 //!                                                     └> the core, which continues once memory has the next entries
 //! ```
 //!
-//! To the core it is a member that waits for a snapshot. That follows when the log on disk does not go back so far, when the
-//! follower refuses what it is sent, and when somebody has set how late a follower may be
+//! To the raft core, such a follower is waiting for a snapshot. It does get one if the log on disk does not reach back
+//! far enough, if it rejects the entries, or if it is further behind than a configured limit
 //! ([`super::Config::snapshot_beyond`]).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +27,7 @@ use super::Node;
 /// Bytes of entries that are read and sent at a time; the next ones follow when these are acknowledged.
 const STRETCH_BYTES: usize = 4 << 20;
 
-/// A stretch of the log to read, on any thread.
+/// A chunk of the log to read, on any thread.
 pub struct LogJob {
     to: MemberId,
     reader: LogReader,
@@ -42,9 +42,9 @@ pub struct LogRead {
 }
 
 impl LogJob {
-    /// Reads the stretch. If that fails, the member gets a snapshot instead.
+    /// Reads the chunk. If that fails, the member gets a snapshot instead.
     pub fn run(mut self) -> LogRead {
-        // A segment removed in the meantime, or a read error, leaves the snapshot as the solution.
+        // If the segment was removed in the meantime, or cannot be read, fall back to a snapshot.
         let stretch = self.reader.read(STRETCH_BYTES).unwrap_or(None);
         LogRead { to: self.to, reader: self.reader, stretch }
     }
@@ -53,7 +53,7 @@ impl LogJob {
 pub(super) struct CatchUp {
     disk: Arc<dyn Disk>,
     log: PathBuf,
-    /// Members that are being served from disk. At most one stretch for each is being read or sent.
+    /// Members that are being served from disk. At most one chunk for each is being read or sent.
     behind: BTreeMap<MemberId, Behind>,
     /// Members that need a snapshot: the next `MsgSnap` is sent to them.
     snapshot: BTreeSet<MemberId>,
@@ -61,9 +61,9 @@ pub(super) struct CatchUp {
 
 struct Behind {
     since: Mono,
-    /// The entry before the stretch. Both logs must have it; otherwise the member rejects the append.
+    /// The entry before the chunk. Both logs must have it; otherwise the member rejects the append.
     after: Index,
-    /// The last entry sent, and the reader that continues after it; `None` while a stretch is being read.
+    /// The last entry sent, and the reader that continues after it; `None` while a chunk is being read.
     sent: Option<(Index, LogReader)>,
 }
 
@@ -87,7 +87,7 @@ impl Node {
         }
         let needs =
             self.raft.progress().find(|(id, _)| *id == to.get()).map_or(Index::ZERO, |(_, progress)| progress.needs);
-        // One that has nothing is better off with the state than with its history.
+        // For a member with an empty log, a snapshot is cheaper than replaying all entries.
         if needs <= Index::new(1) || self.cx.config.snapshot_beyond && needs <= self.too_late() {
             return false;
         }
@@ -103,7 +103,7 @@ impl Node {
 
     pub(super) fn log_read(&mut self, read: LogRead) {
         if !self.leads() {
-            // The stretch was read in an earlier term, but would be sent as from the leader of this term.
+            // The chunk was read in an earlier term, but would be sent as from the leader of this term.
             return;
         }
         let LogRead { to, reader, stretch } = read;

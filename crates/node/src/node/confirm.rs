@@ -9,7 +9,8 @@ use super::Node;
 use super::context::{Context, GATHER_NANOS};
 use crate::request::{Reply, ReplyAddress, RequestError};
 
-/// Number of followers' questions that may wait for a round. A follower has one at a time, and repeats it after half a second.
+/// Number of followers' read index requests that may wait for a round. A follower has one at a time, and repeats it
+/// after half a second.
 const MAX_GATHERED: usize = 1024;
 
 /// Requests that wait for confirmed leadership.
@@ -17,13 +18,13 @@ pub(super) enum Confirm {
     Read(ReplyAddress),
     /// The renewal of a lease that may not exist.
     Renew(ReplyAddress, LeaseId),
-    /// What is left of a lease, and whether to list its keys.
+    /// A query for the remaining TTL of a lease, and whether to list its keys.
     TimeToLive(ReplyAddress, LeaseId, bool),
-    /// Nobody: the node itself wants to know whether it still leads.
+    /// Internal: the node itself wants to know whether it still leads.
     Doubt,
-    /// Nobody: a read replica wants to know whether it keeps up.
+    /// Internal: a read replica wants to know whether it keeps up.
     Lag,
-    /// Nobody: a member that starts wants to know when it has caught up.
+    /// Internal: a member that starts wants to know when it has caught up.
     Start,
 }
 
@@ -39,10 +40,10 @@ impl Confirm {
     }
 }
 
-/// A leader's rounds of heartbeats, each of which confirms its leadership for all questions before it.
+/// A leader's rounds of heartbeats, each of which confirms its leadership for all read index requests before it.
 #[derive(Default)]
 pub(super) struct Rounds {
-    /// Followers' questions for the next round.
+    /// Followers' read index requests for the next round.
     passed_on: Vec<Message>,
     /// When the last round began.
     began: Mono,
@@ -58,7 +59,7 @@ impl Rounds {
 }
 
 impl Node {
-    /// Takes a question that a follower has forwarded to this leader; returns any other message.
+    /// Takes a read index request that a follower has forwarded to this leader; returns any other message.
     pub(super) fn take_question(&mut self, message: Message) -> Option<Message> {
         let gathers = message.r#type == MessageType::MsgReadIndex as i32 && self.leads();
         if !gathers || self.rounds.passed_on.len() >= MAX_GATHERED {
@@ -68,11 +69,12 @@ impl Node {
         None
     }
 
-    /// Asks raft to confirm the leader for all waiting reads, and at a leader for those of its followers. A leader puts off
-    /// its next round while the last one is under way.
+    /// Asks raft to confirm the leader for all waiting reads, and at a leader for those of its followers. A leader
+    /// delays its next round while the last one is in flight.
     pub(super) fn ask_reads(&mut self) {
         if self.raft.has_ready() {
-            // It may hold the answer to the last round, after which this member's own readers can share the next one.
+            // Raft's pending `Ready` may hold the answer to the last round, after which this member's own readers can
+            // share the next one.
             return;
         }
         let now = self.cx.now;
@@ -85,7 +87,7 @@ impl Node {
         }
         for question in std::mem::take(&mut self.rounds.passed_on) {
             self.rounds.began = now;
-            // It was valid for a leader. If this member no longer leads, raft passes it on once more or drops it.
+            // The request was valid for a leader. If this member no longer leads, raft forwards it again or drops it.
             let _dropped = self.raft.step(question);
         }
         if self.leadership.leader().is_some()
@@ -97,8 +99,8 @@ impl Node {
     }
 
     pub(super) fn answer_reads(&mut self) {
-        // A Go member that is the only voter answers before it has committed in its term, with an index from before its
-        // restart. Only learners ask such a member.
+        // An etcd member that is the only voter answers before it has committed in its term, with an index from before
+        // its restart. Only learners ask such a member.
         if self.machine.applied_term() < self.raft_status().term && self.is_learner() {
             return;
         }

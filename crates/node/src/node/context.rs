@@ -9,10 +9,10 @@ use super::{Config, Effects};
 use crate::request::{Reply, ReplyAddress};
 use crate::shared::Shared;
 
-/// The longest time that a leader puts something off to do it together with what follows: proposals until the previous batch
-/// is committed, questions of readers until the previous round has ended, and notices of a commit until the next append. Each
-/// message or batch costs every member wake-ups, however much it contains. Members that are further apart than this have
-/// several of them in flight.
+/// The longest time that a leader delays work to batch it with later work: proposals until the previous batch is
+/// committed, read index requests until the previous round has ended, and notices of a commit until the next append.
+/// Each message or batch costs every member wake-ups, however much it contains. If the network latency is higher than
+/// this, several batches are in flight.
 pub(super) const GATHER_NANOS: u64 = 2_000_000;
 
 pub(super) struct Context {

@@ -13,8 +13,8 @@ use crate::disk_room::DiskRoom;
 
 #[derive(Default)]
 pub(super) struct Reports {
-    /// The last report of each member that was heard within an election timeout, and its age in ticks. That of an etcd
-    /// is empty.
+    /// The last report of each member that was heard within an election timeout, and its age in ticks. The report of an
+    /// etcd member is empty.
     heard: BTreeMap<u64, (Fitness, usize)>,
     /// The other voters to which this member was connected at the last tick.
     connected: Vec<u64>,
@@ -57,7 +57,7 @@ impl Node {
                 || shared.agreement().is_fenced(),
             blocked: self.is_held_up(),
             connected: self.reports.connected.clone(),
-            // Without room it accepts no entries, which is the same to a quorum.
+            // With a full disk this member accepts no entries, which affects a quorum like a stalled log.
             stalled: Vec::from_iter(
                 (self.log_hangs() || shared.disk_room() == DiskRoom::Out).then_some(self.cx.config.member_id.get()),
             ),
@@ -94,7 +94,8 @@ impl Node {
         shared.set_stalled_voters(&self.reports.stalled);
     }
 
-    /// Whether this member's log has finished no write for a request timeout. Any quicker disk is merely slow.
+    /// Whether this member's log has finished no write for a request timeout. A disk that takes less time only counts
+    /// as slow.
     pub(super) fn log_hangs(&self) -> bool {
         // Rounded up to the next tick, by which stalls are counted.
         self.log.sync_time(self.cx.now) + self.cx.config.tick_nanos >= self.cx.config.request_timeout_nanos()

@@ -16,7 +16,7 @@ impl Node {
         shared.set_expects_leader(false);
         shared.set_status(None, status.term, status.commit, self.machine.applied(), self.is_learner(), 0);
         self.answer_everybody(&RequestError::Stopped);
-        // A stop that has begun would wait for the store for ever.
+        // A stop that has begun would wait for the store forever.
         if self.ending.is_near() {
             self.ending.now(StopReason::Asked);
         }

@@ -25,7 +25,7 @@ pub(super) const STOPPING: &str = "the leader is stopping";
 
 /// A leadership transfer in progress.
 struct Transfer {
-    /// Who asked, if anybody waits.
+    /// The caller that waits for the transfer, if any.
     completion: Option<ReplyAddress>,
     target: MemberId,
     since: Mono,
@@ -46,7 +46,7 @@ pub(super) struct Leadership {
     dolmens: BTreeSet<MemberId>,
     /// Set while this member campaigns because the leader's process has apparently died.
     hint: Option<Hint>,
-    /// The last term in which it did so.
+    /// The last term in which this member campaigned because of such a hint.
     hinted: Term,
     rng: Rng,
 }
@@ -335,9 +335,9 @@ impl Node {
                 || self.ending.is_near()
                 || !self.could_lead(self.cx.config.member_id.get()) && self.is_able(target.get()))
         {
-            // Raft gave up after an election timeout, which a slow transferee needs more than. A leader that is stopping or
-            // cannot go on tries again. Otherwise there is no retry, because nothing is proposed in the meantime, and the
-            // transferee may be down for good.
+            // Raft aborts a transfer after one election timeout, but a slow transferee needs longer. A leader that is
+            // stopping or cannot make progress tries again. Other leaders do not retry, because nothing is proposed
+            // during a transfer, and the transferee may be down permanently.
             let target = self.most_caught_up_voter(|_| self.ending.is_near()).unwrap_or(target);
             self.raft.transfer_leader(target.get());
             if let Some(transfer) = &mut self.leadership.transfer {

@@ -1,10 +1,10 @@
 //! The leader's part of lease handling: only the leader knows deadlines, renews leases, and proposes the revocation of
 //! expired ones.
 //!
-//! Grants, revokes and checkpoints pass through the log like any write. A member leads the leases only once it has applied
-//! an entry of its own term ([`Node::take_over_leases`]), and renews without asking a quorum only while it has not been
-//! paused ([`Node::open_renewals`]). Followers may apply and answer a revoke before the leader does, so a lease counts as
-//! uncertain from the commit of its revoke on ([`Node::find_revokes`]).
+//! Grants, revokes and checkpoints pass through the log like any write. A member becomes the primary lessor only once
+//! it has applied an entry of its own term ([`Node::take_over_leases`]), and renews without asking a quorum only while
+//! it has not been paused ([`Node::open_renewals`]). Followers may apply and answer a revoke before the leader does, so
+//! a lease counts as uncertain from the commit of its revoke on ([`Node::find_revokes`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,12 +33,12 @@ const LISTED_NANOS: u64 = 100_000_000;
 pub(super) struct LeaseKeeper {
     /// Renewals that wait for their lease's revoke, or for its checkpoint to be cleared.
     waiting: BTreeMap<LeaseId, Vec<ReplyAddress>>,
-    /// Until when leases may be renewed beside this loop; 0 when only here.
+    /// Until when other threads may renew leases; 0 if only the node's thread may.
     open_until: Mono,
     listed: Option<Listed>,
     /// Leases with a revoke that is committed and not applied, and the index of the last one.
     revoking: BTreeMap<LeaseId, Index>,
-    /// How far the log was searched for these.
+    /// How far the log was searched for such revokes.
     searched: Index,
 }
 
@@ -200,7 +200,7 @@ impl Node {
         self.leases.open(&self.cx, until);
     }
 
-    /// Keys of leases move while an entry is carried out: who asks for them waits until it is whole.
+    /// A lease's keys change while an entry is being applied, so a request for them waits until the entry is complete.
     pub(super) fn answer_time_to_live(&mut self, id: LeaseId, keys: bool, completion: ReplyAddress) {
         if keys && self.machine.is_busy() {
             self.applying.hold(id, completion);
@@ -263,7 +263,7 @@ impl Node {
     /// leaders acknowledged: grants, checkpoints, and their removals.
     pub(super) fn take_over_leases(&mut self) {
         let leads = self.leads() && self.machine.applied_term() == self.raft_status().term;
-        // At a shadow, only etcd ends leases.
+        // At a shadow, only etcd expires leases.
         if leads && !self.machine.lessor().is_primary() && !self.cx.config.shadow {
             // The previous leader may continue to renew leases until it notices that it has lost its quorum, which takes up
             // to two election timeouts; and after a transfer or a hint, this member may have been elected immediately.

@@ -1,7 +1,7 @@
 //! The queue of jobs for the WAL, and of the store's jobs behind them.
 //!
-//! A member applies committed entries before its own WAL has them, but its store on disk must never be ahead of that WAL. So
-//! a job of the store leaves only when all WAL jobs that were made before it are done ([`LogWriter::release`]).
+//! A member applies committed entries before its own WAL has them, but its store on disk must never be ahead of that
+//! WAL. So a job of the store starts only when all WAL jobs that were made before it are done ([`LogWriter::release`]).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -33,11 +33,11 @@ pub(super) struct LogWriter {
     /// Whether no job has carried the newest hard state yet. In that case only its commit index may be newer than that on
     /// disk: see [`super::Node::send_wal`].
     is_unwritten: bool,
-    /// The last acknowledgement that left: its receiver, term and index.
+    /// The last acknowledgement that was sent: its receiver, term and index.
     acknowledged: Option<(u64, Term, Index)>,
     /// The newest durable hard state.
     durable_state: HardState,
-    /// The last of the jobs in flight, which the driver does not have yet.
+    /// The newest jobs of `in_flight`: those that have not been passed to the driver yet.
     waiting: VecDeque<WalJob>,
     /// Jobs of the store that no longer wait for the WAL.
     released: Vec<Job>,
@@ -56,7 +56,7 @@ pub(super) struct LogWriter {
 struct InFlight {
     since: Mono,
     bytes: usize,
-    /// The store's jobs that wait for this one. The store has only one job of each kind out at a time.
+    /// The store's jobs that wait for this one. The store has only one job of each kind in progress at a time.
     store: Vec<Job>,
 }
 
@@ -86,7 +86,7 @@ impl LogWriter {
         self.last = job.entries.last().map_or(self.last, |entry| entry.position().index);
         self.bytes += bytes;
         match self.waiting.back_mut().zip(self.in_flight.back_mut()) {
-            // The answers of a job take far more memory than a small entry.
+            // Merge jobs, because the responses attached to each job take far more memory than a small entry.
             Some((last, merged)) if merged.bytes < MERGED_BYTES && last.is_continued_by(&job) => {
                 last.merge(job);
                 merged.bytes += bytes;
@@ -180,7 +180,7 @@ impl LogWriter {
 
     /// Turns an append into a job with the parts that have to be written.
     pub(super) fn job(&mut self, append: Message) -> WalJob {
-        // An append that has waited for a snapshot must not take back a term or a vote that was written meanwhile.
+        // An append that has waited for a snapshot must not revert a term or a vote that was written meanwhile.
         let (term, vote) = (append.term, append.vote).max((self.hard_state.term, self.hard_state.vote));
         let hard_state = HardState { term, vote, commit: append.commit };
         // Raft leaves all three fields at 0 if the hard state did not change.
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_append_takes_back_no_term_and_no_vote() {
+    fn a_late_append_does_not_revert_the_term_or_the_vote() {
         for (term, vote) in [(2, 9), (4, 0)] {
             let mut log = LogWriter::new(HardState { term: 4, vote: 3, commit: 1 }, Arc::default());
             log.job(Message { term, vote, commit: 7, ..Message::default() });
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_the_leader_knows_is_left_unsaid() {
+    fn only_repeated_acknowledgements_are_omitted() {
         let mut log = LogWriter::new(HardState { term: 2, vote: 1, commit: 1 }, Arc::default());
         let mut answers = |commit, index, reject| {
             let response =

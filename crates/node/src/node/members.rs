@@ -1,4 +1,4 @@
-//! Membership changes: their way into the log, and their consequences once they are applied.
+//! Membership changes: how they are proposed, and their consequences once they are applied.
 //!
 //! Raft allows one at a time, and replaces a second one with an empty entry, whose proposer is never notified. So the leader
 //! holds back further changes, its own callers' and forwarded ones, until the previous one is applied. If it is to be
@@ -165,7 +165,8 @@ impl Node {
         let Reconfiguration { peers: before, leaving, .. } = &mut self.reconfiguration;
         let until = Mono(self.cx.now.0 + REMOVED_NANOS);
         let gone = std::mem::take(before).into_values().filter(|peer| !peers.contains_key(&peer.id));
-        // Without a leader, as after a rescue, no append will tell them. They must be refused before they elect their own.
+        // Without a leader, as after a rescue, no append will tell the removed members of their removal. They must be
+        // refused before they elect their own leader.
         leaving.extend(gone.filter(|_| self.leadership.leader().is_some()).map(|peer| (until, peer)));
         let is_leaving = |id: &MemberId| leaving.iter().any(|(_, peer)| peer.id == *id);
         // etcd exits when any peer calls it removed, and a shadow's list may predate a restore of the cluster.

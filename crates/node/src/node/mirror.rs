@@ -3,7 +3,8 @@
 use super::context::Context;
 use crate::request::{Reply, ReplyAddress, RequestError};
 
-/// Bounded as callers are, and no round lasts longer than a few seconds.
+/// The reads that wait for confirmation. The limit on callers bounds their number, and no round lasts longer than a few
+/// seconds.
 #[derive(Default)]
 pub(super) struct MirrorReads {
     next: Vec<ReplyAddress>,

@@ -17,13 +17,13 @@ use super::context::GATHER_NANOS;
 pub(super) struct Notices {
     /// At most one notice per follower: the newest.
     held: BTreeMap<u64, Message>,
-    /// When they leave at the latest.
+    /// The latest time at which the held notices are sent.
     due: Option<Mono>,
     /// For each follower, the newest entry that it has forwarded and does not know to be committed.
     awaited: BTreeMap<u64, Index>,
     /// When the last batch was appended.
     appended: Mono,
-    /// Whether it followed closely upon the one before it. Otherwise, no notice waits.
+    /// Whether that batch came soon after the previous one. If not, notices are not delayed.
     is_dense: bool,
 }
 

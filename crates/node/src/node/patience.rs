@@ -6,18 +6,18 @@ use dolmen_raft::{ProgressState, Role, Storage};
 use super::{Input, Node};
 use crate::request::Request;
 
-/// Inputs that bring an idle node nothing to do. They may wait for the next input that does, or for the next tick. For each
-/// write of a single caller, this spares every member a wake-up.
+/// Inputs that cause no work for an idle node. They may wait for the next input that does, or for the next tick. For
+/// each write of a single caller, this spares every member a wake-up.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Patience {
-    /// Nothing waits for the log: a follower's answers leave without the node ([`super::WalJob::answers`]), a leader has not
-    /// heard from its followers yet, and all committed entries are durable here.
+    /// Nothing waits for the log: a follower's answers are sent by the WAL's thread ([`super::WalJob::answers`]), a
+    /// leader has not heard from its followers yet, and all committed entries are durable here.
     log: bool,
     /// Nothing waits for followers: all entries are committed and sent to all of them, and no read is unconfirmed.
     answers: bool,
-    /// Proposals are being gathered, and a turn is due when that ends.
+    /// New proposals are being collected into a batch, and a turn is already scheduled for it.
     proposals: bool,
-    /// Readers have to wait for the answer to the last question.
+    /// Readers have to wait for the answer to the last read index request.
     reads: bool,
 }
 

@@ -40,8 +40,9 @@ const MAX_PENDING: usize = 200_000;
 const MAX_PASSED_ON_COST: u64 = 64 << 20;
 /// Entries forwarded or proposed in one message.
 const MAX_PROPOSAL_BYTES: usize = 1 << 20;
-/// After a batch of this many entries, the next one waits for as long again as that one took, within [`GATHER_NANOS`]. Busy
-/// callers otherwise form two groups, each of which waits for the other's sync: for as long, but with twice as many syncs.
+/// After a batch with at least this many entries is committed, the next batch waits for as long as that commit took,
+/// within [`GATHER_NANOS`] in total. Otherwise busy callers split into two groups that wait for each other's sync,
+/// which gives the same latency with twice as many syncs.
 const CROWD: usize = 8;
 
 /// The content of a log entry, and the id under which its outcome is returned.
@@ -104,7 +105,7 @@ struct Waiting {
     completion: ReplyAddress,
     proposal: Proposal,
     sent: Sent,
-    /// `None` until it is admitted, and for a membership change.
+    /// `None` until the proposal is admitted, and for a membership change.
     admitted: Option<Ticket>,
     since: Mono,
 }
@@ -122,7 +123,7 @@ pub(super) struct Expired {
 pub(super) enum Sent {
     /// It is still queued here.
     No,
-    /// Sent to a leader that accepts it in this term or never: this member, or another Dolmen.
+    /// Sent to a leader that accepts it in this term or never: this member, or another Dolmen member.
     In(Term),
     /// Sent to the leader of this term; it may be applied at any time.
     Somewhere(Term),
@@ -172,7 +173,8 @@ impl Proposals {
         self.waiting.contains_key(&id)
     }
 
-    /// The last eighth of the room is for connections that have nothing queued.
+    /// Whether another proposal fits. The last eighth of the capacity is reserved for connections that have nothing
+    /// queued.
     fn has_room(&self, sender: Sender, bytes: usize) -> bool {
         let fits = |eighths| {
             self.waiting.len() < MAX_PENDING / 8 * eighths && self.bytes + bytes <= MAX_PENDING_BYTES / 8 * eighths
@@ -180,8 +182,8 @@ impl Proposals {
         fits(7) || fits(8) && !self.admission.delays(sender)
     }
 
-    /// Admits as many proposals as there is room for. One that is about to time out is refused instead, so that its caller
-    /// knows the outcome.
+    /// Admits as many proposals as the window allows. One that is about to time out is refused instead, so that its
+    /// caller knows the outcome.
     fn admit(&mut self, cx: &mut Context) {
         while let Some(id) = self.admission.next() {
             let Some(waiting) = self.waiting.get_mut(&id) else { continue };
@@ -208,7 +210,7 @@ impl Proposals {
         }
     }
 
-    /// Handles a caller that has left: its proposal is dropped if it is still here, and otherwise never proposed again.
+    /// Handles a cancelled request: its proposal is dropped if it is still here, and otherwise never proposed again.
     pub(super) fn cancel(&mut self, cx: &mut Context, id: u64) {
         let Some(waiting) = self.waiting.get_mut(&id) else { return };
         match waiting.sent {
@@ -269,7 +271,8 @@ impl Proposals {
         (entries, ids)
     }
 
-    /// Drops the forwarded proposals, like messages to a member that does not lead: their senders know what to do.
+    /// Drops the forwarded proposals, like messages to a member that does not lead: their senders propose them again or
+    /// time out.
     pub(super) fn drop_passed_on(&mut self) {
         self.passed_on.clear();
         self.passed_on_cost = 0;
@@ -368,7 +371,8 @@ impl Proposals {
         }
     }
 
-    /// Who waits for the outcome that is now known. `applied`: when the proposal was applied, if it was.
+    /// Removes a proposal whose outcome is now known, and returns its caller. `applied`: when the proposal was applied,
+    /// if it was.
     pub(super) fn answered(&mut self, id: u64, applied: Option<Mono>) -> Option<ReplyAddress> {
         let waiting = self.waiting.remove(&id)?;
         self.bytes -= waiting.proposal.len();
@@ -397,7 +401,7 @@ impl Proposals {
         }
     }
 
-    /// Everybody, on the way out, in the order of their ids.
+    /// Removes all waiting callers when the node stops, and returns them in the order of their ids.
     pub(super) fn drain(&mut self) -> Vec<ReplyAddress> {
         let mut waiting: Vec<(u64, Waiting)> = self.waiting.drain().collect();
         waiting.sort_unstable_by_key(|(id, _)| *id);
@@ -452,10 +456,11 @@ impl Node {
         self.proposals.admission.set_paused(is_behind);
         let full = !self.proposals.has_room(sender, proposal.len());
         let error = if self.cx.config.shadow && !(self.cx.config.mirrors() && kind == ProposeKind::Mirror) {
-            // All clients and services propose here. Unless it leads, the node itself only proposes its name.
+            // All proposals of clients and services pass through here, so this check covers them. Unless it leads, the
+            // node itself only proposes its own name.
             RequestError::Learner
         } else if self.cx.shared.cannot_follow() && !proposal.is_conf_change() {
-            // Such a member may be asked to remove itself.
+            // Membership changes are exempt, because a stalled member may be asked to remove itself.
             RequestError::NoLeader
         } else if gap > allowed || full {
             RequestError::TooManyRequests
@@ -550,7 +555,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_waits_too_long_is_told_but_for_what_is_done() {
+    fn proposals_time_out_unless_they_are_applied() {
         let mut proposals = Proposals::default();
         let completion = |slot| ReplyAddress { runtime: 0, slot };
         for id in 1..=4 {
@@ -571,7 +576,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_crowd_is_waited_for_and_no_longer_than_its_last_batch_took() {
+    fn only_a_large_batch_delays_the_next_and_at_most_by_its_own_duration() {
         let after = |entries| Proposals {
             last: Batch { appended: Mono(1000), entries, committed: None },
             ..Proposals::default()
@@ -595,7 +600,7 @@ mod tests {
 
     /// A member without a leader, and clients that retry for hours.
     #[test]
-    fn nothing_is_kept_of_what_nobody_waits_for() {
+    fn expired_proposals_free_their_memory() {
         let mut proposals = Proposals::default();
         let completion = ReplyAddress { runtime: 0, slot: 0 };
         for round in 0..100 {

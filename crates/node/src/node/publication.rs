@@ -52,11 +52,12 @@ impl Node {
             self.publication.is_done = true;
             self.cx.shared.set_published();
         }
-        // Backups would take the time of this entry as one at which the shadow had etcd's state.
+        // A client shadow skips the entry: backups would treat its timestamp as a time at which the shadow was in sync
+        // with etcd.
         if is_current && config.mirrors() {
             return;
         }
-        // Once in any case: other members may have imported outdated attributes from etcd 3.5.
+        // Propose once even if nothing has changed: other members may have imported outdated attributes from etcd 3.5.
         if self.publication.propose_at.is_some_and(|at| is_current || self.cx.now < at) {
             return;
         }

@@ -39,7 +39,7 @@ impl Node {
         let messages = &mut self.cx.effects.messages;
         if message.r#type == MessageType::MsgHeartbeat as i32 {
             message.fitness = self.reports.for_followers();
-            // Of several heartbeats, the last one says everything: it confirms the reads of the others, too.
+            // Only the last of several heartbeats is sent: it also confirms the reads of the earlier ones.
             let same =
                 |sent: &&mut Message| (sent.r#type, sent.to, sent.term) == (message.r#type, message.to, message.term);
             match messages.iter_mut().find(same) {

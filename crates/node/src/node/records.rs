@@ -38,7 +38,8 @@ impl RecordJob {
     pub fn run(self) -> RecordRead {
         let damage = self.reader.payload(self.record).err().map(|error| {
             self.reader.note_damaged(&error);
-            // A record in the growing file is not described yet, and that file is only sealed by further entries.
+            // A record in the active segment cannot be repaired: it is only described once the segment is sealed, which
+            // takes further entries.
             (error, self.reader.lost(self.record).is_some())
         });
         RecordRead { record: self.record, damage }

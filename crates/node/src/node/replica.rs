@@ -9,7 +9,7 @@
 use super::Node;
 use super::confirm::Confirm;
 
-/// Counts ticks and not time: a process that was paused has not listened.
+/// Counts ticks instead of time, so that a pause of this process does not count as silence of the leader.
 #[derive(Default)]
 pub(super) struct Replica {
     silent_ticks: usize,

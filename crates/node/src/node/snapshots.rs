@@ -1,5 +1,5 @@
-//! Snapshots: creating them for followers and backups, installing those sent by the leader, and the marks at which the log
-//! is cut.
+//! Snapshots: creating them for followers and backups, installing those sent by the leader, and the marks at which the
+//! log is truncated.
 //!
 //! The state itself does not pass through here: a source is pinned and read elsewhere, and a received database is on disk.
 
@@ -21,7 +21,7 @@ use super::{Node, WalJob};
 use crate::disk_room::DiskRoom;
 use crate::history::History;
 
-/// Incoming snapshots, and the position where the log may be cut.
+/// Incoming snapshots, and the position where the log may be truncated.
 pub(super) struct SnapshotExchange {
     disk: Arc<dyn Disk>,
     /// Received databases with their running hashes, by the index of their message.
@@ -42,13 +42,13 @@ pub(super) struct SnapshotExchange {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Retention {
     Configured,
-    /// The disk is nearly full: the same, but only while this member leads and a follower is behind.
+    /// The disk is nearly full: the configured amount is kept only while this member leads and a follower is behind.
     ForFollowers,
-    /// An allocation has failed.
+    /// An allocation has failed: nothing extra is kept.
     Nothing,
 }
 
-/// On a nearly full disk the log is cut so many times as often, which matches its small segments.
+/// On a nearly full disk the log is truncated more often by this factor, which matches its smaller segments.
 const SHORT_LOG_DIVISOR: u64 = 16;
 
 /// The position of the snapshot in a message; the default if there is none.
@@ -86,8 +86,8 @@ impl SnapshotExchange {
 }
 
 impl Node {
-    /// A snapshot can turn a wrong state into that of the majority. While this member's state is in doubt, it sends one only
-    /// if the voters that need none are no quorum.
+    /// A snapshot can spread a wrong state to the majority. So while this member's state is in doubt, it sends one only
+    /// if there is no quorum without the voters that need a snapshot.
     pub(super) fn may_send_snapshot(&self) -> bool {
         let (own, first) = (self.cx.config.member_id.get(), self.raft.raft().first_index());
         let voters = self.raft.progress().filter(|(_, progress)| !progress.is_learner).map(|(id, progress)| {
@@ -185,8 +185,8 @@ impl Node {
         }
     }
 
-    /// Counts `bytes` of newly applied entries. When a mark is due, records the position: the log may be cut there once the
-    /// store holds it durably.
+    /// Counts `bytes` of newly applied entries. When a mark is due, records the position: the log may be truncated
+    /// there once the store holds it durably.
     pub(super) fn remember_mark(&mut self, bytes: u64) {
         let (snapshots, config) = (&mut self.snapshots, &self.cx.config);
         snapshots.unmarked_bytes += bytes;
@@ -203,7 +203,7 @@ impl Node {
     /// entries are also in the log on disk, so this does not have to wait for the store.
     pub(super) fn trim_log(&mut self) {
         let most = self.cx.config.log_bytes;
-        // For members that are slightly behind if another member becomes the leader.
+        // Some entries are kept in case the leader changes, for members that are slightly behind.
         let spare = most / 32;
         let size = self.raft.storage().size_bytes();
         if size <= 2 * spare {
@@ -216,9 +216,9 @@ impl Node {
         if storage.first_index() > gone {
             return;
         }
-        // This fails if an installed snapshot has overtaken it, which is then the newer one.
+        // This fails only if a newer snapshot has been installed.
         let _outdated = storage.create_snapshot(applied, Some(self.machine.conf_state().clone()), Bytes::new());
-        // In larger steps, because each one costs the metadata of a snapshot.
+        // Compact in large steps, because each step has to create snapshot metadata.
         storage.compact_to_bytes(bytes, gone);
     }
 
@@ -238,13 +238,14 @@ impl Node {
         others.map(|(_, progress)| progress.matched).min().unwrap_or(Index::MAX)
     }
 
-    /// The last entry that is kept for nobody: followers that lack it are more than a little late.
+    /// The last entry that is not kept for followers: one that lacks it is more than `catch_up_entries` behind the
+    /// newest snapshot mark.
     pub(super) fn too_late(&self) -> Index {
         self.snapshots.marked.back(self.cx.config.catch_up_entries)
     }
 
-    /// Whether the store is to write at once, as the log waits to be cut: who counts entries expects that when they are there,
-    /// and a nearly full disk needs the space.
+    /// Whether the store must sync now because the log is waiting to be truncated. An operator who has configured entry
+    /// counts expects truncation as soon as they are reached, and a nearly full disk needs the space.
     pub(super) fn wants_to_cut(&self) -> bool {
         (self.cx.config.snapshot_beyond || self.snapshots.retention != Retention::Configured)
             && self.snapshots.mark.is_some()
@@ -269,10 +270,10 @@ impl Node {
             self.acknowledged() < self.snapshots.marked.max(self.raft.storage().first_index().previous());
         self.snapshots.marked = mark.index;
         self.cx.shared.set_marked(mark.index);
-        // What raft has not been told of yet it may want to read once more.
+        // Raft may read entries again until it is told that they are applied.
         let cut = self.too_late().min(self.raft.applied());
         let storage = self.raft.storage_mut();
-        // Both fail only if an installed snapshot has overtaken them.
+        // Both calls fail only if a newer snapshot has been installed.
         let _outdated = storage.create_snapshot(mark.index, Some(mark.conf_state.clone()), Bytes::new());
         let _outdated = storage.compact(cut);
         let live = self.machine.store().log_ref().sizes().live_bytes;

@@ -1,8 +1,8 @@
 //! Notices that writes make no progress, for health checks: for a request timeout, none of this member's proposals has had an
 //! outcome, or none of the entries in its log has been applied.
 //!
-//! One proposal may just be lost, and clients leave a member that is not ready. So a member that waits makes proposals of its
-//! own, without an effect, until one is applied.
+//! One proposal may just be lost, and clients leave a member that is not ready. So a member that waits makes no-op
+//! proposals until one is applied.
 
 use std::collections::VecDeque;
 
@@ -18,7 +18,7 @@ use crate::stall::Stall;
 /// Number of own proposals whose outcome is recognized; older ones are forgotten.
 const PROBES: usize = 8;
 
-/// Counts ticks and not time: a process that was paused has not waited.
+/// Counts ticks instead of time, so that a pause of this process does not count as a stall.
 #[derive(Default)]
 pub(super) struct Stalls {
     /// Ticks since the first proposal after the last one that had an outcome.
@@ -54,7 +54,7 @@ impl Node {
     /// Handles a tick.
     pub(super) fn check_progress(&mut self) {
         if self.leadership.leader().is_none() || self.cx.shared.disk_room() == DiskRoom::Out {
-            // Both are reported by themselves.
+            // A missing leader and a full disk are reported as separate conditions.
             self.stalls = Stalls::default();
             return self.cx.shared.set_stall(None, self.log_hangs());
         }

@@ -1,5 +1,6 @@
-//! When a leader hands over without being asked: it cannot go on, or a follower has a higher priority. Either way, the
-//! successor must reach a quorum that can sync. A slow disk is no reason: it delays nobody unless the quorum needs it.
+//! When a leader hands over without being asked: it cannot make progress, or a follower has a higher priority. Either
+//! way, the successor must reach a quorum that can sync. A slow disk is no reason: it delays nobody unless the quorum
+//! needs it.
 
 use std::collections::BTreeMap;
 
@@ -11,16 +12,17 @@ use dolmen_types::{Index, MemberId};
 use super::Node;
 use super::context::Context;
 
-/// In so many comparisons in a row, one per election timeout, a follower must be preferred.
+/// Number of consecutive comparisons, one per election timeout, in which a follower must be preferred before it gets
+/// the leadership.
 const COMPARISONS: u32 = 10;
 /// Election timeouts without another attempt after a transfer, which holds up writes if it fails.
 const RETRY_TIMEOUTS: u64 = 60;
-/// Election timeouts for which a member that has given up leadership does not want it back.
+/// Election timeouts for which a member that has given up leadership declines to take it back.
 const DECLINE_TIMEOUTS: u64 = 300;
 
 #[derive(Default)]
 pub(super) struct Succession {
-    /// For how many ticks this leader could not go on.
+    /// For how many ticks this leader could not make progress.
     blocked_ticks: usize,
     /// In how many of the last comparisons each follower was preferred.
     streaks: BTreeMap<u64, u32>,
@@ -35,7 +37,7 @@ impl Succession {
         self.streaks.clear();
     }
 
-    /// Records that this member gives up leadership, on request or because it cannot go on.
+    /// Records that this member gives up leadership, on request or because it cannot make progress.
     pub(super) fn decline(&mut self, cx: &Context) {
         self.declines_until = Mono(cx.now.0 + DECLINE_TIMEOUTS * cx.config.election_nanos());
     }
@@ -46,14 +48,15 @@ impl Succession {
 }
 
 impl Node {
-    /// Whether a voter is known to store no entries at the moment.
+    /// Whether a voter is known to be unable to store entries at the moment.
     fn is_blocked(&self, id: u64) -> bool {
         self.reports.is_stalled(id)
             || self.reports.of(id).is_some_and(|report| report.blocked)
             || id == self.cx.config.member_id.get() && self.is_held_up()
     }
 
-    /// The voters as `leader` would find them. One that reports no connections is taken to have those of this member.
+    /// The state of the voters if `leader` were the leader. If it reports no connections, it is assumed to have the
+    /// same ones as this member.
     fn voters_under(&self, leader: u64) -> impl Iterator<Item = Voter> {
         let own = self.cx.config.member_id.get();
         let connected = self.reports.of(leader).map(|report| &report.connected).filter(|ids| !ids.is_empty());
@@ -74,21 +77,22 @@ impl Node {
         !self.is_blocked(id) && quorum::can_sync(self.voters_under(id))
     }
 
-    /// A leader whose log hangs and that commits nothing has nothing to lose. The others may be a quorum after all: it may
-    /// not know their connections, and applies no change of the members.
+    /// Whether this leader's log hangs and it cannot commit. A transfer then cannot make things worse, and the other
+    /// voters may be a quorum after all: this leader may not know their connections, and it applies no membership
+    /// changes.
     fn is_stuck(&self) -> bool {
         self.log_hangs() && !quorum::can_sync(self.voters_under(self.cx.config.member_id.get()))
     }
 
-    /// Whether a stuck leader keeps waiting for this transferee. Giving up would only append more for it to catch up on,
-    /// so its own stalls end the transfer only if there is another candidate.
+    /// Whether a stuck leader keeps waiting for this transferee. Giving up would only append more for it to catch up
+    /// on, so a stall of the transferee ends the transfer only if there is another candidate.
     pub(super) fn is_last_resort(&self, id: u64) -> bool {
         self.is_stuck()
             && self.reports.of(id).is_some()
             && (self.is_able(id) || self.most_caught_up_voter(|other| self.is_able(other)).is_none())
     }
 
-    /// Hands over after an election timeout in which this leader could not go on, if a follower can.
+    /// Hands over after an election timeout in which this leader could not make progress, if a follower can.
     pub(super) fn hand_over_if_blocked(&mut self) {
         if !self.leads() || self.could_lead(self.cx.config.member_id.get()) {
             self.succession.blocked_ticks = 0;

@@ -9,9 +9,9 @@ use super::Node;
 use crate::disk_room::DiskRoom;
 use crate::history::HistoryJob;
 
-/// Number of keys and revisions that are pruned at a time, which takes a fraction of a millisecond, and the time between two
-/// such steps. Pruning is not urgent, but a thread that never rests delays everything, including other members on the same
-/// machine.
+/// Number of keys and revisions that are pruned at a time, which takes a fraction of a millisecond, and the time
+/// between two such steps. Pruning is not urgent, but a thread that never pauses delays everything, including other
+/// members on the same machine.
 const PRUNED_AT_ONCE: usize = 512;
 const PRUNE_INTERVAL: u64 = 500_000;
 /// Limit for the hashes waiting for their thread; each one pins a view of the store. If compactions come faster, some get no
@@ -23,7 +23,7 @@ const MAX_HASHING: usize = 8;
 const SETTLED_NANOS: (u64, u64) = (1_000_000_000, 600_000_000_000);
 
 /// How long the store waits for a moment in which the log does not write. Two syncs on one disk delay each other, and
-/// callers wait for that of the log.
+/// callers wait for the log's sync.
 const STORE_PATIENCE_NANOS: u64 = 100_000_000;
 
 /// The state of background work.
@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_was_ahead_for_a_moment_says_nothing() {
+    fn a_clock_that_was_briefly_ahead_is_ignored() {
         const DAY: u64 = 86_400_000;
         let mut clock = Settled::default();
         let mut take = |now, time| clock.take(Mono(now), time, 10);

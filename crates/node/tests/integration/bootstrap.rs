@@ -1,5 +1,5 @@
-//! The first start of a member, cut off by a power loss at every call to its disk: the next start always gives a member
-//! that leads, however much of the first one is there.
+//! Interrupts the first start of a member with a power loss at each disk call. The next start always produces a member
+//! that leads, however much the first one had written.
 
 use crate::common;
 
@@ -21,7 +21,7 @@ fn begin(disk: &SimDisk, founders: u64, bootstrap: Bootstrap) -> Result<Started,
     dolmen_node::start(Arc::new(disk.clone()), &options, config, Mono(0))
 }
 
-/// Ticks a started member until it has done what its log tells it; the members its configuration then has.
+/// Ticks a started member until it has applied its log; returns the number of members in its configuration.
 fn members_after(started: Started, what: &str) -> usize {
     let Started { mut node, mut wal, lock: _lock } = started;
     let mut now = 0;
@@ -50,7 +50,7 @@ fn members_after(started: Started, what: &str) -> usize {
 }
 
 #[test]
-fn a_first_start_cut_off_anywhere_is_begun_again() {
+fn an_interrupted_first_start_is_repeated() {
     for founders in [1, 3] {
         let whole = SimDisk::new(0);
         drop(start(&whole, founders).expect("starts"));
@@ -71,7 +71,7 @@ fn a_first_start_cut_off_anywhere_is_begun_again() {
 }
 
 #[test]
-fn a_first_start_that_was_for_others_is_not_continued() {
+fn a_first_start_with_different_members_is_not_continued() {
     let whole = SimDisk::new(0);
     drop(start(&whole, 3).expect("starts"));
     let mut refused = 0;
@@ -83,7 +83,7 @@ fn a_first_start_that_was_for_others_is_not_continued() {
             assert!(start(&disk, 3).is_err(), "{what}: the cut is not felt");
             disk.power_loss(shape);
             match start(&disk, 5) {
-                // Nothing was there yet, or everything.
+                // The first start had written either nothing or everything.
                 Ok(started) => assert!([3, 5].contains(&members_after(started, &what)), "{what}"),
                 Err(StartError::Unfinished { .. }) => refused += 1,
                 Err(error) => panic!("{what}: {error}"),
@@ -93,10 +93,10 @@ fn a_first_start_that_was_for_others_is_not_continued() {
     assert!(refused > 0, "none was cut off in between");
 }
 
-/// Cut off anywhere, the member is one of three as before, or the only one as soon as it is started again, also without the
-/// flag: half of the changes never count.
+/// Wherever the start is interrupted, the member is either still one of three, or the only member after its next start,
+/// even without the flag. A partial set of the changes never takes effect.
 #[test]
-fn a_member_that_is_made_the_only_one_is_that_or_what_it_was() {
+fn forcing_a_new_cluster_is_atomic() {
     for applied in [false, true] {
         let before = SimDisk::new(7);
         let started = start(&before, 3).expect("starts");
@@ -133,7 +133,7 @@ fn a_member_that_is_made_the_only_one_is_that_or_what_it_was() {
     }
 }
 
-/// A store that has applied something, and no log at all: whoever is configured now, its votes are not known.
+/// The store has applied entries but has no log: whatever the configuration is now, the member's votes are unknown.
 #[test]
 fn a_store_without_its_log_is_refused() {
     let disk = SimDisk::new(0);

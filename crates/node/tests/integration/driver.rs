@@ -14,7 +14,7 @@ use dolmen_node::{NoStreams, PeerAddress, PeerSender, RaftSink as _, driver};
 use dolmen_proto::raftpb::{Message, MessageType};
 use dolmen_types::MemberId;
 
-/// Nobody else is there.
+/// A transport without any peers.
 struct Alone;
 
 impl PeerSender for Alone {

@@ -1,5 +1,5 @@
-//! A snapshot from the leader, installed by a member that had led an older term: cut off by a power loss at every call to
-//! the disk, and again while it starts. Store and log agree on terms afterwards, not just on indexes.
+//! A member that led an older term installs a snapshot from the leader. A power loss interrupts it at each disk call,
+//! and again during the restart. Afterwards the store and the log agree on terms, not just on indexes.
 
 use crate::common;
 
@@ -18,9 +18,9 @@ use dolmen_types::{Index, LogPosition, Term};
 use dolmen_wal::Wal;
 use prost::Message as _;
 
-/// Founders' entries: one a member, of term 1.
+/// Number of bootstrap entries: one per member, in term 1.
 const FOUNDED: u64 = 3;
-/// The snapshot is of this index, of [`TERM`].
+/// The index of the snapshot; its term is [`TERM`].
 const INDEX: u64 = 8;
 const TERM: u64 = 5;
 
@@ -42,7 +42,7 @@ fn start_with_history(id: u64, disk: &SimDisk, history_bytes: u64) -> Result<Tur
 }
 
 impl Turned {
-    /// Hands in one input and works until nothing is left to do; an error is the end of the process.
+    /// Processes one input until nothing is left to do; an error stands for the end of the process.
     fn turn(&mut self, input: Input) -> Result<(), String> {
         self.node.step(Mono(TICK), input);
         loop {
@@ -77,7 +77,7 @@ impl Turned {
     }
 }
 
-/// An append from member 3, the leader of `term`: `count` puts behind index `after` of term `after_term`.
+/// An append from member 3, the leader of `term`: `count` puts after index `after` of term `after_term`.
 fn puts(to: u64, term: u64, after: (u64, u64), count: u64, commit: u64) -> Input {
     let put = |index| {
         let put = PutRequest { key: "k".into(), value: vec![index as u8; 100].into(), ..PutRequest::default() };
@@ -107,7 +107,7 @@ fn append(to: u64, term: u64, after: (u64, u64), requests: Vec<InternalRaftReque
     })
 }
 
-/// The database and the message of a member that stands at the snapshot's index.
+/// The database and the message of a member that is at the snapshot's index.
 fn snapshot() -> (Vec<u8>, Message) {
     let mut donor = start(2, &SimDisk::new(1)).expect("starts");
     donor.turn(puts(2, TERM, (FOUNDED, 1), INDEX - FOUNDED, INDEX)).expect("a good disk");
@@ -130,7 +130,7 @@ fn snapshot() -> (Vec<u8>, Message) {
     (bytes, message)
 }
 
-/// A member with a tail of so many entries of term 2 that nobody has committed.
+/// A member whose log ends with `tail` uncommitted entries of term 2.
 fn with_tail(tail: u64) -> SimDisk {
     let disk = SimDisk::new(tail);
     let mut member = start(1, &disk).expect("starts");
@@ -226,10 +226,10 @@ fn a_stream_that_is_cut_off_or_ignored_leaves_no_file() {
 }
 
 #[test]
-fn an_installation_cut_off_anywhere_leaves_store_and_log_of_one_history() {
+fn an_interrupted_installation_leaves_store_and_log_consistent() {
     let (bytes, message) = snapshot();
     let mut rng = Rng::new(1);
-    // Shorter than the snapshot, as long, and longer.
+    // The log is shorter than the snapshot, equally long, or longer.
     for (tail, is_stream) in [(2, false), (INDEX - FOUNDED, false), (40, false), (40, true)] {
         let before = with_tail(tail);
         let mut outcomes = [0, 0];
@@ -246,7 +246,7 @@ fn an_installation_cut_off_anywhere_leaves_store_and_log_of_one_history() {
                 let what = format!("tail of {tail}, stream {is_stream}, cut off after {cut} calls, {shape:?}");
                 let disk = disk.fork(cut);
                 disk.power_loss(shape);
-                // And once more, while it starts from there.
+                // Crash again during the restart.
                 disk.inject(Fault::CrashAfter { calls: rng.below(60) });
                 let _cut_off = start(1, &disk);
                 disk.power_loss(*rng.pick(&PowerLoss::ALL));
@@ -279,10 +279,10 @@ fn an_installation_cut_off_anywhere_leaves_store_and_log_of_one_history() {
     }
 }
 
-/// A disk that runs low as a snapshot is installed has the log cut at once: not at an entry that the log on disk still has
-/// beside it, of a term that lost.
+/// If disk space runs low while a snapshot is installed, the log is truncated at once. That must not happen at an
+/// uncommitted entry of an old term that the log on disk still has.
 #[test]
-fn a_disk_that_runs_low_behind_an_installation_leaves_the_log_to_the_snapshot() {
+fn low_disk_space_after_an_installation_does_not_mark_a_stale_entry() {
     let (bytes, message) = snapshot();
     let disk = with_tail(40);
     let mut member = start(1, &disk).expect("starts");
@@ -296,10 +296,10 @@ fn a_disk_that_runs_low_behind_an_installation_leaves_the_log_to_the_snapshot() 
     assert_eq!(member.stands_at(), (INDEX + 2, TERM, INDEX + 2), "it follows");
 }
 
-/// The store may hold more than the log knows to be committed. A mark that is made of that at once, as the disk runs low, has
-/// to count after the next power loss: the log before it is gone.
+/// The store may hold more than the log knows to be committed. If disk space runs low and a snapshot mark is written
+/// there at once, it must still be valid after a power loss, because the log before it is gone.
 #[test]
-fn a_mark_made_right_after_a_start_counts() {
+fn a_snapshot_mark_written_right_after_a_start_is_valid() {
     let disk = SimDisk::new(1);
     let mut member = start(1, &disk).expect("starts");
     member.turn(puts(1, TERM, (FOUNDED, 1), 5, FOUNDED)).expect("a good disk");
@@ -322,7 +322,7 @@ fn a_mark_made_right_after_a_start_counts() {
     assert_eq!(marks.last().map(|mark| mark.index), Some(FOUNDED + 5));
 }
 
-/// Whoever copies a large file to the disk for a moment does not lose the history of a day.
+/// Briefly copying a large file to the disk must not cost a whole day of history.
 #[test]
 fn a_disk_that_fills_up_costs_the_oldest_history_first() {
     const MOST: u64 = 1 << 20;
@@ -352,7 +352,8 @@ fn a_disk_that_fills_up_costs_the_oldest_history_first() {
     assert_eq!((past(&member).0, past(&member).2), (0, whole), "the past is worth less than the present");
 }
 
-/// An installation takes as long as the store is large. The others may need this member's vote for a leader meanwhile.
+/// An installation takes time in proportion to the size of the store. The others may need this member's vote for a
+/// leader meanwhile.
 #[test]
 fn a_member_votes_while_it_installs() {
     let (bytes, message) = snapshot();
@@ -385,7 +386,7 @@ fn a_member_votes_while_it_installs() {
     let said: Vec<_> = sent.iter().filter(|it| votes.contains(&it.r#type)).map(|it| (it.r#type, it.reject)).collect();
     assert_eq!(said, votes.map(|kind| (kind, false)));
     drop(member);
-    // It stands by its vote, whatever became of the installation.
+    // The vote is durable, whether or not the installation finished.
     let cut_off = disk.fork(1);
     cut_off.power_loss(PowerLoss::LoseAll);
     let member = start(1, &cut_off).expect("starts");
@@ -395,7 +396,7 @@ fn a_member_votes_while_it_installs() {
     drop(install);
 }
 
-/// A log that has committed another entry where the store stands: no installation leaves that.
+/// The log has committed a different entry at the store's index, which no installation can cause.
 #[test]
 fn a_store_and_a_log_of_two_histories_are_refused() {
     let disk = with_tail(2);

@@ -1,4 +1,4 @@
-//! The node turned by hand: three members on simulated disks, every message and answer in the test's hands.
+//! Drives nodes turn by turn: three members on simulated disks, with every message and reply under the test's control.
 
 use crate::common;
 mod damage;
@@ -101,15 +101,15 @@ struct Group {
     now: u64,
     disks: BTreeMap<u64, SimDisk>,
     members: BTreeMap<u64, Turned>,
-    /// Why those stopped that are gone by themselves.
+    /// The members that stopped by themselves, and why.
     stopped: BTreeMap<u64, StopReason>,
     replies: BTreeMap<u64, Reply>,
     next_slot: u64,
     /// Snapshots that were sent, all of them lost.
     snapshots: usize,
-    /// Members whose log's disk hangs, and what they have given it.
+    /// Members whose log's disk hangs, and their pending jobs.
     hanging: BTreeMap<u64, Vec<dolmen_node::WalJob>>,
-    /// The same of members whose store's disk hangs.
+    /// Members whose store's disk hangs, and their pending jobs.
     hanging_stores: BTreeMap<u64, Vec<dolmen_revlog::Job>>,
     slow: BTreeMap<u64, SlowLog>,
     /// Messages for which this holds are lost.
@@ -162,13 +162,13 @@ impl Group {
         while self.turn() {}
     }
 
-    /// Lets so much time pass that followers hear what is committed, even if nothing else is.
+    /// Lets enough time pass that followers learn the commit index, even without new entries.
     fn pause(&mut self) {
         self.now += 2_000_000;
         self.settle();
     }
 
-    /// Lets everybody work once, and delivers; whether there is more to do.
+    /// Runs one turn on every member and delivers the messages; returns whether there is more to do.
     fn turn(&mut self) -> bool {
         let mut sent = VecDeque::new();
         let mut idle = true;
@@ -225,7 +225,7 @@ impl Group {
         !idle
     }
 
-    /// The disk of a member's log hangs until it is well again.
+    /// Makes the disk of a member's log hang until `recover` is called.
     fn hang(&mut self, id: u64) {
         self.hanging.insert(id, Vec::new());
     }
@@ -241,7 +241,7 @@ impl Group {
         self.settle();
     }
 
-    /// Of those that run, who leads.
+    /// The leader among the running members.
     fn leader(&self) -> Option<u64> {
         self.members.iter().find(|(_, member)| member.node.raft().is_leader()).map(|(id, _)| *id)
     }
@@ -257,7 +257,7 @@ impl Group {
         panic!("nobody leads");
     }
 
-    /// Hands a request in; the slot its answer will come to.
+    /// Submits a request; returns the slot for its reply.
     fn submit(&mut self, id: u64, request: Request) -> u64 {
         let slot = self.hand_in(id, request);
         self.settle();
@@ -277,14 +277,14 @@ impl Group {
         self.propose(at, InternalRaftRequest { put: Some(put), ..InternalRaftRequest::default() })
     }
 
-    /// A member's answer to a serializable read of a key, as the edge gives it beside the node.
+    /// A member's response to a serializable read of a key, made without the node as in the API layer.
     fn get(&self, at: u64, key: &str) -> Result<Vec<Bytes>, RangeError> {
         let key = KeyRange::Single(key.to_owned().into());
         self.members[&at].node.machine().store().reader().range(&key, &RangeOptions::default()).map(|found| found.kvs)
     }
 
-    /// The process of a member starts anew over a store in which the values of some keys have rotted, in sealed segments that
-    /// it has no reason to read. It leads then.
+    /// Restarts a member with the values of some keys corrupted, in sealed segments that it does not read at startup.
+    /// The member then becomes the leader.
     fn rot(&mut self, id: u64, keys: &[&str]) {
         for n in 0..40 {
             self.put(id, "other", &format!("{n} {}", "x".repeat(200)));
@@ -327,7 +327,7 @@ impl Group {
         outbox
     }
 
-    /// Says in `at`'s name that its store could not be read while a snapshot was made.
+    /// Reports to member `at` that its store could not be read for a snapshot.
     fn damage(&mut self, at: u64) {
         let what = String::from("the record of revision 5.0 does not match");
         self.members.get_mut(&at).unwrap().node.step(Mono(self.now), Input::StoreDamaged(what));

@@ -54,7 +54,7 @@ impl<S: Storage> Raft<S> {
             return;
         }
         if self.has_unapplied_conf_changes() {
-            // It would count votes by an outdated membership.
+            // This member would count votes with an outdated membership.
             log!(
                 self.logger,
                 Warning,

@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::logger::log;
 use crate::storage::Storage;
 
-/// While storage is busy, a follower reports what it has received after so many appends: the leader's window can fill
+/// While storage is busy, a follower reports what it has received after this many appends: the leader's window can fill
 /// between two heartbeats.
 const APPENDS_PER_REPORT: usize = 128;
 

@@ -276,7 +276,8 @@ impl<S: Storage> Raft<S> {
             if report.reject { "failed" } else { "succeeded" },
             report.from
         );
-        // If it was sent, the response comes first. If it failed, the next attempt is after a heartbeat interval.
+        // If the snapshot was sent, wait for the member's response first. If it failed, the next attempt is after a
+        // heartbeat interval.
         progress.append_paused = true;
     }
 

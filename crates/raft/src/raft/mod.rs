@@ -312,7 +312,7 @@ impl<S: Storage> Raft<S> {
         }
         use MessageType::*;
         match message_type(&message) {
-            // A rejection promises nothing, and the leader needs it to go on sending.
+            // A rejection promises nothing, and the leader needs it to continue sending.
             MsgAppResp if !(message.reject && self.apply_ahead) => {
                 message.term = self.term.get();
                 self.messages_after_append.push(message);

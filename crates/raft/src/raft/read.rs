@@ -23,8 +23,8 @@ impl<S: Storage> Raft<S> {
         if self.postponed_reads.len() + self.read_only.waiting() >= MAX_WAITING_READS {
             log!(self.logger, Warning, "{:x} has too many waiting reads; dropping index reading msg", self.id);
         } else if !self.committed_in_own_term() {
-            // It may not know yet what earlier leaders committed (thesis 6.4). Neither does a single voter after a
-            // restart: its commit index is written with the next entries, after the answers that depend on it.
+            // The leader may not know yet what earlier leaders committed (thesis 6.4). Neither does a single voter
+            // after a restart: its commit index is written with the next entries, after the answers that depend on it.
             self.postponed_reads.push(request);
         } else {
             self.confirm_read(request);
@@ -63,12 +63,12 @@ impl<S: Storage> Raft<S> {
     /// Whether this leader and the member that asks are a quorum, so that a read of that member needs no further
     /// confirmation. [`NONE`] and the own id stand for this member: a single voter.
     ///
-    /// A read must not be answered if a later leader had committed anything before it arrived. To elect one, a member of
-    /// this quorum must have moved to a later term by then. This leader has not yet, even now. Neither had the other when it
-    /// asked, which was after the read had arrived: a member only asks the leader of its own term, and this one has led that
-    /// term, or leads a later one. So the question proves the same as the answer to a heartbeat that was sent for it. It
-    /// proves nothing for reads of other members, which may have arrived since. A learner is part of no quorum, so its
-    /// question adds nothing.
+    /// A read must not be answered if a later leader had committed anything before the read arrived. To elect such a
+    /// leader, a member of this quorum must have moved to a later term by then. This leader has still not done so.
+    /// Neither had the other member when it sent its request, which was after the read had arrived: a member only asks
+    /// the leader of its own term, and this leader has led that term, or leads a later one. So the request proves the
+    /// same as the response to a heartbeat sent for it. It proves nothing for reads of other members, which may have
+    /// arrived since. A learner is not part of any quorum, so its request proves nothing.
     fn is_quorum_with(&self, from: u64) -> bool {
         let holds = |id| (id == self.id || id == from).then_some(true);
         self.tracker.config.voters.vote_result(holds) == VoteResult::Won

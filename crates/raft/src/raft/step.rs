@@ -54,7 +54,8 @@ impl<S: Storage> Raft<S> {
             let by_leader = message.context == CAMPAIGN_TRANSFER;
             let in_lease = self.check_quorum && self.leader_id != NONE && self.election_elapsed < self.election_timeout;
             if in_lease && !by_leader {
-                // It hears from a leader, so a candidate that does not must not disrupt the term (thesis 6.2.3).
+                // This member has a live leader, so a candidate that has lost contact must not disrupt the term (thesis
+                // 6.2.3).
                 let last = self.log.last_id();
                 log!(
                     self.logger,
@@ -261,7 +262,7 @@ impl<S: Storage> Raft<S> {
                 self.become_follower(Term::new(message.term), message.from);
                 return self.step_follower(kind, message);
             }
-            // A late grant for the term that has begun says nothing about the next one.
+            // A late pre-vote for the current term does not count for the next term.
             MsgPreVoteResp if self.durable_candidacies && !message.reject && message.term == self.term.get() => {}
             MsgPreVoteResp if self.role == Role::PreCandidate => self.handle_vote_response(kind, &message),
             MsgVoteResp => self.handle_vote(&message),

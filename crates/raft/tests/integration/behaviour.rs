@@ -1,5 +1,5 @@
-//! Rules one at a time: bounds, reads, the doors, and the ways in which this crate is stricter than the library it
-//! follows.
+//! Rules one at a time: bounds, reads, message validation, and the ways in which this crate is stricter than the
+//! library it follows.
 
 use crate::support::cluster;
 
@@ -105,7 +105,7 @@ fn uncommitted_bytes_are_bounded() {
     let mut group = Group::led(|config| config.max_uncommitted_entries_size = 10);
     group.lose = |_| true;
     let node = group.node(1);
-    // Whatever its size, the first is taken; then the bound holds; empty payloads always pass.
+    // The first proposal is accepted whatever its size; then the limit applies; empty payloads are always accepted.
     node.propose(Bytes::from(vec![0; 50])).unwrap();
     assert_eq!(node.propose(Bytes::from_static(b"x")), Err(Error::ProposalDropped));
     node.propose(Bytes::new()).unwrap();
@@ -189,7 +189,7 @@ fn reads_are_confirmed_by_a_quorum() {
 }
 
 #[test]
-fn a_question_confirms_a_leader_if_the_two_are_a_quorum() {
+fn a_read_request_confirms_the_leader_if_both_members_are_a_quorum() {
     for (voters, learners, asker, is_quorum) in [
         (&[1, 2, 3][..], &[][..], 2, true),
         (&[1, 2], &[], 2, true),
@@ -213,9 +213,10 @@ fn a_question_confirms_a_leader_if_the_two_are_a_quorum() {
     }
 }
 
-/// The question of another member says nothing about reads that arrived after it was sent, or in its shadow here.
+/// Another member's read index request does not confirm reads that arrived after it was sent, or that wait alongside it
+/// at the leader.
 #[test]
-fn a_question_confirms_no_other_read() {
+fn a_read_request_confirms_no_other_read() {
     let mut group = Group::led(|_| {});
     group.lose = |message| is(message, MsgHeartbeatResp);
     group.node(1).read_index(Bytes::from_static(b"own"));
@@ -250,7 +251,8 @@ fn reads_wait_until_the_leader_knows_the_commit_index() {
     assert_eq!((reads.len(), reads[0].index.get()), (1, 3));
 }
 
-/// After a restart the only voter may hold entries that it committed and answered for without having written that down.
+/// After a restart the only voter may hold entries that it committed and acknowledged without having stored the commit
+/// index.
 #[test]
 fn the_only_voter_answers_no_read_before_it_knows_the_commit_index() {
     let mut storage = storage(&[1], &[]);
@@ -287,15 +289,15 @@ fn a_late_echo_confirms_only_what_came_before_it() {
     let ready = node.ready();
     assert_eq!(ready.read_states.len(), 1);
     node.advance(ready);
-    // The same context again: what is still on its way from the first round proves nothing about it.
+    // Reuse the context: responses from the first round that are still in flight must not confirm this read.
     node.read_index(Bytes::from_static(b"same"));
     node.step(Message { from: 3, ..echo(&beats[1]) }).unwrap();
     node.step(echo(&beats[0])).unwrap();
     assert!(node.ready().read_states.is_empty());
 }
 
-/// A removed leader that leads on does not take the one voter that is left for itself. (The library this crate follows
-/// does, and answers stale.)
+/// A removed leader that still leads must not assume that it is the only remaining voter. (The library this crate
+/// follows does, and returns stale reads.)
 #[test]
 fn a_removed_leader_asks_the_last_voter() {
     let mut group = Group::new(&[1, 2], &[], |_| {});
@@ -328,7 +330,7 @@ fn proposals_reach_the_leader_or_are_dropped() {
 }
 
 #[test]
-fn learners_follow_and_do_not_stand() {
+fn learners_follow_and_do_not_campaign() {
     let mut group = Group::new(&[1, 2], &[3], |_| {});
     group.node(1).campaign().unwrap();
     group.settle();
@@ -358,7 +360,7 @@ fn a_leader_without_a_quorum_steps_down() {
 }
 
 #[test]
-fn heartbeat_contexts_come_back_as_they_came() {
+fn heartbeat_contexts_are_echoed_unchanged() {
     let mut group = Group::led(|_| {});
     let context = Bytes::from_static(b"any length");
     group.node(2).step(Message { context: context.clone(), ..message(MsgHeartbeat, 1, 2, TERM) }).unwrap();
@@ -393,7 +395,7 @@ fn what_is_committed_is_not_replaced() {
     let append =
         |index, log_term, entries, commit| Message { index, log_term, entries, commit, ..message(MsgApp, 1, 2, TERM) };
     group.node(2).step(append(3, TERM, vec![entry(4, TERM)], 4)).unwrap();
-    // Another history below the commit index is answered with that index, whatever it holds.
+    // A conflicting append below the commit index is answered with that index, whatever it contains.
     let other = Message { term: 9, ..append(2, 1, vec![entry(3, 9), entry(4, 9), entry(5, 9)], 5) };
     group.node(2).step(other).unwrap();
     let ready = group.node(2).ready();
@@ -402,7 +404,7 @@ fn what_is_committed_is_not_replaced() {
 }
 
 #[test]
-fn the_wire_door_refuses_what_no_member_sends() {
+fn step_refuses_invalid_messages() {
     let mut group = Group::led(|_| {});
     let term = group.node(1).term().get();
     let last = group.node(1).raft().last_index().get();
@@ -489,7 +491,7 @@ fn a_snapshot_with_a_bad_membership_changes_nothing() {
         assert!(matches!(group.node(2).step(snap(members)), Err(Error::ConfChange(_))));
         assert_eq!((group.node(2).committed().get(), group.node(2).raft().last_index().get()), (3, 3));
     }
-    // One that this member is not in is none of its business.
+    // A snapshot whose membership does not include this member is ignored.
     group.node(2).step(snap(ConfState { voters: vec![1, 3], ..ConfState::default() })).unwrap();
     assert_eq!(group.node(2).committed(), Index::new(3));
     group.node(2).step(snap(ConfState { voters: vec![1, 2], ..ConfState::default() })).unwrap();
@@ -497,7 +499,7 @@ fn a_snapshot_with_a_bad_membership_changes_nothing() {
 }
 
 #[test]
-fn the_local_door_takes_storage_alone() {
+fn step_local_accepts_only_storage_responses() {
     let mut sync = Group::led(|_| {});
     let response = message(MsgStorageAppendResp, LOCAL_APPEND_THREAD, 1, TERM);
     assert_eq!(sync.node(1).step_local(response.clone()), Err(Error::LocalMessage));

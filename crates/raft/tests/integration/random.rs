@@ -1,4 +1,4 @@
-//! Whole groups under a seeded storm: lost, repeated and reordered messages, crashes that lose unfinished writes,
+//! Whole groups under seeded random faults: lost, repeated and reordered messages, crashes that lose unfinished writes,
 //! lagging storage, membership changes, snapshots; and messages that no correct member would send.
 
 use crate::support::cluster;
@@ -38,7 +38,8 @@ impl World {
     /// The first `voters` members begin with a common snapshot, the others with nothing.
     fn new(seed: u64, voters: u64) -> Self {
         let mut rng = Rng(seed);
-        // A group agrees on these: a member without them that runs ahead of the term ignores a leader that ignores it.
+        // All members use the same settings: otherwise a member with a higher term and the leader could ignore each
+        // other.
         let (pre_vote, check_quorum) = (rng.chance(70), rng.chance(70));
         let members = (1..=MEMBERS)
             .map(|id| {
@@ -101,7 +102,7 @@ impl World {
         }
     }
 
-    /// Delivers one message: one of the oldest `window` under way.
+    /// Delivers one message: one of the oldest `window` in flight.
     fn deliver(&mut self, window: usize) {
         if self.network.is_empty() {
             return;
@@ -145,8 +146,9 @@ impl World {
 
     /// Proposes a change of one or two members.
     ///
-    /// Not below three voters: when a change leaves so few that a member must learn from a removed one that it is
-    /// decided, and that one is gone, a group may stand still for good. That is Raft, and the operator's business.
+    /// Never goes below three voters. With fewer, a member may have to learn from a removed member that the change is
+    /// committed; if that member is gone, the group can stall forever. This is inherent in Raft, and operators must
+    /// avoid it.
     fn propose_change(&mut self, at: usize) {
         const ADD_OR_UPDATE: [i32; 2] = [0, 2];
         let node = &mut self.members[at].node;
@@ -214,7 +216,7 @@ impl World {
         }
     }
 
-    /// Heals everything and demands that the group goes on.
+    /// Removes all faults and checks that the group makes progress.
     fn calm(&mut self) {
         (self.loss, self.repeat) = (0, 0);
         self.cut_off.clear();
@@ -230,7 +232,7 @@ impl World {
                 self.send(messages);
             }
             for _ in 0..self.network.len() {
-                // In order, as streams do: a log sent entry by entry and shuffled is sent again and again.
+                // Deliver in order, as streams do: if single entries are reordered, the log is sent again and again.
                 self.deliver(1);
             }
             if round % 500 == 250 {
@@ -238,7 +240,7 @@ impl World {
                 self.members.iter_mut().for_each(|member| member.snapshot(3));
             }
             for member in &mut self.members {
-                // Removed, it leads on and takes nothing new, unless it is to step down by itself.
+                // A removed leader keeps leading but accepts no proposals, unless it is configured to step down.
                 let removed = member.node.is_leader() && member.node.progress().all(|(id, _)| id != member.config.id);
                 if removed && let Some(heir) = member.node.most_caught_up_voter() {
                     member.node.transfer_leader(heir);
@@ -331,14 +333,14 @@ fn safety_and_progress_while_members_change() {
 }
 
 #[test]
-fn reads_are_answered_in_a_storm() {
+fn reads_are_answered_under_random_faults() {
     let mut world = World::new(3, 3);
     world.storm(40_000, false);
     assert!(world.answered_reads > 50, "{} reads answered", world.answered_reads);
 }
 
 #[test]
-fn one_seed_is_one_run() {
+fn the_same_seed_gives_the_same_run() {
     let run = || {
         let mut world = World::new(7, 3);
         world.storm(3000, true);
@@ -348,7 +350,7 @@ fn one_seed_is_one_run() {
     assert!(run() == run());
 }
 
-/// A number that may hurt: near zero, near what is in use, near the end.
+/// A boundary value: near zero, near the values in use, or near the maximum.
 fn number(rng: &mut Rng) -> u64 {
     let ends = [0, 1, 2, LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, u64::MAX / 2, 1 << 62, (1 << 62) + 1];
     match rng.below(4) {
@@ -380,7 +382,7 @@ fn junk_snapshot(rng: &mut Rng) -> Snapshot {
     Snapshot { data: payload(rng), metadata }
 }
 
-/// Overwrites some fields of a message by chance.
+/// Overwrites some fields of a message at random.
 fn spoil(rng: &mut Rng, message: &mut Message) {
     for _ in 0..1 + rng.below(4) {
         match rng.below(13) {
@@ -477,7 +479,8 @@ fn junk_never_panics() {
             }
             network.truncate(100);
         }
-        // A term taken from junk can silence one group early; over all seeds both doors are busy.
+        // A term from a junk message can stall one group early; over all seeds, many messages are accepted and many are
+        // refused.
         total.set((total.get().0 + taken, total.get().1 + refused));
     });
     let (taken, refused) = total.get();

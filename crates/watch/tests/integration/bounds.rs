@@ -1,4 +1,4 @@
-//! What one turn does, and what is held in memory, however many watchers there are and however much they are behind.
+//! Limits on the work of one turn and on memory, for any number of watchers and any lag.
 
 use crate::common;
 
@@ -30,7 +30,7 @@ fn open(hub: &mut Hub, stream: u64) -> Arc<Outbox> {
     outbox
 }
 
-/// Reads to the end; how many events there were.
+/// Drains the outbox; returns the number of events.
 fn read(hub: &mut Hub, stream: u64, outbox: &Outbox) -> u64 {
     let mut events = 0;
     loop {
@@ -42,7 +42,7 @@ fn read(hub: &mut Hub, stream: u64, outbox: &Outbox) -> u64 {
     }
 }
 
-/// Reads up to `max` responses, and tells the hub what room that makes; how many there were, and their events.
+/// Reads up to `max` responses, and reports the freed space to the hub; returns the number of responses and of events.
 fn read_some(hub: &mut Hub, stream: u64, outbox: &Outbox, max: usize) -> (usize, u64) {
     let Drained { frames, room, others, .. } = outbox.drain(max);
     others.into_iter().chain(room.then_some(StreamId(stream))).for_each(|stream| hub.room(stream));
@@ -96,7 +96,7 @@ fn streams_with_very_many_watchers_go_away_in_several_turns() {
     read(&mut hub, 2, &other);
     outbox.abandon();
     hub.close_because(StreamId(1), CloseReason::Finished);
-    // The stream is gone at once; its watchers, in time. Others hear of what happens meanwhile, and once.
+    // The stream is removed at once, its watchers gradually. Other watchers get the events of that period exactly once.
     assert_eq!((hub.stats().streams, hub.stats().watchers), (1, WATCHERS + 1));
     let mut before = hub.stats().watchers;
     for _ in 0..3 {
@@ -159,7 +159,7 @@ fn a_revision_of_very_many_events_is_read_from_the_store_once_for_all_who_want_t
 }
 
 #[test]
-fn watchers_that_stand_near_each_other_share_a_slice() {
+fn watchers_at_nearby_revisions_share_a_slice() {
     const WATCHERS: i64 = 3000;
     let mut store = Store::default();
     let mut hub = Hub::new(Config::default(), 1);
@@ -192,7 +192,7 @@ fn watchers_that_stand_near_each_other_share_a_slice() {
 
 /// As after a restart, when each client goes on from the last revision that it saw: one pass over the history serves them all.
 #[test]
-fn watchers_that_stand_far_from_each_other_share_a_pass() {
+fn watchers_at_distant_revisions_share_a_pass() {
     const WATCHERS: i64 = 500;
     const REVISIONS: i64 = 20_000;
     let mut store = Store::default();
@@ -219,12 +219,12 @@ fn watchers_that_stand_far_from_each_other_share_a_pass() {
         }
     }
     assert_eq!(events, REVISIONS as u64 / 100);
-    // Twenty slices of 1 MiB, and a second pass for whoever came while the first went on.
+    // Twenty slices of 1 MiB, and a second pass for watchers that were added during the first.
     assert!(scans <= 50, "{scans} scans for {WATCHERS} watchers");
 }
 
 #[test]
-fn what_all_streams_hold_is_bounded_together() {
+fn the_total_memory_of_all_streams_is_bounded() {
     const TOTAL: usize = 4 << 20;
     const STREAMS: u64 = 100;
     let mut store = Store::default();
@@ -244,10 +244,10 @@ fn what_all_streams_hold_is_bounded_together() {
         hub.notify(store.commit((0..100).map(|at| put(&format!("k{at:02}"), 2000)).collect()));
         settle(&mut hub, &store).expect("readable");
         let held: usize = outboxes.iter().map(|outbox| outbox.bytes()).sum();
-        // What is used up when a slice is begun, and that slice.
+        // At most the whole budget, plus the slice that was started last.
         assert!(held <= TOTAL + (2 << 20), "{held} bytes");
     }
-    // None is shut out by the others, and when they read, everything comes.
+    // No stream is starved by the others, and all events arrive once they read.
     let mut events = vec![0; STREAMS as usize];
     for _ in 0..1000 {
         for stream in 0..STREAMS {
@@ -278,7 +278,7 @@ fn connections_that_are_not_read_leave_room_for_all_others() {
                     let connection = shared[stream as usize % shared.len()].clone();
                     let outbox = Arc::new(Outbox::on(0, stream, Limits::default(), connection));
                     hub.open(StreamId(stream), outbox.clone());
-                    // Each wants something else, so that they share no bytes.
+                    // Each stream watches a different range, so that they share no bytes.
                     let range = KeyRange::Range("big".into(), format!("c{stream:03}").into());
                     let request = CreateRequest { start_revision: 1, ..CreateRequest::new(range) };
                     hub.create(StreamId(stream), request, store.current, -1);
@@ -286,7 +286,7 @@ fn connections_that_are_not_read_leave_room_for_all_others() {
                 })
                 .collect();
             settle(&mut hub, &store).expect("readable");
-            // What a connection has taken and cannot send is held as well.
+            // Responses that a connection has drained but cannot send count as well.
             let mut events = vec![0; outboxes.len()];
             for (stream, outbox) in (0..).zip(&outboxes) {
                 events[stream as usize] += read_some(&mut hub, stream, outbox, 1).1;
@@ -294,7 +294,8 @@ fn connections_that_are_not_read_leave_room_for_all_others() {
             }
             settle(&mut hub, &store).expect("readable");
 
-            // Who comes now is served: from the past, live, and what is not handed out as it comes.
+            // New watchers are still served: with history, live events, and revisions that are too large to be sent
+            // directly.
             let (past, live) = (open(&mut hub, 1000), open(&mut hub, 1001));
             hub.create(StreamId(1000), CreateRequest { start_revision: 1, ..all() }, store.current, -1);
             hub.create(
@@ -315,7 +316,7 @@ fn connections_that_are_not_read_leave_room_for_all_others() {
             }
             assert_eq!((from_past, from_now), (KEYS + 606, 606), "{connections} connections, {near_revisions} near");
 
-            // Those that are late get everything, once they read.
+            // The slow clients get all events once they read.
             for _ in 0..500 {
                 for (stream, outbox) in (0..).zip(&outboxes) {
                     events[stream as usize] += read(&mut hub, stream, outbox);

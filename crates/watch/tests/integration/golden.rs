@@ -1,4 +1,4 @@
-//! Plays the scripts in `tests/golden`.
+//! Runs the scripts in `tests/golden`.
 //!
 //! ```text
 //! > open STREAM [responses=N] [bytes=N]      > drain STREAM [MAX]

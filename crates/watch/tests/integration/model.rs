@@ -56,7 +56,7 @@ struct Client {
     /// Create requests without a reply, each with the revision then current.
     asked: VecDeque<(CreateRequest, i64)>,
     watches: BTreeMap<i64, Watch>,
-    /// What the server has to call the next watcher it names.
+    /// The id that the server must assign to the next watcher that has none.
     next_id: i64,
     progress: u64,
 }
@@ -213,7 +213,7 @@ impl World {
         let count = match self.rng.below(1000) {
             0..700 => 1,
             700..995 => self.rng.range(2, 6),
-            // More than is handed out as it comes.
+            // Too many events to be sent directly.
             _ => self.rng.range(600, 1500),
         };
         let large = count < 6 && self.rng.chance(10);
@@ -287,7 +287,7 @@ impl World {
             4..8 => self.rng.range(1, current as u64 + 1) as i64,
             8 => current + self.rng.below(20) as i64,
             _ if self.rng.chance(100) => -1,
-            // What a client does that lost its stream.
+            // Resume like a client that lost its stream.
             _ => self.clients[&stream].watches.values().map(|watch| watch.last + 1).next().unwrap_or(0),
         };
         let request = CreateRequest {
@@ -341,7 +341,7 @@ impl World {
             }
             (60..66, Some(stream)) => self.create(stream),
             (66..73, Some(stream)) => {
-                // A client gets rid of what the server cancelled; now and then of something else.
+                // A client removes the watchers that the server cancelled, and occasionally others.
                 let watches = &self.clients[&stream].watches;
                 let mut ids: Vec<i64> =
                     watches.iter().filter(|(_, watch)| watch.compacted).map(|(id, _)| *id).collect();
@@ -433,7 +433,7 @@ impl World {
         }
         let stats = self.hub.stats();
         assert_eq!((stats.watchers, stats.pending_events), (alive, 0));
-        // A client that asks now is told, unless one of its watchers waits for the future or was cancelled.
+        // A progress request is answered now, unless one of its watchers waits for the future or was cancelled.
         for stream in streams {
             let revision = self.store.current;
             let client = &self.clients[&stream];
@@ -487,6 +487,6 @@ fn every_watcher_keeps_its_promises() {
 }
 
 #[test]
-fn one_seed_is_one_run() {
+fn the_same_seed_gives_the_same_run() {
     assert!(run(7).0 == run(7).0);
 }

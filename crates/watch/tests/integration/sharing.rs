@@ -88,7 +88,7 @@ fn a_reader_that_never_reads_holds_its_limit_and_no_more() {
     // Nobody was woken for what is still unread.
     assert_eq!(hub.take_wakeups().len(), 2);
 
-    // There is work again when the reader has read half, and it says so itself: nothing waits for a tick.
+    // The hub has work again once the reader has drained half. The reader reports this, so nothing waits for a tick.
     assert!(!hub.has_unsynced());
     assert!(!by_count.drain(25).room);
     let Drained { frames, room, .. } = by_count.drain(27);
@@ -173,11 +173,12 @@ fn ten_thousand_creates_and_cancels_leave_nothing_behind() {
     assert!(!hub.has_unsynced());
 }
 
-/// Whoever needs a damaged record waits until it is mended, and costs nothing meanwhile. All others go on.
+/// A watcher that needs a damaged record waits until it is repaired, and costs nothing meanwhile. All other watchers
+/// continue.
 #[test]
 fn a_damaged_record_holds_up_only_those_that_need_it() {
     const SECOND: u64 = 1000;
-    // Served on the node's thread, and elsewhere.
+    // Served on the node's thread, and on another thread.
     for near_revisions in [256, 0] {
         let mut store = Store::default();
         let mut hub = Hub::new(Config { near_revisions, ..Config::default() }, 1);
@@ -196,13 +197,13 @@ fn a_damaged_record_holds_up_only_those_that_need_it() {
         create(&mut hub, &store, 1, single("k"));
         for ops in [put("k", 1), put("other", 1), put("k", 2), vec![Op::Delete("k".into())], put("other", 2)] {
             hub.notify(store.commit(ops));
-            // The first value of `k` rots before anybody needs it.
+            // The first value of `k` is corrupted before any watcher needs it.
             store.damaged.insert(2);
             settle(&mut hub, &store).expect("only damaged");
         }
         assert_eq!(read(0), [(2, false)], "nothing is told that is not whole");
         assert_eq!(read(1), [(2, false), (4, false), (5, false)]);
-        // The past: one that needs the record, one that needs what it held, and two that need neither.
+        // Watchers of history: one needs the record, one needs it as a previous value, and two need neither.
         let from = |start_revision, request| CreateRequest { start_revision, ..request };
         create(&mut hub, &store, 2, from(1, single("k")));
         create(&mut hub, &store, 3, from(3, CreateRequest { prev_kv: true, ..single("k") }));
@@ -212,7 +213,7 @@ fn a_damaged_record_holds_up_only_those_that_need_it() {
         assert_eq!((read(4), read(5)), (vec![(3, false), (6, true)], vec![(5, false)]));
         assert_eq!((hub.stats().slow_watchers, hub.work(&store).expect("only damaged")), (3, false));
 
-        // Tried again later, in vain, and then it is mended.
+        // A later retry fails, and then the record is repaired.
         hub.tick(Mono::from_millis(3 * SECOND));
         settle(&mut hub, &store).expect("only damaged");
         assert_eq!(hub.stats().slow_watchers, 3);
@@ -225,9 +226,9 @@ fn a_damaged_record_holds_up_only_those_that_need_it() {
     }
 }
 
-/// A previous value that lies on a disk is read elsewhere: only those that want it wait for that.
+/// A previous value that is not in memory is read on another thread; only the watchers that want it wait.
 #[test]
-fn nobody_waits_for_a_disk_but_those_that_need_it() {
+fn only_watchers_that_need_a_disk_read_wait_for_it() {
     let mut store = Store::default();
     let mut hub = Hub::new(Config::default(), 1);
     let outboxes: Vec<_> = (0..3).map(|stream| open(&mut hub, stream, Limits::default())).collect();
@@ -244,7 +245,7 @@ fn nobody_waits_for_a_disk_but_those_that_need_it() {
     for value in 1..=4 {
         hub.notify(store.commit(put("k", value)));
     }
-    // From the past, on the thread that does not wait: as far as it comes.
+    // History is served on the non-blocking thread up to the first record that is not in memory.
     hub.create(StreamId(2), with_previous(1), store.current(), store.compact_revision());
     while hub.work(&Hasty(&store)).expect("readable") {}
     assert_eq!(read(0), [(2, false), (3, true)]);

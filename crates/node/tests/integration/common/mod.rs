@@ -19,7 +19,7 @@ pub fn found(founders: u64) -> Bootstrap {
     Bootstrap::New { members: (1..=founders).map(member).collect() }
 }
 
-/// `wal_bytes`: what a segment of the raft log holds.
+/// `wal_bytes`: the size of a segment of the raft log.
 pub fn options(bootstrap: Bootstrap, log: dolmen_revlog::Options, wal_bytes: u64) -> StartOptions {
     StartOptions {
         layout: Layout::new(Path::new("/data"), None),

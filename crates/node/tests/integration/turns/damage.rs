@@ -1,4 +1,4 @@
-//! Records that rotted, and stores that cannot be read.
+//! Corrupted records, and stores that cannot be read.
 
 use super::*;
 
@@ -52,7 +52,7 @@ fn a_damaged_leader_that_cannot_hand_over_stops_all_the_same() {
     group.lose = Box::new(|_| false);
     assert_ne!(group.elect(&rest), leader);
 
-    // With nobody who has kept up there is nothing to try.
+    // If no follower is caught up, no transfer is attempted.
     let last = group.leader().unwrap();
     group.members.retain(|id, _| *id == last);
     for _ in 0..2 * ELECTION_TICKS {
@@ -85,7 +85,7 @@ fn decided_by(key: &'static str) -> [InternalRaftRequest; 3] {
 /// A member that needs a damaged value to go on waits until it is repaired. Meanwhile another one leads, and nobody sees half
 /// of the request.
 #[test]
-fn an_entry_waits_for_the_damaged_value_that_decides_it() {
+fn an_entry_waits_for_a_damaged_value_that_it_depends_on() {
     for request in decided_by("a") {
         let mut group = Group::new();
         let leader = group.elect(&[1, 2, 3]);
@@ -106,7 +106,7 @@ fn an_entry_waits_for_the_damaged_value_that_decides_it() {
         assert_eq!(group.members[&leader].node.machine().store().revision(), seen, "{request:?}");
         assert!(group.get(leader, "a").is_err() && group.get(leader, "b").unwrap().is_empty());
 
-        // Whoever mends records hears of it.
+        // The record is reported for repair.
         assert!(!group.members[&leader].node.machine().store().reader().damaged().is_empty());
         group.members.get_mut(&leader).unwrap().node.step(Mono(group.now), Input::Mend(vec![(record, Some(payload))]));
         for _ in 0..200 {
@@ -143,10 +143,10 @@ fn a_value_that_nobody_repairs_stops_the_member_in_the_end() {
     }
 }
 
-/// All that reads a record only to show it, or needs less of it than the value: requests are carried out as on the other
-/// members, watchers wait until it is mended, and the member goes on.
+/// Covers everything that reads a damaged record only for a response, or does not need its value: requests are applied
+/// as on the other members, watchers wait for the repair, and the member keeps running.
 #[test]
-fn a_member_survives_damage_that_decides_nothing() {
+fn a_member_survives_damage_that_affects_no_outcome() {
     let mut group = Group::new();
     let leader = group.elect(&[1, 2, 3]);
     let other = 1 + leader % 3;
@@ -161,7 +161,7 @@ fn a_member_survives_damage_that_decides_nothing() {
     }
     group.rot(leader, &keys);
 
-    // Of everything from now on and from the beginning, with what was there before; and of what is well.
+    // Watch all keys with previous values, from now and from the beginning; also watch undamaged data.
     let now = group.watch(leader, CreateRequest { prev_kv: true, ..CreateRequest::new(KeyRange::From("a".into())) });
     let all = CreateRequest { start_revision: 1, ..CreateRequest::new(KeyRange::From("a".into())) };
     let past = group.watch(leader, all);
@@ -215,7 +215,7 @@ fn a_member_survives_damage_that_decides_nothing() {
     }
     assert_eq!((events(&now), events(&past)), (0, 0), "better nothing than a part");
 
-    // Whoever mends records hears of them, and then everything comes.
+    // The records are reported for repair, and after the repair all events arrive.
     assert!(!group.members[&leader].node.machine().store().reader().damaged().is_empty());
     group.members.get_mut(&leader).unwrap().node.step(Mono(group.now), Input::Mend(records));
     for _ in 0..400 {
@@ -227,7 +227,7 @@ fn a_member_survives_damage_that_decides_nothing() {
     assert!(events(&past) >= 40 + 7 + 6);
 }
 
-/// Reads to the end; how many events there were.
+/// Drains the outbox; returns the number of events.
 fn events(outbox: &Outbox) -> u32 {
     std::iter::repeat_with(|| outbox.drain(100).frames)
         .take_while(|frames| !frames.is_empty())

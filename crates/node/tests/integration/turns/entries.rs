@@ -2,10 +2,10 @@
 
 use super::*;
 
-/// A deletion that takes longer than an election timeout: the leader goes on leading, readers see all of it or nothing, and
-/// who asks for a lease's keys waits until it is whole.
+/// During a deletion that takes longer than an election timeout, the leader keeps leading, readers see all of it or
+/// nothing, and a request for a lease's keys waits until it is complete.
 #[test]
-fn a_long_entry_keeps_nobody_from_their_work() {
+fn a_long_entry_does_not_block_other_work() {
     const KEYS: usize = 5 * ELECTION_TICKS;
     let mut group = Group::with(&|config| config.apply_bytes_per_turn = 100);
     let leader = group.elect(&[1, 2, 3]);
@@ -66,9 +66,9 @@ fn a_long_entry_keeps_nobody_from_their_work() {
     }
 }
 
-/// A follower that takes no entries is sent them now and then, and not all of them again as fast as the line goes.
+/// A follower that accepts no entries gets occasional retries, not all entries again and again at full speed.
 #[test]
-fn a_follower_without_room_is_not_sent_the_log_without_end() {
+fn a_follower_with_a_full_disk_is_not_flooded_with_retries() {
     let mut group = Group::new();
     let leader = group.elect(&[1, 2, 3]);
     let full = 1 + leader % 3;
@@ -107,7 +107,8 @@ fn a_follower_without_room_is_not_sent_the_log_without_end() {
     assert_eq!(group.get(full, "k").unwrap().len(), 1, "it catches up");
 }
 
-/// What comes while the last batch is on its way makes one batch, whoever was asked. It waits no longer than 2 ms.
+/// Proposals that arrive while the last batch is in flight form one batch, whichever member received them. It waits at
+/// most 2 ms.
 #[test]
 fn a_leader_appends_one_batch_at_a_time() {
     let mut group = Group::new();
@@ -136,7 +137,7 @@ fn a_leader_appends_one_batch_at_a_time() {
     assert_eq!(batches.take(), [1, 3]);
     assert!(slots.iter().all(|slot| matches!(group.replies.get(slot), Some(Reply::Applied(Ok(_))))));
 
-    // Nobody answers, as if far away.
+    // No follower responds, as with a high latency.
     group.lose = watch(true);
     for _ in 0..2 {
         hand_in(&mut group, leader);
@@ -186,7 +187,7 @@ fn a_notice_of_a_commit_waits_for_the_next_entry_unless_somebody_needs_it() {
     assert!(matches!(group.replies.get(&read), Some(Reply::ReadReady(Ok(())))));
 }
 
-/// The questions of all followers that arrive during a round of heartbeats share the next one.
+/// The read index requests of all followers that arrive during a round of heartbeats share the next one.
 #[test]
 fn reads_of_all_members_share_rounds() {
     let mut group = Group::new();
@@ -208,9 +209,10 @@ fn reads_of_all_members_share_rounds() {
     assert_eq!(heartbeats.get(), 4, "two rounds to two followers");
 }
 
-/// What a compaction leaves to do is done in slices, and between them the thread is free and says when it goes on.
+/// Pruning after a compaction runs in slices. Between them the thread is idle, and the node reports when the next one
+/// is due.
 #[test]
-fn pruning_rests_between_its_slices() {
+fn pruning_pauses_between_slices() {
     let mut group = Group::new();
     let leader = group.elect(&[1, 2, 3]);
     for _ in 0..1500 {
@@ -232,8 +234,8 @@ fn pruning_rests_between_its_slices() {
     assert_eq!(slices, 3);
 }
 
-/// Entries that have left the leader's memory come from its log on disk, and a snapshot only where that does not help, or
-/// where somebody has set how late a follower may be.
+/// Entries that the leader no longer has in memory come from its log on disk. A snapshot is only sent if that fails, or
+/// if the follower is further behind than a configured limit.
 #[test]
 fn a_follower_that_was_away_gets_what_it_missed_and_no_snapshot() {
     for (on_disk, beyond) in [(dolmen_node::LOG_DISK_BYTES, false), (0, false), (dolmen_node::LOG_DISK_BYTES, true)] {
@@ -260,8 +262,8 @@ fn a_follower_that_was_away_gets_what_it_missed_and_no_snapshot() {
 
 /// A follower hears one message later that an entry is committed, and the caller has its answer by then.
 #[test]
-fn what_was_acknowledged_survives_in_a_follower_that_goes_on_alone() {
-    // Its own removal, of which it has not heard either, does not stand in the way.
+fn acknowledged_writes_survive_forcing_a_new_cluster_on_a_follower() {
+    // This also holds if the follower was removed and has not learned of that commit either.
     for removed in [false, true] {
         let mut group = Group::new();
         let leader = group.elect(&[1, 2, 3]);
@@ -293,7 +295,7 @@ fn what_was_acknowledged_survives_in_a_follower_that_goes_on_alone() {
 }
 
 #[test]
-fn what_could_not_be_applied_is_refused_before_it_is_in_the_log() {
+fn malformed_entries_are_refused_before_they_reach_the_log() {
     let mut group = Group::new();
     let leader = group.elect(&[1, 2, 3]);
     let from = if leader == 1 { 2 } else { 1 };
@@ -331,7 +333,7 @@ fn a_snapshot_that_raft_ignores_leaves_no_file() {
     let term = group.members[&leader].node.raft().basic_status().term.get();
     let now = Mono(group.now);
     let node = &mut group.members.get_mut(&follower).unwrap().node;
-    // One of an earlier term, and one of what it has already.
+    // One snapshot is from an earlier term, and one covers entries that the member already has.
     for (number, (term, index)) in [(term - 1, 1_000), (term, 1)].into_iter().enumerate() {
         let metadata = Some(SnapshotMetadata { conf_state: None, index, term });
         let snapshot = Some(Snapshot { data: Bytes::new(), metadata });
@@ -343,7 +345,7 @@ fn a_snapshot_that_raft_ignores_leaves_no_file() {
     }
 }
 
-/// Hands in a put of one connection.
+/// Submits a put from the given connection.
 fn put_from(group: &mut Group, at: u64, connection: u64, bytes: usize) -> u64 {
     let put = Some(PutRequest { key: "k".into(), value: vec![0; bytes].into(), ..PutRequest::default() });
     let mut request = group.proposal(at, InternalRaftRequest { put, ..InternalRaftRequest::default() });

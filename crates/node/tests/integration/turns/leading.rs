@@ -19,8 +19,8 @@ fn writes_go_on_when_leadership_cannot_be_handed_over() {
     assert!(matches!(group.replies.get(&slot), Some(Reply::Applied(Ok(_)))), "given up after an election timeout");
 }
 
-/// Two clusters of one id, as `--force-new-cluster` makes them: the word of the other one does not count as long as this one
-/// goes on.
+/// `--force-new-cluster` creates two clusters with the same id. A removal reported by the other cluster is ignored as
+/// long as this one works.
 #[test]
 fn a_member_with_a_leader_does_not_believe_that_it_was_removed() {
     let mut group = Group::new();
@@ -38,7 +38,7 @@ fn a_member_with_a_leader_does_not_believe_that_it_was_removed() {
         group.tick(&left);
         left.iter().for_each(|id| told(&mut group, *id));
     }
-    // Left alone, the last one does.
+    // Once it is alone, the last member believes that it was removed.
     let last = if group.leader() == Some(left[0]) { left[1] } else { left[0] };
     group.members.retain(|id, _| *id == last);
     for _ in 0..7 * ELECTION_TICKS {
@@ -49,8 +49,8 @@ fn a_member_with_a_leader_does_not_believe_that_it_was_removed() {
 }
 
 #[test]
-fn a_leader_whose_log_hangs_makes_room_and_comes_back() {
-    // Whether anybody asks for more after the write that hangs.
+fn a_leader_whose_log_hangs_steps_down_and_recovers() {
+    // Whether more writes follow the one that hangs.
     for busy in [false, true] {
         let mut group = Group::new();
         let old = group.elect(&[1, 2, 3]);
@@ -95,10 +95,10 @@ fn a_leader_stays_when_everybodys_log_hangs() {
     assert!(matches!(group.replies.get(&slot), Some(Reply::Applied(Ok(_)))));
 }
 
-/// The log may be on another disk than the store. What waits for the store is in memory, so a leader does well until there is
-/// no more room for it.
+/// The log and the store may be on different disks. The store's backlog is in memory, so a leader keeps working until
+/// that reaches its limit.
 #[test]
-fn a_leader_whose_store_hangs_makes_room_unless_all_do() {
+fn a_leader_whose_store_hangs_steps_down_unless_all_stores_hang() {
     let value = "v".repeat(10_000);
     for hanging in [1, 3] {
         let mut group = Group::with(&|config| config.store_backlog_bytes = 50_000);
@@ -180,7 +180,7 @@ fn the_first_election_comes_earlier_when_ticks_are_advanced() {
     assert!(ticks_until_elected(true) < ticks_until_elected(false));
 }
 
-/// Tells everybody that is left of a process that has died.
+/// Tells all remaining members that a member's process has died.
 fn show_death(group: &mut Group, id: u64) {
     group.members.remove(&id);
     for member in group.members.values_mut() {
@@ -189,7 +189,7 @@ fn show_death(group: &mut Group, id: u64) {
     group.settle();
 }
 
-/// Time passes, and no tick.
+/// Advances the time without ticking.
 fn pass(group: &mut Group, ticks: u64) {
     for _ in 0..ticks {
         group.now += TICK;
@@ -198,7 +198,7 @@ fn pass(group: &mut Group, ticks: u64) {
 }
 
 #[test]
-fn a_leader_whose_process_has_died_is_followed_without_a_timeout() {
+fn a_leader_whose_process_has_died_is_replaced_without_a_timeout() {
     let mut group = Group::new();
     let old = group.elect(&[1, 2, 3]);
     show_death(&mut group, old);
@@ -245,10 +245,11 @@ fn a_leader_that_others_hear_is_not_deposed_by_a_hint() {
     }
 }
 
-/// A put that its leader took along is done by the next one, once, without its caller asking again.
+/// A put that was pending at a leader that died is applied exactly once by the next leader, without a retry by its
+/// caller.
 #[test]
-fn what_a_dead_leader_took_along_is_done_once() {
-    // Whether the leader had passed the entry on before it died.
+fn a_proposal_pending_at_a_dead_leader_is_applied_once() {
+    // Whether the leader had replicated the entry before it died.
     for arrived in [false, true] {
         let mut group = Group::new();
         let old = group.elect(&[1, 2, 3]);
@@ -268,9 +269,9 @@ fn what_a_dead_leader_took_along_is_done_once() {
     }
 }
 
-/// A member of etcd may do at any time what it was passed: its caller is told that nobody knows.
+/// An etcd member may apply a forwarded proposal at any time, so the caller is told that the outcome is unknown.
 #[test]
-fn beside_a_member_of_etcd_nothing_is_proposed_again() {
+fn nothing_is_proposed_again_in_a_cluster_with_an_etcd_member() {
     let mut group = Group::new();
     let old = group.elect(&[1, 2, 3]);
     all_are_dolmens(&mut group);
@@ -291,9 +292,9 @@ fn beside_a_member_of_etcd_nothing_is_proposed_again() {
     assert_eq!(*error, RequestError::TimeoutLeaderFailure);
 }
 
-/// A proposal is good in the term it was passed on in, at the member it was passed to.
+/// A forwarded proposal is valid only in the term in which it was forwarded, and only at the member that received it.
 #[test]
-fn a_proposal_of_another_term_is_not_taken_and_none_is_passed_on_twice() {
+fn a_proposal_is_valid_for_one_term_and_forwarded_only_once() {
     let mut group = Group::new();
     let leader = group.elect(&[1, 2, 3]);
     let term = group.members[&leader].node.raft().term().get();
@@ -318,7 +319,7 @@ fn a_proposal_of_another_term_is_not_taken_and_none_is_passed_on_twice() {
     }
 }
 
-/// Those who go on write all the time: neither leadership nor the store is ever at rest.
+/// The other members write constantly, so neither the leader nor the store is ever idle.
 #[test]
 fn a_member_stops_under_load() {
     let mut group = Group::new();

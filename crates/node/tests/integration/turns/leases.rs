@@ -15,7 +15,7 @@ fn a_new_leader_does_not_deny_a_lease_that_it_has_not_applied_yet() {
     let slot = group.propose(old, InternalRaftRequest { lease_grant, ..InternalRaftRequest::default() });
     assert!(matches!(group.replies.get(&slot), Some(Reply::Applied(Ok(_)))));
     group.members.remove(&old);
-    // One of them leads, but nobody tells it that anything it sends is stored.
+    // One of them becomes the leader, but gets no acknowledgements for its appends.
     group.lose = Box::new(|message| message.r#type == MessageType::MsgAppResp as i32);
     let rest: Vec<u64> = group.members.keys().copied().collect();
     let new = group.elect(&rest);
@@ -33,7 +33,7 @@ fn a_new_leader_does_not_deny_a_lease_that_it_has_not_applied_yet() {
 }
 
 #[test]
-fn renewals_beside_the_loop_end_with_certainty() {
+fn other_threads_renew_leases_only_while_leadership_is_certain() {
     let mut group = Group::new();
     let leader = group.elect(&[1, 2, 3]);
     for _ in 0..3 {
@@ -61,7 +61,7 @@ fn renewals_beside_the_loop_end_with_certainty() {
     assert!(matches!(group.replies.get(&asked), Some(Reply::LeaseTimeToLive(Ok(_)))));
     assert_eq!(renew(&group, leader, 0), Some(60));
 
-    // Asked to stop, it renews nothing; neither does one that was replaced.
+    // A leader that is asked to stop renews nothing; neither does one that was replaced.
     group.submit(leader, Request::MoveLeader { target: id_of(follower) });
     group.tick(&[1, 2, 3]);
     assert_eq!(group.leader(), Some(follower));
@@ -116,7 +116,7 @@ fn a_leader_that_was_replaced_revokes_nothing() {
 }
 
 #[test]
-fn what_ends_with_a_lease_is_dated_by_its_end() {
+fn deletions_by_a_lease_have_the_time_of_its_expiry() {
     let mut group = Group::new();
     let leader = group.elect(&[1, 2, 3]);
     while group.now < 2_000_000_000 {

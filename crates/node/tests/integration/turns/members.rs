@@ -5,7 +5,7 @@ use dolmen_node::{Member, alone};
 
 use super::*;
 
-/// A change to be asked for at `at`.
+/// A membership change to submit at member `at`.
 pub(super) fn change(group: &Group, at: u64, kind: ConfChangeType, node_id: u64) -> Request {
     let is_learner = kind == ConfChangeType::ConfChangeAddLearnerNode;
     let member = Member { is_learner, ..Member::new(id_of(node_id), vec![format!("http://n{node_id}:2380")]) };
@@ -24,7 +24,7 @@ fn members_of(reply: Option<&Reply>) -> Vec<u64> {
 }
 
 #[test]
-fn changes_wait_for_each_other_wherever_they_are_asked_for() {
+fn changes_submitted_at_different_members_are_serialized() {
     let mut group = Group::new();
     let leader = group.elect(&[1, 2, 3]);
     let follower = if leader == 1 { 2 } else { 1 };
@@ -137,10 +137,10 @@ fn only_the_leader_knows_how_far_a_learner_has_come() {
     assert_eq!(ask(leader, follower), Ok(()));
 }
 
-/// Reads need no confirmation at the only member, once it has applied everything that it acknowledged before it started, and
-/// until it has another one beside it.
+/// Reads need no confirmation at the only member, once it has applied everything that it acknowledged before it
+/// started, and until a second member is added.
 #[test]
-fn only_a_member_that_leads_alone_reads_without_asking() {
+fn only_a_single_member_reads_without_confirmation() {
     let mut group = Group::new();
     let leader = group.elect(&[1, 2, 3]);
     let alone = |group: &Group| group.members[&leader].node.shared().leads_alone();

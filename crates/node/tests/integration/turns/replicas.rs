@@ -27,7 +27,7 @@ fn known_leader(group: &Group) -> u64 {
 }
 
 #[test]
-fn a_learners_question_is_no_proof_that_the_leader_leads() {
+fn a_read_request_of_a_learner_does_not_confirm_the_leader() {
     let (mut group, leader) = with_learner(true);
     let read = group.submit(LEARNER, Request::ReadIndex);
     assert!(matches!(group.replies.get(&read), Some(Reply::ReadReady(Ok(())))));

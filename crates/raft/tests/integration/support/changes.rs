@@ -9,7 +9,7 @@ use super::datadriven::Directive;
 
 pub struct Members {
     tracker: ProgressTracker,
-    /// Grows by one a command, so that scripts see where a member was added.
+    /// Increases by one per command, so that scripts see where a member was added.
     last_index: Index,
 }
 

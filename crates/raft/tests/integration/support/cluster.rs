@@ -1,5 +1,5 @@
 //! A group of members with everything around them that a server would do: disks that lose unfinished writes, storage
-//! work that lags, a state machine with snapshots. One seed draws all of it.
+//! work that lags, a state machine with snapshots. All random choices come from one seed.
 //!
 //! The state machine is a running hash over applied entries, so equal hashes at an index mean equal histories.
 
@@ -104,7 +104,7 @@ impl Member {
         self.config.id
     }
 
-    /// Carries out what is ready. Gives the messages to send.
+    /// Processes the member's Ready; returns the messages to send.
     pub fn work(&mut self) -> Vec<Message> {
         let mut out = Vec::new();
         if self.node.has_ready() {
@@ -187,7 +187,7 @@ impl Member {
                     self.node.apply_conf_change_v2(&ConfChangeV2::decode(entry.data.clone()).unwrap())
                 }
             };
-            // A change that does not apply is refused by everybody alike.
+            // An invalid change is refused by all members alike.
             if let Ok(members) = applied {
                 self.machine.members = members;
             }
@@ -196,7 +196,7 @@ impl Member {
 
     /// Makes a snapshot of what is applied and drops the log up to `keep` entries before it.
     pub fn snapshot(&mut self, keep: u64) {
-        // What storage does not have cannot be cut.
+        // Entries that are not in storage cannot be compacted.
         let index = self.machine.index;
         let storage = self.node.storage_mut();
         if index > storage.last_index() || index <= storage.snapshot().unwrap().position().index {

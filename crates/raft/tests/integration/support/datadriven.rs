@@ -35,7 +35,7 @@ pub fn number(text: &str) -> u64 {
     text.parse().unwrap_or_else(|_| panic!("not a number: {text}"))
 }
 
-/// Where output and expectation part.
+/// The first difference between the actual and the expected output.
 #[derive(Debug)]
 pub struct Difference {
     line: usize,

@@ -118,7 +118,7 @@ impl Group {
         let outcome = self.dispatch(directive);
         self.output.with(|out| {
             if let Err(error) = outcome {
-                // Errors are heard at every level.
+                // Errors are printed at every log level.
                 if out.level == QUIET {
                     return error;
                 }
@@ -442,7 +442,7 @@ impl Group {
         }
     }
 
-    /// Takes the messages to one member out of the bag. What a member owes itself cannot be dropped.
+    /// Removes the messages for one member from those in flight. A member's messages to itself cannot be dropped.
     fn deliver(&mut self, id: u64, kind: Option<i32>, drop: bool) -> usize {
         let (chosen, rest) = std::mem::take(&mut self.messages).into_iter().partition(|message| {
             message.to == id && !(drop && is_local(message)) && kind.is_none_or(|kind| message.r#type == kind)
@@ -525,7 +525,7 @@ impl Group {
     }
 }
 
-/// True for what passes between a member and itself.
+/// True for a message from a member to itself.
 fn is_local(message: &Message) -> bool {
     message.from == message.to || is_local_target(message.from) || is_local_target(message.to)
 }

@@ -68,7 +68,7 @@ fn majority_committed(config: &MajorityConfig, acked: &Acked) -> String {
     let by_id = |id| acked.get(&id).copied();
     check(pair(config, &MajorityConfig::new()).committed_index(by_id), "zero-joint quorum");
     check(pair(config, config).committed_index(by_id), "self-joint quorum");
-    // Who is ahead of the decision does not matter: lowering an index that is below it changes nothing.
+    // Lowering an acknowledged index that is below the commit index must not change the result.
     for (&id, &own) in acked.iter().filter(|&(_, &own)| own < committed && committed != u64::MAX) {
         for lower in [own - 1, 0] {
             let mut lowered = acked.clone();

@@ -134,7 +134,7 @@ impl History for Store {
     }
 }
 
-/// The store as a thread reads it that does not wait for disks.
+/// The store as seen by a thread that does not wait for the disk.
 pub struct Hasty<'s>(pub &'s Store);
 
 impl History for Hasty<'_> {
@@ -158,7 +158,7 @@ impl History for Hasty<'_> {
     }
 }
 
-/// Decodes a frame, and checks on the way that it is encoded as a protobuf library encodes it.
+/// Decodes a frame, and checks that it is encoded as a protobuf library encodes it.
 pub fn decode(frame: &Frame) -> WatchResponse {
     let mut bytes = Vec::new();
     frame.write_to(&mut bytes);
@@ -169,7 +169,7 @@ pub fn decode(frame: &Frame) -> WatchResponse {
     response
 }
 
-/// Lets the hub do all there is to do, reads elsewhere included.
+/// Runs all of the hub's pending work, including scans meant for another thread.
 pub fn settle(hub: &mut Hub, store: &Store) -> Result<(), HistoryError> {
     for _ in 0..100_000 {
         let more = hub.work(&Hasty(store))?;
