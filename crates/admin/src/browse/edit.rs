@@ -9,7 +9,7 @@ use super::{prefix_range, revision_of};
 /// Why keys were not changed.
 #[derive(Debug, thiserror::Error)]
 pub enum EditError {
-    #[error("another client has changed this meanwhile: nothing was written")]
+    #[error("another client has changed this since it was read: nothing was written; reload and try again")]
     Conflict,
     #[error("Kubernetes objects are read-only here: change them with kubectl")]
     Kubernetes,
@@ -83,7 +83,7 @@ impl Removal {
         let mut response = write(client, vec![guard], vec![Delete::new(key).range_end(range_end).into()]).await?;
         match response.responses.pop().and_then(|only| only.response) {
             Some(pb::response_op::Response::ResponseDeleteRange(removed)) => Ok(removed.deleted),
-            _ => Err(Error::client("the member did not say what it deleted").into()),
+            _ => Err(Error::client("the member's response does not include the number of deleted keys").into()),
         }
     }
 }

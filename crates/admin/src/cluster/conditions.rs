@@ -12,12 +12,11 @@ use dolmen_types::conditions::{Kind, Report};
 pub async fn fetch(client: &Client, limit: Duration) -> Result<Report, Error> {
     let page = tokio::time::timeout(limit, client.conditions_page()).await.map_err(|_| Error::deadline())??;
     match page.status {
-        200 => {
-            serde_json::from_slice(&page.body).map_err(|error| Error::client(format!("invalid conditions: {error}")))
-        }
+        200 => serde_json::from_slice(&page.body)
+            .map_err(|error| Error::client(format!("cannot parse the member's conditions: {error}"))),
         401 => Err(Error::status(Code::Unauthenticated, String::from_utf8_lossy(&page.body).trim_end())),
         404 => Err(Error::status(Code::Unimplemented, "the member reports no conditions")),
-        status => Err(Error::client(format!("no conditions: HTTP status {status}"))),
+        status => Err(Error::client(format!("cannot read the member's conditions: HTTP status {status}"))),
     }
 }
 

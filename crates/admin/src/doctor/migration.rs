@@ -57,7 +57,7 @@ pub(super) fn report(cluster: &Cluster, migration: &Migration, general: Vec<Find
     let steps = steps(cluster, migration);
     if report.status != Status::Fail && !steps.is_empty() {
         for open in report.findings.iter().filter(|one| one.area == "migration" && one.status == Status::Unknown) {
-            let text = line(&format!("Settle {}. {} {}", open.check, open.summary, open.fix));
+            let text = line(&format!("Resolve the check {}. {} {}", open.check, open.summary, open.fix));
             report.steps.push(Step { text, command: open.command.clone() });
             report.conditions.push(open.check);
         }
@@ -97,7 +97,7 @@ fn versions(cluster: &Cluster) -> Option<Verdict> {
         let (name, version) = (&member.name, member.version()?);
         if !SUPPORTED.iter().any(|release| version.starts_with(release)) {
             return Ok(Verdict::fail(format!("{name} runs etcd {version}, whose data Dolmen does not import."))
-                .fix("Bring the cluster to etcd 3.5, 3.6 or 3.7 first."));
+                .fix("Upgrade the cluster to etcd 3.5, 3.6 or 3.7 first."));
         }
         if member.status.as_ref()?.downgrade_info.as_ref().is_some_and(|downgrade| downgrade.enabled) {
             return Ok(Verdict::fail("A downgrade is in progress.")
@@ -135,7 +135,7 @@ fn v2_data(cluster: &Cluster) -> Option<Verdict> {
     each(asked, "whether there is data of the v2 API", well, |member| match cluster.v2[&member.id].as_ref()? {
         V2Api::Off => fine(member, "off"),
         V2Api::Empty => Ok(Verdict::warn(format!("{} serves the v2 API, which Dolmen lacks.", member.name))
-            .fix("It lists no keys. Check that no client uses it.")),
+            .fix("The v2 API lists no keys. Check that no client uses it.")),
         V2Api::InUse(evidence) => {
             Ok(Verdict::fail(format!("{} has data of the v2 API, which Dolmen lacks.", member.name))
                 .evidence([evidence])
@@ -148,7 +148,7 @@ fn v2_data(cluster: &Cluster) -> Option<Verdict> {
 fn hashes(cluster: &Cluster, migration: &Migration, are_equal: bool) -> Option<Verdict> {
     cluster.voters().nth(1)?;
     if are_equal && cluster.store.is_some() {
-        return Some(Verdict::pass("The members begin with the same data."));
+        return Some(Verdict::pass("The members hold the same data before the migration."));
     }
     let verdict = Verdict::fail("The members are not known to hold the same data.");
     let mut answers = cluster.store.iter().flat_map(|store| &store.hashes);
@@ -204,7 +204,8 @@ fn steps(cluster: &Cluster, migration: &Migration) -> Vec<Step> {
     let Some(last) = etcds.last() else { return Vec::new() };
     let mut steps = vec![
         step(
-            "Install Dolmen on each machine, and check that its disk has room for a second copy of the data.".into(),
+            "Install Dolmen on each machine, and check that its disk has free space for a second copy of the data."
+                .into(),
             String::new(),
         ),
         step("Save a snapshot.".into(), cluster.ctl_at(last, "snapshot save before-dolmen.db").to_string()),
@@ -226,7 +227,7 @@ fn steps(cluster: &Cluster, migration: &Migration) -> Vec<Step> {
                 .push(step(format!("Check that {name} is safe to stop, and move leadership away."), drain.to_string()));
             ""
         } else {
-            " The cluster is down meanwhile."
+            " The cluster is down during this step."
         };
         steps.push(step(
             format!("Stop etcd on {name}, and start Dolmen as the same user with the same flags.{outage}"),

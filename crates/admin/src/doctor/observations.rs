@@ -70,7 +70,7 @@ impl fmt::Display for Missing {
             Self::Denied => "needs the role root",
             Self::Timeout => "no answer in time",
             Self::NotServing => "does not serve clients yet",
-            Self::TooLarge => "too large to hash without a pause",
+            Self::TooLarge => "too large to hash without pausing writes",
             Self::ReadOnly => "not tested",
             Self::OtherMember => "another member answered at its URL",
             Self::Failed(text) => text,

@@ -177,7 +177,7 @@ impl Found {
     /// `PermissionDenied` for all but that user and root; nobody or another user listens.
     pub async fn verified_endpoint(&self) -> io::Result<String> {
         if tokio::net::UnixStream::connect(&self.socket).await?.peer_cred()?.uid() != self.owner {
-            return Err(io::Error::other("another user listens there"));
+            return Err(io::Error::other("another user listens on the shadow's socket"));
         }
         Ok(format!("{}://{}", if self.record.is_tls { "unixs" } else { "unix" }, self.socket.display()))
     }

@@ -26,7 +26,10 @@ pub enum UndoError {
     /// `first`: the gap of the first of these keys.
     #[error("the history no longer has the value of {keys} of these keys at revision {revision}")]
     Thinned { revision: i64, keys: usize, first: dolmen_client::history::Gap },
-    #[error("cannot tell which keys run {0} wrote: the history of that time has been thinned out")]
+    #[error(
+        "cannot tell which keys run {0} wrote: the history of that time has been thinned out (intermediate \
+         versions were dropped)"
+    )]
     ThinnedRun(i64),
     #[error("run {0} has not written any keys")]
     NothingWritten(i64),
@@ -44,7 +47,7 @@ pub enum UndoError {
     NoSuchDeletion(i64),
     #[error("the history has no deletion of this Helm release")]
     NoSuchRelease,
-    #[error("more than one deletion may be meant: nothing was changed")]
+    #[error("more than one deletion matches the request: nothing was changed")]
     Ambiguous(Vec<Deletion>),
     #[error("the newest state in the repository has nothing to restore: give --at for an earlier one")]
     NeedsMoment,
@@ -64,7 +67,7 @@ pub enum UndoError {
     TooManyEdits { max_bytes: usize },
     #[error("the snapshot cannot be read: {0}")]
     Snapshot(#[from] SnapshotError),
-    #[error("etcd has compacted revision {revision}: its oldest is {oldest}")]
+    #[error("etcd has compacted revision {revision}: the oldest available is {oldest}")]
     Compacted { revision: i64, oldest: i64 },
     #[error("there is no revision {revision} yet: the newest is {newest}")]
     FutureRevision { revision: i64, newest: i64 },
@@ -77,7 +80,8 @@ pub enum UndoError {
     #[error("there are several Helm releases of that name: {}", dolmen_cli::escape::name(.0.join(", ")))]
     SeveralReleases(Vec<String>),
     #[error(
-        "on etcd, and for a Helm release from a snapshot, undo only creates missing keys, unless you name them one by one"
+        "on etcd, and for a Helm release from a snapshot, undo only creates missing keys, unless you name each key \
+         to overwrite"
     )]
     OnlyCreates,
     /// The key of the namespace or CRD.
@@ -87,13 +91,13 @@ pub enum UndoError {
     ListsLost(i64),
     #[error("the namespace {} of these objects does not exist", dolmen_cli::escape::name(.0))]
     NoNamespace(Bytes),
-    #[error("no endpoint")]
+    #[error("no endpoint was given")]
     NoEndpoint,
     #[error(transparent)]
     Task(tokio::task::JoinError),
     #[error("there is no run {0}")]
     NoSuchRun(i64),
-    #[error("another run of this plan has just started, or too many others")]
+    #[error("another run of this plan has just started, or too many other runs are starting at the same time")]
     ConcurrentStart,
     #[error("another process is continuing run {0}")]
     TakenOver(i64),

@@ -46,7 +46,8 @@ pub fn watchers(cluster: &Cluster) -> Option<Verdict> {
             return fine(member, count(all, "watcher"));
         }
         Ok(Verdict::warn(format!("{} has {} of {all}.", member.name, count(slow, "slow watcher"))).fix(
-            "If this lasts, find the client that does not read its events: it loses its watch at the next compaction.",
+            "If this continues, find the client that does not read its events: it loses its watch at the next \
+             compaction.",
         ))
     })
 }
@@ -54,18 +55,18 @@ pub fn watchers(cluster: &Cluster) -> Option<Verdict> {
 pub fn growth(cluster: &Cluster) -> Option<Verdict> {
     each(
         cluster.dolmens(),
-        "whether watchers or leases only grow",
-        "Neither watchers nor leases only grow.",
+        "whether the number of watchers or leases keeps growing",
+        "The numbers of watchers and leases do not keep growing.",
         |member| {
             let report = member.conditions.as_ref()?;
             let kinds = [(Kind::WatchersGrowing, "watchers", "cancel"), (Kind::LeasesGrowing, "leases", "revoke")];
             let verdicts = kinds.into_iter().filter_map(|(kind, what, verb)| {
                 let evidence = quote(cluster, member, report.of(kind).next()?);
-                let verdict = Verdict::warn(format!("The number of {what} on {} only grows.", member.name));
+                let verdict = Verdict::warn(format!("The number of {what} on {} keeps growing.", member.name));
                 Some(
                     verdict
                         .evidence([evidence])
-                        .fix(format!("If this lasts, find the client that leaks {what}, and make it {verb} them.")),
+                        .fix(format!("If this continues, find the client that leaks {what}, and make it {verb} them.")),
                 )
             });
             Verdict::worst(verdicts, "").map_or_else(|| fine(member, "steady"), Ok)

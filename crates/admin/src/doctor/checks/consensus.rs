@@ -46,7 +46,7 @@ pub fn links(cluster: &Cluster) -> Option<Verdict> {
                     let cause = cause.unwrap_or_default();
                     Verdict::warn(format!("Messages between {from} and {to} flow in only one direction{cause}."))
                 }
-                Link::Down => Verdict::fail(format!("{from} has no connection to {to}, although both run.")),
+                Link::Down => Verdict::fail(format!("{from} has no connection to {to}, although both are running.")),
             };
             let lost = member.reported(Kind::PeerDisconnected).filter(|lost| lost.peer() == Some(other.id));
             let errors = member.dial_error(other.id).into_iter().chain(lost);
@@ -96,7 +96,7 @@ pub fn leader(cluster: &Cluster) -> Option<Verdict> {
             member.name,
             cluster.name(newest.leader)
         ))
-        .fix("If this lasts longer than an election, check the connections between the members."))
+        .fix("If this continues longer than an election, check the connections between the members."))
     })
 }
 
@@ -195,7 +195,7 @@ pub fn clocks(cluster: &Cluster) -> Option<Verdict> {
             && earliest.saturating_sub(latest) >= MAX_CLOCK_DIFFERENCE_MILLIS
         {
             let summary = format!(
-                "The clock of {ahead} is at least {} ahead of that of {behind}.",
+                "The clock of {ahead} is at least {} ahead of the clock of {behind}.",
                 duration(age(earliest, latest))
             );
             return Ok(Some(Verdict::warn(summary).evidence(evidence).fix("Synchronize the clocks with NTP.")));
@@ -203,7 +203,7 @@ pub fn clocks(cluster: &Cluster) -> Option<Verdict> {
         match cluster.members.iter().find_map(|member| member.clock.as_ref().err()) {
             Some(missing) => Err(missing.clone()),
             None if cluster.members.len() < 2 => Err(Missing::Failed("only one member was examined".to_owned())),
-            None => Ok(Some(Verdict::pass("No two clocks are measurably a second apart.").evidence(evidence))),
+            None => Ok(Some(Verdict::pass("No clock difference of a second or more was measured.").evidence(evidence))),
         }
     })
 }

@@ -29,7 +29,7 @@ pub fn alarms(cluster: &Cluster) -> Option<Verdict> {
                 });
             match kind {
                 "NOSPACE" if has_room => verdict
-                    .fix("There is room again: clear the alarm, so that writes are accepted.")
+                    .fix("Space is available again: clear the alarm, so that writes are accepted.")
                     .command(cluster.ctl("alarm disarm")),
                 "NOSPACE" if main.is_etcd() => {
                     verdict.fix(format!("Free some space, and then clear it with `{}`.", cluster.ctl("alarm disarm")))

@@ -54,11 +54,14 @@ pub fn authentication(cluster: &Cluster) -> Option<Verdict> {
             None => requires_certificate
                 .and(member.setting("listen-client-urls"))
                 .and_then(|_| fine(member, "requires a client certificate")),
-            Some(_) if is_certified => Err(Missing::Failed("doctor's certificate may stand for a user".to_owned())),
-            Some(url) => {
-                Ok(Verdict::warn(format!("Anybody who reaches {} at {url} can read and write all keys.", member.name))
-                    .fix("Require certificates with --client-cert-auth, or create users and run `auth enable`."))
+            Some(_) if is_certified => {
+                Err(Missing::Failed("doctor's client certificate may have authenticated it as a user".to_owned()))
             }
+            Some(url) => Ok(Verdict::warn(format!(
+                "Anybody who can connect to {} at {url} can read and write all keys.",
+                member.name
+            ))
+            .fix("Require certificates with --client-cert-auth, or create users and run `auth enable`.")),
         }
     })
 }
@@ -109,7 +112,7 @@ pub fn peers(cluster: &Cluster) -> Option<Verdict> {
         if is_tls(url) && (has_authority || member.switch("peer-client-cert-auth")?) {
             return member.setting("listen-peer-urls").and_then(|_| fine(member, "requires a certificate"));
         }
-        Ok(Verdict::warn(format!("Anybody who reaches {} at {url} can act as a member.", member.name))
+        Ok(Verdict::warn(format!("Anybody who can connect to {} at {url} can act as a member.", member.name))
             .fix("Use https:// peer URLs, with --peer-client-cert-auth and --peer-trusted-ca-file."))
     })
 }

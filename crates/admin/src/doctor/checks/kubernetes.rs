@@ -51,7 +51,10 @@ pub fn resources(cluster: &Cluster) -> Option<Verdict> {
         let share = largest.bytes as f64 / quota as f64;
         let verdict = if quota > 0 && share >= LARGE_RESOURCE {
             Verdict::warn(format!("The resource {name} takes {} of the quota.", percent(share)))
-                .fix("If that is more than you expect, find its writer. Otherwise, consider a larger quota.")
+                .fix(
+                    "If that is more than you expect, find the client that writes these objects. Otherwise, \
+                     consider a larger quota.",
+                )
                 .command(cluster.ctl_at(main, "top").top_level().flag("by", "namespace"))
         } else {
             Verdict::pass("No Kubernetes resource takes a quarter of the quota.")
@@ -67,7 +70,7 @@ pub fn secrets(cluster: &Cluster) -> Option<Verdict> {
         let verdict = match (plain, encrypted) {
             (0, 0) => return Err(Missing::Failed("there is no Secret".to_owned())),
             (0, _) => Verdict::pass("The sampled Secrets of Kubernetes are encrypted."),
-            _ => Verdict::warn("Secrets of Kubernetes are stored unencrypted, and so they are in snapshots.")
+            _ => Verdict::warn("Secrets of Kubernetes are stored unencrypted, including in snapshots.")
                 .fix("Give the API server an --encryption-provider-config, and write all Secrets again."),
         };
         Ok(Some(verdict.evidence([format!("{plain} of the first {} are not encrypted", plain + encrypted)])))

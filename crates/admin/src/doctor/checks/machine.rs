@@ -98,14 +98,14 @@ pub fn directories(cluster: &Cluster, member: &Member) -> Vec<String> {
     };
     let lines: Vec<String> = ["data-dir", "wal-dir"].into_iter().filter_map(line).collect();
     if lines.is_empty() {
-        vec!["doctor on its machine shows its directories, and their free space".to_owned()]
+        vec!["run doctor on its machine to see its directories and their free space".to_owned()]
     } else {
         lines
     }
 }
 
 pub fn disk(cluster: &Cluster) -> Option<Verdict> {
-    each(&cluster.members, "how much disk space is free", "The disks have room.", |member| {
+    each(&cluster.members, "how much disk space is free", "The disks have enough free space.", |member| {
         const FIX: &str = "Free some space on the disk, or enlarge it.";
         let sizes = member.describe.as_ref().map(|described| (described.disk_free_bytes, described.disk_bytes));
         let tightest = volumes(cluster, member).iter().map(|it| (it.free_bytes, it.total_bytes)).min();
@@ -152,7 +152,7 @@ pub fn file_system(cluster: &Cluster) -> Option<Verdict> {
         };
         let risk = match kind {
             "" => return Err(Missing::Unsupported),
-            "overlay" => "is no volume, and is lost with its container",
+            "overlay" => "is not a volume, and is lost with its container",
             _ if IN_MEMORY.contains(&kind) => "is lost when the machine restarts",
             _ if REMOTE.iter().any(|remote| kind.starts_with(remote)) => "may sync slowly or not at all",
             _ => return fine(member, kind),
@@ -196,7 +196,7 @@ pub fn cpu(cluster: &Cluster) -> Option<Verdict> {
 }
 
 pub fn descriptors(cluster: &Cluster) -> Option<Verdict> {
-    let well = "The members have file descriptors to spare.";
+    let well = "The members have enough free file descriptors.";
     each(&cluster.members, "how many file descriptors are in use", well, |member| {
         let files = (member.metric("process_open_fds")?, member.metric("process_max_fds")?, "file descriptors");
         // Dolmen keeps descriptors for its files, and refuses clients before it has none left.
@@ -213,14 +213,16 @@ pub fn descriptors(cluster: &Cluster) -> Option<Verdict> {
 
 /// A sync that never ends is in no percentile, and a member serves on while others write for it.
 pub fn hung_sync(cluster: &Cluster) -> Option<Verdict> {
-    each(cluster.dolmens(), "whether a disk hangs", "No write to a log hangs.", |member| {
-        match member.condition(Kind::SyncStalled)? {
-            None => fine(member, "none"),
-            Some(evidence) => Ok(Verdict::fail(format!("The disk of {} does not finish a write.", member.name))
-                .evidence([evidence])
-                .fix(
-                    "Check the device and the kernel's log. Until it writes again, this member counts for no quorum.",
-                )),
+    each(cluster.dolmens(), "whether a disk hangs", "No write to a write-ahead log is stalled.", |member| match member
+        .condition(
+        Kind::SyncStalled,
+    )? {
+        None => fine(member, "none"),
+        Some(evidence) => {
+            Ok(Verdict::fail(format!("The disk of {} does not finish a write.", member.name)).evidence([evidence]).fix(
+                "Check the device and the kernel's log. Until the disk completes writes again, this member \
+                     does not count towards the quorum.",
+            ))
         }
     })
 }

@@ -61,7 +61,9 @@ fn twins(cluster: &Cluster) -> Option<Verdict> {
     (!urls.is_empty()).then(|| {
         Verdict::fail(format!("Split brain: {} are separate servers with one member id.", urls.join(", ")))
             .evidence(evidence)
-            .evidence(["this follows a restore or start without --initial-cluster, or the copy of a data directory"])
+            .evidence([
+                "this happens after a restore or start without --initial-cluster, or the copy of a data directory",
+            ])
             .fix(CHOOSE_SIDE)
     })
 }
@@ -82,8 +84,8 @@ fn mismatches(member: &Member) -> Seen<Vec<Condition>> {
 }
 
 pub fn flags(cluster: &Cluster) -> Option<Verdict> {
-    const ALONE: &str = "If the others run, each side may have its own data: name all in --endpoints. If it is meant to \
-        be alone, correct its flags.";
+    const ALONE: &str = "If the others run, each side may have its own data: list all members in --endpoints. If \
+         this member should be a single-member cluster, correct its flags.";
     const MOVED: &str = "If it has moved, correct the list with `member update`; without a quorum, first go back to \
         the listed URLs, or restore a snapshot with the new ones. Otherwise correct the flag or its --data-dir.";
     each(&cluster.members, "whether flags match the membership", "The flags match the membership.", |member| {
@@ -122,7 +124,7 @@ pub fn timeline(cluster: &Cluster) -> Option<Verdict> {
         if conflict.is_none() && member.metric("dolmen_timeline_conflicts")? == 0.0 {
             return fine(member, "no conflict");
         }
-        Ok(Verdict::fail(format!("{} has met a member with a different history.", member.name)).evidence(conflict).fix(
+        Ok(Verdict::fail(format!("{} has detected a member with a different history.", member.name)).evidence(conflict).fix(
             "Copy the data of both sides, decide which to keep, and stop the other: see the guide \"Resolve a timeline conflict\".",
         ))
     })
@@ -174,7 +176,8 @@ pub fn unstarted(cluster: &Cluster) -> Option<Verdict> {
                     .fix("Start it with --initial-cluster-state=existing, or remove it.")
                     .command(cluster.ctl(&format!("member remove {:x}", member.id)))
             };
-            let learner = member.is_learner.then_some("it is a learner: at --max-learners, no other one can be added");
+            let learner =
+                member.is_learner.then_some("it is a learner: at --max-learners, no other learner can be added");
             verdict.evidence([format!("peer URLs: {}", member.peer_ur_ls.join(", "))]).evidence(learner)
         });
         Ok(Verdict::worst(verdicts.chain([Verdict::pass("")]), "Every member has started."))
@@ -199,7 +202,7 @@ pub fn down(cluster: &Cluster) -> Option<Verdict> {
                 Presence::Down => Some(is_down(cluster, member, &name)),
             }
         });
-        Ok(Verdict::worst(verdicts, "Every member that has started runs."))
+        Ok(Verdict::worst(verdicts, "Every member that has started is running."))
     })
 }
 
@@ -218,9 +221,8 @@ fn is_down(cluster: &Cluster, member: &pb::Member, name: &str) -> Verdict {
         Verdict::fail(format!("{name} runs, but its peer connections are rejected."))
             .fix("Keep its data, and correct the setting that members.connections names.")
     } else if is_connected_to && cluster.peer_ports.iter().any(answers) {
-        Verdict::fail(format!("{name} runs, but cannot join the other members, so it serves no clients.")).fix(
-            "Run doctor on its machine. Check its peer certificate and authority, its cluster id and its firewall.",
-        )
+        Verdict::fail(format!("{name} runs, but cannot join the other members, so it serves no clients."))
+            .fix("Run doctor on its machine. Check its peer certificate and CA, its cluster id and its firewall.")
     } else if is_connected_to
         && !cluster
             .members
@@ -241,7 +243,9 @@ fn is_down(cluster: &Cluster, member: &pb::Member, name: &str) -> Verdict {
             Some(error) => quote(cluster, observer, error),
             None => format!("{} has no connection to {name}", observer.name),
         }))
-        .evidence(is_at_risk(cluster).then_some("the cluster stops if one more member fails: restart no other"))
+        .evidence(
+            is_at_risk(cluster).then_some("the cluster stops if one more member fails: do not restart another member"),
+        )
         .evidence([host::log_hint(cluster)])
 }
 
@@ -292,7 +296,7 @@ pub fn quorum(cluster: &Cluster) -> Option<Verdict> {
         cluster.list()?;
         let (voters, lost) = voters(cluster);
         let (running, majority) = (voters - lost, voters / 2 + 1);
-        let evidence = [format!("voting members that run: {running} of {voters}; a quorum is {majority}")];
+        let evidence = [format!("running voting members: {running} of {voters}; a quorum is {majority}")];
         if running < majority {
             let verdict = Verdict::fail("The cluster has lost its quorum.").evidence(evidence);
             return Ok(Some(if cluster.members.iter().any(is_suspended) {
@@ -301,23 +305,27 @@ pub fn quorum(cluster: &Cluster) -> Option<Verdict> {
                 verdict.fix(format!("Start the missing members, or repair the network. If they are lost, {reset}."))
             } else if cluster.members.iter().any(Member::is_etcd) {
                 verdict.fix(
-                    "Start the missing members, or repair the network: they may be running, with a quorum of their own. \
-                     If they are lost, first make sure that all members are stopped and stay so. Choose the one that \
-                     had the highest raft index, copy its data directory, and start it with --force-new-cluster. Then \
-                     remove that flag, and add the others with empty data directories.",
+                    "Start the missing members, or repair the network: they may be running, with a quorum of their \
+                     own. If they are lost, first make sure that all members are stopped and stay stopped. Choose \
+                     the one that had the highest raft index, copy its data directory, and start it with \
+                     --force-new-cluster. Then remove that flag, and add the others with empty data directories.",
                 )
             } else if !with_presence(cluster, Presence::Down).all(|member| seems_stopped(cluster, member)) {
                 Verdict::fail("The members that answer have no quorum; the others may have one.").evidence(verdict.evidence).fix(
 "Repair the network, and run doctor on the other machines: they may still accept writes. Only if \
                      you have confirmed that they are lost, see the guide \"Recover from a lost quorum\".")
             } else {
-                verdict.fix("Start the missing members. If they are lost, first confirm on their machines that they are \
-                         stopped and stay so; then continue with one that is left, without the writes that only they had.")
+                verdict
+                    .fix(
+                        "Start the missing members. If they are lost, first confirm on their machines that \
+                     they are stopped and stay stopped; then continue with a surviving member, which loses the \
+                     writes that only the lost members had.",
+                    )
                     .command(cluster.ctl("cluster rescue").top_level())
             }));
         }
         if with_presence(cluster, Presence::Unknown).any(|member| !member.is_learner) {
-            return Err(Missing::Failed("not every member is known to run".to_owned()));
+            return Err(Missing::Failed("not every member is known to be running".to_owned()));
         }
         if !cluster.members.iter().any(|member| member.has_leader() == Ok(true)) {
             return Err(Missing::Failed("enough members run, but none is known to have a leader".to_owned()));
@@ -343,7 +351,7 @@ pub fn list(cluster: &Cluster) -> Option<Verdict> {
             |members: &[pb::Member]| members.iter().map(|one| cluster.name(one.id)).collect::<Vec<_>>().join(", ");
         Ok(Verdict::warn(format!("{} has a different member list.", member.name))
             .evidence([format!("{}: {}", member.name, names(own)), format!("newest: {}", names(&cluster.listed))])
-            .fix("If this lasts, check that the member is connected to the leader."))
+            .fix("If this continues, check that the member is connected to the leader."))
     })
 }
 
@@ -364,7 +372,7 @@ pub fn learners(cluster: &Cluster) -> Option<Verdict> {
             Some(lag) if lag > MAX_LAG => Verdict::warn(format!("The learner {name} is {lag} entries behind."))
                 .fix("Wait for it; if it does not catch up, check its log, disk and network."),
             _ if learner.name.is_empty() => Verdict::warn(format!("The learner {name} has not finished joining."))
-                .fix("If this lasts, check that the leader reaches its peer URL, or remove it.")
+                .fix("If this continues, check that the leader reaches its peer URL, or remove it.")
                 .command(cluster.ctl(&format!("member remove {:x}", learner.id))),
             _ if is_shadow(learner) => Verdict::pass(format!("{name} is a shadow.")),
             _ if member.is_some_and(|member| member.is_read_replica()) => {

@@ -7,13 +7,15 @@ use super::{each, fine, quote, reach};
 use crate::doctor::observations::{Cluster, Contact, Link, Member, PeerPort, Presence};
 use crate::doctor::report::{Status, Verdict};
 
-pub const REJOIN: &str = "Confirm which side has your data, and stop the other: clients that reach it see other keys. Save a \
-    snapshot of it if it took writes. Then remove that member from the cluster, and add it again with an empty data directory.";
+pub const REJOIN: &str = "Confirm which side has your data, and stop the other: clients that reach it see other \
+     keys. Save a snapshot of that side if it accepted writes. Then remove that member from the cluster, and add \
+     it again with an empty data directory.";
 const REPAIR_DNS: &str = "Repair the DNS record, or correct the URL with `member update`.";
 const SAME_SCHEME: &str =
     "Use the same scheme in --listen-peer-urls and in the member list, and matching TLS versions and cipher suites.";
-const REISSUE: &str = "A peer certificate must be current, signed by an authority in every --peer-trusted-ca-file, allowed for \
-    servers and clients, and valid for the member's peer URL and source address. Check the clocks too.";
+const REISSUE: &str = "A peer certificate must be within its validity period, signed by a CA in every \
+     --peer-trusted-ca-file, allowed for servers and clients, and valid for the member's peer URL and source \
+     address. Check the clocks too.";
 
 /// The signs that a listed member, or one that lists this one, belongs to another cluster.
 pub fn other_clusters(cluster: &Cluster) -> Vec<Verdict> {
@@ -53,7 +55,8 @@ pub fn other_clusters(cluster: &Cluster) -> Vec<Verdict> {
         let verdict = match evidence.len() {
             0 => continue,
             callers if callers >= cluster.listed.len() => Verdict::fail(format!(
-                "A different cluster counts {name} as its member: {name} may have lost its data and founded its own cluster."
+                "A different cluster counts {name} as its member: {name} may have lost its data and bootstrapped \
+                 its own cluster."
             ))
             .fix(REJOIN),
             _ => Verdict::warn(format!("A member of a different cluster keeps connecting to {name}."))
@@ -92,7 +95,7 @@ fn peer_port(cluster: &Cluster, PeerPort { id, contact, .. }: &PeerPort) -> Opti
             (format!("{name} runs, but its peer URL {url} cannot be reached."), "Open the port in the firewalls.")
         }
         (Step::Tls, ConnectionReason::Protocol, _) => {
-            (format!("{name} completes no TLS handshake at its peer URL {url}."), SAME_SCHEME)
+            (format!("{name} does not complete a TLS handshake at its peer URL {url}."), SAME_SCHEME)
         }
         _ => return None,
     };

@@ -73,7 +73,7 @@ pub fn backups(cluster: &Cluster) -> Option<Verdict> {
             }
             Verdict::fail(format!("{} cannot back up to {}.", member.name, repository.url))
                 .evidence([&repository.error])
-                .fix("Repair what the error names, and then make a backup.")
+                .fix("Fix the cause of the error, and then make a backup.")
                 .command(command(cluster, member, "backup now", repository))
         });
     let newest = best(cluster, |repository| (repository.newest.as_ref().map(|base| base.time), !repository.unknown));
@@ -110,7 +110,7 @@ pub fn archive(cluster: &Cluster) -> Option<Verdict> {
         Some(if !archive.error.is_empty() {
             Verdict::fail(format!("{} cannot archive changes to {url}.", member.name))
                 .evidence([&archive.error])
-                .fix("Repair what the error names; the member then catches up by itself.")
+                .fix("Fix the cause of the error; the member then catches up by itself.")
         } else if archive.lag > MAX_ARCHIVE_LAG {
             Verdict::warn(format!("The archive in {url} is {lag} behind."))
                 .fix("Check the bandwidth to the repository: a disaster would lose these changes.")
@@ -141,16 +141,16 @@ pub fn verification(cluster: &Cluster) -> Option<Verdict> {
 
 pub fn timeline(cluster: &Cluster) -> Option<Verdict> {
     let members = cluster.members.iter().filter(|member| member.backups.is_ok());
-    let well = "A restore of the latest backup would take this cluster's timeline.";
-    each(members, "which timeline a restore would take", well, |member| {
+    let well = "A restore of the latest backup would use this cluster's timeline.";
+    each(members, "which timeline a restore would use", well, |member| {
         let metric = "dolmen_backup_timeline_conflict";
         member.metric(metric)?;
         let Some(conflict) = member.metrics.as_ref()?.series(metric).find(|repository| repository.value > 0.0) else {
             return fine(member, "no conflict");
         };
         let url = conflict.label("repository");
-        Ok(Verdict::fail(format!("A restore of the latest backup in {url} would not take this cluster's timeline."))
-            .fix("Choose one with `backup timeline choose`: see the guide \"Choose a backup timeline\"."))
+        Ok(Verdict::fail(format!("A restore of the latest backup in {url} would not use this cluster's timeline."))
+            .fix("Choose a timeline with `backup timeline choose`: see the guide \"Choose a backup timeline\"."))
     })
 }
 
@@ -159,7 +159,7 @@ pub fn drill(cluster: &Cluster) -> Option<Verdict> {
     let failed = failed.map(|(member, repository)| {
         Verdict::fail(format!("The last test restore from {} failed.", repository.url))
             .evidence([&repository.drill_error])
-            .fix("Repair what the error names, and test again.")
+            .fix("Fix the cause of the error, and test again.")
             .command(command(cluster, member, "backup drill", repository))
     });
     let newest = best(cluster, |repository| (repository.drill.map(|drill| drill.time), repository.newest.is_some()));
@@ -171,9 +171,9 @@ pub fn drill(cluster: &Cluster) -> Option<Verdict> {
             None => format!("A restore from {url} was never tested."),
         };
         Some(if is_encrypted {
-            Verdict::warn(summary).fix("Run `dolmen backup drill --repo` where the key is.")
+            Verdict::warn(summary).fix("Run `dolmen backup drill --repo` on a machine that has the decryption key.")
         } else {
-            Verdict::warn(summary).fix("Test one now, and set --backup-drill-schedule.").command(command(
+            Verdict::warn(summary).fix("Test a restore now, and set --backup-drill-schedule.").command(command(
                 cluster,
                 member,
                 "backup drill",
@@ -187,8 +187,10 @@ pub fn drill(cluster: &Cluster) -> Option<Verdict> {
 pub fn copy(cluster: &Cluster) -> Option<Verdict> {
     repositories(cluster).next()?;
     Some(match repositories(cluster).find(|(_, repository)| !repository.same_disk) {
-        Some((_, repository)) => Verdict::pass("Backups are kept apart from the data.").evidence([&repository.url]),
-        None => Verdict::warn("All backups are on the disk of the data, and would be lost with it.")
+        Some((_, repository)) => {
+            Verdict::pass("Backups are stored separately from the data.").evidence([&repository.url])
+        }
+        None => Verdict::warn("All backups are on the same disk as the data, and would be lost with it.")
             .evidence(repositories(cluster).map(|(member, repository)| format!("{}: {}", member.name, repository.url)))
             .fix("Add a bucket or another disk to --backup-repo."),
     })
@@ -219,7 +221,7 @@ pub fn undo(cluster: &Cluster) -> Option<Verdict> {
             {
                 return fine(member, shown);
             }
-            Ok(Verdict::warn(format!("{} has dropped history for lack of room.", member.name))
+            Ok(Verdict::warn(format!("{} has dropped history for lack of space.", member.name))
                 .evidence([format!("{}: back to {shown}, --history-keep is {}", member.name, duration(keep))])
                 .fix("Raise --history-max-bytes, and keep a fifth of the disk free.")
                 .command(cluster.ctl_at(member, "history status").top_level()))
@@ -239,7 +241,7 @@ pub fn audit_log(cluster: &Cluster) -> Option<Verdict> {
                 member.name,
                 count(lost, "audit record")
             ))
-            .fix("Check that the output of --audit-log is writable, has room and keeps up.")),
+            .fix("Check that the output of --audit-log is writable, has free space and is fast enough.")),
         }
     })
 }

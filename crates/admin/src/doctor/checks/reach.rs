@@ -12,7 +12,7 @@ use crate::doctor::report::{Status, Verdict};
 use crate::shadow::membership::is_shadow;
 
 const EXPIRY_WARNING: f64 = 21.0 * DAY;
-const RENEW: &str = "Renew it (with kubeadm: `kubeadm certs renew all`), and restart whatever then still fails.";
+const RENEW: &str = "Renew it (with kubeadm: `kubeadm certs renew all`), and restart any component that still fails.";
 
 pub fn config(cluster: &Cluster) -> Option<Verdict> {
     // Doctor has borrowed the member's files, and `reach.local` says what is wrong with them.
@@ -60,14 +60,17 @@ fn explain(cluster: &Cluster, contact: &Contact) -> Option<(Stage, Verdict)> {
             format!("Nothing listens at {url}."),
             "Check the port. If the member has exited, its log says why.",
         ),
-        (Step::Connect, _) => {
-            (Stage::Tcp, format!("{url} cannot be reached."), "Check that the machine runs, and the firewalls.")
-        }
+        (Step::Connect, _) => (
+            Stage::Tcp,
+            format!("{url} cannot be reached."),
+            "Check that the machine is running, and check the firewalls.",
+        ),
         (_, Reason::Timeout) => (
             Stage::Answer,
             format!("{url} accepts connections but does not answer."),
-            "etcd does so until it has a leader: check that the other members run, and reach its peer URL \
-             (--listen-peer-urls, firewalls, certificates). Otherwise it hangs. Run doctor on its machine, without flags.",
+            "etcd behaves like this until it has a leader: check that the other members run, and reach its peer \
+             URL (--listen-peer-urls, firewalls, certificates). Otherwise it hangs. Run doctor on its machine, \
+             without flags.",
         ),
         _ if (reason == Reason::ClientCertificate || is_cut_off) && !has_certificate => {
             (Stage::Tls, format!("{url} requires a client certificate."), "Give --cert and --key.")
@@ -75,7 +78,8 @@ fn explain(cluster: &Cluster, contact: &Contact) -> Option<(Stage, Verdict)> {
         _ if reason == Reason::ClientCertificate || is_cut_off => (
             Stage::Tls,
             format!("{url} rejects the client certificate."),
-            "Use a current certificate for client authentication from the member's --trusted-ca-file; its log has the reason.",
+            "Use a valid certificate for client authentication from the member's --trusted-ca-file; its log has \
+             the reason.",
         ),
         // If a member advertises this URL, its port and scheme are probably right.
         _ if contact.closes_all || is_closed && cluster.listed.iter().any(|it| it.client_ur_ls.contains(url)) => (
@@ -112,18 +116,20 @@ fn explain(cluster: &Cluster, contact: &Contact) -> Option<(Stage, Verdict)> {
 /// What is wrong with a server's certificate, and the fix.
 pub fn certificate_problem(fault: CertificateFault) -> (&'static str, &'static str) {
     match fault {
-        CertificateFault::Name => {
-            ("is for another name", "Connect by one of its names, or issue one that has this name.")
-        }
+        CertificateFault::Name => (
+            "is for another name",
+            "Connect with a name in the certificate, or issue a certificate that includes this name.",
+        ),
         CertificateFault::Dates => {
-            ("has expired or is not valid yet", "Renew it or its authority, and check this machine's clock.")
+            ("has expired or is not valid yet", "Renew the certificate or its CA, and check this machine's clock.")
         }
         CertificateFault::Usage => {
-            ("is not meant for servers", "Issue one with the extended key usages serverAuth and clientAuth.")
+            ("is not meant for servers", "Issue a certificate with the extended key usages serverAuth and clientAuth.")
         }
         CertificateFault::Authority => (
             "is signed by an unknown authority",
-            "Give its authority as --cacert, and put any intermediate certificates into the member's --cert-file.",
+            "Pass the CA certificate as --cacert, and put any intermediate certificates into the member's \
+             --cert-file.",
         ),
         CertificateFault::Other => ("is not accepted", "Issue a new certificate."),
     }
@@ -182,7 +188,7 @@ pub fn answer(cluster: &Cluster) -> Option<Verdict> {
             Err(why) if contact.member_id().is_none() && !is_login_problem(why) => {
                 Verdict::fail(format!("{url} refuses to report its status.")).evidence([why.to_string()])
             }
-            Ok(_) if contact.member_id().is_none() => Verdict::fail(format!("{url} does not say which member it is.")),
+            Ok(_) if contact.member_id().is_none() => Verdict::fail(format!("{url} does not report its member id.")),
             _ => Verdict::pass(url),
         })
     })
@@ -195,7 +201,10 @@ pub fn starting(cluster: &Cluster) -> Option<Verdict> {
         let url = &contact.url;
         if contact.needs_login_to_explain() {
             let verdict = Verdict::fail(format!("The member at {url} runs, but serves no clients."));
-            return Some(verdict.fix("It tells the reason to its users: give --user, and --cluster or its URL."));
+            return Some(verdict.fix(
+                "The member reports the reason only to authenticated users: give --user, and \
+                 either --cluster or the member's URL in --endpoints.",
+            ));
         }
         let report = contact.starting()?;
         let condition = report.of(Kind::Starting).next()?;
@@ -210,7 +219,7 @@ pub fn starting(cluster: &Cluster) -> Option<Verdict> {
             "If their peer URLs time out, open that port in the firewalls. If they refuse connections, start those \
              members or correct their --listen-peer-urls. If this member had data, check its --data-dir."
         } else {
-            "If this lasts, read its log."
+            "If this continues, read its log."
         };
         Some(Verdict::fail(summary).evidence([&condition.evidence]).fix(fix))
     });
@@ -262,7 +271,7 @@ pub fn login(cluster: &Cluster) -> Option<Verdict> {
                 [Kind::SyncStalled, Kind::WritesStalled].iter().any(|kind| member.reported(*kind).next().is_some())
             });
             let status = if is_explained { Status::Unknown } else { Status::Fail };
-            Verdict::new(status, "The login does not complete.").fix("It needs a quorum: see the other findings.")
+            Verdict::new(status, "The login does not complete.").fix("A login needs a quorum: see the other findings.")
         }
         (Some(Err(why)), _) => {
             Verdict::fail("The login is refused.").evidence([why.to_string()]).fix("Check --user and the password.")
@@ -272,9 +281,9 @@ pub fn login(cluster: &Cluster) -> Option<Verdict> {
         }
         (_, Some(why)) => Verdict::fail("The cluster rejects the user or token.")
             .evidence([why.to_string()])
-            .fix("Use a current token, or a user with the role root."),
+            .fix("Use a valid token, or a user with the role root."),
         _ if cluster.members.iter().any(is_denied) => {
-            Verdict::unknown("This user may not see everything.").fix("Use a user with the role root.")
+            Verdict::unknown("This user lacks the permissions for some checks.").fix("Use a user with the role root.")
         }
         (_, None) => Verdict::pass("The cluster accepts this client."),
     })
@@ -413,7 +422,8 @@ pub fn expiry(cluster: &Cluster) -> Option<Verdict> {
     }
     all.sort_by(|one, other| one.not_after.total_cmp(&other.not_after));
     verdicts.extend(all.iter().map(|Expiry { what, not_after, is_authority }| {
-        const REPLACE: &str = "Trust a new authority beside it, issue new certificates, and then remove it.";
+        const REPLACE: &str =
+            "Add a new CA to the trusted CA files, issue new certificates, and then remove the old CA.";
         let (status, fix) = if *is_authority { (Status::Warn, REPLACE) } else { (Status::Fail, RENEW) };
         match not_after - cluster.now as f64 / 1000.0 {
             left if left < 0.0 => Verdict::new(status, format!("The {what} expired {} ago.", duration(-left))).fix(fix),
@@ -439,7 +449,8 @@ pub fn suspended(cluster: &Cluster) -> Option<Verdict> {
         } else {
             Verdict::fail(format!("The disk of the member at {url} is full, so it serves no clients."))
                 .evidence(contact.member_id().and_then(|id| cluster.member(id)).map(|it| directories(cluster, it)).unwrap_or_default())
-                .fix("Free some space or inodes on the disk of its --data-dir or --wal-dir, or enlarge it. The member returns by itself.")
+                .fix("Free some space or inodes on the disk of its --data-dir or --wal-dir, or enlarge it. The \
+                     member recovers automatically.")
         })
     });
     Verdict::worst(verdicts, "")

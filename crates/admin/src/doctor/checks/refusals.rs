@@ -20,7 +20,7 @@ const ELECTION: f64 = 8.0;
 const MIN_NEW_FAILURES: f64 = 2.0;
 
 pub fn limits(cluster: &Cluster) -> Option<Verdict> {
-    each(cluster.dolmens(), "whether a limit refuses requests", "No limit has refused a request lately.", |member| {
+    each(cluster.dolmens(), "whether a limit refuses requests", "No limit has refused a request recently.", |member| {
         judge(cluster, member, |kind, _| kind == Kind::LimitReached)
     })
 }
@@ -103,11 +103,16 @@ fn counted(cluster: &Cluster, member: &Member, is_wanted: fn(Kind, Reason) -> bo
             (_, "NotFound") => (Reason::LeaseNotFound, ""),
             (_, "DeadlineExceeded" | "Canceled" | "Unavailable" | "Unknown") => (Reason::Timeout, ""),
             ("Range" | "Txn", "OutOfRange") => (Reason::Other, ", for a compacted or a future revision"),
-            ("Txn", "InvalidArgument") => {
-                (Reason::Other, ", as above --max-txn-ops or --max-request-bytes, or without a login")
+            ("Txn", "InvalidArgument") => (
+                Reason::Other,
+                ", which can mean a request above --max-txn-ops or --max-request-bytes, or a missing login",
+            ),
+            (_, "InvalidArgument") => {
+                (Reason::Other, ", which can mean a request above --max-request-bytes, or a missing login")
             }
-            (_, "InvalidArgument") => (Reason::Other, ", as above --max-request-bytes, or without a login"),
-            (_, "ResourceExhausted") => (Reason::Other, ", as far above --max-request-bytes, or with a full quota"),
+            (_, "ResourceExhausted") => {
+                (Reason::Other, ", which can mean a request far above --max-request-bytes, or a full quota")
+            }
             _ => (Reason::Other, ""),
         };
         // Timeouts are normal during a start, and earlier reads may have been health checks.
@@ -144,15 +149,15 @@ fn explain(status: Status, member: &Member, reason: Reason, error: &str) -> Verd
         ),
         Reason::Space => (
             "has refused writes for lack of space",
-            "If this goes on, free space or raise the limit that the error names.",
+            "If this continues, free space or raise the limit that the error names.",
         ),
         Reason::Certificate => (
-            "keeps rejecting the certificate of a client, or its lack of one",
-            "Give that client a current certificate for client authentication from the member's --trusted-ca-file.",
+            "keeps rejecting the certificate of a client, or a client without a certificate",
+            "Give that client a valid certificate for client authentication from the member's --trusted-ca-file.",
         ),
         Reason::OwnCertificate => (
             "has a client that keeps rejecting its certificate",
-            "Give that client the member's authority, and an endpoint that the certificate names.",
+            "Give that client the member's CA certificate, and an endpoint whose host is in the member's certificate.",
         ),
         Reason::Protocol => (
             "has a client that keeps failing its TLS handshake",
@@ -171,7 +176,7 @@ fn explain(status: Status, member: &Member, reason: Reason, error: &str) -> Verd
         ),
         Reason::Timeout => (
             "does not answer requests in time",
-            "If only large ones time out, check the MTU between the members. Otherwise check their disks and CPU.",
+            "If only large requests time out, check the MTU between the members. Otherwise check their disks and CPU.",
         ),
         Reason::NoLeader => (
             "keeps failing requests for lack of a stable leader",

@@ -105,7 +105,10 @@ pub fn restricted(cluster: &Cluster) -> Option<Verdict> {
         let evidence = evidence.chain(refusals.map(|refusal| quote(cluster, member, refusal)));
         Ok(Verdict::fail(format!("Writes to {} are refused, because it grew above the quota.", escape::name(first)))
             .evidence(evidence)
-            .fix("Stop its writer and delete what is not needed, or raise --quota-backend-bytes. Writes then resume."))
+            .fix(
+                "Stop the client that writes these keys and delete what is not needed, or raise \
+                 --quota-backend-bytes. Writes then resume.",
+            ))
     })
 }
 
@@ -247,7 +250,7 @@ pub fn fragmentation(cluster: &Cluster) -> Option<Verdict> {
             return fine(member, shown);
         }
         Ok(Verdict::new(status, format!("The database of {} is fragmented: {shown}.", member.name))
-            .fix("Defragment one member at a time; each pauses meanwhile.")
+            .fix("Defragment one member at a time; a member pauses while it is defragmented.")
             .command(cluster.ctl_at(member, "defrag")))
     })
 }
@@ -260,7 +263,7 @@ pub fn large_values(cluster: &Cluster) -> Option<Verdict> {
         let mut large: Vec<_> = changed.filter(|(bytes, _)| *bytes as f64 >= NEAR_REQUEST_LIMIT * limit).collect();
         large.sort_by(|one, other| other.cmp(one));
         if large.is_empty() {
-            return Ok(Some(Verdict::pass("No value written lately is near the request limit.")));
+            return Ok(Some(Verdict::pass("No value written recently is near the request limit.")));
         }
         let verdict = Verdict::warn(format!("Values are near the request limit of {}.", size(limit as i64)))
             .evidence(large.iter().map(|(bytes, key)| format!("{}: {}", escape::name(key), size(*bytes))));
@@ -285,8 +288,10 @@ pub fn hot_keys(cluster: &Cluster) -> Option<Verdict> {
         let verdict = match hot {
             None => Verdict::pass("No key takes most of the writes at a high rate."),
             Some((key, rate)) => {
-                Verdict::warn(format!("The key {} is written {rate:.0} times a second.", escape::name(key)))
-                    .fix("Check its writer for a loop: every write is kept until the next compaction.")
+                Verdict::warn(format!("The key {} is written {rate:.0} times a second.", escape::name(key))).fix(
+                    "Check whether the client that writes this key is in a loop: every write is kept until \
+                         the next compaction.",
+                )
             }
         };
         Ok(Some(verdict.evidence(evidence)))

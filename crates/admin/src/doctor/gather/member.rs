@@ -100,7 +100,7 @@ pub async fn examine(session: Session, id: u64, name: String, contact: Contact, 
         conditions = conditions_once_synced(&session, &url, write_end).await.or(conditions);
     }
     let metrics = identity.metrics.and_then(|metrics| match server_id(&metrics) {
-        Some(other) if other != id => Err(Missing::Failed(format!("a proxy gave the metrics of member {other:x}"))),
+        Some(other) if other != id => Err(Missing::Failed(format!("a proxy returned the metrics of member {other:x}"))),
         _ => Ok(metrics),
     });
     Member {

@@ -220,7 +220,8 @@ async fn ask_members(config: &Config, options: &Options) -> Cluster {
     }
     cluster.named = all(probes.into_iter().map(|contact| early.clone().identify(contact)).collect()).await;
     if let Some(proxy) = cluster.named.iter().find(|contact| contact.is_proxy()) {
-        let why = format!("{} is a gRPC proxy, which hides the members: name them instead", proxy.url);
+        let why =
+            format!("{} is a gRPC proxy, which hides the members: list the members in --endpoints instead", proxy.url);
         return Cluster { unusable: Some(why), named: Vec::new(), ..cluster };
     }
     cluster.listed = member_list(&cluster);

@@ -26,7 +26,9 @@ impl Logs {
                 systemd::runs(&unit.name, User::of(setup).map_or(0, |user| user.id)).map(|runs| (runs, 0))
             }
             Supervisor::Pod(_) => kubelet::runs(setup),
-            Supervisor::Process(_) | Supervisor::Unknown => Err(std::io::Error::other("its place is not known")),
+            Supervisor::Process(_) | Supervisor::Unknown => {
+                Err(std::io::Error::other("the location of the log is not known"))
+            }
         };
         let mut logs = Logs { file: own_file(setup), ..Logs::default() };
         match found {

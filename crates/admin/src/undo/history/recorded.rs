@@ -107,6 +107,8 @@ impl Past for Recorded {
 
 /// The result of reading from a [`Recorded`], which neither waits nor fails.
 pub fn at_once<T>(read: impl Future<Output = Result<T, UndoError>>) -> T {
-    let Poll::Ready(result) = pin!(read).poll(&mut Context::from_waker(Waker::noop())) else { panic!("it waits") };
+    let Poll::Ready(result) = pin!(read).poll(&mut Context::from_waker(Waker::noop())) else {
+        panic!("an in-memory history must not block")
+    };
     result.expect("a history in memory has no errors")
 }

@@ -33,15 +33,18 @@ fn explain(host: &Host, server: &ApiServer, contact: &Contact) -> Option<Verdict
         (_, ConnectionReason::Configuration, ..) => (
             format!("its TLS files cannot be loaded: {}", failure.error.text),
             format!(
-                "Correct --etcd-cafile, --etcd-certfile and --etcd-keyfile in {file}, or put the files back. `kubeadm \
-                 init phase certs apiserver-etcd-client` makes a pair if there is none."
+                "Correct --etcd-cafile, --etcd-certfile and --etcd-keyfile in {file}, or put the files back. \
+                 `kubeadm init phase certs apiserver-etcd-client` creates the certificate and key if they are \
+                 missing."
             ),
         ),
         (_, _, Some(Cause::Certificate(CertificateFault::Authority)), _) => (
-            "its --etcd-cafile is not the authority of etcd's certificate".to_owned(),
+            "its --etcd-cafile is not the CA that signed etcd's certificate".to_owned(),
             format!("Set --etcd-cafile={authorities} in {file}."),
         ),
-        (_, _, Some(Cause::Certificate(_)), _) => ("etcd's certificate is not valid there".to_owned(), use_working),
+        (_, _, Some(Cause::Certificate(_)), _) => {
+            ("etcd's certificate is not valid for that endpoint".to_owned(), use_working)
+        }
         _ if contact.probe.tls != is_tls(working) => ("that is the wrong scheme".to_owned(), use_working),
         _ if !host.setup.serves(url) && failure.error.reason != ConnectionReason::ClientCertificate => {
             ("that is not a client port of etcd".to_owned(), use_working)
@@ -57,8 +60,8 @@ fn explain(host: &Host, server: &ApiServer, contact: &Contact) -> Option<Verdict
             (
                 format!("its certificate {path} {}", dates.as_deref().unwrap_or("is rejected by etcd")),
                 format!(
-                    "--etcd-certfile in {file} needs a current client certificate that is signed by {authorities}. \
-                     Issue or name one, and restart the API server."
+                    "--etcd-certfile in {file} needs a valid client certificate that is signed by {authorities}. \
+                     Issue such a certificate or set the flag to an existing one, and restart the API server."
                 ),
             )
         }

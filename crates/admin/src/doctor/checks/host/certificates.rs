@@ -52,7 +52,8 @@ pub fn unusable(host: &Host) -> Option<Verdict> {
         .filter(is_usual)
         .filter(|_| own.tls.cert_file != own.tls.key_file)
         .and_then(|file| kubeadm_command(file, false));
-    let step = format!("Put the right file there, or correct {}. If it is lost, issue a new one", host.setting(flag));
+    let step =
+        format!("Put the correct file at that path, or correct {}. If it is lost, issue a new one", host.setting(flag));
     let verdict = host.fail(format!("cannot load its TLS files: {file} {why}"));
     Some(verdict.fix(host.then_start(step)).command(command.unwrap_or_default()))
 }
@@ -86,12 +87,14 @@ pub fn describe(host: &Host, own: &Credentials, fault: Option<CertificateFault>,
     let dates = wrong_dates(certificate, host.cluster.now);
     let lacks_usage = is_peer && !certificate.is_for_clients() && host.setup.flag("peer-client-cert-file").is_empty();
     let both_usages =
-        "Issue it again with the extended key usages serverAuth and clientAuth, on every member that lacks one"
+        "Reissue the certificate with the extended key usages serverAuth and clientAuth, on every member that \
+         lacks one"
             .to_owned();
     let (problem, step) = match (fault, &dates) {
         (_, Some(dates)) => (
             dates.clone(),
-            "If the clock is right, renew it with the same authority and names, on every member where it has expired"
+            "If the clock is right, renew the certificate with the same CA and names, on every member where it has \
+             expired"
                 .to_owned(),
         ),
         (Some(CertificateFault::Name), _) => {
@@ -99,23 +102,22 @@ pub fn describe(host: &Host, own: &Credentials, fault: Option<CertificateFault>,
             let names: Vec<String> = ips.chain(certificate.dns_names.iter().cloned()).collect();
             (
                 format!("is not valid for {address}: its alternative names are [{}]", names.join(", ")),
-                format!("Issue it again with {address} among its subject alternative names"),
+                format!("Reissue the certificate with {address} among its subject alternative names"),
             )
         }
         (Some(CertificateFault::Dates | CertificateFault::Authority), _)
             if host.local.certificates.iter().any(is_expired_authority) =>
         {
-            let step =
-                "Issue the authority's certificate again with the same key, and give it to all members and clients";
+            let step = "Reissue the CA certificate with the same key, and give it to all members and clients";
             return Some(
-                host.fail(format!("trusts an authority that has expired, in {}", authorities?))
+                host.fail(format!("trusts a certificate authority that has expired, in {}", authorities?))
                     .fix(host.then_start(step)),
             );
         }
         (Some(CertificateFault::Authority), _) => (
-            format!("is not signed by an authority in {}", authorities?),
+            format!("is not signed by a certificate authority in {}", authorities?),
             format!(
-                "Issue it again with the cluster's authority, or correct {} if that file is the wrong one",
+                "Reissue the certificate with the cluster's CA, or correct {} if that file is the wrong one",
                 host.setting(&format!("{}trusted-ca-file", own.prefix))
             ),
         ),

@@ -91,7 +91,7 @@ pub fn version(host: &Host) -> Option<Verdict> {
     } else if host.exited_with(&["refusing to start an empty cluster"]) {
         let other = data.others.first().map_or("the directory that the error names", |other| &other.dir);
         (
-            format!("refuses to found an empty cluster in {dir}, because there is data in {other}"),
+            format!("refuses to bootstrap an empty cluster in {dir}, because there is data in {other}"),
             format!("Set {} to {other}", host.data_setting()),
         )
     } else if host.exited_with(&["not a directory", "Not a directory", "invalid datadir"]) {

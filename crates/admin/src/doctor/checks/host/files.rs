@@ -19,7 +19,7 @@ pub fn unmounted(host: &Host) -> Option<Verdict> {
     }
     let (dir, at) = host.local.volumes.iter().find_map(|it| Some((&it.dir, it.unmounted.as_ref()?)))?;
     Some(
-        host.fail(format!("lacks its volume: {at} is in /etc/fstab, but is not mounted"))
+        host.fail(format!("is missing its data volume: {at} is in /etc/fstab, but is not mounted"))
             .evidence([format!("it keeps its data in {dir}")])
             .fix(host.while_stopped(format!("and run `{}`", shell::join(&["mount", at])))),
     )
@@ -36,14 +36,14 @@ pub fn outside_volumes(host: &Host) -> Option<Verdict> {
 pub fn missing(host: &Host) -> Option<Verdict> {
     let path = host.error.split_once(": no such file")?.0.rsplit(' ').next().filter(|path| path.starts_with('/'))?;
     let (flag, _) = host.setup.flags.iter().find(|(_, value)| value.contains(path))?;
-    let step = format!("Create it for the member's user, or correct {}", host.setting(flag));
+    let step = format!("Create that path with access for the member's user, or correct {}", host.setting(flag));
     Some(host.fail(format!("cannot start, because {path} or its directory does not exist")).fix(host.then_start(step)))
 }
 
 pub fn read_only(host: &Host) -> Option<Verdict> {
     let volumes = &host.local.volumes;
     if let Some(Volume { dir, mount_point, .. }) = volumes.iter().find(|volume| volume.is_read_only) {
-        let step = "If `dmesg` shows errors of the device, repair the file system first. Mount it for writing";
+        let step = "If `dmesg` shows errors of the device, repair the file system first. Remount it read-write";
         return Some(
             host.fail(format!("cannot write to {dir}, because {mount_point} is mounted read-only"))
                 .fix(host.then_start(step))
@@ -53,14 +53,14 @@ pub fn read_only(host: &Host) -> Option<Verdict> {
     if let Some((dir, file)) = volumes.iter().find_map(|it| Some((&it.dir, it.immutable.as_ref()?))) {
         return Some(
             host.fail(format!("cannot write to {}, which is marked as immutable", file.display()))
-                .fix("Remove that attribute.")
+                .fix("Remove the immutable attribute.")
                 .command(host.and_restart(shell::join(&["chattr", "-R", "-i", dir]))),
         );
     }
     if host.exited_with(&["nput/output error"]) {
         let verdict = host.fail(format!("gets errors from the disk of {}", host.data_dir()));
         return Some(
-            host.or_replace_data(verdict, "Check the device (`dmesg`), and start it. If you replace the disk:"),
+            host.or_replace_data(verdict, "Check the device (`dmesg`), and start the member. If you replace the disk:"),
         );
     }
     host.exited_with(&["ead-only file system"]).then(|| {
@@ -89,12 +89,12 @@ pub fn full(host: &Host) -> Option<Verdict> {
         false if *free_bytes < NEEDED_BYTES => {
             ("is full", format!("Enlarge {mount_point}, or free several hundred MB on it"), "-h")
         }
-        false => ("was full", format!("{mount_point} has room now. Check its quotas, and what filled it"), "-h"),
+        false => ("was full", format!("{mount_point} has free space now. Check its quotas, and what filled it"), "-h"),
     };
     Some(
         host.fail(format!("has stopped, because the disk of {dir} {problem}"))
             .evidence([format!("{mount_point}: {} of {} free", size(*free_bytes), size(*total_bytes))])
-            .fix(host.then_start(format!("{step}; delete none of the member's own files")))
+            .fix(host.then_start(format!("{step}; do not delete the member's own files")))
             .command(format!("du -ax {unit} -d 3 {} | sort -h | tail", shell::quote(mount_point))),
     )
 }
@@ -137,12 +137,12 @@ pub fn denied(host: &Host) -> Option<Verdict> {
     }
     Some(
         host.fail(format!(
-            "runs as {}, and may not use {file}, which belongs to {owner} with mode {mode:o}",
+            "runs as {}, and has no permission to access {file}, which belongs to {owner} with mode {mode:o}",
             user.name
         ))
         .fix(
-            "Give its user access: a restore or a copy as root leaves files to root. If another service reads one of \
-              them through its group, make a copy instead.",
+            "Give the member's user access: files that root restores or copies are owned by root. If another \
+             service reads one of these files through the file's group, make a copy instead.",
         )
         .command(host.and_restart(commands.join(" && "))),
     )
@@ -159,7 +159,8 @@ fn denied_otherwise(host: &Host) -> Verdict {
     let user = host.local.user.as_ref().map_or("its user", |user| &user.name);
     let path = host.error.split([' ', ':', '"']).rfind(|word| word.starts_with('/')).unwrap_or("its files");
     let step = format!(
-        "Give {user} {path}, or the directory for it, with `chown`. If its owner and mode are right, check SELinux and AppArmor"
+        "Make {user} the owner of {path}, or of the parent directory, with `chown`. If the owner and mode are \
+         right, check SELinux and AppArmor"
     );
     host.fail(format!("runs as {user}, and is denied access to {path}")).fix(host.then_start(step))
 }

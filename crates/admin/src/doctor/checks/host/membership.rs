@@ -33,7 +33,7 @@ pub fn alone(host: &Host) -> Option<Verdict> {
     {
         let problem = format!(
             "is a cluster of its own, and ignores its initial cluster: {dir} is from an earlier start, such as the \
-             package's first, or from a restore without that setting"
+             first start after the package was installed, or from a restore without that setting"
         );
         let steps = host.while_stopped(format!("and move {dir}/member elsewhere"));
         return Some(host.fail(problem).evidence([format!("its data has the peer URL {}", own.peer_ur_ls.join(","))]).fix(format!(
@@ -44,8 +44,8 @@ pub fn alone(host: &Host) -> Option<Verdict> {
     let (_, mismatch) =
         host.run.repeated(host.cluster.now).into_iter().find(|it| it.1.contains("cluster ID mismatch"))?;
     let steps = host.while_stopped(format!(
-        "move {dir}/member elsewhere, run `etcdctl member remove` and `member add` for it on one of them, and set {} as \
-         that prints and {} to existing",
+        "move {dir}/member elsewhere, run `etcdctl member remove` and `member add` for it on one of them, and set \
+         {} to the value that `member add` prints and {} to existing",
         host.setting("initial-cluster"),
         host.spelled("initial-cluster-state")
     ));
@@ -74,7 +74,10 @@ pub fn other_cluster(host: &Host) -> Option<Verdict> {
     let verdict = host.fail(if host.logged(&REMOVED) {
         format!("was removed and added again, but {dir} still has the data of the removed member")
     } else {
-        format!("belongs to a different cluster than its peers: {dir} was founded or restored apart from theirs")
+        format!(
+            "belongs to a different cluster than its peers: {dir} was bootstrapped or restored separately from \
+             their data"
+        )
     });
     let verdict = verdict.evidence(host.run.warning(&["cluster ID mismatch"]));
     if host.serving_peer().is_none() && !expected.name.is_empty() {
@@ -96,7 +99,10 @@ pub fn removed(host: &Host) -> Option<Verdict> {
         && host.their_list().is_some_and(|list| !ids(list).is_disjoint(&stored));
     (is_unlisted || host.logged(&REMOVED)).then(|| {
         let verdict = host.fail("was removed from its cluster, and cannot return with its old data");
-        host.replace_data(verdict, "If it is meant to be gone, turn it off. Otherwise it must join as a new member.")
+        host.replace_data(
+            verdict,
+            "If the removal was intended, stop and disable the member. Otherwise it must join as a new member.",
+        )
     })
 }
 
@@ -110,8 +116,10 @@ pub fn lost_data(host: &Host) -> Option<Verdict> {
     if let Some(outside) = super::running::data_outside_volumes(host) {
         return Some(outside);
     }
-    let problem =
-        format!("has lost its data: {} was emptied or set back, and the cluster remembers it", host.data_dir());
+    let problem = format!(
+        "has lost its data: {} was emptied or rolled back after the member joined the cluster",
+        host.data_dir()
+    );
     let moved =
         host.local.data.others.first().map(|other| {
             format!("If {} is its current data, point {} there. Otherwise:", other.dir, host.data_setting())
@@ -126,14 +134,18 @@ pub fn lost_data(host: &Host) -> Option<Verdict> {
 pub fn joining(host: &Host) -> Option<Verdict> {
     if host.exited_with(&["cannot fetch cluster info"]) && host.peers.is_empty() {
         let step = format!(
-            "To join a cluster, list all of its members in {}. To found one, set {} to new. If it had data, correct {}",
+            "To join a cluster, list all of its members in {}. To bootstrap a new cluster, set {} to new. If it \
+             had data, correct {}",
             host.setting("initial-cluster"),
             host.spelled("initial-cluster-state"),
             host.data_setting()
         );
         return Some(
-            host.fail("has no data, and is set to join a cluster of which it knows no member")
-                .fix(host.then_start(step)),
+            host.fail(
+                "has no data, and is configured to join an existing cluster, but its settings list no other \
+                 member",
+            )
+            .fix(host.then_start(step)),
         );
     }
     let list =

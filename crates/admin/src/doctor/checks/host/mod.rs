@@ -105,12 +105,15 @@ fn unexplained(host: &Host) -> Option<Verdict> {
             .fail("does not answer, and its files could not be read in time: its disk may hang")
             .fix("Look for errors of the device in `dmesg`, and for a network file system that does not answer."),
         State::Down if !host.error.is_empty() => {
-            host.fail(format!("has exited: {}", host.error)).fix(host.then_start("Repair what the error names"))
+            host.fail(format!("has exited: {}", host.error)).fix(host.then_start("Fix the cause of the error"))
         }
-        State::Down => host.fail("does not run").fix(host.then_start("Find out in its log what stopped it")),
+        State::Down => {
+            host.fail("does not run").fix(host.then_start("Read the member's log to find out why it stopped"))
+        }
         _ if is_etcd_waiting && host.local.process.is_some() && host.run.was_ready() => {
             host.fail("is very slow or hangs: it has served clients, and did not answer in time").fix(host.then_start(
-                "Run doctor again. If this stays, check its disk (`dmesg`), the load, and its limits on CPU and memory",
+                "Run doctor again. If this continues, check its disk (`dmesg`), the load, and its limits on CPU \
+                 and memory",
             ))
         }
         _ if is_etcd_waiting && host.local.process.is_some() && host.serving_peer().is_some() => {

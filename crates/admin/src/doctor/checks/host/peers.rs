@@ -55,16 +55,16 @@ pub fn rejected(host: &Host) -> Option<Verdict> {
         _ if peer.has_other_scheme => (
             format!("expects {name} at {url}, but that port serves {}", if is_tls(url) { "plain HTTP" } else { "TLS" }),
             format!(
-                "Use one scheme in {} and in the peer URLs of all members. After the first start, only `member update` \
-                 changes the list",
+                "Use the same scheme (http or https) in {} and in the peer URLs of all members. After the first \
+                 start, only `member update` changes the list",
                 host.setting("initial-cluster")
             ),
         ),
         Some(Cause::Certificate(CertificateFault::Authority)) => (
             format!("does not trust the authority that signed the peer certificate of {name}"),
             format!(
-                "All members need one authority. Copy that of the working members to the file of {}, and issue this \
-                 member's certificates with it",
+                "All members must trust the same CA. Copy the CA certificate of the working members to the file \
+                 set by {}, and issue this member's certificates with that CA",
                 host.setting("peer-trusted-ca-file")
             ),
         ),
@@ -75,8 +75,8 @@ pub fn rejected(host: &Host) -> Option<Verdict> {
         _ => (
             format!("is rejected by {name}, which does not accept its peer certificate"),
             format!(
-                "Set {} to a certificate from the authority of {name}, for the address that this machine connects \
-                 from, and with the name in any --peer-cert-allowed-cn or --peer-cert-allowed-hostname",
+                "Set {} to a certificate from the CA of {name}, for the address that this machine connects from, \
+                 and with the name in any --peer-cert-allowed-cn or --peer-cert-allowed-hostname",
                 host.setting("peer-cert-file")
             ),
         ),
@@ -91,7 +91,7 @@ fn strangers(host: &Host) -> Option<Verdict> {
         !host.is_alone() && host.their_list().is_some() && lists.all(|list| host.local.entry_in(list).is_none());
     is_unknown.then(|| {
         let verdict = host.fail("is not in the member list of its peers, which are a different cluster");
-        host.replace_data(verdict, "Check which side has your data. If it is theirs:")
+        host.replace_data(verdict, "Check which side has your data. If the peers have it:")
     })
 }
 
@@ -107,7 +107,7 @@ pub fn filtered(host: &Host) -> Option<Verdict> {
     if let Some((rule, opening)) = firewall::closing(&host.local.firewall, port) {
         return Some(
             host.fail(format!("has no connection to its peers, and its firewall does not open the peer port {port}"))
-                .evidence([format!("incoming packets end at: {}", rule.text)])
+                .evidence([format!("incoming packets are blocked by: {}", rule.text)])
                 .fix(format!(
                     "Open that port on every member, and save the rule; with firewalld, use `firewall-cmd --add-port={port}/tcp`, \
                      also with --permanent. On an open network, allow only the members' addresses. Keep its data."
@@ -119,10 +119,12 @@ pub fn filtered(host: &Host) -> Option<Verdict> {
     let rules: BTreeSet<String> =
         rules.map(|it| format!("{}; `{}` deletes it", it.text, shell::join(&it.removal))).collect();
     (!rules.is_empty()).then(|| {
-        host.fail("cannot reach its peers, and this machine's firewall blocks their port or address").evidence(rules).fix(
-            "Allow the peer port between the members in both directions, or delete these rules, also where they are \
-             saved. Check the other machines too. Keep its data: it joins by itself.",
-        )
+        host.fail("cannot reach its peers, and this machine's firewall blocks their port or address")
+            .evidence(rules)
+            .fix(
+                "Allow the peer port between the members in both directions, or delete these rules, also from the \
+             saved configuration. Check the other machines too. Keep the member's data: it rejoins automatically.",
+            )
     })
 }
 
@@ -147,7 +149,8 @@ pub fn unreachable(host: &Host) -> Option<Verdict> {
     if missing.iter().any(|peer| peer.has_leader.is_some()) {
         return Some(
             host.fail(format!(
-                "cannot reach the peer ports of {names}, although they run: a firewall or a wrong peer URL"
+                "cannot reach the peer ports of {names}, although they are running: the cause is a firewall or a \
+                 wrong peer URL"
             ))
             .fix(format!("{open}, and check that they listen there. Keep its data.")),
         );
@@ -160,10 +163,10 @@ pub fn unreachable(host: &Host) -> Option<Verdict> {
     let (why, step) = if are_stopped {
         (
             format!("nothing listens at the peer URLs of {names}"),
-            format!("Start {names}; doctor on their machines says what keeps them from it"),
+            format!("Start {names}; if they fail to start, run doctor on their machines"),
         )
     } else {
-        (format!("{names} cannot be reached"), format!("Check that their machines run. {open}"))
+        (format!("{names} cannot be reached"), format!("Check that their machines are running. {open}"))
     };
     if host.exited_with(&["cannot fetch cluster info"]) {
         let state = host.setting("initial-cluster-state");
@@ -173,8 +176,8 @@ pub fn unreachable(host: &Host) -> Option<Verdict> {
     let unstarted = missing.iter().filter(|peer| peer.listed.name.is_empty());
     let again = if host.state == State::Down { host.then_start(step) } else { step + "." };
     Some(
-        host.fail(format!("has no quorum, and serves no clients until it has: {why}"))
+        host.fail(format!("has no quorum, and serves no clients without one: {why}"))
             .evidence(unstarted.map(|peer| format!("{} was added, and has never started", peer.name())))
-            .fix(format!("{again} If they are lost for good, {}.", host.continue_alone())),
+            .fix(format!("{again} If they are permanently lost, {}.", host.continue_alone())),
     )
 }

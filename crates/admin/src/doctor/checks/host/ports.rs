@@ -13,8 +13,8 @@ use crate::doctor::report::Verdict;
 pub fn foreign_address(host: &Host) -> Option<Verdict> {
     let Some(port) = host.local.ports.iter().find(|port| port.is_foreign) else {
         return host.exited_with(&["annot assign requested address"]).then(|| {
-            let step = "If the address comes late at boot, give its unit Wants= and After=network-online.target, and \
-                        Restart=on-failure";
+            let step = "If the address is assigned late during boot, give the member's unit Wants= and \
+                 After=network-online.target, and Restart=on-failure";
             host.fail("was started when this machine did not have the address that it listens on")
                 .fix(host.then_start(step))
         });
@@ -26,8 +26,8 @@ pub fn foreign_address(host: &Host) -> Option<Verdict> {
     let old = port.address.ip();
     let own: Vec<String> = host.local.addresses.iter().map(ToString::to_string).collect();
     let mut step = format!(
-        "Give the machine that address back, or replace it with the machine's own in the URLs in {} (behind NAT, only \
-         in those to listen on)",
+        "Give the machine that address back, or replace it with the machine's current address in the URLs in {} \
+         (behind NAT, only in the listen URLs)",
         host.file()
     );
     if host.local.credentials.iter().any(|it| it.host == old.to_string()) {
@@ -72,8 +72,9 @@ pub fn taken(host: &Host) -> Option<Verdict> {
                     .map(|_| format!(" with `{}`", host.systemctl("disable --now")))
                     .unwrap_or_default();
                 return Some(verdict.fix(host.then_start(format!(
-            "This member has no data. If that server has yours, keep it, and turn this member off{own}; the guide \
-             \"Migrate from etcd\" shows how to move the data. Only if nobody uses that server, run `{stop}`"
+            "This member has no data. If that server has your data, keep it, and turn this member off{own}; the \
+             guide \"Migrate from etcd\" shows how to move the data. Only if nobody uses that server, run \
+             `{stop}`"
         ))));
             }
             return Some(
@@ -135,11 +136,11 @@ pub fn peer_url(host: &Host) -> Option<Verdict> {
     Some(match host.serving_peer() {
         _ if is_hidden || host.peer_url() == *url => verdict.fix(back),
         Some(peer) => verdict
-            .fix(format!("{back} If the new URL is meant, update the list instead:"))
+            .fix(format!("{back} If the new URL is intended, update the member list instead:"))
             .command(host.ctl_at(peer, &format!("member update {:x}", listed.id)).flag("peer-urls", &host.peer_url())),
         None => verdict.fix(format!(
-            "Settings do not change the list. {back} Do so on all members, and change one at a time with `member \
-             update`. If the old URLs are gone, stop the others, {}.",
+            "Changing the settings does not update the member list. {back} Do so on all members, and change one at \
+             a time with `member update`. If the old URLs are gone, stop the others, {}.",
             host.continue_alone()
         )),
     })
@@ -169,8 +170,12 @@ pub fn outdated(host: &Host) -> Option<Verdict> {
         .iter()
         .find(|port| !port.is_open && port.flag == "listen-client-urls" && port.address.port() != 0)?;
     Some(
-        host.fail(format!("runs with other settings than {} has: it does not listen on {}", host.file(), port.address))
-            .fix(host.then_start("A change takes effect at a restart. Check that no other file overrides that one")),
+        host.fail(format!(
+            "runs with settings that differ from {}: it does not listen on {}",
+            host.file(),
+            port.address
+        ))
+        .fix(host.then_start("A change takes effect at a restart. Check that no other file overrides that one")),
     )
 }
 

@@ -46,8 +46,10 @@ fn wrong_probe(host: &Host) -> Option<Verdict> {
             ),
             _ => return None,
         };
-        let problem =
-            format!("is restarted by the kubelet, because its {} asks {}{}, {why}", probe.kind, probe.url, probe.path);
+        let problem = format!(
+            "is restarted by the kubelet, because its {} asks for {}{}, {why}",
+            probe.kind, probe.url, probe.path
+        );
         Some(host.fail(problem).fix(format!("{step} in {}.", host.file())))
     })
 }
@@ -82,11 +84,15 @@ pub fn restarts(cluster: &Cluster) -> Option<Verdict> {
     let known = limit.or_else(|| stopped_by_kubelet(&host).filter(|_| previous.was_told_to_stop()));
     let verdict = known.unwrap_or_else(|| {
         let (how, fix) = match previous.fatal() {
-            Some(error) => (format!("failed with {error}"), "Repair what the error names."),
-            None if previous.was_told_to_stop() => {
-                ("was told to stop".to_owned(), "Unless that was you, look for a probe or a timer that restarts it.")
-            }
-            None => ("was killed".to_owned(), "Unless that was you, look for a lack of memory in `journalctl -k`."),
+            Some(error) => (format!("failed with {error}"), "Fix the cause of the error."),
+            None if previous.was_told_to_stop() => (
+                "was told to stop".to_owned(),
+                "If you did not stop the member, look for a probe or a timer that restarts it.",
+            ),
+            None => (
+                "was killed".to_owned(),
+                "If you did not kill the member, look for out-of-memory kills in `journalctl -k`.",
+            ),
         };
         host.warn(format!("keeps restarting: its last run {how}")).fix(fix).command(host.log_command())
     });
@@ -101,10 +107,10 @@ pub(super) fn data_outside_volumes(host: &Host) -> Option<Verdict> {
         host.fail(format!(
             "keeps its data in {dir}, outside its pod's host volumes: it starts empty, and loses what it stores"
         ))
-        .evidence(pod.mounts.iter().map(|(at, from)| format!("its pod has the host's {from} at {at}")))
+        .evidence(pod.mounts.iter().map(|(at, from)| format!("its pod mounts the host path {from} at {at}")))
         .fix(format!(
-            "If it has taken writes that you need, save a snapshot first. Then make {} equal to the mountPath of \
-                 its data volume, and set that volume's hostPath to the directory with your data.",
+            "If it has accepted writes that you need, save a snapshot first. Then make {} equal to the mountPath \
+             of its data volume, and set that volume's hostPath to the directory with your data.",
             host.setting(flag)
         )),
     )
@@ -126,7 +132,7 @@ pub fn data(cluster: &Cluster) -> Option<Verdict> {
             let other = others
                 .first()
                 .filter(|_| is_new && host.local.process.iter().all(|it| it.process.age_seconds < NEW_SECONDS))?;
-            (format!("has begun an empty cluster in {dir}, while {} holds earlier data", other.dir), other)
+            (format!("has bootstrapped an empty cluster in {dir}, while {} holds earlier data", other.dir), other)
         }
     };
     let step = format!("If that is the data that you want, set {} to {}", host.data_setting(), other.dir);
@@ -194,7 +200,7 @@ pub fn warnings(cluster: &Cluster) -> Option<Verdict> {
             .evidence(
                 repeated.iter().map(|(count, text)| format!("{name} logged {count} times in the last minute: {text}")),
             )
-            .fix("The log has the addresses and keys.")
+            .fix("Read the member's log for the addresses and keys involved.")
             .command(host.log_command()),
     )
 }

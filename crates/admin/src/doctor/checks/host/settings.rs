@@ -68,9 +68,9 @@ fn syntax(host: &Host) -> Option<Correction> {
     }
     let word = error.split_once(" is not a valid flag")?.0.split_once("flags")?.1.trim_start_matches([':', ',', ' ']);
     Some((
-        format!("its command line has the stray word {word}"),
+        format!("its command line has the unexpected argument {word}"),
         format!(
-            "Correct it in {}: write each flag as --name=value, without blanks or comments in it or after a \\",
+            "Correct it in {}: write each flag as --name=value, without spaces or comments in it or after a \\",
             host.file()
         ),
     ))
@@ -88,14 +88,20 @@ fn combination(host: &Host) -> Option<Correction> {
         (format!("its name is not in its initial cluster, {}", setup.flag("initial-cluster")), step)
     } else if has("but missing from") || has("--initial-cluster must include") {
         (
-            format!("it advertises the peer URL {}, and its entry in the initial cluster has another", host.peer_url()),
+            format!(
+                "it advertises the peer URL {}, and its entry in the initial cluster has a different URL",
+                host.peer_url()
+            ),
             format!(
                 "Write the same scheme, host and port in {} and in {initial}",
                 host.setting("initial-advertise-peer-urls")
             ),
         )
     } else if has("duplicate url") {
-        ("two members of its initial cluster have one peer URL".to_owned(), format!("Give each its own in {initial}"))
+        (
+            "two members of its initial cluster have the same peer URL".to_owned(),
+            format!("Give each member its own peer URL in {initial}"),
+        )
     } else if has("--advertise-client-urls is required") {
         (
             "it has client URLs to listen on, but none to advertise".to_owned(),
@@ -109,7 +115,7 @@ fn combination(host: &Host) -> Option<Correction> {
         )
     } else if has("--election-timeout[") {
         (
-            "its election timeout does not fit its heartbeat interval".to_owned(),
+            "its election timeout is invalid for its heartbeat interval".to_owned(),
             format!("Set {} to ten times the heartbeat interval, and at most 50000", host.setting("election-timeout")),
         )
     } else if has("KeyFile and CertFile") || has("TLS key/cert") {
@@ -156,7 +162,7 @@ fn value(host: &Host) -> Option<Correction> {
             .then(|| (format!("it refuses its settings: {error}"), format!("Correct that in {}", host.file())));
     };
     let form = match flag.as_str() {
-        "initial-cluster" => "NAME=SCHEME://HOST:PORT for each member, with commas and no blanks",
+        "initial-cluster" => "NAME=SCHEME://HOST:PORT for each member, with commas and no spaces",
         "initial-cluster-state" => "new or existing",
         "heartbeat-interval" | "election-timeout" => "a number of milliseconds, without a unit",
         "auto-compaction-retention" => "a number, or a duration in hours or minutes such as 24h",
@@ -165,7 +171,7 @@ fn value(host: &Host) -> Option<Correction> {
         "log-level" => "debug, info, warn or error",
         _ if flag.ends_with("-bytes") => "a number of bytes in digits, such as 8589934592 for 8 GiB",
         _ if flag.ends_with("-urls") => {
-            "SCHEME://HOST:PORT, with commas between several, and no path, quotes or blanks"
+            "SCHEME://HOST:PORT, with commas between several, and no path, quotes or spaces"
         }
         _ => "a value that its release accepts (see `etcd --help`)",
     };

@@ -83,9 +83,10 @@ impl Host<'_> {
         match &self.setup.supervisor {
             Supervisor::Unit(_) => format!("{step}. Then run `{}`.", self.restart_command()),
             Supervisor::Pod(_) => format!(
-                "{step}. The kubelet restarts the pod when its manifest changes, and a failed one within five minutes."
+                "{step}. The kubelet restarts the pod when its manifest changes, and restarts a failed pod within \
+                 five minutes."
             ),
-            _ => format!("{step}. Then start it again."),
+            _ => format!("{step}. Then start the member again."),
         }
     }
 
@@ -160,23 +161,24 @@ impl Host<'_> {
             self.spelled("initial-cluster"),
             self.initial_cluster(self.their_list().unwrap_or(&self.local.peers())),
         ));
-        verdict.fix(fix(format!("Let it copy the data from the other members. {steps}"))).command(command)
+        verdict.fix(fix(format!("Let the member copy the data from the other members. {steps}"))).command(command)
     }
 
     /// For a cure that keeps the data, if it applies. Replacing the member is then no command to paste.
     pub fn or_replace_data(&self, verdict: Verdict, first: &str) -> Verdict {
         let verdict = self.replace_data(verdict, first);
-        let last_resort =
-            Some(&verdict.command).filter(|it| !it.is_empty()).map(|it| format!("only to replace it: {it}"));
+        let last_resort = Some(&verdict.command)
+            .filter(|it| !it.is_empty())
+            .map(|it| format!("only if you replace the member: {it}"));
         verdict.evidence(last_resort).command("")
     }
 
     fn restore(&self) -> String {
         if !self.is_alone() {
-            return "No other member is known to have a quorum, so delete nothing. Run doctor on their machines, and start \
-                    them; with their quorum, doctor shows here how to replace this member. If too few can start, \
-                    continue with one whose data is intact (see the guide \"Recover from a lost quorum\"), or restore \
-                    a snapshot on all."
+            return "No other member is known to have a quorum, so delete nothing. Run doctor on their machines, \
+                 and start them; once they have a quorum, run doctor here again to see how to replace this member. \
+                 If too few can start, continue with one whose data is intact (see the guide \"Recover from a lost \
+                 quorum\"), or restore a snapshot on all."
                 .to_owned();
         }
         if let Some(name) = self.setup.distribution() {
@@ -205,8 +207,8 @@ impl Host<'_> {
         let aside = if tool == "etcdctl" { format!("move {dir} aside") } else { self.move_data_aside() };
         let steps = format!("{aside}, run `{tool} snapshot restore SNAPSHOT {}`{afterwards}", shell::join(&flags));
         format!(
-            "If the cluster has other members, which nothing here shows, replace this one from there. Otherwise restore \
-             a snapshot. {}",
+            "Doctor found no other members. If the cluster has some, use one of them to replace this member. \
+             Otherwise restore a snapshot. {}",
             self.while_stopped(steps)
         )
     }

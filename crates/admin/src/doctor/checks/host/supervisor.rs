@@ -22,7 +22,9 @@ pub fn unit(host: &Host) -> Option<Verdict> {
             let verdict = host.fail(format!("cannot start, because {name}.service is masked"));
             return Some(verdict.fix("Unless another service has replaced it, unmask and start it.").command(command));
         }
-        ("not-found", _) => (format!("systemd knows no {name}.service"), "Install the unit or its package".to_owned()),
+        ("not-found", _) => {
+            (format!("systemd cannot find {name}.service"), "Install the unit or its package".to_owned())
+        }
         ("bad-setting" | "error", _) => (
             format!("systemd refuses its unit: {}", said("Refusing").map_or(state.get("LoadError"), |line| line)),
             format!("Correct the unit (`{show}`). A drop-in needs an empty line `ExecStart=` before its own"),
@@ -41,26 +43,29 @@ pub fn unit(host: &Host) -> Option<Verdict> {
             let create = shell::join(&[tool, "--system", account]);
             (
                 format!("its unit has {kind}={account}, which does not exist"),
-                format!("Create it with `{create}`, and give it {} with `chown -R`", host.data_dir()),
+                format!("Create it with `{create}`, and make it the owner of {} with `chown -R`", host.data_dir()),
             )
         }
         (_, 200) => {
             let (dir, user) = (unit.directive("WorkingDirectory"), host.local.user.as_ref());
             let create = shell::join(&["install", "-d", "-m", "700", "-o", user.map_or("root", |it| &it.name), dir]);
-            (format!("its WorkingDirectory {dir} is missing or closed to its user"), format!("Run `{create}`"))
+            (format!("its WorkingDirectory {dir} is missing or not accessible to its user"), format!("Run `{create}`"))
         }
         (_, 201..=245) => (
             format!("systemd cannot prepare its process: {}", said("Failed ")?),
-            format!("Create the path that this names, or correct that setting of the unit (`{show}`)"),
+            format!("Create the path in that error, or correct that setting of the unit (`{show}`)"),
         ),
         _ if said("Dependency failed").is_some() => (
             format!("a unit that it requires has failed, among {}", state.get("Requires")),
-            "Repair the one that `systemctl --failed` lists, or remove it from Requires=".to_owned(),
+            "Repair the unit that `systemctl --failed` lists, or remove it from Requires=".to_owned(),
         ),
         _ if state.get("ConditionResult") == "no" && state.number("ConditionTimestampMonotonic").is_some() => {
             let conditions = unit.directives.iter().filter(|(key, _)| key.starts_with("Condition"));
             let conditions: Vec<String> = conditions.map(|(key, value)| format!("{key}={value}")).collect();
-            (format!("a condition of its unit is not met: {}", conditions.join(", ")), "Meet or remove it".to_owned())
+            (
+                format!("a condition of its unit is not met: {}", conditions.join(", ")),
+                "Satisfy the condition, or remove it from the unit".to_owned(),
+            )
         }
         _ if said("Control process exited").is_some() && host.error.is_empty() && !host.run.was_ready() => (
             format!(
@@ -81,9 +86,10 @@ fn program(host: &Host, path: &str) -> (String, String) {
         Some(mode) if mode & 0o111 != 0o111 => {
             ("is not executable", format!("Run `{}`", shell::join(&["chmod", "755", path])))
         }
-        Some(_) if host.run.ended_with(&["Exec format error"]) => {
-            ("is damaged or for another processor", format!("Install a build for {}", std::env::consts::ARCH))
-        }
+        Some(_) if host.run.ended_with(&["Exec format error"]) => (
+            "is damaged or built for another processor architecture",
+            format!("Install a build for {}", std::env::consts::ARCH),
+        ),
         Some(_) => (
             "cannot be executed",
             "Check the modes of its directories, its SELinux label (`restorecon`), and mounts with noexec".to_owned(),
@@ -106,7 +112,10 @@ pub fn pod(host: &Host) -> Option<Verdict> {
     let (problem, step) = if has(&["ErrImage", "ImagePull", "InvalidImageName"]) {
         (
             format!("its image {} is not on this node, and cannot be pulled", pod.image),
-            format!("Correct `image` in {file} (`ctr -n k8s.io images ls` lists those here), or pull or import it"),
+            format!(
+                "Correct `image` in {file} (`ctr -n k8s.io images ls` lists the images on this node), or pull \
+                 or import it"
+            ),
         )
     } else if !host.error.is_empty() {
         return None;
@@ -120,7 +129,7 @@ pub fn pod(host: &Host) -> Option<Verdict> {
     } else if let Some(limit) = pod.memory_limit.as_ref().filter(|_| has(&["memory", "OOM"])) {
         (format!("its memory limit of {limit} is too low"), format!("Raise or remove resources.limits in {file}"))
     } else {
-        (format!("the kubelet cannot run its manifest: {complaint}"), format!("Correct what this names in {file}"))
+        (format!("the kubelet cannot run its manifest: {complaint}"), format!("Correct that error in {file}"))
     };
     Some(host.fail(format!("cannot start, because {problem}")).evidence([complaint]).fix(host.then_start(step)))
 }
@@ -129,7 +138,7 @@ pub fn pod(host: &Host) -> Option<Verdict> {
 pub fn process(host: &Host) -> Option<Verdict> {
     let running = host.local.process.as_ref();
     if let Some(stopped) = running.filter(|running| running.process.state == 'T') {
-        let verdict = host.fail("is suspended by a signal such as SIGSTOP").fix("Let its process continue.");
+        let verdict = host.fail("is suspended by a signal such as SIGSTOP").fix("Resume the process with SIGCONT.");
         return Some(verdict.command(format!("kill -CONT {}", stopped.process.pid)));
     }
     let limit = running.and_then(|running| running.exhausted_files);
@@ -183,15 +192,15 @@ pub fn limit_of(host: &Host, run: &Run) -> Option<Verdict> {
         ("is stopped by systemd after RuntimeMaxSec=", "Remove that setting from its unit")
     } else if run.ended_with(&[TIMED_OUT]) && run.was_ready() {
         (
-            "is stopped by systemd, which does not learn that it has started",
+            "is stopped by systemd, which is not notified that it has started",
             "Set Type=notify in its unit, and start the program directly or with `exec`",
         )
     } else if host.exited_with(&["new OS thread", "pthread_create"]) {
-        ("may not create enough threads", "Raise TasksMax= and LimitNPROC= in its unit")
+        ("has reached its limit on threads", "Raise TasksMax= and LimitNPROC= in its unit")
     } else if host.exited_with(&["ile too large"]) {
         ("has reached its limit on the size of files", "Remove LimitFSIZE= from its unit")
     } else if host.exited_with(&["exec format error"]) {
-        ("has a program for another processor", "Use a build or an image for this machine")
+        ("has a binary for another processor architecture", "Use a build or an image for this machine")
     } else {
         return out_of_memory(host, run);
     };
@@ -209,7 +218,7 @@ pub fn stopped(host: &Host) -> Option<Verdict> {
         return None;
     }
     if kubelet.lacks_runtime {
-        let verdict = host.fail("does not run, because the container runtime does not");
+        let verdict = host.fail("does not run, because the container runtime is not running");
         let fix = "Start containerd or CRI-O, and then the kubelet. If one exits again, its log says why.";
         return Some(verdict.fix(fix).command("systemctl enable --now containerd kubelet"));
     }
@@ -249,7 +258,8 @@ pub fn killed(host: &Host) -> Option<Verdict> {
         let verdict = host.fail("is stopped by systemd, because its start takes longer than TimeoutStartSec=");
         Some(verdict.fix(host.then_start("Set TimeoutStartSec=infinity in its unit")))
     } else if was_killed(host.run) {
-        let step = "Look for a lack of memory in `journalctl -k`. A unit needs Restart=on-failure to return by itself";
+        let step = "Look for out-of-memory kills in `journalctl -k`. A unit needs Restart=on-failure to restart \
+             automatically";
         Some(host.fail("was killed with SIGKILL, by the kernel or by a person").fix(host.then_start(step)))
     } else if host.setup.pod().is_some() && host.run.was_told_to_stop() {
         running::stopped_by_kubelet(host).or_else(|| {
