@@ -1,11 +1,11 @@
 //! The listening ports of a server, for clients, members and scrapers.
 //!
 //! ```text
-//! bind ─> Bound ─> Listener ─> Accepted, Seat ─> ServerTls::accept ─> the port's protocol
+//! bind ─> Bound ─> Listener ─> Accepted, Permit ─> ServerTls::accept ─> the port's protocol
 //! ```
 //!
 //! * `socket`: binding and accepting on TCP and Unix sockets. As in Go, `0.0.0.0` means both address families.
-//! * `room`: connection limits. A full port asks the longest idle connections to leave, and refuses new ones if there are
+//! * `room`: connection limits. A full port asks the longest idle connections to close, and refuses new ones if there are
 //!   none.
 //! * `tls`: the TLS flags of a port; `files`: certificates, keys, CAs and revocation lists, reloaded when they change;
 //!   `expiry`: warnings before they expire.

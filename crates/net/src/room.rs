@@ -1,9 +1,9 @@
 //! Limits the number of connections of a port, and decides which ones must close when it is full.
 //!
-//! File descriptors are a server's scarcest resource, and storage and peers need them too: clients must not be able to
-//! use them up. So [`Shares`] divides the system's limit, and each port has a [`Room`] for its share. When a limit is
-//! reached, connections without an open stream are asked to close, those idle for longest first; their clients simply
-//! reconnect. When every connection has a stream, new ones are refused.
+//! File descriptors are a server's scarcest resource, and storage and peers need them too: clients must not be
+//! able to use them up. So [`Shares`] divides the system's limit, and each port has a [`Room`] for its share.
+//! When a limit is reached, connections without an open stream are asked to close, those idle for longest
+//! first; their clients simply reconnect. When every connection has a stream, new ones are refused.
 
 use std::collections::HashMap;
 use std::pin::Pin;

@@ -13,7 +13,7 @@
 //! since its last run ([`Mailbox::post`]).
 //!
 //! Linearizable reads share rounds: all callers that ask between two runs of the pump wait for the same `ReadIndex`. It
-//! is sent after all of them have arrived, so it confirms leadership for each. A leader that is the only voter needs no
+//! is sent after all of them have arrived, so it confirms leadership for each. A leader that is the only member needs no
 //! round.
 
 use std::future::Future;

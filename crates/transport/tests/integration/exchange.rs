@@ -143,7 +143,7 @@ fn idle_links_stay_up() {
 }
 
 #[test]
-fn messages_with_a_wrong_sender_or_receiver_are_refused() {
+fn messages_with_a_wrong_type_or_receiver_are_refused() {
     let (a, b) = (Member::start(1), Member::start(2));
     connect(&a, &b);
     let mut local = heartbeat(1, 2, 0);
