@@ -107,7 +107,7 @@ async fn accept(listener: Listener, state: Arc<State>, mut released: watch::Rece
         };
         waiting.extend(std::iter::from_fn(|| connections.try_join_next()).flatten().flatten());
         let (state, mut released) = (state.clone(), released.clone());
-        let (plain, tls) = (listener.plain, listener.tls.as_ref().map(ServerTls::with_http1_only));
+        let (plain, tls) = (listener.plain, listener.tls.as_ref().map(ServerTls::with_http1_alone));
         connections.spawn(async move {
             let (peer, stream) = (accepted.remote(), accepted.adopt().ok()?);
             let asks = tokio::select! {

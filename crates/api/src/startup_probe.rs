@@ -82,7 +82,7 @@ async fn accept(
     loop {
         tokio::select! {
             (accepted, permit) = socket.accept(&room) => {
-                let (tls, connection) = (tls.map(ServerTls::with_http1_only), connection.clone());
+                let (tls, connection) = (tls.map(ServerTls::with_http1_alone), connection.clone());
                 tokio::spawn(async move {
                     let served = serve(accepted, &permit, plain, tls, server_version);
                     let _too_slow = timeout(TIMEOUT, served).await;

@@ -123,7 +123,7 @@ async fn connection<H: Service>(service: Arc<H>, arrival: Arrival, probes: Optio
         match (protocol, &served.tls) {
             (Protocol::Tls, Some(tls)) => {
                 // Offer only HTTP/1 while HTTP/2 is refused: probes and scrapers would otherwise choose HTTP/2.
-                let http1_only = refuses_http2(service.admission().as_ref()).then(|| tls.with_http1_only());
+                let http1_only = refuses_http2(service.admission().as_ref()).then(|| tls.with_http1_alone());
                 if let Some(stream) = http1_only.as_ref().unwrap_or(tls).accept(stream, peer).await {
                     let session = stream.get_ref().1;
                     let is_h2 = session.alpn_protocol() == Some(b"h2");
