@@ -129,7 +129,7 @@ impl FieldManagers {
     pub fn observe(&mut self, change: &Change) -> Option<String> {
         let kv = change.kv.as_ref()?;
         let previous = self.previous.remove(&kv.key[..]);
-        self.bytes -= previous.as_ref().map_or(0, |(.., entries)| weight(&kv.key, entries));
+        self.bytes -= previous.as_ref().map_or(0, |(.., entries)| tracked_bytes(&kv.key, entries));
         let entries = managed_fields(&kv.value)?;
         let before = match previous {
             _ if kv.version == 1 => Some(Vec::new()),
@@ -147,7 +147,7 @@ impl FieldManagers {
         if self.bytes > MAX_TRACKED_BYTES {
             *self = Self::default();
         }
-        self.bytes += weight(&kv.key, &entries);
+        self.bytes += tracked_bytes(&kv.key, &entries);
         self.previous.insert(kv.key.to_vec(), (kv.create_revision, kv.version, entries));
         manager
     }
@@ -164,7 +164,7 @@ fn managed_fields(value: &[u8]) -> Option<Vec<Entry>> {
     Some(entries)
 }
 
-fn weight(key: &[u8], entries: &[Entry]) -> usize {
+fn tracked_bytes(key: &[u8], entries: &[Entry]) -> usize {
     128 + key.len() + entries.iter().flatten().map(|text| size_of::<String>() + text.len()).sum::<usize>()
 }
 

@@ -9,7 +9,7 @@ use serde::Serialize;
 /// Size limit for a response. Metrics take a few hundred kilobytes.
 const MAX_BYTES: usize = 16 << 20;
 /// Time limit for the whole response.
-const LIMIT: Duration = Duration::from_secs(10);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why there are no metrics.
 #[derive(Debug, thiserror::Error)]
@@ -26,7 +26,7 @@ pub enum FetchError {
 /// No complete answer within ten seconds, or one above 16 MiB; a status other than 200.
 pub async fn fetch(endpoint: &str, config: &Config) -> Result<Metrics, FetchError> {
     let page = get_page(endpoint, config.tls.as_ref(), "/metrics", MAX_BYTES);
-    let page = tokio::time::timeout(LIMIT, page).await.map_err(|_| Error::deadline())??;
+    let page = tokio::time::timeout(FETCH_TIMEOUT, page).await.map_err(|_| Error::deadline())??;
     match page.status {
         200 => Ok(Metrics::parse(&String::from_utf8_lossy(&page.body))),
         status => Err(FetchError::Status(status)),

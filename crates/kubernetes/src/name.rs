@@ -54,7 +54,7 @@ impl<'a> Name<'a> {
     }
 
     /// The keys of the controllers from which its name may be derived.
-    pub fn namesakes(&self) -> Vec<Bytes> {
+    pub fn controllers_by_name(&self) -> Vec<Bytes> {
         match self.generated_by() {
             Some((resources, base)) => resources.iter().map(|resource| self.sibling(resource, base)).collect(),
             None => self.named_after().unwrap_or_else(|| self.possible_controller().into_iter().collect()),

@@ -135,7 +135,7 @@ impl Finder {
                 );
                 answers.insert(endpoint, answer);
             }
-            self.learn(&answers, &reports);
+            self.update_membership(&answers, &reports);
         }
         let wanted = self.endpoints();
         self.clients.retain(|endpoint, _| wanted.contains(endpoint));
@@ -182,7 +182,11 @@ impl Finder {
     }
 
     /// The configured endpoints decide which cluster this is: an advertised URL may lead to another one from here.
-    fn learn(&mut self, answers: &BTreeMap<String, Result<Answer, Error>>, reports: &BTreeMap<String, Report>) {
+    fn update_membership(
+        &mut self,
+        answers: &BTreeMap<String, Result<Answer, Error>>,
+        reports: &BTreeMap<String, Report>,
+    ) {
         let mut named = self.client.endpoints().iter().filter_map(|endpoint| answers.get(endpoint)?.as_ref().ok());
         let report = self.client.endpoints().iter().find_map(|endpoint| reports.get(endpoint));
         let id = named.next().map(|(first, _)| first.header().cluster_id).or(report.map(|report| report.cluster_id));

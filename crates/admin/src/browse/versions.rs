@@ -31,7 +31,7 @@ pub async fn of_key(client: &Client, key: &Bytes) -> Result<Versions, Error> {
     let request = ChangesRequest { key: key.clone(), keys_only: true, ..ChangesRequest::default() };
     let mut stream = match history::changes(client, request, Filter::default()).await {
         Err(error) if is_unimplemented(&error) => {
-            let (changes, has_older) = step_back(client, key).await?;
+            let (changes, has_older) = read_earlier_revisions(client, key).await?;
             return Ok(Versions { changes, has_older, has_authors: false });
         }
         stream => stream?,
@@ -74,7 +74,7 @@ impl Versions {
     }
 }
 
-async fn step_back(client: &Client, key: &Bytes) -> Result<(Vec<Change>, bool), Error> {
+async fn read_earlier_revisions(client: &Client, key: &Bytes) -> Result<(Vec<Change>, bool), Error> {
     let (mut found, mut revision) = (Vec::new(), 0);
     while found.len() < LIMIT {
         let kv = match client.get(key.clone()).revision(revision).serializable(true).await {

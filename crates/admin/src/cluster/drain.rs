@@ -5,7 +5,7 @@ use std::time::Instant;
 use dolmen_client::{Config, Error, pb};
 use dolmen_types::quorum::{self, Voter};
 
-use super::leader::{LeaderError, Progress, farthest, find_leader, voter_progress, within};
+use super::leader::{LeaderError, Progress, best_successor, find_leader, voter_progress, within};
 
 /// Number of entries that a member may lag behind and still confirm writes without delay.
 const MAX_LAG: u64 = 1000;
@@ -51,7 +51,7 @@ pub async fn drain(config: &Config, name: &str, id: Option<u64>, deadline: Insta
     }
     let mut transfer = None;
     if member.id == leader_id {
-        let successor = farthest(&others).ok_or(DrainError::NoSuccessor)?;
+        let successor = best_successor(&others).ok_or(DrainError::NoSuccessor)?;
         transfer = Some((successor, within(&leader, deadline).move_leader(successor).await?));
     }
     Ok(Drained { member, transfer })

@@ -64,7 +64,7 @@ pub struct Progress {
 
 /// The voting member other than the leader with the most complete log, among those that respond within `limit`.
 pub async fn most_caught_up(config: &Config, members: &[pb::Member], leader: u64, limit: Duration) -> Option<u64> {
-    farthest(&voter_progress(config, members, leader, limit).await)
+    best_successor(&voter_progress(config, members, leader, limit).await)
 }
 
 /// The voting members other than `except` that respond within `limit`. Learners cannot lead, and unresponsive members
@@ -97,7 +97,7 @@ async fn replicates(client: &Client) -> bool {
 }
 
 /// Chooses by the length of the log, then by the applied index, then by the lower id.
-pub fn farthest(found: &[Progress]) -> Option<u64> {
+pub fn best_successor(found: &[Progress]) -> Option<u64> {
     found.iter().max_by_key(|r| (r.index, r.applied, std::cmp::Reverse(r.id))).map(|r| r.id)
 }
 
@@ -108,8 +108,8 @@ mod tests {
     #[test]
     fn the_longest_log_leads() {
         let reach = |id, index, applied| Progress { id, applied, index };
-        assert_eq!(farthest(&[]), None);
-        assert_eq!(farthest(&[reach(1, 5, 5), reach(2, 7, 4), reach(3, 6, 6)]), Some(2));
-        assert_eq!(farthest(&[reach(3, 7, 7), reach(1, 7, 6), reach(2, 7, 7)]), Some(2));
+        assert_eq!(best_successor(&[]), None);
+        assert_eq!(best_successor(&[reach(1, 5, 5), reach(2, 7, 4), reach(3, 6, 6)]), Some(2));
+        assert_eq!(best_successor(&[reach(3, 7, 7), reach(1, 7, 6), reach(2, 7, 7)]), Some(2));
     }
 }

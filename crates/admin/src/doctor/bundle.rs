@@ -7,7 +7,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde_json::{Value, json};
 
-use super::observations::{Cluster, Member, Seen};
+use super::observations::{Cluster, Member, Observed};
 use super::report::{Report, without_credentials};
 
 pub fn write(report: &Report, cluster: &Cluster, out: impl Write) -> io::Result<()> {
@@ -43,7 +43,7 @@ fn member(member: &Member) -> Value {
 }
 
 /// A response as text for people.
-fn dump(response: &Seen<impl Debug>) -> String {
+fn dump(response: &Observed<impl Debug>) -> String {
     response.as_ref().map_or_else(ToString::to_string, |response| format!("{response:?}"))
 }
 

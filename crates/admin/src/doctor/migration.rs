@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dolmen_cli::shell::Suggestion;
 
-use super::checks::{count, each, fine};
+use super::checks::{check_members, count, member_passes};
 use super::observations::{Cluster, Member, Missing};
 use super::report::{Finding, Report, Status, Step, Verdict, line};
 use crate::shadow::membership::is_shadow;
@@ -92,8 +92,8 @@ fn members(cluster: &Cluster) -> Option<Verdict> {
 }
 
 fn versions(cluster: &Cluster) -> Option<Verdict> {
-    let etcds = cluster.members.iter().filter(|member| member.is_etcd());
-    each(etcds, "which version runs", "Dolmen imports the data of these versions.", |member| {
+    let etcd_members = cluster.members.iter().filter(|member| member.is_etcd());
+    check_members(etcd_members, "which version runs", "Dolmen imports the data of these versions.", |member| {
         let (name, version) = (&member.name, member.version()?);
         if !SUPPORTED.iter().any(|release| version.starts_with(release)) {
             return Ok(Verdict::fail(format!("{name} runs etcd {version}, whose data Dolmen does not import."))
@@ -104,7 +104,7 @@ fn versions(cluster: &Cluster) -> Option<Verdict> {
                 .fix("Finish or cancel it.")
                 .command(cluster.ctl("downgrade cancel")));
         }
-        fine(member, version)
+        member_passes(member, version)
     })
 }
 
@@ -131,17 +131,19 @@ fn permissions(cluster: &Cluster) -> Option<Verdict> {
 
 fn v2_data(cluster: &Cluster) -> Option<Verdict> {
     let asked = cluster.members.iter().filter(|member| cluster.v2.contains_key(&member.id));
-    let well = "No member serves the v2 API. An import is refused if v2 keys remain from earlier.";
-    each(asked, "whether there is data of the v2 API", well, |member| match cluster.v2[&member.id].as_ref()? {
-        V2Api::Off => fine(member, "off"),
-        V2Api::Empty => Ok(Verdict::warn(format!("{} serves the v2 API, which Dolmen lacks.", member.name))
-            .fix("The v2 API lists no keys. Check that no client uses it.")),
-        V2Api::InUse(evidence) => {
-            Ok(Verdict::fail(format!("{} has data of the v2 API, which Dolmen lacks.", member.name))
-                .evidence([evidence])
-                .fix(v2::REMEDY))
+    let pass_summary = "No member serves the v2 API. An import is refused if v2 keys remain from earlier.";
+    check_members(asked, "whether there is data of the v2 API", pass_summary, |member| {
+        match cluster.v2[&member.id].as_ref()? {
+            V2Api::Off => member_passes(member, "off"),
+            V2Api::Empty => Ok(Verdict::warn(format!("{} serves the v2 API, which Dolmen lacks.", member.name))
+                .fix("The v2 API lists no keys. Check that no client uses it.")),
+            V2Api::InUse(evidence) => {
+                Ok(Verdict::fail(format!("{} has data of the v2 API, which Dolmen lacks.", member.name))
+                    .evidence([evidence])
+                    .fix(v2::REMEDY))
+            }
+            V2Api::Unknown(status) => Err(Missing::Failed(format!("/v2/keys answers with status {status}"))),
         }
-        V2Api::Unknown(status) => Err(Missing::Failed(format!("/v2/keys answers with status {status}"))),
     })
 }
 
@@ -165,7 +167,7 @@ fn hashes(cluster: &Cluster, migration: &Migration, are_equal: bool) -> Option<V
 /// Doctor verifies certificates with the code of the server, so one that it accepts is one that Dolmen can use.
 fn certificates(cluster: &Cluster) -> Option<Verdict> {
     let secured = cluster.members.iter().filter(|member| member.probe.tls);
-    each(
+    check_members(
         secured,
         "whether Dolmen's TLS accepts the certificates",
         "Dolmen's TLS accepts the certificates of the client ports.",
@@ -174,7 +176,7 @@ fn certificates(cluster: &Cluster) -> Option<Verdict> {
                 return Ok(Verdict::unknown(format!("The certificate of {} was not verified.", member.name))
                     .fix("Run doctor with --cacert, and without --insecure-skip-tls-verify."));
             }
-            fine(member, count(member.probe.certificates.len(), "certificate"))
+            member_passes(member, count(member.probe.certificates.len(), "certificate"))
         },
     )
 }
@@ -198,10 +200,10 @@ fn flags(review: Option<&FlagReview>) -> Verdict {
 
 fn steps(cluster: &Cluster, migration: &Migration) -> Vec<Step> {
     let step = |text: String, command: String| Step { text: line(&text), command };
-    let mut etcds: Vec<&Member> = cluster.members.iter().filter(|member| member.is_etcd()).collect();
+    let mut etcd_members: Vec<&Member> = cluster.members.iter().filter(|member| member.is_etcd()).collect();
     // The leader goes last, so that leadership moves only once.
-    etcds.sort_by_key(|member| member.leads());
-    let Some(last) = etcds.last() else { return Vec::new() };
+    etcd_members.sort_by_key(|member| member.leads());
+    let Some(last) = etcd_members.last() else { return Vec::new() };
     let mut steps = vec![
         step(
             "Install Dolmen on each machine, and check that its disk has free space for a second copy of the data."
@@ -219,7 +221,7 @@ fn steps(cluster: &Cluster, migration: &Migration) -> Vec<Step> {
             cluster.ctl_at(last, &format!("member remove {:x}", shadow.id)).to_string(),
         ));
     }
-    for member in etcds {
+    for member in etcd_members {
         let name = &member.name;
         let outage = if member.is_learner() || cluster.voters().count() > 2 {
             let drain = cluster.ctl(&format!("member drain {:x}", member.id));

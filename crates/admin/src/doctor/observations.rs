@@ -14,7 +14,7 @@ use dolmen_types::conditions::{Condition, Kind, Report};
 use dolmen_types::url::{Parts, split_host_port};
 
 use super::host::LocalMember;
-use super::host::data::Listed;
+use super::host::data::ListedMember;
 use crate::cluster::conditions::in_status;
 use crate::metrics::Metrics;
 use crate::v2::V2Api;
@@ -23,7 +23,7 @@ use crate::v2::V2Api;
 const SMALL_STORE_BYTES: i64 = 100_000_000;
 
 /// An observation, or the reason why there is none.
-pub type Seen<T> = Result<T, Missing>;
+pub type Observed<T> = Result<T, Missing>;
 
 /// Why something was not observed.
 #[derive(Clone, Debug, PartialEq)]
@@ -79,7 +79,7 @@ impl fmt::Display for Missing {
 }
 
 /// Whether Dolmen, rather than etcd, has served these metrics.
-pub fn is_of_dolmen(metrics: &Metrics) -> bool {
+pub fn is_from_dolmen(metrics: &Metrics) -> bool {
     metrics.series("dolmen_store_history_bytes").next().is_some()
 }
 
@@ -97,7 +97,7 @@ pub struct Cluster {
     /// Whether this client accepts any certificate.
     pub skips_verification: bool,
     /// `None` without a password.
-    pub login: Option<Seen<()>>,
+    pub login: Option<Observed<()>>,
     /// The endpoints that the user named.
     pub named: Vec<Contact>,
     /// Those among `named` that the caller has added.
@@ -116,7 +116,7 @@ pub struct Cluster {
     /// The members that answered, each once.
     pub members: Vec<Member>,
     /// The first Secrets of Kubernetes; `None` if there is no sign of Kubernetes.
-    pub secrets: Option<Seen<Secrets>>,
+    pub secrets: Option<Observed<Secrets>>,
     /// `None` in a quick examination.
     pub store: Option<Store>,
     /// Users that are named like backup files, and whose own role may read all keys.
@@ -124,7 +124,7 @@ pub struct Cluster {
     /// Whether authentication is known to be on. Only asked before a migration.
     pub has_users: bool,
     /// By member id, for those that run etcd 3.5. Only asked before a migration.
-    pub v2: BTreeMap<u64, Seen<V2Api>>,
+    pub v2: BTreeMap<u64, Observed<V2Api>>,
 }
 
 /// What was found at the addresses in the set-up of the member on this machine.
@@ -134,17 +134,17 @@ pub struct Connections {
     /// According to its metrics port.
     pub has_leader: Option<bool>,
     /// The HTTP status for each probe of its pod.
-    pub probes: Vec<Seen<u16>>,
+    pub probes: Vec<Observed<u16>>,
     /// For each endpoint of the API server, with that server's TLS files.
     pub api_server: Vec<Contact>,
 }
 
 /// Another member, as the one on this machine would find it.
 pub struct Peer {
-    pub listed: Listed,
+    pub listed: ListedMember,
     /// Of its peer port.
     pub url: String,
-    pub members: Seen<Vec<Listed>>,
+    pub members: Observed<Vec<ListedMember>>,
     /// How far connecting gets, if there is no list.
     pub failed: Option<Contact>,
     /// It serves TLS although the URL has none, or the reverse.
@@ -198,7 +198,7 @@ pub struct Contact {
     pub cause: Option<Cause>,
     /// It closes connections at once, with TLS and without.
     pub closes_all: bool,
-    pub conditions: Seen<Report>,
+    pub conditions: Observed<Report>,
     /// `None` if nothing answered, or the member was already known.
     pub identity: Option<Identity>,
 }
@@ -240,7 +240,7 @@ impl Contact {
     }
 
     /// Whether two processes claim one member id: they differ in their start, or in the client URLs that each publishes.
-    pub fn is_twin_of(&self, other: &Contact) -> bool {
+    pub fn is_duplicate_of(&self, other: &Contact) -> bool {
         let Some(id) = self.member_id().filter(|id| other.member_id() == Some(*id)) else { return false };
         let started = |contact: &Contact| {
             let metrics = contact.identity.as_ref()?.metrics.as_ref().ok().filter(|it| server_id(it) == Some(id))?;
@@ -268,7 +268,7 @@ pub fn server_id(metrics: &Metrics) -> Option<u64> {
 }
 
 /// `answer`, unless its header names another member than `id`.
-pub fn of_member<T>(id: u64, answer: Seen<T>, header: fn(&T) -> Option<pb::ResponseHeader>) -> Seen<T> {
+pub fn of_member<T>(id: u64, answer: Observed<T>, header: fn(&T) -> Option<pb::ResponseHeader>) -> Observed<T> {
     let answer = answer?;
     if header(&answer).is_some_and(|header| header.member_id != id) { Err(Missing::OtherMember) } else { Ok(answer) }
 }
@@ -276,9 +276,9 @@ pub fn of_member<T>(id: u64, answer: Seen<T>, header: fn(&T) -> Option<pb::Respo
 /// The first answers of a server. None of them needs a quorum.
 #[derive(Clone)]
 pub struct Identity {
-    pub status: Seen<pb::StatusResponse>,
-    pub list: Seen<pb::MemberListResponse>,
-    pub metrics: Seen<Arc<Metrics>>,
+    pub status: Observed<pb::StatusResponse>,
+    pub list: Observed<pb::MemberListResponse>,
+    pub metrics: Observed<Arc<Metrics>>,
 }
 
 /// A member that answered.
@@ -288,31 +288,31 @@ pub struct Member {
     pub name: String,
     pub url: String,
     pub probe: Probe,
-    pub status: Seen<pb::StatusResponse>,
-    pub list: Seen<pb::MemberListResponse>,
-    pub metrics: Seen<Arc<Metrics>>,
-    pub conditions: Seen<Report>,
-    pub describe: Seen<v1::DescribeResponse>,
-    pub recent: Seen<v1::RecentResponse>,
-    pub backups: Seen<v1::BackupStatusResponse>,
-    pub coverage: Seen<v1::CoverageResponse>,
+    pub status: Observed<pb::StatusResponse>,
+    pub list: Observed<pb::MemberListResponse>,
+    pub metrics: Observed<Arc<Metrics>>,
+    pub conditions: Observed<Report>,
+    pub describe: Observed<v1::DescribeResponse>,
+    pub recent: Observed<v1::RecentResponse>,
+    pub backups: Observed<v1::BackupStatusResponse>,
+    pub coverage: Observed<v1::CoverageResponse>,
     /// Only asked if it has any.
     pub quotas: Vec<v1::PrefixQuota>,
     /// Only of etcd, which has no conditions.
-    pub failed_calls: Seen<Vec<FailedCalls>>,
+    pub failed_calls: Observed<Vec<FailedCalls>>,
     /// A linearizable read.
-    pub read: Seen<()>,
+    pub read: Observed<()>,
     /// By how many seconds each of a series of linearizable reads took longer than a call that needs no other member.
     pub read_delays: Vec<f64>,
     /// A request that passes through the log, and changes nothing.
-    pub write: Seen<()>,
+    pub write: Observed<()>,
     /// A read without password or token.
-    pub anonymous_read: Seen<()>,
+    pub anonymous_read: Observed<()>,
     /// By flag name: from `describe`, or else those on the command line.
     pub settings: BTreeMap<String, String>,
-    pub clock: Seen<Clock>,
+    pub clock: Observed<Clock>,
     /// Whether it serves profiles.
-    pub pprof: Seen<bool>,
+    pub pprof: Observed<bool>,
 }
 
 /// A member's clock against this machine's, in milliseconds.
@@ -334,16 +334,16 @@ pub enum Link {
 /// Observations whose cost grows with the store.
 pub struct Store {
     /// By member id, all for one revision.
-    pub hashes: Vec<(u64, Seen<pb::HashKvResponse>)>,
+    pub hashes: Vec<(u64, Observed<pb::HashKvResponse>)>,
     /// Of one member, by Kubernetes resource.
-    pub usage: Seen<v1::UsageResponse>,
-    pub leases: Seen<usize>,
+    pub usage: Observed<v1::UsageResponse>,
+    pub leases: Observed<usize>,
     /// The keys that the latest revisions changed.
-    pub changes: Seen<BTreeMap<Bytes, Changes>>,
+    pub changes: Observed<BTreeMap<Bytes, Changes>>,
     /// The number of Kubernetes' Events.
-    pub events: Seen<i64>,
+    pub events: Observed<i64>,
     /// The prefix of the Secrets, if the history has plain ones. `Unsupported` unless the sampled ones are encrypted.
-    pub old_secrets: Seen<Option<String>>,
+    pub old_secrets: Observed<Option<String>>,
 }
 
 /// The latest changes of one key.
@@ -370,7 +370,7 @@ impl Member {
 
     /// The evidence of a condition, if it holds. Without a report, the status may still name it, or the metrics,
     /// which need no login.
-    pub fn condition(&self, kind: Kind) -> Seen<Option<&str>> {
+    pub fn condition(&self, kind: Kind) -> Observed<Option<&str>> {
         let missing = match &self.conditions {
             Ok(report) => return Ok(report.of(kind).next().map(|condition| condition.evidence.as_str())),
             Err(missing) => missing,
@@ -387,38 +387,38 @@ impl Member {
     }
 
     /// The sum of a metric's series.
-    pub fn metric(&self, name: &str) -> Seen<f64> {
+    pub fn metric(&self, name: &str) -> Observed<f64> {
         self.metrics.as_ref()?.sum(name, &[]).ok_or(Missing::Unsupported)
     }
 
     /// The value of a label of the first series of a metric.
-    fn label(&self, metric: &str, label: &str) -> Seen<&str> {
+    fn label(&self, metric: &str, label: &str) -> Observed<&str> {
         Ok(self.metrics.as_ref()?.series(metric).next().ok_or(Missing::Unsupported)?.label(label))
     }
 
     /// A number from the status, or else from a metric: the status may need a login, and metrics never do.
-    fn number(&self, field: fn(&pb::StatusResponse) -> i64, metric: &str) -> Seen<i64> {
+    fn number(&self, field: fn(&pb::StatusResponse) -> i64, metric: &str) -> Observed<i64> {
         self.status.as_ref().map(field).or_else(|_| self.metric(metric).map(|value| value as i64))
     }
 
-    pub fn setting(&self, flag: &str) -> Seen<&str> {
+    pub fn setting(&self, flag: &str) -> Observed<&str> {
         let missing = || self.describe.as_ref().err().cloned().unwrap_or(Missing::Unsupported);
         self.settings.get(flag).map(String::as_str).ok_or_else(missing)
     }
 
-    pub fn number_setting(&self, flag: &str) -> Seen<f64> {
+    pub fn number_setting(&self, flag: &str) -> Observed<f64> {
         self.setting(flag)?.parse().map_err(|_| Missing::Unsupported)
     }
 
-    pub fn switch(&self, flag: &str) -> Seen<bool> {
+    pub fn switch(&self, flag: &str) -> Observed<bool> {
         dolmen_cli::golang::parse_bool(self.setting(flag)?).map_err(|_| Missing::Unsupported)
     }
 
     /// Whether it runs Dolmen rather than etcd.
-    pub fn is_dolmen(&self) -> Seen<bool> {
+    pub fn is_dolmen(&self) -> Observed<bool> {
         match (&self.metrics, &self.coverage) {
             (Err(_), _) if self.conditions.is_ok() => Ok(true),
-            (Ok(metrics), _) => Ok(is_of_dolmen(metrics)),
+            (Ok(metrics), _) => Ok(is_from_dolmen(metrics)),
             (_, Ok(_)) => Ok(true),
             (_, Err(Missing::Unsupported)) => Ok(false),
             (Err(missing), _) => Err(missing.clone()),
@@ -430,12 +430,12 @@ impl Member {
     }
 
     /// The etcd version that it reports.
-    pub fn version(&self) -> Seen<&str> {
+    pub fn version(&self) -> Observed<&str> {
         let reported = self.status.as_ref().map(|status| status.version.as_str());
         reported.or_else(|_| self.label("etcd_server_version", "server_version"))
     }
 
-    pub fn has_leader(&self) -> Seen<bool> {
+    pub fn has_leader(&self) -> Observed<bool> {
         if let (Err(_), Ok(report)) = (&self.status, &self.conditions) {
             return Ok(report.leader != 0);
         }
@@ -457,42 +457,42 @@ impl Member {
             || self.is_learner() && self.switch("read-replica") == Ok(true)
     }
 
-    pub fn applied(&self) -> Seen<i64> {
+    pub fn applied(&self) -> Observed<i64> {
         self.number(|status| status.raft_applied_index as i64, "etcd_server_proposals_applied_total")
     }
 
-    pub fn revision(&self) -> Seen<i64> {
+    pub fn revision(&self) -> Observed<i64> {
         let revision = |status: &pb::StatusResponse| status.header.as_ref().map_or(0, |header| header.revision);
         self.number(revision, "etcd_debugging_mvcc_current_revision")
     }
 
-    pub fn file_bytes(&self) -> Seen<i64> {
+    pub fn file_bytes(&self) -> Observed<i64> {
         self.number(|status| status.db_size, "etcd_mvcc_db_total_size_in_bytes")
     }
 
-    pub fn live_bytes(&self) -> Seen<i64> {
+    pub fn live_bytes(&self) -> Observed<i64> {
         self.number(|status| status.db_size_in_use, "etcd_mvcc_db_total_size_in_use_in_bytes")
     }
 
     /// What counts towards the quota: on etcd, the whole file.
-    pub fn counted_bytes(&self) -> Seen<i64> {
+    pub fn counted_bytes(&self) -> Observed<i64> {
         if self.is_etcd() { self.file_bytes() } else { self.live_bytes() }
     }
 
     /// Whether it can be hashed unasked. etcd holds a lock for the whole scan, which can stall every write.
-    pub fn is_cheap_to_hash(&self) -> Seen<bool> {
+    pub fn is_cheap_to_hash(&self) -> Observed<bool> {
         Ok(self.is_dolmen() == Ok(true) || self.live_bytes()? <= SMALL_STORE_BYTES)
     }
 
     /// Negative if there is none.
-    pub fn quota(&self) -> Seen<i64> {
+    pub fn quota(&self) -> Observed<i64> {
         // The status of etcd 3.5 has none, and that of early 3.6 has 0 for the default.
         let reported = self.status.as_ref().ok().map(|status| status.db_size_quota).filter(|quota| *quota != 0);
         reported.map_or_else(|| self.metric("etcd_server_quota_backend_bytes").map(|quota| quota as i64), Ok)
     }
 
     /// Seconds since it started.
-    pub fn uptime(&self, now: i64) -> Seen<f64> {
+    pub fn uptime(&self, now: i64) -> Observed<f64> {
         Ok(self.time(now) as f64 / 1000.0 - self.metric("process_start_time_seconds")?)
     }
 
@@ -502,7 +502,7 @@ impl Member {
     }
 
     /// The raised alarms: member id and type. They come from the status, because listing them needs a quorum.
-    pub fn alarms(&self) -> Seen<Vec<(u64, &str)>> {
+    pub fn alarms(&self) -> Observed<Vec<(u64, &str)>> {
         const METRIC: &str = "etcd_debugging_server_alarms";
         let status = match &self.status {
             Ok(status) => status,
@@ -522,7 +522,7 @@ impl Member {
     }
 
     /// Its connection to another member.
-    pub fn link(&self, to: u64) -> Seen<Link> {
+    pub fn link(&self, to: u64) -> Observed<Link> {
         let reported =
             self.conditions.iter().flat_map(|report| &report.members).map(|it| (it.id, it.sending, it.receiving));
         let sampled = self.recent.iter().flat_map(|recent| &recent.peers).map(|it| (it.id, it.sending, it.receiving));
@@ -573,7 +573,7 @@ impl Cluster {
     }
 
     /// The members that answered, except those that run etcd.
-    pub fn dolmens(&self) -> impl Iterator<Item = &Member> {
+    pub fn dolmen_members(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|member| !member.is_etcd())
     }
 
@@ -591,7 +591,7 @@ impl Cluster {
     }
 
     /// The member list, or why there is none.
-    pub fn list(&self) -> Seen<&[pb::Member]> {
+    pub fn list(&self) -> Observed<&[pb::Member]> {
         if self.listed.is_empty() {
             let why = self.members.iter().find_map(|member| member.list.as_ref().err());
             return Err(why.cloned().unwrap_or(Missing::Unsupported));
@@ -601,7 +601,8 @@ impl Cluster {
 
     /// What was found at the URLs that a member advertises.
     pub fn contacts<'c>(&'c self, member: &'c pb::Member) -> impl Iterator<Item = &'c Contact> {
-        let named = self.named.iter().filter(|named| member.client_ur_ls.iter().any(|url| same_place(url, &named.url)));
+        let named =
+            self.named.iter().filter(|named| member.client_ur_ls.iter().any(|url| same_address(url, &named.url)));
         named.chain(self.advertised.iter().filter(|(id, _)| *id == member.id).map(|(_, contact)| contact))
     }
 
@@ -634,7 +635,7 @@ pub fn address(url: &str) -> &str {
 }
 
 /// Whether two URLs or endpoints have the same host and port.
-pub fn same_place(one: &str, other: &str) -> bool {
+pub fn same_address(one: &str, other: &str) -> bool {
     address(one).eq_ignore_ascii_case(address(other))
 }
 

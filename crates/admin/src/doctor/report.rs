@@ -123,15 +123,17 @@ impl Verdict {
         Verdict { command: command.to_string(), ..self }
     }
 
-    /// The first of the worst verdicts, with the other problems as evidence. If all pass, the summary is `well` and
+    /// The first of the worst verdicts, with the other problems as evidence. If all pass, the summary is `pass_summary` and
     /// theirs are the evidence. `None` without verdicts.
-    pub fn worst(verdicts: impl IntoIterator<Item = Verdict>, well: &str) -> Option<Verdict> {
+    pub fn worst(verdicts: impl IntoIterator<Item = Verdict>, pass_summary: &str) -> Option<Verdict> {
         let mut verdicts: Vec<Verdict> = verdicts.into_iter().collect();
         verdicts.sort_by_key(|verdict| verdict.status);
         let mut verdicts = verdicts.into_iter();
         let mut worst = verdicts.next()?;
         if worst.status == Status::Pass {
-            return Some(Verdict::pass(well).evidence([worst].into_iter().chain(verdicts).map(|one| one.summary)));
+            return Some(
+                Verdict::pass(pass_summary).evidence([worst].into_iter().chain(verdicts).map(|one| one.summary)),
+            );
         }
         for other in verdicts.filter(|other| other.status != Status::Pass) {
             let summary = (other.summary != worst.summary).then_some(other.summary);

@@ -4,12 +4,12 @@ use bytes::Bytes;
 use dolmen_client::history::ChangesRequest;
 
 use super::error::{Alternatives, UndoError};
-use super::history::Past;
+use super::history::HistoryReader;
 use super::layout::CRDS;
 use super::scope::Scope;
 
 impl Alternatives {
-    pub(super) async fn find(past: &impl Past, scope: &Scope) -> Result<Self, UndoError> {
+    pub(super) async fn find(past: &impl HistoryReader, scope: &Scope) -> Result<Self, UndoError> {
         let mut found = Self::default();
         for (key, range_end) in scope.ranges.iter().cloned() {
             let request = ChangesRequest { key, range_end, keys_only: true, ..ChangesRequest::default() };
@@ -39,7 +39,7 @@ impl Alternatives {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::undo::history::recorded::{Recorded, at_once};
+    use crate::undo::history::recorded::{Recorded, expect_ready};
 
     #[test]
     fn edits_in_scope_and_deletions_elsewhere_are_found() {
@@ -51,7 +51,7 @@ mod tests {
             past.write(0, key, None, 0);
         }
         let all = Scope { ranges: vec![("\0".into(), "\0".into())], ..Scope::default() };
-        let find = |scope| at_once(Alternatives::find(&past, &scope));
+        let find = |scope| expect_ready(Alternatives::find(&past, &scope));
         let edited = Some(("/registry/configmaps/a/edited".into(), 1));
         let names = ["b", "c"].map(Bytes::from).into();
         assert_eq!(find(Scope { namespaces: vec!["a".into()], ..all.clone() }), Alternatives { edited, names });

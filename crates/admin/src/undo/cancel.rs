@@ -11,7 +11,7 @@ use bytes::Bytes;
 use dolmen_client::Client;
 
 use super::error::UndoError;
-use super::history::{self, Past};
+use super::history::{self, HistoryReader};
 use super::layout::{Layout, NAMESPACES, VOLUMES};
 use super::live::Live;
 use super::object::Object;
@@ -22,7 +22,7 @@ use super::{finder, verify};
 
 const POLL: Duration = Duration::from_secs(1);
 /// The longest wait for pods to stop: twice their default grace period. After it they count as not back.
-const STOPPING: Duration = Duration::from_secs(60);
+const POD_STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A PersistentVolume whose disk is erased when its claim is deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,7 +50,7 @@ pub async fn at_risk_now(client: &Client, scope: &Scope) -> Result<Option<Vec<Vo
 
 /// The volumes at risk in the namespaces with these keys, as far as they can be read.
 pub(super) async fn volumes_at_risk(
-    past: &impl Past,
+    past: &impl HistoryReader,
     layout: &Layout,
     containers: &BTreeSet<Bytes>,
 ) -> Result<Vec<VolumeAtRisk>, UndoError> {
@@ -63,7 +63,7 @@ pub(super) async fn volumes_at_risk(
                 found.push(VolumeAtRisk { name: Bytes::copy_from_slice(name.name), claim: volume.claim_name });
             }
         });
-        history::if_readable(read.await)?;
+        history::ignore_unreadable(read.await)?;
     }
     Ok(found)
 }
@@ -71,7 +71,7 @@ pub(super) async fn volumes_at_risk(
 /// Waits until the objects of the first run have stopped disappearing, and the pods that it skipped are gone, for at most
 /// `limit`. Returns the keys of the objects that were lost since its plan.
 pub(super) async fn await_last_pass(
-    past: &impl Past,
+    past: &impl HistoryReader,
     first: &Plan,
     written: &BTreeMap<Bytes, i64>,
     limit: Duration,
@@ -94,7 +94,7 @@ pub(super) async fn await_last_pass(
             .await?;
         }
         let has_ended = last_loss.elapsed() >= Duration::from_millis(finder::PASS_PAUSE.unsigned_abs());
-        if has_ended && (!is_stopping || begun.elapsed() >= STOPPING) || begun.elapsed() >= limit {
+        if has_ended && (!is_stopping || begun.elapsed() >= POD_STOP_TIMEOUT) || begun.elapsed() >= limit {
             return Ok(lost);
         }
         tokio::time::sleep(POLL).await;

@@ -8,14 +8,14 @@ use dolmen_client::history::Moment;
 
 use super::deletion::{Deletion, Member, Members, Routine, Subject};
 use super::error::{Alternatives, UndoError};
-use super::finder::{self, NEAR, PAUSE, Query, SPAN};
-use super::history::{self, Past};
+use super::finder::{self, MAX_DELETION_MILLIS, NEARBY_MILLIS, PAUSE, Query};
+use super::history::{self, HistoryReader};
 use super::request::{Restore, Source, Target};
 use super::rows::Reason;
 use super::scope::Scope;
 
 /// A deletion shortly before the last one may be meant if it has this many times its keys.
-const LARGER: usize = 5;
+const LARGER_DELETION_FACTOR: usize = 5;
 
 /// The keys that the user may add to a plan.
 pub(super) type Offers = BTreeMap<Bytes, (Reason, Member)>;
@@ -33,7 +33,7 @@ pub(super) fn members(deletions: &[Deletion]) -> Members {
 
 /// The deletions in the whole store, or only in the scope if the user may not read more.
 pub(super) async fn find(
-    past: &impl Past,
+    past: &impl HistoryReader,
     scope: &Scope,
     from: Option<Moment>,
     seen: i64,
@@ -56,7 +56,7 @@ pub(super) async fn find(
 
 /// The deletions that a request means. If it names none, also the earlier ones that still lack keys in the scope.
 pub(super) async fn choose(
-    past: &impl Past,
+    past: &impl HistoryReader,
     all: &[Deletion],
     restore: &Restore,
     scope: &Scope,
@@ -106,7 +106,7 @@ pub(super) async fn choose(
 
 /// The last of the deletions in a scope with those of the same script, and the earlier ones that still lack keys.
 async fn last_in_scope(
-    past: &impl Past,
+    past: &impl HistoryReader,
     mut all: Vec<&Deletion>,
     restore: &Restore,
     scope: &Scope,
@@ -125,7 +125,7 @@ async fn last_in_scope(
     let (mut chosen, mut doubtful, mut others) = (vec![last.clone()], Vec::new(), Vec::new());
     let mut next = &last;
     for earlier in all.into_iter().rev() {
-        let is_in_reach = last.time - earlier.ended <= SPAN && !matches!(restore.target, Target::Key(_));
+        let is_in_reach = last.time - earlier.ended <= MAX_DELETION_MILLIS && !matches!(restore.target, Target::Key(_));
         let is_series = is_in_reach && may_continue(earlier, next, scope, is_prefix);
         if is_series && doubtful.is_empty() && is_same_script(earlier, next, scope) {
             chosen.push(earlier.clone());
@@ -144,7 +144,12 @@ async fn last_in_scope(
     if doubtful.is_empty() {
         let size =
             chosen.iter().flat_map(|it| in_scope(it, scope)).filter(|member| !member.is_generated).count().max(1);
-        doubtful.extend(others.iter().find(|it| last.time - it.ended <= SPAN && missing(it) >= size * LARGER).cloned());
+        doubtful.extend(
+            others
+                .iter()
+                .find(|it| last.time - it.ended <= MAX_DELETION_MILLIS && missing(it) >= size * LARGER_DELETION_FACTOR)
+                .cloned(),
+        );
     }
     let is_clear = doubtful.is_empty();
     chosen.extend(doubtful);
@@ -155,7 +160,7 @@ async fn last_in_scope(
 /// Whether two deletions may be steps of one action. They are not if the second took only keys that are newer than the first.
 fn may_continue(earlier: &Deletion, next: &Deletion, scope: &Scope, is_prefix: bool) -> bool {
     let longest_pause = match (&earlier.subject, &next.subject) {
-        (Subject::Request, Subject::Request) => NEAR,
+        (Subject::Request, Subject::Request) => NEARBY_MILLIS,
         (Subject::Request | Subject::Keys(_), Subject::Request | Subject::Keys(_)) if is_prefix => PAUSE,
         _ => return false,
     };
@@ -186,13 +191,13 @@ fn last_of_release(all: &[&Deletion], scope: &Scope, namespace: &str, name: &str
 /// them in time and place.
 pub(super) fn offers(all: &[Deletion], chosen: &[Deletion], scope: &Scope) -> Offers {
     let (layout, own, mut offers) = (&scope.layout, members(chosen), Offers::new());
-    let places: BTreeSet<_> = own.keys().map(|key| finder::place(layout, key)).collect();
+    let locations: BTreeSet<_> = own.keys().map(|key| finder::location(layout, key)).collect();
     for other in all {
         let apart = chosen.iter().map(|it| (other.time - it.ended).max(it.time - other.ended).max(0)).min();
-        let Some(apart) = apart.filter(|apart| *apart <= NEAR) else { continue };
+        let Some(apart) = apart.filter(|apart| *apart <= NEARBY_MILLIS) else { continue };
         let is_chosen = chosen.iter().any(|it| it.id == other.id);
         for (key, member) in &other.members {
-            let is_here = || places.contains(&finder::place(layout, key));
+            let is_here = || locations.contains(&finder::location(layout, key));
             let reason = match other.subject {
                 _ if is_chosen && !scope.names(key) => Reason::OutsideScope(other.id),
                 _ if own.contains_key(key) => continue,
@@ -212,13 +217,13 @@ pub(super) fn maybe_owned(offers: &Offers, chosen: &[Deletion], scope: &Scope) -
     let mut first_in = BTreeMap::new();
     for (key, member) in chosen.iter().flat_map(|it| &it.members) {
         if scope.names(key) && scope.layout.name(key).is_some_and(|name| name.crd_key().is_some()) {
-            let first = first_in.entry(finder::place(&scope.layout, key)).or_insert(member.first);
+            let first = first_in.entry(finder::location(&scope.layout, key)).or_insert(member.first);
             *first = member.first.min(*first);
         }
     }
     let found = offers.iter().filter(|(key, (reason, member))| {
         let is_prompt = matches!(reason, Reason::Nearby { seconds, .. } if seconds * 1000 <= PAUSE);
-        let follows = first_in.get(&finder::place(&scope.layout, key)).is_some_and(|first| *first < member.first);
+        let follows = first_in.get(&finder::location(&scope.layout, key)).is_some_and(|first| *first < member.first);
         member.is_encrypted && member.is_missing() && is_prompt && follows
     });
     found.map(|(key, _)| key.clone()).collect()

@@ -16,10 +16,10 @@ use dolmen_client::history::{ChangesRequest, Moment, Purge};
 use dolmen_proto::mvccpb::KeyValue;
 use dolmen_types::KeyRange;
 
-use self::revert::Aftermath;
-use self::states::{Current, Earlier, states};
+use self::revert::ChangesSinceRun;
+use self::states::{Current, PastState, states};
 use super::error::UndoError;
-use super::history::{Keys, Lookup, Past};
+use super::history::{HistoryReader, Keys, Lookup};
 use super::layout::{CLAIMS, ENDPOINTS, NAMESPACES, NODES, Name, SERVICES, VOLUMES};
 use super::object::{Object, is_equivalent};
 use super::plan::{Candidate, Candidates, Plan, drop_dependents};
@@ -34,31 +34,31 @@ use super::{finder, history, order};
 impl Plan {
     /// Compares the state at `at` with that at revision `seen` (0: now).
     pub(super) async fn of_past(
-        past: &impl Past,
+        past: &impl HistoryReader,
         scope: &Scope,
         at: Moment,
         seen: i64,
         purges: Vec<Purge>,
     ) -> Result<Plan, UndoError> {
-        let (Earlier { at, keys: mut then, thinned }, now) = states(past, scope, at, seen).await?;
+        let (PastState { at, keys: mut then, thinned }, now) = states(past, scope, at, seen).await?;
         let since = purges.into_iter().filter(|purge| purge.revision > at.revision);
         let mut comparison = Comparison::new(scope, at, now.revision);
         comparison.purged = since.map(|purge| KeyRange::parse(purge.key, purge.range_end)).collect();
         comparison.thinned = thinned;
-        comparison.see_through_encryption(past, &then, &now.keys).await?;
-        comparison.step_back_encrypted(past, &mut then).await?;
+        comparison.infer_encrypted_state(past, &then, &now.keys).await?;
+        comparison.use_unmarked_namespaces(past, &mut then).await?;
         if let Some(written) = &scope.untouched {
-            comparison.aftermath =
-                Some(Aftermath::read(past, &scope.layout, (at.revision, written), &then, &now.keys).await?);
+            comparison.since_run =
+                Some(ChangesSinceRun::read(past, &scope.layout, (at.revision, written), &then, &now.keys).await?);
         }
         comparison.compare(then, now.keys);
-        comparison.step_back(past).await?;
+        comparison.use_unmarked_versions(past).await?;
         comparison.check(past, Some(at.revision)).await
     }
 
     /// Like [`Plan::of_past`], for keys that were saved elsewhere.
     pub(super) async fn of_keys(
-        past: &impl Past,
+        past: &impl HistoryReader,
         scope: &Scope,
         saved: &Snapshot,
         seen: i64,
@@ -66,7 +66,7 @@ impl Plan {
         let now = Current::read(past, scope, 0, seen).await?;
         let (at, then) = (saved.revision, saved.keys(&now.unaffected)?);
         let mut comparison = Comparison::new(scope, history::revision(at), now.revision);
-        comparison.see_through_encryption(past, &then, &now.keys).await?;
+        comparison.infer_encrypted_state(past, &then, &now.keys).await?;
         comparison.compare(then, now.keys);
         comparison.check(past, None).await
     }
@@ -90,7 +90,7 @@ pub(super) struct Comparison<'a> {
     /// The keys of the encrypted objects that an earlier run has restored.
     restored: BTreeSet<Bytes>,
     /// For a revert.
-    aftermath: Option<Aftermath>,
+    since_run: Option<ChangesSinceRun>,
     /// The keys of the namespaces and CRDs that existed then and are being deleted now.
     deleting: BTreeSet<Bytes>,
     /// The keys of the StatefulSets, the CronJobs, and the Services that have or may have a selector.
@@ -106,7 +106,7 @@ pub(super) struct Comparison<'a> {
 impl<'a> Comparison<'a> {
     pub fn new(scope: &'a Scope, at: Moment, seen: i64) -> Self {
         let plan = Plan { at, seen, layout: scope.layout.clone(), ..Plan::default() };
-        let (candidates, purged, emptied, marks, restored, aftermath, deleting, controlling) = Default::default();
+        let (candidates, purged, emptied, marks, restored, since_run, deleting, controlling) = Default::default();
         let (thinned, originals, excluded, unmatched) = Default::default();
         Self {
             scope,
@@ -117,7 +117,7 @@ impl<'a> Comparison<'a> {
             emptied,
             marks,
             restored,
-            aftermath,
+            since_run,
             deleting,
             controlling,
             originals,
@@ -127,14 +127,19 @@ impl<'a> Comparison<'a> {
     }
 
     /// Infers from the history what encrypted values hide: which namespaces are marked, and which objects are the same.
-    async fn see_through_encryption(&mut self, past: &impl Past, then: &Keys, now: &Keys) -> Result<(), UndoError> {
+    async fn infer_encrypted_state(
+        &mut self,
+        past: &impl HistoryReader,
+        then: &Keys,
+        now: &Keys,
+    ) -> Result<(), UndoError> {
         self.marks = finder::unfinished(past, &self.scope.layout, now, self.plan.seen).await?;
         self.restored = identity::restored(past, then, now, self.plan.seen).await?;
         Ok(())
     }
 
     /// Replaces encrypted namespaces that were already marked by their last version before that.
-    async fn step_back_encrypted(&mut self, past: &impl Past, then: &mut Keys) -> Result<(), UndoError> {
+    async fn use_unmarked_namespaces(&mut self, past: &impl HistoryReader, then: &mut Keys) -> Result<(), UndoError> {
         for (key, mark) in &self.marks {
             if *mark <= self.plan.at.revision {
                 self.plan.warn(Warning::InsideDeletion, key);
@@ -164,7 +169,7 @@ impl<'a> Comparison<'a> {
         self.find_lost_claims(&then, &now);
         let all = || then.keys().chain(now.keys()).chain(thinned.iter().map(|(_, key)| key)).chain(&undecided);
         self.unmatched = self.scope.exclude.iter().find(|it| !all().any(|key| rows::matches(it, key))).cloned();
-        self.plan.is_of_nothing = then.is_empty() && now.is_empty() && thinned.is_empty()
+        self.plan.is_scope_empty = then.is_empty() && now.is_empty() && thinned.is_empty()
             || self.scope.members.is_none() && self.scope.lacks_namespace(all().map(|key| &key[..]));
         let gone = then.keys().filter(|key| !now.contains_key(*key)).filter_map(|key| self.scope.layout.name(key));
         self.emptied =
@@ -246,9 +251,9 @@ impl<'a> Comparison<'a> {
         }
         hidden.iter().for_each(|key| self.plan.warn(Warning::MaybeOwned, key));
         let deleted = then.values().filter(|kv| scope.names(&kv.key) && is_deleted(kv));
-        let places: BTreeSet<_> = deleted.map(|kv| finder::place(layout, &kv.key)).collect();
+        let locations: BTreeSet<_> = deleted.map(|kv| finder::location(layout, &kv.key)).collect();
         let undecided =
-            hidden.into_iter().filter(|key| places.contains(&finder::place(layout, key))).cloned().collect();
+            hidden.into_iter().filter(|key| locations.contains(&finder::location(layout, key))).cloned().collect();
         let mut kept = BTreeSet::new();
         while let Some(uid) = owners.pop() {
             for (key, uid) in owned.remove(&uid).unwrap_or_default() {
@@ -266,8 +271,8 @@ impl<'a> Comparison<'a> {
     /// would have left it anyway.
     fn judge_thinned(&mut self, key: Bytes, now: Option<KeyValue>) {
         let (scope, name) = (self.scope, self.scope.layout.name(&key));
-        let is_doomed = name.is_some_and(|name| self.is_being_emptied(&name));
-        let is_kept = !scope.exact && !is_doomed && now.as_ref().is_some_and(|now| !self.is_marked(now));
+        let is_in_deleted_container = name.is_some_and(|name| self.is_being_emptied(&name));
+        let is_kept = !scope.exact && !is_in_deleted_container && now.as_ref().is_some_and(|now| !self.is_marked(now));
         let is_volatile = |name: &Name| matches!(name.resource, "events" | "leases") || is_kept && name.is_routine();
         if let Some(name) = name.filter(|name| !scope.with_volatile && is_volatile(name)) {
             self.plan.leave_to_controller(name.resource);
@@ -311,7 +316,7 @@ impl<'a> Comparison<'a> {
         let plan = &mut self.plan;
         if let Some(untouched) = &scope.untouched {
             plan.not_reverted.insert(key.clone());
-            let is_maintained = self.aftermath.as_ref().is_some_and(|it| it.maintained.contains(&key));
+            let is_maintained = self.since_run.as_ref().is_some_and(|it| it.maintained.contains(&key));
             if untouched.get(&key) != Some(&revision) && !is_maintained {
                 return plan.changed.push(key);
             }
@@ -364,12 +369,15 @@ impl<'a> Comparison<'a> {
                     plan.warn(if has_new_volume { Warning::ClaimReplaced } else { Warning::Replaced }, &key);
                     let has_same_role = object.as_ref().is_some_and(|old| old.is_hook || current.has_role_of(old));
                     // A kubelet registers its Node again, but without the labels and taints that whoever names it may want.
-                    let is_mended = match name.resource {
+                    let is_auto_recreated = match name.resource {
                         NODES => !scope.single_keys().any(|it| *it == key),
                         _ => current.is_by_kubernetes,
                     };
-                    let is_regenerated =
-                        name.may_be_routine() || name.is_default() || current.is_built_in || is_mended || has_same_role;
+                    let is_regenerated = name.may_be_routine()
+                        || name.is_default()
+                        || current.is_built_in
+                        || is_auto_recreated
+                        || has_same_role;
                     if (has_new_volume || !is_regenerated) && !Bug::CountsReplacedAsBack.is_planted() {
                         plan.not_reverted.insert(key.clone());
                     }
@@ -403,7 +411,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Replaces objects that were already being deleted by their last version before that.
-    async fn step_back(&mut self, past: &impl Past) -> Result<(), UndoError> {
+    async fn use_unmarked_versions(&mut self, past: &impl HistoryReader) -> Result<(), UndoError> {
         let (layout, mut marks) = (&self.scope.layout, BTreeMap::new());
         for (key, range_end) in history::ranges_by_folder(self.plan.terminating.keys()) {
             let request = ChangesRequest { key, range_end, to: Some(self.plan.at), ..ChangesRequest::default() };
@@ -436,7 +444,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Checks the candidates against what has happened after revision `since`, if the history has it, and the cluster.
-    async fn check(mut self, past: &impl Past, since: Option<i64>) -> Result<Plan, UndoError> {
+    async fn check(mut self, past: &impl HistoryReader, since: Option<i64>) -> Result<Plan, UndoError> {
         if let Some(selector) = self.unmatched {
             return Err(UndoError::NoSuchRow(selector));
         }
@@ -459,7 +467,7 @@ impl<'a> Comparison<'a> {
     }
 
     pub fn finish(self, cluster: &Cluster) -> Plan {
-        let Comparison { scope, mut plan, mut candidates, aftermath, .. } = self;
+        let Comparison { scope, mut plan, mut candidates, since_run, .. } = self;
         review::review(scope, cluster, &mut candidates, &mut plan);
         for (key, candidate) in &candidates {
             plan.survivors.remove(key);
@@ -487,7 +495,7 @@ impl<'a> Comparison<'a> {
         plan.not_reverted.extend(plan.terminating.keys().filter(is_asked).cloned());
         plan.deferred = order::deferred(&scope.layout, &candidates);
         (plan.steps, plan.pauses) = order::steps(&scope.layout, &candidates, &plan.deferred);
-        plan.obstacle = aftermath.and_then(|aftermath| aftermath.obstacle(&plan));
+        plan.obstacle = since_run.and_then(|since_run| since_run.obstacle(&plan));
         plan
     }
 }

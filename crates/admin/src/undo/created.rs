@@ -15,10 +15,10 @@ use dolmen_types::hex;
 use sha2::{Digest, Sha256};
 
 use super::error::UndoError;
-use super::history::{self, Filter, Lookup, Past, Range};
+use super::history::{self, Filter, HistoryReader, Lookup, Range};
 use super::layout::{CREATED, Layout};
 use super::live::{self, Live, Resources};
-use super::object::intent;
+use super::object::desired_state;
 use super::plan::{Planned, Step};
 
 /// Keys in base64, with their [`digest`]s.
@@ -37,7 +37,7 @@ pub(super) fn list(id: i64, revision: i64, steps: &[Planned]) -> Option<Put> {
 /// Identifies an object apart from what controllers write into it. Its random UID keeps a reader of the list from guessing
 /// its content, so other values have no digest.
 fn digest(value: &[u8]) -> Option<String> {
-    let mut object = intent(value).filter(|object| object["metadata"]["uid"].is_string())?;
+    let mut object = desired_state(value).filter(|object| object["metadata"]["uid"].is_string())?;
     object.sort_all_objects();
     Some(hex(&Sha256::digest(object.to_string())[..16]))
 }
@@ -80,7 +80,7 @@ impl<'a> Created<'a> {
     }
 }
 
-impl Past for Created<'_> {
+impl HistoryReader for Created<'_> {
     async fn each_known_key(
         &self,
         range: Range,

@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use super::cancel::{self, VolumeAtRisk};
 use super::created::Created;
 use super::error::UndoError;
-use super::history::Past;
+use super::history::HistoryReader;
 use super::journal::{Applied, Run, StoredRequest};
 use super::layout::NAMESPACES;
 use super::live::Live;
@@ -29,7 +29,7 @@ use super::{choice, history, missing};
 
 const POLL: Duration = Duration::from_millis(500);
 /// How long to wait for deletions outside a marked namespace or CRD. In a busy scope they never end.
-const CHURN: Duration = Duration::from_secs(30);
+const CHURN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Each selector that [`Driver::propose_again`] drops costs a plan. Further ones are errors.
 const MAX_STALE_SELECTORS: usize = 32;
@@ -68,10 +68,10 @@ impl Finished {
     pub fn not_back(&self) -> BTreeSet<&Bytes> {
         let Self { plan, applied, reversed, .. } = self;
         let absent: BTreeSet<&Bytes> = plan.steps.iter().filter(|step| step.1 == 0).map(|step| &step.0).collect();
-        let is_mended =
+        let is_auto_recreated =
             |key: &Bytes| absent.contains(key) && !applied.withheld.contains(key) && verify::is_regenerated(plan, key);
         let mut keys = plan.not_back();
-        keys.extend(applied.changed.iter().filter(|key| !is_mended(key)));
+        keys.extend(applied.changed.iter().filter(|key| !is_auto_recreated(key)));
         keys.extend(applied.refused.iter().map(|(key, _)| key));
         keys.extend(reversed.deleted.iter().filter(|key| !reversed.routine.contains(*key)));
         keys.extend(&reversed.created);
@@ -96,9 +96,9 @@ pub struct Remainder {
 enum Waited {
     /// No deletion was under way, or they never end.
     NoChange,
-    CameToRest,
+    Settled,
     /// Volumes are at risk.
-    CutShort,
+    EndedEarly,
 }
 
 /// Carries out undo requests, and passes its progress to `report`.
@@ -138,13 +138,13 @@ impl<F: FnMut(Event<'_>)> Driver<F> {
                 let members = choice::members(&choice::choose(&self.history, &all, restore, &request.scope()).await?.0);
                 let is_final = members.values().any(|member| member.removed.is_none());
                 let waited = self.wait_for(Scope { members: Some(members), ..request.scope() }, begun).await?;
-                if is_final || waited != Waited::CameToRest {
+                if is_final || waited != Waited::Settled {
                     break waited;
                 }
             },
             _ => self.wait_for(request.scope(), begun).await?,
         };
-        Ok(Proposal { is_early: waited == Waited::CutShort, ..plan(&self.history, request, saved, 0).await? })
+        Ok(Proposal { is_early: waited == Waited::EndedEarly, ..plan(&self.history, request, saved, 0).await? })
     }
 
     /// Whether a deletion that an early plan cancels has still not finished.
@@ -252,13 +252,13 @@ impl<F: FnMut(Event<'_>)> Driver<F> {
                 let volumes = cancel::volumes_at_risk(&self.history, &layout, &namespaces).await?;
                 (self.report)(Event::AtRisk(&volumes));
                 if self.may_plan_early && !volumes.is_empty() {
-                    return Ok(Waited::CutShort);
+                    return Ok(Waited::EndedEarly);
                 }
             }
             if container.is_some() && waited >= self.wait {
                 return Err(UndoError::StillDeleting(key));
             }
-            if container.is_none() && waited >= self.wait.min(CHURN) {
+            if container.is_none() && waited >= self.wait.min(CHURN_TIMEOUT) {
                 (self.report)(Event::Churning(&key));
                 return Ok(Waited::NoChange);
             }
@@ -266,7 +266,7 @@ impl<F: FnMut(Event<'_>)> Driver<F> {
             tokio::time::sleep(POLL).await;
             has_waited = true;
         }
-        Ok(if has_waited { Waited::CameToRest } else { Waited::NoChange })
+        Ok(if has_waited { Waited::Settled } else { Waited::NoChange })
     }
 
     /// Applies a plan through `writer`, and checks the result. `command`: for the member's log.

@@ -9,7 +9,7 @@ use dolmen_proto::mvccpb::KeyValue;
 use super::deletion::Member;
 use super::error::UndoError;
 use super::finder::Runs;
-use super::history::{self, Filter, Past};
+use super::history::{self, Filter, HistoryReader};
 use super::object::{Object, is_equivalent};
 use super::request::{EditFilter, Point};
 use super::scope::Scope;
@@ -57,7 +57,7 @@ impl Edit {
 
 /// The edits after `after` as of revision `seen` (0: now). Writes of undo and updates of an object's status are none.
 pub(super) async fn read(
-    past: &impl Past,
+    past: &impl HistoryReader,
     scope: &Scope,
     after: Point,
     filter: &EditFilter,
@@ -122,7 +122,7 @@ pub(super) async fn read(
 
 /// The first revision that changed a key which no controller maintains, and all such keys.
 async fn changed_keys(
-    past: &impl Past,
+    past: &impl HistoryReader,
     scope: &Scope,
     after: Point,
     to: Option<Moment>,

@@ -17,20 +17,20 @@ use dolmen_client::Client;
 use dolmen_client::history::Moment;
 
 pub(super) use self::containers::unfinished;
-pub(super) use self::grouping::place;
+pub(super) use self::grouping::location;
 pub(super) use self::removals::Query;
 pub(super) use self::runs::Runs;
-pub(super) use self::versions::{NEAR, PASS_PAUSE, PAUSE, SPAN};
+pub(super) use self::versions::{MAX_DELETION_MILLIS, NEARBY_MILLIS, PASS_PAUSE, PAUSE};
 use super::deletion::{Deletion, Routine, Subject};
 use super::error::UndoError;
-use super::history::Past;
+use super::history::HistoryReader;
 use super::layout::Layout;
 
 /// How much is read before a period, for the beginnings of its deletions, in milliseconds.
 pub const MARGIN: i64 = 3_600_000;
 
 /// The deletions and routine removals, in the order in which they began.
-pub(super) async fn find(past: &impl Past, query: &Query<'_>) -> Result<Vec<Deletion>, UndoError> {
+pub(super) async fn find(past: &impl HistoryReader, query: &Query<'_>) -> Result<Vec<Deletion>, UndoError> {
     let mut removals = removals::read(past, query).await?;
     routine::classify(past, query, &mut removals).await?;
     removals.sort_by_key(|removal| removal.first);
@@ -68,7 +68,12 @@ pub async fn preview(client: &Client, layout: &Layout, from: i64) -> Result<List
     Ok(listing(find(client, &query).await?, from, i64::MAX))
 }
 
-pub(super) async fn list_in(past: &impl Past, layout: &Layout, from: i64, to: i64) -> Result<Listing, UndoError> {
+pub(super) async fn list_in(
+    past: &impl HistoryReader,
+    layout: &Layout,
+    from: i64,
+    to: i64,
+) -> Result<Listing, UndoError> {
     let start = Moment { revision: 0, time: from.saturating_sub(MARGIN).max(0) };
     Ok(listing(find(past, &Query { from: Some(start), ..Query::all(layout) }).await?, from, to))
 }

@@ -64,7 +64,7 @@ pub async fn each_key(
     at: history::Moment,
     visit: impl FnMut(KeyValue),
 ) -> Result<history::Moment, UndoError> {
-    Past::each_key(client, range, at, visit).await
+    HistoryReader::each_key(client, range, at, visit).await
 }
 
 /// The changes of a range with the gaps between them, from a member of any release.
@@ -84,7 +84,7 @@ pub async fn changes(
 }
 
 /// A history: a member's, or one in memory.
-pub(super) trait Past {
+pub(super) trait HistoryReader {
     /// Like [`each_key`], but returns the keys whose values were thinned out.
     async fn each_known_key(
         &self,
@@ -94,7 +94,7 @@ pub(super) trait Past {
         visit: impl FnMut(KeyValue),
     ) -> Result<(history::Moment, Vec<history::Gap>), UndoError>;
 
-    /// Like [`Past::each_change`], with a filter. Returns whether those were all: none was thinned out.
+    /// Like [`HistoryReader::each_change`], with a filter. Returns whether those were all: none was thinned out.
     async fn each_filtered_change(
         &self,
         request: history::ChangesRequest,
@@ -160,7 +160,7 @@ pub(super) trait Past {
         }
     }
 
-    /// The result of [`Past::look_up`], if it is a value.
+    /// The result of [`HistoryReader::look_up`], if it is a value.
     async fn key_at(&self, key: &Bytes, revision: i64) -> Result<Option<KeyValue>, UndoError> {
         Ok(match self.look_up(key, revision).await? {
             Lookup::Found(kv) => Some(kv),
@@ -179,7 +179,7 @@ pub(super) enum Lookup {
 }
 
 /// For a read that one can do without: the user may lack the permission, and the history may begin later.
-pub(super) fn if_readable(read: Result<(), UndoError>) -> Result<(), UndoError> {
+pub(super) fn ignore_unreadable(read: Result<(), UndoError>) -> Result<(), UndoError> {
     match read {
         Err(UndoError::History(error)) if matches!(error.code(), Code::OutOfRange | Code::PermissionDenied) => Ok(()),
         outcome => outcome,
@@ -194,7 +194,7 @@ pub(super) fn require_no_gaps(at: history::Moment, mut gaps: Vec<history::Gap>) 
     Err(UndoError::Thinned { revision: at.revision, keys: gaps.len(), first: gaps.swap_remove(0) })
 }
 
-impl Past for Client {
+impl HistoryReader for Client {
     async fn each_last_key(
         &self,
         (mut start, end): Range,

@@ -21,7 +21,7 @@ use jiff::Timestamp;
 
 use super::created;
 use super::error::UndoError;
-use super::history::{Filter, Past, Range, prefix_range};
+use super::history::{Filter, HistoryReader, Range, prefix_range};
 use super::layout::{API_SERVICES, CREATED, Layout, NAMESPACES, PURGES, RUNS};
 use super::object::Object;
 use super::plan::{Plan, Planned, Step};
@@ -44,13 +44,13 @@ pub async fn note_purge(client: &Client, key: &[u8], range_end: &[u8]) -> Result
 const BATCH: (usize, usize) = (80, 512 * 1024);
 
 /// How often a run tries to replace an object that a controller keeps creating. After that, the key is reported.
-const REPLACEMENTS: usize = 5;
+const REPLACE_ATTEMPTS: usize = 5;
 
 /// How many ids a run tries, when others start at the same revision.
 const START_ATTEMPTS: usize = 64;
 
 /// The longest pause between two transactions.
-const LONGEST_REST: Duration = Duration::from_millis(100);
+const MAX_THROTTLE_PAUSE: Duration = Duration::from_millis(100);
 
 /// The oldest version of a record that can hold the request: `docs/internals/formats/undo-journal.md`.
 fn version_for(request: &UndoRequest) -> u64 {
@@ -323,22 +323,22 @@ impl Run {
         plan: &Plan,
         mut progress: impl FnMut(u64),
     ) -> Result<Applied, UndoError> {
-        let mut left = Applied::default();
+        let mut applied = Applied::default();
         // Of this call only: what controllers created while the run was interrupted may hold data by now.
-        let (steps, mut first_write) = self.delete_recreated(client, plan, &mut left).await?;
-        progress(left.changed.len() as u64);
+        let (steps, mut first_write) = self.delete_recreated(client, plan, &mut applied).await?;
+        progress(applied.changed.len() as u64);
         // Reversed, so that the next batch is the last element.
         let mut waiting: Vec<&[Planned]> = batches(plan, &steps).collect();
         waiting.reverse();
         let mut pauses = plan.pauses.clone();
         while let Some(batch) = waiting.pop() {
-            if let Some(at) = batch.iter().position(|step| plan.withholds(step, left.skipped())) {
+            if let Some(at) = batch.iter().position(|step| plan.withholds(step, applied.skipped())) {
                 // The steps before it keep their turn.
                 let (first, rest) = batch.split_at(at.max(1));
                 waiting.extend((!rest.is_empty()).then_some(rest));
                 if at == 0 {
-                    left.withheld.insert(first[0].0.clone());
-                    left.changed.push(first[0].0.clone());
+                    applied.withheld.insert(first[0].0.clone());
+                    applied.changed.push(first[0].0.clone());
                     progress(1);
                     // Its pause is for the steps after it too.
                     if let (Some(pause), Some(next)) = (pauses.remove(&first[0].0), waiting.last()) {
@@ -355,23 +355,23 @@ impl Run {
             }
             let begun = Instant::now();
             let mut outcome = self.write(client, batch, Entry::Full).await?;
-            if let (Outcome::TooMuch(_), [_]) = (&outcome, batch) {
+            if let (Outcome::TooLarge(_), [_]) = (&outcome, batch) {
                 outcome = self.write(client, batch, Entry::Mark).await?;
             }
             if let (Outcome::Changed, [step]) = (&outcome, batch) {
                 outcome = self.overwrite(client, plan, step).await?;
                 let is_notable = matches!(outcome, Outcome::Done) && !plan.deferred.contains(&step.0);
-                left.overwritten.extend(is_notable.then(|| step.0.clone()));
+                applied.overwritten.extend(is_notable.then(|| step.0.clone()));
             }
             if let (Outcome::Changed, [step], Some(since)) = (&outcome, batch, first_write) {
                 outcome = self.replace(client, plan, step, since).await?;
-                left.replaced.extend(matches!(outcome, Outcome::Done).then(|| step.0.clone()));
+                applied.replaced.extend(matches!(outcome, Outcome::Done).then(|| step.0.clone()));
             }
             first_write = first_write.or(matches!(outcome, Outcome::Done).then_some(self.revision));
             match (outcome, batch) {
                 (Outcome::Done, _) => {
                     let revision = |step: &Step| if *step == Step::Delete { 0 } else { self.revision };
-                    left.written.extend(batch.iter().map(|(key, _, step)| (key.clone(), revision(step))));
+                    applied.written.extend(batch.iter().map(|(key, _, step)| (key.clone(), revision(step))));
                 }
                 // Smaller parts may be accepted, or everything except the changed key.
                 (_, [_, _, ..]) => {
@@ -381,20 +381,20 @@ impl Run {
                 }
                 // Somebody else was faster, such as the garbage collector.
                 (Outcome::Changed, [(key, _, Step::Delete)]) if is_absent(client, key).await? => self.done += 1,
-                (Outcome::Changed, _) => left.changed.extend(batch.iter().map(|step| step.0.clone())),
-                (Outcome::TooMuch(error), _) => {
-                    left.refused.extend(batch.iter().map(|step| (step.0.clone(), error.clone())))
+                (Outcome::Changed, _) => applied.changed.extend(batch.iter().map(|step| step.0.clone())),
+                (Outcome::TooLarge(error), _) => {
+                    applied.refused.extend(batch.iter().map(|step| (step.0.clone(), error.clone())))
                 }
             }
             progress(batch.len() as u64);
             // Leaves as much of the members' time to other clients as this run takes.
-            tokio::time::sleep(begun.elapsed().min(LONGEST_REST)).await;
+            tokio::time::sleep(begun.elapsed().min(MAX_THROTTLE_PAUSE)).await;
         }
-        (self.kept, self.ended) = (left.changed.len() as u64, left.refused.is_empty());
-        if let Outcome::TooMuch(error) = self.write(client, &[], Entry::Full).await? {
+        (self.kept, self.ended) = (applied.changed.len() as u64, applied.refused.is_empty());
+        if let Outcome::TooLarge(error) = self.write(client, &[], Entry::Full).await? {
             return Err(UndoError::Write(error));
         }
-        Ok(left)
+        Ok(applied)
     }
 
     /// Deletes the objects that the plan recreates, and returns its steps as they are after that, with the revision of the
@@ -403,7 +403,7 @@ impl Run {
         &mut self,
         client: &Client,
         plan: &Plan,
-        left: &mut Applied,
+        applied: &mut Applied,
     ) -> Result<(Vec<Planned>, Option<i64>), UndoError> {
         let (mut steps, mut first, mut kept) = (plan.steps.clone(), None, BTreeSet::new());
         // All are read before the first is deleted, which makes controllers write the others. Owners come first.
@@ -413,20 +413,20 @@ impl Run {
             }
             let found = client.get(step.0.clone()).await.map_err(UndoError::Read)?;
             if plan.withholds(step, kept.iter()) {
-                left.withheld.insert(step.0.clone());
+                applied.withheld.insert(step.0.clone());
             } else if found.kvs.first().is_none_or(|current| plan.may_delete(step, current)) {
                 continue;
             }
             kept.insert(step.0.clone());
         }
         steps.retain(|(key, ..)| !kept.contains(key));
-        left.changed.extend(kept);
+        applied.changed.extend(kept);
         let mut recreated: Vec<_> = steps.iter_mut().filter(|(key, ..)| plan.recreated.contains(key)).collect();
         // No controller can create an object in a namespace that is gone.
         recreated.sort_by_key(|(key, ..)| plan.layout.name(key).is_none_or(|name| name.resource != NAMESPACES));
         for (key, revision, _) in recreated {
             let is_planned = compare::create_revision(key.clone(), Is::Less, plan.seen + 1);
-            if self.make_way(client, key, is_planned).await? {
+            if self.delete_before_write(client, key, is_planned).await? {
                 first.get_or_insert(self.revision);
             }
             *revision = 0;
@@ -435,7 +435,12 @@ impl Run {
     }
 
     /// Deletes a key that the run is going to write, and returns whether `condition` held.
-    async fn make_way(&mut self, client: &Client, key: &Bytes, condition: pb::Compare) -> Result<bool, UndoError> {
+    async fn delete_before_write(
+        &mut self,
+        client: &Client,
+        key: &Bytes,
+        condition: pb::Compare,
+    ) -> Result<bool, UndoError> {
         let txn = client.txn().when([unchanged(self.key(), self.revision), condition]);
         let txn = txn.then([Delete::new(key.clone())]).then([Put::new(self.key(), self.value())]);
         let response = txn.await.map_err(UndoError::Write)?;
@@ -448,7 +453,7 @@ impl Run {
     /// Makes a step whose object has been updated or removed since the plan was made, if [`Plan::overwrites`] it.
     async fn overwrite(&mut self, client: &Client, plan: &Plan, step: &Planned) -> Result<Outcome, UndoError> {
         let (key, 1.., change) = step else { return Ok(Outcome::Changed) };
-        for _ in (0..REPLACEMENTS).filter(|_| plan.overwrites(step)) {
+        for _ in (0..REPLACE_ATTEMPTS).filter(|_| plan.overwrites(step)) {
             let found = client.get(key.clone()).keys_only(true).await.map_err(UndoError::Read)?;
             let current = found.kvs.into_iter().next().unwrap_or_default();
             if current.create_revision > plan.seen {
@@ -475,7 +480,7 @@ impl Run {
         let (key, 0, Step::Put(value)) = step else { return Ok(Outcome::Changed) };
         let wanted = KeyValue { key: key.clone(), value: value.clone(), ..KeyValue::default() };
         let Some(wanted) = Object::read(&plan.layout, &wanted) else { return Ok(Outcome::Changed) };
-        for _ in 0..REPLACEMENTS {
+        for _ in 0..REPLACE_ATTEMPTS {
             if let Some(kv) = client.get(key.clone()).await.map_err(UndoError::Read)?.kvs.first() {
                 let is_substitute = Object::read(&plan.layout, kv).is_some_and(|found| found.has_role_of(&wanted));
                 let has_generated_name = plan.layout.name(key).is_some_and(|name| {
@@ -486,7 +491,7 @@ impl Run {
                 if !is_substitute && !has_generated_name || kv.create_revision <= since {
                     break;
                 }
-                self.make_way(client, key, unchanged(key.clone(), kv.mod_revision)).await?;
+                self.delete_before_write(client, key, unchanged(key.clone(), kv.mod_revision)).await?;
             }
             match self.write(client, std::slice::from_ref(step), Entry::Full).await? {
                 Outcome::Changed => {}
@@ -517,7 +522,7 @@ impl Run {
                 return Ok(Outcome::Done);
             }
             Ok(_) => {}
-            Err(error) if is_too_much(&error) => return Ok(Outcome::TooMuch(error)),
+            Err(error) if is_too_large(&error) => return Ok(Outcome::TooLarge(error)),
             Err(error) => return Err(UndoError::Write(error)),
         }
         let found = client.get(self.key()).await.map_err(UndoError::Write)?;
@@ -531,7 +536,7 @@ impl Run {
 /// The objects that others have deleted since the plan was made, or since the run wrote them. Only a step that needs another
 /// object has a use for them.
 pub(super) async fn deleted_meanwhile(
-    past: &impl Past,
+    past: &impl HistoryReader,
     plan: &Plan,
     written: &BTreeMap<Bytes, i64>,
 ) -> Result<BTreeSet<Bytes>, UndoError> {
@@ -618,10 +623,10 @@ enum Outcome {
     /// A key has changed since the plan was made.
     Changed,
     /// Too many operations or bytes for a member or this client.
-    TooMuch(Error),
+    TooLarge(Error),
 }
 
-fn is_too_much(error: &Error) -> bool {
+fn is_too_large(error: &Error) -> bool {
     error.is(text::TOO_MANY_OPERATIONS)
         || error.is(text::REQUEST_TOO_LARGE)
         || error.code() == Code::ResourceExhausted && error.message().contains("larger than max")

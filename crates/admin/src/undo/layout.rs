@@ -52,7 +52,7 @@ pub(super) const CLASSES: &[&str] =
     &["storageclasses", "ingressclasses", "priorityclasses", "runtimeclasses", "clusterroles"];
 
 /// Whether the deletion mark of an object begins the deletion of others.
-pub(super) fn takes_others(name: &Name) -> bool {
+pub(super) fn deletion_cascades(name: &Name) -> bool {
     name.is_container() || name.helm_record().is_some()
 }
 

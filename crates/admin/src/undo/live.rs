@@ -10,7 +10,7 @@ use dolmen_kubernetes::is_encrypted;
 use dolmen_proto::mvccpb::KeyValue;
 
 use super::error::UndoError;
-use super::history::{self, Filter, Past, Range};
+use super::history::{self, Filter, HistoryReader, Range};
 use super::layout::{CLAIMS, Layout, NAMESPACES, SERVICES};
 use super::scope::Scope;
 
@@ -140,7 +140,7 @@ impl<'a> Live<'a> {
     }
 }
 
-impl Past for Live<'_> {
+impl HistoryReader for Live<'_> {
     async fn each_known_key(
         &self,
         range: Range,

@@ -17,7 +17,7 @@ pub use self::listing::{Listing, Loss, list};
 pub use self::origin::{Mismatch, mismatch};
 use super::error::UndoError;
 use super::finder;
-use super::history::{self, Keys, Past};
+use super::history::{self, HistoryReader, Keys};
 use super::layout::{Layout, NAMESPACES, SERVICES};
 use super::live::{FIRST_PAGE_KEYS, Live, PAGE_KEYS, resource_folder};
 use super::object::{Object, is_equivalent};
@@ -33,7 +33,7 @@ pub(super) type Differences<'a> = BTreeMap<&'a [u8], bool>;
 
 /// Makes the plan as of now.
 pub(super) async fn plan(client: &Client, restore: &Restore, snapshot: &Snapshot) -> Result<Plan, UndoError> {
-    let mut scope = snapshot.inform(UndoRequest::Restore(restore.clone()).scope());
+    let mut scope = snapshot.complete_scope(UndoRequest::Restore(restore.clone()).scope());
     if scope.exact && !matches!(restore.target, Target::Key(_)) {
         return Err(UndoError::OnlyCreates);
     }
@@ -55,9 +55,9 @@ pub(super) async fn plan(client: &Client, restore: &Restore, snapshot: &Snapshot
     let all_differences = differences.clone();
     let hidden = parts::narrow(snapshot, &scope, release.as_deref(), &mut differences)?;
     let (mut hidden_existing, hidden): (Vec<_>, Vec<_>) = hidden.into_iter().partition(|key| all_differences[&key[..]]);
-    let places: BTreeSet<_> = differences.keys().map(|key| finder::place(layout, key)).collect();
-    hidden_existing.retain(|key| places.contains(&finder::place(layout, key)) && scope.exclusion(key).is_none());
-    scope.undecided = hidden.iter().filter(|key| places.contains(&finder::place(layout, key))).cloned().collect();
+    let locations: BTreeSet<_> = differences.keys().map(|key| finder::location(layout, key)).collect();
+    hidden_existing.retain(|key| locations.contains(&finder::location(layout, key)) && scope.exclusion(key).is_none());
+    scope.undecided = hidden.iter().filter(|key| locations.contains(&finder::location(layout, key))).cloned().collect();
 
     let (mut then, mut now, mut changed) = (Keys::new(), Keys::new(), Vec::new());
     let mut equivalent = BTreeSet::new();
@@ -95,7 +95,7 @@ pub(super) async fn plan(client: &Client, restore: &Restore, snapshot: &Snapshot
     require_containers(client, &plan, snapshot.system.is_some()).await?;
     plan.changed.extend(changed);
     plan.changed.retain(|key| !equivalent.contains(&key[..]));
-    snapshot.amend(&scope, &mut plan);
+    snapshot.complete_plan(&scope, &mut plan);
     note_overwritten(&scope, &mut plan);
     look_up(client, &scope, hidden_existing.iter().map(|key| (&key[..], ())), seen, false, |key, (), current| {
         let old = snapshot.get(key)?;

@@ -289,7 +289,7 @@ impl Object {
 }
 
 /// An object without what controllers write into it.
-pub(super) fn intent(value: &[u8]) -> Option<Value> {
+pub(super) fn desired_state(value: &[u8]) -> Option<Value> {
     let Decoded::Object(mut object) = decode(value) else { return None };
     object.as_object_mut()?.remove("status");
     let metadata = object.get_mut("metadata")?.as_object_mut()?;
@@ -304,7 +304,7 @@ pub(super) fn intent(value: &[u8]) -> Option<Value> {
 /// Whether two values of a key differ at most in what controllers write into an object.
 pub(super) fn is_equivalent(layout: &Layout, a: &KeyValue, b: &KeyValue) -> bool {
     a.value == b.value
-        || layout.name(&a.key).and_then(|_| intent(&a.value)).is_some_and(|a| Some(a) == intent(&b.value))
+        || layout.name(&a.key).and_then(|_| desired_state(&a.value)).is_some_and(|a| Some(a) == desired_state(&b.value))
 }
 
 /// Whether objects refer to those of this cluster-scoped resource by name.

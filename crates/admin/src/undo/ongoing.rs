@@ -12,19 +12,19 @@ use dolmen_client::{Client, Code, prefix_end};
 use dolmen_proto::mvccpb::KeyValue;
 
 use super::error::UndoError;
-use super::history::{Past, Range, within};
+use super::history::{HistoryReader, Range, within};
 use super::layout::{CRDS, NAMESPACES};
 use super::object::Object;
 use super::scope::Scope;
 
 // The times without a step after which a deletion is at rest, in milliseconds.
 /// The garbage collector works without pauses.
-const COLLECTOR: i64 = 3_000;
+const GC_QUIET_MILLIS: i64 = 3_000;
 /// The namespace controller retries every eight seconds while it waits for finalizers.
-const MARKED: i64 = 10_000;
+const MARKED_QUIET_MILLIS: i64 = 10_000;
 /// Until that controller has reported, it may be busy with others. An encrypted namespace shows that it is marked only
 /// when its pods have stopped, by default within 30 seconds.
-const UNCONFIRMED: i64 = 40_000;
+const UNCONFIRMED_QUIET_MILLIS: i64 = 40_000;
 
 /// The deletions in a scope, as far as they have been read. Times are milliseconds since 1970.
 pub struct Ongoing {
@@ -61,13 +61,14 @@ impl Ongoing {
         self.containers.keys().cloned().collect()
     }
 
-    async fn check_in(&mut self, past: &impl Past, now: i64) -> Result<Option<Bytes>, UndoError> {
+    async fn check_in(&mut self, past: &impl HistoryReader, now: i64) -> Result<Option<Bytes>, UndoError> {
         let ranges = within(&self.scope.ranges, self.scope.layout.ranges());
         let Some((first, _)) = ranges.first() else { return Ok(None) };
         let (since, to) = (self.seen, past.each_key((first.clone(), Bytes::new()), Moment::default(), drop).await?);
         let to = Moment { time: 0, ..to };
         // Only what happened before the first call is dated by the members' clocks.
-        let from = Moment { revision: since, time: if since == 0 { (now - UNCONFIRMED).max(1) } else { 0 } };
+        let from =
+            Moment { revision: since, time: if since == 0 { (now - UNCONFIRMED_QUIET_MILLIS).max(1) } else { 0 } };
         let mut changes = Vec::new();
         for (key, range_end) in ranges {
             let request = ChangesRequest { key, range_end, from: Some(from), to: Some(to), keys_only: true };
@@ -83,8 +84,8 @@ impl Ongoing {
             for range in within(&self.scope.ranges, container_ranges(&self.scope)) {
                 past.each_key(range, to, |kv| {
                     if self.scope.names(&kv.key) && Object::is_terminating(&self.scope.layout, &kv) {
-                        let rest = self.rest(&kv).unwrap_or(MARKED);
-                        self.containers.insert(kv.key, (rest, now));
+                        let quiet_period = self.quiet_period(&kv).unwrap_or(MARKED_QUIET_MILLIS);
+                        self.containers.insert(kv.key, (quiet_period, now));
                     }
                 })
                 .await?;
@@ -95,15 +96,15 @@ impl Ongoing {
             self.add_step(kv.key, deleted, time);
         }
         self.seen = to.revision;
-        let containers = self.containers.iter().map(|(key, (rest, step))| (key, rest + step));
-        let removed = self.removed.iter().map(|(key, time)| (key, time + COLLECTOR));
+        let containers = self.containers.iter().map(|(key, (quiet_period, step))| (key, quiet_period + step));
+        let removed = self.removed.iter().map(|(key, time)| (key, time + GC_QUIET_MILLIS));
         Ok(containers.chain(removed).find(|(_, until)| *until > now).map(|(key, _)| key.clone()))
     }
 
     /// If the change is of a namespace or CRD, looks at its value at `revision`.
     async fn add_container(
         &mut self,
-        past: &impl Past,
+        past: &impl HistoryReader,
         change: &KeyValue,
         revision: i64,
         time: i64,
@@ -112,19 +113,19 @@ impl Ongoing {
         if !self.scope.names(key) || !layout.name(key).is_some_and(|name| name.is_container()) {
             return Ok(());
         }
-        match past.key_at(key, revision).await?.and_then(|kv| self.rest(&kv)) {
-            Some(rest) => self.containers.entry(key.clone()).or_insert((rest, time)).0 = rest,
+        match past.key_at(key, revision).await?.and_then(|kv| self.quiet_period(&kv)) {
+            Some(quiet_period) => self.containers.entry(key.clone()).or_insert((quiet_period, time)).0 = quiet_period,
             None => drop(self.containers.remove(key)),
         }
         Ok(())
     }
 
     /// The time without a step that a namespace or CRD needs; `None` if it is not being deleted.
-    fn rest(&self, container: &KeyValue) -> Option<i64> {
+    fn quiet_period(&self, container: &KeyValue) -> Option<i64> {
         match Object::read(&self.scope.layout, container)? {
-            Object { terminating: true, has_conditions: true, .. } => Some(MARKED),
-            Object { terminating: true, .. } => Some(UNCONFIRMED),
-            Object { encrypted, .. } => (encrypted && container.version > 1).then_some(UNCONFIRMED),
+            Object { terminating: true, has_conditions: true, .. } => Some(MARKED_QUIET_MILLIS),
+            Object { terminating: true, .. } => Some(UNCONFIRMED_QUIET_MILLIS),
+            Object { encrypted, .. } => (encrypted && container.version > 1).then_some(UNCONFIRMED_QUIET_MILLIS),
         }
     }
 
@@ -166,7 +167,7 @@ fn container_ranges(scope: &Scope) -> Vec<Range> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::undo::history::recorded::{Recorded, at_once};
+    use crate::undo::history::recorded::{Recorded, expect_ready};
 
     const ACTIVE: Option<&str> = Some(r#"{"metadata":{"uid":"1"}}"#);
     const TERMINATING: Option<&str> = Some(r#"{"metadata":{"deletionTimestamp":"2026"},"status":{"conditions":[{}]}}"#);
@@ -182,7 +183,7 @@ mod tests {
             for (second, key, value) in changes.iter().filter(|(second, ..)| second == now) {
                 past.write(*second, key, value.map(str::to_owned), 0);
             }
-            *now >= 100 && at_once(ongoing.check_in(&past, now * 1000)).is_none()
+            *now >= 100 && expect_ready(ongoing.check_in(&past, now * 1000)).is_none()
         };
         (1..1000).find(at_rest).expect("an end")
     }

@@ -187,7 +187,7 @@ fn graph<'a>(layout: &Layout, candidates: &'a Candidates) -> Vec<Node<'a>> {
 
 /// The order without regard to owners that are known.
 fn by_phase(nodes: &[Node], candidates: &Candidates) -> Vec<usize> {
-    let mut turns = Turns::default();
+    let mut turns = RoundRobin::default();
     let mut position = |node: &Node| {
         let kv = &node.candidate.kv;
         let namespace = node.name.and_then(|name| candidates.get(&name.namespace_key()?));
@@ -212,9 +212,9 @@ fn by_phase(nodes: &[Node], candidates: &Candidates) -> Vec<usize> {
 /// Numbers the objects of each resource. Sorting by that number alternates between resources, which fills
 /// transactions: each holds at most one object of a resource.
 #[derive(Default)]
-struct Turns(BTreeMap<String, i64>);
+struct RoundRobin(BTreeMap<String, i64>);
 
-impl Turns {
+impl RoundRobin {
     fn next(&mut self, resource: &str) -> i64 {
         let turn = self.0.entry(resource.to_owned()).or_default();
         *turn += 1;
@@ -251,7 +251,7 @@ fn owners_first(nodes: &mut [Node], order: &[usize]) -> Vec<usize> {
             ready.sort_by_key(
                 |at| if nodes[*at].resource() == CLAIMS { 0 } else { -nodes[*at].candidate.kv.mod_revision },
             );
-            let mut turns = Turns::default();
+            let mut turns = RoundRobin::default();
             let mut ready: Vec<_> = ready.into_iter().map(|at| (turns.next(nodes[at].resource()), at)).collect();
             ready.sort_unstable();
             stack.extend(ready.into_iter().rev().map(|(_, at)| at));

@@ -136,7 +136,7 @@ pub struct Plan {
     /// It was made without the history: it only creates keys or overwrites named ones, or reverts such a run.
     pub is_without_history: bool,
     /// Neither state has a key in scope, or in one of its namespaces.
-    pub is_of_nothing: bool,
+    pub is_scope_empty: bool,
     /// Keys that were changed since, and are kept.
     pub changed: Vec<Bytes>,
     /// Number of keys created since.
@@ -234,8 +234,8 @@ impl Plan {
     /// Whether the current object of a step that recreates it may be deleted. Since the plan was made, it may have been
     /// marked for deletion, but not edited or replaced.
     pub(super) fn may_delete(&self, step: &Planned, current: &KeyValue) -> bool {
-        let is_going = || self.overwrites(step) || Object::is_terminating(&self.layout, current);
-        current.mod_revision == step.1 || current.create_revision <= self.seen && is_going()
+        let is_being_deleted = || self.overwrites(step) || Object::is_terminating(&self.layout, current);
+        current.mod_revision == step.1 || current.create_revision <= self.seen && is_being_deleted()
     }
 
     fn keys_with(&self, wanted: fn(&Warning) -> bool) -> BTreeSet<&Bytes> {

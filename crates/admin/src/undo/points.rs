@@ -9,8 +9,8 @@ use dolmen_client::{Client, Code};
 use super::deletion::{Deletion, MANY, Subject};
 use super::error::UndoError;
 use super::finder;
-use super::history::recorded::{Recorded, at_once};
-use super::history::{self, Past};
+use super::history::recorded::{Recorded, expect_ready};
+use super::history::{self, HistoryReader};
 use super::layout::{Layout, Name, is_record};
 
 const MINUTE: i64 = 60_000;
@@ -60,7 +60,7 @@ struct Summary<'a> {
 }
 
 impl<'a> Summary<'a> {
-    async fn new(past: &impl Past, layout: &'a Layout, from: i64, to: i64) -> Result<Self, UndoError> {
+    async fn new(past: &impl HistoryReader, layout: &'a Layout, from: i64, to: i64) -> Result<Self, UndoError> {
         let (mut deletions, mut removals) = (Vec::new(), BTreeSet::new());
         for Deletion { id, time, subject, members, .. } in finder::list_in(past, layout, from, to).await?.deletions {
             let mut point =
@@ -110,7 +110,7 @@ pub async fn between(
 }
 
 async fn find(
-    past: &impl Past,
+    past: &impl HistoryReader,
     layout: &Layout,
     from: i64,
     to: i64,
@@ -157,7 +157,7 @@ pub fn of_archive<E>(
             past.changes.push(change);
         }
     })?;
-    let mut summary = at_once(Summary::new(&past, layout, from, to));
+    let mut summary = expect_ready(Summary::new(&past, layout, from, to));
     read(&mut |change| {
         if change.time <= to {
             summary.add(&change);
@@ -172,7 +172,7 @@ mod tests {
 
     /// For each point between two seconds: the revision before it if it is a deletion, its puts and its deletes.
     fn points(past: &Recorded, from: i64, to: i64) -> Vec<(Option<i64>, usize, usize)> {
-        let points = at_once(find(past, &Layout::default(), from * 1000, to * 1000, i64::MAX)).0;
+        let points = expect_ready(find(past, &Layout::default(), from * 1000, to * 1000, i64::MAX)).0;
         points.iter().map(|point| (point.before, point.puts, point.deletes)).collect()
     }
 
@@ -198,7 +198,7 @@ mod tests {
             past.write(10_000 + key, &format!("/queue/{key}"), None, 0);
         }
         for from in [9_000, 10_050, 10_095] {
-            let found = at_once(find(&past, &Layout::default(), from * 1000, 11_000_000, i64::MAX)).0;
+            let found = expect_ready(find(&past, &Layout::default(), from * 1000, 11_000_000, i64::MAX)).0;
             let of_folder = found.iter().filter(|point| point.groups.contains_key(&b"/m/"[..]));
             let of_folder: Vec<_> = of_folder.map(|point| (point.before, point.deletes)).collect();
             assert_eq!(of_folder, [(Some(100), 100)], "{from}");
@@ -227,8 +227,8 @@ mod tests {
             past.changes.iter().cloned().for_each(visit);
             Ok::<_, ()>(())
         });
-        assert_eq!(archived, Ok(at_once(find(&past, &layout, 1, 400_000, i64::MAX)).0));
-        let (limited, counted_from) = at_once(find(&past, &layout, 1, 400_000, 10));
+        assert_eq!(archived, Ok(expect_ready(find(&past, &layout, 1, 400_000, i64::MAX)).0));
+        let (limited, counted_from) = expect_ready(find(&past, &layout, 1, 400_000, 10));
         let limited: Vec<_> = limited.iter().map(|point| (point.puts, point.deletes)).collect();
         assert_eq!((limited, counted_from), (vec![(0, 30), (10, 0)], Some(151)));
     }

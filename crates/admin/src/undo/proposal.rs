@@ -9,7 +9,7 @@ use super::choice::{self, Offers, in_scope};
 use super::deletion::{Deletion, Members};
 use super::edits::{self, Edit};
 use super::error::{Alternatives, UndoError};
-use super::history::{self, Past};
+use super::history::{self, HistoryReader};
 use super::plan::Plan;
 use super::planted::Bug;
 use super::request::{Point, Restore, Source, Target, UndoRequest};
@@ -45,7 +45,7 @@ impl Proposal {
 
     /// Makes the plan as of revision `seen` (0: now).
     pub(super) async fn make(
-        past: &impl Past,
+        past: &impl HistoryReader,
         mut restore: Restore,
         saved: Saved,
         seen: i64,
@@ -107,9 +107,9 @@ impl Proposal {
                 Plan::of_past(past, &scope, history::revision(at), seen, purges).await?
             }
             (None, Some(saved)) => {
-                scope = saved.inform(scope);
+                scope = saved.complete_scope(scope);
                 let mut plan = Plan::of_keys(past, &scope, &saved, seen).await?;
-                saved.amend(&scope, &mut plan);
+                saved.complete_plan(&scope, &mut plan);
                 if matches!(restore.source, Source::Snapshot(_)) && !plan.steps.is_empty() {
                     plan.warnings.insert(Warning::NoHistory, BTreeSet::new());
                 }
@@ -134,7 +134,7 @@ impl Proposal {
             Target::Key(_) | Target::Prefix(_) => !restore.exact,
             Target::All => false,
         };
-        if plan.is_of_nothing && must_exist && edits.is_none() {
+        if plan.is_scope_empty && must_exist && edits.is_none() {
             return Err(UndoError::NoSuchName(Alternatives::find(past, &scope).await?));
         }
         // Its deletion has not been waited for, and the objects in it have not been read.

@@ -9,12 +9,12 @@ use dolmen_client::{Client, Error, text};
 use dolmen_proto::mvccpb::KeyValue;
 
 use super::error::UndoError;
-use super::history::{Filter, Past, beginning};
+use super::history::{Filter, HistoryReader, beginning};
 use super::journal;
 use super::sources::HistorySource;
 
 /// Interval for asking a member whether it is done.
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The values of keys in the history that are no longer current.
 #[derive(Default)]
@@ -32,29 +32,29 @@ impl Superseded {
     /// The history cannot be read.
     pub async fn find(source: &Client, (key, range_end): &(Bytes, Bytes)) -> Result<Superseded, UndoError> {
         let (key, range_end) = (key.clone(), range_end.clone());
-        let (mut found, mut standing) = (Superseded::default(), BTreeMap::new());
+        let (mut found, mut current_sizes) = (Superseded::default(), BTreeMap::new());
         // The values that were current when the history begins are in it too.
         let first = Moment { time: 0, ..beginning(&source.history_coverage().await.map_err(UndoError::History)?) };
-        let seed = |kv: KeyValue| _ = standing.insert(Bytes::copy_from_slice(&kv.key), kv.value.len() as u64);
+        let seed = |kv: KeyValue| _ = current_sizes.insert(Bytes::copy_from_slice(&kv.key), kv.value.len() as u64);
         let (_, gaps) = source.each_known_key((key.clone(), range_end.clone()), Filter::default(), first, seed).await?;
-        standing.extend(gaps.into_iter().map(|gap| (gap.key, 0)));
+        current_sizes.extend(gaps.into_iter().map(|gap| (gap.key, 0)));
         let request = ChangesRequest { key, range_end, keys_only: true, ..ChangesRequest::default() };
-        Past::each_change(source, request, |change| {
+        HistoryReader::each_change(source, request, |change| {
             if change.deleted || change.kv.as_ref().is_some_and(|kv| kv.mod_revision > first.revision) {
-                found.add(change, &mut standing);
+                found.add(change, &mut current_sizes);
             }
         })
         .await?;
         Ok(found)
     }
 
-    /// `standing`: the sizes of the current values before the change.
-    fn add(&mut self, change: Change, standing: &mut BTreeMap<Bytes, u64>) {
+    /// `current_sizes`: the sizes of the current values before the change.
+    fn add(&mut self, change: Change, current_sizes: &mut BTreeMap<Bytes, u64>) {
         let kv = change.kv.unwrap_or_default();
         let before = if change.deleted {
-            standing.remove(&kv.key)
+            current_sizes.remove(&kv.key)
         } else {
-            standing.insert(kv.key.clone(), change.value_size.unsigned_abs())
+            current_sizes.insert(kv.key.clone(), change.value_size.unsigned_abs())
         };
         // A deletion proves that there was a value, even if it is no longer in the history.
         if before.is_some() || change.deleted {
@@ -86,8 +86,8 @@ impl Superseded {
     pub async fn wait(&self, member: HistorySource, keys: &(Bytes, Bytes), timeout: Duration) -> Result<bool, Error> {
         let mut coverage = member.coverage?;
         loop {
-            match forgotten(&coverage, keys, self.last) {
-                Some(false) => tokio::time::sleep(PAUSE).await,
+            match is_purged(&coverage, keys, self.last) {
+                Some(false) => tokio::time::sleep(POLL_INTERVAL).await,
                 done => return Ok(done.is_some()),
             }
             coverage = member.client.with_timeout(Some(timeout)).history_coverage().await?;
@@ -96,7 +96,7 @@ impl Superseded {
 }
 
 /// Whether a member is done; `None` if it did not understand the request.
-fn forgotten(coverage: &CoverageResponse, (key, range_end): &(Bytes, Bytes), last: i64) -> Option<bool> {
+fn is_purged(coverage: &CoverageResponse, (key, range_end): &(Bytes, Bytes), last: i64) -> Option<bool> {
     let is_it = |purge: &&Purge| purge.key == key && purge.range_end == range_end && purge.revision > last;
     let done = coverage.purges.iter().find(is_it).map(|purge| purge.done);
     // The member's history may have been truncated after that revision in the meantime.
@@ -115,9 +115,11 @@ mod tests {
             value_size,
             ..Change::default()
         };
-        let (mut found, mut standing) = (Superseded::default(), BTreeMap::new());
+        let (mut found, mut current_sizes) = (Superseded::default(), BTreeMap::new());
         let changes = [("a", 2, 10), ("b", 3, 7), ("a", 4, 20), ("c", 5, 0), ("a", 6, 0), ("a", 7, 5), ("d", 8, 9)];
-        changes.into_iter().for_each(|(key, revision, size)| found.add(change(key, revision, size), &mut standing));
+        changes
+            .into_iter()
+            .for_each(|(key, revision, size)| found.add(change(key, revision, size), &mut current_sizes));
         assert_eq!(found.keys, [("a".into(), (2, 30)), ("c".into(), (0, 0))].into());
         assert_eq!(found.last, 6);
     }
@@ -131,9 +133,9 @@ mod tests {
             ..CoverageResponse::default()
         };
         let purge = |revision, done| Purge { key: "a".into(), range_end: "b".into(), revision, done };
-        assert_eq!(forgotten(&coverage(1, vec![purge(5, true)]), &keys, 9), None);
-        assert_eq!(forgotten(&coverage(1, vec![purge(5, true), purge(10, false)]), &keys, 9), Some(false));
-        assert_eq!(forgotten(&coverage(1, vec![purge(10, true)]), &keys, 9), Some(true));
-        assert_eq!(forgotten(&coverage(10, Vec::new()), &keys, 9), Some(true));
+        assert_eq!(is_purged(&coverage(1, vec![purge(5, true)]), &keys, 9), None);
+        assert_eq!(is_purged(&coverage(1, vec![purge(5, true), purge(10, false)]), &keys, 9), Some(false));
+        assert_eq!(is_purged(&coverage(1, vec![purge(10, true)]), &keys, 9), Some(true));
+        assert_eq!(is_purged(&coverage(10, Vec::new()), &keys, 9), Some(true));
     }
 }

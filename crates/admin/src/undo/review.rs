@@ -197,7 +197,7 @@ fn leave_out_surplus(scope: &Scope, cluster: &Cluster, candidates: &mut Candidat
     for (key, name, candidate, object) in generated {
         let controller = match &object.controller {
             Some(controller) => outcome.owners.find(&name, controller).map(Bytes::copy_from_slice),
-            None => name.namesakes().into_iter().find(|key| object.encrypted && outcome.has(key)),
+            None => name.controllers_by_name().into_iter().find(|key| object.encrypted && outcome.has(key)),
         };
         let Some(controller) = controller else { continue };
         let is_surplus = match name.resource {

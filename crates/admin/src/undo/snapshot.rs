@@ -18,7 +18,7 @@ use prost::Message;
 
 use super::error::{SnapshotError, UndoError};
 use super::history::Keys;
-use super::layout::{CLASSES, Layout, NAMESPACES, VOLUMES, takes_others};
+use super::layout::{CLASSES, Layout, NAMESPACES, VOLUMES, deletion_cascades};
 use super::live::Resources;
 use super::object::{Object, Progress};
 use super::plan::Plan;
@@ -241,7 +241,7 @@ impl Snapshot {
     }
 
     /// Adds to a scope what only its source knows.
-    pub(super) fn inform(&self, scope: Scope) -> Scope {
+    pub(super) fn complete_scope(&self, scope: Scope) -> Scope {
         Scope {
             is_foreign: self.is_foreign,
             is_own_revision: self.is_own_revision(),
@@ -254,11 +254,11 @@ impl Snapshot {
 
     /// The namespaces, CRDs and Helm records whose deletion had begun, so that some of their objects may be missing.
     pub(super) fn unfinished(&self, layout: &Layout) -> impl Iterator<Item = &Bytes> {
-        self.marked.iter().filter(|key| layout.name(key).is_some_and(|name| takes_others(&name)))
+        self.marked.iter().filter(|key| layout.name(key).is_some_and(|name| deletion_cascades(&name)))
     }
 
     /// Adds to a plan what only its source knows.
-    pub(super) fn amend(&self, scope: &Scope, plan: &mut Plan) {
+    pub(super) fn complete_plan(&self, scope: &Scope, plan: &mut Plan) {
         let (layout, named) = (&scope.layout, scope.container_keys());
         plan.at.time = self.time;
         let created: BTreeSet<Bytes> =

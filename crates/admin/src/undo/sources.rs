@@ -37,16 +37,16 @@ impl HistorySource {
 /// # Errors
 /// A task of this program has failed.
 pub async fn history_sources(client: &Client, timeout: Duration) -> Result<Vec<HistorySource>, UndoError> {
-    let mut asked = Asked::new(client, timeout);
+    let mut requests = CoverageRequests::new(client, timeout);
     for endpoint in client.endpoints() {
-        asked.ask(endpoint);
+        requests.ask(endpoint);
     }
-    asked.ask_others().await;
+    requests.ask_others().await;
     let mut sources = Vec::new();
-    while let Some(source) = asked.next().await? {
+    while let Some(source) = requests.next().await? {
         sources.push(source);
     }
-    Ok(asked.each_once(sources))
+    Ok(requests.deduplicate(sources))
 }
 
 /// The member with the longest history: one that was replaced has to copy it first. Unresponsive members are only
@@ -58,14 +58,14 @@ pub async fn history_source(
     client: &Client,
     timeout: Duration,
 ) -> Result<(Client, history::CoverageResponse), UndoError> {
-    let mut asked = Asked::new(client, timeout);
+    let mut requests = CoverageRequests::new(client, timeout);
     for endpoint in client.endpoints() {
-        asked.ask(endpoint);
+        requests.ask(endpoint);
     }
-    asked.ask_others().await;
+    requests.ask_others().await;
     let (mut best, mut failed, mut end) = (None::<HistorySource>, None, None);
     loop {
-        let next = asked.next();
+        let next = requests.next();
         let next = match end {
             Some(end) => tokio::time::timeout_at(end, next).await.unwrap_or(Ok(None))?,
             None => next.await?,
@@ -103,14 +103,14 @@ pub async fn has_history(client: &Client) -> Result<bool, UndoError> {
 }
 
 /// Members that have been asked, some of which have not responded yet.
-struct Asked {
+struct CoverageRequests {
     client: Client,
     limit: Duration,
     answers: JoinSet<HistorySource>,
     members: Vec<pb::Member>,
 }
 
-impl Asked {
+impl CoverageRequests {
     fn new(client: &Client, limit: Duration) -> Self {
         Self { client: client.clone(), limit, answers: JoinSet::new(), members: Vec::new() }
     }
@@ -142,7 +142,7 @@ impl Asked {
     }
 
     /// Removes duplicates of members with several URLs or names, preferring those that responded.
-    fn each_once(&self, mut sources: Vec<HistorySource>) -> Vec<HistorySource> {
+    fn deduplicate(&self, mut sources: Vec<HistorySource>) -> Vec<HistorySource> {
         for source in sources.iter_mut().filter(|source| source.member == 0) {
             let has = |member: &&pb::Member| member.client_ur_ls.iter().any(|url| is_same(url, &source.endpoint));
             source.member = self.members.iter().find(has).map_or(0, |member| member.id);

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 
 use self::cluster::{Cluster, namespace_of, uid};
-use super::history::recorded::at_once;
+use super::history::recorded::expect_ready;
 use super::layout::Layout;
 use super::plan::{Plan, Step};
 use super::planted::{Bug, PLANTED};
@@ -220,18 +220,18 @@ impl Incident {
             }
         }
         cluster.settle();
-        plan.not_back().is_empty() && at_once(verify::reversed(&cluster.past, plan, &written)).deleted.is_empty()
+        plan.not_back().is_empty() && expect_ready(verify::reversed(&cluster.past, plan, &written)).deleted.is_empty()
     }
 
     fn propose(&self, request: &Restore) -> Result<Proposal, (Guarantee, String)> {
         let made =
-            at_once(async { Ok(Proposal::make(&self.cluster.past, request.clone(), None, 0, Vec::new()).await) });
+            expect_ready(async { Ok(Proposal::make(&self.cluster.past, request.clone(), None, 0, Vec::new()).await) });
         made.map_err(|error| (Guarantee::Succeeds, error.to_string()))
     }
 
     fn undo(mut self) -> Verdict {
         let mut request = self.request();
-        let listed = at_once(finder::list_in(&self.cluster.past, &Layout::default(), 0, i64::MAX)).deletions;
+        let listed = expect_ready(finder::list_in(&self.cluster.past, &Layout::default(), 0, i64::MAX)).deletions;
         // The user adds the offered rows that have lost keys.
         let adds_rows = match self.form {
             Form::Id => self.is_scattered,

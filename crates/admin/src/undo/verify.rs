@@ -7,7 +7,7 @@ use dolmen_client::history::Moment;
 use dolmen_proto::mvccpb::KeyValue;
 
 use super::error::UndoError;
-use super::history::{self, Past};
+use super::history::{self, HistoryReader};
 use super::layout::{CLAIMS, NAMESPACES, VOLUMES};
 use super::object::Object;
 use super::plan::{Plan, Step};
@@ -31,7 +31,7 @@ pub fn is_needed(plan: &Plan) -> bool {
 
 /// Compares the plan with the current state. `written`: keys with the revisions at which the run wrote them.
 pub(super) async fn reversed(
-    past: &impl Past,
+    past: &impl HistoryReader,
     plan: &Plan,
     written: &BTreeMap<Bytes, i64>,
 ) -> Result<Reversed, UndoError> {
@@ -61,8 +61,9 @@ pub(super) async fn reversed(
     created.sort();
     created.dedup();
     let expires = |key: &Bytes| plan.warnings.get(&Warning::Expires).is_some_and(|jobs| jobs.contains(key));
-    let has_expired =
-        |key: &&Bytes| expires(key) || plan.layout.name(key).is_some_and(|name| name.namesakes().iter().any(expires));
+    let has_expired = |key: &&Bytes| {
+        expires(key) || plan.layout.name(key).is_some_and(|name| name.controllers_by_name().iter().any(expires))
+    };
     routine.extend(missing.keys().copied().filter(has_expired).cloned());
     Ok(Reversed { deleted: missing.into_keys().cloned().collect(), created, routine })
 }
@@ -74,7 +75,7 @@ pub(super) fn is_regenerated(plan: &Plan, key: &[u8]) -> bool {
 
 /// Replaces what the plan expects of claims with what has become of them: a released volume may have been bound again in
 /// time, and another one may have been deleted during the run.
-pub(super) async fn check_claims(past: &impl Past, plan: &mut Plan) -> Result<(), UndoError> {
+pub(super) async fn check_claims(past: &impl HistoryReader, plan: &mut Plan) -> Result<(), UndoError> {
     let is_claim = |key: &&Bytes| plan.layout.name(key).is_some_and(|name| name.resource == CLAIMS);
     let keys: BTreeSet<Bytes> = plan.objects.iter().chain(plan.unusable.keys()).filter(is_claim).cloned().collect();
     let mut claims = Vec::new();
@@ -102,7 +103,7 @@ pub(super) async fn check_claims(past: &impl Past, plan: &mut Plan) -> Result<()
 }
 
 /// Notes the namespaces that have lost their finalizer since the run wrote over them.
-pub(super) async fn check_finalizers(past: &impl Past, plan: &mut Plan) -> Result<(), UndoError> {
+pub(super) async fn check_finalizers(past: &impl HistoryReader, plan: &mut Plan) -> Result<(), UndoError> {
     let mut lost = Vec::new();
     for step in plan.steps.iter().filter(|(key, ..)| plan.layout.name(key).is_some_and(|it| it.resource == NAMESPACES))
     {

@@ -2,12 +2,12 @@
 
 use dolmen_types::conditions::Kind;
 
-use super::{LATELY, age, count, duration, each, fine, percent, quote, whole};
-use crate::doctor::observations::{Cluster, Member, Missing, Presence, Seen};
+use super::{RECENT_SECONDS, age, check_cluster, check_members, count, duration, member_passes, percent, quote};
+use crate::doctor::observations::{Cluster, Member, Missing, Observed, Presence};
 use crate::doctor::report::Verdict;
 
 const MIN_CLIENTS: f64 = 20.0;
-const LOPSIDED: f64 = 0.9;
+const UNBALANCED_SHARE: f64 = 0.9;
 const MIN_SLOW_RANGES: usize = 3;
 const MIN_LEASES: usize = 1000;
 
@@ -16,7 +16,7 @@ pub fn balance(cluster: &Cluster) -> Option<Verdict> {
     if voters < 2 {
         return None;
     }
-    whole("how clients are spread", || {
+    check_cluster("how clients are spread", || {
         // etcd does not count its connections.
         let (metric, what) = if cluster.voters().any(Member::is_etcd) {
             ("etcd_debugging_mvcc_watch_stream_total", "watch streams")
@@ -24,12 +24,12 @@ pub fn balance(cluster: &Cluster) -> Option<Verdict> {
             ("dolmen_client_connections", "connections")
         };
         let loads =
-            cluster.voters().map(|member| Ok((member.metric(metric)?, &member.name))).collect::<Seen<Vec<_>>>()?;
+            cluster.voters().map(|member| Ok((member.metric(metric)?, &member.name))).collect::<Observed<Vec<_>>>()?;
         if loads.len() < voters {
             return Err(Missing::Failed("not every member was examined".to_owned()));
         }
         let all: f64 = loads.iter().map(|(load, _)| load).sum();
-        let verdict = match loads.iter().find(|(load, _)| all >= MIN_CLIENTS && *load >= LOPSIDED * all) {
+        let verdict = match loads.iter().find(|(load, _)| all >= MIN_CLIENTS && *load >= UNBALANCED_SHARE * all) {
             None => Verdict::pass("No member serves nearly all clients."),
             Some((load, name)) => Verdict::warn(format!("{name} has {} of the {what}.", percent(load / all)))
                 .fix("Give the clients the endpoints of all members."),
@@ -39,11 +39,11 @@ pub fn balance(cluster: &Cluster) -> Option<Verdict> {
 }
 
 pub fn watchers(cluster: &Cluster) -> Option<Verdict> {
-    each(&cluster.members, "whether watchers keep up", "The watchers keep up.", |member| {
+    check_members(&cluster.members, "whether watchers keep up", "The watchers keep up.", |member| {
         let slow = member.metric("etcd_debugging_mvcc_slow_watcher_total")? as usize;
         let all = member.metric("etcd_debugging_mvcc_watcher_total")? as usize;
         if slow == 0 {
-            return fine(member, count(all, "watcher"));
+            return member_passes(member, count(all, "watcher"));
         }
         Ok(Verdict::warn(format!("{} has {} of {all}.", member.name, count(slow, "slow watcher"))).fix(
             "If this continues, find the client that does not read its events: it loses its watch at the next \
@@ -53,8 +53,8 @@ pub fn watchers(cluster: &Cluster) -> Option<Verdict> {
 }
 
 pub fn growth(cluster: &Cluster) -> Option<Verdict> {
-    each(
-        cluster.dolmens(),
+    check_members(
+        cluster.dolmen_members(),
         "whether the number of watchers or leases keeps growing",
         "The numbers of watchers and leases do not keep growing.",
         |member| {
@@ -69,14 +69,14 @@ pub fn growth(cluster: &Cluster) -> Option<Verdict> {
                         .fix(format!("If this continues, find the client that leaks {what}, and make it {verb} them.")),
                 )
             });
-            Verdict::worst(verdicts, "").map_or_else(|| fine(member, "steady"), Ok)
+            Verdict::worst(verdicts, "").map_or_else(|| member_passes(member, "steady"), Ok)
         },
     )
 }
 
 pub fn ranges(cluster: &Cluster) -> Option<Verdict> {
-    let well = "Few reads were slow in the last 15 minutes.";
-    each(&cluster.members, "whether clients read large ranges", well, |member| {
+    let pass_summary = "Few reads were slow in the last 15 minutes.";
+    check_members(&cluster.members, "whether clients read large ranges", pass_summary, |member| {
         // Members list slow requests only for root, which the description needs as well.
         member.describe.as_ref()?;
         let (recent, now) = (member.recent.as_ref()?, member.time(cluster.now));
@@ -85,9 +85,9 @@ pub fn ranges(cluster: &Cluster) -> Option<Verdict> {
             .iter()
             .rev()
             .filter(|slow| slow.method.ends_with("Range") && !slow.method.ends_with("DeleteRange"));
-        let slow: Vec<_> = ranges.filter(|slow| age(now, slow.time) < LATELY).collect();
+        let slow: Vec<_> = ranges.filter(|slow| age(now, slow.time) < RECENT_SECONDS).collect();
         if slow.len() < MIN_SLOW_RANGES {
-            return fine(member, count(slow.len(), "slow read"));
+            return member_passes(member, count(slow.len(), "slow read"));
         }
         let callers = recent.callers.iter().take(3);
         Ok(Verdict::warn(format!("{} answered {} slow reads in the last 15 minutes.", member.name, slow.len()))
@@ -101,7 +101,7 @@ pub fn ranges(cluster: &Cluster) -> Option<Verdict> {
 
 pub fn leases(cluster: &Cluster) -> Option<Verdict> {
     let (store, main) = (cluster.store.as_ref()?, cluster.main()?);
-    whole("whether leases leak", || {
+    check_cluster("whether leases leak", || {
         let (leases, keys) = (*store.leases.as_ref()?, main.metric("etcd_debugging_mvcc_keys_total")? as usize);
         // A key has at most one lease.
         let verdict = if leases >= MIN_LEASES && leases / 2 > keys {

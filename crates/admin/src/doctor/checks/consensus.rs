@@ -4,8 +4,8 @@ use dolmen_types::conditions::Kind;
 
 use super::machine::has_slow_syncs;
 use super::members::is_suspended;
-use super::{LATELY, age, count, duration, each, fine, quote, whole};
-use crate::doctor::observations::{Cluster, Link, Member, Missing, Presence, Seen};
+use super::{RECENT_SECONDS, age, check_cluster, check_members, count, duration, member_passes, quote};
+use crate::doctor::observations::{Cluster, Link, Member, Missing, Observed, Presence};
 use crate::doctor::report::Verdict;
 
 /// A member refuses requests when it is this many entries behind.
@@ -27,7 +27,7 @@ pub fn links(cluster: &Cluster) -> Option<Verdict> {
     // A member that has lost its files leaves the others by itself, and `reach.suspended` says so.
     running.retain(|listed| !cluster.member(listed.id).is_some_and(is_suspended));
     let members = cluster.members.iter().filter(|member| running.len() > 1 && !is_suspended(member));
-    each(members, "whether the members are connected", "The members that answer are connected.", |member| {
+    check_members(members, "whether the members are connected", "The members that answer are connected.", |member| {
         let mut verdicts = Vec::new();
         for other in running.iter().filter(|other| other.id != member.id) {
             let (from, to, urls) = (&member.name, cluster.name(other.id), other.peer_ur_ls.iter());
@@ -53,7 +53,7 @@ pub fn links(cluster: &Cluster) -> Option<Verdict> {
             let verdict = verdict.evidence(errors.map(|error| quote(cluster, member, error)));
             verdicts.push(verdict.evidence(urls.map(|url| format!("peer URL of {to}: {url}"))).fix(FIX));
         }
-        Verdict::worst(verdicts, "").map_or_else(|| fine(member, "connected"), Ok)
+        Verdict::worst(verdicts, "").map_or_else(|| member_passes(member, "connected"), Ok)
     })
 }
 
@@ -81,15 +81,15 @@ pub fn leader(cluster: &Cluster) -> Option<Verdict> {
         cluster.members.iter().filter_map(|member| member.status.as_ref().ok()).filter(|status| status.leader != 0);
     let newest = newest.max_by_key(|status| status.raft_term);
     let serving = cluster.members.iter().filter(|member| !is_suspended(member));
-    each(serving, "whether the members have a leader", "The members have one leader.", |member| {
+    check_members(serving, "whether the members have a leader", "The members have one leader.", |member| {
         if !member.has_leader()? {
             let summary = format!("{} has no leader.", member.name);
             return Ok(Verdict::fail(summary).fix("Check its connections to the other members."));
         }
-        let (Ok(own), Some(newest)) = (&member.status, newest) else { return fine(member, "has a leader") };
+        let (Ok(own), Some(newest)) = (&member.status, newest) else { return member_passes(member, "has a leader") };
         let leader = cluster.name(own.leader);
         if own.leader == newest.leader {
-            return fine(member, format_args!("{leader} in term {}", own.raft_term));
+            return member_passes(member, format_args!("{leader} in term {}", own.raft_term));
         }
         Ok(Verdict::warn(format!(
             "{} follows {leader}, and others follow {}.",
@@ -101,13 +101,15 @@ pub fn leader(cluster: &Cluster) -> Option<Verdict> {
 }
 
 pub fn reads(cluster: &Cluster) -> Option<Verdict> {
-    each(cluster.voters(), "whether linearizable reads work", "Linearizable reads work.", |member| match &member.read {
-        Ok(()) => fine(member, "answers"),
-        Err(Missing::Denied) => Err(Missing::Failed("the user may not read the key \"health\"".to_owned())),
-        Err(why @ (Missing::NeedsLogin | Missing::OtherMember | Missing::NotServing)) => Err(why.clone()),
-        Err(why) => Ok(Verdict::fail(format!("{} does not answer a linearizable read.", member.name))
-            .evidence([format!("{}: {why}", member.name)])
-            .fix("If no other finding explains this, read the member's log.")),
+    check_members(cluster.voters(), "whether linearizable reads work", "Linearizable reads work.", |member| {
+        match &member.read {
+            Ok(()) => member_passes(member, "answers"),
+            Err(Missing::Denied) => Err(Missing::Failed("the user may not read the key \"health\"".to_owned())),
+            Err(why @ (Missing::NeedsLogin | Missing::OtherMember | Missing::NotServing)) => Err(why.clone()),
+            Err(why) => Ok(Verdict::fail(format!("{} does not answer a linearizable read.", member.name))
+                .evidence([format!("{}: {why}", member.name)])
+                .fix("If no other finding explains this, read the member's log.")),
+        }
     })
 }
 
@@ -120,11 +122,11 @@ pub fn writes(cluster: &Cluster) -> Option<Verdict> {
     } else {
         "the network between the members and its MTU, their CPU and their logs: no slow sync was seen"
     };
-    each(members, "whether writes make progress", "Writes make progress.", |member| {
+    check_members(members, "whether writes make progress", "Writes make progress.", |member| {
         let evidence = match (member.condition(Kind::WritesStalled), &member.write) {
             (Ok(Some(stall)), _) => stall.to_owned(),
-            _ if member.is_learner() => return fine(member, "a learner"),
-            (_, Ok(())) => return fine(member, "a test request was committed"),
+            _ if member.is_learner() => return member_passes(member, "a learner"),
+            (_, Ok(())) => return member_passes(member, "a test request was committed"),
             (_, Err(why @ (Missing::Timeout | Missing::Failed(_)))) => {
                 format!("{}: a test request: {why}", member.name)
             }
@@ -137,54 +139,60 @@ pub fn writes(cluster: &Cluster) -> Option<Verdict> {
 }
 
 /// How many entries a member has applied fewer than the foremost.
-pub fn lag_of(cluster: &Cluster, member: &Member) -> Seen<i64> {
+pub fn lag_of(cluster: &Cluster, member: &Member) -> Observed<i64> {
     // An index from metrics is older than one from a status, so only one kind is compared.
-    let alike = cluster.members.iter().filter(|other| other.status.is_ok() == member.status.is_ok());
+    let comparable = cluster.members.iter().filter(|other| other.status.is_ok() == member.status.is_ok());
     let own = member.applied()?;
-    Ok(alike.filter_map(|other| other.applied().ok()).max().unwrap_or(own).saturating_sub(own))
+    Ok(comparable.filter_map(|other| other.applied().ok()).max().unwrap_or(own).saturating_sub(own))
 }
 
 pub fn lag(cluster: &Cluster) -> Option<Verdict> {
     let voters = with_peers(cluster).filter(|member| !member.is_learner());
-    each(voters, "whether a member lags", "No member that answers lags behind.", |member| {
+    check_members(voters, "whether a member lags", "No member that answers lags behind.", |member| {
         match lag_of(cluster, member)? {
             lag if lag > MAX_LAG => Ok(Verdict::warn(format!("{} is {lag} entries behind.", member.name))
                 .fix("If it does not catch up, check its disk, CPU and network.")),
-            lag => fine(member, format_args!("{lag} behind")),
+            lag => member_passes(member, format_args!("{lag} behind")),
         }
     })
 }
 
 pub fn elections(cluster: &Cluster) -> Option<Verdict> {
-    let well = "There were fewer than 4 elections in the last 15 minutes.";
-    each(with_peers(cluster), "how often the leader changes", well, |member| {
-        let is_young = member.uptime(cluster.now).is_ok_and(|uptime| uptime < LATELY);
+    let pass_summary = "There were fewer than 4 elections in the last 15 minutes.";
+    check_members(with_peers(cluster), "how often the leader changes", pass_summary, |member| {
+        let started_recently = member.uptime(cluster.now).is_ok_and(|uptime| uptime < RECENT_SECONDS);
         // The first leader that a member sees after its start is no change.
-        let in_all =
+        let total =
             member.metric("etcd_server_leader_changes_seen_total").map(|seen| (seen as usize).saturating_sub(1));
-        let lately = match (in_all, &member.recent) {
-            (Ok(in_all), _) if is_young => in_all,
+        let recent_changes = match (total, &member.recent) {
+            (Ok(total), _) if started_recently => total,
             (_, Ok(recent)) => {
                 let now = member.time(cluster.now);
-                recent.events.iter().filter(|event| event.kind == "leader" && age(now, event.time) < LATELY).count()
+                recent
+                    .events
+                    .iter()
+                    .filter(|event| event.kind == "leader" && age(now, event.time) < RECENT_SECONDS)
+                    .count()
             }
-            (Ok(in_all), _) if in_all < MAX_ELECTIONS => return fine(member, format_args!("{in_all} since its start")),
-            (Ok(in_all), _) => {
-                return Err(Missing::Failed(format!("{in_all} changes since its start, at unknown times")));
+            (Ok(total), _) if total < MAX_ELECTIONS => {
+                return member_passes(member, format_args!("{total} since its start"));
+            }
+            (Ok(total), _) => {
+                return Err(Missing::Failed(format!("{total} changes since its start, at unknown times")));
             }
             (Err(missing), _) => return Err(missing),
         };
-        if lately < MAX_ELECTIONS {
-            return fine(member, count(lately, "election"));
+        if recent_changes < MAX_ELECTIONS {
+            return member_passes(member, count(recent_changes, "election"));
         }
-        Ok(Verdict::warn(format!("{} saw {lately} leader changes in the last 15 minutes.", member.name))
+        Ok(Verdict::warn(format!("{} saw {recent_changes} leader changes in the last 15 minutes.", member.name))
             .fix("Look for a slow disk, a lack of CPU or a slow network; on a slow network, raise --election-timeout."))
     })
 }
 
 pub fn clocks(cluster: &Cluster) -> Option<Verdict> {
     with_peers(cluster).next()?;
-    whole("whether the clocks agree", || {
+    check_cluster("whether the clocks agree", || {
         let clocks = || cluster.members.iter().filter_map(|member| Some((&member.name, *member.clock.as_ref().ok()?)));
         // Only what the time of the requests cannot explain counts.
         let ahead = clocks().map(|(name, clock)| (clock.offset.saturating_sub(clock.error), name)).max();

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use dolmen_types::conditions::Kind;
 
 use super::members::{CHOOSE_SIDE, split_brain};
-use super::{DAY, duration, each, fine, whole};
+use super::{DAY, check_cluster, check_members, duration, member_passes};
 use crate::doctor::observations::{Cluster, Missing};
 use crate::doctor::report::Verdict;
 
@@ -15,7 +15,7 @@ const RESTORE: &str = "Save a snapshot of every member first: each may hold writ
     is right, and restore its snapshot on all members.";
 
 pub fn alarms(cluster: &Cluster) -> Option<Verdict> {
-    whole("whether an alarm is raised", || {
+    check_cluster("whether an alarm is raised", || {
         let Some(main) = cluster.main() else { return Ok(None) };
         let mut alarms = main.alarms()?;
         // The first alarm gives the advice. `alarm disarm` clears all of them, so that is NOSPACE only if all are.
@@ -23,12 +23,12 @@ pub fn alarms(cluster: &Cluster) -> Option<Verdict> {
         let verdicts = alarms.into_iter().map(|(id, kind)| {
             let verdict = Verdict::fail(format!("The alarm {kind} is raised for {}.", cluster.name(id)));
             let is_examined = cluster.member(id).is_some() || cluster.listed.iter().all(|member| member.id != id);
-            let has_room = is_examined
+            let has_free_space = is_examined
                 && cluster.members.iter().all(|member| {
                     !super::machine::is_disk_full(member) && super::space::fill(member).is_ok_and(|fill| fill < 0.8)
                 });
             match kind {
-                "NOSPACE" if has_room => verdict
+                "NOSPACE" if has_free_space => verdict
                     .fix("Space is available again: clear the alarm, so that writes are accepted.")
                     .command(cluster.ctl("alarm disarm")),
                 "NOSPACE" if main.is_etcd() => {
@@ -93,24 +93,29 @@ pub fn hashes(cluster: &Cluster) -> Option<Verdict> {
 }
 
 pub fn divergence(cluster: &Cluster) -> Option<Verdict> {
-    let well = "No member has found that its data differs.";
-    each(cluster.dolmens(), "whether a member has found that its data differs", well, |member| {
-        let name = &member.name;
-        Ok(match member.metric("dolmen_divergence")? as i64 {
-            0 => return fine(member, "agrees"),
+    let pass_summary = "No member has found that its data differs.";
+    check_members(
+        cluster.dolmen_members(),
+        "whether a member has found that its data differs",
+        pass_summary,
+        |member| {
+            let name = &member.name;
+            Ok(match member.metric("dolmen_divergence")? as i64 {
+            0 => return member_passes(member, "agrees"),
             1 => Verdict::fail(format!("{name} differs from other members, and no majority agrees.")).fix(RESTORE),
             2 => Verdict::fail(format!("{name} differs from the majority, and has stopped serving.")).fix(REPLACE),
             _ => Verdict::fail(format!("{name} was superseded by a rescue, and has stopped serving."))
                 .fix("Copy its data directory, and decide which side to keep: see the guide \"Resolve a timeline conflict\"."),
         })
-    })
+        },
+    )
 }
 
 pub fn damage(cluster: &Cluster) -> Option<Verdict> {
-    each(cluster.dolmens(), "whether records are damaged", "No damaged record is known.", |member| {
+    check_members(cluster.dolmen_members(), "whether records are damaged", "No damaged record is known.", |member| {
         let loss = member.condition(Kind::Damage).ok().flatten();
         if loss.is_none() && member.metric("dolmen_store_damaged_records")? == 0.0 {
-            return fine(member, "none");
+            return member_passes(member, "none");
         }
         Ok(Verdict::fail(format!("{} has damaged records.", member.name))
             .evidence(loss)
@@ -119,7 +124,7 @@ pub fn damage(cluster: &Cluster) -> Option<Verdict> {
 }
 
 pub fn v2_writes(cluster: &Cluster) -> Option<Verdict> {
-    let verdicts = cluster.dolmens().filter_map(|member| {
+    let verdicts = cluster.dolmen_members().filter_map(|member| {
         let metrics = member.metrics.as_ref().ok()?;
         let skipped = metrics.sum("etcd_server_apply_duration_seconds_count", &[("op", "V2Write")])?;
         let summary = format!("{} has skipped writes of the v2 API: {skipped} since it started.", member.name);
@@ -129,20 +134,25 @@ pub fn v2_writes(cluster: &Cluster) -> Option<Verdict> {
 }
 
 pub fn scrub(cluster: &Cluster) -> Option<Verdict> {
-    each(cluster.dolmens(), "whether the store is scanned for damage", "The store is scanned for damage.", |member| {
-        let interval = member.number_setting("scrub-interval");
-        if interval == Ok(0.0) {
-            let summary = format!("{} never scans its store for damage.", member.name);
-            return Ok(Verdict::warn(summary).fix("Remove --scrub-interval=0."));
-        }
-        let last = member.metric("dolmen_scrub_last_pass_timestamp_seconds")?;
-        let since = member.uptime(cluster.now)?.min(member.time(cluster.now) as f64 / 1000.0 - last);
-        match interval {
-            _ if last > 0.0 && since < DAY => fine(member, format_args!("{} ago", duration(since))),
-            Ok(interval) if since <= 2.0 * interval.max(60.0) => fine(member, "on schedule"),
-            Ok(_) => Ok(Verdict::warn(format!("{} has not finished a scan for {}.", member.name, duration(since)))
-                .fix("Read its log, and check its disk.")),
-            Err(missing) => Err(missing),
-        }
-    })
+    check_members(
+        cluster.dolmen_members(),
+        "whether the store is scanned for damage",
+        "The store is scanned for damage.",
+        |member| {
+            let interval = member.number_setting("scrub-interval");
+            if interval == Ok(0.0) {
+                let summary = format!("{} never scans its store for damage.", member.name);
+                return Ok(Verdict::warn(summary).fix("Remove --scrub-interval=0."));
+            }
+            let last = member.metric("dolmen_scrub_last_pass_timestamp_seconds")?;
+            let since = member.uptime(cluster.now)?.min(member.time(cluster.now) as f64 / 1000.0 - last);
+            match interval {
+                _ if last > 0.0 && since < DAY => member_passes(member, format_args!("{} ago", duration(since))),
+                Ok(interval) if since <= 2.0 * interval.max(60.0) => member_passes(member, "on schedule"),
+                Ok(_) => Ok(Verdict::warn(format!("{} has not finished a scan for {}.", member.name, duration(since)))
+                    .fix("Read its log, and check its disk.")),
+                Err(missing) => Err(missing),
+            }
+        },
+    )
 }

@@ -1,12 +1,12 @@
 //! Who can reach the members, and flags that must not stay set.
 
-use super::{each, fine};
-use crate::doctor::observations::{Cluster, Member, Missing, Seen, is_local, is_tls};
+use super::{check_members, member_passes};
+use crate::doctor::observations::{Cluster, Member, Missing, Observed, is_local, is_tls};
 use crate::doctor::report::Verdict;
 
 /// The URLs of a port that other machines can reach. `advertised` tells if the member's flags are not known; it can
 /// show a fault, but not that there is none.
-fn exposed<'c>(member: &'c Member, flag: &str, advertised: &'c [String]) -> Seen<Vec<&'c str>> {
+fn exposed<'c>(member: &'c Member, flag: &str, advertised: &'c [String]) -> Observed<Vec<&'c str>> {
     match member.setting(flag) {
         Ok(urls) => Ok(urls.split(',').map(str::trim).filter(|url| !url.is_empty() && !is_local(url)).collect()),
         Err(missing) => {
@@ -17,7 +17,7 @@ fn exposed<'c>(member: &'c Member, flag: &str, advertised: &'c [String]) -> Seen
     }
 }
 
-fn client_urls<'c>(cluster: &'c Cluster, member: &'c Member) -> Seen<Vec<&'c str>> {
+fn client_urls<'c>(cluster: &'c Cluster, member: &'c Member) -> Observed<Vec<&'c str>> {
     let listed = cluster.listed.iter().find(|listed| listed.id == member.id);
     let mut urls = exposed(member, "listen-client-urls", listed.map_or(&[], |listed| &listed.client_ur_ls))?;
     urls.extend(exposed(member, "listen-client-http-urls", &[]).unwrap_or_default());
@@ -25,10 +25,10 @@ fn client_urls<'c>(cluster: &'c Cluster, member: &'c Member) -> Seen<Vec<&'c str
 }
 
 pub fn plain_text(cluster: &Cluster) -> Option<Verdict> {
-    let well = "Clients on other machines must use TLS.";
-    each(&cluster.members, "whether clients connect in plain text", well, |member| {
+    let pass_summary = "Clients on other machines must use TLS.";
+    check_members(&cluster.members, "whether clients connect in plain text", pass_summary, |member| {
         let Some(url) = client_urls(cluster, member)?.into_iter().find(|url| !is_tls(url)) else {
-            return member.setting("listen-client-urls").and_then(|_| fine(member, "TLS or loopback"));
+            return member.setting("listen-client-urls").and_then(|_| member_passes(member, "TLS or loopback"));
         };
         Ok(Verdict::warn(format!("{} serves clients in plain text at {url}.", member.name)).fix(
             "Use https:// in --listen-client-urls and --listen-client-http-urls, with --cert-file and --key-file.",
@@ -37,12 +37,12 @@ pub fn plain_text(cluster: &Cluster) -> Option<Verdict> {
 }
 
 pub fn authentication(cluster: &Cluster) -> Option<Verdict> {
-    let well = "Clients on other machines must authenticate.";
-    each(cluster.voters(), "whether clients must authenticate", well, |member| {
+    let pass_summary = "Clients on other machines must authenticate.";
+    check_members(cluster.voters(), "whether clients must authenticate", pass_summary, |member| {
         // A certificate can stand for a user, so a read with one does not show whether users are enabled.
         let is_certified = member.probe.asks_for_certificate;
         match &member.anonymous_read {
-            Err(Missing::NeedsLogin | Missing::Denied) => return fine(member, "requires a login"),
+            Err(Missing::NeedsLogin | Missing::Denied) => return member_passes(member, "requires a login"),
             Err(missing) => return Err(missing.clone()),
             Ok(()) => {}
         }
@@ -50,10 +50,10 @@ pub fn authentication(cluster: &Cluster) -> Option<Verdict> {
         let requires_certificate = if member.probe.tls { Ok(is_certified) } else { member.switch("client-cert-auth") };
         let open = urls.iter().find(|url| !is_tls(url) || requires_certificate == Ok(false));
         match open {
-            None if urls.is_empty() => fine(member, "listens on loopback only"),
+            None if urls.is_empty() => member_passes(member, "listens on loopback only"),
             None => requires_certificate
                 .and(member.setting("listen-client-urls"))
-                .and_then(|_| fine(member, "requires a client certificate")),
+                .and_then(|_| member_passes(member, "requires a client certificate")),
             Some(_) if is_certified => {
                 Err(Missing::Failed("doctor's client certificate may have authenticated it as a user".to_owned()))
             }
@@ -95,12 +95,12 @@ pub fn leftover_users(cluster: &Cluster) -> Option<Verdict> {
 }
 
 pub fn peers(cluster: &Cluster) -> Option<Verdict> {
-    let well = "Peers on other machines must have a certificate.";
-    each(&cluster.members, "whether peers must authenticate", well, |member| {
+    let pass_summary = "Peers on other machines must have a certificate.";
+    check_members(&cluster.members, "whether peers must authenticate", pass_summary, |member| {
         let listed = cluster.listed.iter().find(|listed| listed.id == member.id);
         let urls = exposed(member, "listen-peer-urls", listed.map_or(&[], |listed| &listed.peer_ur_ls))?;
         let Some(url) = urls.iter().find(|url| !is_tls(url)).or(urls.first()) else {
-            return fine(member, "listens on loopback only");
+            return member_passes(member, "listens on loopback only");
         };
         // A file of authorities makes a member require certificates, too.
         let has_authority = member.setting("peer-trusted-ca-file").is_ok_and(|file| !file.is_empty())
@@ -110,7 +110,7 @@ pub fn peers(cluster: &Cluster) -> Option<Verdict> {
                 .flat_map(|all| &all.certificates)
                 .any(|one| one.flag.ends_with("peer-trusted-ca-file"));
         if is_tls(url) && (has_authority || member.switch("peer-client-cert-auth")?) {
-            return member.setting("listen-peer-urls").and_then(|_| fine(member, "requires a certificate"));
+            return member.setting("listen-peer-urls").and_then(|_| member_passes(member, "requires a certificate"));
         }
         Ok(Verdict::warn(format!("Anybody who can connect to {} at {url} can act as a member.", member.name))
             .fix("Use https:// peer URLs, with --peer-client-cert-auth and --peer-trusted-ca-file."))
@@ -118,9 +118,9 @@ pub fn peers(cluster: &Cluster) -> Option<Verdict> {
 }
 
 pub fn pprof(cluster: &Cluster) -> Option<Verdict> {
-    each(&cluster.members, "whether profiles are served", "No member serves profiles.", |member| {
+    check_members(&cluster.members, "whether profiles are served", "No member serves profiles.", |member| {
         if !member.pprof.clone().or_else(|_| member.switch("enable-pprof"))? {
-            return fine(member, "off");
+            return member_passes(member, "off");
         }
         Ok(Verdict::warn(format!("{} serves profiles at /debug/pprof, to clients without a password.", member.name))
             .fix("Remove --enable-pprof and --log-level=debug when you no longer need them."))
@@ -128,20 +128,25 @@ pub fn pprof(cluster: &Cluster) -> Option<Verdict> {
 }
 
 /// Warns of members that run with a switch.
-fn leftover(cluster: &Cluster, flag: &str, risk: &str) -> Option<Verdict> {
-    each(&cluster.members, &format!("whether --{flag} is set"), &format!("No member runs with --{flag}."), |member| {
-        if !member.switch(flag)? {
-            return fine(member, "not set");
-        }
-        Ok(Verdict::warn(format!("{} runs with --{flag}, so {risk}.", member.name))
-            .fix(format!("Remove --{flag} from its configuration, and restart it.")))
-    })
+fn unsafe_flag(cluster: &Cluster, flag: &str, risk: &str) -> Option<Verdict> {
+    check_members(
+        &cluster.members,
+        &format!("whether --{flag} is set"),
+        &format!("No member runs with --{flag}."),
+        |member| {
+            if !member.switch(flag)? {
+                return member_passes(member, "not set");
+            }
+            Ok(Verdict::warn(format!("{} runs with --{flag}, so {risk}.", member.name))
+                .fix(format!("Remove --{flag} from its configuration, and restart it.")))
+        },
+    )
 }
 
 pub fn force_new_cluster(cluster: &Cluster) -> Option<Verdict> {
-    leftover(cluster, "force-new-cluster", "its next start drops the other members or is refused")
+    unsafe_flag(cluster, "force-new-cluster", "its next start drops the other members or is refused")
 }
 
 pub fn no_fsync(cluster: &Cluster) -> Option<Verdict> {
-    leftover(cluster, "unsafe-no-fsync", "a power failure loses acknowledged writes")
+    unsafe_flag(cluster, "unsafe-no-fsync", "a power failure loses acknowledged writes")
 }

@@ -3,8 +3,8 @@
 use dolmen_cli::escape;
 
 use super::space::pressure;
-use super::{percent, size, whole};
-use crate::doctor::observations::{Cluster, Member, Missing, Secrets, Seen, Store};
+use super::{check_cluster, percent, size};
+use crate::doctor::observations::{Cluster, Member, Missing, Observed, Secrets, Store};
 use crate::doctor::report::{Status, Verdict};
 
 const MANY_EVENTS: i64 = 10_000;
@@ -18,13 +18,13 @@ fn store(cluster: &Cluster) -> Option<(&Store, &Member)> {
 }
 
 /// A warning, or a failure if the quota is full: then it is the cause.
-fn severity(main: &Member) -> Seen<Status> {
+fn severity(main: &Member) -> Observed<Status> {
     Ok(pressure(main)?.min(Status::Warn))
 }
 
 pub fn events(cluster: &Cluster) -> Option<Verdict> {
     let (store, main) = store(cluster)?;
-    whole("whether Kubernetes' Events flood the store", || {
+    check_cluster("whether Kubernetes' Events flood the store", || {
         let (events, keys) = (*store.events.as_ref()?, main.metric("etcd_debugging_mvcc_keys_total")?);
         let verdict = if events >= MANY_EVENTS && events as f64 > keys / 2.0 {
             Verdict::new(severity(main)?, "Most keys are Events of Kubernetes.")
@@ -38,7 +38,7 @@ pub fn events(cluster: &Cluster) -> Option<Verdict> {
 
 pub fn resources(cluster: &Cluster) -> Option<Verdict> {
     let (store, main) = store(cluster)?;
-    whole("whether a Kubernetes resource is too large", || {
+    check_cluster("whether a Kubernetes resource is too large", || {
         // Beside a full quota, the largest resource would be taken for the cause. `space.restricted` names what grows.
         if pressure(main)? == Status::Fail {
             return Ok(None);
@@ -65,7 +65,7 @@ pub fn resources(cluster: &Cluster) -> Option<Verdict> {
 
 pub fn secrets(cluster: &Cluster) -> Option<Verdict> {
     let secrets = cluster.secrets.as_ref()?;
-    whole("whether Kubernetes' Secrets are encrypted", || {
+    check_cluster("whether Kubernetes' Secrets are encrypted", || {
         let Secrets { plain, encrypted } = *secrets.as_ref()?;
         let verdict = match (plain, encrypted) {
             (0, 0) => return Err(Missing::Failed("there is no Secret".to_owned())),

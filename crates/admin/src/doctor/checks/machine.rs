@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use dolmen_types::conditions::Kind;
 
-use super::{LATELY, age, duration, each, fine, percent, quote, size};
+use super::{RECENT_SECONDS, age, check_members, duration, member_passes, percent, quote, size};
 use crate::doctor::host::files::Volume;
-use crate::doctor::observations::{Cluster, Member, Missing, Seen};
+use crate::doctor::observations::{Cluster, Member, Missing, Observed};
 use crate::doctor::report::{Status, Verdict};
 
 /// The 99th percentile of fsync in seconds.
@@ -29,7 +29,7 @@ const IN_MEMORY: [&str; 2] = ["tmpfs", "ramfs"];
 const REMOTE: [&str; 8] = ["nfs", "cifs", "smb", "9p", "ceph", "fuse", "glusterfs", "lustre"];
 
 pub fn fsync(cluster: &Cluster) -> Option<Verdict> {
-    each(&cluster.members, "how fast the disks sync", "The disks sync within 10 ms.", |member| {
+    check_members(&cluster.members, "how fast the disks sync", "The disks sync within 10 ms.", |member| {
         const FIX: &str = "Give the member a fast disk of its own, or move its log to one with --wal-dir.";
         let measured = fsync_p99(cluster, member);
         if !measured.as_ref().is_ok_and(|(p99, _)| *p99 > SLOW_FSYNC)
@@ -42,7 +42,7 @@ pub fn fsync(cluster: &Cluster) -> Option<Verdict> {
         let (p99, period) = measured?;
         let took = duration(p99);
         if p99 <= SLOW_FSYNC {
-            return fine(member, format_args!("p99 {took} {period}"));
+            return member_passes(member, format_args!("p99 {took} {period}"));
         }
         let status = if p99 > UNUSABLE_FSYNC { Status::Fail } else { Status::Warn };
         Ok(Verdict::new(
@@ -59,9 +59,10 @@ pub fn has_slow_syncs(cluster: &Cluster, member: &Member) -> bool {
         || fsync_p99(cluster, member).is_ok_and(|(p99, _)| p99 > NOTICEABLE_FSYNC)
 }
 
-fn fsync_p99(cluster: &Cluster, member: &Member) -> Seen<(f64, &'static str)> {
+fn fsync_p99(cluster: &Cluster, member: &Member) -> Observed<(f64, &'static str)> {
     let now = member.time(cluster.now);
-    let samples = member.recent.iter().flat_map(|recent| &recent.samples).filter(|one| age(now, one.time) < LATELY);
+    let samples =
+        member.recent.iter().flat_map(|recent| &recent.samples).filter(|one| age(now, one.time) < RECENT_SECONDS);
     let mut lately: Vec<f64> = samples.map(|sample| sample.fsync_p99).filter(|p99| *p99 > 0.0).collect();
     if lately.len() >= MIN_SAMPLES {
         lately.sort_by(f64::total_cmp);
@@ -105,7 +106,7 @@ pub fn directories(cluster: &Cluster, member: &Member) -> Vec<String> {
 }
 
 pub fn disk(cluster: &Cluster) -> Option<Verdict> {
-    each(&cluster.members, "how much disk space is free", "The disks have enough free space.", |member| {
+    check_members(&cluster.members, "how much disk space is free", "The disks have enough free space.", |member| {
         const FIX: &str = "Free some space on the disk, or enlarge it.";
         let sizes = member.describe.as_ref().map(|described| (described.disk_free_bytes, described.disk_bytes));
         let tightest = volumes(cluster, member).iter().map(|it| (it.free_bytes, it.total_bytes)).min();
@@ -123,7 +124,7 @@ pub fn disk(cluster: &Cluster) -> Option<Verdict> {
                     .evidence(directories(cluster, member))
                     .fix(FIX))
             }
-            sizes => fine(member, shown(sizes)),
+            sizes => member_passes(member, shown(sizes)),
         }
     })
 }
@@ -132,10 +133,12 @@ pub fn disk(cluster: &Cluster) -> Option<Verdict> {
 pub fn copies(cluster: &Cluster) -> Option<Verdict> {
     const SETTING: &str = "imported-copies";
     let reporting = cluster.members.iter().filter(|member| member.setting(SETTING).is_ok());
-    each(reporting, "which copies of etcd's files are left", "No copies of etcd's files are left.", |member| {
+    check_members(reporting, "which copies of etcd's files are left", "No copies of etcd's files are left.", |member| {
         let copies: BTreeMap<String, i64> =
             serde_json::from_str(member.setting(SETTING)?).map_err(|error| Missing::Failed(error.to_string()))?;
-        let Some(total) = copies.values().copied().reduce(i64::saturating_add) else { return fine(member, "none") };
+        let Some(total) = copies.values().copied().reduce(i64::saturating_add) else {
+            return member_passes(member, "none");
+        };
         Ok(Verdict::warn(format!("{} keeps {} of etcd's files that it does not use.", member.name, size(total)))
             .evidence(copies.iter().map(|(path, bytes)| format!("{}: {path:?} takes {}", member.name, size(*bytes))))
             .fix("Delete these folders once you no longer need the state at that migration or restore."))
@@ -143,7 +146,7 @@ pub fn copies(cluster: &Cluster) -> Option<Verdict> {
 }
 
 pub fn file_system(cluster: &Cluster) -> Option<Verdict> {
-    each(&cluster.members, "which file system holds the data", "The data is on local disks.", |member| {
+    check_members(&cluster.members, "which file system holds the data", "The data is on local disks.", |member| {
         // Seen from the host, an overlay is no sign of a container.
         let kind = match volumes(cluster, member).first().filter(|it| member.describe.is_err() && it.kind != "overlay")
         {
@@ -155,7 +158,7 @@ pub fn file_system(cluster: &Cluster) -> Option<Verdict> {
             "overlay" => "is not a volume, and is lost with its container",
             _ if IN_MEMORY.contains(&kind) => "is lost when the machine restarts",
             _ if REMOTE.iter().any(|remote| kind.starts_with(remote)) => "may sync slowly or not at all",
-            _ => return fine(member, kind),
+            _ => return member_passes(member, kind),
         };
         Ok(Verdict::warn(format!("{} keeps its data on {kind}, which {risk}.", member.name))
             .fix("Move --data-dir to a local disk or a block volume."))
@@ -163,48 +166,56 @@ pub fn file_system(cluster: &Cluster) -> Option<Verdict> {
 }
 
 pub fn memory(cluster: &Cluster) -> Option<Verdict> {
-    each(&cluster.members, "how close memory is to its limit", "Memory is below its limit.", |member| {
+    check_members(&cluster.members, "how close memory is to its limit", "Memory is below its limit.", |member| {
         let limit = Some(member.describe.as_ref()?.memory_limit_bytes).filter(|limit| *limit > 0);
         let (limit, used) = (limit.ok_or(Missing::Unsupported)?, member.metric("process_resident_memory_bytes")?);
         let shown = format!("{} of {}", size(used as i64), size(limit));
         if used < HIGH_MEMORY * limit as f64 {
-            return fine(member, shown);
+            return member_passes(member, shown);
         }
         Ok(Verdict::warn(format!("{} uses {shown} of memory.", member.name)).fix("Raise its memory limit."))
     })
 }
 
 pub fn cpu(cluster: &Cluster) -> Option<Verdict> {
-    each(&cluster.members, "whether a CPU limit slows the members", "No CPU limit slows the members.", |member| {
-        let local = cluster.local.as_ref().filter(|local| local.setup.name() == member.name);
-        let measured = local.and_then(|local| local.process.as_ref()?.throttling);
-        let throttled =
-            member.describe.as_ref().map(|it| it.cpu_throttled).or_else(|missing| measured.ok_or(missing))?;
-        if throttled < HIGH_THROTTLING {
-            if let Some(paused) = member.reported(Kind::Paused).next() {
-                return Ok(Verdict::warn(format!("{} was paused for longer than an election timeout.", member.name))
+    check_members(
+        &cluster.members,
+        "whether a CPU limit slows the members",
+        "No CPU limit slows the members.",
+        |member| {
+            let local = cluster.local.as_ref().filter(|local| local.setup.name() == member.name);
+            let measured = local.and_then(|local| local.process.as_ref()?.throttling);
+            let throttled =
+                member.describe.as_ref().map(|it| it.cpu_throttled).or_else(|missing| measured.ok_or(missing))?;
+            if throttled < HIGH_THROTTLING {
+                if let Some(paused) = member.reported(Kind::Paused).next() {
+                    return Ok(Verdict::warn(format!(
+                        "{} was paused for longer than an election timeout.",
+                        member.name
+                    ))
                     .evidence([quote(cluster, member, paused)])
                     .fix(
                         "Look for a lack of CPU, for swapping, and for snapshots or migrations of its virtual machine.",
                     ));
+                }
+                return member_passes(member, format_args!("throttled in {} of the periods", percent(throttled)));
             }
-            return fine(member, format_args!("throttled in {} of the periods", percent(throttled)));
-        }
-        Ok(Verdict::warn(format!("{} hits its CPU limit in {} of the periods.", member.name, percent(throttled)))
-            .fix("Raise or remove its CPU limit (CPUQuota= of a unit, resources.limits.cpu of a pod)."))
-    })
+            Ok(Verdict::warn(format!("{} hits its CPU limit in {} of the periods.", member.name, percent(throttled)))
+                .fix("Raise or remove its CPU limit (CPUQuota= of a unit, resources.limits.cpu of a pod)."))
+        },
+    )
 }
 
 pub fn descriptors(cluster: &Cluster) -> Option<Verdict> {
-    let well = "The members have enough free file descriptors.";
-    each(&cluster.members, "how many file descriptors are in use", well, |member| {
+    let pass_summary = "The members have enough free file descriptors.";
+    check_members(&cluster.members, "how many file descriptors are in use", pass_summary, |member| {
         let files = (member.metric("process_open_fds")?, member.metric("process_max_fds")?, "file descriptors");
         // Dolmen keeps descriptors for its files, and refuses clients before it has none left.
         let limit = member.metrics.as_ref()?.sum("dolmen_connections_limit", &[("Port", "client")]);
         let connections = member.metric("dolmen_client_connections").ok().zip(limit);
         let connections = connections.map(|(open, limit)| (open, limit, "client connections"));
         match connections.into_iter().chain([files]).find(|(used, limit, _)| *used >= HIGH_DESCRIPTORS * limit) {
-            None => fine(member, format_args!("{} of {}", files.0, files.1)),
+            None => member_passes(member, format_args!("{} of {}", files.0, files.1)),
             Some((used, limit, what)) => Ok(Verdict::warn(format!("{} uses {used} of {limit} {what}.", member.name))
                 .fix("Find the clients that leak connections, or raise the limit (LimitNOFILE, ulimit -n).")),
         }
@@ -213,16 +224,18 @@ pub fn descriptors(cluster: &Cluster) -> Option<Verdict> {
 
 /// A sync that never ends is in no percentile, and a member serves on while others write for it.
 pub fn hung_sync(cluster: &Cluster) -> Option<Verdict> {
-    each(cluster.dolmens(), "whether a disk hangs", "No write to a write-ahead log is stalled.", |member| match member
-        .condition(
-        Kind::SyncStalled,
-    )? {
-        None => fine(member, "none"),
-        Some(evidence) => {
-            Ok(Verdict::fail(format!("The disk of {} does not finish a write.", member.name)).evidence([evidence]).fix(
-                "Check the device and the kernel's log. Until the disk completes writes again, this member \
+    check_members(
+        cluster.dolmen_members(),
+        "whether a disk hangs",
+        "No write to a write-ahead log is stalled.",
+        |member| match member.condition(Kind::SyncStalled)? {
+            None => member_passes(member, "none"),
+            Some(evidence) => Ok(Verdict::fail(format!("The disk of {} does not finish a write.", member.name))
+                .evidence([evidence])
+                .fix(
+                    "Check the device and the kernel's log. Until the disk completes writes again, this member \
                      does not count towards the quorum.",
-            ))
-        }
-    })
+                )),
+        },
+    )
 }

@@ -6,9 +6,9 @@ use dolmen_client::{Step, pb};
 use dolmen_types::conditions::{Condition, Kind, Reason};
 
 use super::consensus::{MAX_LAG, lag_of};
-use super::{count, each, fine, host, peers, quote, whole};
+use super::{check_cluster, check_members, count, host, member_passes, peers, quote};
 use crate::cluster::flags::{self, Membership};
-use crate::doctor::observations::{Cluster, Link, Member, Missing, PeerPort, Presence, Seen};
+use crate::doctor::observations::{Cluster, Link, Member, Missing, Observed, PeerPort, Presence};
 use crate::doctor::report::{Status, Verdict};
 use crate::shadow::membership::is_shadow;
 
@@ -21,8 +21,8 @@ pub const CHOOSE_SIDE: &str = "Delete nothing yet: each side may hold acknowledg
 
 /// Two leaders that each have a quorum. An election can look the same, but then both are in every member list.
 pub fn split_brain(cluster: &Cluster) -> Option<Verdict> {
-    if let Some(twins) = twins(cluster) {
-        return Some(twins);
+    if let Some(duplicate_members) = duplicate_members(cluster) {
+        return Some(duplicate_members);
     }
     let mut sides: BTreeMap<u64, Vec<&Member>> = BTreeMap::new();
     for member in cluster.voters().filter(|member| member.read.is_ok() || member.write.is_ok()) {
@@ -49,13 +49,17 @@ pub fn split_brain(cluster: &Cluster) -> Option<Verdict> {
 }
 
 /// Endpoints at which different processes have one member id.
-fn twins(cluster: &Cluster) -> Option<Verdict> {
-    let twins = cluster.named.iter().filter(|one| cluster.named.iter().any(|other| one.is_twin_of(other)));
-    let (urls, evidence): (Vec<&str>, Vec<String>) = twins
-        .map(|twin| {
-            let header = twin.identity.as_ref().and_then(|identity| identity.status.as_ref().ok()?.header);
+fn duplicate_members(cluster: &Cluster) -> Option<Verdict> {
+    let duplicate_members =
+        cluster.named.iter().filter(|one| cluster.named.iter().any(|other| one.is_duplicate_of(other)));
+    let (urls, evidence): (Vec<&str>, Vec<String>) = duplicate_members
+        .map(|duplicate| {
+            let header = duplicate.identity.as_ref().and_then(|identity| identity.status.as_ref().ok()?.header);
             let revision = header.map(|header| format!(", revision {}", header.revision)).unwrap_or_default();
-            (twin.url.as_str(), format!("{}: member {:x}{revision}", twin.url, twin.member_id().unwrap_or_default()))
+            (
+                duplicate.url.as_str(),
+                format!("{}: member {:x}{revision}", duplicate.url, duplicate.member_id().unwrap_or_default()),
+            )
         })
         .unzip();
     (!urls.is_empty()).then(|| {
@@ -69,7 +73,7 @@ fn twins(cluster: &Cluster) -> Option<Verdict> {
 }
 
 /// The member's own comparison of its flags with the membership. For etcd, doctor makes it.
-fn mismatches(member: &Member) -> Seen<Vec<Condition>> {
+fn mismatches(member: &Member) -> Observed<Vec<Condition>> {
     if member.conditions.is_ok() {
         return Ok(member.reported(Kind::FlagMismatch).cloned().collect());
     }
@@ -88,7 +92,7 @@ pub fn flags(cluster: &Cluster) -> Option<Verdict> {
          this member should be a single-member cluster, correct its flags.";
     const MOVED: &str = "If it has moved, correct the list with `member update`; without a quorum, first go back to \
         the listed URLs, or restore a snapshot with the new ones. Otherwise correct the flag or its --data-dir.";
-    each(&cluster.members, "whether flags match the membership", "The flags match the membership.", |member| {
+    check_members(&cluster.members, "whether flags match the membership", "The flags match the membership.", |member| {
         let (found, name) = (mismatches(member)?, &member.name);
         let has = |reason| found.iter().any(|mismatch| mismatch.reason == reason);
         let mut others = cluster.members.iter().filter(|other| other.id != member.id);
@@ -98,7 +102,7 @@ pub fn flags(cluster: &Cluster) -> Option<Verdict> {
             (true, true) => (true, "is a cluster of its own, as after a restore without --initial-cluster", ALONE),
             (true, false) => (false, "is a cluster of its own, although its flags name other members", ALONE),
             (false, true) => (is_cut_off, "has another peer URL in its flags than in the member list", MOVED),
-            (false, false) => return fine(member, "they match"),
+            (false, false) => return member_passes(member, "they match"),
         };
         let verdict = Verdict::new(if fails { Status::Fail } else { Status::Warn }, format!("{name} {problem}."));
         Ok(verdict.evidence(found.iter().map(|mismatch| format!("{name}: {}", mismatch.evidence))).fix(fix))
@@ -119,15 +123,20 @@ pub fn cluster_id(cluster: &Cluster) -> Option<Verdict> {
 }
 
 pub fn timeline(cluster: &Cluster) -> Option<Verdict> {
-    each(cluster.dolmens(), "whether the members share one history", "The members share one history.", |member| {
-        let conflict = member.condition(Kind::TimelineConflict).ok().flatten();
-        if conflict.is_none() && member.metric("dolmen_timeline_conflicts")? == 0.0 {
-            return fine(member, "no conflict");
-        }
-        Ok(Verdict::fail(format!("{} has detected a member with a different history.", member.name)).evidence(conflict).fix(
+    check_members(
+        cluster.dolmen_members(),
+        "whether the members share one history",
+        "The members share one history.",
+        |member| {
+            let conflict = member.condition(Kind::TimelineConflict).ok().flatten();
+            if conflict.is_none() && member.metric("dolmen_timeline_conflicts")? == 0.0 {
+                return member_passes(member, "no conflict");
+            }
+            Ok(Verdict::fail(format!("{} has detected a member with a different history.", member.name)).evidence(conflict).fix(
             "Copy the data of both sides, decide which to keep, and stop the other: see the guide \"Resolve a timeline conflict\".",
         ))
-    })
+        },
+    )
 }
 
 fn with_presence(cluster: &Cluster, presence: Presence) -> impl Iterator<Item = &pb::Member> {
@@ -160,7 +169,7 @@ fn is_at_risk(cluster: &Cluster) -> bool {
 }
 
 pub fn unstarted(cluster: &Cluster) -> Option<Verdict> {
-    whole("whether every member has started", || {
+    check_cluster("whether every member has started", || {
         cluster.list()?;
         let verdicts = with_presence(cluster, Presence::NeverStarted).map(|member| {
             if cluster.peer_ports.iter().any(|port| port.id == member.id && port.is_foreign) {
@@ -185,7 +194,7 @@ pub fn unstarted(cluster: &Cluster) -> Option<Verdict> {
 }
 
 pub fn down(cluster: &Cluster) -> Option<Verdict> {
-    whole("whether every member runs", || {
+    check_cluster("whether every member runs", || {
         let verdicts = cluster.list()?.iter().filter_map(|member| {
             let name = cluster.name(member.id);
             match cluster.presence(member) {
@@ -278,9 +287,9 @@ pub fn snapshot(cluster: &Cluster) -> Option<Verdict> {
 }
 
 pub fn restarts(cluster: &Cluster) -> Option<Verdict> {
-    each(cluster.dolmens(), "whether members crash", "No member keeps crashing.", |member| {
+    check_members(cluster.dolmen_members(), "whether members crash", "No member keeps crashing.", |member| {
         let Some(unclean) = member.conditions.as_ref()?.of(Kind::UncleanStart).next() else {
-            return fine(member, "no unclean start");
+            return member_passes(member, "no unclean start");
         };
         if unclean.count < MIN_UNCLEAN_STARTS {
             return Ok(Verdict::pass(quote(cluster, member, unclean)));
@@ -292,7 +301,7 @@ pub fn restarts(cluster: &Cluster) -> Option<Verdict> {
 }
 
 pub fn quorum(cluster: &Cluster) -> Option<Verdict> {
-    whole("how many failures the cluster tolerates", || {
+    check_cluster("how many failures the cluster tolerates", || {
         cluster.list()?;
         let (voters, lost) = voters(cluster);
         let (running, majority) = (voters - lost, voters / 2 + 1);
@@ -342,10 +351,10 @@ pub fn quorum(cluster: &Cluster) -> Option<Verdict> {
 
 pub fn list(cluster: &Cluster) -> Option<Verdict> {
     let ids = |members: &[pb::Member]| members.iter().map(|one| (one.id, one.is_learner)).collect::<BTreeSet<_>>();
-    each(cluster.voters(), "whether the member lists agree", "The member lists agree.", |member| {
+    check_members(cluster.voters(), "whether the member lists agree", "The member lists agree.", |member| {
         let own = &member.list.as_ref()?.members;
         if ids(own) == ids(cluster.list()?) {
-            return fine(member, count(own.len(), "member"));
+            return member_passes(member, count(own.len(), "member"));
         }
         let names =
             |members: &[pb::Member]| members.iter().map(|one| cluster.name(one.id)).collect::<Vec<_>>().join(", ");
@@ -360,9 +369,10 @@ pub fn learners(cluster: &Cluster) -> Option<Verdict> {
     let verdicts = learners.map(|learner| {
         let name = cluster.name(learner.id);
         let member = cluster.member(learner.id);
-        let is_meant = is_shadow(learner) || member.is_some_and(Member::is_read_replica);
+        let is_intended = is_shadow(learner) || member.is_some_and(Member::is_read_replica);
         let named = member.filter(|member| cluster.named.iter().any(|named| named.url == member.url));
-        if let Some(Member { url, .. }) = named.filter(|member| !is_meant && !cluster.discovered.contains(&member.url))
+        if let Some(Member { url, .. }) =
+            named.filter(|member| !is_intended && !cluster.discovered.contains(&member.url))
         {
             return Verdict::fail(format!("{name} is still a learner, so the endpoint {url} refuses writes."))
                 .fix("Promote it once it has caught up, or take it out of the clients' endpoints.")
@@ -387,7 +397,7 @@ pub fn learners(cluster: &Cluster) -> Option<Verdict> {
 }
 
 pub fn voter_count(cluster: &Cluster) -> Option<Verdict> {
-    whole("how many members vote", || {
+    check_cluster("how many members vote", || {
         let voters = cluster.list()?.iter().filter(|member| !member.is_learner).count();
         Ok(Some(if voters.is_multiple_of(2) {
             Verdict::warn(format!(
@@ -402,15 +412,20 @@ pub fn voter_count(cluster: &Cluster) -> Option<Verdict> {
 }
 
 /// Compares one property of all members but shadows, which differ by design. `None` if there is only one.
-fn alike(cluster: &Cluster, what: &str, fix: &str, value: impl Fn(&Member) -> Seen<String>) -> Option<Verdict> {
+fn compare_members(
+    cluster: &Cluster,
+    what: &str,
+    fix: &str,
+    value: impl Fn(&Member) -> Observed<String>,
+) -> Option<Verdict> {
     let shadows: Vec<u64> = cluster.listed.iter().filter(|member| is_shadow(member)).map(|member| member.id).collect();
     let members: Vec<&Member> = cluster.members.iter().filter(|member| !shadows.contains(&member.id)).collect();
     if (cluster.listed.len() - shadows.len()).max(members.len()) < 2 {
         return None;
     }
-    let values: Vec<Seen<String>> = members.iter().copied().map(value).collect();
+    let values: Vec<Observed<String>> = members.iter().copied().map(value).collect();
     let distinct: BTreeSet<&String> = values.iter().flatten().collect();
-    let shown = |value: &Seen<String>| value.clone().unwrap_or_else(|missing| missing.to_string());
+    let shown = |value: &Observed<String>| value.clone().unwrap_or_else(|missing| missing.to_string());
     let evidence = members.iter().zip(&values).map(|(member, value)| format!("{}: {}", member.name, shown(value)));
     Some(match distinct.first() {
         _ if distinct.len() > 1 => Verdict::warn(format!("The members differ in {what}.")).evidence(evidence).fix(fix),
@@ -421,23 +436,22 @@ fn alike(cluster: &Cluster, what: &str, fix: &str, value: impl Fn(&Member) -> Se
 
 pub fn versions(cluster: &Cluster) -> Option<Verdict> {
     const FIX: &str = "Finish the upgrade or migration, one member at a time.";
-    let as_etcd = alike(cluster, "program and version", FIX, |member| {
+    let as_etcd = compare_members(cluster, "program and version", FIX, |member| {
         let program = if member.is_dolmen()? { "Dolmen as etcd" } else { "etcd" };
         Ok(format!("{program} {}", member.version()?))
     });
-    let release = cluster
-        .members
-        .iter()
-        .all(|member| !member.is_etcd())
-        .then(|| alike(cluster, "Dolmen's release", FIX, |member| Ok(member.describe.as_ref()?.version.clone())));
+    let release = cluster.members.iter().all(|member| !member.is_etcd()).then(|| {
+        compare_members(cluster, "Dolmen's release", FIX, |member| Ok(member.describe.as_ref()?.version.clone()))
+    });
     Verdict::worst(as_etcd.into_iter().chain(release.flatten()), "The members run the same version.")
 }
 
 pub fn limits(cluster: &Cluster) -> Option<Verdict> {
     const FIX: &str = "Give all members the same value, and restart them one at a time.";
-    let quota = alike(cluster, "--quota-backend-bytes", FIX, |member| Ok(member.quota()?.to_string()));
-    let flags = ["max-request-bytes", "max-txn-ops", "heartbeat-interval", "election-timeout"]
-        .map(|flag| alike(cluster, &format!("--{flag}"), FIX, |member| member.setting(flag).map(str::to_owned)));
+    let quota = compare_members(cluster, "--quota-backend-bytes", FIX, |member| Ok(member.quota()?.to_string()));
+    let flags = ["max-request-bytes", "max-txn-ops", "heartbeat-interval", "election-timeout"].map(|flag| {
+        compare_members(cluster, &format!("--{flag}"), FIX, |member| member.setting(flag).map(str::to_owned))
+    });
     Verdict::worst(
         quota.into_iter().chain(flags.into_iter().flatten()),
         "The members have the same limits and timeouts.",

@@ -20,7 +20,7 @@ mod tests;
 
 use dolmen_types::conditions::Condition;
 
-use super::observations::{Cluster, Member, Missing, Seen};
+use super::observations::{Cluster, Member, Missing, Observed};
 use super::report::{Finding, Status, Verdict};
 
 type Check = fn(&Cluster) -> Option<Verdict>;
@@ -144,22 +144,22 @@ pub fn findings(cluster: &Cluster) -> Vec<Finding> {
     verdicts.into_iter().map(|(name, verdict)| verdict.finding(name)).collect()
 }
 
-/// Judges each member, and keeps the worst verdict. `well` is the summary if all pass; `question` completes "Cannot
+/// Judges each member, and keeps the worst verdict. `pass_summary` is the summary if all pass; `question` completes "Cannot
 /// tell ...".
-pub fn each<'c>(
+pub fn check_members<'c>(
     members: impl IntoIterator<Item = &'c Member>,
     question: &str,
-    well: &str,
-    judge: impl Fn(&'c Member) -> Seen<Verdict>,
+    pass_summary: &str,
+    judge: impl Fn(&'c Member) -> Observed<Verdict>,
 ) -> Option<Verdict> {
     let verdict = |member: &'c Member| {
         judge(member).unwrap_or_else(|missing| unknown(question, format_args!("{}: {missing}", member.name)))
     };
-    Verdict::worst(members.into_iter().map(verdict), well)
+    Verdict::worst(members.into_iter().map(verdict), pass_summary)
 }
 
-/// Judges the cluster as a whole. `question` is as in [`each`].
-pub fn whole(question: &str, judge: impl FnOnce() -> Seen<Option<Verdict>>) -> Option<Verdict> {
+/// Judges the cluster as a whole. `question` is as in [`check_members`].
+pub fn check_cluster(question: &str, judge: impl FnOnce() -> Observed<Option<Verdict>>) -> Option<Verdict> {
     judge().unwrap_or_else(|missing| {
         Some(match missing {
             Missing::Unsupported => unknown(question, "the members do not report it"),
@@ -173,7 +173,7 @@ fn unknown(question: &str, why: impl std::fmt::Display) -> Verdict {
 }
 
 /// A member's pass, with what was measured.
-pub fn fine(member: &Member, measured: impl std::fmt::Display) -> Seen<Verdict> {
+pub fn member_passes(member: &Member, measured: impl std::fmt::Display) -> Observed<Verdict> {
     Ok(Verdict::pass(format!("{}: {measured}", member.name)))
 }
 
@@ -222,4 +222,4 @@ fn age(now: i64, then: i64) -> f64 {
 
 const DAY: f64 = 86_400.0;
 /// What "lately" means, in seconds.
-const LATELY: f64 = 15.0 * 60.0;
+const RECENT_SECONDS: f64 = 15.0 * 60.0;

@@ -2,21 +2,21 @@
 
 use super::consensus::with_peers;
 use super::machine::has_slow_syncs;
-use super::{duration, each, fine};
-use crate::doctor::observations::{Cluster, Link, Member, Missing, Seen};
+use super::{check_members, duration, member_passes};
+use crate::doctor::observations::{Cluster, Link, Member, Missing, Observed};
 use crate::doctor::report::Verdict;
 
 const DEFAULT_HEARTBEAT_MILLIS: f64 = 100.0;
 /// A read is late if it takes this many seconds more than two round trips.
-const LATE: f64 = 0.05;
+const LATE_READ_SECONDS: f64 = 0.05;
 /// Late reads are a warning from this number on, or from this many seconds in all.
 const MIN_LATE_READS: usize = 3;
 const MIN_LATE_SECONDS: f64 = 1.0;
 const CHECK_LINK: &str = "Check its link for packet loss and saturation (ping, ss -ti, ip -s link), and then its CPU.";
 
 pub fn round_trip(cluster: &Cluster) -> Option<Verdict> {
-    let well = "Round trips between members are well below the heartbeat interval.";
-    each(with_peers(cluster), "how long round trips between members take", well, |member| {
+    let pass_summary = "Round trips between members are well below the heartbeat interval.";
+    check_members(with_peers(cluster), "how long round trips between members take", pass_summary, |member| {
         if let Some(late) = late_reads(cluster, member) {
             return Ok(late);
         }
@@ -25,7 +25,7 @@ pub fn round_trip(cluster: &Cluster) -> Option<Verdict> {
         let heartbeat = member.number_setting("heartbeat-interval").unwrap_or(DEFAULT_HEARTBEAT_MILLIS) / 1000.0;
         let (to, took) = (cluster.name(to), duration(seconds));
         if seconds < heartbeat / 2.0 {
-            return fine(member, format_args!("{took} to {to}"));
+            return member_passes(member, format_args!("{took} to {to}"));
         }
         if let Some(Member { name, .. }) = stalled {
             return Ok(Verdict::fail(format!(
@@ -45,7 +45,7 @@ pub fn round_trip(cluster: &Cluster) -> Option<Verdict> {
 }
 
 /// The id of the peer with the longest round trip, and that in seconds.
-fn slowest_peer(member: &Member) -> Seen<(u64, f64)> {
+fn slowest_peer(member: &Member) -> Observed<(u64, f64)> {
     const METRIC: &str = "etcd_network_peer_round_trip_time_seconds";
     let trips: Vec<(u64, f64)> = match &member.recent {
         Ok(recent) => recent.peers.iter().map(|peer| (peer.id, peer.round_trip)).collect(),
@@ -73,7 +73,7 @@ fn stalls_alone(cluster: &Cluster, member: &Member) -> bool {
 
 /// Reads that wait on a follower, but not on the leader.
 fn late_reads(cluster: &Cluster, member: &Member) -> Option<Verdict> {
-    let limit = LATE + slowest_peer(member).map_or(0.0, |(_, seconds)| 2.0 * seconds);
+    let limit = LATE_READ_SECONDS + slowest_peer(member).map_or(0.0, |(_, seconds)| 2.0 * seconds);
     let late = |member: &Member| member.read_delays.iter().copied().filter(|delay| *delay > limit).collect::<Vec<_>>();
     let leader = cluster.members.iter().find(|other| other.leads() && !other.read_delays.is_empty())?;
     let own = late(member);

@@ -1,6 +1,6 @@
 //! Plain Secrets that outlast their encryption.
 
-use super::whole;
+use super::check_cluster;
 use crate::doctor::observations::{Cluster, Missing};
 use crate::doctor::report::Verdict;
 
@@ -9,7 +9,7 @@ pub fn in_history(cluster: &Cluster) -> Option<Verdict> {
     if *found == Err(Missing::Unsupported) {
         return None;
     }
-    whole("whether the history has unencrypted Secrets", || {
+    check_cluster("whether the history has unencrypted Secrets", || {
         let Some(prefix) = found.as_ref()? else {
             return Ok(Some(Verdict::pass("The oldest Secrets in the history are encrypted.")));
         };

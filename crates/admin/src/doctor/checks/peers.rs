@@ -3,7 +3,7 @@
 use dolmen_client::{Cause, ConnectionReason, Step};
 use dolmen_types::conditions::{CertificateFault, Condition, Kind, Reason};
 
-use super::{each, fine, quote, reach};
+use super::{check_members, member_passes, quote, reach};
 use crate::doctor::observations::{Cluster, Contact, Link, Member, PeerPort, Presence};
 use crate::doctor::report::{Status, Verdict};
 
@@ -104,30 +104,35 @@ fn peer_port(cluster: &Cluster, PeerPort { id, contact, .. }: &PeerPort) -> Opti
 }
 
 fn reported(cluster: &Cluster) -> Option<Verdict> {
-    let mut members: Vec<&Member> = cluster.dolmens().filter(|_| cluster.listed.len() > 1).collect();
+    let mut members: Vec<&Member> = cluster.dolmen_members().filter(|_| cluster.listed.len() > 1).collect();
     // If two reject each other, the one in the majority is probably right.
     members.sort_by_key(|member| member.has_leader() != Ok(true));
-    each(members, "whether members reject each other", "No member reports a rejected peer connection.", |member| {
-        let report = member.conditions.as_ref()?;
-        let mut verdicts = Vec::new();
-        for peer in report.members.iter().filter(|peer| peer.id != member.id && !(peer.sending && peer.receiving)) {
-            let status = if member.link(peer.id)? == Link::Down { Status::Fail } else { Status::Warn };
-            let error = member.dial_error(peer.id);
-            // The sender of a handshake is unknown, so it only explains the link to a peer that seems to run.
-            let is_silent =
-                error.is_some_and(|error| matches!(error.reason, Reason::Refused | Reason::Timeout | Reason::Dns));
-            let handshakes = report.of(Kind::PeerHandshakeRejected).filter(|_| !peer.sending && !is_silent);
-            let mut conditions: Vec<&Condition> = error.into_iter().chain(handshakes).collect();
-            // Only the side that rejects a certificate knows why.
-            conditions.sort_by_key(|condition| condition.reason == Reason::OwnCertificate);
-            for condition in conditions {
-                verdicts.extend(explain(cluster, member, peer.id, condition).map(|(summary, fix)| {
-                    Verdict::new(status, summary).evidence([quote(cluster, member, condition)]).fix(fix)
-                }));
+    check_members(
+        members,
+        "whether members reject each other",
+        "No member reports a rejected peer connection.",
+        |member| {
+            let report = member.conditions.as_ref()?;
+            let mut verdicts = Vec::new();
+            for peer in report.members.iter().filter(|peer| peer.id != member.id && !(peer.sending && peer.receiving)) {
+                let status = if member.link(peer.id)? == Link::Down { Status::Fail } else { Status::Warn };
+                let error = member.dial_error(peer.id);
+                // The sender of a handshake is unknown, so it only explains the link to a peer that seems to run.
+                let is_silent =
+                    error.is_some_and(|error| matches!(error.reason, Reason::Refused | Reason::Timeout | Reason::Dns));
+                let handshakes = report.of(Kind::PeerHandshakeRejected).filter(|_| !peer.sending && !is_silent);
+                let mut conditions: Vec<&Condition> = error.into_iter().chain(handshakes).collect();
+                // Only the side that rejects a certificate knows why.
+                conditions.sort_by_key(|condition| condition.reason == Reason::OwnCertificate);
+                for condition in conditions {
+                    verdicts.extend(explain(cluster, member, peer.id, condition).map(|(summary, fix)| {
+                        Verdict::new(status, summary).evidence([quote(cluster, member, condition)]).fix(fix)
+                    }));
+                }
             }
-        }
-        Verdict::worst(verdicts, "").map_or_else(|| fine(member, "none"), Ok)
-    })
+            Verdict::worst(verdicts, "").map_or_else(|| member_passes(member, "none"), Ok)
+        },
+    )
 }
 
 /// A summary and a fix.

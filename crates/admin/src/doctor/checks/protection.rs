@@ -3,7 +3,7 @@
 use dolmen_proto::dolmen::NO_REPOSITORY;
 use dolmen_proto::dolmen::v1::{BackupRepository, Moment};
 
-use super::{DAY, age, count, duration, each, fine};
+use super::{DAY, age, check_members, count, duration, member_passes};
 use crate::doctor::observations::{Cluster, Member, Missing};
 use crate::doctor::report::Verdict;
 use crate::undo::history::beginning;
@@ -60,7 +60,7 @@ fn needs_decision(member: &Member, repository: &BackupRepository) -> Option<Verd
 
 pub fn backups(cluster: &Cluster) -> Option<Verdict> {
     if repositories(cluster).next().is_none() {
-        return each(cluster.voters(), "whether backups are made", "", |member| match &member.backups {
+        return check_members(cluster.voters(), "whether backups are made", "", |member| match &member.backups {
             Err(Missing::Failed(text)) if text == NO_REPOSITORY => Ok(Verdict::warn("The members make no backups.")
                 .fix("Start them with --backup-repo, unless something else saves snapshots.")),
             other => Err(other.as_ref().err().cloned().unwrap_or(Missing::Unsupported)),
@@ -141,12 +141,12 @@ pub fn verification(cluster: &Cluster) -> Option<Verdict> {
 
 pub fn timeline(cluster: &Cluster) -> Option<Verdict> {
     let members = cluster.members.iter().filter(|member| member.backups.is_ok());
-    let well = "A restore of the latest backup would use this cluster's timeline.";
-    each(members, "which timeline a restore would use", well, |member| {
+    let pass_summary = "A restore of the latest backup would use this cluster's timeline.";
+    check_members(members, "which timeline a restore would use", pass_summary, |member| {
         let metric = "dolmen_backup_timeline_conflict";
         member.metric(metric)?;
         let Some(conflict) = member.metrics.as_ref()?.series(metric).find(|repository| repository.value > 0.0) else {
-            return fine(member, "no conflict");
+            return member_passes(member, "no conflict");
         };
         let url = conflict.label("repository");
         Ok(Verdict::fail(format!("A restore of the latest backup in {url} would not use this cluster's timeline."))
@@ -197,9 +197,9 @@ pub fn copy(cluster: &Cluster) -> Option<Verdict> {
 }
 
 pub fn undo(cluster: &Cluster) -> Option<Verdict> {
-    let dolmens = cluster.voters().filter(|member| !member.is_etcd());
-    each(
-        dolmens,
+    let dolmen_members = cluster.voters().filter(|member| !member.is_etcd());
+    check_members(
+        dolmen_members,
         "how far back undo reaches",
         "Undo reaches as far back as configured, or to the member's first data.",
         |member| {
@@ -219,7 +219,7 @@ pub fn undo(cluster: &Cluster) -> Option<Verdict> {
             if member.metric("dolmen_store_history_dropped_bytes_total")? == 0.0
                 || reach.is_some_and(|reach| reach >= 0.9 * keep)
             {
-                return fine(member, shown);
+                return member_passes(member, shown);
             }
             Ok(Verdict::warn(format!("{} has dropped history for lack of space.", member.name))
                 .evidence([format!("{}: back to {shown}, --history-keep is {}", member.name, duration(keep))])
@@ -232,10 +232,10 @@ pub fn undo(cluster: &Cluster) -> Option<Verdict> {
 /// Applies to the members that have an audit log.
 pub fn audit_log(cluster: &Cluster) -> Option<Verdict> {
     const DROPPED: &str = "dolmen_audit_log_dropped_total";
-    let members = cluster.dolmens().filter(|member| member.metric(DROPPED).is_ok());
-    each(members, "whether the audit log is complete", "No audit record was dropped.", |member| {
+    let members = cluster.dolmen_members().filter(|member| member.metric(DROPPED).is_ok());
+    check_members(members, "whether the audit log is complete", "No audit record was dropped.", |member| {
         match member.metric(DROPPED)? as usize {
-            0 => fine(member, "none"),
+            0 => member_passes(member, "none"),
             lost => Ok(Verdict::warn(format!(
                 "{} has dropped {} since its start.",
                 member.name,

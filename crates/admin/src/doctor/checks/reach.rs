@@ -7,7 +7,7 @@ use dolmen_types::conditions::{CertificateFault, Kind};
 use super::host::{diagnosis, explains, log_hint};
 use super::machine::directories;
 use super::{DAY, age, duration, quote};
-use crate::doctor::observations::{Cluster, Contact, Member, Missing, Presence, host, is_tls, same_place};
+use crate::doctor::observations::{Cluster, Contact, Member, Missing, Presence, host, is_tls, same_address};
 use crate::doctor::report::{Status, Verdict};
 use crate::shadow::membership::is_shadow;
 
@@ -138,11 +138,16 @@ pub fn certificate_problem(fault: CertificateFault) -> (&'static str, &'static s
 /// Whether the endpoint's member is down, and fails another check for that.
 fn is_down(cluster: &Cluster, contact: &Contact) -> bool {
     let down = cluster.listed.iter().filter(|member| cluster.presence(member) == Presence::Down && !is_shadow(member));
-    down.flat_map(|member| &member.client_ur_ls).any(|url| same_place(url, &contact.url))
+    down.flat_map(|member| &member.client_ur_ls).any(|url| same_address(url, &contact.url))
 }
 
 /// Judges the named endpoints that got as far as `stage`.
-fn named(cluster: &Cluster, stage: Stage, well: &str, passed: impl Fn(&Contact) -> Option<Verdict>) -> Option<Verdict> {
+fn named(
+    cluster: &Cluster,
+    stage: Stage,
+    pass_summary: &str,
+    passed: impl Fn(&Contact) -> Option<Verdict>,
+) -> Option<Verdict> {
     let verdicts = cluster.named.iter().filter_map(|contact| match explain(cluster, contact) {
         Some(_) if explains(cluster, &contact.url) => None,
         Some((failed, _)) if failed != Stage::Tls && is_down(cluster, contact) => None,
@@ -150,7 +155,7 @@ fn named(cluster: &Cluster, stage: Stage, well: &str, passed: impl Fn(&Contact) 
         Some((failed, _)) if failed < stage => None,
         _ => passed(contact),
     });
-    Verdict::worst(verdicts, well)
+    Verdict::worst(verdicts, pass_summary)
 }
 
 pub fn dns(cluster: &Cluster) -> Option<Verdict> {
@@ -228,11 +233,11 @@ pub fn starting(cluster: &Cluster) -> Option<Verdict> {
 
 /// etcd's JSON gateway is a client of its own member, by default with the server's certificate.
 pub fn gateway(cluster: &Cluster) -> Option<Verdict> {
-    let mut etcds = cluster
+    let mut etcd_members = cluster
         .members
         .iter()
         .filter(|it| it.is_etcd() && it.probe.asks_for_certificate && it.setting("client-cert-file").is_err());
-    let name = &etcds.find(|it| it.probe.certificates.first().is_some_and(|own| !own.is_for_clients()))?.name;
+    let name = &etcd_members.find(|it| it.probe.certificates.first().is_some_and(|own| !own.is_for_clients()))?.name;
     Some(
         Verdict::warn(format!("The server certificate of {name} lacks clientAuth, which its JSON gateway needs."))
             .fix("If clients use the gateway, add that key usage, or set --client-cert-file and --client-key-file."),
@@ -319,7 +324,7 @@ fn advertised_url(cluster: &Cluster, member: &pb::Member, url: &str) -> Verdict 
             .evidence([why])
             .fix("Name every member in --endpoints, or run doctor in the cluster's network."),
     };
-    let Some(contact) = cluster.contacts(member).find(|contact| same_place(&contact.url, url)) else {
+    let Some(contact) = cluster.contacts(member).find(|contact| same_address(&contact.url, url)) else {
         return out_of_reach(format!("{url} was not tried: it is local to the member"));
     };
     match explain(cluster, contact) {
@@ -343,7 +348,7 @@ fn advertised_url(cluster: &Cluster, member: &pb::Member, url: &str) -> Verdict 
 }
 
 fn is_unnamed(cluster: &Cluster, url: &str) -> bool {
-    !cluster.named.iter().any(|named| same_place(&named.url, url))
+    !cluster.named.iter().any(|named| same_address(&named.url, url))
 }
 
 /// A certificate that the cluster depends on.

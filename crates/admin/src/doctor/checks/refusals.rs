@@ -4,48 +4,54 @@ use std::collections::BTreeMap;
 
 use dolmen_types::conditions::{Condition, Kind, Reason};
 
-use super::{age, each, fine, quote};
-use crate::doctor::observations::{Cluster, FailedCalls, Member, Seen};
+use super::{age, check_members, member_passes, quote};
+use crate::doctor::observations::{Cluster, FailedCalls, Member, Observed};
 use crate::doctor::report::{Status, Verdict};
 
 /// Refusals are frequent from this number on, at this rate a second. Tokens expire and people mistype in any cluster.
 const MIN_REFUSALS: u64 = 3;
 const MIN_RATE: f64 = 0.05;
 /// A refusal is recent, or still going on, for so many seconds.
-const RECENT: f64 = 120.0;
-const ONGOING: f64 = 10.0;
+const RECENT_REFUSAL_SECONDS: f64 = 120.0;
+const ONGOING_SECONDS: f64 = 10.0;
 /// Every election fails requests for up to so many seconds.
-const ELECTION: f64 = 8.0;
+const ELECTION_SECONDS: f64 = 8.0;
 /// So many failures on etcd while doctor waits are frequent.
 const MIN_NEW_FAILURES: f64 = 2.0;
 
 pub fn limits(cluster: &Cluster) -> Option<Verdict> {
-    each(cluster.dolmens(), "whether a limit refuses requests", "No limit has refused a request recently.", |member| {
-        judge(cluster, member, |kind, _| kind == Kind::LimitReached)
-    })
+    check_members(
+        cluster.dolmen_members(),
+        "whether a limit refuses requests",
+        "No limit has refused a request recently.",
+        |member| judge(cluster, member, |kind, _| kind == Kind::LimitReached),
+    )
 }
 
 pub fn handshakes(cluster: &Cluster) -> Option<Verdict> {
-    let well = "No client keeps failing its TLS handshake.";
-    each(cluster.dolmens(), "whether handshakes of clients fail", well, |member| {
+    let pass_summary = "No client keeps failing its TLS handshake.";
+    check_members(cluster.dolmen_members(), "whether handshakes of clients fail", pass_summary, |member| {
         judge(cluster, member, |kind, _| kind == Kind::ClientHandshakeRejected)
     })
 }
 
 pub fn denied(cluster: &Cluster) -> Option<Verdict> {
-    each(&cluster.members, "whether clients are denied access", "No client is denied access repeatedly.", |member| {
-        judge(cluster, member, |kind, _| kind == Kind::AccessDenied)
-    })
+    check_members(
+        &cluster.members,
+        "whether clients are denied access",
+        "No client is denied access repeatedly.",
+        |member| judge(cluster, member, |kind, _| kind == Kind::AccessDenied),
+    )
 }
 
 pub fn failures(cluster: &Cluster) -> Option<Verdict> {
-    each(&cluster.members, "whether requests fail", "No request keeps failing.", |member| {
+    check_members(&cluster.members, "whether requests fail", "No request keeps failing.", |member| {
         judge(cluster, member, |kind, reason| kind == Kind::RequestFailed && !is_outage(reason))
     })
 }
 
 pub fn timeouts(cluster: &Cluster) -> Option<Verdict> {
-    each(&cluster.members, "whether requests time out", "No request keeps timing out.", |member| {
+    check_members(&cluster.members, "whether requests time out", "No request keeps timing out.", |member| {
         judge(cluster, member, |kind, reason| kind == Kind::RequestFailed && is_outage(reason))
     })
 }
@@ -54,19 +60,23 @@ fn is_outage(reason: Reason) -> bool {
     matches!(reason, Reason::Timeout | Reason::NoLeader)
 }
 
-fn judge(cluster: &Cluster, member: &Member, is_wanted: fn(Kind, Reason) -> bool) -> Seen<Verdict> {
+fn judge(cluster: &Cluster, member: &Member, is_wanted: fn(Kind, Reason) -> bool) -> Observed<Verdict> {
     let verdicts =
         if member.is_etcd() { counted(cluster, member, is_wanted)? } else { reported(cluster, member, is_wanted)? };
-    Verdict::worst(verdicts, "").map_or_else(|| fine(member, "none"), Ok)
+    Verdict::worst(verdicts, "").map_or_else(|| member_passes(member, "none"), Ok)
 }
 
 /// One verdict for each reason among the recent conditions, the most frequent first.
-fn reported(cluster: &Cluster, member: &Member, is_wanted: fn(Kind, Reason) -> bool) -> Seen<Vec<Verdict>> {
+fn reported(cluster: &Cluster, member: &Member, is_wanted: fn(Kind, Reason) -> bool) -> Observed<Vec<Verdict>> {
     let report = member.conditions.as_ref()?;
     // The report may be from the end of the examination.
     let now = report.time.min(member.time(cluster.now));
     let mut groups: BTreeMap<Reason, Vec<&Condition>> = BTreeMap::new();
-    for one in report.conditions.iter().filter(|one| is_wanted(one.kind, one.reason) && age(now, one.last) < RECENT) {
+    for one in report
+        .conditions
+        .iter()
+        .filter(|one| is_wanted(one.kind, one.reason) && age(now, one.last) < RECENT_REFUSAL_SECONDS)
+    {
         groups.entry(one.reason).or_default().push(one);
     }
     let mut groups: Vec<_> = groups.into_values().collect();
@@ -84,16 +94,16 @@ fn severity(group: &[&Condition], now: i64) -> Option<Status> {
     let count = group.iter().fold(0u64, |sum, one| sum.saturating_add(one.count));
     let (since, last) = (group.iter().map(|one| one.since).min()?, group.iter().map(|one| one.last).max()?);
     let is_frequent = count >= MIN_REFUSALS && count as f64 >= MIN_RATE * age(now, since);
-    let is_ongoing = is_frequent && age(now, last) < ONGOING;
+    let is_ongoing = is_frequent && age(now, last) < ONGOING_SECONDS;
     match group[0].reason {
-        reason if is_outage(reason) => (is_ongoing && age(last, since) > ELECTION).then_some(Status::Fail),
+        reason if is_outage(reason) => (is_ongoing && age(last, since) > ELECTION_SECONDS).then_some(Status::Fail),
         Reason::Backlog | Reason::Memory | Reason::Connections if is_ongoing => Some(Status::Fail),
         _ => (is_frequent || group[0].kind == Kind::LimitReached).then_some(Status::Warn),
     }
 }
 
 /// The same for etcd, which counts only codes.
-fn counted(cluster: &Cluster, member: &Member, is_wanted: fn(Kind, Reason) -> bool) -> Seen<Vec<Verdict>> {
+fn counted(cluster: &Cluster, member: &Member, is_wanted: fn(Kind, Reason) -> bool) -> Observed<Vec<Verdict>> {
     let uptime = member.uptime(cluster.now).unwrap_or(f64::INFINITY);
     let verdicts = member.failed_calls.as_ref()?.iter().filter_map(|FailedCalls { method, code, total, new }| {
         let (reason, meaning) = match (method.as_str(), code.as_str()) {
@@ -116,7 +126,8 @@ fn counted(cluster: &Cluster, member: &Member, is_wanted: fn(Kind, Reason) -> bo
             _ => (Reason::Other, ""),
         };
         // Timeouts are normal during a start, and earlier reads may have been health checks.
-        let is_recent = uptime < RECENT && !is_outage(reason) && (method != "Range" || code == "OutOfRange");
+        let is_recent =
+            uptime < RECENT_REFUSAL_SECONDS && !is_outage(reason) && (method != "Range" || code == "OutOfRange");
         let is_ongoing = *new >= MIN_NEW_FAILURES || *new > 0.0 && *total >= MIN_RATE * uptime;
         (is_wanted(reason.kind_of_request(), reason) && (is_recent || is_ongoing)).then(|| {
             let (name, error) = (&member.name, format!("{method} ends with {code}"));

@@ -3,8 +3,8 @@
 use dolmen_cli::escape;
 use dolmen_types::conditions::{Kind, Reason};
 
-use super::{DAY, age, count, duration, each, fine, percent, quote, size, whole};
-use crate::doctor::observations::{Cluster, Member, Missing, Seen};
+use super::{DAY, age, check_cluster, check_members, count, duration, member_passes, percent, quote, size};
+use crate::doctor::observations::{Cluster, Member, Missing, Observed};
 use crate::doctor::report::{Status, Verdict};
 use crate::metrics::Series;
 
@@ -24,13 +24,13 @@ const HOT_MIN_CHANGES: usize = 500;
 const HOT_PER_SECOND: f64 = 10.0;
 
 /// The share of its quota that a member uses; 0 without a quota.
-pub fn fill(member: &Member) -> Seen<f64> {
+pub fn fill(member: &Member) -> Observed<f64> {
     let quota = member.quota()?;
     Ok(if quota > 0 { member.counted_bytes()? as f64 / quota as f64 } else { 0.0 })
 }
 
 /// How serious a member's use of its quota is. A cause of that use has the same status.
-pub fn pressure(member: &Member) -> Seen<Status> {
+pub fn pressure(member: &Member) -> Observed<Status> {
     let is_alarmed = member.alarms().is_ok_and(|alarms| alarms.iter().any(|(_, kind)| *kind == "NOSPACE"));
     Ok(match fill(member)? {
         fill if fill >= 1.0 || is_alarmed && fill >= HIGH_FILL => Status::Fail,
@@ -40,16 +40,16 @@ pub fn pressure(member: &Member) -> Seen<Status> {
 }
 
 /// The revision to compact at; `None` if only the margin is left. A young store's margin is a tenth of its revisions.
-fn compaction_target(member: &Member) -> Seen<Option<i64>> {
+fn compaction_target(member: &Member) -> Observed<Option<i64>> {
     let (revision, compacted) = (member.revision()?, member.metric("etcd_debugging_mvcc_compact_revision")? as i64);
     Ok(Some(revision - KEPT_REVISIONS.min(revision / 10)).filter(|target| *target > compacted))
 }
 
 pub fn quota(cluster: &Cluster) -> Option<Verdict> {
-    each(&cluster.members, "how full the quota is", "The members are below 80 % of their quota.", |member| {
+    check_members(&cluster.members, "how full the quota is", "The members are below 80 % of their quota.", |member| {
         let (quota, used, name) = (member.quota()?, size(member.counted_bytes()?), &member.name);
         if quota <= 0 {
-            return fine(member, format_args!("{used}, no quota"));
+            return member_passes(member, format_args!("{used}, no quota"));
         }
         let shown = format!("{used} of {}", size(quota));
         let verdict = match pressure(member)? {
@@ -60,7 +60,7 @@ pub fn quota(cluster: &Cluster) -> Option<Verdict> {
             }
             Status::Fail => Verdict::fail(format!("{name} has reached its quota, so writes are refused.")),
             Status::Warn => Verdict::warn(format!("{name} uses {} of its quota.", percent(fill(member)?))),
-            _ => return fine(member, shown),
+            _ => return member_passes(member, shown),
         };
         let verdict = verdict.evidence([format!("{name}: {shown}")]);
         // etcd reports what a compaction has freed only after the next write, and a full member takes none.
@@ -94,29 +94,37 @@ fn protected(cluster: &Cluster) -> impl Iterator<Item = &Member> {
 }
 
 pub fn restricted(cluster: &Cluster) -> Option<Verdict> {
-    each(protected(cluster), "whether writes are restricted", "No keys are restricted by the quota.", |member| {
-        let restricted = member.metrics.as_ref()?.restricted_prefixes();
-        let Some((first, _)) = restricted.first() else { return fine(member, "none") };
-        let evidence = restricted.iter().map(|(prefix, bytes)| {
-            format!("{}: {} has {} of the newest data", member.name, escape::name(prefix), size(*bytes))
-        });
-        // With authentication, only these name the prefix.
-        let refusals = member.reported(Kind::LimitReached).filter(|refusal| refusal.reason == Reason::Space);
-        let evidence = evidence.chain(refusals.map(|refusal| quote(cluster, member, refusal)));
-        Ok(Verdict::fail(format!("Writes to {} are refused, because it grew above the quota.", escape::name(first)))
+    check_members(
+        protected(cluster),
+        "whether writes are restricted",
+        "No keys are restricted by the quota.",
+        |member| {
+            let restricted = member.metrics.as_ref()?.restricted_prefixes();
+            let Some((first, _)) = restricted.first() else { return member_passes(member, "none") };
+            let evidence = restricted.iter().map(|(prefix, bytes)| {
+                format!("{}: {} has {} of the newest data", member.name, escape::name(prefix), size(*bytes))
+            });
+            // With authentication, only these name the prefix.
+            let refusals = member.reported(Kind::LimitReached).filter(|refusal| refusal.reason == Reason::Space);
+            let evidence = evidence.chain(refusals.map(|refusal| quote(cluster, member, refusal)));
+            Ok(Verdict::fail(format!(
+                "Writes to {} are refused, because it grew above the quota.",
+                escape::name(first)
+            ))
             .evidence(evidence)
             .fix(
                 "Stop the client that writes these keys and delete what is not needed, or raise \
                  --quota-backend-bytes. Writes then resume.",
             ))
-    })
+        },
+    )
 }
 
 pub fn reserve(cluster: &Cluster) -> Option<Verdict> {
-    let well = "A full quota would stop only the keys that keep growing.";
-    each(protected(cluster), "whether the quota has a reserve", well, |member| {
+    let pass_summary = "A full quota would stop only the keys that keep growing.";
+    check_members(protected(cluster), "whether the quota has a reserve", pass_summary, |member| {
         if member.metric(RESERVE_AVAILABLE)? == 1.0 {
-            return fine(member, "has a reserve");
+            return member_passes(member, "has a reserve");
         }
         let lacking = cluster.members.iter().filter(|other| protected(cluster).all(|it| it.id != other.id));
         Ok(Verdict::warn("A full quota would stop all writes, because not every member supports the reserve.")
@@ -126,7 +134,7 @@ pub fn reserve(cluster: &Cluster) -> Option<Verdict> {
 }
 
 /// The limits of a member's prefix quotas.
-fn prefix_limits(member: &Member) -> Seen<Vec<&Series>> {
+fn prefix_limits(member: &Member) -> Observed<Vec<&Series>> {
     Ok(member.metrics.as_ref()?.series("dolmen_prefix_quota_limit").collect())
 }
 
@@ -140,7 +148,7 @@ fn limited_prefix(cluster: &Cluster, row: usize) -> Option<&[u8]> {
 pub fn prefixes(cluster: &Cluster) -> Option<Verdict> {
     let with_limits = |member| Some((member, prefix_limits(member).ok().filter(|limits| !limits.is_empty())?));
     let (first, limits): (&Member, _) = cluster.members.iter().find_map(with_limits)?;
-    each(
+    check_members(
         &cluster.members,
         "whether prefixes are within their quotas",
         "All prefixes are below 90 % of their quotas.",
@@ -160,7 +168,7 @@ pub fn prefixes(cluster: &Cluster) -> Option<Verdict> {
                         .fix("Delete keys under it that their owner no longer needs, or raise the limit with `quota set`.")
                         .command(cluster.ctl_at(member, "quota list").top_level()))
                 }
-                _ => fine(member, "below 90 %"),
+                _ => member_passes(member, "below 90 %"),
             }
         },
     )
@@ -168,7 +176,7 @@ pub fn prefixes(cluster: &Cluster) -> Option<Verdict> {
 
 pub fn growth(cluster: &Cluster) -> Option<Verdict> {
     let (store, main) = (cluster.store.as_ref()?, cluster.main()?);
-    whole("when the quota will be full", || {
+    check_cluster("when the quota will be full", || {
         let seconds = store.usage.as_ref()?.full_in as f64;
         if seconds <= 0.0 && main.uptime(cluster.now)? < GROWTH_KNOWN_AFTER {
             return Err(Missing::Failed("a member estimates this an hour after its start".to_owned()));
@@ -186,7 +194,7 @@ pub fn growth(cluster: &Cluster) -> Option<Verdict> {
 
 pub fn compaction(cluster: &Cluster) -> Option<Verdict> {
     let main = cluster.main()?;
-    whole("whether old revisions pile up", || {
+    check_cluster("whether old revisions pile up", || {
         let (revision, compacted) = (main.revision()?, main.metric("etcd_debugging_mvcc_compact_revision")? as i64);
         let keys = main.metric("etcd_debugging_mvcc_keys_total")?;
         let kept = revision.saturating_sub(compacted.max(0));
@@ -237,27 +245,32 @@ pub fn compaction(cluster: &Cluster) -> Option<Verdict> {
 }
 
 pub fn fragmentation(cluster: &Cluster) -> Option<Verdict> {
-    let etcds = cluster.members.iter().filter(|member| member.is_etcd());
-    each(etcds, "whether the database is fragmented", "The database files are not fragmented.", |member| {
-        let (file, live) = (member.file_bytes()?, member.live_bytes()?);
-        let shown = format!("{} of {} in use", size(live), size(file));
-        let status = match pressure(member)? {
-            _ if live > file / 2 => Status::Pass,
-            Status::Pass if file.saturating_sub(live) >= MUCH_UNUSED_BYTES => Status::Warn,
-            status => status,
-        };
-        if status == Status::Pass {
-            return fine(member, shown);
-        }
-        Ok(Verdict::new(status, format!("The database of {} is fragmented: {shown}.", member.name))
-            .fix("Defragment one member at a time; a member pauses while it is defragmented.")
-            .command(cluster.ctl_at(member, "defrag")))
-    })
+    let etcd_members = cluster.members.iter().filter(|member| member.is_etcd());
+    check_members(
+        etcd_members,
+        "whether the database is fragmented",
+        "The database files are not fragmented.",
+        |member| {
+            let (file, live) = (member.file_bytes()?, member.live_bytes()?);
+            let shown = format!("{} of {} in use", size(live), size(file));
+            let status = match pressure(member)? {
+                _ if live > file / 2 => Status::Pass,
+                Status::Pass if file.saturating_sub(live) >= MUCH_UNUSED_BYTES => Status::Warn,
+                status => status,
+            };
+            if status == Status::Pass {
+                return member_passes(member, shown);
+            }
+            Ok(Verdict::new(status, format!("The database of {} is fragmented: {shown}.", member.name))
+                .fix("Defragment one member at a time; a member pauses while it is defragmented.")
+                .command(cluster.ctl_at(member, "defrag")))
+        },
+    )
 }
 
 pub fn large_values(cluster: &Cluster) -> Option<Verdict> {
     let (store, main) = (cluster.store.as_ref()?, cluster.main()?);
-    whole("whether values are near the request limit", || {
+    check_cluster("whether values are near the request limit", || {
         let limit = main.number_setting("max-request-bytes").unwrap_or(DEFAULT_MAX_REQUEST_BYTES);
         let changed = store.changes.as_ref()?.iter().map(|(key, changes)| (changes.largest_value, key));
         let mut large: Vec<_> = changed.filter(|(bytes, _)| *bytes as f64 >= NEAR_REQUEST_LIMIT * limit).collect();
@@ -273,7 +286,7 @@ pub fn large_values(cluster: &Cluster) -> Option<Verdict> {
 
 pub fn hot_keys(cluster: &Cluster) -> Option<Verdict> {
     let (store, main) = (cluster.store.as_ref()?, cluster.main()?);
-    whole("which keys are written most", || {
+    check_cluster("which keys are written most", || {
         let mut keys: Vec<_> = store.changes.as_ref()?.iter().collect();
         keys.sort_by_key(|(_, changes)| std::cmp::Reverse(changes.count));
         let all: usize = keys.iter().map(|(_, changes)| changes.count).sum();

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{STEP, Session, all};
-use crate::doctor::observations::{FailedCalls, Member, Missing, Seen, server_id};
+use super::{CALL_TIMEOUT, Session, all};
+use crate::doctor::observations::{FailedCalls, Member, Missing, Observed, server_id};
 use crate::metrics::{self, Metrics};
 
 const WINDOW: Duration = Duration::from_secs(3);
@@ -20,22 +20,22 @@ const HARMLESS: [(&str, &str); 2] = [("Range", "InvalidArgument"), ("Authenticat
 
 /// Must follow doctor's own calls, so that they do not count.
 pub async fn examine(session: &Session, members: &mut [Member]) {
-    let mut etcds: Vec<&mut Member> = members.iter_mut().filter(|member| member.is_etcd()).collect();
-    let watches = etcds.iter().map(|member| {
+    let mut etcd_members: Vec<&mut Member> = members.iter_mut().filter(|member| member.is_etcd()).collect();
+    let watches = etcd_members.iter().map(|member| {
         let has_failures = member.metrics.as_ref().map(|metrics| !totals(metrics).is_empty()).map_err(Missing::from);
         let (session, id, url) = (session.clone(), member.id, member.url.clone());
         async move { if has_failures? { watch(&session, id, &url).await } else { Ok(Vec::new()) } }
     });
     let found = all(watches.collect()).await;
-    etcds.iter_mut().zip(found).for_each(|(member, calls)| member.failed_calls = calls);
+    etcd_members.iter_mut().zip(found).for_each(|(member, calls)| member.failed_calls = calls);
 }
 
-async fn watch(session: &Session, id: u64, url: &str) -> Seen<Vec<FailedCalls>> {
+async fn watch(session: &Session, id: u64, url: &str) -> Observed<Vec<FailedCalls>> {
     if session.quick {
         return Err(Missing::Failed("not measured in a quick examination".to_owned()));
     }
     let read = || async {
-        let metrics = session.within(STEP, metrics::fetch(session.pages(url), &session.config)).await?;
+        let metrics = session.within(CALL_TIMEOUT, metrics::fetch(session.pages(url), &session.config)).await?;
         if server_id(&metrics) == Some(id) { Ok(totals(&metrics)) } else { Err(Missing::OtherMember) }
     };
     let before = read().await?;

@@ -8,26 +8,26 @@ use dolmen_client::{Config, Page, Tls, get_page, probe_with_cause};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{STEP, TOTAL, all};
-use crate::doctor::host::data::Listed;
+use super::{CALL_TIMEOUT, TOTAL_TIMEOUT, all};
+use crate::doctor::host::data::ListedMember;
 use crate::doctor::host::runs::Logs;
 use crate::doctor::host::setup::{Local, host_root};
 use crate::doctor::host::{LocalMember, firewall};
-use crate::doctor::observations::{Connections, Contact, Missing, Peer, Seen, address, is_tls};
+use crate::doctor::observations::{Connections, Contact, Missing, Observed, Peer, address, is_tls};
 use crate::metrics::Metrics;
 
 /// Time limits for reading the machine, for a page, and for each attempt to find out why there was none.
-const FILES: Duration = Duration::from_millis(4500);
-const PAGE: Duration = Duration::from_millis(1500);
-const RETRY: Duration = Duration::from_millis(500);
+const FILES_TIMEOUT: Duration = Duration::from_millis(4500);
+const HTTP_TIMEOUT: Duration = Duration::from_millis(1500);
+const RETRY_TIMEOUT: Duration = Duration::from_millis(500);
 const MAX_PAGE_BYTES: usize = 4 << 20;
 const MAX_CONTACTS: usize = 16;
 
 pub async fn examine(setup: Option<&Local>, config: &Config) -> (Option<LocalMember>, Connections) {
     let Some(setup) = setup else { return Default::default() };
-    let end = Instant::now() + TOTAL;
+    let end = Instant::now() + TOTAL_TIMEOUT;
     let (machine, logs) = (detached(setup, LocalMember::examine), detached(setup, |setup| Logs::read(&setup)));
-    let examined = timeout(FILES, machine).await.ok().and_then(Result::ok);
+    let examined = timeout(FILES_TIMEOUT, machine).await.ok().and_then(Result::ok);
     let mut local =
         examined.unwrap_or_else(|| LocalMember { setup: setup.clone(), is_incomplete: true, ..LocalMember::default() });
     let peers = local.peers().into_iter().take(MAX_CONTACTS);
@@ -70,7 +70,7 @@ fn peer_tls(setup: &Local) -> Tls {
     }
 }
 
-async fn page(url: &str, tls: Option<&Tls>, path: &str, limit: Duration) -> Seen<Page> {
+async fn page(url: &str, tls: Option<&Tls>, path: &str, limit: Duration) -> Observed<Page> {
     let request = get_page(url, tls.filter(|_| is_tls(url)), path, MAX_PAGE_BYTES);
     Ok(timeout(limit, request).await.map_err(|_| Missing::Timeout)??)
 }
@@ -82,27 +82,27 @@ async fn contact(url: String, tls: Tls, limit: Duration) -> Contact {
 
 /// Metrics need no login, and their own port serves them while etcd waits for a quorum.
 async fn has_leader(url: Option<&str>, tls: Option<&Tls>) -> Option<bool> {
-    let page = page(url?, tls, "/metrics", PAGE).await.ok()?;
+    let page = page(url?, tls, "/metrics", HTTP_TIMEOUT).await.ok()?;
     Some(Metrics::parse(&String::from_utf8_lossy(&page.body)).sum("etcd_server_has_leader", &[])? > 0.0)
 }
 
-async fn ask_peer(listed: Listed, tls: Tls, client_tls: Option<Tls>) -> Peer {
+async fn ask_peer(listed: ListedMember, tls: Tls, client_tls: Option<Tls>) -> Peer {
     let url = listed.peer_urls[0].clone();
-    let members = page(&url, Some(&tls), "/members", PAGE).await.and_then(|page| {
-        let parsed = serde_json::from_slice::<Vec<Listed>>(&page.body);
+    let members = page(&url, Some(&tls), "/members", HTTP_TIMEOUT).await.and_then(|page| {
+        let parsed = serde_json::from_slice::<Vec<ListedMember>>(&page.body);
         parsed.map_err(|_| Missing::Failed(format!("status {}, and no member list", page.status)))
     });
     let (mut failed, mut has_other_scheme) = (None, false);
     if members.is_err() {
         let other = format!("{}://{}", if is_tls(&url) { "http" } else { "https" }, address(&url));
         has_other_scheme = if is_tls(&url) {
-            page(&other, None, "/version", RETRY).await.is_ok_and(|page| page.status == 200)
+            page(&other, None, "/version", RETRY_TIMEOUT).await.is_ok_and(|page| page.status == 200)
         } else {
             let any_server = Tls { skip_verify: true, ..Tls::default() };
-            let probe = contact(other, any_server, RETRY).await.probe;
+            let probe = contact(other, any_server, RETRY_TIMEOUT).await.probe;
             probe.asks_for_certificate || !probe.certificates.is_empty()
         };
-        failed = Some(contact(url.clone(), tls, RETRY).await);
+        failed = Some(contact(url.clone(), tls, RETRY_TIMEOUT).await);
     }
     let current = members.iter().flatten().find(|it| it.peer_urls.contains(&url)).cloned().unwrap_or(listed);
     let client_url = current.client_urls.first().cloned();
@@ -111,12 +111,12 @@ async fn ask_peer(listed: Listed, tls: Tls, client_tls: Option<Tls>) -> Peer {
 }
 
 /// The kubelet presents no certificate, and accepts any.
-async fn try_probes(setup: &Local) -> Vec<Seen<u16>> {
+async fn try_probes(setup: &Local) -> Vec<Observed<u16>> {
     let probes = setup.pod().filter(|_| host_root().is_empty()).map(|pod| pod.probes.clone()).unwrap_or_default();
     let mut requests = Vec::new();
     for probe in probes {
         let tls = Tls { skip_verify: true, ..Tls::default() };
-        requests.push(async move { Ok(page(&probe.url, Some(&tls), &probe.path, PAGE).await?.status) });
+        requests.push(async move { Ok(page(&probe.url, Some(&tls), &probe.path, HTTP_TIMEOUT).await?.status) });
     }
     all(requests).await
 }
@@ -124,6 +124,6 @@ async fn try_probes(setup: &Local) -> Vec<Seen<u16>> {
 async fn try_api_server(setup: &Local) -> Vec<Contact> {
     let Some(server) = &setup.api_server else { return Vec::new() };
     let endpoints = server.endpoints.iter().take(MAX_CONTACTS);
-    let attempts = endpoints.map(|url| contact(url.clone(), server.tls.clone(), STEP)).collect();
+    let attempts = endpoints.map(|url| contact(url.clone(), server.tls.clone(), CALL_TIMEOUT)).collect();
     all(attempts).await
 }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{STEP, Session, all};
-use crate::doctor::observations::{Member, Seen};
+use super::{CALL_TIMEOUT, Session, all};
+use crate::doctor::observations::{Member, Observed};
 use crate::leftovers::may_be_leftover;
 use crate::v2::{self, V2Api};
 
@@ -13,10 +13,10 @@ pub async fn users(session: &Session, members: &[Member]) -> Vec<String> {
         return Vec::new();
     };
     let client = session.client(&member.url);
-    let users = session.within(STEP, client.user_list()).await.unwrap_or_default().users;
+    let users = session.within(CALL_TIMEOUT, client.user_list()).await.unwrap_or_default().users;
     let mut found = Vec::new();
     for name in users.iter().filter(|name| may_be_leftover(name, &users)) {
-        let role = session.within(STEP, client.role_get(name)).await.unwrap_or_default();
+        let role = session.within(CALL_TIMEOUT, client.role_get(name)).await.unwrap_or_default();
         if role.perm.iter().any(|it| it.key[..] == [0] && it.range_end[..] == [0]) {
             found.push(name.clone());
         }
@@ -24,11 +24,13 @@ pub async fn users(session: &Session, members: &[Member]) -> Vec<String> {
     found
 }
 
-pub async fn v2_apis(session: &Session, members: &[Member]) -> BTreeMap<u64, Seen<V2Api>> {
+pub async fn v2_apis(session: &Session, members: &[Member]) -> BTreeMap<u64, Observed<V2Api>> {
     let mut probes = Vec::new();
     for member in members.iter().filter(|it| it.version().is_ok_and(|version| version.starts_with("3.5."))) {
         let (session, id, url) = (session.clone(), member.id, member.url.clone());
-        probes.push(async move { (id, session.within(STEP, v2::probe(&url, session.config.tls.as_ref())).await) });
+        probes.push(
+            async move { (id, session.within(CALL_TIMEOUT, v2::probe(&url, session.config.tls.as_ref())).await) },
+        );
     }
     all(probes).await.into_iter().collect()
 }

@@ -8,21 +8,21 @@ use dolmen_proto::dolmen::v1;
 use dolmen_types::conditions::{HEALTH_KEY, Kind, Report};
 use tokio::time::Instant;
 
-use super::{QUORUM, STEP, Session, now};
+use super::{CALL_TIMEOUT, QUORUM_TIMEOUT, Session, now};
 use crate::doctor::Local;
 use crate::doctor::observations::{
-    Clock, Contact, Identity, Member, Missing, Seen, is_of_dolmen, of_member, server_id,
+    Clock, Contact, Identity, Member, Missing, Observed, is_from_dolmen, of_member, server_id,
 };
 
 const MAX_PAGE_BYTES: usize = 1 << 20;
 /// Time limit for a write: longer than a member takes to report a stalled sync.
-const WRITE: Duration = Duration::from_millis(7500);
+const WRITE_TIMEOUT: Duration = Duration::from_millis(7500);
 /// The time that is kept to ask for the conditions after a write has failed.
 const AFTER_WRITE: Duration = Duration::from_millis(500);
 const SYNC_INTERVAL: Duration = Duration::from_millis(250);
 /// The most reads that are timed, and the time limit for all of them.
 const TIMED_READS: usize = 20;
-const TIMING: Duration = Duration::from_millis(1500);
+const TIMED_READS_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The flags that are taken from a command line. It may also hold credentials, so nothing else of it is kept.
 const SWITCHES: [&str; 3] = ["force-new-cluster", "peer-client-cert-auth", "unsafe-no-fsync"];
@@ -46,11 +46,13 @@ pub async fn examine(session: Session, id: u64, name: String, contact: Contact, 
     let Contact { url, probe, mut conditions, .. } = contact;
     let (session, root) = (public.as_user(&conditions), public.as_root(&conditions));
     let (client, anonymous) = (session.client(&url), session.anonymous.at(&url));
-    let page =
-        |path| public.within(STEP, get_page(session.pages(&url), session.config.tls.as_ref(), path, MAX_PAGE_BYTES));
+    let page = |path| {
+        public.within(CALL_TIMEOUT, get_page(session.pages(&url), session.config.tls.as_ref(), path, MAX_PAGE_BYTES))
+    };
     let describe = async {
         let asked = now();
-        let describe = of_member(id, root.within(STEP, client.inspect_describe()).await, |answer| answer.header);
+        let describe =
+            of_member(id, root.within(CALL_TIMEOUT, client.inspect_describe()).await, |answer| answer.header);
         if let Ok(described) = &describe {
             let settings = described.settings.iter().map(|one| (one.name.clone(), one.value.clone())).collect();
             let clock = Ok(clock(asked, described.time, 0));
@@ -63,15 +65,15 @@ pub async fn examine(session: Session, id: u64, name: String, contact: Contact, 
     };
     let has_peers = identity.list.as_ref().is_ok_and(|list| list.members.len() > 1);
     let reads = async {
-        let read = session.within(QUORUM, client.get(HEALTH_KEY).count_only(true).into_future()).await;
+        let read = session.within(QUORUM_TIMEOUT, client.get(HEALTH_KEY).count_only(true).into_future()).await;
         let is_timed = read.is_ok() && has_peers && !session.quick;
         (read, if is_timed { read_delays(&session, &client).await } else { Vec::new() })
     };
     let quotas = async {
         identity.metrics.as_ref().ok()?.sum("dolmen_prefix_quota_limit", &[])?;
-        root.within(STEP, client.list_quotas()).await.ok()
+        root.within(CALL_TIMEOUT, client.list_quotas()).await.ok()
     };
-    let write_end = (Instant::now() + WRITE).min(session.end - AFTER_WRITE);
+    let write_end = (Instant::now() + WRITE_TIMEOUT).min(session.end - AFTER_WRITE);
     let (
         status,
         (describe, settings, clock),
@@ -85,14 +87,14 @@ pub async fn examine(session: Session, id: u64, name: String, contact: Contact, 
         quotas,
     ) = tokio::join!(
         // Again, so that the indexes of all members are of one moment.
-        session.within(STEP, client.status()),
+        session.within(CALL_TIMEOUT, client.status()),
         describe,
-        session.within(STEP, client.inspect_recent(v1::RecentRequest::default())),
-        root.within(STEP, client.backup_status(v1::BackupStatusRequest {})),
-        session.within(QUORUM, client.history_coverage()),
+        session.within(CALL_TIMEOUT, client.inspect_recent(v1::RecentRequest::default())),
+        root.within(CALL_TIMEOUT, client.backup_status(v1::BackupStatusRequest {})),
+        session.within(QUORUM_TIMEOUT, client.history_coverage()),
         reads,
         write(&session, &client, &identity, write_end),
-        public.within(STEP, anonymous.get(HEALTH_KEY).count_only(true).serializable(true).into_future()),
+        public.within(CALL_TIMEOUT, anonymous.get(HEALTH_KEY).count_only(true).serializable(true).into_future()),
         page("/debug/pprof/"),
         quotas,
     );
@@ -140,13 +142,13 @@ pub fn add_local_flags(members: &mut [Member], local: &Local) {
 
 /// Times reads that need the leader. A member reports its fastest recent round trip, which hides lost packets.
 async fn read_delays(session: &Session, client: &Client) -> Vec<f64> {
-    let session = Session { end: session.end.min(Instant::now() + TIMING), ..session.clone() };
+    let session = Session { end: session.end.min(Instant::now() + TIMED_READS_TIMEOUT), ..session.clone() };
     let mut delays = Vec::new();
     while delays.len() < TIMED_READS && Instant::now() < session.end {
         let read = client.get(HEALTH_KEY).count_only(true).into_future();
         let ((read, ended), (_, baseline)) =
-            tokio::join!(async { (session.within(TIMING, read).await, Instant::now()) }, async {
-                (session.within(TIMING, client.member_list(false)).await, Instant::now())
+            tokio::join!(async { (session.within(TIMED_READS_TIMEOUT, read).await, Instant::now()) }, async {
+                (session.within(TIMED_READS_TIMEOUT, client.member_list(false)).await, Instant::now())
             },);
         if !matches!(read, Ok(_) | Err(Missing::Timeout)) {
             break;
@@ -157,7 +159,7 @@ async fn read_delays(session: &Session, client: &Client) -> Vec<f64> {
 }
 
 /// Sends a request through the log that changes nothing: on an idle cluster, nothing else shows that writes would fail.
-async fn write(session: &Session, client: &Client, identity: &Identity, end: Instant) -> Seen<()> {
+async fn write(session: &Session, client: &Client, identity: &Identity, end: Instant) -> Observed<()> {
     if session.read_only {
         return Err(Missing::ReadOnly);
     }
@@ -166,8 +168,8 @@ async fn write(session: &Session, client: &Client, identity: &Identity, end: Ins
     }
     let session = Session { end, ..session.clone() };
     // etcd lists alarms through its log. For a failed revocation, all of its members would log a warning.
-    if identity.metrics.as_ref().is_ok_and(|metrics| !is_of_dolmen(metrics)) {
-        return session.within(WRITE, client.alarms()).await.map(drop);
+    if identity.metrics.as_ref().is_ok_and(|metrics| !is_from_dolmen(metrics)) {
+        return session.within(WRITE_TIMEOUT, client.alarms()).await.map(drop);
     }
     // No lease has the id 0.
     let revoke = async {
@@ -177,11 +179,11 @@ async fn write(session: &Session, client: &Client, identity: &Identity, end: Ins
             .map(drop)
             .or_else(|error| if error.is(text::LEASE_NOT_FOUND) { Ok(()) } else { Err(error) })
     };
-    session.within(WRITE, revoke).await
+    session.within(WRITE_TIMEOUT, revoke).await
 }
 
 /// The conditions after the test request has reached the member's own disk, or at `end`. A quorum can commit it without that.
-async fn conditions_once_synced(session: &Session, url: &str, end: Instant) -> Seen<Report> {
+async fn conditions_once_synced(session: &Session, url: &str, end: Instant) -> Observed<Report> {
     let mut report = session.conditions(url).await?;
     let committed = report.committed;
     while report.synced < committed && report.of(Kind::SyncStalled).next().is_none() && Instant::now() < end {
@@ -198,7 +200,7 @@ fn clock(asked: i64, time: i64, resolution: i64) -> Clock {
     Clock { offset, error: (answered - asked + resolution) / 2 }
 }
 
-fn clock_of_page(asked: i64, page: &Page) -> Seen<Clock> {
+fn clock_of_page(asked: i64, page: &Page) -> Observed<Clock> {
     let parser = jiff::fmt::rfc2822::DateTimeParser::new();
     let date = page.date.as_ref().and_then(|date| parser.parse_timestamp(date).ok()).ok_or(Missing::Unsupported)?;
     Ok(clock(asked, date.as_millisecond(), 1000))

@@ -21,17 +21,19 @@ use dolmen_types::url::Parts;
 use tokio::time::Instant;
 
 use super::Options;
-use super::observations::{Cluster, Contact, Identity, Missing, Seen, address, host, is_local, is_tls, same_place};
+use super::observations::{
+    Cluster, Contact, Identity, Missing, Observed, address, host, is_local, is_tls, same_address,
+};
 use super::report::without_credentials;
 use crate::cluster::conditions;
 use crate::metrics::{self, FetchError};
 
 /// Time limit for everything. The rest of the ten seconds is for starting and printing.
-const TOTAL: Duration = Duration::from_millis(8500);
+const TOTAL_TIMEOUT: Duration = Duration::from_millis(8500);
 /// Time limit for a call that needs a quorum. It spans an election with the default timeouts.
-const QUORUM: Duration = Duration::from_secs(3);
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time limit for connecting, for logging in, and for a call that needs no quorum.
-const STEP: Duration = Duration::from_secs(2);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most advertised URLs that are tried.
 const MAX_ADVERTISED: usize = 64;
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
@@ -58,7 +60,11 @@ struct Session {
 
 impl Session {
     /// Runs `work` for at most `limit`.
-    async fn within<T, E: Into<Missing>>(&self, limit: Duration, work: impl Future<Output = Result<T, E>>) -> Seen<T> {
+    async fn within<T, E: Into<Missing>>(
+        &self,
+        limit: Duration,
+        work: impl Future<Output = Result<T, E>>,
+    ) -> Observed<T> {
         if let Some(why) = &self.skipped {
             return Err(why.clone());
         }
@@ -67,13 +73,13 @@ impl Session {
     }
 
     /// For calls that need a user. It makes none that the member is known to deny, because operators alert on those.
-    fn as_user(&self, conditions: &Seen<Report>) -> Session {
+    fn as_user(&self, conditions: &Observed<Report>) -> Session {
         let refusal = conditions.as_ref().err().filter(|why| **why == Missing::NeedsLogin);
         Session { skipped: self.skipped.as_ref().or(refusal).cloned(), ..self.clone() }
     }
 
     /// As [`Session::as_user`], for calls that need the role root.
-    fn as_root(&self, conditions: &Seen<Report>) -> Session {
+    fn as_root(&self, conditions: &Observed<Report>) -> Session {
         let user = self.as_user(conditions);
         let refusal = conditions.as_ref().is_ok_and(|report| report.redacted).then_some(Missing::Denied);
         Session { skipped: user.skipped.or(refusal), ..user }
@@ -90,20 +96,21 @@ impl Session {
         if allowed { self.authorized.at(url) } else { self.anonymous.at(url) }
     }
 
-    async fn conditions(&self, url: &str) -> Seen<Report> {
+    async fn conditions(&self, url: &str) -> Observed<Report> {
         let allowed = may_log_in(url, &self.config, self.trusts_advertised);
         let client = if allowed { &self.reporting } else { &self.anonymous }.at(self.pages(url));
-        self.within(STEP, conditions::fetch(&client, STEP)).await
+        self.within(CALL_TIMEOUT, conditions::fetch(&client, CALL_TIMEOUT)).await
     }
 
     /// Tries to connect, and asks for the conditions, which a member reports before it accepts other connections.
-    async fn knock(self, url: String) -> Contact {
-        let probe = probe_with_cause(&url, self.config.tls.as_ref(), STEP);
+    async fn probe_endpoint(self, url: String) -> Contact {
+        let probe = probe_with_cause(&url, self.config.tls.as_ref(), CALL_TIMEOUT);
         let ((probe, cause), conditions) = tokio::join!(probe, self.conditions(&url));
         let closes_all = !probe.tls
             && cause == Some(Cause::Closed)
             && matches!(conditions, Err(Missing::Failed(_)))
-            && probe_with_cause(&format!("https://{}", address(&url)), None, STEP / 2).await.1 == Some(Cause::Closed);
+            && probe_with_cause(&format!("https://{}", address(&url)), None, CALL_TIMEOUT / 2).await.1
+                == Some(Cause::Closed);
         Contact { url, probe, cause, closes_all, conditions, identity: None }
     }
 
@@ -113,9 +120,9 @@ impl Session {
         if contact.probe.failure.is_none() {
             let (client, user) = (self.client(&contact.url), self.as_user(&contact.conditions));
             let (status, list, metrics) = tokio::join!(
-                user.within(STEP, client.status()),
-                user.within(STEP, client.member_list(false)),
-                self.within(STEP, metrics::fetch(self.pages(&contact.url), &self.config)),
+                user.within(CALL_TIMEOUT, client.status()),
+                user.within(CALL_TIMEOUT, client.member_list(false)),
+                self.within(CALL_TIMEOUT, metrics::fetch(self.pages(&contact.url), &self.config)),
             );
             let list = list.or_else(|missing| reported.ok_or(missing));
             contact.identity = Some(Identity { status, list, metrics: metrics.map(Arc::new) });
@@ -163,7 +170,7 @@ pub async fn cluster(config: &Config, options: &Options) -> Cluster {
 }
 
 async fn ask_members(config: &Config, options: &Options) -> Cluster {
-    let end = Instant::now() + TOTAL;
+    let end = Instant::now() + TOTAL_TIMEOUT;
     let endpoints: Vec<String> = config.endpoints.iter().map(|endpoint| without_credentials(endpoint)).collect();
     let mut ctl = options.ctl.clone().unwrap_or_else(|| ctl_for(config));
     if endpoints != config.endpoints {
@@ -173,7 +180,7 @@ async fn ask_members(config: &Config, options: &Options) -> Cluster {
         tls: config.tls.clone(),
         user: config.user.clone(),
         token: config.token.clone(),
-        dial_timeout: STEP,
+        dial_timeout: CALL_TIMEOUT,
         max_recv_bytes: MAX_RESPONSE_BYTES,
         ..Config::new(&endpoints)
     });
@@ -205,10 +212,10 @@ async fn ask_members(config: &Config, options: &Options) -> Cluster {
         quick: options.quick,
         read_only: options.read_only,
         // The last round keeps a share of the time, however slow the others are.
-        end: end - STEP,
+        end: end - CALL_TIMEOUT,
         skipped: None,
     };
-    let probes = config.endpoints.iter().map(|url| early.clone().knock(url.clone())).collect();
+    let probes = config.endpoints.iter().map(|url| early.clone().probe_endpoint(url.clone())).collect();
     let (probes, login) = tokio::join!(all(probes), Client::connect(Config::clone(&config)));
     if config.user.is_some() || login.is_err() {
         cluster.login = Some(login.clone().map(drop).map_err(Missing::from));
@@ -239,7 +246,8 @@ async fn ask_members(config: &Config, options: &Options) -> Cluster {
     cluster.leftover_users = leftovers::users(&session, &members).await;
     if options.migration.is_some() {
         cluster.v2 = leftovers::v2_apis(&session, &members).await;
-        cluster.has_users = session.within(STEP, session.authorized.auth_status()).await.is_ok_and(|it| it.enabled);
+        cluster.has_users =
+            session.within(CALL_TIMEOUT, session.authorized.auth_status()).await.is_ok_and(|it| it.enabled);
     }
     if let Some(store) = &mut store {
         store.hashes = store::hashes(&session, &members, options.migration.as_ref()).await;
@@ -270,24 +278,24 @@ fn member_list(cluster: &Cluster) -> Vec<dolmen_client::pb::Member> {
 }
 
 /// A socket, or the loopback address of another machine, would be something else on this one.
-fn is_elsewhere(cluster: &Cluster, url: &str) -> bool {
+fn is_local_to_member(cluster: &Cluster, url: &str) -> bool {
     let is_remote = !cluster.named.iter().any(|named| is_local(&named.url));
     Parts::split(url).is_none_or(|parts| parts.scheme.is_unix()) || is_remote && is_local(url)
 }
 
 /// Tries the advertised URLs that the user did not name.
 async fn advertised(session: &Session, cluster: &Cluster) -> Vec<(u64, Contact)> {
-    let is_named = |url: &str| cluster.named.iter().any(|named| same_place(&named.url, url));
+    let is_named = |url: &str| cluster.named.iter().any(|named| same_address(&named.url, url));
     let urls = cluster
         .listed
         .iter()
         .flat_map(|member| member.client_ur_ls.iter().map(|url| (member.id, without_credentials(url))));
     let mut visits = Vec::new();
-    for (id, url) in urls.filter(|(_, url)| !is_elsewhere(cluster, url) && !is_named(url)).take(MAX_ADVERTISED) {
+    for (id, url) in urls.filter(|(_, url)| !is_local_to_member(cluster, url) && !is_named(url)).take(MAX_ADVERTISED) {
         let is_known = cluster.named.iter().any(|named| named.member_id() == Some(id));
         let session = session.clone();
         visits.push(async move {
-            let contact = session.clone().knock(url).await;
+            let contact = session.clone().probe_endpoint(url).await;
             (id, if is_known { contact } else { session.identify(contact).await })
         });
     }
@@ -295,15 +303,15 @@ async fn advertised(session: &Session, cluster: &Cluster) -> Vec<(u64, Contact)>
 }
 
 /// A member's id, where it answered, and what it said.
-type Found = (u64, Contact, Identity);
+type RespondingMember = (u64, Contact, Identity);
 
 /// One contact for each member of the cluster that answered.
-fn answering(cluster: &Cluster) -> Vec<Found> {
+fn answering(cluster: &Cluster) -> Vec<RespondingMember> {
     let cluster_id = cluster.named.iter().find_map(Contact::cluster_id);
     let genuine = cluster.advertised.iter().filter(|(id, contact)| {
         contact.member_id() == Some(*id) && contact.cluster_id().is_none_or(|own| Some(own) == cluster_id)
     });
-    let mut found: Vec<Found> = Vec::new();
+    let mut found: Vec<RespondingMember> = Vec::new();
     for contact in of_first_cluster(cluster).chain(genuine.map(|(_, contact)| contact)) {
         if let (Some(id), Some(identity)) = (contact.member_id(), &contact.identity)
             && found.iter().all(|(known, ..)| *known != id)

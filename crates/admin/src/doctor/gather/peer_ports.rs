@@ -2,26 +2,28 @@
 
 use dolmen_client::{get_page, probe_with_cause};
 
-use super::{Found, MAX_ADVERTISED, STEP, Session, all, is_elsewhere};
-use crate::doctor::observations::{Cluster, Contact, Missing, PeerPort, is_of_dolmen, is_tls};
+use super::{CALL_TIMEOUT, MAX_ADVERTISED, RespondingMember, Session, all, is_local_to_member};
+use crate::doctor::observations::{Cluster, Contact, Missing, PeerPort, is_from_dolmen, is_tls};
 
 const MAX_LIST_BYTES: usize = 1 << 20;
 
 #[derive(serde::Deserialize)]
-struct Listed {
+struct ListedMember {
     id: u64,
 }
 
 /// A port with TLS logs a rejected handshake, so it is only tried if etcd lacks a connection. Then all are, for comparison.
-pub async fn examine(session: &Session, cluster: &Cluster, found: &[Found]) -> Vec<PeerPort> {
-    let etcds = found.iter().filter_map(|(.., identity)| identity.metrics.as_ref().ok()).filter(|it| !is_of_dolmen(it));
-    let fewest_peers = etcds.map(|it| it.sum("etcd_network_active_peers", &[]).unwrap_or(0.0) as usize).min();
+pub async fn examine(session: &Session, cluster: &Cluster, found: &[RespondingMember]) -> Vec<PeerPort> {
+    let etcd_members =
+        found.iter().filter_map(|(.., identity)| identity.metrics.as_ref().ok()).filter(|it| !is_from_dolmen(it));
+    let fewest_peers = etcd_members.map(|it| it.sum("etcd_network_active_peers", &[]).unwrap_or(0.0) as usize).min();
     let lacks_peer = fewest_peers.is_some_and(|peers| peers + 1 < cluster.listed.len());
     let ids: Vec<u64> = cluster.listed.iter().map(|member| member.id).collect();
     let mut visits = Vec::new();
     for member in cluster.listed.iter().take(MAX_ADVERTISED) {
         let is_unreported = member.name.is_empty() || fewest_peers.is_some() && ids.len() > 1 && !session.quick;
-        let is_wanted = |url: &&String| (lacks_peer || is_unreported && !is_tls(url)) && !is_elsewhere(cluster, url);
+        let is_wanted =
+            |url: &&String| (lacks_peer || is_unreported && !is_tls(url)) && !is_local_to_member(cluster, url);
         let url = member.peer_ur_ls.iter().find(is_wanted);
         visits.extend(url.map(|url| visit(session.clone(), member.id, url.clone(), ids.clone())));
     }
@@ -30,9 +32,10 @@ pub async fn examine(session: &Session, cluster: &Cluster, found: &[Found]) -> V
 
 async fn visit(session: Session, id: u64, url: String, ids: Vec<u64>) -> PeerPort {
     let tls = session.config.tls.as_ref().filter(|_| is_tls(&url));
-    let page = session.within(STEP, get_page(&url, tls, "/members", MAX_LIST_BYTES));
-    let ((probe, cause), page) = tokio::join!(probe_with_cause(&url, tls, STEP), page);
-    let list: Vec<Listed> = page.ok().and_then(|page| serde_json::from_slice(&page.body).ok()).unwrap_or_default();
+    let page = session.within(CALL_TIMEOUT, get_page(&url, tls, "/members", MAX_LIST_BYTES));
+    let ((probe, cause), page) = tokio::join!(probe_with_cause(&url, tls, CALL_TIMEOUT), page);
+    let list: Vec<ListedMember> =
+        page.ok().and_then(|page| serde_json::from_slice(&page.body).ok()).unwrap_or_default();
     let is_foreign = !list.is_empty() && !list.iter().any(|listed| ids.contains(&listed.id));
     PeerPort {
         id,

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use dolmen_client::{Client, Config, prefix_end};
 
-use super::{STEP, Session};
+use super::{CALL_TIMEOUT, Session};
 use crate::browse::access::Readable;
 use crate::doctor::observations::{Contact, Missing};
 
@@ -19,7 +19,7 @@ impl Permissions {
         let session = session.as_user(&contact.conditions);
         let lacks_root = contact.conditions.as_ref().is_ok_and(|report| report.redacted);
         let readable = match lacks_root.then(|| user_name(&session.config)).flatten() {
-            Some(user) => session.within(STEP / 2, Readable::read(client, &user)).await.unwrap_or_default(),
+            Some(user) => session.within(CALL_TIMEOUT / 2, Readable::read(client, &user)).await.unwrap_or_default(),
             None => Readable::default(),
         };
         Self { session, readable }

@@ -9,9 +9,9 @@ use dolmen_proto::dolmen::v1;
 use tokio::time::Instant;
 
 use super::permissions::Permissions;
-use super::{Found, QUORUM, STEP, Session, TOTAL, all};
+use super::{CALL_TIMEOUT, QUORUM_TIMEOUT, RespondingMember, Session, TOTAL_TIMEOUT, all};
 use crate::doctor::Migration;
-use crate::doctor::observations::{Changes, Member, Missing, Secrets, Seen, Store, of_member};
+use crate::doctor::observations::{Changes, Member, Missing, Observed, Secrets, Store, of_member};
 
 const SAMPLED_SECRETS: i64 = 5;
 /// How much of the latest history is read.
@@ -19,9 +19,13 @@ const SAMPLED_REVISIONS: i64 = 2000;
 const MAX_CHANGES: usize = 20_000;
 
 /// The sample of Secrets if this is Kubernetes' cluster, and unless `quick` the costly observations but the hashes.
-pub async fn examine(session: &Session, found: &[Found], quick: bool) -> (Option<Seen<Secrets>>, Option<Store>) {
+pub async fn examine(
+    session: &Session,
+    found: &[RespondingMember],
+    quick: bool,
+) -> (Option<Observed<Secrets>>, Option<Store>) {
     // A follower if there is one, to spare the leader; and one that has a leader and answers this user.
-    let fitness = |(id, _, identity): &&Found| {
+    let fitness = |(id, _, identity): &&RespondingMember| {
         let status = identity.status.as_ref().ok();
         status.map(|status| (!status.is_learner, status.leader != 0, status.leader != *id))
     };
@@ -44,12 +48,12 @@ pub async fn examine(session: &Session, found: &[Found], quick: bool) -> (Option
             }
             let prefix = format!("{root}/events/");
             let count = client.get(prefix.clone()).prefix().count_only(true).serializable(true);
-            Ok(permissions.for_prefix(&prefix).within(TOTAL, count.into_future()).await?.count)
+            Ok(permissions.for_prefix(&prefix).within(TOTAL_TIMEOUT, count.into_future()).await?.count)
         };
         let session = permissions.for_prefix(&format!("{root}/secrets/"));
-        let (secrets, events) = tokio::join!(session.within(STEP, secrets(&client, root)), events);
+        let (secrets, events) = tokio::join!(session.within(CALL_TIMEOUT, secrets(&client, root)), events);
         if !quick && matches!(secrets, Ok(Secrets { plain: 0, encrypted: 1.. })) {
-            old_secrets = session.within(QUORUM, super::old_secrets::find(&client, root)).await;
+            old_secrets = session.within(QUORUM_TIMEOUT, super::old_secrets::find(&client, root)).await;
         }
         (Some(secrets), events)
     };
@@ -60,22 +64,22 @@ pub async fn examine(session: &Session, found: &[Found], quick: bool) -> (Option
     let (root, reader) = (session.as_root(&contact.conditions), permissions.for_all_keys());
     let ((secrets, events), usage, leases, changes) = tokio::join!(
         kubernetes,
-        root.within(TOTAL, client.space_usage(v1::UsageRequest { by, depth: 0 })),
+        root.within(TOTAL_TIMEOUT, client.space_usage(v1::UsageRequest { by, depth: 0 })),
         // This needs the permission for every key that has a lease.
-        reader.within(QUORUM, client.leases()),
-        reader.within(QUORUM, changes(&client)),
+        reader.within(QUORUM_TIMEOUT, client.leases()),
+        reader.within(QUORUM_TIMEOUT, changes(&client)),
     );
     let leases = leases.map(|list| list.leases.len());
     (secrets, Some(Store { hashes: Vec::new(), usage, leases, changes, events, old_secrets }))
 }
 
 /// Looks for a namespace that every cluster has, because the cost of a range grows with its keys.
-async fn kubernetes_root(permissions: &Permissions, client: &Client) -> Seen<Option<&'static str>> {
+async fn kubernetes_root(permissions: &Permissions, client: &Client) -> Observed<Option<&'static str>> {
     let mut otherwise = Ok(None);
     for root in PREFIXES {
         let key = format!("{root}/namespaces/default");
         let count = client.get(key.clone()).count_only(true).serializable(true);
-        match permissions.for_key(&key).within(STEP, count.into_future()).await {
+        match permissions.for_key(&key).within(CALL_TIMEOUT, count.into_future()).await {
             Ok(found) if found.count > 0 => return Ok(Some(root)),
             Ok(_) => {}
             // The user may be allowed to read the next one.
@@ -97,7 +101,7 @@ pub async fn hashes(
     session: &Session,
     members: &[Member],
     migration: Option<&Migration>,
-) -> Vec<(u64, Seen<pb::HashKvResponse>)> {
+) -> Vec<(u64, Observed<pb::HashKvResponse>)> {
     let voters: Vec<&Member> =
         members.iter().filter(|member| !member.is_learner() && member.read != Err(Missing::NotServing)).collect();
     if voters.len() < 2 {
@@ -116,7 +120,7 @@ pub async fn hashes(
         let (id, client, session) = (voter.id, session.client(&voter.url), session.as_root(&voter.conditions));
         asked.push(async move {
             let answer = match may_hash {
-                Ok(true) => session.within(TOTAL.max(timeout), client.hash_kv(requested)).await,
+                Ok(true) => session.within(TOTAL_TIMEOUT.max(timeout), client.hash_kv(requested)).await,
                 Ok(false) => Err(Missing::TooLarge),
                 Err(missing) => Err(missing),
             };

@@ -20,7 +20,7 @@ const USUAL_DIRS: [&str; 2] = ["/var/lib/etcd", "/var/lib/dolmen"];
 /// A member, as etcd stores it and as a peer port lists it.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct Listed {
+pub struct ListedMember {
     pub id: u64,
     /// Empty until it has started.
     pub name: String,
@@ -39,13 +39,13 @@ pub struct Data {
     pub lacks_log: bool,
     /// The length of etcd's database file.
     pub database_bytes: Option<u64>,
-    pub is_of_dolmen: bool,
+    pub is_from_dolmen: bool,
     /// What is wrong with etcd's database. While etcd writes to it, this means nothing.
     pub damage: Option<String>,
     /// The membership in etcd's database.
-    pub members: Vec<Listed>,
+    pub members: Vec<ListedMember>,
     /// Without that, the members that the beginning of its log adds.
-    pub logged_members: Vec<Listed>,
+    pub logged_members: Vec<ListedMember>,
     /// The id of the member that has written its log.
     pub owner: Option<u64>,
     pub cluster_version: Option<String>,
@@ -80,7 +80,7 @@ impl Data {
         let mut data = Data {
             lacks_log: wal.try_exists().is_ok() && last_write(&wal).is_none(),
             database_bytes: database.metadata().ok().map(|file| file.len()),
-            is_of_dolmen: dir.join("member/store").exists(),
+            is_from_dolmen: dir.join("member/store").exists(),
             holder: holder(dir),
             others: unused.map(described).collect(),
             ..Data::default()
@@ -100,13 +100,13 @@ impl Data {
 
     fn read(&mut self, database: &Path, checks: bool) -> Result<(), Error> {
         // etcd takes an empty file for a new database. Beside Dolmen's store, it is what a mistaken start has left.
-        if self.is_of_dolmen || self.database_bytes.is_none_or(|bytes| bytes == 0) {
+        if self.is_from_dolmen || self.database_bytes.is_none_or(|bytes| bytes == 0) {
             return Err(Error::Io(io::ErrorKind::NotFound.into()));
         }
         let reader = BoltReader::open(File::open(database).map_err(Error::Io)?)?;
         if let Some(members) = reader.bucket(b"members")? {
             for pair in members.pairs()?.take(MAX_MEMBERS) {
-                self.members.extend(serde_json::from_slice::<Listed>(&pair?.1).ok());
+                self.members.extend(serde_json::from_slice::<ListedMember>(&pair?.1).ok());
             }
         }
         if let Some(cluster) = reader.bucket(b"cluster")? {

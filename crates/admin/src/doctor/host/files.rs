@@ -80,7 +80,7 @@ impl User {
     }
 
     /// The first file whose mode keeps this user from the path in a flag. Access control lists are not read.
-    pub fn obstacle(&self, flag: &str, path: &Path) -> Option<Obstacle> {
+    pub fn inaccessible(&self, flag: &str, path: &Path) -> Option<InaccessibleFile> {
         let mut needs: Vec<(PathBuf, u32)> = path.ancestors().skip(1).map(|dir| (dir.to_owned(), SEARCH)).collect();
         needs.reverse();
         if flag.ends_with("file") {
@@ -97,12 +97,12 @@ impl User {
             let found = file.metadata().ok().filter(|found| !self.may(access, found))?;
             let id = found.uid().to_string();
             let account = table("/etc/passwd", &[':']).into_iter().find(|row| row[2] == id);
-            Some(Obstacle {
+            Some(InaccessibleFile {
                 flag: flag.to_owned(),
                 file: file.display().to_string(),
                 owner: account.map_or(id, |row| row[0].clone()),
                 mode: found.mode() & 0o777,
-                is_on_the_way: access == SEARCH,
+                is_ancestor: access == SEARCH,
             })
         })
     }
@@ -118,13 +118,13 @@ fn written_files(dir: &Path) -> Vec<PathBuf> {
 }
 
 /// A file or directory that the member's user may not use.
-pub struct Obstacle {
+pub struct InaccessibleFile {
     pub flag: String,
     pub file: String,
     pub owner: String,
     pub mode: u32,
     /// It is a directory above the flag's path, which cannot be entered.
-    pub is_on_the_way: bool,
+    pub is_ancestor: bool,
 }
 
 /// The file system of `--data-dir` or `--wal-dir`.

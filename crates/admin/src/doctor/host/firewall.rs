@@ -13,7 +13,7 @@ pub struct Rule {
     /// The command that deletes it.
     pub removal: Vec<String>,
     /// If it refuses all remaining incoming packets: a command that opens a port before it, with `PORT` for that.
-    opening: Vec<String>,
+    open_command: Vec<String>,
 }
 
 /// None without root, or without the tools.
@@ -45,7 +45,7 @@ fn parse(listing: &str) -> Vec<Rule> {
             }
             _ => {}
         }
-        let opening = match words[..] {
+        let open_command = match words[..] {
             [":INPUT", "DROP", ..] | ["-A", "INPUT", "-j", "DROP" | "REJECT", ..] => {
                 "iptables -I INPUT -p tcp --dport PORT -j ACCEPT".to_owned()
             }
@@ -59,10 +59,10 @@ fn parse(listing: &str) -> Vec<Rule> {
         let rule = Rule {
             text: words.join(" "),
             removal: removal.into_iter().map(str::to_owned).collect(),
-            opening: opening.split_whitespace().map(str::to_owned).collect(),
+            open_command: open_command.split_whitespace().map(str::to_owned).collect(),
         };
         let decides = !rule.removal.is_empty() && ["accept", "drop", "reject"].iter().any(|it| rule.has(it));
-        if (decides || !rule.opening.is_empty()) && rules.len() < MAX_RULES {
+        if (decides || !rule.open_command.is_empty()) && rules.len() < MAX_RULES {
             rules.push(rule);
         }
     }
@@ -92,7 +92,7 @@ pub fn blocking<'r>(rules: &'r [Rule], url: &str) -> Vec<&'r Rule> {
 
 /// The rule that refuses all incoming packets, and the command that opens `port`. `None` if a rule accepts that port, or
 /// everything from some source.
-pub fn closing<'r>(rules: &'r [Rule], port: &str) -> Option<(&'r Rule, Vec<String>)> {
+pub fn default_deny<'r>(rules: &'r [Rule], port: &str) -> Option<(&'r Rule, Vec<String>)> {
     let names_source = |rule: &Rule| ["saddr", "s", "iif", "iifname", "i"].iter().any(|word| rule.has(word));
     let may_admit = |rule: &Rule| match rule.names_a_port() {
         true => rule.has(port),
@@ -101,8 +101,8 @@ pub fn closing<'r>(rules: &'r [Rule], port: &str) -> Option<(&'r Rule, Vec<Strin
     if rules.iter().any(|rule| rule.has("accept") && may_admit(rule)) {
         return None;
     }
-    let rule = rules.iter().find(|rule| !rule.opening.is_empty())?;
-    Some((rule, rule.opening.iter().map(|word| if word == "PORT" { port } else { word }.to_owned()).collect()))
+    let rule = rules.iter().find(|rule| !rule.open_command.is_empty())?;
+    Some((rule, rule.open_command.iter().map(|word| if word == "PORT" { port } else { word }.to_owned()).collect()))
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ pub struct Kubelet {
     /// Why it has exited, if that is the last that it logged.
     pub fatal: Option<String>,
     /// Its last error about the pod, unless that only says that the container has ended.
-    pub complaint: Option<String>,
+    pub pod_error: Option<String>,
     /// It has systemd manage control groups, and containerd does not.
     pub has_other_cgroup_driver: bool,
 }
@@ -42,14 +42,14 @@ impl Kubelet {
             lines.extend(text("/var/log/kubelet.log").lines().map(str::to_owned));
         }
         let message = |line: &String| line.split_once("] ").map_or(&**line, |(_, message)| message).replace('\\', "");
-        let complaint =
+        let pod_error =
             lines.iter().rfind(|line| is_about_pod(line, &names)).filter(|it| !it.contains("CrashLoopBackOff"));
         let sets = |file, setting| text(file).lines().any(|line| line.replace(' ', "").starts_with(setting));
         Kubelet {
             is_stopped: lacks(&["kubelet"]),
             lacks_runtime: lacks(&RUNTIMES),
             fatal: lines.last().filter(|line| line.contains("command failed")).map(message),
-            complaint: complaint.map(message),
+            pod_error: pod_error.map(message),
             has_other_cgroup_driver: sets("/var/lib/kubelet/config.yaml", "cgroupDriver:systemd")
                 && !lacks(&["containerd"])
                 && !sets("/etc/containerd/config.toml", "SystemdCgroup=true"),
@@ -67,7 +67,7 @@ fn pod_names(setup: &Local) -> [String; 2] {
 }
 
 fn is_about_pod(line: &str, names: &[String]) -> bool {
-    let has = |marks: &[&str]| marks.iter().any(|mark| line.contains(mark));
+    let has = |patterns: &[&str]| patterns.iter().any(|pattern| line.contains(pattern));
     let is_named = |name: &String| has(&[&format!("kube-system/{name}\""), &format!("pod \"{name}\"")]);
     (names.iter().any(is_named) || has(&["manifests/etcd.yaml"]))
         && has(&["Error syncing pod", "MountVolume.SetUp failed", "not process manifest", "t process config file"])

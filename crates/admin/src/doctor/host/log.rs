@@ -18,7 +18,7 @@ const STARTED: [&str; 2] = ["Running: ", "etcd Version: "];
 const READY: &str = "ready to serve client requests";
 const SIGNALED: [&str; 2] = ["received signal; shutting down", " signal, shutting down"];
 /// A start without data.
-const FOUNDED: [&str; 2] = ["starting local member", "starting member "];
+const BOOTSTRAPPED: [&str; 2] = ["starting local member", "starting member "];
 /// Earlier warnings were about a restart or an election that is over.
 const RECOVERED: [&str; 5] = [READY, "became active", "established TCP stream", "established a TCP", "elected leader"];
 /// The beginnings of messages after which the process ends, whatever their level.
@@ -74,7 +74,7 @@ impl Record {
         let known = Self::of_json(line).or_else(|| Self::of_console(line)).or_else(|| Self::of_capnslog(line));
         let mut record = known.unwrap_or_else(|| Record { time, level: Level::Unknown, text: line.to_owned() });
         // The second is k3s's.
-        if FATAL.iter().any(|mark| record.text.starts_with(mark)) || record.text.contains(" level=fatal ") {
+        if FATAL.iter().any(|pattern| record.text.starts_with(pattern)) || record.text.contains(" level=fatal ") {
             record.level = Level::Fatal;
         }
         Record { time: time.or(record.time), ..record }
@@ -124,8 +124,8 @@ impl Record {
         Some(Record { time: Some(time.as_millisecond()), level, text: text.to_owned() })
     }
 
-    fn has(&self, marks: &[&str]) -> bool {
-        marks.iter().any(|mark| self.text.contains(mark))
+    fn has(&self, patterns: &[&str]) -> bool {
+        patterns.iter().any(|pattern| self.text.contains(pattern))
     }
 
     /// The text, without the keys of a request or the value of a variable, which etcd 3.4 puts into it.
@@ -173,24 +173,24 @@ impl Run {
         self.records.iter().rev().find_map(|record| record.time)
     }
 
-    pub fn mentions(&self, marks: &[&str]) -> bool {
-        self.records.iter().any(|record| record.has(marks))
+    pub fn mentions(&self, patterns: &[&str]) -> bool {
+        self.records.iter().any(|record| record.has(patterns))
     }
 
     pub fn was_ready(&self) -> bool {
         self.mentions(&[READY])
     }
 
-    pub fn was_told_to_stop(&self) -> bool {
+    pub fn received_stop_signal(&self) -> bool {
         self.mentions(&SIGNALED)
     }
 
-    pub fn began_empty(&self) -> bool {
-        self.records.iter().any(|record| FOUNDED.iter().any(|mark| record.text.starts_with(mark)))
+    pub fn started_without_data(&self) -> bool {
+        self.records.iter().any(|record| BOOTSTRAPPED.iter().any(|pattern| record.text.starts_with(pattern)))
     }
 
-    pub fn ended_with(&self, marks: &[&str]) -> bool {
-        self.ending.iter().any(|line| marks.iter().any(|mark| line.contains(mark)))
+    pub fn ended_with(&self, patterns: &[&str]) -> bool {
+        self.ending.iter().any(|line| patterns.iter().any(|pattern| line.contains(pattern)))
     }
 
     /// The error that has ended it, provided that it has ended.
@@ -199,7 +199,7 @@ impl Run {
         let records = self.records.split(|record| record.has(&SIGNALED)).next()?;
         // Dolmen has no level above "error": it logs one, and exits.
         let last = records.iter().rfind(|record| record.level != Level::Unknown);
-        let exited = !self.was_told_to_stop() && !self.ended_with(&["code=killed", "timed out", "exit code 137"]);
+        let exited = !self.received_stop_signal() && !self.ended_with(&["code=killed", "timed out", "exit code 137"]);
         let final_error = last.filter(|last| last.level == Level::Error && exited);
         records.iter().find(|record| record.level == Level::Fatal).or(final_error).map(Record::shown)
     }
@@ -209,10 +209,10 @@ impl Run {
     }
 
     /// The last warning with one of these marks in the last minute of the log.
-    pub fn warning(&self, marks: &[&str]) -> Option<String> {
+    pub fn warning(&self, patterns: &[&str]) -> Option<String> {
         let since = self.last_time().map(|last| last - RECENT_MILLIS);
         let recent = self.records.iter().rev().take_while(|record| record.time.is_none() || record.time >= since);
-        recent.filter(|record| record.level != Level::Info).find(|record| record.has(marks)).map(Record::shown)
+        recent.filter(|record| record.level != Level::Info).find(|record| record.has(patterns)).map(Record::shown)
     }
 
     /// Recent warnings with their numbers, the most frequent first. `now`: milliseconds since 1970.

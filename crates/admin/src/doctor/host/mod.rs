@@ -23,21 +23,21 @@ use std::time::{Duration, Instant};
 use dolmen_client::Certificate;
 
 use self::certificates::{Credentials, certificates_in};
-use self::data::{Data, Listed};
-use self::files::{Obstacle, User, Volume};
+use self::data::{Data, ListedMember};
+use self::files::{InaccessibleFile, User, Volume};
 use self::kubelet::Kubelet;
 use self::processes::{Process, member_arguments};
 use self::runs::Logs;
 use self::setup::{Local, Supervisor, host_root};
 use self::sockets::Port;
 use self::systemd::UnitState;
-use super::observations::same_place;
+use super::observations::same_address;
 
 const CERTIFICATE_FLAGS: [&str; 5] =
     ["cert-file", "trusted-ca-file", "peer-cert-file", "peer-client-cert-file", "peer-trusted-ca-file"];
 const PROXY_VARIABLES: [&str; 2] = ["HTTP_PROXY", "HTTPS_PROXY"];
 /// Time limit for finding out who holds ports and files.
-const SEARCH: Duration = Duration::from_millis(1500);
+const HOLDER_SEARCH_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// What was found on this machine.
 #[derive(Default)]
@@ -56,7 +56,7 @@ pub struct LocalMember {
     pub ports: Vec<Port>,
     pub addresses: BTreeSet<IpAddr>,
     pub user: Option<User>,
-    pub obstacles: Vec<Obstacle>,
+    pub inaccessible_files: Vec<InaccessibleFile>,
     pub volumes: Vec<Volume>,
     pub data: Data,
     pub credentials: Vec<Credentials>,
@@ -72,7 +72,7 @@ pub struct Running {
     pub process: Process,
     pub arguments: Vec<String>,
     /// Its limit of open files, if it has reached that.
-    pub exhausted_files: Option<u32>,
+    pub reached_file_limit: Option<u32>,
     /// The name of a variable that sets a proxy.
     pub proxy_variable: Option<String>,
     /// The value of `NO_PROXY`.
@@ -90,7 +90,9 @@ impl Running {
             proxy_exceptions: exceptions.unwrap_or_default().1,
             throttling: process.throttling(),
             arguments: process.command_line().into_iter().skip(1).collect(),
-            exhausted_files: process.max_open_files().filter(|max| process.open_files().count() + 1 >= *max as usize),
+            reached_file_limit: process
+                .max_open_files()
+                .filter(|max| process.open_files().count() + 1 >= *max as usize),
             proxy_variable: process.environment().into_iter().find(is_proxy).map(|(name, _)| name),
             process,
         }
@@ -109,7 +111,7 @@ impl LocalMember {
         let own_pid = own.as_ref().map(|own| own.pid);
         // The likeliest holders of its ports and files come first.
         processes.sort_by_key(|it| (Some(it.pid) != own_pid, !it.is_named_like_a_server()));
-        let deadline = Instant::now() + SEARCH;
+        let deadline = Instant::now() + HOLDER_SEARCH_TIMEOUT;
         let user = User::of(&setup);
         let paths = setup.flags.keys().filter(|flag| flag.ends_with("file") || flag.ends_with("-dir"));
         LocalMember {
@@ -122,7 +124,7 @@ impl LocalMember {
                 .and_then(|it| Some(Path::new(&it.program).metadata().ok()?.permissions().mode())),
             kubelet: setup.pod().map(|_| Kubelet::examine(&setup, &processes)).unwrap_or_default(),
 
-            obstacles: paths.filter_map(|flag| user.as_ref()?.obstacle(flag, setup.path(flag)?)).collect(),
+            inaccessible_files: paths.filter_map(|flag| user.as_ref()?.inaccessible(flag, setup.path(flag)?)).collect(),
             volumes: ["data-dir", "wal-dir"].into_iter().filter_map(|flag| Volume::of(&setup, flag)).collect(),
             credentials: Credentials::of(&setup),
             certificates: all_certificates(&setup),
@@ -139,13 +141,13 @@ impl LocalMember {
         self.unit.number("NRestarts").unwrap_or(self.logs.pod_restarts)
     }
 
-    fn has_own_url(&self, listed: &Listed) -> bool {
+    fn has_own_url(&self, listed: &ListedMember) -> bool {
         let own = self.setup.urls("initial-advertise-peer-urls");
-        listed.peer_urls.iter().any(|url| own.iter().any(|own| same_place(own, url)))
+        listed.peer_urls.iter().any(|url| own.iter().any(|own| same_address(own, url)))
     }
 
     /// This member in a list: by its peer URL, or else by its id or name. Names need not be unique.
-    pub fn entry_in<'l>(&self, list: &'l [Listed]) -> Option<&'l Listed> {
+    pub fn entry_in<'l>(&self, list: &'l [ListedMember]) -> Option<&'l ListedMember> {
         let name = self.setup.flags.get("name").map_or("default", String::as_str);
         (list.iter().find(|listed| self.has_own_url(listed)))
             .or_else(|| list.iter().find(|listed| Some(listed.id) == self.data.owner))
@@ -153,19 +155,19 @@ impl LocalMember {
     }
 
     /// A list without this member.
-    pub fn others_in(&self, list: &[Listed]) -> Vec<Listed> {
+    pub fn others_in(&self, list: &[ListedMember]) -> Vec<ListedMember> {
         let own = self.entry_in(list).map(|own| &own.peer_urls);
         list.iter().filter(|it| Some(&it.peer_urls) != own && !it.peer_urls.is_empty()).cloned().collect()
     }
 
     /// The other members that its data names, or else its flags.
-    pub fn peers(&self) -> Vec<Listed> {
-        let configured = self.setup.initial_cluster().into_iter().map(|(name, url)| Listed {
+    pub fn peers(&self) -> Vec<ListedMember> {
+        let configured = self.setup.initial_cluster().into_iter().map(|(name, url)| ListedMember {
             name: name.to_owned(),
             peer_urls: vec![url.to_owned()],
-            ..Listed::default()
+            ..ListedMember::default()
         });
-        let mut configured: Vec<Listed> = configured.collect();
+        let mut configured: Vec<ListedMember> = configured.collect();
         configured.dedup_by(|one, other| one.name == other.name);
         let lists = [&self.data.members, &configured, &self.data.logged_members];
         lists.into_iter().map(|list| self.others_in(list)).find(|others| !others.is_empty()).unwrap_or_default()

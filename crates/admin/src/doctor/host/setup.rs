@@ -9,7 +9,7 @@ use dolmen_client::Tls;
 use dolmen_types::url::split_host_port;
 
 use super::sockets::overlap;
-use crate::doctor::observations::{address, same_place};
+use crate::doctor::observations::{address, same_address};
 
 /// The set-up of the member on this machine.
 #[derive(Clone, Debug, Default)]
@@ -157,7 +157,7 @@ impl Local {
         let loopback = socket_address(endpoint).filter(|address| address.ip().is_loopback());
         let covers = |url: &&str| socket_address(url).zip(loopback).is_some_and(|(own, asked)| overlap(own, asked));
         listened.iter().any(covers)
-            || listened.iter().chain(&self.urls("advertise-client-urls")).any(|url| same_place(url, endpoint))
+            || listened.iter().chain(&self.urls("advertise-client-urls")).any(|url| same_address(url, endpoint))
     }
 
     /// Its systemd service.

@@ -11,7 +11,7 @@ use dolmen_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType};
 use dolmen_proto::walpb::Record;
 use prost::Message;
 
-use super::data::Listed;
+use super::data::ListedMember;
 
 const METADATA: i64 = 1;
 const ENTRY: i64 = 2;
@@ -24,14 +24,14 @@ pub fn owner(file: &Path) -> Option<u64> {
 }
 
 /// The members that it adds, and does not remove.
-pub fn members(file: &Path) -> Vec<Listed> {
+pub fn members(file: &Path) -> Vec<ListedMember> {
     let entries = records(file).into_iter().flatten().filter(|record| record.r#type == ENTRY);
     let entries = entries.filter_map(|record| Entry::decode(record.data).ok());
-    let mut members: Vec<Listed> = Vec::new();
+    let mut members: Vec<ListedMember> = Vec::new();
     for entry in entries.filter(|entry| entry.r#type == EntryType::EntryConfChange as i32) {
         let Ok(change) = ConfChange::decode(entry.data) else { break };
         // A promotion has no URLs.
-        let added = serde_json::from_slice::<Listed>(&change.context).ok().filter(|it| !it.peer_urls.is_empty());
+        let added = serde_json::from_slice::<ListedMember>(&change.context).ok().filter(|it| !it.peer_urls.is_empty());
         if added.is_some() || change.r#type == ConfChangeType::ConfChangeRemoveNode as i32 {
             members.retain(|member| member.id != change.node_id);
         }

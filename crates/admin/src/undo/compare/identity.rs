@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 
 use super::Keys;
 use crate::undo::error::UndoError;
-use crate::undo::history::{self, Past};
+use crate::undo::history::{self, HistoryReader};
 
 /// One write of a key.
 struct Version {
@@ -31,7 +31,7 @@ impl Version {
 
 /// The keys whose encrypted object in `now`, at revision `seen`, is a restored copy of that in `then`.
 pub(super) async fn restored(
-    past: &impl Past,
+    past: &impl HistoryReader,
     then: &Keys,
     now: &Keys,
     seen: i64,

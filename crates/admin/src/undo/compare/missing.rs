@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Comparison;
 use crate::undo::error::UndoError;
-use crate::undo::history::{self, Keys, Past};
+use crate::undo::history::{self, HistoryReader, Keys};
 use crate::undo::plan::{Plan, drop_dependents};
 use crate::undo::rows::Reason;
 use crate::undo::scope::Scope;
@@ -13,7 +13,7 @@ use crate::undo::warning::Warning;
 impl Plan {
     /// Compares two states, each with its revision.
     pub(in crate::undo) async fn of_missing(
-        cluster: &impl Past,
+        cluster: &impl HistoryReader,
         scope: &Scope,
         (at, then): (i64, Keys),
         (seen, now): (i64, Keys),
@@ -58,8 +58,9 @@ impl Comparison<'_> {
         }
         let mut dependents = drop_dependents(&mut self.candidates, uids);
         // Where encryption hides a uid or an owner, the name of a pod still tells.
-        let is_named_after_one =
-            |key: &[u8]| layout.name(key).is_some_and(|name| name.namesakes().iter().any(|it| jobs.contains(it)));
+        let is_named_after_one = |key: &[u8]| {
+            layout.name(key).is_some_and(|name| name.controllers_by_name().iter().any(|it| jobs.contains(it)))
+        };
         dependents.extend(self.candidates.extract_if(.., |key, _| is_named_after_one(key)).map(|(key, _)| key));
         for key in jobs.into_iter().chain(dependents) {
             if is_of("pods", &key) {

@@ -11,9 +11,9 @@ use dolmen_client::history::ChangesRequest;
 use dolmen_proto::mvccpb::KeyValue;
 
 use crate::undo::error::UndoError;
-use crate::undo::history::{self, Filter, Past};
+use crate::undo::history::{self, Filter, HistoryReader};
 use crate::undo::layout::Layout;
-use crate::undo::object::{Object, Progress, intent};
+use crate::undo::object::{Object, Progress, desired_state};
 use crate::undo::plan::{Candidate, Candidates, Plan, drop_dependents};
 use crate::undo::rows::Reason;
 use crate::undo::scope::Scope;
@@ -21,7 +21,7 @@ use crate::undo::warning::Warning;
 
 /// What became of an object.
 #[derive(Default)]
-struct Later {
+struct LaterState {
     /// The most that it has done, and the revision that first recorded that.
     progress: (Progress, i64),
     /// Its last version with that progress and without a deletion mark.
@@ -34,7 +34,7 @@ struct Later {
     removed: Option<i64>,
 }
 
-impl Later {
+impl LaterState {
     fn add(&mut self, layout: &Layout, candidate: &Candidate, kv: KeyValue) {
         let (Some(old), Some(new)) = (&candidate.object, Object::read(layout, &kv)) else { return };
         self.is_hidden |= new.encrypted || old.encrypted;
@@ -53,7 +53,7 @@ impl Later {
 
 /// `since`: the revision to restore, if it is in the history.
 pub(super) async fn prevent(
-    past: &impl Past,
+    past: &impl HistoryReader,
     scope: &Scope,
     since: Option<i64>,
     candidates: &mut Candidates,
@@ -84,7 +84,9 @@ pub(super) async fn prevent(
         let is_cleaned_up = |it: &Object| it.expires || progress.finished && (it.is_hook || it.controller.is_some());
         match later.version.filter(|(_, object)| !is_cleaned_up(object)) {
             Some((kv, _)) if kv.mod_revision == candidate.revision && progress.finished => _ = candidates.remove(&key),
-            Some((kv, object)) if progress.finished || intent(&kv.value) == intent(&candidate.kv.value) => {
+            Some((kv, object))
+                if progress.finished || desired_state(&kv.value) == desired_state(&candidate.kv.value) =>
+            {
                 (candidate.kv, candidate.object) = (kv, Some(object));
             }
             _ => {
@@ -114,12 +116,12 @@ fn is_scheduled(layout: &Layout, candidate: &Candidate) -> bool {
 }
 
 async fn read(
-    past: &impl Past,
+    past: &impl HistoryReader,
     scope: &Scope,
     since: Option<i64>,
     candidates: &Candidates,
     seen: i64,
-) -> Result<BTreeMap<Bytes, Later>, UndoError> {
+) -> Result<BTreeMap<Bytes, LaterState>, UndoError> {
     let runs = |(key, candidate): &(&Bytes, &Candidate)| {
         let (Some(name), Some(object)) = (scope.layout.name(key), &candidate.object) else { return false };
         let is_left_out = (!scope.with_volatile || scope.skips_surplus) && object.encrypted && name.may_be_routine();
@@ -128,8 +130,8 @@ async fn read(
             matches!(name.resource, "jobs" | "cronjobs") || name.resource == "pods" && !is_left_out && !is_service;
         is_work && !candidate.delete && !object.progress.finished
     };
-    let mut found: BTreeMap<Bytes, Later> =
-        candidates.iter().filter(runs).map(|(key, _)| (key.clone(), Later::default())).collect();
+    let mut found: BTreeMap<Bytes, LaterState> =
+        candidates.iter().filter(runs).map(|(key, _)| (key.clone(), LaterState::default())).collect();
     for (key, range_end) in history::ranges_by_folder(found.keys()) {
         let (from, to, range) =
             (since.map(history::revision), Some(history::revision(seen)), key.clone()..range_end.clone());

@@ -11,15 +11,15 @@ use bytes::Bytes;
 use super::{Keys, Plan};
 use crate::undo::error::{Obstacle, UndoError};
 use crate::undo::finder;
-use crate::undo::history::Past;
+use crate::undo::history::HistoryReader;
 use crate::undo::layout::{Layout, Name};
-use crate::undo::object::{Object, intent};
+use crate::undo::object::{Object, desired_state};
 use crate::undo::owners::Owners;
 use crate::undo::warning::Warning;
 
 /// What has become of the objects that a run wrote.
 #[derive(Default)]
-pub(super) struct Aftermath {
+pub(super) struct ChangesSinceRun {
     /// Only controllers have written them since.
     pub maintained: BTreeSet<Bytes>,
     /// They are encrypted, and somebody has updated them since.
@@ -30,10 +30,10 @@ pub(super) struct Aftermath {
     cancelled: BTreeSet<Bytes>,
 }
 
-impl Aftermath {
+impl ChangesSinceRun {
     /// `written`: the keys of the run with the id `run`, and their revisions. `then`: those keys before the run.
     pub async fn read(
-        past: &impl Past,
+        past: &impl HistoryReader,
         layout: &Layout,
         (run, written): (i64, &BTreeMap<Bytes, i64>),
         then: &Keys,
@@ -46,12 +46,14 @@ impl Aftermath {
             differing.filter_map(|kv| Some((&kv.key, Object::read(layout, kv)?))).collect();
         let owners = Owners::new(layout, objects.iter().map(|(key, object)| (&key[..], object)));
         let follows_owner = |name: &Name, object: &Object| {
-            let Some(namesakes) = name.named_after().filter(|_| name.is_routine() && object.is_generated(name)) else {
+            let Some(controllers_by_name) =
+                name.named_after().filter(|_| name.is_routine() && object.is_generated(name))
+            else {
                 return false;
             };
             match &object.controller {
                 Some(controller) => owners.find(name, controller).is_some(),
-                None => namesakes.iter().any(|owner| objects.contains_key(owner)),
+                None => controllers_by_name.iter().any(|owner| objects.contains_key(owner)),
             }
         };
         for (key, current) in now {
@@ -73,7 +75,7 @@ impl Aftermath {
                 found.maintained.insert(key.clone());
             } else if !object.encrypted {
                 let restored = past.key_at(key, revision).await?;
-                if restored.is_some_and(|restored| intent(&restored.value) == intent(&current.value)) {
+                if restored.is_some_and(|restored| desired_state(&restored.value) == desired_state(&current.value)) {
                     found.maintained.insert(key.clone());
                 }
             } else if !name.may_be_routine() && !matches!(name.resource, "secrets" | "configmaps") {

@@ -12,7 +12,7 @@ use dolmen_proto::mvccpb::KeyValue;
 
 use super::Keys;
 use crate::undo::error::UndoError;
-use crate::undo::history::{Filter, Lookup, Past, ranges_by_folder, require_no_gaps};
+use crate::undo::history::{Filter, HistoryReader, Lookup, ranges_by_folder, require_no_gaps};
 use crate::undo::object::Object;
 use crate::undo::scope::Scope;
 
@@ -26,7 +26,7 @@ pub(super) struct Current {
 
 impl Current {
     /// Reads revision `seen` (0: now). Only deletions after revision `since` count.
-    pub async fn read(past: &impl Past, scope: &Scope, since: i64, seen: i64) -> Result<Current, UndoError> {
+    pub async fn read(past: &impl HistoryReader, scope: &Scope, since: i64, seen: i64) -> Result<Current, UndoError> {
         let mut unaffected = BTreeSet::new();
         let (seen, keys, gaps) = read(past, scope, Moment { revision: seen, time: 0 }, |kv| {
             let is_wanted =
@@ -41,7 +41,7 @@ impl Current {
 }
 
 /// The state to restore.
-pub(super) struct Earlier {
+pub(super) struct PastState {
     /// With its revision.
     pub at: Moment,
     pub keys: Keys,
@@ -51,11 +51,11 @@ pub(super) struct Earlier {
 
 /// The states at a moment and at revision `seen`.
 pub(super) async fn states(
-    past: &impl Past,
+    past: &impl HistoryReader,
     scope: &Scope,
     mut at: Moment,
     seen: i64,
-) -> Result<(Earlier, Current), UndoError> {
+) -> Result<(PastState, Current), UndoError> {
     // Fixes the revision first, so that it is not after the current state.
     if let Some(first) = scope.ranges.iter().map(|(start, _)| start).chain(scope.added.keys()).next() {
         at = past.resolve(first, at).await?;
@@ -63,7 +63,7 @@ pub(super) async fn states(
     let mut now = Current::read(past, scope, at.revision, seen).await?;
     let (_, keys, gaps) = read(past, scope, Moment { time: 0, ..at }, |kv| !now.unaffected.contains(&kv.key)).await?;
     let thinned = gaps.into_iter().map(|gap| gap.key).filter(|key| !now.unaffected.contains(key)).collect();
-    let mut then = Earlier { at, keys, thinned };
+    let mut then = PastState { at, keys, thinned };
     then.advance(past, scope).await?;
     if scope.members.is_some() {
         // A namespace that is not part of the deletion is read only to warn that its encryption may hide a mark.
@@ -77,9 +77,9 @@ pub(super) async fn states(
     Ok((then, now))
 }
 
-impl Earlier {
+impl PastState {
     /// Takes the values of the keys that have a moment of their own.
-    async fn advance(&mut self, past: &impl Past, scope: &Scope) -> Result<(), UndoError> {
+    async fn advance(&mut self, past: &impl HistoryReader, scope: &Scope) -> Result<(), UndoError> {
         for (key, member) in scope.members.iter().flatten().chain(&scope.added) {
             let is_later = member.written.min(member.before) > self.at.revision;
             if (is_later || member.before < self.at.revision) && scope.holds(key) {
@@ -97,7 +97,7 @@ impl Earlier {
 }
 
 async fn read(
-    past: &impl Past,
+    past: &impl HistoryReader,
     scope: &Scope,
     mut at: Moment,
     mut is_wanted: impl FnMut(&KeyValue) -> bool,

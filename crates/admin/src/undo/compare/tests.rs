@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::undo::error::Obstacle;
-use crate::undo::history::recorded::{Recorded, at_once};
+use crate::undo::history::recorded::{Recorded, expect_ready};
 use crate::undo::layout::CRDS;
 use crate::undo::object::Address;
 use crate::undo::plan::{Planned, Step};
@@ -109,7 +109,7 @@ fn a_thinned_value_is_never_written_and_its_key_never_deleted() {
     past.write(0, "new", Some(String::new()), 0);
     past.thinned = (5..=8).collect();
     let at = Moment { revision: 8, time: 0 };
-    let plan = |scope: Scope| at_once(Plan::of_past(&past, &scope, at, 0, Vec::new()));
+    let plan = |scope: Scope| expect_ready(Plan::of_past(&past, &scope, at, 0, Vec::new()));
     let named =
         |keys: &BTreeSet<Bytes>| keys.iter().map(|key| String::from_utf8_lossy(key).into_owned()).collect::<Vec<_>>();
 
@@ -134,7 +134,7 @@ fn an_object_whose_value_before_its_mark_was_thinned_is_an_exception() {
         past.write(0, key, value.as_ref().map(Value::to_string), 0);
     }
     past.thinned = vec![2];
-    let plan = at_once(Plan::of_past(&past, &everything(), Moment { revision: 3, time: 0 }, 0, Vec::new()));
+    let plan = expect_ready(Plan::of_past(&past, &everything(), Moment { revision: 3, time: 0 }, 0, Vec::new()));
     assert_eq!((plan.steps.len(), plan.not_reverted.len(), plan.terminating.len()), (0, 1, 0));
 }
 
@@ -309,12 +309,12 @@ fn recorded(changes: &[(&str, Value)]) -> Recorded {
 }
 
 fn plan_at(scope: &Scope, past: &Recorded, revision: i64) -> Plan {
-    at_once(Plan::of_past(past, scope, Moment { revision, time: 0 }, 0, Vec::new()))
+    expect_ready(Plan::of_past(past, scope, Moment { revision, time: 0 }, 0, Vec::new()))
 }
 
 /// The plan for an empty cluster without a history.
 fn from_snapshot(scope: &Scope, saved: &[(&str, Value)]) -> Plan {
-    at_once(Plan::of_missing(&Recorded::default(), scope, (9, keys(saved)), (9, Keys::new())))
+    expect_ready(Plan::of_missing(&Recorded::default(), scope, (9, keys(saved)), (9, Keys::new())))
 }
 
 fn marked(uid: &str) -> Value {
@@ -458,7 +458,7 @@ fn a_crd_keeps_only_the_deleted_objects_of_other_resources_in_memory() {
         ("~secrets/a/marked", marked("4")),
     ]);
     let scope = Scope { crd: Some("widgets.x.org".into()), ..everything() };
-    let (Earlier { keys: then, .. }, now) = at_once(states(&past, &scope, Moment { revision: 4, time: 0 }, 0));
+    let (PastState { keys: then, .. }, now) = expect_ready(states(&past, &scope, Moment { revision: 4, time: 0 }, 0));
     let held: Vec<String> = then.keys().chain(now.keys.keys()).map(|key| short(key)).collect();
     assert_eq!(held, ["~secrets/a/gone", "~secrets/a/marked", "~secrets/a/marked"]);
 }

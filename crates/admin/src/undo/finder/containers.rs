@@ -9,7 +9,7 @@ use dolmen_client::history::{Change, ChangesRequest, Moment};
 
 use super::versions::{PAUSE, Stamp, Version, first_marked, is_marked};
 use crate::undo::error::UndoError;
-use crate::undo::history::{self, Keys, Past};
+use crate::undo::history::{self, HistoryReader, Keys};
 use crate::undo::layout::{Layout, NAMESPACES};
 
 /// The longest pause between two status updates of a namespace or CRD that is being deleted.
@@ -17,7 +17,7 @@ const STATUS_PAUSE: i64 = 70_000;
 /// How long API servers may still create objects in a namespace that was marked.
 const ADMISSION_LAG: i64 = 2_000;
 /// The least by which a namespace grows, in bytes, when its controller first reports on its deletion in five conditions.
-const CONDITIONS: usize = 400;
+const CONDITIONS_BYTES: usize = 400;
 /// How soon after the mark that report comes, unless the controller is busy.
 const FIRST_REPORT: i64 = 10_000;
 
@@ -84,7 +84,7 @@ impl Container {
                 && self.after_old_pods.contains(&report.revision)
                 && created.time <= mark.time + ADMISSION_LAG
                 && (report.time - mark.time <= FIRST_REPORT || self.reports.contains(&report.revision))
-                && sizes[at + 1..].iter().all(|size| *size >= sizes[*at] + CONDITIONS)
+                && sizes[at + 1..].iter().all(|size| *size >= sizes[*at] + CONDITIONS_BYTES)
         };
         let mut at = (0..versions.len().checked_sub(1)?).find(is_last_before_report)?;
         // Other controllers react to the mark with writes of their own.
@@ -167,7 +167,12 @@ impl Containers {
     }
 
     /// Reads the values up to `to` of those that were deleted or written, and returns those that were marked.
-    pub async fn marked(self, past: &impl Past, layout: &Layout, to: Option<Moment>) -> Result<Vec<Marked>, UndoError> {
+    pub async fn marked(
+        self,
+        past: &impl HistoryReader,
+        layout: &Layout,
+        to: Option<Moment>,
+    ) -> Result<Vec<Marked>, UndoError> {
         let mut containers = self.deleted;
         containers.extend(self.existing.into_iter().filter(|(_, it)| it.updated));
         // Each write with its size, and whether it was a creation.
@@ -201,7 +206,7 @@ impl Containers {
 /// The encrypted namespaces among `keys`, a state at `revision`, that were being deleted then. Each comes with the
 /// revision that marked it.
 pub(in crate::undo) async fn unfinished(
-    past: &impl Past,
+    past: &impl HistoryReader,
     layout: &Layout,
     keys: &Keys,
     revision: i64,

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::removals::Removal;
-use super::versions::{NEAR, PASS_PAUSE, PAUSE, SPAN, Stamp};
+use super::versions::{MAX_DELETION_MILLIS, NEARBY_MILLIS, PASS_PAUSE, PAUSE, Stamp};
 use crate::undo::deletion::{Deletion, Member, Routine, Subject};
 use crate::undo::layout::{CLAIMS, ENDPOINTS, Layout, NODES, Name};
 use crate::undo::object::INSTALLERS;
@@ -30,7 +30,7 @@ impl Cause<'_> {
 }
 
 /// An object's namespace, or else its kind; a plain key's top-level folder.
-pub fn place<'a>(layout: &Layout, key: &'a [u8]) -> Place<'a> {
+pub fn location<'a>(layout: &Layout, key: &'a [u8]) -> Location<'a> {
     match layout.name(key) {
         Some(Name { root, namespace: Some(namespace), .. }) => (root, namespace),
         Some(name) => (&key[..key.len() - name.name.len()], &[]),
@@ -38,7 +38,7 @@ pub fn place<'a>(layout: &Layout, key: &'a [u8]) -> Place<'a> {
     }
 }
 
-type Place<'a> = (&'a [u8], &'a [u8]);
+type Location<'a> = (&'a [u8], &'a [u8]);
 
 struct Grouping<'a> {
     layout: &'a Layout,
@@ -53,7 +53,7 @@ struct Grouping<'a> {
     passes: BTreeMap<usize, i64>,
     /// By place and author: the deletions that single removals may join, each with its last request. The second is of
     /// keys that were created during the first, which they must not cut in two.
-    open: BTreeMap<(Place<'a>, &'a str), Vec<(usize, Stamp)>>,
+    open: BTreeMap<(Location<'a>, &'a str), Vec<(usize, Stamp)>>,
 }
 
 /// `removals`: in the order in which they began.
@@ -159,7 +159,7 @@ impl<'a> Grouping<'a> {
         }
         let mut owners = Vec::new();
         match removal.object.as_ref().filter(|object| !object.encrypted && name.resource != ENDPOINTS) {
-            None => owners.extend(name.namesakes().into_iter().filter_map(by_key)),
+            None => owners.extend(name.controllers_by_name().into_iter().filter_map(by_key)),
             Some(object) => {
                 for owner in &object.owners {
                     // The uid of an owner that is encrypted, or was not read, is not known.
@@ -174,7 +174,7 @@ impl<'a> Grouping<'a> {
                 owners.extend(nodes.filter_map(|(_, node)| by_key(name.global(NODES, node.as_bytes()))));
             }
         }
-        owners.into_iter().filter(|it| it.reaches(removal, SPAN)).max_by_key(|it| it.removal.first)
+        owners.into_iter().filter(|it| it.reaches(removal, MAX_DELETION_MILLIS)).max_by_key(|it| it.removal.first)
     }
 
     /// Whether a removal is the work of a controller that had not yet seen that its deletion was cancelled.
@@ -189,15 +189,16 @@ impl<'a> Grouping<'a> {
     /// The `helm uninstall` that has deleted an object.
     fn uninstall_of(&self, name: &Name, removal: &Removal) -> Option<Cause<'a>> {
         let is_running = |it: &&Cause, delay| {
-            let is_abandoned = it.removal.removed.is_none() && removal.first.time - it.removal.first.time > SPAN;
+            let is_abandoned =
+                it.removal.removed.is_none() && removal.first.time - it.removal.first.time > MAX_DELETION_MILLIS;
             it.reaches(removal, delay) && removal.created < it.removal.first && !is_abandoned
         };
         match (name.helm_record(), removal.release()) {
             (Some((release, _)), _) => self.uninstalls.get(&release).filter(|it| is_running(it, PAUSE)),
             (_, Some(release)) => self.uninstalls.get(release).filter(|it| is_running(it, 0)),
             _ if removal.is_encrypted() && removal.routine.is_none() => {
-                let here = place(self.layout, &removal.key);
-                self.uninstalls.values().find(|it| is_running(it, 0) && place(self.layout, &it.removal.key) == here)
+                let here = location(self.layout, &removal.key);
+                self.uninstalls.values().find(|it| is_running(it, 0) && location(self.layout, &it.removal.key) == here)
             }
             _ => None,
         }
@@ -208,19 +209,21 @@ impl<'a> Grouping<'a> {
     fn tracked_by(&self, mark: &str, removal: &Removal) -> Option<usize> {
         self.tracked.get(mark).copied().filter(|at| {
             let (it, time) = (&self.deletions[*at], removal.first.time);
-            time - it.ended <= NEAR && time - it.time <= SPAN && removal.created.revision < it.id
+            time - it.ended <= NEARBY_MILLIS
+                && time - it.time <= MAX_DELETION_MILLIS
+                && removal.created.revision < it.id
         })
     }
 
     fn join_by_time(&mut self, removal: &'a Removal) -> usize {
-        let (key, time) = ((place(self.layout, &removal.key), removal.author.as_str()), removal.first.time);
+        let (key, time) = ((location(self.layout, &removal.key), removal.author.as_str()), removal.first.time);
         let mut open = self.open.remove(&key).unwrap_or_default();
         open.retain(|(at, last)| {
             let deletion = &self.deletions[*at];
             // An encrypted object may have been marked then, and have waited for its finalizers since.
             let may_be_mark = |write: Stamp| write.revision > deletion.id && write.time - last.time <= 1000;
             let is_near = time - last.time <= PAUSE || removal.is_encrypted() && removal.updates().any(may_be_mark);
-            is_near && time - deletion.time <= SPAN
+            is_near && time - deletion.time <= MAX_DELETION_MILLIS
         });
         let fits = |(at, last): &(usize, Stamp)| {
             removal.created < *last && !self.deletions[*at].members.contains_key(&removal.key)

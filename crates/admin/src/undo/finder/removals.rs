@@ -8,10 +8,10 @@ use dolmen_proto::mvccpb::KeyValue;
 
 use super::containers::{Containers, Marked};
 use super::runs::Runs;
-use super::versions::{PAUSE, SPAN, Stamp, Version, first_marked, is_marked};
+use super::versions::{MAX_DELETION_MILLIS, PAUSE, Stamp, Version, first_marked, is_marked};
 use crate::undo::deletion::Routine;
 use crate::undo::error::UndoError;
-use crate::undo::history::{self, Filter, Past, Range, within};
+use crate::undo::history::{self, Filter, HistoryReader, Range, within};
 use crate::undo::layout::{CLAIMS, Layout, Name, is_record};
 use crate::undo::object::Object;
 
@@ -47,7 +47,7 @@ impl<'a> Query<'a> {
     }
 
     /// A request for the changes of a range, without values.
-    pub(super) fn heads(&self, (key, range_end): Range) -> ChangesRequest {
+    pub(super) fn keys_only_request(&self, (key, range_end): Range) -> ChangesRequest {
         ChangesRequest { key, range_end, from: None, to: self.to, keys_only: true }
     }
 }
@@ -72,7 +72,7 @@ pub(super) struct Removal {
     /// It is a pod that had finished before it was marked, and that no controller replaces.
     pub had_finished: bool,
     /// It is named after a controller that exists or existed.
-    pub has_namesake: bool,
+    pub has_controller_by_name: bool,
     /// A run has taken its mark off, at `removed`.
     pub is_cancelled: bool,
     pub is_back: bool,
@@ -111,7 +111,7 @@ impl Removal {
 type Removals = BTreeMap<(Bytes, i64), Removal>;
 
 /// The removals, in the order of their keys.
-pub(super) async fn read(past: &impl Past, query: &Query<'_>) -> Result<Vec<Removal>, UndoError> {
+pub(super) async fn read(past: &impl HistoryReader, query: &Query<'_>) -> Result<Vec<Removal>, UndoError> {
     let layout = query.layout;
     let runs = Runs::read(past, query.from, query.to).await?;
     let (mut all, mut sizes) = (tombstones(past, query, &runs).await?, BTreeMap::<i64, usize>::new());
@@ -142,11 +142,11 @@ pub(super) async fn read(past: &impl Past, query: &Query<'_>) -> Result<Vec<Remo
         })
         .await?;
     }
-    find_namesakes(past, query, &mut all).await?;
+    find_controllers_by_name(past, query, &mut all).await?;
     // Most removals are of these, and their keys say enough.
     let is_known = |removal: &Removal| {
         layout.name(&removal.key).is_some_and(|name| match name.resource {
-            "pods" => removal.has_namesake,
+            "pods" => removal.has_controller_by_name,
             resource => matches!(resource, "events" | "ipaddresses" | "leases"),
         })
     };
@@ -191,10 +191,10 @@ fn next_removal<'a>(all: &'a mut Removals, kv: &KeyValue) -> Option<&'a mut Remo
     all.range_mut((kv.key.clone(), kv.mod_revision)..).map(|(_, it)| it).next().filter(|it| it.key == kv.key)
 }
 
-async fn tombstones(past: &impl Past, query: &Query<'_>, runs: &Runs) -> Result<Removals, UndoError> {
+async fn tombstones(past: &impl HistoryReader, query: &Query<'_>, runs: &Runs) -> Result<Removals, UndoError> {
     let mut all = Removals::new();
     for range in query.ranges.iter().cloned() {
-        let request = ChangesRequest { from: query.from, ..query.heads(range) };
+        let request = ChangesRequest { from: query.from, ..query.keys_only_request(range) };
         past.each_filtered_change(request, Filter { deletions_only: true, ..Filter::default() }, |change| {
             let Some(KeyValue { key, mod_revision: revision, .. }) = &change.kv else { return };
             let name = query.layout.name(key);
@@ -219,9 +219,14 @@ async fn tombstones(past: &impl Past, query: &Query<'_>, runs: &Runs) -> Result<
     Ok(all)
 }
 
-async fn find_namesakes(past: &impl Past, query: &Query<'_>, all: &mut Removals) -> Result<(), UndoError> {
-    let namesakes = |key: &Bytes| query.layout.name(key).map(|name| name.namesakes()).unwrap_or_default();
-    let mut unseen: BTreeSet<Bytes> = all.keys().flat_map(|(key, _)| namesakes(key)).collect();
+async fn find_controllers_by_name(
+    past: &impl HistoryReader,
+    query: &Query<'_>,
+    all: &mut Removals,
+) -> Result<(), UndoError> {
+    let controllers_by_name =
+        |key: &Bytes| query.layout.name(key).map(|name| name.controllers_by_name()).unwrap_or_default();
+    let mut unseen: BTreeSet<Bytes> = all.keys().flat_map(|(key, _)| controllers_by_name(key)).collect();
     all.keys().for_each(|(key, _)| _ = unseen.remove(key));
     for (start, end) in within(&query.ranges, query.layout.ranges_of(CONTROLLERS)) {
         let mut wanted = unseen.range(start..end);
@@ -230,20 +235,20 @@ async fn find_namesakes(past: &impl Past, query: &Query<'_>, all: &mut Removals)
         past.each_last_key(range, query.to, |kv| _ = unseen.remove(&kv.key)).await?;
     }
     for removal in all.values_mut() {
-        removal.has_namesake = namesakes(&removal.key).iter().any(|key| !unseen.contains(key));
+        removal.has_controller_by_name = controllers_by_name(&removal.key).iter().any(|key| !unseen.contains(key));
     }
     Ok(())
 }
 
 async fn read_writes(
-    past: &impl Past,
+    past: &impl HistoryReader,
     query: &Query<'_>,
     runs: &Runs,
     range: Range,
     all: &mut Removals,
 ) -> Result<(), UndoError> {
     let from = query.from.filter(|_| query.is_preview);
-    past.each_change(ChangesRequest { from, ..query.heads(range) }, |change| {
+    past.each_change(ChangesRequest { from, ..query.keys_only_request(range) }, |change| {
         let is_by_undo = runs.has(&change);
         let Some(kv) = change.kv.filter(|_| !change.deleted) else { return };
         if let Some((_, earlier)) = all.range_mut(..(kv.key.clone(), kv.mod_revision)).next_back() {
@@ -263,7 +268,12 @@ async fn read_writes(
 }
 
 /// Reads the marks and last values of the objects in a range, and the keys that were last written before the history.
-async fn read_values(past: &impl Past, query: &Query<'_>, range: Range, all: &mut Removals) -> Result<(), UndoError> {
+async fn read_values(
+    past: &impl HistoryReader,
+    query: &Query<'_>,
+    range: Range,
+    all: &mut Removals,
+) -> Result<(), UndoError> {
     let layout = query.layout;
     let inside = || all.range((range.0.clone(), 0)..(range.1.clone(), 0)).map(|(_, removal)| removal);
     let unwritten = inside().filter(|it| it.writes.is_empty()).filter_map(|it| it.removed).min();
@@ -290,7 +300,7 @@ async fn read_values(past: &impl Past, query: &Query<'_>, range: Range, all: &mu
     };
     let read = async {
         if from.is_some() {
-            let request = ChangesRequest { from, to, keys_only: false, ..query.heads(range.clone()) };
+            let request = ChangesRequest { from, to, keys_only: false, ..query.keys_only_request(range.clone()) };
             past.each_change(request, |change| change.kv.into_iter().filter(|_| !change.deleted).for_each(&mut add))
                 .await?;
         }
@@ -300,17 +310,17 @@ async fn read_values(past: &impl Past, query: &Query<'_>, range: Range, all: &mu
         Ok(())
     };
     // The history may begin with the removal, or have been shortened meanwhile.
-    history::if_readable(read.await)
+    history::ignore_unreadable(read.await)
 }
 
 async fn marked_containers(
-    past: &impl Past,
+    past: &impl HistoryReader,
     query: &Query<'_>,
     keys: &BTreeSet<Bytes>,
 ) -> Result<Vec<Marked>, UndoError> {
     let (layout, mut containers, mut is_hidden) = (query.layout, Containers::default(), false);
     for range in within(&query.ranges, history::ranges_by_folder(keys)) {
-        past.each_change(ChangesRequest { keys_only: false, ..query.heads(range) }, |change| {
+        past.each_change(ChangesRequest { keys_only: false, ..query.keys_only_request(range) }, |change| {
             is_hidden |= change.kv.as_ref().is_some_and(|kv| kv.version > 1 && is_marked(layout, kv).is_none());
             containers.add(layout, &change);
         })
@@ -320,7 +330,7 @@ async fn marked_containers(
     if is_hidden {
         containers = Containers::default();
         for range in within(&query.ranges, layout.ranges()) {
-            past.each_change(query.heads(range), |change| containers.add(layout, &change)).await?;
+            past.each_change(query.keys_only_request(range), |change| containers.add(layout, &change)).await?;
         }
     }
     containers.marked(past, layout, query.to).await
@@ -351,7 +361,7 @@ fn infer_uninstalls(layout: &Layout, all: &mut [Removal]) {
             let is_mark = |write: &Stamp| {
                 let next = others.range(*write..removed).take_while(|(it, _)| it.time - write.time <= PAUSE);
                 let mut next = next.map(|(_, other)| *other).take_while(|it| Some(&all[*it].key) != namespace.as_ref());
-                removed.time - write.time <= SPAN && next.any(is_part)
+                removed.time - write.time <= MAX_DELETION_MILLIS && next.any(is_part)
             };
             let mark = all[at].updates().filter(|_| all[at].is_encrypted() && !is_older).rfind(is_mark);
             all[at].first = mark.unwrap_or(removed);

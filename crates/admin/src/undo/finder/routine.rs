@@ -8,7 +8,7 @@ use super::removals::{Query, Removal};
 use super::versions::{PAUSE, Stamp};
 use crate::undo::deletion::Routine;
 use crate::undo::error::UndoError;
-use crate::undo::history::{self, Past, within};
+use crate::undo::history::{self, HistoryReader, within};
 use crate::undo::layout::{API_SERVICES, CLAIMS, ENDPOINTS, Layout, TRANSIENT};
 use crate::undo::object::Owner;
 
@@ -22,7 +22,11 @@ const BATCH: usize = 9;
 const REPEATS: usize = 5;
 
 /// Sets [`Removal::routine`].
-pub(super) async fn classify(past: &impl Past, query: &Query<'_>, all: &mut [Removal]) -> Result<(), UndoError> {
+pub(super) async fn classify(
+    past: &impl HistoryReader,
+    query: &Query<'_>,
+    all: &mut [Removal],
+) -> Result<(), UndoError> {
     all.iter_mut().for_each(|removal| removal.routine = removal.routine.or_else(|| by_value(query.layout, removal)));
     find_pruned_records(past, query, all).await?;
     find_queues(query.layout, all);
@@ -40,7 +44,7 @@ fn by_value(layout: &Layout, removal: &Removal) -> Option<Routine> {
         return Some(Routine::Replaced);
     }
     let Some(object) = removal.object.as_ref().filter(|object| !object.encrypted) else {
-        return (name.is_routine() || removal.has_namesake).then_some(Routine::Replaced);
+        return (name.is_routine() || removal.has_controller_by_name).then_some(Routine::Replaced);
     };
     // Such as a ResourceClaim or a network plugin's endpoint, which may go before its pod does.
     let is_replica = |owner: &Owner| {
@@ -60,7 +64,11 @@ fn by_value(layout: &Layout, removal: &Removal) -> Option<Routine> {
 }
 
 /// Helm removes the oldest records of a release right before it creates the next one.
-async fn find_pruned_records(past: &impl Past, query: &Query<'_>, all: &mut [Removal]) -> Result<(), UndoError> {
+async fn find_pruned_records(
+    past: &impl HistoryReader,
+    query: &Query<'_>,
+    all: &mut [Removal],
+) -> Result<(), UndoError> {
     let number = |key: &[u8]| Some(query.layout.name(key)?.helm_record()?.1);
     let mut releases = BTreeMap::<Bytes, Vec<&mut Removal>>::new();
     for removal in all.iter_mut().filter(|removal| removal.routine.is_none() && number(&removal.key).is_some()) {
@@ -71,7 +79,7 @@ async fn find_pruned_records(past: &impl Past, query: &Query<'_>, all: &mut [Rem
         let mut seen: BTreeSet<_> =
             records.iter().filter(|it| it.created.revision == 0).map(|it| number(&it.key)).collect();
         for range in within(&query.ranges, vec![history::prefix_range(&prefix)]) {
-            past.each_change(query.heads(range), |change| {
+            past.each_change(query.keys_only_request(range), |change| {
                 // An undo also creates records, but none with a new number.
                 let Some(new) = change.kv.filter(|kv| seen.insert(number(&kv.key)) && kv.version == 1) else { return };
                 for old in &mut records {

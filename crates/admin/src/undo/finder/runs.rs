@@ -7,7 +7,7 @@ use dolmen_client::history::{Change, ChangesRequest, Moment};
 
 use super::versions::Stamp;
 use crate::undo::error::UndoError;
-use crate::undo::history::{self, Past, if_readable};
+use crate::undo::history::{self, HistoryReader, ignore_unreadable};
 use crate::undo::layout::{Layout, RUNS};
 use crate::undo::object::Object;
 
@@ -22,7 +22,7 @@ pub struct Runs {
 
 impl Runs {
     pub(in crate::undo) async fn read(
-        past: &impl Past,
+        past: &impl HistoryReader,
         from: Option<Moment>,
         to: Option<Moment>,
     ) -> Result<Self, UndoError> {
@@ -37,7 +37,7 @@ impl Runs {
             runs.undone
                 .extend(further.filter_map(serde_json::Value::as_i64).filter(|it| (1..kv.mod_revision).contains(it)));
         });
-        if_readable(read.await).map(|()| runs)
+        ignore_unreadable(read.await).map(|()| runs)
     }
 
     /// Only root sees authors, and records may be thinned out, so either is enough.
@@ -49,7 +49,7 @@ impl Runs {
     /// If a revision marked an object and a run cancelled that: the key, the mark, and the run's write.
     pub(super) async fn cancelled(
         &self,
-        past: &impl Past,
+        past: &impl HistoryReader,
         layout: &Layout,
         revision: i64,
         to: Option<Moment>,
@@ -59,7 +59,7 @@ impl Runs {
         let read = past.each_change(ChangesRequest { key, range_end, from, to: from, keys_only: false }, |change| {
             marked = change.kv.filter(|kv| Object::is_terminating(layout, kv)).map(|kv| (kv.key, change.time));
         });
-        if_readable(read.await)?;
+        ignore_unreadable(read.await)?;
         let Some((key, time)) = marked else { return Ok(None) };
         let later = ChangesRequest { key: key.clone(), range_end: Bytes::new(), from, to, keys_only: true };
         past.each_change(later, |change| {

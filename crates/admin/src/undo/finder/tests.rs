@@ -7,7 +7,7 @@
 //! `~` stands for `/registry/`.
 
 use super::*;
-use crate::undo::history::recorded::{Recorded, at_once};
+use crate::undo::history::recorded::{Recorded, expect_ready};
 
 fn deletions(history: &str, encrypted: bool) -> Vec<Deletion> {
     let mut past = Recorded::default();
@@ -35,7 +35,7 @@ fn deletions(history: &str, encrypted: bool) -> Vec<Deletion> {
         past.write(second.parse().expect("a number"), key, value.map(String::from), i64::from(operation == "lease"));
     }
     let layout = Layout::default();
-    let found = at_once(find(&past, &Query::all(&layout)));
+    let found = expect_ready(find(&past, &Query::all(&layout)));
     found.into_iter().filter(|deletion| !deletion.is_routine()).collect()
 }
 
@@ -197,7 +197,7 @@ fn a_finished_job_is_routine_only_with_an_owner_or_a_time_to_live() {
         let job = format!(r#"{{{fields}, "status": {{"conditions": [{{"type": "Complete"}}]}}}}"#);
         past.write(1, "~jobs/a/once", Some(job), 0);
         past.write(9, "~jobs/a/once", None, 0);
-        assert_eq!(at_once(find(&past, &Query::all(&Layout::default())))[0].is_routine(), is_routine, "{fields}");
+        assert_eq!(expect_ready(find(&past, &Query::all(&Layout::default())))[0].is_routine(), is_routine, "{fields}");
     }
 }
 
@@ -210,7 +210,7 @@ fn a_range_deletion_in_a_queue_is_not_routine() {
         first: stamp(removed),
         ..Default::default()
     });
-    at_once(routine::classify(&Recorded::default(), &Query::all(&layout), &mut all));
+    expect_ready(routine::classify(&Recorded::default(), &Query::all(&layout), &mut all));
     assert_eq!(all.map(|it| it.routine.is_some()), [true, true, true, false, false]);
 }
 
@@ -234,7 +234,7 @@ fn authors_separate_plain_keys_but_not_objects() {
         for (change, address) in past.changes.iter_mut().zip(["10.0.0.1", "10.0.0.2"].iter().cycle()) {
             change.author.get_or_insert_default().address = (*address).to_owned();
         }
-        assert_eq!(at_once(find(&past, &Query::all(&Layout::default()))).len(), expected);
+        assert_eq!(expect_ready(find(&past, &Query::all(&Layout::default()))).len(), expected);
     }
 }
 

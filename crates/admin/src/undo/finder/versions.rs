@@ -12,9 +12,9 @@ pub const PAUSE: i64 = 5_000;
 /// The longest pause between two removals in one pass of the namespace controller.
 pub const PASS_PAUSE: i64 = 10_000;
 /// The longest pause between removals with the same tracking mark, and between a deletion and those offered with it.
-pub const NEAR: i64 = 60_000;
+pub const NEARBY_MILLIS: i64 = 60_000;
 /// The longest time that a command, a finalizer or the garbage collector is taken to need.
-pub const SPAN: i64 = 600_000;
+pub const MAX_DELETION_MILLIS: i64 = 600_000;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Stamp {

@@ -9,7 +9,7 @@ use dolmen_client::history::{Change, ChangesRequest, Gap, Moment};
 use dolmen_proto::mvccpb::KeyValue;
 use dolmen_types::KeyRange;
 
-use super::{Filter, Past};
+use super::{Filter, HistoryReader};
 use crate::undo::error::UndoError;
 
 /// Changes in the order of their revisions.
@@ -60,7 +60,7 @@ fn contains(key: &[u8], Filter { key_contains, .. }: &Filter) -> bool {
     key_contains.is_empty() || key.windows(key_contains.len()).any(|part| part == key_contains)
 }
 
-impl Past for Recorded {
+impl HistoryReader for Recorded {
     async fn each_known_key(
         &self,
         range: (Bytes, Bytes),
@@ -106,7 +106,7 @@ impl Past for Recorded {
 }
 
 /// The result of reading from a [`Recorded`], which neither waits nor fails.
-pub fn at_once<T>(read: impl Future<Output = Result<T, UndoError>>) -> T {
+pub fn expect_ready<T>(read: impl Future<Output = Result<T, UndoError>>) -> T {
     let Poll::Ready(result) = pin!(read).poll(&mut Context::from_waker(Waker::noop())) else {
         panic!("an in-memory history must not block")
     };

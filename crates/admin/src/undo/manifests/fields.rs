@@ -76,8 +76,7 @@ fn metadata(Draft { name, json, remarks, .. }: &mut Draft, objects: &Objects) {
     retain(json, "/metadata", "finalizers", |it| !is_finalizer_of_kubernetes(it.as_str().unwrap_or_default()));
     // The owner may go before the manifest is used, which must not cost a disk.
     let has_disk = matches!(name.resource, CLAIMS | VOLUMES);
-    let stays =
-        |owner: &Value| !has_disk && owner["uid"].as_str().is_some_and(|uid| objects.living_owners.contains(uid));
+    let stays = |owner: &Value| !has_disk && owner["uid"].as_str().is_some_and(|uid| objects.live_owners.contains(uid));
     if !items(&json["metadata"]["ownerReferences"]).all(stays) {
         remarks.push(Remark::OwnersDropped);
     }

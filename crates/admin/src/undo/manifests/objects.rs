@@ -13,7 +13,7 @@ use super::Unprintable;
 use super::disks::volume_of;
 use super::json::items;
 use crate::undo::error::UndoError;
-use crate::undo::history::{self, Filter, Keys, Past};
+use crate::undo::history::{self, Filter, HistoryReader, Keys};
 use crate::undo::layout::{CLAIMS, ENDPOINTS, NODES, Name, SERVICES};
 use crate::undo::live::Live;
 use crate::undo::missing::parts;
@@ -44,9 +44,9 @@ pub struct Objects {
     /// What the cluster has now for all these keys, and for their namespaces and CRDs. `None`: it was not asked.
     pub(super) cluster: Option<Keys>,
     /// The uids of the owners that it has, and is not deleting.
-    pub(super) living_owners: BTreeSet<String>,
+    pub(super) live_owners: BTreeSet<String>,
     /// The keys that the history shows in an unfinished deletion, which encryption may hide.
-    pub(super) going: BTreeSet<Bytes>,
+    pub(super) being_deleted: BTreeSet<Bytes>,
     /// What the source has already decided.
     pub(super) left_out: BTreeMap<Bytes, Reason>,
     pub(super) generated: BTreeMap<String, usize>,
@@ -86,11 +86,11 @@ impl Objects {
         let Proposal { request, plan, deletions, .. } = proposal;
         let mut objects = Self::new(restore, plan.at);
         (objects.left_out, objects.generated) = (plan.left_out.clone(), plan.volatile.clone());
-        objects.going.clone_from(&plan.survivors);
+        objects.being_deleted.clone_from(&plan.survivors);
         objects.chosen = read(client, &plan.survivors, plan.at.revision).await?;
         for (key, revision, step) in &plan.steps {
             let Step::Put(value) = step else { continue };
-            objects.going.extend((*revision != 0).then(|| key.clone()));
+            objects.being_deleted.extend((*revision != 0).then(|| key.clone()));
             objects
                 .chosen
                 .insert(key.clone(), KeyValue { key: key.clone(), value: value.clone(), ..KeyValue::default() });
@@ -110,7 +110,7 @@ impl Objects {
         let related = objects.related_keys();
         // Their claims are better off with new volumes.
         for key in plan.warnings.get(&Warning::DiskErased).into_iter().flatten() {
-            if related.contains(key) && !objects.is_demanded(key) {
+            if related.contains(key) && !objects.is_requested(key) {
                 objects.chosen.remove(key);
             }
         }
@@ -132,8 +132,8 @@ impl Objects {
             return Err(snapshot.lacks_scope());
         }
         // Encrypted objects beside those of a release or CRD may belong to it.
-        let places: BTreeSet<_> = keys.keys().map(|key| finder::place(layout, key)).collect();
-        let hidden = hidden.iter().filter(|key| places.contains(&finder::place(layout, key)));
+        let locations: BTreeSet<_> = keys.keys().map(|key| finder::location(layout, key)).collect();
+        let hidden = hidden.iter().filter(|key| locations.contains(&finder::location(layout, key)));
         for key in keys.keys().copied().chain(hidden.map(|key| &key[..])) {
             objects.chosen.insert(Bytes::copy_from_slice(key), snapshot.get(key)?);
         }
@@ -181,7 +181,7 @@ impl Objects {
             let stays =
                 |name: &Name| name.namespace_key().is_none_or(|it| self.current(&it).is_some_and(|it| !it.terminating));
             let Some(name) =
-                layout.name(key).filter(|name| stays(name) && (!name.is_routine() || self.is_demanded(key)))
+                layout.name(key).filter(|name| stays(name) && (!name.is_routine() || self.is_requested(key)))
             else {
                 continue;
             };
@@ -192,13 +192,13 @@ impl Objects {
         }
         for key in owners.into_values().take(MAX_OWNERS).flatten() {
             let owner = Live::new(client).key_at(&key, 0).await?.and_then(|kv| Object::read(layout, &kv));
-            self.living_owners.extend(owner.filter(|it| !it.terminating && !it.encrypted).map(|it| it.uid));
+            self.live_owners.extend(owner.filter(|it| !it.terminating && !it.encrypted).map(|it| it.uid));
         }
         Ok(())
     }
 
     /// Whether the user wants the object even if Kubernetes makes it, or would run it again.
-    pub(super) fn is_demanded(&self, key: &Bytes) -> bool {
+    pub(super) fn is_requested(&self, key: &Bytes) -> bool {
         self.scope.with_volatile || self.named.contains(key) || self.scope.includes(key)
     }
 
@@ -212,7 +212,7 @@ impl Objects {
 }
 
 /// Reads some keys at a revision (0: now).
-async fn read(past: &impl Past, keys: &BTreeSet<Bytes>, revision: i64) -> Result<Keys, UndoError> {
+async fn read(past: &impl HistoryReader, keys: &BTreeSet<Bytes>, revision: i64) -> Result<Keys, UndoError> {
     let mut found = Keys::new();
     for range in history::ranges_by_folder(keys) {
         past.each_known_key(range, Filter::default(), history::revision(revision), |kv| {

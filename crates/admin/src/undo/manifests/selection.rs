@@ -88,20 +88,20 @@ fn judge<'a>(objects: &'a Objects, kv: &'a KeyValue) -> Result<Draft<'a>, Skip> 
         return Err(Skip::LeftOut(Reason::Excluded(selector.clone())));
     }
     let name = layout.name(key).ok_or(Skip::Unprintable(Unprintable::NoObject))?;
-    let is_demanded = objects.is_demanded(key);
-    if INTERNAL.contains(&name.resource) || !is_demanded && is_of_kubernetes(&name) {
+    let is_requested = objects.is_requested(key);
+    if INTERNAL.contains(&name.resource) || !is_requested && is_of_kubernetes(&name) {
         return Err(Skip::Generated);
     }
     let facts = Object::read(layout, kv).ok_or(Skip::Unprintable(Unprintable::NoObject))?;
     let json = if let Decoded::Object(json) = decode(&kv.value) { json } else { Value::Null };
     let mut draft = Draft { key, name, stored: &kv.value, facts, json, remarks: Vec::new() };
-    if !is_demanded {
+    if !is_requested {
         check_generated(objects, &draft)?;
     }
     check_existing(objects, &mut draft)?;
     // Without its status, a Job starts from the beginning.
     let is_work = name.resource == "jobs" || draft.facts.progress.finished;
-    if is_work && !is_demanded {
+    if is_work && !is_requested {
         return Err(Skip::LeftOut(Reason::MayHaveRun));
     }
     if draft.facts.encrypted {
@@ -154,7 +154,7 @@ fn check_generated(objects: &Objects, draft @ Draft { name, facts, json, .. }: &
 /// An object that the cluster has is printed only if it is named, has to be replaced, or is about to go.
 fn check_existing(objects: &Objects, draft: &mut Draft) -> Result<(), Skip> {
     let Some(now) = objects.current(draft.key) else { return Ok(()) };
-    let is_going =
+    let is_being_deleted =
         now.terminating || draft.name.containers().any(|key| objects.current(&key).is_some_and(|it| it.terminating));
     let is_lost = draft.name.resource == CLAIMS && now.phase == "Lost";
     let is_same = if now.encrypted || draft.facts.encrypted {
@@ -162,7 +162,7 @@ fn check_existing(objects: &Objects, draft: &mut Draft) -> Result<(), Skip> {
     } else {
         now.uid == draft.facts.uid
     };
-    if is_going || is_lost || objects.named.contains(draft.key) || objects.going.contains(draft.key) {
+    if is_being_deleted || is_lost || objects.named.contains(draft.key) || objects.being_deleted.contains(draft.key) {
         draft.remarks.push(Remark::StillExists);
         Ok(())
     } else if is_same || draft.name.is_container() {

@@ -98,7 +98,7 @@ fn only_living_owners_are_kept_and_none_for_a_claim() {
         owned("secrets/shop/a", "v1", "here"),
         owned("secrets/shop/b", "v1", "gone"),
     ]);
-    objects.living_owners.insert("here".into());
+    objects.live_owners.insert("here".into());
     let result = Manifests::of(&objects);
     assert!(
         result.manifests.iter().map(|it| it.object["metadata"]["ownerReferences"].is_array()).eq([false, true, false])

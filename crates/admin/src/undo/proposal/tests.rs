@@ -1,11 +1,11 @@
 use serde_json::json;
 
 use super::*;
-use crate::undo::history::recorded::{Recorded, at_once};
+use crate::undo::history::recorded::{Recorded, expect_ready};
 use crate::undo::request::EditFilter;
 
 fn propose(past: &Recorded, restore: Restore) -> Proposal {
-    at_once(Proposal::make(past, restore, None, 0, Vec::new()))
+    expect_ready(Proposal::make(past, restore, None, 0, Vec::new()))
 }
 
 fn last_in_folder(past: &Recorded) -> Proposal {
@@ -105,8 +105,9 @@ fn edits_are_limited_by_the_values_that_they_hold_and_not_by_their_number() {
     (0..100).for_each(|at| past.write(1, &format!("/a/{}", at % 2), Some(format!("{at:10}")), 0));
     let scope = UndoRequest::Restore(Restore::new(Target::Prefix("/a/".into()), Source::Deletion)).scope();
     let filter = EditFilter::default();
-    let read =
-        |max_bytes| at_once(async { Ok(edits::read(&past, &scope, Point::Revision(5), &filter, 0, max_bytes).await) });
+    let read = |max_bytes| {
+        expect_ready(async { Ok(edits::read(&past, &scope, Point::Revision(5), &filter, 0, max_bytes).await) })
+    };
     assert_eq!(read(40).expect("two old and two current values").len(), 2);
     assert!(matches!(read(39), Err(UndoError::TooManyEdits { .. })));
 }
@@ -124,7 +125,7 @@ fn an_included_namespace_is_neither_kept_silently_nor_taken_from_its_controller(
     };
     assert_eq!(propose(&past, after(1)).plan.not_reverted.len(), 1);
     past.write(2, "~namespaces/a", Some(json!({"metadata": {"deletionTimestamp": "2026"}}).to_string()), 0);
-    let made = at_once(async { Ok(Proposal::make(&past, after(3), None, 0, Vec::new()).await) });
+    let made = expect_ready(async { Ok(Proposal::make(&past, after(3), None, 0, Vec::new()).await) });
     assert!(matches!(made, Err(UndoError::IncludesTerminating(_))), "{made:?}");
 }
 
@@ -159,7 +160,7 @@ fn requests_in_a_prefix_are_joined_by_evidence_and_otherwise_listed() {
             }
         }
         let restore = Restore::new(Target::Prefix(prefix.into()), Source::Deletion);
-        let found = match at_once(async { Ok(Proposal::make(&past, restore, None, 0, Vec::new()).await) }) {
+        let found = match expect_ready(async { Ok(Proposal::make(&past, restore, None, 0, Vec::new()).await) }) {
             Err(UndoError::Ambiguous(choices)) => Err(choices.len()),
             made => Ok(made.expect("a plan").plan.steps.len()),
         };

@@ -7,7 +7,9 @@ use dolmen_kubernetes::is_encrypted;
 use dolmen_proto::mvccpb::KeyValue;
 
 use super::{Cause, Removal, Removals};
-use crate::undo::layout::{API_SERVICES, CLAIMS, ENDPOINTS, Layout, Name, TRANSIENT, VOLUMES, is_record, takes_others};
+use crate::undo::layout::{
+    API_SERVICES, CLAIMS, ENDPOINTS, Layout, Name, TRANSIENT, VOLUMES, deletion_cascades, is_record,
+};
 use crate::undo::object::Object;
 use crate::undo::scope::Scope;
 
@@ -29,10 +31,10 @@ struct Version {
 }
 
 /// The deletion of one key.
-struct Ending<'a> {
+struct KeyDeletion<'a> {
     key: &'a Bytes,
     /// Its versions from its creation, as far as they are known, to its deletion.
-    life: &'a [Version],
+    generation: &'a [Version],
     /// The revision of its mark, or else of its deletion.
     begun: i64,
     /// `i64::MAX`: it is only marked so far.
@@ -56,7 +58,7 @@ impl Log {
         if is_record(&kv.key) || layout.is_internal(&kv.key) || !is_named && name.is_some_and(|it| it.is_routine()) {
             return;
         }
-        let gets_mark = name.is_some_and(|name| takes_others(&name) || matches!(name.resource, CLAIMS | VOLUMES));
+        let gets_mark = name.is_some_and(|name| deletion_cascades(&name) || matches!(name.resource, CLAIMS | VOLUMES));
         let state = if is_deletion {
             State::Deleted
         } else if Object::is_terminating(layout, kv) {
@@ -66,7 +68,7 @@ impl Log {
         } else {
             State::Present
         };
-        if state == State::Marked && name.is_some_and(|name| takes_others(&name)) {
+        if state == State::Marked && name.is_some_and(|name| deletion_cascades(&name)) {
             self.uids.extend(Object::read(layout, kv).map(|object| (kv.mod_revision, object.uid)));
         }
         let is_routine = kv.lease != 0 || !is_named && !is_deletion && is_generated(layout, kv);
@@ -96,14 +98,14 @@ impl Log {
     /// `oldest`: the oldest revision that is not compacted.
     pub fn removals(&self, scope: &Scope, oldest: i64) -> Removals {
         let mut found = Removals { oldest, searched_after: oldest, ..Removals::default() };
-        let mut endings = self.endings();
+        let mut deletions = self.deletions();
         // An object whose mark is compacted can still be read, with that mark, up to its removal.
-        for ending in endings.iter_mut().filter(|it| it.begun <= oldest && it.ended < i64::MAX) {
-            if !scope.layout.name(ending.key).is_some_and(|name| takes_others(&name)) {
-                ending.begun = ending.ended;
+        for deletion in deletions.iter_mut().filter(|it| it.begun <= oldest && it.ended < i64::MAX) {
+            if !scope.layout.name(deletion.key).is_some_and(|name| deletion_cascades(&name)) {
+                deletion.begun = deletion.ended;
             }
         }
-        for ((begun, cause), members) in group(&scope.layout, &endings) {
+        for ((begun, cause), members) in group(&scope.layout, &deletions) {
             // Of a namespace, something may be left although its mark is compacted.
             if begun <= oldest && !matches!(cause, Cause::Mark(_)) {
                 continue;
@@ -131,41 +133,42 @@ impl Log {
         found
     }
 
-    fn removal(&self, begun: i64, cause: Cause, members: &[&Ending]) -> Removal {
+    fn removal(&self, begun: i64, cause: Cause, members: &[&KeyDeletion]) -> Removal {
         let mut keys: Vec<Bytes> = members.iter().map(|it| it.key.clone()).collect();
         keys.dedup();
         let missing = members.iter().filter(|it| it.is_missing).count();
-        let revisions = members.iter().flat_map(|it| it.life).flat_map(|it| [it.created, it.revision]);
+        let revisions = members.iter().flat_map(|it| it.generation).flat_map(|it| [it.created, it.revision]);
         let written = revisions.filter(|revision| *revision < begun).max().unwrap_or(0);
         let uid = self.uids.get(&begun).cloned().unwrap_or_default();
         Removal { before: begun - 1, cause, keys, missing, written, uid }
     }
 
     /// In the order of keys.
-    fn endings(&self) -> Vec<Ending<'_>> {
-        let is_ending = |it: &&Version| matches!(it.state, State::Marked | State::Deleted);
-        let mut endings = Vec::new();
+    fn deletions(&self) -> Vec<KeyDeletion<'_>> {
+        let is_deleting = |it: &&Version| matches!(it.state, State::Marked | State::Deleted);
+        let mut deletions = Vec::new();
         for (key, versions) in &self.versions {
-            for life in versions.split_inclusive(|it| it.state == State::Deleted) {
-                let Some(first) = life.iter().rev().take_while(is_ending).last() else { continue };
-                let ended = life.last().filter(|it| it.state == State::Deleted).map_or(i64::MAX, |it| it.revision);
+            for generation in versions.split_inclusive(|it| it.state == State::Deleted) {
+                let Some(first) = generation.iter().rev().take_while(is_deleting).last() else { continue };
+                let ended =
+                    generation.last().filter(|it| it.state == State::Deleted).map_or(i64::MAX, |it| it.revision);
                 let is_missing = versions.last().is_some_and(|newest| newest.revision <= ended);
-                endings.push(Ending { key, life, begun: first.revision, ended, is_missing });
+                deletions.push(KeyDeletion { key, generation, begun: first.revision, ended, is_missing });
             }
         }
-        endings
+        deletions
     }
 }
 
 /// Groups deletions by the revision at which their cause began.
-fn group<'a>(layout: &Layout, endings: &'a [Ending<'a>]) -> BTreeMap<(i64, Cause), Vec<&'a Ending<'a>>> {
+fn group<'a>(layout: &Layout, deletions: &'a [KeyDeletion<'a>]) -> BTreeMap<(i64, Cause), Vec<&'a KeyDeletion<'a>>> {
     // A Helm record stands under the key of its namespace.
-    let mut marks = BTreeMap::<Bytes, Vec<&Ending>>::new();
+    let mut marks = BTreeMap::<Bytes, Vec<&KeyDeletion>>::new();
     let mut newest_records = BTreeMap::<String, u64>::new();
-    for ending in endings {
-        let Some(name) = layout.name(ending.key).filter(takes_others) else { continue };
-        if ending.begun < ending.ended {
-            marks.entry(name.namespace_key().unwrap_or_else(|| ending.key.clone())).or_default().push(ending);
+    for deletion in deletions {
+        let Some(name) = layout.name(deletion.key).filter(deletion_cascades) else { continue };
+        if deletion.begun < deletion.ended {
+            marks.entry(name.namespace_key().unwrap_or_else(|| deletion.key.clone())).or_default().push(deletion);
         }
         if let Some((release, number)) = name.helm_record() {
             let newest = newest_records.entry(release).or_default();
@@ -173,25 +176,27 @@ fn group<'a>(layout: &Layout, endings: &'a [Ending<'a>]) -> BTreeMap<(i64, Cause
         }
     }
     let mut groups = BTreeMap::<_, Vec<_>>::new();
-    for ending in endings {
-        let name = layout.name(ending.key);
-        let places = name.iter().flat_map(Name::containers).chain([ending.key.clone()]);
+    for deletion in deletions {
+        let name = layout.name(deletion.key);
+        let places = name.iter().flat_map(Name::containers).chain([deletion.key.clone()]);
         let candidates = places.filter_map(|key| marks.get(&key)).flatten();
-        let mark = candidates.filter(|mark| follows(layout, ending, mark)).min_by_key(|mark| mark.begun);
-        let mut join = |begun, cause| groups.entry((begun, cause)).or_default().push(ending);
-        if ending.life.iter().rfind(|it| it.state != State::Deleted).is_some_and(|it| it.is_routine) {
-            join(ending.begun, Cause::Routine);
+        let mark = candidates.filter(|mark| follows(layout, deletion, mark)).min_by_key(|mark| mark.begun);
+        let mut join = |begun, cause| groups.entry((begun, cause)).or_default().push(deletion);
+        if deletion.generation.iter().rfind(|it| it.state != State::Deleted).is_some_and(|it| it.is_routine) {
+            join(deletion.begun, Cause::Routine);
         } else if let Some(mark) = mark {
             join(mark.begun, Cause::Mark(mark.key.clone()));
         } else {
-            join(ending.begun, Cause::Request);
+            join(deletion.begun, Cause::Request);
             // Helm marks only its newest record, and only namespaces and CRDs are often written after their marks.
             let possible_marks = match name.and_then(|name| name.helm_record()) {
                 Some((release, number)) => usize::from(newest_records[&release] == number),
                 None if name.is_some_and(|name| name.is_container()) => usize::MAX,
                 None => 1,
             };
-            for write in ending.life.iter().rev().filter(|it| it.state == State::MaybeMarked).take(possible_marks) {
+            for write in
+                deletion.generation.iter().rev().filter(|it| it.state == State::MaybeMarked).take(possible_marks)
+            {
                 join(write.revision, Cause::EncryptedWrite);
             }
         }
@@ -200,13 +205,15 @@ fn group<'a>(layout: &Layout, endings: &'a [Ending<'a>]) -> BTreeMap<(i64, Cause
 }
 
 /// Whether a key in the place of a marked namespace, CRD or Helm record was deleted as part of that deletion.
-fn follows(layout: &Layout, ending: &Ending, mark: &Ending) -> bool {
+fn follows(layout: &Layout, deletion: &KeyDeletion, mark: &KeyDeletion) -> bool {
     let release = |key: &Bytes| Some(layout.name(key)?.helm_record()?.0);
-    let is_meanwhile = (mark.begun..=mark.ended).contains(&ending.begun);
-    match (release(mark.key), release(ending.key)) {
+    let is_meanwhile = (mark.begun..=mark.ended).contains(&deletion.begun);
+    match (release(mark.key), release(deletion.key)) {
         (None, _) => is_meanwhile,
-        (Some(marked), Some(own)) => marked == own && ending.life[0].created < mark.begun && ending.begun >= mark.begun,
-        (Some(_), None) => is_meanwhile && !layout.name(ending.key).is_some_and(|name| name.is_container()),
+        (Some(marked), Some(own)) => {
+            marked == own && deletion.generation[0].created < mark.begun && deletion.begun >= mark.begun
+        }
+        (Some(_), None) => is_meanwhile && !layout.name(deletion.key).is_some_and(|name| name.is_container()),
     }
 }
 

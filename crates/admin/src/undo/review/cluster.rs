@@ -9,7 +9,7 @@ use dolmen_proto::mvccpb::KeyValue;
 
 use super::formats::Formats;
 use crate::undo::error::UndoError;
-use crate::undo::history::{self, Filter, Past};
+use crate::undo::history::{self, Filter, HistoryReader};
 use crate::undo::layout::{CLAIMS, CRDS, Layout, NAMESPACES, NODES, Name, SERVICES, VOLUMES};
 use crate::undo::object::{Object, Owner};
 use crate::undo::plan::Candidates;
@@ -65,7 +65,7 @@ pub(in crate::undo) struct Cluster {
 impl Cluster {
     /// Reads the cluster at revision `seen`, and its deletions after revision `since`.
     pub async fn read(
-        past: &impl Past,
+        past: &impl HistoryReader,
         layout: &Layout,
         candidates: &Candidates,
         since: Option<i64>,
@@ -93,13 +93,13 @@ impl Cluster {
             .await?;
         }
         cluster.read_deleted_owners(past, layout, candidates, revision, seen).await?;
-        history::if_readable(cluster.read_erased(past, layout, candidates, revision, seen).await)?;
+        history::ignore_unreadable(cluster.read_erased(past, layout, candidates, revision, seen).await)?;
         Ok(cluster)
     }
 
     async fn read_erased(
         &mut self,
-        past: &impl Past,
+        past: &impl HistoryReader,
         layout: &Layout,
         candidates: &Candidates,
         at: i64,
@@ -127,7 +127,7 @@ impl Cluster {
     /// Reads the deleted owners at revision `at`, and decodes what has their keys at revision `seen`.
     async fn read_deleted_owners(
         &mut self,
-        past: &impl Past,
+        past: &impl HistoryReader,
         layout: &Layout,
         candidates: &Candidates,
         at: i64,
@@ -189,7 +189,7 @@ impl Cluster {
 
     async fn read_range(
         &mut self,
-        past: &impl Past,
+        past: &impl HistoryReader,
         layout: &Layout,
         (key, range_end): (Bytes, Bytes),
         since: Option<i64>,

@@ -10,7 +10,7 @@ use dolmen_kubernetes::{Encryption, decompress};
 use dolmen_proto::mvccpb::KeyValue;
 
 use crate::undo::error::UndoError;
-use crate::undo::history::{self, Past, Range};
+use crate::undo::history::{self, HistoryReader, Range};
 use crate::undo::layout::{Layout, NAMESPACES};
 use crate::undo::live::resource_folder;
 use crate::undo::object::Object;
@@ -70,7 +70,7 @@ impl Resource {
 
     async fn read_history(
         &mut self,
-        past: &impl Past,
+        past: &impl HistoryReader,
         layout: &Layout,
         candidates: &Candidates,
         (key, range_end): Range,
@@ -147,7 +147,7 @@ impl Formats {
     /// Reads what the added keys leave open, as of revision `seen`. `since`: the revision to restore, if it is in the history.
     pub async fn complete(
         &mut self,
-        past: &impl Past,
+        past: &impl HistoryReader,
         layout: &Layout,
         candidates: &Candidates,
         since: Option<i64>,
@@ -155,9 +155,9 @@ impl Formats {
     ) -> Result<(), UndoError> {
         for (folder, resource) in self.resources.iter_mut().filter(|(_, it)| !it.is_settled()) {
             let range = history::prefix_range(folder);
-            history::if_readable(past.search_skipped(range.clone(), seen, |kv| resource.add(layout, &kv)).await)?;
+            history::ignore_unreadable(past.search_skipped(range.clone(), seen, |kv| resource.add(layout, &kv)).await)?;
             if resource.stored.is_empty() {
-                history::if_readable(resource.read_history(past, layout, candidates, range, since, seen).await)?;
+                history::ignore_unreadable(resource.read_history(past, layout, candidates, range, since, seen).await)?;
             }
         }
         let Some(since) = since else { return Ok(()) };

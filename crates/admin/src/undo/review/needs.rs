@@ -110,7 +110,7 @@ pub(super) fn unmet(
     // Outside the comparison, it is not known whether a deleted object existed then, or whether it is back.
     let deleted = cluster.deleted.iter().flatten().filter(is_left);
     let deleted = Absent::new(outcome.layout, deleted.filter(|key| !differences.covers(key)));
-    let is_blind = cluster.deleted.is_none() && differences.scope.namespaces.is_empty();
+    let deletions_unknown = cluster.deleted.is_none() && differences.scope.namespaces.is_empty();
     let is_unmet = |name: &Name, candidate: &Candidate, old: &Object| {
         // Any other object can be restored from the history if it is deleted after all.
         let has_disk = matches!(name.resource, CLAIMS | VOLUMES) && candidate.current.is_some();
@@ -120,7 +120,7 @@ pub(super) fn unmet(
         };
         Need::of(outcome, name, candidate, old).is_some_and(|need| match need {
             Need::Keys(keys) => keys.iter().any(is_doubtful),
-            Need::Hidden => skipped.may_own(name) || has_disk && (is_blind || deleted.may_own(name)),
+            Need::Hidden => skipped.may_own(name) || has_disk && (deletions_unknown || deleted.may_own(name)),
             Need::Missing => true,
         })
     };

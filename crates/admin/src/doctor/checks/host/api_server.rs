@@ -3,19 +3,19 @@
 use dolmen_client::{Cause, ConnectionReason, Step};
 use dolmen_types::conditions::CertificateFault;
 
-use super::certificates::{kubeadm_command, wrong_dates};
+use super::certificates::{kubeadm_command, validity_problem};
 use super::member::{Host, State};
 use crate::doctor::host::setup::ApiServer;
 use crate::doctor::observations::{Cluster, Contact, is_tls};
 use crate::doctor::report::{Status, Verdict};
 
 pub fn connection(cluster: &Cluster) -> Option<Verdict> {
-    let host = Host::of(cluster).filter(|host| matches!(host.state, State::Working | State::CutOff))?;
+    let host = Host::of(cluster).filter(|host| matches!(host.state, State::Working | State::Disconnected))?;
     let (server, contacts) = (host.setup.api_server.as_ref()?, &cluster.connections.api_server);
-    let has_a_way = contacts.iter().any(|contact| contact.failure().is_none());
+    let any_endpoint_works = contacts.iter().any(|contact| contact.failure().is_none());
     let verdicts = contacts.iter().map(|contact| {
         let Some(mut verdict) = explain(&host, server, contact) else { return Verdict::pass(&contact.url) };
-        verdict.status = if has_a_way { Status::Warn } else { Status::Fail };
+        verdict.status = if any_endpoint_works { Status::Warn } else { Status::Fail };
         verdict
     });
     Verdict::worst(verdicts, "The API server's endpoints and certificate work.")
@@ -55,7 +55,7 @@ fn explain(host: &Host, server: &ApiServer, contact: &Contact) -> Option<Verdict
         (.., Some(own)) => {
             let path = own.display().to_string();
             let certificate = host.local.certificates.iter().find(|(file, _)| *file == path);
-            let dates = certificate.and_then(|(_, certificate)| wrong_dates(certificate, host.cluster.now));
+            let dates = certificate.and_then(|(_, certificate)| validity_problem(certificate, host.cluster.now));
             command = kubeadm_command(own, dates.is_some());
             (
                 format!("its certificate {path} {}", dates.as_deref().unwrap_or("is rejected by etcd")),

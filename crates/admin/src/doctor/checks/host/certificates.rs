@@ -31,7 +31,7 @@ pub fn kubeadm_command(file: &Path, renews: bool) -> Option<String> {
 }
 
 /// What is wrong with the dates of a certificate. `now`: milliseconds since 1970.
-pub fn wrong_dates(certificate: &Certificate, now: i64) -> Option<String> {
+pub fn validity_problem(certificate: &Certificate, now: i64) -> Option<String> {
     match (now / 1000 - certificate.not_after, certificate.not_before - now / 1000) {
         (late @ 1.., _) => Some(format!("expired {} ago", duration(late as f64))),
         (_, early @ 1..) => {
@@ -82,9 +82,9 @@ pub fn describe(host: &Host, own: &Credentials, fault: Option<CertificateFault>,
     let kind = if is_peer { "peer" } else { "server" };
     let authorities = own.tls.ca_file.as_ref().map(|file| file.display().to_string());
     let is_expired_authority = |(file, found): &(String, Certificate)| {
-        Some(file) == authorities.as_ref() && wrong_dates(found, host.cluster.now).is_some()
+        Some(file) == authorities.as_ref() && validity_problem(found, host.cluster.now).is_some()
     };
-    let dates = wrong_dates(certificate, host.cluster.now);
+    let dates = validity_problem(certificate, host.cluster.now);
     let lacks_usage = is_peer && !certificate.is_for_clients() && host.setup.flag("peer-client-cert-file").is_empty();
     let both_usages =
         "Reissue the certificate with the extended key usages serverAuth and clientAuth, on every member that \

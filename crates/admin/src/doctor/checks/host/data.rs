@@ -4,7 +4,7 @@ use super::member::Host;
 use crate::doctor::report::Verdict;
 
 /// What etcd and Dolmen say about each part of a data directory.
-const OF_DATABASE: [&str; 11] = [
+const DATABASE_ERRORS: [&str; 11] = [
     "freepages",
     "freelist",
     "invalid database",
@@ -17,7 +17,7 @@ const OF_DATABASE: [&str; 11] = [
     "failed to open database",
     "cannot open database",
 ];
-const OF_LOG: [&str; 13] = [
+const WAL_ERRORS: [&str; 13] = [
     "wal: ",
     "walpb: ",
     "read WAL",
@@ -32,7 +32,7 @@ const OF_LOG: [&str; 13] = [
     "snap: ",
     "slice bounds out of range",
 ];
-const OF_NEWER_RELEASE: [&str; 4] =
+const DOWNGRADE_ERRORS: [&str; 4] =
     ["cannot be downgraded", "invalid downgrade", ".0\" is not supported", "storage version"];
 
 pub fn locked(host: &Host) -> Option<Verdict> {
@@ -53,17 +53,17 @@ pub fn version(host: &Host) -> Option<Verdict> {
     };
     // Dolmen begins its own errors about the directory with these words.
     let is_error_of_etcd = !host.exited_with(&["cannot start on the data directory"])
-        && [&OF_LOG[..], &OF_DATABASE, &OF_NEWER_RELEASE, &["panic: ", "v3 backend"]]
+        && [&WAL_ERRORS[..], &DATABASE_ERRORS, &DOWNGRADE_ERRORS, &["panic: ", "v3 backend"]]
             .iter()
             .any(|it| host.exited_with(it));
-    let (problem, step) = if data.is_of_dolmen && is_error_of_etcd {
+    let (problem, step) = if data.is_from_dolmen && is_error_of_etcd {
         (
             format!("runs etcd on {dir}, which has Dolmen's format"),
             format!(
                 "{install} Dolmen again, or convert the data with `dolmen utl export`, as the guide \"Go back to etcd\" says"
             ),
         )
-    } else if host.exited_with(&OF_NEWER_RELEASE) {
+    } else if host.exited_with(&DOWNGRADE_ERRORS) {
         let needed = data.cluster_version.as_deref().map(|version| format!("etcd {}", version.trim_end_matches(".0")));
         let needed = needed.unwrap_or_else(|| "the newer release".to_owned());
         (
@@ -105,7 +105,7 @@ pub fn version(host: &Host) -> Option<Verdict> {
 pub fn damaged(host: &Host) -> Option<Verdict> {
     let (data, dir) = (&host.local.data, host.data_dir());
     let mut first = String::new();
-    let problem = if data.damage.is_some() && !host.error.is_empty() || host.exited_with(&OF_DATABASE) {
+    let problem = if data.damage.is_some() && !host.error.is_empty() || host.exited_with(&DATABASE_ERRORS) {
         format!("its database {dir}/member/snap/db is corrupt")
     } else if host.exited_with(&[
         "database snapshot file",
@@ -115,8 +115,8 @@ pub fn damaged(host: &Host) -> Option<Verdict> {
         format!("its database {dir}/member/snap/db was lost or replaced, and is older than its log")
     } else if host.exited_with(&["data inconsistency"]) {
         "its data differs from that of the other members".to_owned()
-    } else if host.exited_with(&OF_LOG) && !host.exited_with(&["locked"]) {
-        if host.serving_peer().is_none() && data.database_bytes.is_some() && !data.is_of_dolmen {
+    } else if host.exited_with(&WAL_ERRORS) && !host.exited_with(&["locked"]) {
+        if host.serving_peer().is_none() && data.database_bytes.is_some() && !data.is_from_dolmen {
             first = "Its member/snap/db can serve as a snapshot, with --skip-hash-check; it may lack the last writes."
                 .into();
         }

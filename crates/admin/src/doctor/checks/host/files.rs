@@ -4,7 +4,7 @@ use dolmen_cli::shell;
 
 use super::member::{Host, State};
 use crate::doctor::checks::size;
-use crate::doctor::host::files::{Obstacle, Volume};
+use crate::doctor::host::files::{InaccessibleFile, Volume};
 use crate::doctor::report::Verdict;
 
 /// etcd allocates two files of 64 MB for its log.
@@ -13,7 +13,7 @@ const NEEDED_BYTES: i64 = 128_000_000;
 /// Data that it has used for a while must not be covered with an old volume.
 pub fn unmounted(host: &Host) -> Option<Verdict> {
     let is_empty = host.member.is_some_and(|member| member.revision() == Ok(1));
-    let is_new = host.local.data.lacks_log || host.run.began_empty() || host.exited_with(&["tocommit("]);
+    let is_new = host.local.data.lacks_log || host.run.started_without_data() || host.exited_with(&["tocommit("]);
     if !is_empty && !is_new {
         return None;
     }
@@ -81,7 +81,7 @@ pub fn full(host: &Host) -> Option<Verdict> {
     let Volume { dir, mount_point, free_bytes, total_bytes, lacks_inodes, .. } = volume;
     // On a full disk, the error may not have reached the log.
     let is_full = host.state == State::Down && *total_bytes > 0 && (*lacks_inodes || *free_bytes == 0);
-    if host.reports_itself() || !is_full && !host.logged(&["o space left", "isk quota exceeded"]) {
+    if host.reports_conditions() || !is_full && !host.logged(&["o space left", "isk quota exceeded"]) {
         return None;
     }
     let (problem, step, unit) = match lacks_inodes {
@@ -102,34 +102,35 @@ pub fn full(host: &Host) -> Option<Verdict> {
 /// Modes alone prove nothing, because of access control lists and capabilities.
 pub fn denied(host: &Host) -> Option<Verdict> {
     const DENIED: [&str; 2] = ["ermission denied", "peration not permitted"];
-    let obstacles = &host.local.obstacles;
+    let inaccessible_files = &host.local.inaccessible_files;
     // etcd takes a log that it cannot list for a missing one, and fails with other errors.
-    let is_locked_out = !host.error.is_empty() && obstacles.iter().any(|it| it.flag.ends_with("-dir"));
+    let is_locked_out = !host.error.is_empty() && inaccessible_files.iter().any(|it| it.flag.ends_with("-dir"));
     if !is_locked_out && !host.logged(&DENIED) {
         return None;
     }
-    let named = obstacles.iter().find(|obstacle| host.exited_with(&[&obstacle.file]));
-    let Some((user, Obstacle { file, owner, mode, .. })) = host.local.user.as_ref().zip(named.or(obstacles.first()))
+    let named = inaccessible_files.iter().find(|inaccessible| host.exited_with(&[&inaccessible.file]));
+    let Some((user, InaccessibleFile { file, owner, mode, .. })) =
+        host.local.user.as_ref().zip(named.or(inaccessible_files.first()))
     else {
         return host.exited_with(&DENIED).then(|| denied_otherwise(host));
     };
     let mut commands = Vec::new();
-    for obstacle in obstacles {
-        let path = host.setup.flag(&obstacle.flag);
+    for inaccessible in inaccessible_files {
+        let path = host.setup.flag(&inaccessible.flag);
         let mut needed = Vec::new();
-        if obstacle.is_on_the_way {
-            needed.push(shell::join(&["chmod", "a+x", &obstacle.file]));
+        if inaccessible.is_ancestor {
+            needed.push(shell::join(&["chmod", "a+x", &inaccessible.file]));
         }
-        if obstacle.flag.ends_with("-dir") && !obstacle.file.starts_with(path) {
+        if inaccessible.flag.ends_with("-dir") && !inaccessible.file.starts_with(path) {
             needed.push(shell::join(&["mkdir", "-p", "-m", "700", path]));
         }
         // Other services may use a key too, so it keeps its owner.
-        if obstacle.flag.ends_with("-dir") {
+        if inaccessible.flag.ends_with("-dir") {
             needed.extend(host.chown(path));
-        } else if !obstacle.is_on_the_way {
+        } else if !inaccessible.is_ancestor {
             needed.extend([shell::join(&["chgrp", &user.group, path]), shell::join(&["chmod", "g+r", path])]);
         }
-        if obstacle.owner == user.name {
+        if inaccessible.owner == user.name {
             needed.push(shell::join(&["chmod", "-R", "u+rwX", path]));
         }
         needed.retain(|command| !commands.contains(command));

@@ -6,16 +6,16 @@ use dolmen_client::Step;
 
 use crate::doctor::checks::{count, duration};
 use crate::doctor::host::LocalMember;
-use crate::doctor::host::data::Listed;
+use crate::doctor::host::data::ListedMember;
 use crate::doctor::host::log::Run;
 use crate::doctor::host::setup::Local;
 use crate::doctor::observations::{Cluster, Contact, Link, Member, Peer};
 use crate::doctor::report::Verdict;
 
 /// A younger process may be about to end as the one before it did.
-pub const YOUNG_SECONDS: f64 = 5.0;
+pub const JUST_STARTED_SECONDS: f64 = 5.0;
 /// Messages of systemd that add nothing to those before them.
-const RESTATEMENTS: [&str; 2] = ["Failed with result", "Failed to start"];
+const REDUNDANT_MESSAGES: [&str; 2] = ["Failed with result", "Failed to start"];
 pub const PORT_IN_USE: &str = "already in use";
 
 static NO_RUN: Run = Run { records: Vec::new(), ending: Vec::new() };
@@ -29,7 +29,7 @@ pub enum State {
     /// It runs, and connections or handshakes fail.
     Refusing,
     /// It answers, and lacks a leader or a connection to a member that runs.
-    CutOff,
+    Disconnected,
     Working,
 }
 
@@ -69,7 +69,7 @@ impl<'c> Host<'c> {
         let is_ending = local.process.is_some() || local.sees_processes && has_failed;
         let state = match failed_step {
             _ if has_lost_port => State::Down,
-            None if member.is_some_and(|member| is_cut_off(cluster, member)) => State::CutOff,
+            None if member.is_some_and(|member| is_cut_off(cluster, member)) => State::Disconnected,
             None => State::Working,
             Some(step) if ended.is_some() && (step <= Step::Connect || is_ending) => State::Down,
             Some(_) if contact.is_some_and(|it| it.is_silent() || it.starting().is_some()) => State::Silent,
@@ -96,17 +96,17 @@ impl<'c> Host<'c> {
         format!("{} on this machine {}.", self.setup.name(), problem.to_string().trim_end_matches('.'))
     }
 
-    pub fn exited_with(&self, marks: &[&str]) -> bool {
-        marks.iter().any(|mark| self.error.contains(mark))
+    pub fn exited_with(&self, patterns: &[&str]) -> bool {
+        patterns.iter().any(|pattern| self.error.contains(pattern))
     }
 
     /// Whether its fatal error has one of these marks, or without such an error, one of its last warnings.
-    pub fn logged(&self, marks: &[&str]) -> bool {
-        if self.error.is_empty() { self.run.warning(marks).is_some() } else { self.exited_with(marks) }
+    pub fn logged(&self, patterns: &[&str]) -> bool {
+        if self.error.is_empty() { self.run.warning(patterns).is_some() } else { self.exited_with(patterns) }
     }
 
     /// Dolmen tells why it waits, and other checks show that.
-    pub fn reports_itself(&self) -> bool {
+    pub fn reports_conditions(&self) -> bool {
         self.contact.is_some_and(|contact| contact.conditions.is_ok() || contact.needs_login_to_explain())
     }
 
@@ -119,17 +119,17 @@ impl<'c> Host<'c> {
     }
 
     /// The member list of the other members.
-    pub fn their_list(&self) -> Option<&'c [Listed]> {
+    pub fn peer_member_list(&self) -> Option<&'c [ListedMember]> {
         self.serving_peer().into_iter().chain(self.peers).find_map(|peer| peer.members.as_deref().ok())
     }
 
     /// This member in that list.
-    pub fn their_entry(&self) -> Option<&'c Listed> {
-        self.local.entry_in(self.their_list()?)
+    pub fn entry_in_peer_list(&self) -> Option<&'c ListedMember> {
+        self.local.entry_in(self.peer_member_list()?)
     }
 
     /// This member in its own data.
-    pub fn stored_entry(&self) -> Option<&'c Listed> {
+    pub fn stored_entry(&self) -> Option<&'c ListedMember> {
         self.local.entry_in(&self.local.data.members)
     }
 
@@ -145,7 +145,12 @@ impl<'c> Host<'c> {
         }
         if self.state == State::Down {
             lines.extend(
-                self.run.ending.iter().filter(|line| !RESTATEMENTS.iter().any(|it| line.contains(it))).take(3).cloned(),
+                self.run
+                    .ending
+                    .iter()
+                    .filter(|line| !REDUNDANT_MESSAGES.iter().any(|it| line.contains(it)))
+                    .take(3)
+                    .cloned(),
             );
         } else if let Some(running) = &local.process {
             lines.push(format!(
@@ -189,12 +194,13 @@ fn ended_run(local: &LocalMember, now: i64) -> Option<&Run> {
     let mut runs = local.logs.runs.iter().rev().filter(|run| !run.records.is_empty() || !run.ending.is_empty());
     let last = runs.next().unwrap_or(&NO_RUN);
     let has_failed = |run: &&Run| run.fatal().is_some() || run.ended_with(&["status=9/KILL", "OOM", "exit code 137"]);
-    let is_young = match &local.process {
-        Some(running) => running.process.age_seconds < YOUNG_SECONDS,
+    let started_recently = match &local.process {
+        Some(running) => running.process.age_seconds < JUST_STARTED_SECONDS,
         // It may have started since the processes were listed.
         None => last.first_time().is_some_and(|time| time >= now),
     };
-    let repeated = [last].into_iter().chain(runs.next()).find(has_failed).filter(|_| is_young && !last.was_ready());
+    let repeated =
+        [last].into_iter().chain(runs.next()).find(has_failed).filter(|_| started_recently && !last.was_ready());
     repeated.or(local.process.is_none().then_some(last))
 }
 

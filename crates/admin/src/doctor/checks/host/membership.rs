@@ -3,20 +3,20 @@
 use std::collections::BTreeSet;
 
 use super::member::{Host, State};
-use crate::doctor::host::data::Listed;
+use crate::doctor::host::data::ListedMember;
 use crate::doctor::report::Verdict;
 
 const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 const REMOVED: [&str; 2] = ["permanently removed", "removed from the cluster"];
 
-fn ids(list: &[Listed]) -> BTreeSet<u64> {
+fn ids(list: &[ListedMember]) -> BTreeSet<u64> {
     list.iter().map(|listed| listed.id).collect()
 }
 
 /// It runs on a copy of another member's directory, as in a cloned machine.
 pub fn copied(host: &Host) -> Option<Verdict> {
-    let (owner, expected) = (host.local.data.owner?, host.their_entry()?);
-    let original = host.their_list()?.iter().find(|listed| listed.id == owner && owner != expected.id)?;
+    let (owner, expected) = (host.local.data.owner?, host.entry_in_peer_list()?);
+    let original = host.peer_member_list()?.iter().find(|listed| listed.id == owner && owner != expected.id)?;
     let (dir, url) = (host.data_dir(), original.peer_urls.join(","));
     let problem = format!("has the id {owner:x} of the member at {url}, because {dir} is a copy of that member's data");
     Some(host.replace_data(host.fail(problem), ""))
@@ -47,7 +47,7 @@ pub fn alone(host: &Host) -> Option<Verdict> {
         "move {dir}/member elsewhere, run `etcdctl member remove` and `member add` for it on one of them, and set \
          {} to the value that `member add` prints and {} to existing",
         host.setting("initial-cluster"),
-        host.spelled("initial-cluster-state")
+        host.setting_name("initial-cluster-state")
     ));
     Some(
         host.fail(
@@ -60,14 +60,17 @@ pub fn alone(host: &Host) -> Option<Verdict> {
 
 /// The others expect it, and its data is that of another member or cluster.
 pub fn other_cluster(host: &Host) -> Option<Verdict> {
-    let (stored, expected) = (&host.local.data.members, host.their_entry()?);
+    let (stored, expected) = (&host.local.data.members, host.entry_in_peer_list()?);
     let lists = || host.peers.iter().filter_map(|peer| peer.members.as_deref().ok());
     let is_alone = host.state == State::Working && host.cluster.listed.len() == 1 && host.serving_peer().is_some();
-    let is_stranger = host.state != State::Working
+    let is_other_cluster = host.state != State::Working
         && !stored.is_empty()
         && lists().all(|list| ids(list) != ids(stored))
         && (host.local.data.owner.is_some_and(|id| id != expected.id) || host.logged(&["cluster ID mismatch"]));
-    if !is_alone && !is_stranger || host.their_list()?.len() == 1 || host.exited_with(&["already been bootstrapped"]) {
+    if !is_alone && !is_other_cluster
+        || host.peer_member_list()?.len() == 1
+        || host.exited_with(&["already been bootstrapped"])
+    {
         return None;
     }
     let dir = host.data_dir();
@@ -93,10 +96,10 @@ pub fn other_cluster(host: &Host) -> Option<Verdict> {
 
 pub fn removed(host: &Host) -> Option<Verdict> {
     let stored = ids(&host.local.data.members);
-    let is_unlisted = host.their_entry().is_none()
+    let is_unlisted = host.entry_in_peer_list().is_none()
         && host.stored_entry().is_some()
         && host.serving_peer().is_some()
-        && host.their_list().is_some_and(|list| !ids(list).is_disjoint(&stored));
+        && host.peer_member_list().is_some_and(|list| !ids(list).is_disjoint(&stored));
     (is_unlisted || host.logged(&REMOVED)).then(|| {
         let verdict = host.fail("was removed from its cluster, and cannot return with its old data");
         host.replace_data(
@@ -108,7 +111,7 @@ pub fn removed(host: &Host) -> Option<Verdict> {
 
 /// The others remember more of it than it does.
 pub fn lost_data(host: &Host) -> Option<Verdict> {
-    let has_run = host.their_entry().is_some_and(|listed| !listed.client_urls.is_empty());
+    let has_run = host.entry_in_peer_list().is_some_and(|listed| !listed.client_urls.is_empty());
     let is_empty = host.state == State::Down && host.local.data.lacks_log && has_run;
     if !is_empty && !host.exited_with(&["already been bootstrapped", "tocommit("]) {
         return None;
@@ -137,7 +140,7 @@ pub fn joining(host: &Host) -> Option<Verdict> {
             "To join a cluster, list all of its members in {}. To bootstrap a new cluster, set {} to new. If it \
              had data, correct {}",
             host.setting("initial-cluster"),
-            host.spelled("initial-cluster-state"),
+            host.setting_name("initial-cluster-state"),
             host.data_setting()
         );
         return Some(
@@ -148,11 +151,12 @@ pub fn joining(host: &Host) -> Option<Verdict> {
             .fix(host.then_start(step)),
         );
     }
-    let list =
-        host.their_list().filter(|_| host.exited_with(&["error validating peerURLs", "member count is unequal"]))?;
+    let list = host
+        .peer_member_list()
+        .filter(|_| host.exited_with(&["error validating peerURLs", "member count is unequal"]))?;
     let unstarted = list.iter().find(|listed| listed.name.is_empty());
     let own = host.peer_url();
-    let misspelled = match host.their_entry() {
+    let misspelled = match host.entry_in_peer_list() {
         Some(listed) => Some(listed).filter(|listed| listed.peer_urls.join(",") != own),
         None => unstarted,
     };
@@ -166,7 +170,7 @@ pub fn joining(host: &Host) -> Option<Verdict> {
                 .command(host.serving_peer().map(update).unwrap_or_default()),
         );
     }
-    if host.their_entry().is_none() {
+    if host.entry_in_peer_list().is_none() {
         return Some(host.replace_data(host.fail("cannot join, because it was not added to the cluster"), ""));
     }
     Some(

@@ -26,9 +26,9 @@ type Cause = fn(&Host) -> Option<Verdict>;
 
 const DOWN: &[State] = &[State::Down];
 const UNANSWERED: &[State] = &[State::Down, State::Silent, State::Refusing];
-const CUT_OFF: &[State] = &[State::Down, State::Silent, State::CutOff];
-const FAILING: &[State] = &[State::Down, State::Silent, State::Refusing, State::CutOff];
-const ANY: &[State] = &[State::Down, State::Silent, State::Refusing, State::CutOff, State::Working];
+const DISCONNECTED: &[State] = &[State::Down, State::Silent, State::Disconnected];
+const FAILING: &[State] = &[State::Down, State::Silent, State::Refusing, State::Disconnected];
+const ANY: &[State] = &[State::Down, State::Silent, State::Refusing, State::Disconnected, State::Working];
 
 /// The causes, with the states that they can explain, in the order in which a start meets them. The first one counts.
 const CAUSES: &[(&[State], Cause)] = &[
@@ -52,16 +52,16 @@ const CAUSES: &[(&[State], Cause)] = &[
     (ANY, membership::copied),
     (ANY, membership::other_cluster),
     (&[State::Working], membership::alone),
-    (CUT_OFF, membership::removed),
-    (CUT_OFF, membership::lost_data),
+    (DISCONNECTED, membership::removed),
+    (DISCONNECTED, membership::lost_data),
     (DOWN, data::damaged),
     (DOWN, membership::joining),
     (FAILING, certificates::invalid),
     (DOWN, supervisor::stopped),
     (FAILING, ports::peer_url),
-    (CUT_OFF, peers::rejected),
-    (CUT_OFF, peers::filtered),
-    (CUT_OFF, peers::unreachable),
+    (DISCONNECTED, peers::rejected),
+    (DISCONNECTED, peers::filtered),
+    (DISCONNECTED, peers::unreachable),
     (ANY, ports::client_url),
     (&[State::Refusing], ports::outdated),
     (&[State::Refusing], ports::filtered),
@@ -99,7 +99,7 @@ pub fn reset_hint(cluster: &Cluster) -> Option<String> {
 }
 
 fn unexplained(host: &Host) -> Option<Verdict> {
-    let is_etcd_waiting = host.state == State::Silent && host.cluster.members.is_empty() && !host.reports_itself();
+    let is_etcd_waiting = host.state == State::Silent && host.cluster.members.is_empty() && !host.reports_conditions();
     let verdict = match host.state {
         _ if host.local.is_incomplete && host.error.is_empty() => host
             .fail("does not answer, and its files could not be read in time: its disk may hang")

@@ -47,7 +47,7 @@ pub fn rejected(host: &Host) -> Option<Verdict> {
         );
     }
     if reaches_quorum(host) {
-        return strangers(host);
+        return unknown_to_peers(host);
     }
     let peer = host.peers.iter().find(|peer| peer.has_other_scheme || peer.rejects())?;
     let (name, url) = (peer.name(), &peer.url);
@@ -85,10 +85,10 @@ pub fn rejected(host: &Host) -> Option<Verdict> {
 }
 
 /// The others answer, and none of them knows this member.
-fn strangers(host: &Host) -> Option<Verdict> {
+fn unknown_to_peers(host: &Host) -> Option<Verdict> {
     let mut lists = host.peers.iter().filter_map(|peer| peer.members.as_ref().ok());
     let is_unknown =
-        !host.is_alone() && host.their_list().is_some() && lists.all(|list| host.local.entry_in(list).is_none());
+        !host.is_alone() && host.peer_member_list().is_some() && lists.all(|list| host.local.entry_in(list).is_none());
     is_unknown.then(|| {
         let verdict = host.fail("is not in the member list of its peers, which are a different cluster");
         host.replace_data(verdict, "Check which side has your data. If the peers have it:")
@@ -104,7 +104,7 @@ pub fn filtered(host: &Host) -> Option<Verdict> {
     unreached.clone().next()?;
     let own = host.peer_url();
     let port = own.rsplit(':').next()?;
-    if let Some((rule, opening)) = firewall::closing(&host.local.firewall, port) {
+    if let Some((rule, open_command)) = firewall::default_deny(&host.local.firewall, port) {
         return Some(
             host.fail(format!("has no connection to its peers, and its firewall does not open the peer port {port}"))
                 .evidence([format!("incoming packets are blocked by: {}", rule.text)])
@@ -112,7 +112,7 @@ pub fn filtered(host: &Host) -> Option<Verdict> {
                     "Open that port on every member, and save the rule; with firewalld, use `firewall-cmd --add-port={port}/tcp`, \
                      also with --permanent. On an open network, allow only the members' addresses. Keep its data."
                 ))
-                .command(shell::join(&opening)),
+                .command(shell::join(&open_command)),
         );
     }
     let rules = unreached.flat_map(|contact| firewall::blocking(&host.local.firewall, &contact.url));
@@ -156,7 +156,7 @@ pub fn unreachable(host: &Host) -> Option<Verdict> {
         );
     }
     // Then the checks of the members know more.
-    if host.reports_itself() {
+    if host.reports_conditions() {
         return None;
     }
     let are_stopped = failures.iter().all(|(_, reason)| *reason == ConnectionReason::Refused);

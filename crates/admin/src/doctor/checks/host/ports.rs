@@ -3,8 +3,8 @@
 use dolmen_cli::shell;
 use dolmen_client::{ConnectionReason, Step};
 
-use super::member::{Host, PORT_IN_USE, State, YOUNG_SECONDS};
-use crate::doctor::host::data::Listed;
+use super::member::{Host, JUST_STARTED_SECONDS, PORT_IN_USE, State};
+use crate::doctor::host::data::ListedMember;
 use crate::doctor::host::setup::socket_address;
 use crate::doctor::host::sockets::overlap;
 use crate::doctor::observations::{is_local, is_tls};
@@ -36,7 +36,7 @@ pub fn foreign_address(host: &Host) -> Option<Verdict> {
             step += ": move them and their keys aside, and run `kubeadm init phase certs etcd-server` and `etcd-peer`";
         }
     }
-    if let Some((peer, listed)) = host.serving_peer().zip(host.their_entry())
+    if let Some((peer, listed)) = host.serving_peer().zip(host.entry_in_peer_list())
         && listed.peer_urls.iter().any(|url| socket_address(url).is_some_and(|it| it.ip() == old))
     {
         let update = host.ctl_at(peer, &format!("member update {:x}", listed.id)).flag("peer-urls", "NEW_URL");
@@ -99,7 +99,7 @@ pub fn taken(host: &Host) -> Option<Verdict> {
 }
 
 /// Whether it is known not to listen at a URL with this machine's address.
-fn misses(host: &Host, flag: &str, url: &str) -> bool {
+fn is_not_listening_at(host: &Host, flag: &str, url: &str) -> bool {
     let Some(address) = socket_address(url).filter(|it| host.local.addresses.contains(&it.ip())) else { return false };
     let covers = |own: &&str| is_tls(own) == is_tls(url) && socket_address(own).is_none_or(|own| overlap(own, address));
     host.setup.config_error.is_none() && !host.setup.urls(flag).iter().any(covers)
@@ -119,13 +119,13 @@ pub fn peer_url(host: &Host) -> Option<Verdict> {
     }
     // Before the cluster has formed, only the settings tell.
     let peer_urls = host.peer_url().split(',').map(str::to_owned).collect();
-    let configured = Listed { peer_urls, ..Listed::default() };
-    let listed = host.their_entry().or(host.stored_entry()).unwrap_or(&configured);
+    let configured = ListedMember { peer_urls, ..ListedMember::default() };
+    let listed = host.entry_in_peer_list().or(host.stored_entry()).unwrap_or(&configured);
     let (url, listened) = (listed.peer_urls.first()?, host.setup.urls("listen-peer-urls"));
     let is_hidden = !is_local(url) && listened.iter().all(|own| is_local(own));
     let has_moved = !host.setup.urls("initial-advertise-peer-urls").contains(&url.as_str())
         && socket_address(url).is_some_and(|it| !it.ip().is_loopback() && !host.local.addresses.contains(&it.ip()));
-    if !is_hidden && !has_moved && !misses(host, "listen-peer-urls", url) {
+    if !is_hidden && !has_moved && !is_not_listening_at(host, "listen-peer-urls", url) {
         return None;
     }
     let verdict = host.fail(format!("listens for peers at {}, but they look for it at {url}", listened.join(",")));
@@ -154,7 +154,7 @@ pub fn client_url(host: &Host) -> Option<Verdict> {
     let refused = contacts.filter(|it| it.failure() == Some((Step::Connect, ConnectionReason::Refused)));
     let url = refused
         .map(|it| it.url.as_str())
-        .find(|url| advertised.contains(url) && misses(host, "listen-client-urls", url))?;
+        .find(|url| advertised.contains(url) && is_not_listening_at(host, "listen-client-urls", url))?;
     Some(
         host.fail(format!("advertises {url} to clients, but listens only at {}", listened.join(",")))
             .fix(host.then_start(format!("Add {url} to {}", host.setting("listen-client-urls")))),
@@ -163,7 +163,7 @@ pub fn client_url(host: &Host) -> Option<Verdict> {
 
 /// Its process does not listen where its files say.
 pub fn outdated(host: &Host) -> Option<Verdict> {
-    host.local.process.as_ref().filter(|_| host.run.was_ready() && !host.run.was_told_to_stop())?;
+    host.local.process.as_ref().filter(|_| host.run.was_ready() && !host.run.received_stop_signal())?;
     let port = host
         .local
         .ports
@@ -185,7 +185,7 @@ pub fn filtered(host: &Host) -> Option<Verdict> {
     let address =
         socket_address(&contact.url).filter(|it| it.ip().is_loopback() || host.local.addresses.contains(&it.ip()))?;
     let is_open = host.local.ports.iter().any(|port| port.is_open && overlap(port.address, address));
-    (is_open && host.local.process.as_ref()?.process.age_seconds > YOUNG_SECONDS).then(|| {
+    (is_open && host.local.process.as_ref()?.process.age_seconds > JUST_STARTED_SECONDS).then(|| {
         host.fail(format!("listens on {address}, but a firewall blocks connections to it")).fix(format!(
             "Allow TCP port {} on this machine: see `nft list ruleset` and `iptables -S`.",
             address.port()

@@ -4,7 +4,7 @@ use dolmen_cli::shell;
 
 use super::member::{Host, State};
 use super::{certificates, files, ports, supervisor};
-use crate::doctor::checks::{LATELY, age, count};
+use crate::doctor::checks::{RECENT_SECONDS, age, count};
 use crate::doctor::host::log::Run;
 use crate::doctor::host::setup::socket_address;
 use crate::doctor::host::sockets::overlap;
@@ -71,9 +71,9 @@ pub fn restarts(cluster: &Cluster) -> Option<Verdict> {
         return Some(probe);
     }
     let [.., previous, _] = &host.local.logs.runs[..] else { return None };
-    let is_recent = |run: &Run| run.last_time().is_some_and(|time| age(cluster.now, time) < LATELY);
+    let is_recent = |run: &Run| run.last_time().is_some_and(|time| age(cluster.now, time) < RECENT_SECONDS);
     // The kubelet counts since the pod was made, so a run must also have been short.
-    let was_short = previous.first_time().is_some_and(|time| age(cluster.now, time) < LATELY);
+    let was_short = previous.first_time().is_some_and(|time| age(cluster.now, time) < RECENT_SECONDS);
     if host.local.restarts() == 0 || !is_recent(previous) {
         return None;
     }
@@ -81,11 +81,11 @@ pub fn restarts(cluster: &Cluster) -> Option<Verdict> {
     if host.local.restarts() < MIN_RESTARTS || !was_short || limit.is_none() && !previous.was_ready() {
         return limit.map(|limit| as_warning(limit).evidence(&previous.ending));
     }
-    let known = limit.or_else(|| stopped_by_kubelet(&host).filter(|_| previous.was_told_to_stop()));
+    let known = limit.or_else(|| stopped_by_kubelet(&host).filter(|_| previous.received_stop_signal()));
     let verdict = known.unwrap_or_else(|| {
         let (how, fix) = match previous.fatal() {
             Some(error) => (format!("failed with {error}"), "Fix the cause of the error."),
-            None if previous.was_told_to_stop() => (
+            None if previous.received_stop_signal() => (
                 "was told to stop".to_owned(),
                 "If you did not stop the member, look for a probe or a timer that restarts it.",
             ),
@@ -120,7 +120,7 @@ pub(super) fn data_outside_volumes(host: &Host) -> Option<Verdict> {
 pub fn data(cluster: &Cluster) -> Option<Verdict> {
     let host = running(cluster).filter(|host| host.state == State::Working)?;
     let is_empty = host.member.is_some_and(|member| member.revision() == Ok(1));
-    let is_new = is_empty || host.run.began_empty() && cluster.listed.len() == 1;
+    let is_new = is_empty || host.run.started_without_data() && cluster.listed.len() == 1;
     let unmounted = || files::unmounted(&host).map(|verdict| if is_new { verdict } else { as_warning(verdict) });
     if let Some(verdict) = data_outside_volumes(&host).or_else(unmounted) {
         return Some(verdict);
@@ -192,8 +192,8 @@ pub fn setup(cluster: &Cluster) -> Option<Verdict> {
 
 /// What etcd on this machine keeps logging. It has no other way to report an error.
 pub fn warnings(cluster: &Cluster) -> Option<Verdict> {
-    let is_mute = cluster.named.iter().all(|named| named.conditions.is_err());
-    let host = Host::of(cluster).filter(|host| is_mute && host.state != State::Down)?;
+    let reports_no_conditions = cluster.named.iter().all(|named| named.conditions.is_err());
+    let host = Host::of(cluster).filter(|host| reports_no_conditions && host.state != State::Down)?;
     let (name, repeated) = (host.setup.name(), host.run.repeated(cluster.now));
     Some(
         Verdict::warn(format!("{name} on this machine keeps logging: {}", repeated.first()?.1))

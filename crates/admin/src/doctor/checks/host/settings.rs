@@ -31,11 +31,11 @@ pub fn refused(host: &Host) -> Option<Verdict> {
     Some(host.fail(format!("cannot start, because {problem}")).fix(host.then_start(step)))
 }
 
-/// The name of the flag or variable that follows `mark`, as a flag.
-fn name_after(error: &str, mark: &str) -> Option<String> {
-    let rest = error.split_once(mark)?.1.trim_start_matches('-');
+/// The name of the flag or variable that follows `pattern`, as a flag.
+fn name_after(error: &str, pattern: &str) -> Option<String> {
+    let rest = error.split_once(pattern)?.1.trim_start_matches('-');
     let name = rest.split([' ', ':', '"', '=']).next()?;
-    Some(if mark.ends_with("ETCD_") { name.to_lowercase().replace('_', "-") } else { name.to_owned() })
+    Some(if pattern.ends_with("ETCD_") { name.to_lowercase().replace('_', "-") } else { name.to_owned() })
 }
 
 fn syntax(host: &Host) -> Option<Correction> {
@@ -77,7 +77,7 @@ fn syntax(host: &Host) -> Option<Correction> {
 }
 
 fn combination(host: &Host) -> Option<Correction> {
-    let (setup, has) = (host.setup, |mark| host.exited_with(&[mark]));
+    let (setup, has) = (host.setup, |pattern| host.exited_with(&[pattern]));
     let initial = host.setting("initial-cluster");
     Some(if has("couldn't find local name") {
         let own = setup.initial_cluster().into_iter().find(|(_, url)| *url == host.peer_url());
@@ -123,7 +123,7 @@ fn combination(host: &Host) -> Option<Correction> {
             && [setup.flag("peer-cert-file"), setup.flag("peer-key-file")].contains(&"");
         let (port, prefix) = if is_peer { ("peer", "peer-") } else { ("client", "") };
         let (certificate, key) =
-            (host.spelled(&format!("{prefix}cert-file")), host.setting(&format!("{prefix}key-file")));
+            (host.setting_name(&format!("{prefix}cert-file")), host.setting(&format!("{prefix}key-file")));
         (
             format!("its {port} URL has https, but it is given no certificate and key for that"),
             format!("Set {certificate} and {key}, or use http"),
@@ -153,7 +153,7 @@ fn value(host: &Host) -> Option<Correction> {
     let error = &host.error;
     let named =
         [" for flag -", "\" for -", " for ETCD_", "needs an argument: "].iter().find_map(|it| name_after(error, it));
-    let flag = named.or_else(|| Some(TOPICS.iter().find(|(mark, _)| error.contains(mark))?.1.to_owned()));
+    let flag = named.or_else(|| Some(TOPICS.iter().find(|(pattern, _)| error.contains(pattern))?.1.to_owned()));
     let Some(flag) = flag else {
         // The error may be about a file that a flag names.
         let is_refused =

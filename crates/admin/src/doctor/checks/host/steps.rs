@@ -5,7 +5,7 @@ use std::fmt::Display;
 use dolmen_cli::shell::{self, Suggestion};
 
 use super::member::Host;
-use crate::doctor::host::data::Listed;
+use crate::doctor::host::data::ListedMember;
 use crate::doctor::host::kubelet::{POD_LOGS, POD_PREFIX};
 use crate::doctor::host::setup::Supervisor;
 use crate::doctor::observations::Peer;
@@ -14,7 +14,11 @@ use crate::doctor::report::Verdict;
 impl Host<'_> {
     /// A flag as it is written here, with its file.
     pub fn setting(&self, flag: &str) -> String {
-        self.setup.origins.get(flag).cloned().unwrap_or_else(|| format!("{} in {}", self.spelled(flag), self.file()))
+        self.setup
+            .origins
+            .get(flag)
+            .cloned()
+            .unwrap_or_else(|| format!("{} in {}", self.setting_name(flag), self.file()))
     }
 
     /// How its name or another flag is written, and where.
@@ -29,7 +33,7 @@ impl Host<'_> {
     }
 
     /// A flag, its variable or its key in a configuration file: whichever this member uses.
-    pub fn spelled(&self, flag: &str) -> String {
+    pub fn setting_name(&self, flag: &str) -> String {
         let is_environment_file = self.setup.unit().is_some() && !self.file().contains(".service");
         match self.example().map(|(name, _)| name).unwrap_or(if is_environment_file { "ETCD_" } else { "--" }) {
             name if name.starts_with("ETCD_") => format!("ETCD_{}", flag.to_uppercase().replace('-', "_")),
@@ -115,7 +119,7 @@ impl Host<'_> {
     }
 
     /// The value of `--initial-cluster` with which it joins these members.
-    pub fn initial_cluster(&self, list: &[Listed]) -> String {
+    pub fn initial_cluster(&self, list: &[ListedMember]) -> String {
         let mut entries = Vec::new();
         for other in self.local.others_in(list) {
             let name = if other.name.is_empty() { format!("{:x}", other.id) } else { other.name.clone() };
@@ -144,7 +148,7 @@ impl Host<'_> {
             )));
         }
         let add = self.ctl_at(peer, "member add").arg(self.own_name()).flag("peer-urls", &self.peer_url());
-        let entry = if self.their_list().is_some() { self.their_entry() } else { self.stored_entry() };
+        let entry = if self.peer_member_list().is_some() { self.entry_in_peer_list() } else { self.stored_entry() };
         let (register, command) = match entry {
             Some(added) if added.name.is_empty() => ("", String::new()),
             Some(old) => (
@@ -157,9 +161,9 @@ impl Host<'_> {
             "{} if it exists, {register}and in {} set {} to existing and {} to {}",
             self.move_data_aside(),
             self.file(),
-            self.spelled("initial-cluster-state"),
-            self.spelled("initial-cluster"),
-            self.initial_cluster(self.their_list().unwrap_or(&self.local.peers())),
+            self.setting_name("initial-cluster-state"),
+            self.setting_name("initial-cluster"),
+            self.initial_cluster(self.peer_member_list().unwrap_or(&self.local.peers())),
         ));
         verdict.fix(fix(format!("Let the member copy the data from the other members. {steps}"))).command(command)
     }
@@ -186,7 +190,7 @@ impl Host<'_> {
                 "Stop {name}, and run `{name} server --cluster-reset --cluster-reset-restore-path=SNAPSHOT`."
             );
         }
-        let tool = match self.local.data.is_of_dolmen {
+        let tool = match self.local.data.is_from_dolmen {
             true => "dolmen utl",
             false if self.run.mentions(&["etcd Version: 3."]) => "etcdctl",
             false => "etcdutl",
@@ -222,7 +226,7 @@ impl Host<'_> {
     pub fn continue_alone(&self) -> String {
         match self.setup.distribution() {
             Some(name) => format!("stop {name} on all servers, and run `{name} server --cluster-reset` on one"),
-            None if self.local.data.is_of_dolmen => {
+            None if self.local.data.is_from_dolmen => {
                 format!("stop it, and run `{}`", shell::join(&["dolmen", "rescue", self.data_dir()]))
             }
             None => format!(

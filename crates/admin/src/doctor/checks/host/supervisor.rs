@@ -15,7 +15,7 @@ pub fn unit(host: &Host) -> Option<Verdict> {
     let (unit, state) = (host.setup.unit()?, &host.local.unit);
     let (name, status) = (&unit.name, state.number("ExecMainStatus").unwrap_or(0));
     let show = host.systemctl("cat");
-    let said = |mark: &str| host.run.ending.iter().find(|line| line.contains(mark));
+    let find_message = |pattern: &str| host.run.ending.iter().find(|line| line.contains(pattern));
     let (problem, step) = match (state.get("LoadState"), status) {
         ("masked", _) => {
             let command = format!("{} && {}", host.systemctl("unmask"), host.systemctl("enable --now"));
@@ -26,7 +26,10 @@ pub fn unit(host: &Host) -> Option<Verdict> {
             (format!("systemd cannot find {name}.service"), "Install the unit or its package".to_owned())
         }
         ("bad-setting" | "error", _) => (
-            format!("systemd refuses its unit: {}", said("Refusing").map_or(state.get("LoadError"), |line| line)),
+            format!(
+                "systemd refuses its unit: {}",
+                find_message("Refusing").map_or(state.get("LoadError"), |line| line)
+            ),
             format!("Correct the unit (`{show}`). A drop-in needs an empty line `ExecStart=` before its own"),
         ),
         _ if !unit.missing_files.is_empty() => (
@@ -52,10 +55,10 @@ pub fn unit(host: &Host) -> Option<Verdict> {
             (format!("its WorkingDirectory {dir} is missing or not accessible to its user"), format!("Run `{create}`"))
         }
         (_, 201..=245) => (
-            format!("systemd cannot prepare its process: {}", said("Failed ")?),
+            format!("systemd cannot prepare its process: {}", find_message("Failed ")?),
             format!("Create the path in that error, or correct that setting of the unit (`{show}`)"),
         ),
-        _ if said("Dependency failed").is_some() => (
+        _ if find_message("Dependency failed").is_some() => (
             format!("a unit that it requires has failed, among {}", state.get("Requires")),
             "Repair the unit that `systemctl --failed` lists, or remove it from Requires=".to_owned(),
         ),
@@ -67,7 +70,7 @@ pub fn unit(host: &Host) -> Option<Verdict> {
                 "Satisfy the condition, or remove it from the unit".to_owned(),
             )
         }
-        _ if said("Control process exited").is_some() && host.error.is_empty() && !host.run.was_ready() => (
+        _ if find_message("Control process exited").is_some() && host.error.is_empty() && !host.run.was_ready() => (
             format!(
                 "an ExecStartPre= command of its unit fails: {}",
                 host.run.last_line().as_deref().unwrap_or(unit.directive("ExecStartPre"))
@@ -106,9 +109,9 @@ pub fn pod(host: &Host) -> Option<Verdict> {
             "Move the manifest back, or write it again with `kubeadm init phase etcd local` and this cluster's --config.",
         ));
     }
-    let complaint = kubelet.complaint.as_ref().filter(|_| !kubelet.is_stopped && !kubelet.lacks_runtime);
-    let complaint = host.run.ending.iter().find(|line| line.contains("StartError")).or(complaint)?;
-    let has = |marks: &[&str]| marks.iter().any(|mark| complaint.contains(mark));
+    let pod_error = kubelet.pod_error.as_ref().filter(|_| !kubelet.is_stopped && !kubelet.lacks_runtime);
+    let pod_error = host.run.ending.iter().find(|line| line.contains("StartError")).or(pod_error)?;
+    let has = |patterns: &[&str]| patterns.iter().any(|pattern| pod_error.contains(pattern));
     let (problem, step) = if has(&["ErrImage", "ImagePull", "InvalidImageName"]) {
         (
             format!("its image {} is not on this node, and cannot be pulled", pod.image),
@@ -120,7 +123,7 @@ pub fn pod(host: &Host) -> Option<Verdict> {
     } else if !host.error.is_empty() {
         return None;
     } else if has(&["MountVolume"]) {
-        let detail = complaint.rsplit(" : ").next()?;
+        let detail = pod_error.rsplit(" : ").next()?;
         (format!("a volume cannot be mounted: {detail}"), format!("Correct that hostPath in {file}, or create it"))
     } else if has(&["sandbox image"]) {
         ("the pause image cannot be pulled".to_owned(), "Import it, or correct containerd's sandbox_image".to_owned())
@@ -129,9 +132,9 @@ pub fn pod(host: &Host) -> Option<Verdict> {
     } else if let Some(limit) = pod.memory_limit.as_ref().filter(|_| has(&["memory", "OOM"])) {
         (format!("its memory limit of {limit} is too low"), format!("Raise or remove resources.limits in {file}"))
     } else {
-        (format!("the kubelet cannot run its manifest: {complaint}"), format!("Correct that error in {file}"))
+        (format!("the kubelet cannot run its manifest: {pod_error}"), format!("Correct that error in {file}"))
     };
-    Some(host.fail(format!("cannot start, because {problem}")).evidence([complaint]).fix(host.then_start(step)))
+    Some(host.fail(format!("cannot start, because {problem}")).evidence([pod_error]).fix(host.then_start(step)))
 }
 
 /// Its process exists, and cannot work.
@@ -141,7 +144,7 @@ pub fn process(host: &Host) -> Option<Verdict> {
         let verdict = host.fail("is suspended by a signal such as SIGSTOP").fix("Resume the process with SIGCONT.");
         return Some(verdict.command(format!("kill -CONT {}", stopped.process.pid)));
     }
-    let limit = running.and_then(|running| running.exhausted_files);
+    let limit = running.and_then(|running| running.reached_file_limit);
     (limit.is_some() || host.logged(&["oo many open files"])).then(|| {
         let unit = if host.setup.pod().is_some() { "the container runtime's unit" } else { "its unit" };
         let step =
@@ -154,7 +157,7 @@ pub fn process(host: &Host) -> Option<Verdict> {
 
 pub fn was_killed(run: &Run) -> bool {
     run.ended_with(&["status=9/KILL", "OOM", "oom-kill", "exit code 137"])
-        && !run.was_told_to_stop()
+        && !run.received_stop_signal()
         && !run.ended_with(&["timed out"])
 }
 
@@ -261,7 +264,7 @@ pub fn killed(host: &Host) -> Option<Verdict> {
         let step = "Look for out-of-memory kills in `journalctl -k`. A unit needs Restart=on-failure to restart \
              automatically";
         Some(host.fail("was killed with SIGKILL, by the kernel or by a person").fix(host.then_start(step)))
-    } else if host.setup.pod().is_some() && host.run.was_told_to_stop() {
+    } else if host.setup.pod().is_some() && host.run.received_stop_signal() {
         running::stopped_by_kubelet(host).or_else(|| {
             Some(host.fail("was told to stop, and the kubelet has not started it again yet").fix(format!(
                 "If its manifest has just changed, wait a minute. Otherwise a probe fails: check the path and the time \

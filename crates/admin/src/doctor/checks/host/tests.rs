@@ -3,7 +3,7 @@
 use dolmen_client::{ConnectionError, ConnectionReason, Probe, Step, StepFailure};
 
 use super::*;
-use crate::doctor::host::data::Listed;
+use crate::doctor::host::data::ListedMember;
 use crate::doctor::host::log::Run;
 use crate::doctor::host::processes::Holder;
 use crate::doctor::host::runs::Logs;
@@ -35,7 +35,7 @@ fn cluster(failure: Option<(Step, ConnectionReason)>, logs: &[&str], age: Option
     };
     let mut cluster = Cluster { local: Some(local), named: vec![contact(failure)], ..Cluster::default() };
     cluster.connections.peers.extend([2, 3].map(|id| Peer {
-        listed: Listed { id, ..Listed::default() },
+        listed: ListedMember { id, ..ListedMember::default() },
         url: String::new(),
         members: Err(Missing::Timeout),
         failed: Some(contact(REFUSED)),
@@ -48,8 +48,8 @@ fn cluster(failure: Option<(Step, ConnectionReason)>, logs: &[&str], age: Option
 
 #[track_caller]
 fn assert_says(cluster: &Cluster, words: &str) {
-    let said = format!("{:?}", diagnosis(cluster));
-    assert!(said.contains(words), "{said}");
+    let find_message = format!("{:?}", diagnosis(cluster));
+    assert!(find_message.contains(words), "{find_message}");
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn a_member_without_data_does_not_displace_a_server() {
 #[test]
 fn what_etcd_cannot_read_of_dolmen_is_not_corrupt() {
     let mut cluster = cluster(REFUSED, &[r#"{"level":"fatal","msg":"wal: file not found"}"#], None);
-    cluster.local.as_mut().unwrap().data.is_of_dolmen = true;
+    cluster.local.as_mut().unwrap().data.is_from_dolmen = true;
     assert_says(&cluster, "dolmen utl export");
 }
 

@@ -208,7 +208,7 @@ fn a_volume_is_withheld_without_its_claim() {
         let written = BTreeMap::from([(full(&[CLAIM]).remove(0), 7)]);
         for value in [Some(String::new()), None] {
             past.write(0, CLAIM, value.clone(), 0);
-            found.needs.deleted = at_once(deleted_meanwhile(&past, &found, &written));
+            found.needs.deleted = expect_ready(deleted_meanwhile(&past, &found, &written));
             assert_eq!(found.withholds(&last, std::iter::empty()), value.is_none());
         }
     }
