@@ -224,7 +224,7 @@ impl Auth {
         records: &mut Vec<Record>,
     ) -> Result<(), AuthError> {
         let granted = request.perm.ok_or(AuthError::PermissionNotGiven)?;
-        if !names_keys(&granted) {
+        if !covers_keys(&granted) {
             return Err(AuthError::InvalidManagement);
         }
         let mut role = self.role(&request.name).ok_or(AuthError::RoleNotFound)?.clone();
@@ -291,7 +291,7 @@ fn stored_password(name: &str, password: &str, hashed: &str) -> Result<Bytes, Au
 }
 
 /// Whether a permission covers any key: the key must not be empty, nor the range.
-fn names_keys(permission: &authpb::Permission) -> bool {
+fn covers_keys(permission: &authpb::Permission) -> bool {
     let (key, end) = (&permission.key, permission.range_end.as_ref());
     !key.is_empty() && (end.is_empty() || end == [0] || key.as_ref() < end)
 }

@@ -119,7 +119,7 @@ impl Auth {
         if !self.is_enabled() {
             return Ok(());
         }
-        Checking { auth: self, who, leases, looked_at: HashSet::new() }.put(put)
+        RequestCheck { auth: self, who, leases, checked_leases: HashSet::new() }.put(put)
     }
 
     /// Checks the deletion of a range and, if requested, reading the previous values.
@@ -142,7 +142,7 @@ impl Auth {
         if !self.is_enabled() {
             return Ok(());
         }
-        Checking { auth: self, who, leases, looked_at: HashSet::new() }.txn(txn)
+        RequestCheck { auth: self, who, leases, checked_leases: HashSet::new() }.txn(txn)
     }
 
     /// Checks access to all keys of a lease: write access to revoke or renew it, read access to list them. Root always
@@ -164,7 +164,7 @@ impl Auth {
         while let Some(key) = leases.first_from(lease, from) {
             let user = self.permitted(who, key, &[], access)?;
             // All keys up to the end of the range that contains this one are permitted as well.
-            match user.permissions.end_behind(key, access) {
+            match user.permissions.permitted_end(key, access) {
                 Some(end) => from = end,
                 None => break,
             }
@@ -174,20 +174,20 @@ impl Auth {
 }
 
 /// The check of one request.
-struct Checking<'a> {
+struct RequestCheck<'a> {
     auth: &'a Auth,
     who: Option<&'a Identity>,
     leases: &'a dyn Keys,
     /// Leases whose keys are all known to be writable. At most one per put.
-    looked_at: HashSet<LeaseId>,
+    checked_leases: HashSet<LeaseId>,
 }
 
-impl Checking<'_> {
+impl RequestCheck<'_> {
     fn put(&mut self, put: &pb::PutRequest) -> Result<(), AuthError> {
         self.auth.check_range(self.who, &put.key, &[], Access::Write)?;
-        if let Some(lease) = LeaseId::new(put.lease).filter(|lease| !self.looked_at.contains(lease)) {
+        if let Some(lease) = LeaseId::new(put.lease).filter(|lease| !self.checked_leases.contains(lease)) {
             self.auth.check_lease(self.who, lease, Access::Write, self.leases)?;
-            self.looked_at.insert(lease);
+            self.checked_leases.insert(lease);
         }
         if put.prev_kv {
             self.auth.check_range(self.who, &put.key, &[], Access::Read)?;

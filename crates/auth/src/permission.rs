@@ -47,7 +47,7 @@ impl Permissions {
 
     /// End of the permitted range that contains `key`: the first key after it. `None` when the range has no end, or
     /// does not exist.
-    pub(crate) fn end_behind(&self, key: &[u8], access: Access) -> Option<&[u8]> {
+    pub(crate) fn permitted_end(&self, key: &[u8], access: Access) -> Option<&[u8]> {
         let ranges = match access {
             Access::Read => &self.read,
             Access::Write => &self.write,
@@ -66,7 +66,7 @@ struct Range {
 impl Range {
     fn granted(permission: &authpb::Permission) -> Self {
         let end = match permission.range_end.as_ref() {
-            [] => Some(just_above(&permission.key)),
+            [] => Some(next_key(&permission.key)),
             [0] => None,
             _ => Some(permission.range_end.clone()),
         };
@@ -74,7 +74,7 @@ impl Range {
     }
 }
 
-fn just_above(key: &[u8]) -> Bytes {
+fn next_key(key: &[u8]) -> Bytes {
     let mut above = Vec::with_capacity(key.len() + 1);
     above.extend_from_slice(key);
     above.push(0);

@@ -19,7 +19,7 @@ pub fn end_with_words(exit_code: u8) {
     #[allow(unsafe_code)]
     unsafe {
         let mut action: libc::sigaction = std::mem::zeroed();
-        let handler: extern "C" fn(libc::c_int, *mut libc::siginfo_t, *mut libc::c_void) = on_bus;
+        let handler: extern "C" fn(libc::c_int, *mut libc::siginfo_t, *mut libc::c_void) = on_sigbus;
         action.sa_sigaction = handler as usize;
         action.sa_flags = libc::SA_SIGINFO | libc::SA_RESETHAND;
         // Only fails for invalid signals, which SIGBUS is not.
@@ -28,12 +28,12 @@ pub fn end_with_words(exit_code: u8) {
 }
 
 #[allow(unsafe_code)]
-extern "C" fn on_bus(_: libc::c_int, info: *mut libc::siginfo_t, _: *mut libc::c_void) {
+extern "C" fn on_sigbus(_: libc::c_int, info: *mut libc::siginfo_t, _: *mut libc::c_void) {
     // SAFETY: the kernel passes a valid `siginfo_t`, whose address is set for SIGBUS; all calls are async-signal-safe
     // (open, read, write, _exit) and use buffers of this function.
     unsafe {
         let address = (*info).si_addr() as usize;
-        say(b"fatal: a file in use was truncated, or its disk cannot be read (SIGBUS): ");
+        write_stderr(b"fatal: a file in use was truncated, or its disk cannot be read (SIGBUS): ");
         let mut lines = Maps::new(address);
         let maps = libc::open(c"/proc/self/maps".as_ptr(), libc::O_RDONLY | libc::O_CLOEXEC);
         let mut buf = [0u8; 4096];
@@ -45,23 +45,25 @@ extern "C" fn on_bus(_: libc::c_int, info: *mut libc::siginfo_t, _: *mut libc::c
             }
             for byte in &buf[..read as usize] {
                 if lines.push(*byte) {
-                    say(lines.name());
+                    write_stderr(lines.name());
                     named = true;
                     break;
                 }
             }
         }
         if !named {
-            say(b"unknown file name");
+            write_stderr(b"unknown file name");
         }
-        say(b"; check the disk and whether another process writes to the data directory, then restore the directory \
-              from a backup, or remove the member from its cluster and add it again with an empty one\n");
+        write_stderr(
+            b"; check the disk and whether another process writes to the data directory, then restore the directory \
+              from a backup, or remove the member from its cluster and add it again with an empty one\n",
+        );
         libc::_exit(EXIT_CODE.load(Ordering::Relaxed));
     }
 }
 
 #[allow(unsafe_code)]
-fn say(bytes: &[u8]) {
+fn write_stderr(bytes: &[u8]) {
     // SAFETY: pointer and length belong to one slice. If stderr cannot be written, there is nothing else to do.
     let _unheard = unsafe { libc::write(libc::STDERR_FILENO, bytes.as_ptr().cast(), bytes.len()) };
 }

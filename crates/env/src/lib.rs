@@ -30,7 +30,7 @@ pub use ballast::{BallastDisk, BallastLevel, ShortageHandler};
 pub use clock::RealClock;
 pub use disk::{Disk, DiskFile, DiskLock, Need, OpenMode, WRITE_BACK_BYTES, is_full};
 pub use mapping::Mapping;
-pub use memory::{Memory, Rests};
+pub use memory::{Memory, ReleaseThrottle};
 pub use owner::return_to_owner;
 pub use priority::lower_priority;
 pub use real::{PacedWriter, RealDisk};

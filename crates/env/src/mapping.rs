@@ -28,9 +28,8 @@ impl Mapping {
     pub fn is_at_hand(&self, range: Range<usize>) -> bool {
         let Some(pages) = &self.pages else { return true };
         let range = range.start..range.end.min(self.bytes.len());
-        pages.are_at_hand(range, seconds(), |stretch| {
-            resident(&self.bytes[stretch.start..stretch.end.min(self.bytes.len())])
-        })
+        pages
+            .are_resident(range, seconds(), |chunk| resident(&self.bytes[chunk.start..chunk.end.min(self.bytes.len())]))
     }
 
     /// Returns these bytes, after reading from the disk those that are not in memory. `None` if they are out of bounds, or
@@ -96,9 +95,9 @@ impl Deref for Mapping {
 }
 
 /// Number of pages checked by one system call, which takes about two microseconds.
-const STRETCH: usize = u64::BITS as usize;
+const CHUNK_PAGES: usize = u64::BITS as usize;
 /// Seconds after which the pages are checked again.
-const KNOWN_FOR: u32 = 3;
+const CACHE_SECONDS: u32 = 3;
 
 /// Which pages of a mapping are in memory, as of the last checks.
 #[derive(Debug)]
@@ -107,11 +106,11 @@ struct Pages {
     path: PathBuf,
     /// Size of a page in bytes.
     size: usize,
-    stretches: Box<[Stretch]>,
+    chunks: Box<[Chunk]>,
 }
 
 #[derive(Debug, Default)]
-struct Stretch {
+struct Chunk {
     /// One bit per page, set if it was in memory.
     resident: AtomicU64,
     /// The second at which this result expires.
@@ -121,41 +120,39 @@ struct Stretch {
 impl Pages {
     fn new(len: usize, path: PathBuf) -> Self {
         let size = rustix::param::page_size();
-        Self { path, size, stretches: (0..len.div_ceil(size * STRETCH)).map(|_| Stretch::default()).collect() }
+        Self { path, size, chunks: (0..len.div_ceil(size * CHUNK_PAGES)).map(|_| Chunk::default()).collect() }
     }
 
-    /// `look` asks the system about a chunk, and returns one bit per page, set if it is in memory.
-    fn are_at_hand(&self, range: Range<usize>, now: u32, look: impl Fn(Range<usize>) -> u64) -> bool {
+    /// `check_residency` asks the system about a chunk, and returns one bit per page, set if it is in memory.
+    fn are_resident(&self, range: Range<usize>, now: u32, check_residency: impl Fn(Range<usize>) -> u64) -> bool {
         if range.is_empty() {
             return true;
         }
         let (first, last) = (range.start / self.size, (range.end - 1) / self.size);
-        (first / STRETCH..=last / STRETCH).all(|at| {
-            let begin = at * STRETCH;
-            let (low, high) = (first.max(begin) - begin, last.min(begin + STRETCH - 1) - begin);
-            let wanted = (u64::MAX << low) & (u64::MAX >> (STRETCH - 1 - high));
-            let stretch = &self.stretches[at];
-            if stretch.until.load(Ordering::Acquire) > now
-                && stretch.resident.load(Ordering::Relaxed) & wanted == wanted
-            {
+        (first / CHUNK_PAGES..=last / CHUNK_PAGES).all(|at| {
+            let begin = at * CHUNK_PAGES;
+            let (low, high) = (first.max(begin) - begin, last.min(begin + CHUNK_PAGES - 1) - begin);
+            let wanted = (u64::MAX << low) & (u64::MAX >> (CHUNK_PAGES - 1 - high));
+            let chunk = &self.chunks[at];
+            if chunk.until.load(Ordering::Acquire) > now && chunk.resident.load(Ordering::Relaxed) & wanted == wanted {
                 return true;
             }
-            let resident = look(begin * self.size..(begin + STRETCH) * self.size);
-            stretch.resident.store(resident, Ordering::Relaxed);
+            let resident = check_residency(begin * self.size..(begin + CHUNK_PAGES) * self.size);
+            chunk.resident.store(resident, Ordering::Relaxed);
             // A thread that reads this time also reads the pages of that check, or of a later one.
-            stretch.until.store(now + KNOWN_FOR, Ordering::Release);
+            chunk.until.store(now + CACHE_SECONDS, Ordering::Release);
             resident & wanted == wanted
         })
     }
 }
 
 /// One bit per page of a chunk, set if it is in memory. The chunk starts at a page boundary.
-fn resident(stretch: &[u8]) -> u64 {
-    let mut pages = [0; STRETCH];
+fn resident(chunk: &[u8]) -> u64 {
+    let mut pages = [0; CHUNK_PAGES];
     // SAFETY: the kernel writes one byte for each page within the length, and a chunk has no more pages than `pages`
     // has bytes. It does not read the memory; an address that is not mapped or not at a page boundary is an error.
     #[allow(unsafe_code)]
-    let asked = unsafe { libc::mincore(stretch.as_ptr().cast_mut().cast(), stretch.len(), pages.as_mut_ptr()) };
+    let asked = unsafe { libc::mincore(chunk.as_ptr().cast_mut().cast(), chunk.len(), pages.as_mut_ptr()) };
     match asked {
         0 => pages.iter().rev().fold(0, |bits, page| bits << 1 | u64::from(page & 1)),
         // The system cannot tell: assume that the pages are in memory.
@@ -177,14 +174,14 @@ mod tests {
 
     #[test]
     fn residency_is_tracked_per_page_and_cached() {
-        const BYTES: usize = STRETCH * 10;
-        let pages = Pages { path: PathBuf::new(), size: 10, stretches: (0..3).map(|_| Stretch::default()).collect() };
+        const BYTES: usize = CHUNK_PAGES * 10;
+        let pages = Pages { path: PathBuf::new(), size: 10, chunks: (0..3).map(|_| Chunk::default()).collect() };
         let asked = RefCell::new(Vec::new());
         let at_hand = |range: Range<usize>, now, missing: &[usize]| {
-            let all = pages.are_at_hand(range, now, |stretch| {
-                asked.borrow_mut().push(stretch.start / BYTES);
-                let inside = missing.iter().filter(|page| stretch.contains(&(**page * 10)));
-                inside.fold(u64::MAX, |bits, page| bits & !(1 << (page % STRETCH)))
+            let all = pages.are_resident(range, now, |chunk| {
+                asked.borrow_mut().push(chunk.start / BYTES);
+                let inside = missing.iter().filter(|page| chunk.contains(&(**page * 10)));
+                inside.fold(u64::MAX, |bits, page| bits & !(1 << (page % CHUNK_PAGES)))
             });
             (all, asked.take())
         };
@@ -204,7 +201,7 @@ mod tests {
     fn evicted_pages_are_resident_again_after_a_read() {
         let path = std::env::temp_dir().join(format!("dolmen-mapping-{}", std::process::id()));
         let (size, file) = (rustix::param::page_size(), RealDisk.open(&path, OpenMode::Truncate).unwrap());
-        let len = 2 * STRETCH * size + 1;
+        let len = 2 * CHUNK_PAGES * size + 1;
         file.write_all_at(&vec![7; len], 0).unwrap();
         file.sync_data().unwrap();
         RealDisk.remove_file(&path).unwrap();
@@ -213,7 +210,7 @@ mod tests {
         let map = file.map(len as u64).unwrap();
         // A file system in memory keeps all pages.
         let kept = map.is_at_hand(0..len);
-        for page in [0, STRETCH, 2 * STRETCH] {
+        for page in [0, CHUNK_PAGES, 2 * CHUNK_PAGES] {
             assert!(!kept || map.is_at_hand(page * size..page * size + 1));
             assert_eq!(map[page * size], 7);
             assert!(map.is_at_hand(page * size..page * size + 1));

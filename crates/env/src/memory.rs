@@ -34,19 +34,19 @@ impl Memory {
 
 /// Limits how often a thread returns memory: at most once per [`Memory::INTERVAL`], no matter how often it is idle.
 #[derive(Debug)]
-pub struct Rests {
+pub struct ReleaseThrottle {
     memory: Memory,
     next: Mono,
 }
 
-impl Rests {
+impl ReleaseThrottle {
     /// `memory` is called for the first time when the thread is first idle.
     pub const fn new(memory: Memory) -> Self {
         Self { memory, next: Mono(0) }
     }
 
     /// Reports that the thread is idle at `now`.
-    pub fn rest(&mut self, now: Mono) {
+    pub fn on_idle(&mut self, now: Mono) {
         if now >= self.next {
             self.memory.give_back();
             self.next = Mono(now.0 + Memory::INTERVAL);
@@ -63,11 +63,11 @@ mod tests {
     #[test]
     fn an_idle_thread_returns_memory_once_per_interval() {
         static GIVEN: AtomicU32 = AtomicU32::new(0);
-        let mut rests = Rests::new(Memory::new(|| {
+        let mut throttle = ReleaseThrottle::new(Memory::new(|| {
             GIVEN.fetch_add(1, Ordering::Relaxed);
         }));
         for (now, given) in [(5, 1), (6, 1), (Memory::INTERVAL + 4, 1), (Memory::INTERVAL + 5, 2), (1 << 40, 3)] {
-            rests.rest(Mono(now));
+            throttle.on_idle(Mono(now));
             assert_eq!(GIVEN.load(Ordering::Relaxed), given, "at {now}");
         }
     }

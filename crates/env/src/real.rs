@@ -12,7 +12,7 @@ use rustix::io::Errno;
 
 use crate::disk::{Disk, DiskFile, DiskLock, OpenMode, copy_through};
 use crate::mapping::Mapping;
-use crate::shortage::patiently;
+use crate::shortage::retry_on_shortage;
 
 /// The operating system's file system. Files are created with mode 0600, directories with mode 0700, and every
 /// descriptor is closed on exec, as the standard library does by default.
@@ -40,7 +40,7 @@ impl Disk for RealDisk {
                 options.write(true).create(true).truncate(true);
             }
         }
-        Ok(Box::new(RealFile { file: patiently(|| options.open(path))?, path: path.to_owned() }))
+        Ok(Box::new(RealFile { file: retry_on_shortage(|| options.open(path))?, path: path.to_owned() }))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -60,7 +60,7 @@ impl Disk for RealDisk {
 
     fn read_dir(&self, path: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in patiently(|| fs::read_dir(path))? {
+        for entry in retry_on_shortage(|| fs::read_dir(path))? {
             // Names that are not UTF-8 cannot belong to this program.
             if let Ok(name) = entry?.file_name().into_string() {
                 names.push(name);
@@ -87,13 +87,13 @@ impl Disk for RealDisk {
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        patiently(|| File::open(path))?.sync_all()
+        retry_on_shortage(|| File::open(path))?.sync_all()
     }
 
     fn lock(&self, path: &Path) -> io::Result<DiskLock> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
-        let file = patiently(|| options.open(path))?;
+        let file = retry_on_shortage(|| options.open(path))?;
         lock_exclusively(&file)?;
         Ok(DiskLock { _held: Box::new(file) })
     }
@@ -280,7 +280,7 @@ impl DiskFile for RealFile {
         // violate this by writing into the data directory, which has mode 0700 and is locked; see
         // docs/internals/adr/0001-mmap-sealed-segments.md.
         #[allow(unsafe_code)]
-        let map = patiently(|| unsafe { memmap2::MmapOptions::new().len(len).map(&self.file) })?;
+        let map = retry_on_shortage(|| unsafe { memmap2::MmapOptions::new().len(len).map(&self.file) })?;
         Ok(Mapping::of_file(Bytes::from_owner(map), self.path.clone()))
     }
 }

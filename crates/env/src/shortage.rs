@@ -61,11 +61,14 @@ impl std::fmt::Display for Shortage {
 impl std::error::Error for Shortage {}
 
 /// Makes a call that needs a descriptor or memory, and repeats it while none is available.
-pub(crate) fn patiently<T>(call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-    patiently_with(call, std::thread::sleep)
+pub(crate) fn retry_on_shortage<T>(call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    retry_on_shortage_with(call, std::thread::sleep)
 }
 
-fn patiently_with<T>(mut call: impl FnMut() -> io::Result<T>, mut pause: impl FnMut(Duration)) -> io::Result<T> {
+fn retry_on_shortage_with<T>(
+    mut call: impl FnMut() -> io::Result<T>,
+    mut pause: impl FnMut(Duration),
+) -> io::Result<T> {
     for _ in 0..TRIES {
         match call() {
             Err(error) if is_shortage(&error) => pause(PAUSE),
@@ -87,7 +90,7 @@ mod tests {
         for errno in [Errno::MFILE, Errno::NFILE, Errno::NOMEM] {
             let failure = || Err::<u32, _>(io::Error::from(errno));
             let (mut left, mut pauses) = (3, 0);
-            let done = patiently_with(
+            let done = retry_on_shortage_with(
                 || {
                     left -= 1;
                     if left > 0 { failure() } else { Ok(7) }
@@ -96,13 +99,13 @@ mod tests {
             );
             assert_eq!((done.unwrap(), pauses), (7, 2));
             let mut waited = Duration::ZERO;
-            let error = patiently_with(failure, |pause| waited += pause).unwrap_err();
+            let error = retry_on_shortage_with(failure, |pause| waited += pause).unwrap_err();
             assert_eq!(waited, Duration::from_secs(5));
             assert!(is_shortage(&error) && error.to_string().contains("this is not a disk failure"), "{error}");
         }
         for errno in [Errno::IO, Errno::NOSPC, Errno::ACCESS, Errno::NOENT] {
             let mut calls = 0;
-            let error = patiently_with(
+            let error = retry_on_shortage_with(
                 || {
                     calls += 1;
                     Err::<(), _>(io::Error::from(errno))

@@ -264,8 +264,8 @@ impl Disk for SimDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
         let mut state = self.state.lock();
         let creates = matches!(mode, OpenMode::CreateNew | OpenMode::Truncate);
-        let fate = state.begin(creates);
-        let before = fate.refused()?;
+        let outcome = state.begin(creates);
+        let before = outcome.refused()?;
         let existing = match state.resolve(path) {
             Ok(ino) => Some(ino),
             Err(e) if e.kind() == io::ErrorKind::NotFound => None,
@@ -292,8 +292,8 @@ impl Disk for SimDisk {
     /// Durable on return, as on the real disk.
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
-        let fate = state.begin(true);
-        let before = fate.refused()?;
+        let outcome = state.begin(true);
+        let before = outcome.refused()?;
         let mut at = ROOT;
         for name in names_of(path)? {
             let next = state.dir(at)?.seen.get(name).copied();
@@ -333,8 +333,8 @@ impl Disk for SimDisk {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
-        let fate = state.begin(false);
-        let before = fate.refused()?;
+        let outcome = state.begin(false);
+        let before = outcome.refused()?;
         let ino = state.resolve(from)?;
         let (from_dir, from_name) = state.parent(from)?;
         let (to_dir, to_name) = state.parent(to)?;
@@ -360,8 +360,8 @@ impl Disk for SimDisk {
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
-        let fate = state.begin(false);
-        let before = fate.refused()?;
+        let outcome = state.begin(false);
+        let before = outcome.refused()?;
         let ino = state.resolve(path)?;
         state.file_mut(ino)?;
         let (dir, name) = state.parent(path)?;
@@ -372,8 +372,8 @@ impl Disk for SimDisk {
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
-        let fate = state.begin(false);
-        let before = fate.refused()?;
+        let outcome = state.begin(false);
+        let before = outcome.refused()?;
         let ino = state.resolve(path)?;
         state.dir(ino)?;
         let (parent, name) = state.parent(path)?;
@@ -433,11 +433,11 @@ impl SimFile {
         let mut state = self.disk.state.lock();
         let state = &mut *state;
         let stale = state.epoch != self.epoch;
-        let fate = state.begin(grows_to.is_some());
+        let outcome = state.begin(grows_to.is_some());
         if stale {
             return Err(io::Error::other(Crashed));
         }
-        let before = fate.refused()?;
+        let before = outcome.refused()?;
         if writes && !self.writable {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
@@ -451,7 +451,7 @@ impl SimFile {
             Some(Inode::File(file)) => file,
             _ => return Err(io::ErrorKind::NotFound.into()),
         };
-        let result = act(file, &mut state.rng, fate.failure);
+        let result = act(file, &mut state.rng, outcome.failure);
         before?;
         result
     }
@@ -562,12 +562,12 @@ impl Drop for SimLock {
 
 /// The outcome of a call: success, or a failure with or without effect.
 #[derive(Clone, Copy)]
-struct Fate {
+struct CallOutcome {
     failure: Option<Failure>,
     effect: bool,
 }
 
-impl Fate {
+impl CallOutcome {
     /// The outer error means failing without effect, the inner one failing after the effect.
     fn refused(self) -> io::Result<io::Result<()>> {
         let error = match self.failure {
@@ -590,22 +590,22 @@ impl Errno {
 
 impl State {
     /// Counts a call and determines its outcome.
-    fn begin(&mut self, needs_space: bool) -> Fate {
+    fn begin(&mut self, needs_space: bool) -> CallOutcome {
         let now = self.calls;
         self.calls += 1;
         if self.crashed {
-            return Fate { failure: Some(Failure::Crash), effect: false };
+            return CallOutcome { failure: Some(Failure::Crash), effect: false };
         }
         let due =
             self.faults.iter().position(|&(at, failure)| at <= now && (failure != Failure::NoSpace || needs_space));
-        let Some(due) = due else { return Fate { failure: None, effect: true } };
+        let Some(due) = due else { return CallOutcome { failure: None, effect: true } };
         let (_, failure) = self.faults.remove(due);
         match failure {
-            Failure::NoSpace => Fate { failure: Some(failure), effect: false },
-            Failure::Eio => Fate { failure: Some(failure), effect: self.rng.chance(500) },
+            Failure::NoSpace => CallOutcome { failure: Some(failure), effect: false },
+            Failure::Eio => CallOutcome { failure: Some(failure), effect: self.rng.chance(500) },
             Failure::Crash => {
                 self.crashed = true;
-                Fate { failure: Some(failure), effect: self.rng.chance(500) }
+                CallOutcome { failure: Some(failure), effect: self.rng.chance(500) }
             }
         }
     }

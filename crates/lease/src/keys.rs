@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 /// Maximum number of keys per run. A change after a clone copies one run.
-const MAX_TOGETHER: usize = 256;
+const MAX_RUN_KEYS: usize = 256;
 
 /// A sorted set of keys. Clones share the keys; cloning takes one step per run of a hundred or two.
 #[derive(Clone, Debug, Default)]
@@ -49,8 +49,8 @@ impl Keys {
         let run = Arc::make_mut(run);
         run.insert(place, key);
         self.len += 1;
-        if run.len() > MAX_TOGETHER {
-            let upper = run.split_off(MAX_TOGETHER / 2);
+        if run.len() > MAX_RUN_KEYS {
+            let upper = run.split_off(MAX_RUN_KEYS / 2);
             self.runs.insert(at + 1, Arc::new(upper));
         }
     }
@@ -65,7 +65,7 @@ impl Keys {
         let left = run.len();
         if left == 0 {
             self.runs.remove(at);
-        } else if self.runs.get(at + 1).is_some_and(|next| left + next.len() <= MAX_TOGETHER / 2) {
+        } else if self.runs.get(at + 1).is_some_and(|next| left + next.len() <= MAX_RUN_KEYS / 2) {
             let next = self.runs.remove(at + 1);
             Arc::make_mut(&mut self.runs[at]).extend(next.iter().cloned());
         }
@@ -117,7 +117,7 @@ mod tests {
             model.insert(key(at));
         }
         assert!(keys.iter().eq(&model) && keys.len() == model.len());
-        assert!(keys.runs.len() <= 2 * keys.len() / (MAX_TOGETHER / 2));
+        assert!(keys.runs.len() <= 2 * keys.len() / (MAX_RUN_KEYS / 2));
         let (clone, before) = (keys.clone(), model.clone());
         assert!(clone.runs.iter().zip(&keys.runs).all(|(one, other)| Arc::ptr_eq(one, other)));
         for at in (0..20_000).filter(|at| at % 50 != 0) {

@@ -378,7 +378,7 @@ impl Lessor {
         let lease = self.leases.get_mut(&id).ok_or(RenewError::NotFound)?;
         let held = lease.is_held();
         let times = lease.times.as_mut().ok_or(RenewError::NotPrimary)?;
-        if self.renewals.is_over(id, now) {
+        if self.renewals.is_expired(id, now) {
             return Err(RenewError::PendingRevoke);
         }
         if held {

@@ -116,7 +116,7 @@ impl Renewals {
     }
 
     /// Whether the deadline has passed.
-    pub(crate) fn is_over(&self, id: LeaseId, now: Mono) -> bool {
+    pub(crate) fn is_expired(&self, id: LeaseId, now: Mono) -> bool {
         let mut table = self.0.lock();
         let now = table.pass(now);
         table.deadlines.get(&id).is_none_or(|deadline| deadline.at <= now)

@@ -28,7 +28,7 @@ use crate::authors;
 use crate::legacy::{V2Request, decode_request};
 use crate::membership::conf_state_after;
 use crate::txn::{self, ReadError};
-use crate::unread::{Later, Unread};
+use crate::unread::{DeferredRead, Unread};
 use crate::users;
 use crate::{
     Applied, ApplyError, Compaction, ConfChangeContext, FatalError, Machine, Op, Outcome, Response, TableChange,
@@ -121,12 +121,12 @@ pub(crate) struct Work {
     /// When the entry was proposed, according to its timestamp or its arrival; 0 if unknown.
     time: u64,
     op: Option<Op>,
-    doing: Doing,
+    phase: Phase,
     /// The last record that the entry had to wait for.
     waited_for: Option<Revision>,
 }
 
-enum Doing {
+enum Phase {
     /// Not decoded yet; the entry type as in raft's messages.
     Entry(i32),
     /// Decoded and permitted. `id`: the id under which the proposer waits.
@@ -192,7 +192,7 @@ impl Machine {
             now,
             time: 0,
             op: None,
-            doing: Doing::Entry(entry.r#type),
+            phase: Phase::Entry(entry.r#type),
             waited_for: None,
         });
     }
@@ -213,13 +213,13 @@ impl Machine {
         let mut work = self.work.take().expect("an entry was begun");
         // An entry changes tables only in its last step.
         let first_op = self.ops.len();
-        if let Doing::Entry(kind) = work.doing {
-            match self.short(&mut work, kind, wanted)? {
+        if let Phase::Entry(kind) = work.phase {
+            match self.start_entry(&mut work, kind, wanted)? {
                 Ok(outcome) => return Ok(self.done(&work, outcome, first_op)),
-                Err(doing) => work.doing = doing,
+                Err(phase) => work.phase = phase,
             }
         }
-        let Doing::Slices { id, request, suspended } = &mut work.doing else {
+        let Phase::Slices { id, request, suspended } = &mut work.phase else {
             unreachable!("short entries are done by now")
         };
         let id = *id;
@@ -245,7 +245,7 @@ impl Machine {
     }
 
     fn sliced(&self, work: &Work) -> bool {
-        matches!(work.doing, Doing::Slices { suspended: true, .. })
+        matches!(work.phase, Phase::Slices { suspended: true, .. })
     }
 
     fn done(&mut self, work: &Work, outcome: Outcome, first_op: usize) -> Progress {
@@ -277,22 +277,22 @@ impl Machine {
     }
 
     /// Decodes, admits and authorises an entry, and executes it if it is short. The inner `Err` means that it takes slices.
-    fn short(
+    fn start_entry(
         &mut self,
         work: &mut Work,
         kind: i32,
         wanted: &dyn Fn(u64) -> bool,
-    ) -> Result<Result<Outcome, Doing>, FatalError> {
+    ) -> Result<Result<Outcome, Phase>, FatalError> {
         let bad = |what: String| FatalError::BadEntry { index: work.index, what };
-        match Asked::read(kind, &work.data).map_err(bad)? {
-            Asked::V2(request) if request.writes() => {
+        match DecodedEntry::read(kind, &work.data).map_err(bad)? {
+            DecodedEntry::V2(request) if request.writes() => {
                 work.op = Some(Op::V2Write);
                 let result = Err(ApplyError::NotSupported);
                 Ok(Ok(Outcome::Request { id: request.id, result, changes: Vec::new(), sliced: false }))
             }
-            Asked::Nothing | Asked::V2(_) => Ok(Ok(Outcome::Empty)),
-            Asked::Request(request) => self.short_request(request, work, wanted),
-            Asked::ConfChange(change, context) => {
+            DecodedEntry::Nothing | DecodedEntry::V2(_) => Ok(Ok(Outcome::Empty)),
+            DecodedEntry::Request(request) => self.start_request(request, work, wanted),
+            DecodedEntry::ConfChange(change, context) => {
                 // A change without a member is treated as one of an unknown member.
                 let members = context.map_or(Err(ApplyError::MemberNotFound), |it| self.change_members(&change, *it));
                 Ok(Ok(Outcome::ConfChange { id: change.id, result: members }))
@@ -300,12 +300,12 @@ impl Machine {
         }
     }
 
-    fn short_request(
+    fn start_request(
         &mut self,
         mut request: Box<InternalRaftRequest>,
         work: &mut Work,
         wanted: &dyn Fn(u64) -> bool,
-    ) -> Result<Result<Outcome, Doing>, FatalError> {
+    ) -> Result<Result<Outcome, Phase>, FatalError> {
         (work.time, work.op) = (self.times.of_entry(request.time, work.now), Some(Op::of(&request)));
         authors::encode(&request, &mut self.author);
         let header = request.header.take().unwrap_or_default();
@@ -317,18 +317,18 @@ impl Machine {
             Ok(()) => match command {
                 Command::DeleteRange(delete) => {
                     let request = Slices::KeySpace(txn::Run::delete_range(delete, wanted(id)));
-                    return Ok(Err(Doing::Slices { id, request, suspended: false }));
+                    return Ok(Err(Phase::Slices { id, request, suspended: false }));
                 }
                 Command::Txn(request) => {
                     let request = Slices::KeySpace(txn::Run::txn(request, wanted(id)));
-                    return Ok(Err(Doing::Slices { id, request, suspended: false }));
+                    return Ok(Err(Phase::Slices { id, request, suspended: false }));
                 }
                 Command::Put(put) if put.ignore_value => {
                     let request = Slices::KeySpace(txn::Run::put(put, wanted(id)));
-                    return Ok(Err(Doing::Slices { id, request, suspended: false }));
+                    return Ok(Err(Phase::Slices { id, request, suspended: false }));
                 }
                 Command::LeaseRevoke(revoke) => {
-                    return Ok(Err(Doing::Slices { id, request: Slices::Revoke(revoke), suspended: false }));
+                    return Ok(Err(Phase::Slices { id, request: Slices::Revoke(revoke), suspended: false }));
                 }
                 Command::Users(change) => self
                     .change_users(who.as_ref(), change, work.index, work.now)
@@ -406,7 +406,7 @@ impl Machine {
     }
 
     /// The response to a request that was just executed, with the ranges that still have to be read for it.
-    fn answer(&self, response: Response, later: Vec<Later>) -> Response {
+    fn answer(&self, response: Response, later: Vec<DeferredRead>) -> Response {
         match later.is_empty() {
             true => response,
             false => Response::Unread(Box::new(Unread::new(self.store.reader().read(), response, later))),
@@ -427,7 +427,7 @@ impl Machine {
                 let (response, later) = txn::put(&mut txn, &self.lessor, put, wanted)?;
                 *changes = txn.finish();
                 self.attach(changes);
-                let later = later.into_iter().map(|read| Later { place: Vec::new(), read }).collect();
+                let later = later.into_iter().map(|read| DeferredRead { place: Vec::new(), read }).collect();
                 self.answer(Response::Put(response), later)
             }
             Command::Compaction(request) => self.compact(&request)?,
@@ -507,7 +507,7 @@ impl Machine {
 }
 
 /// The decoded form of an entry.
-enum Asked {
+enum DecodedEntry {
     Nothing,
     Request(Box<InternalRaftRequest>),
     V2(Box<V2Request>),
@@ -515,7 +515,7 @@ enum Asked {
     ConfChange(ConfChange, Option<Box<ConfChangeContext>>),
 }
 
-impl Asked {
+impl DecodedEntry {
     fn read(kind: i32, data: &Bytes) -> Result<Self, String> {
         match EntryType::try_from(kind) {
             Ok(EntryType::EntryNormal) if data.is_empty() => Ok(Self::Nothing),
@@ -536,7 +536,7 @@ impl Asked {
 /// Whether an entry can be decoded. One that cannot would stop every member that applies it, so it must be rejected
 /// before it is in the log. So must a request of the v2 API, which stops etcd 3.6 and Dolmen 0.2.
 pub fn is_well_formed(entry: &Entry) -> bool {
-    Asked::read(entry.r#type, &entry.data).is_ok_and(|asked| !matches!(asked, Asked::V2(_)))
+    DecodedEntry::read(entry.r#type, &entry.data).is_ok_and(|asked| !matches!(asked, DecodedEntry::V2(_)))
 }
 
 /// Whether either branch contains a put, at any depth. A full store rejects such a transaction.

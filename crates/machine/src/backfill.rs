@@ -43,14 +43,14 @@ impl Machine {
             Backfill::End(past) => {
                 let Past { deaths, floor, thinned_to, routine_to, times, purges } = *past;
                 if self.store.log().end_backfill(deaths, floor, thinned_to, routine_to) {
-                    self.times.precede(&times, &mut self.ops);
+                    self.times.prepend(&times, &mut self.ops);
                 }
                 // Backfilled records may include some that were purged here before.
-                self.purges.again(purges, &mut self.ops);
+                self.purges.restart_and_add(purges, &mut self.ops);
                 self.commit_soon();
             }
             Backfill::Authors(before, blocks) => {
-                self.authors.precede(before, &blocks, &mut self.ops);
+                self.authors.prepend(before, &blocks, &mut self.ops);
                 self.commit_soon();
             }
         }

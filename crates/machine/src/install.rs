@@ -76,7 +76,7 @@ pub struct InstallJob {
     position: LogPosition,
     chain: Option<SnapshotChain>,
     builder: Builder,
-    of_etcd: Option<raftpb::Snapshot>,
+    etcd_snapshot: Option<raftpb::Snapshot>,
 }
 
 /// A store that is ready to replace the current one with [`Machine::finish_install`].
@@ -120,7 +120,7 @@ impl Machine {
         position: LogPosition,
         chain: Option<SnapshotChain>,
     ) -> InstallJob {
-        InstallJob { disk, db, position, chain, builder: self.store.log().replace().required(), of_etcd: None }
+        InstallJob { disk, db, position, chain, builder: self.store.log().replace().required(), etcd_snapshot: None }
     }
 
     /// Replaces the state in memory by an installed snapshot. It has already been replaced on disk.
@@ -165,7 +165,7 @@ impl InstallJob {
 
     /// Marks the database as one that etcd has sent with `snapshot`, so that its member rows may be stale.
     pub fn sent_by_etcd(&mut self, snapshot: raftpb::Snapshot) {
-        self.of_etcd = Some(snapshot);
+        self.etcd_snapshot = Some(snapshot);
     }
 
     /// Builds the store, and commits it on disk, so that the next start uses it. After a crash, there is either the old
@@ -177,7 +177,8 @@ impl InstallJob {
         let staged = match self.db {
             ReceivedSnapshot::Staged(staged) => *staged,
             ReceivedSnapshot::File(path) => with_database(&*self.disk, &path, |under| {
-                let corrections = self.of_etcd.map(|snapshot| read_etcd_members(under, &snapshot, &[])).transpose()?;
+                let corrections =
+                    self.etcd_snapshot.map(|snapshot| read_etcd_members(under, &snapshot, &[])).transpose()?;
                 let database = Overlay { under, replaced: corrections.unwrap_or_default().buckets };
                 Ok(dolmen_mvcc::stage(self.builder, &WithChain { database: &database, chain: self.chain })?)
             })?,

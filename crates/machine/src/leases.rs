@@ -14,7 +14,7 @@ use crate::apply::Slice;
 use crate::{ApplyError, Machine, Response};
 
 /// Number of a lease's keys that are deleted at a time.
-const REVOKED: usize = 128;
+const REVOKE_BATCH: usize = 128;
 /// Additional cost of deleting a lease's key, compared to one deleted by a range: it must be detached, and looked up
 /// individually.
 const REVOKE_COST: usize = 512;
@@ -47,7 +47,7 @@ impl Machine {
             if budget.is_spent() {
                 return Ok(Slice::More(txn.suspend()));
             }
-            let keys = self.lessor.take_keys(id, REVOKED);
+            let keys = self.lessor.take_keys(id, REVOKE_BATCH);
             if keys.is_empty() {
                 break;
             }

@@ -24,16 +24,16 @@ const MAX_TXN_DEPTH: usize = 128;
 
 /// Decodes a request. Slow, because each field is decoded separately. `None` if the bytes are not a protobuf message.
 pub fn decode(data: &[u8]) -> Option<InternalRaftRequest> {
-    let takes = |field: &[u8]| InternalRaftRequest::decode(field).is_ok();
+    let is_accepted = |field: &[u8]| InternalRaftRequest::decode(field).is_ok();
     let (mut kept, mut txn) = (Vec::new(), None::<Vec<u8>>);
     for field in fields(data)? {
         match field {
             // If a message occurs twice, both are merged.
             (TXN, Value::Bytes(bytes)) => txn.get_or_insert_default().extend_from_slice(bytes),
-            (number, value) if takes(&encoded(number, value)) => value.put(number, &mut kept),
+            (number, value) if is_accepted(&encoded(number, value)) => value.put(number, &mut kept),
             (number, Value::Bytes(bytes)) => {
                 let nested = NESTED.iter().find(|(request, _)| *request == number).map(|(_, field)| *field);
-                let inner = keep(bytes, nested, &|field| takes(&encoded(number, Value::Bytes(field))))?;
+                let inner = keep(bytes, nested, &|field| is_accepted(&encoded(number, Value::Bytes(field))))?;
                 Value::Bytes(&inner).put(number, &mut kept);
             }
             _ => {}
@@ -86,16 +86,16 @@ fn read<M: Message + Default>(data: &[u8]) -> Option<M> {
     M::decode(&keep(data, None, &|field| M::decode(field).is_ok())?[..]).ok()
 }
 
-/// The encoded fields for which `takes` returns true. The message in field `nested` is filtered in the same way.
-fn keep(data: &[u8], nested: Option<u64>, takes: &dyn Fn(&[u8]) -> bool) -> Option<Vec<u8>> {
+/// The encoded fields for which `is_accepted` returns true. The message in field `nested` is filtered in the same way.
+fn keep(data: &[u8], nested: Option<u64>, is_accepted: &dyn Fn(&[u8]) -> bool) -> Option<Vec<u8>> {
     let mut kept = Vec::new();
     for (number, value) in fields(data)? {
         let field = encoded(number, value);
-        if takes(&field) {
+        if is_accepted(&field) {
             kept.extend(field);
         } else if let Value::Bytes(message) = value
             && nested == Some(number)
-            && let Some(inner) = keep(message, None, &|field| takes(&encoded(number, Value::Bytes(field))))
+            && let Some(inner) = keep(message, None, &|field| is_accepted(&encoded(number, Value::Bytes(field))))
         {
             Value::Bytes(&inner).put(number, &mut kept);
         }

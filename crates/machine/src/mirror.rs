@@ -45,7 +45,7 @@ impl Machine {
             self.replace_users(&users)?;
         }
         if copy_revision != 0 {
-            self.miss_until(copy_revision);
+            self.mark_missed_until(copy_revision);
         }
         for events in events.chunk_by(|one, next| revision(one) == revision(next)) {
             let revision = revision(&events[0]);
@@ -99,7 +99,7 @@ impl Machine {
     }
 
     /// Marks the revisions from the current one up to `before` as missed.
-    fn miss_until(&mut self, before: i64) {
+    fn mark_missed_until(&mut self, before: i64) {
         let (current, mut all) = (self.store.revision(), self.store.reader().missed());
         match all.last_mut() {
             None => all.push(Missed { after: 0, before }),

@@ -61,7 +61,7 @@ impl Purges {
     }
 
     /// Restarts all purges, and adds those that other members were asked to do.
-    pub(crate) fn again(&self, others: Vec<Purge>, ops: &mut Vec<TableOp>) {
+    pub(crate) fn restart_and_add(&self, others: Vec<Purge>, ops: &mut Vec<TableOp>) {
         let mut rows = self.rows.write();
         for other in others {
             let what = |purge: &Purge| (purge.key.clone(), purge.range_end.clone(), purge.revision);
@@ -151,7 +151,7 @@ mod tests {
         assert_eq!(purges.list(), [Purge { done: true, ..expected.clone() }]);
 
         let other = Purge { key: "c".into(), range_end: "".into(), revision: 3, done: true };
-        purges.again(vec![expected.clone(), other.clone()], &mut ops);
+        purges.restart_and_add(vec![expected.clone(), other.clone()], &mut ops);
         assert_eq!(purges.list(), [expected, Purge { done: false, ..other }]);
         purges.work(&mut log, 7, &mut ops);
         assert!(log.is_purging());

@@ -140,7 +140,7 @@ impl Times {
     }
 
     /// Adds earlier times that another member knows. Those that are not in ascending order are ignored.
-    pub(crate) fn precede(&self, moments: &[Moment], ops: &mut Vec<TableOp>) {
+    pub(crate) fn prepend(&self, moments: &[Moment], ops: &mut Vec<TableOp>) {
         let mut rows = self.rows.write();
         let first = rows.values().flatten().find(|mark| mark.1 != 0).copied().unwrap_or((i64::MAX, u64::MAX));
         let (mut earlier, mut before) = (BTreeMap::new(), Mark::default());
@@ -386,7 +386,7 @@ mod tests {
         let wrong = Moment { revision: 3, time: 5 };
         let told = [others.times.between(0, 100), vec![wrong], others.times.between(100, i64::MAX)].concat();
         assert_eq!(told.len(), 301);
-        world.times.precede(&told, &mut ops);
+        world.times.prepend(&told, &mut ops);
         ops.into_iter().for_each(|op| world.tables.apply(op));
         world.restart();
         for at in [2, 3, 100, 149, 150, 151] {
@@ -403,7 +403,7 @@ mod tests {
         // The first write after a snapshot, by a proposer whose clock is a little behind.
         world.note(21, 5_000_005);
         let mut ops = Vec::new();
-        world.times.precede(&others.times.between(0, i64::MAX), &mut ops);
+        world.times.prepend(&others.times.between(0, i64::MAX), &mut ops);
         ops.into_iter().for_each(|op| world.tables.apply(op));
         world.restart();
         assert_eq!([19, 20, 21].map(|revision| world.times.time_of(revision)), [1_000_000, 0, 5_000_005]);

@@ -16,7 +16,7 @@ use dolmen_proto::etcdserverpb::{
 use dolmen_proto::mvccpb::KeyValue;
 use dolmen_types::{KeyRange, LeaseId, NEVER_COMPACTED};
 
-use crate::unread::{Later, Unread, decode};
+use crate::unread::{DeferredRead, Unread, decode};
 use crate::{ApplyError, Response};
 
 /// The data that a transaction reads: the open write transaction, or a pinned view of the current revision.
@@ -71,7 +71,7 @@ impl ReadView for Txn<'_> {
 
 /// The result of a read. An unreadable log is a problem of this process and not a result of the request, so the caller must
 /// stop. To avoid this for a single damaged record, values are only read while a request is applied if its result depends on
-/// them: see [`before`].
+/// them: see [`read_previous`].
 pub type ReadResult<T> = Result<T, ReadError>;
 
 /// Why a read failed: with a result that is the same on every member, or because the log could not be read.
@@ -133,8 +133,12 @@ fn previous(view: &impl ReadView, key: &Bytes, at_hand: bool) -> ReadResult<Opti
 /// The previous value of a key that is about to change, which is only needed for the response. If it cannot be read without
 /// waiting for a disk, or at all, the request is still executed, as on the other members. The value is then read when the
 /// response is completed, where only the caller has to wait, or gets the error.
-fn before(txn: &Txn<'_>, key: &Bytes, read: &mut AtOnce) -> ReadResult<Result<Option<KeyValue>, RangeSlices>> {
-    let found = read.may_go_on().then(|| previous(txn, key, true));
+fn read_previous(
+    txn: &Txn<'_>,
+    key: &Bytes,
+    read: &mut InlineReads,
+) -> ReadResult<Result<Option<KeyValue>, RangeSlices>> {
+    let found = read.has_budget().then(|| previous(txn, key, true));
     match found {
         None | Some(Err(ReadError::Log(_))) => {
             Ok(Err(txn.read_later(&KeyRange::Single(key.clone()), &RangeOptions::default())?))
@@ -150,16 +154,16 @@ fn before(txn: &Txn<'_>, key: &Bytes, read: &mut AtOnce) -> ReadResult<Result<Op
 /// Counts the single keys that are read for a response while the request is executed. This is cheaper for a few small ones;
 /// any others are read later, like ranges, so that they do not delay other requests.
 #[derive(Default)]
-struct AtOnce {
+struct InlineReads {
     keys: usize,
     bytes: usize,
 }
 
-impl AtOnce {
+impl InlineReads {
     const KEYS: usize = 32;
     const BYTES: usize = 256 << 10;
 
-    fn may_go_on(&self) -> bool {
+    fn has_budget(&self) -> bool {
         self.keys < Self::KEYS && self.bytes < Self::BYTES
     }
 
@@ -189,7 +193,7 @@ impl ReadOnly {
         if !plan.decide(view, budget)? || !plan.check(view, &|_| true, budget)? {
             return Ok(None);
         }
-        let mut answer = Answer::default();
+        let mut answer = ResponseBuilder::default();
         for step in std::mem::take(&mut plan.steps) {
             match step {
                 Step::Range(request) => {
@@ -272,16 +276,16 @@ impl Plan {
                                 return Err(error);
                             }
                         },
-                        None => Holds::Yes,
+                        None => CompareOutcome::Yes,
                     };
                     let from = match holds {
-                        Holds::Yes if compare < request.compare.len() => {
+                        CompareOutcome::Yes if compare < request.compare.len() => {
                             compare += 1;
                             None
                         }
-                        Holds::SoFar(from) => Some(from),
-                        Holds::Yes | Holds::No => {
-                            let succeeded = matches!(holds, Holds::Yes);
+                        CompareOutcome::SoFar(from) => Some(from),
+                        CompareOutcome::Yes | CompareOutcome::No => {
+                            let succeeded = matches!(holds, CompareOutcome::Yes);
                             self.steps.push(Step::Open(succeeded));
                             self.undecided.push(Undecided::End);
                             let operations = if succeeded { request.success } else { request.failure };
@@ -352,17 +356,17 @@ impl Plan {
 
 /// An unfinished response: the open transactions, outermost first.
 #[derive(Default)]
-struct Answer {
+struct ResponseBuilder {
     open: Vec<(bool, Vec<ResponseOp>)>,
     done: TxnResponse,
     /// Ranges to read after the transaction.
-    later: Vec<Later>,
-    at_once: AtOnce,
+    later: Vec<DeferredRead>,
+    inline_reads: InlineReads,
     /// Number of operations that read keys.
     ranges: u64,
 }
 
-impl Answer {
+impl ResponseBuilder {
     fn push(&mut self, response: OpResponse) {
         if let Some((_, responses)) = self.open.last_mut() {
             responses.push(ResponseOp { response: Some(response) });
@@ -372,7 +376,7 @@ impl Answer {
     /// Adds a range that is read later, for the next response.
     fn read_later(&mut self, read: RangeSlices) {
         let place = self.open.iter().map(|(_, responses)| responses.len()).collect();
-        self.later.push(Later { place, read });
+        self.later.push(DeferredRead { place, read });
     }
 
     fn nothing(&mut self) {
@@ -413,7 +417,7 @@ fn check_put(view: &impl ReadView, request: &PutRequest, lease_exists: &dyn Fn(L
 }
 
 /// The result of a compare.
-enum Holds {
+enum CompareOutcome {
     Yes,
     No,
     /// True for the keys below this one.
@@ -421,7 +425,7 @@ enum Holds {
 }
 
 /// Number of keys that a compare reads at a time.
-const COMPARED: i64 = 256;
+const COMPARE_BATCH: i64 = 256;
 
 /// Evaluates a compare for the next keys of its range. All keys must satisfy it. An empty range is treated like a key with
 /// only zero fields, but it never satisfies a compare of values.
@@ -430,12 +434,12 @@ fn compare_some(
     compare: &Compare,
     mut from: Option<Bytes>,
     budget: &mut Budget,
-) -> ReadResult<Holds> {
+) -> ReadResult<CompareOutcome> {
     let range = KeyRange::parse(compare.key.clone(), compare.range_end.clone());
     // Everything except the value is available without reading the record.
     let keys_only = compare.target != CompareTarget::Value as i32;
-    let (at_hand, mut went_on) = (!budget.may_wait(), false);
-    let options = RangeOptions { limit: COMPARED, keys_only, at_hand, ..RangeOptions::default() };
+    let (at_hand, mut has_advanced) = (!budget.may_wait(), false);
+    let options = RangeOptions { limit: COMPARE_BATCH, keys_only, at_hand, ..RangeOptions::default() };
     loop {
         let rest = match (&from, &range) {
             (None, range) => range.clone(),
@@ -444,13 +448,15 @@ fn compare_some(
         };
         let result = match view.range(&rest, &options) {
             // Keep the progress, so that these keys are not compared again.
-            Err(error) if error.is_cold() && went_on => return Ok(from.map_or(Holds::Yes, Holds::SoFar)),
+            Err(error) if error.is_cold() && has_advanced => {
+                return Ok(from.map_or(CompareOutcome::Yes, CompareOutcome::SoFar));
+            }
             result => result?,
         };
         if result.kvs.is_empty() && from.is_none() {
             let on_value = compare.target == CompareTarget::Value as i32;
             let holds = !on_value && key_satisfies(compare, &KeyValue::default());
-            return Ok(if holds { Holds::Yes } else { Holds::No });
+            return Ok(if holds { CompareOutcome::Yes } else { CompareOutcome::No });
         }
         let mut last = Bytes::new();
         for payload in &result.kvs {
@@ -460,18 +466,18 @@ fn compare_some(
                 kv.lease = view.lease(&kv.key, at_hand)?;
             }
             if !key_satisfies(compare, &kv) {
-                return Ok(Holds::No);
+                return Ok(CompareOutcome::No);
             }
             last = kv.key;
         }
         if !result.more {
-            return Ok(Holds::Yes);
+            return Ok(CompareOutcome::Yes);
         }
         let next = Bytes::from([&last[..], &[0]].concat());
         if budget.is_spent() {
-            return Ok(Holds::SoFar(next));
+            return Ok(CompareOutcome::SoFar(next));
         }
-        (from, went_on) = (Some(next), true);
+        (from, has_advanced) = (Some(next), true);
     }
 }
 
@@ -516,19 +522,19 @@ pub(crate) fn put(
     wanted: bool,
 ) -> ReadResult<(PutResponse, Option<RangeSlices>)> {
     check_put(&*txn, &request, &|id| lessor.contains(id))?;
-    write_put(txn, request, wanted, &mut AtOnce::default())
+    write_put(txn, request, wanted, &mut InlineReads::default())
 }
 
 fn write_put(
     txn: &mut Txn<'_>,
     request: PutRequest,
     wanted: bool,
-    read: &mut AtOnce,
+    read: &mut InlineReads,
 ) -> ReadResult<(PutResponse, Option<RangeSlices>)> {
     let (before, later) = if request.ignore_value {
         (previous(&*txn, &request.key, false)?, None)
     } else if request.prev_kv && wanted {
-        before(txn, &request.key, read)?.map_or_else(|later| (None, Some(later)), |before| (before, None))
+        read_previous(txn, &request.key, read)?.map_or_else(|later| (None, Some(later)), |before| (before, None))
     } else {
         (None, None)
     };
@@ -544,7 +550,7 @@ fn write_put(
 pub(crate) struct Run {
     plan: Plan,
     stage: Stage,
-    answer: Answer,
+    answer: ResponseBuilder,
     single: bool,
     /// Whether a caller on this member waits for the response; otherwise nothing is read for it.
     wanted: bool,
@@ -574,7 +580,7 @@ impl Run {
     }
 
     fn new(plan: Plan, single: bool, wanted: bool) -> Self {
-        Self { plan, stage: Stage::Decide, answer: Answer::default(), single, wanted }
+        Self { plan, stage: Stage::Decide, answer: ResponseBuilder::default(), single, wanted }
     }
 
     /// Continues until the budget is spent. Returns the response when everything is done, and the ranges that still have to
@@ -584,7 +590,7 @@ impl Run {
         txn: &mut Txn<'_>,
         lessor: &Lessor,
         budget: &mut Budget,
-    ) -> ReadResult<Option<(Response, Vec<Later>)>> {
+    ) -> ReadResult<Option<(Response, Vec<DeferredRead>)>> {
         loop {
             let done = match &mut self.stage {
                 Stage::Decide => self.plan.decide(&*txn, budget)?,
@@ -614,8 +620,8 @@ impl Run {
         std::mem::take(&mut self.plan.compared) + std::mem::take(&mut self.answer.ranges)
     }
 
-    fn respond(&mut self, revision: i64) -> (Response, Vec<Later>) {
-        let Answer { mut done, later, ranges, .. } = std::mem::take(&mut self.answer);
+    fn respond(&mut self, revision: i64) -> (Response, Vec<DeferredRead>) {
+        let ResponseBuilder { mut done, later, ranges, .. } = std::mem::take(&mut self.answer);
         self.answer.ranges = ranges;
         let only = if self.single { done.responses.pop().and_then(|only| only.response) } else { None };
         let response = match only {
@@ -632,7 +638,7 @@ fn execute(
     txn: &mut Txn<'_>,
     steps: &mut std::vec::IntoIter<Step>,
     deletion: &mut Option<Deletion>,
-    answer: &mut Answer,
+    answer: &mut ResponseBuilder,
     wanted: bool,
     budget: &mut Budget,
 ) -> ReadResult<bool> {
@@ -664,7 +670,7 @@ fn execute(
             Some(Step::Put(request)) => {
                 budget.spend(request.key.len() + request.value.len());
                 answer.ranges += u64::from(reads(&request));
-                let (response, later) = write_put(txn, request, wanted, &mut answer.at_once)?;
+                let (response, later) = write_put(txn, request, wanted, &mut answer.inline_reads)?;
                 later.into_iter().for_each(|later| answer.read_later(later));
                 answer.push(OpResponse::ResponsePut(response));
             }
@@ -674,7 +680,7 @@ fn execute(
                 let mut response = DeleteRangeResponse::default();
                 match &range {
                     _ if !(request.prev_kv && wanted) => {}
-                    KeyRange::Single(key) => match before(txn, key, &mut answer.at_once)? {
+                    KeyRange::Single(key) => match read_previous(txn, key, &mut answer.inline_reads)? {
                         Ok(before) => response.prev_kvs.extend(before),
                         Err(later) => answer.read_later(later),
                     },
@@ -689,16 +695,20 @@ fn execute(
 }
 
 /// Reads a single key, unless there were too many already. Ranges are left for later, and so are keys that cannot be read
-/// immediately: see [`before`].
-fn begin_range(view: &impl ReadView, request: &RangeRequest, answer: &mut Answer) -> ReadResult<RangeResponse> {
+/// immediately: see [`read_previous`].
+fn begin_range(
+    view: &impl ReadView,
+    request: &RangeRequest,
+    answer: &mut ResponseBuilder,
+) -> ReadResult<RangeResponse> {
     let keys = KeyRange::parse(request.key.clone(), request.range_end.clone());
     if let KeyRange::Single(_) = keys
-        && answer.at_once.may_go_on()
+        && answer.inline_reads.has_budget()
     {
         match range(view, &keys, &RangeOptions { at_hand: true, ..range_options(request) }) {
             Err(ReadError::Log(_)) => {}
             read => {
-                answer.at_once.count(read.as_ref().ok().and_then(|read| read.kvs.first()));
+                answer.inline_reads.count(read.as_ref().ok().and_then(|read| read.kvs.first()));
                 return read;
             }
         }

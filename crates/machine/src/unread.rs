@@ -16,7 +16,7 @@ use crate::Response;
 use crate::txn::header;
 
 /// A range in the response to a transaction.
-pub(crate) struct Later {
+pub(crate) struct DeferredRead {
     /// Its place in the response: positions among the responses, from the outermost transaction inwards.
     pub(crate) place: Vec<usize>,
     pub(crate) read: RangeSlices,
@@ -28,7 +28,7 @@ pub struct Unread {
     view: ReadTxn,
     response: Response,
     /// In reverse order.
-    later: Vec<Later>,
+    later: Vec<DeferredRead>,
     /// Number of bytes read so far.
     held: usize,
 }
@@ -48,7 +48,7 @@ impl PartialEq for Unread {
 
 impl Unread {
     /// `view` must be the state right after the request.
-    pub(crate) fn new(view: ReadTxn, response: Response, mut later: Vec<Later>) -> Self {
+    pub(crate) fn new(view: ReadTxn, response: Response, mut later: Vec<DeferredRead>) -> Self {
         later.reverse();
         Self { view, response, later, held: 0 }
     }

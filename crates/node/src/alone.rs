@@ -205,7 +205,7 @@ impl<'a> Marker<'a> {
 ///
 /// # Errors
 /// The member is no longer part of the cluster, the flag was left in place, or the disk fails.
-pub(crate) fn go_on(
+pub(crate) fn force_single_member(
     marker: &Marker<'_>,
     state: &ConfState,
     machine: &mut Machine,

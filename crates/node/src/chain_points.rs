@@ -31,7 +31,7 @@ pub(crate) struct ChainPoints {
 }
 
 impl ChainPoints {
-    pub(crate) fn is_round(index: Index) -> bool {
+    pub(crate) fn is_sample_index(index: Index) -> bool {
         index.get().is_multiple_of(FINE)
     }
 
@@ -82,7 +82,7 @@ mod tests {
         let known: Vec<u64> = points.known().iter().map(|point| point.index.get()).collect();
         assert_eq!(known[..3], [1_000_000, 999_936, 999_872]);
         assert!(known.len() <= 2 * KEPT + 1 && known.last().is_some_and(|oldest| *oldest < 750_000), "{known:?}");
-        assert!(known.iter().skip(1).all(|index| ChainPoints::is_round(Index::new(*index))));
+        assert!(known.iter().skip(1).all(|index| ChainPoints::is_sample_index(Index::new(*index))));
         points.note(point(1_000_001, 1_000_000));
         assert_eq!(points.known(), [point(1_000_001, 1_000_000)]);
     }

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
 use std::time::Duration;
 
-use dolmen_env::{Disk, DiskLock, Memory, Mono, RealClock, Rests};
+use dolmen_env::{Disk, DiskLock, Memory, Mono, RealClock, ReleaseThrottle};
 use dolmen_machine::InstallJob;
 use dolmen_mvcc::CompactionHash;
 use dolmen_raft::{Level, Logger};
@@ -19,7 +19,7 @@ use dolmen_wal::Wal;
 use crate::history::HistoryJob;
 use crate::node::{Done, Effects, Input, LogJob, Node, Output, Patience, RecordJob, StopReason, WalJob};
 use crate::peers::{PeerReceiver, PeerSender};
-use crate::removals::{Gone, free_files};
+use crate::removals::{ObsoleteFile, free_files};
 use crate::request::Sink;
 use crate::shared::{Handle, Shared, SlowApply};
 use crate::start::Started;
@@ -27,11 +27,12 @@ use crate::wal_steps::{self, Deferred, Schedule};
 
 /// A longer sync is logged, as in etcd.
 const SLOW_SYNC_NANOS: u64 = 1_000_000_000;
-/// For how long, at most, the node takes inputs before it acts on them. The time is checked after every [`INPUTS`] inputs.
-const STEPPING: Duration = Duration::from_millis(10);
-const INPUTS: u32 = 8;
+/// For how long, at most, the node takes inputs before it acts on them. The time is checked after every
+/// [`INPUTS_PER_CLOCK_CHECK`] inputs.
+const MAX_STEP_TIME: Duration = Duration::from_millis(10);
+const INPUTS_PER_CLOCK_CHECK: u32 = 8;
 /// How long a thread that handles requests must be idle before it returns memory to the system, which may take 20 ms.
-const QUIET: Duration = Duration::from_secs(1);
+const IDLE_BEFORE_RELEASE: Duration = Duration::from_secs(1);
 /// How long the store's or history thread must be idle before it returns memory to the system.
 const STORE_IDLE: Duration = Duration::from_millis(300);
 
@@ -81,7 +82,7 @@ pub struct DiskFailure {
 }
 
 impl DiskFailure {
-    fn of_panic(what: &'static str) -> Self {
+    fn from_panic(what: &'static str) -> Self {
         Self { what, error: "the thread panicked; see the log above".into(), is_not_found: false }
     }
 }
@@ -108,7 +109,7 @@ impl Running {
     /// As [`Running::wait`].
     pub fn wait_with(self, has_files: impl Fn() -> bool) -> Result<StopReason, DiskFailure> {
         loop {
-            let failure = match self.outcomes.recv().map_err(|_| DiskFailure::of_panic("the node's thread"))? {
+            let failure = match self.outcomes.recv().map_err(|_| DiskFailure::from_panic("the node's thread"))? {
                 Ok(reason) => return Ok(reason),
                 Err(failure) => failure,
             };
@@ -150,7 +151,7 @@ pub fn spawn(
     let (to_node, broken) = (shared.clone(), failed.clone());
     let (released, closing) = channel();
     let state = shared.clone();
-    let close_thread = spawn_named("close").spawn(move || free_files(&closing, &*disk, || has_room(&state)))?;
+    let close_thread = spawn_named("close").spawn(move || free_files(&closing, &*disk, || has_free_space(&state)))?;
     let (to_close, removed) = (released.clone(), released.clone());
     let (to_peers, logger) = (peers.clone(), node.logger());
     // One waiting request covers all later ones.
@@ -165,21 +166,21 @@ pub fn spawn(
     let wal_thread = spawn_named("wal").spawn(move || {
         IS_URGENT.set(true);
         if let Err(error) =
-            write_ahead(wal, &wal_queue, &to_node, &*to_peers, (&released, &flush_slots), &logger, memory)
+            run_wal_jobs(wal, &wal_queue, &to_node, &*to_peers, (&released, &flush_slots), &logger, memory)
         {
             fail(&broken, &to_node, "writing the write-ahead log", &error);
         }
     })?;
     let to_node = shared.clone();
     let store_thread = spawn_named("store").spawn(move || {
-        if let Err(error) = keep_store(&store_queue, &to_node, &removed, memory) {
+        if let Err(error) = run_store_jobs(&store_queue, &to_node, &removed, memory) {
             fail(&failed, &to_node, "writing the store", &error);
         }
     })?;
     let (hash_jobs, hash_queue) = channel();
     let to_node = shared.clone();
     // Reads the whole store, so it is kept apart from the thread that syncs it.
-    let hash_thread = spawn_named("hash").spawn(move || make_hashes(&hash_queue, &to_node, memory))?;
+    let hash_thread = spawn_named("hash").spawn(move || compute_hashes(&hash_queue, &to_node, memory))?;
     let (store_reads, read_queue) = channel();
     let to_node = shared.clone();
     // Reads records that may not be in memory. Its jobs are short, unless the disk is slow.
@@ -199,7 +200,7 @@ pub fn spawn(
         hash_jobs,
         store_reads,
         log_reads,
-        gone: to_close,
+        obsolete_files: to_close,
         memory,
     };
     spawn_named("node").spawn(move || {
@@ -212,7 +213,7 @@ pub fn spawn(
         let outcome = if is_fatal || threads.into_iter().all(|thread| thread.join().is_ok()) {
             Ok(reason)
         } else {
-            Err(DiskFailure::of_panic("a disk thread"))
+            Err(DiskFailure::from_panic("a disk thread"))
         };
         let _failed_before = ended.send(outcome);
     })?;
@@ -239,14 +240,14 @@ struct Driver {
     hash_jobs: Sender<HashWork>,
     store_reads: Sender<StoreRead>,
     log_reads: Sender<LogJob>,
-    gone: Sender<Gone>,
+    obsolete_files: Sender<ObsoleteFile>,
     memory: Memory,
 }
 
 impl Driver {
     /// Records a slow apply. The time counts from the start of the entry, which may have taken several turns, to the
     /// end of this turn.
-    fn note_if_slow(&self, nanos: u64, Done { entry, answer, .. }: Done) {
+    fn record_if_slow(&self, nanos: u64, Done { entry, answer, .. }: Done) {
         if nanos <= self.node.config().slow_apply_nanos {
             return;
         }
@@ -260,7 +261,7 @@ impl Driver {
         let mut next_tick = RealClock::mono();
         let mut inputs = VecDeque::new();
         let (mut sleep_until, mut patience) = (next_tick, Patience::default());
-        let mut rests = Rests::new(self.memory);
+        let mut throttle = ReleaseThrottle::new(self.memory);
         let mut served = RealClock::mono();
         loop {
             if inputs.is_empty() {
@@ -277,7 +278,8 @@ impl Driver {
             for taken in 1.. {
                 let Some(input) = inputs.pop_front() else { break };
                 self.node.step(now, input);
-                if taken % INPUTS == 0 && RealClock::mono().since(now) > STEPPING.as_nanos() as u64 {
+                if taken % INPUTS_PER_CLOCK_CHECK == 0 && RealClock::mono().since(now) > MAX_STEP_TIME.as_nanos() as u64
+                {
                     break;
                 }
             }
@@ -287,7 +289,7 @@ impl Driver {
                 let now = RealClock::mono();
                 self.shared.metrics.apply.observe(now.since(begin), &effects.requests);
                 if let Some(done) = effects.applied.take() {
-                    self.note_if_slow(now.since(done.begun), done);
+                    self.record_if_slow(now.since(done.begun), done);
                 }
             }
             let busy = effects.busy;
@@ -299,8 +301,8 @@ impl Driver {
             if let Some(reason) = self.carry_out(effects) {
                 return reason;
             }
-            if idle && now.since(served) >= QUIET.as_nanos() as u64 {
-                rests.rest(now);
+            if idle && now.since(served) >= IDLE_BEFORE_RELEASE.as_nanos() as u64 {
+                throttle.on_idle(now);
             }
             sleep_until = if busy { now } else { wake_at };
         }
@@ -349,7 +351,7 @@ impl Driver {
         }
         for snapshot in effects.remove {
             // Sending cannot fail: the thread runs as long as this sender exists.
-            let _lives = self.gone.send(Gone::Snapshot(snapshot));
+            let _lives = self.obsolete_files.send(ObsoleteFile::Snapshot(snapshot));
         }
         if let Some((peers, removed)) = effects.peers {
             self.peers.set_peers(peers, removed);
@@ -358,7 +360,7 @@ impl Driver {
     }
 }
 
-fn make_hashes(queue: &Receiver<HashWork>, shared: &Shared, memory: Memory) {
+fn compute_hashes(queue: &Receiver<HashWork>, shared: &Shared, memory: Memory) {
     dolmen_env::lower_priority();
     while let Ok((id, job)) = queue.recv() {
         // An installed snapshot makes the compaction obsolete, and a damaged store is detected by the next read.
@@ -393,21 +395,21 @@ fn read_log(queue: &Receiver<LogJob>, shared: &Shared, memory: Memory) {
 }
 
 /// Appends all waiting jobs, syncs once, sends their answers, and returns them in order.
-fn write_ahead(
+fn run_wal_jobs(
     mut wal: Wal,
     queue: &Receiver<WalJob>,
     shared: &Shared,
     peers: &dyn PeerSender,
-    (released, flush_slots): (&Sender<Gone>, &SyncSender<()>),
+    (released, flush_slots): (&Sender<ObsoleteFile>, &SyncSender<()>),
     logger: &Logger,
     memory: Memory,
 ) -> Result<(), dolmen_wal::WalError> {
     let mut schedule = Schedule::new(RealClock::mono());
-    let mut rests = Rests::new(memory);
+    let mut throttle = ReleaseThrottle::new(memory);
     let defer = |Deferred { removed, writes_slot }| {
         if let Some(segment) = removed {
             // Sending cannot fail: the thread runs as long as this sender exists.
-            let _lives = released.send(Gone::Segment(segment));
+            let _lives = released.send(ObsoleteFile::Segment(segment));
         }
         if writes_slot {
             let _already_requested = flush_slots.try_send(());
@@ -418,7 +420,7 @@ fn write_ahead(
         let received = match schedule.timeout() {
             Some(timeout) => queue.recv_timeout(timeout),
             None => {
-                rests.rest(RealClock::mono());
+                throttle.on_idle(RealClock::mono());
                 queue.recv().map_err(RecvTimeoutError::from)
             }
         };
@@ -460,14 +462,14 @@ fn write_ahead(
 
 /// Whether freeing the space of removed files can be delayed. It cannot once history is being cut for lack of disk
 /// space.
-fn has_room(shared: &Shared) -> bool {
+fn has_free_space(shared: &Shared) -> bool {
     shared.history_room() >= 1000
 }
 
-fn keep_store(
+fn run_store_jobs(
     queue: &Receiver<StoreWork>,
     shared: &Shared,
-    removed: &Sender<Gone>,
+    removed: &Sender<ObsoleteFile>,
     memory: Memory,
 ) -> Result<(), dolmen_revlog::Error> {
     loop {
@@ -483,8 +485,8 @@ fn keep_store(
                 let begin = RealClock::mono();
                 let done = job.run_with(&RealClock::mono, |file| {
                     // If space is short, the file is freed at once, because the next job may need the space.
-                    if has_room(shared) {
-                        let _lives = removed.send(Gone::Store(file));
+                    if has_free_space(shared) {
+                        let _lives = removed.send(ObsoleteFile::Store(file));
                     }
                 })?;
                 shared.metrics.store_sync.observe(RealClock::mono().since(begin));

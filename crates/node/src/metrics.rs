@@ -178,29 +178,29 @@ pub enum Figure<'a> {
     ApplyTimes(&'a ApplyTimes),
 }
 
-trait Show {
+trait ToFigure {
     fn figure(&self) -> Figure<'_>;
 }
 
-impl Show for Counter {
+impl ToFigure for Counter {
     fn figure(&self) -> Figure<'_> {
         Figure::Number(self.get())
     }
 }
 
-impl Show for Gauge {
+impl ToFigure for Gauge {
     fn figure(&self) -> Figure<'_> {
         Figure::Number(self.get())
     }
 }
 
-impl Show for Histogram {
+impl ToFigure for Histogram {
     fn figure(&self) -> Figure<'_> {
         Figure::Histogram(self)
     }
 }
 
-impl Show for ApplyTimes {
+impl ToFigure for ApplyTimes {
     fn figure(&self) -> Figure<'_> {
         Figure::ApplyTimes(self)
     }

@@ -101,7 +101,7 @@ pub use self::records::{RecordJob, RecordRead};
 use self::replica::Replica;
 use self::snapshots::SnapshotExchange;
 use self::stalls::Stalls;
-use self::stop::Ending;
+use self::stop::Shutdown;
 use self::succession::Succession;
 use self::upkeep::Upkeep;
 use crate::disk_room::DiskRoom;
@@ -378,7 +378,7 @@ pub struct Node {
     snapshots: SnapshotExchange,
     publication: Publication,
     upkeep: Upkeep,
-    ending: Ending,
+    shutdown: Shutdown,
     is_halted: bool,
 }
 
@@ -433,7 +433,7 @@ impl Node {
             snapshots: SnapshotExchange::new(parts.disk, parts.marked),
             publication: Publication::default(),
             upkeep: Upkeep::default(),
-            ending: Ending::default(),
+            shutdown: Shutdown::default(),
             is_halted: false,
             cx: Context {
                 config,
@@ -447,7 +447,7 @@ impl Node {
         node.note_chain();
         node.publish_configuration();
         if node.is_removed() {
-            node.ending.removed(parts.now);
+            node.shutdown.removed(parts.now);
         }
         node
     }
@@ -483,7 +483,7 @@ impl Node {
 
     /// The damage found in the store, while the node transfers leadership before it stops because of it.
     pub fn damage(&self) -> Option<&str> {
-        self.ending.damage()
+        self.shutdown.damage()
     }
 
     /// Takes one input. Its effects are returned by the next [`Node::advance`].
@@ -516,7 +516,7 @@ impl Node {
             Input::Mend(records) => self.machine.store_mut().log().mend(records),
             Input::Backfill(step) => self.machine.backfill(step),
             Input::Shrink(step) => self.machine.shrink_history(step),
-            Input::RemovedFromCluster => self.told_removed(),
+            Input::RemovedFromCluster => self.handle_removal_claim(),
             Input::WalDone(job) => self.wal_done(job),
             Input::StoreDone(done) => self.machine.store_mut().log().finish_job(done),
             Input::Hashed(id) => {
@@ -548,7 +548,7 @@ impl Node {
             }
         }
         self.take_fitness(&mut message);
-        let brings = match MessageType::try_from(message.r#type) {
+        let adds_entries = match MessageType::try_from(message.r#type) {
             // Drop the message as if the network had lost it: the leader waits for an answer, and retries with its
             // heartbeats. If it were told where our log ends, it would send everything after that again and again. An append
             // that begins after that is dropped even without entries, because the response would contain the end of our log.
@@ -562,15 +562,15 @@ impl Node {
             Ok(MessageType::MsgPreVote) if self.is_syncing() => return,
             _ => false,
         };
-        if brings && self.cx.shared.disk_room() == DiskRoom::Out {
+        if adds_entries && self.cx.shared.disk_room() == DiskRoom::Out {
             return;
         }
-        let Some(message) = self.take_passed_on(message) else { return };
-        if brings && self.is_behind() {
+        let Some(message) = self.take_forwarded_proposal(message) else { return };
+        if adds_entries && self.is_behind() {
             return;
         }
         let Some(message) = self.hold_change(message) else { return };
-        let Some(message) = self.take_question(message) else { return };
+        let Some(message) = self.take_read_index_request(message) else { return };
         let answer = (message.r#type == MessageType::MsgAppResp as i32).then(|| {
             (message.from, Index::new(message.index), message.reject.then(|| Index::new(message.reject_hint)))
         });
@@ -609,8 +609,8 @@ impl Node {
             self.answer_reads();
             self.publish_self();
             self.propose_queued();
-            self.ask_reads();
-            if self.ending.is_here() || !self.raft.has_ready() {
+            self.request_read_index();
+            if self.shutdown.is_stopped() || !self.raft.has_ready() {
                 break;
             }
             self.carry_out_ready();
@@ -636,8 +636,8 @@ impl Node {
     }
 
     fn end_turn(&mut self) -> Effects {
-        if let Some(reason) = self.ending.take() {
-            self.answer_everybody(&RequestError::Stopped);
+        if let Some(reason) = self.shutdown.take() {
+            self.fail_all_requests(&RequestError::Stopped);
             self.cx.shared.renewals.open(Mono(0));
             self.hub.close_all(CloseReason::Stopping);
             self.wake_streams();
@@ -659,7 +659,7 @@ impl Node {
         self.tick_raft();
         if self.leads() {
             if self.leadership.in_doubt() {
-                self.reads.push(Confirm::Doubt, self.cx.now);
+                self.reads.push(Confirm::LeadershipCheck, self.cx.now);
             }
             self.expire_leases();
             self.expire_catch_up();
@@ -670,13 +670,13 @@ impl Node {
         self.check_progress();
         self.retry_record();
         self.forget_history();
-        if self.ending.damage().is_none() {
+        if self.shutdown.damage().is_none() {
             self.hub.tick(self.cx.now);
         }
         self.expire_requests();
         self.proposals.tick(&self.cx);
         self.check_transfer();
-        self.part_with_removed();
+        self.disconnect_removed();
         self.write_commit();
     }
 

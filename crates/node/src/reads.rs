@@ -26,7 +26,7 @@ pub(crate) struct Reads<T> {
     waiting: VecDeque<Waiting<T>>,
     /// Unanswered read index requests, oldest first. Bounded by the number sent within a read's timeout, since a
     /// request is forgotten when all its readers have timed out.
-    asked: VecDeque<Question<T>>,
+    asked: VecDeque<ReadIndexRequest<T>>,
     /// When the newest read index request was sent; `None` if the next one is due immediately.
     asked_at: Option<Mono>,
     /// Confirmed readers, by the index that must be applied first.
@@ -37,7 +37,7 @@ pub(crate) struct Reads<T> {
 /// A read index request, and the readers that arrived between the previous one and this one. Its answer also confirms
 /// earlier readers.
 #[derive(Debug)]
-struct Question<T> {
+struct ReadIndexRequest<T> {
     context: u64,
     readers: VecDeque<Waiting<T>>,
 }
@@ -79,7 +79,7 @@ impl<T> Reads<T> {
         }
         self.next_context += 1;
         let readers = std::mem::take(&mut self.waiting);
-        self.asked.push_back(Question { context: self.next_context, readers });
+        self.asked.push_back(ReadIndexRequest { context: self.next_context, readers });
         self.asked_at = Some(now);
         Some(Bytes::copy_from_slice(&self.next_context.to_be_bytes()))
     }
@@ -92,10 +92,10 @@ impl<T> Reads<T> {
     /// Handles raft's answer to a read index request: all readers that waited when it was sent are confirmed.
     pub(crate) fn answered(&mut self, context: &[u8], index: Index) {
         let Ok(context) = context.try_into().map(u64::from_be_bytes) else { return };
-        let Some(at) = self.asked.iter().position(|question| question.context == context) else { return };
+        let Some(at) = self.asked.iter().position(|request| request.context == context) else { return };
         let confirmed = self.confirmed.entry(index).or_default();
-        for question in self.asked.drain(..=at) {
-            confirmed.extend(question.readers);
+        for request in self.asked.drain(..=at) {
+            confirmed.extend(request.readers);
         }
     }
 
@@ -120,10 +120,10 @@ impl<T> Reads<T> {
             }
         };
         sweep(&mut self.waiting);
-        self.asked.iter_mut().for_each(|question| sweep(&mut question.readers));
+        self.asked.iter_mut().for_each(|request| sweep(&mut request.readers));
         // Of the read index requests without readers, only the newest may still be useful, and not even that if there
         // are no readers at all.
-        while self.asked.front().is_some_and(|question| question.readers.is_empty()) {
+        while self.asked.front().is_some_and(|request| request.readers.is_empty()) {
             self.asked.pop_front();
         }
         self.confirmed.retain(|_, readers| {

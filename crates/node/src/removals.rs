@@ -11,14 +11,14 @@ use dolmen_wal::Released;
 const MAX_WAITING: usize = 34;
 
 /// Files that are no longer needed and slow to free.
-pub(crate) enum Gone {
+pub(crate) enum ObsoleteFile {
     Segment(Released),
     /// A removed file of the store.
     Store(Box<dyn DiskFile>),
     Snapshot(ReceivedSnapshot),
 }
 
-impl Gone {
+impl ObsoleteFile {
     /// The last handle of the file, which has no name any more.
     fn into_file(self, disk: &dyn Disk) -> Option<Box<dyn DiskFile>> {
         match self {
@@ -35,8 +35,8 @@ impl Gone {
     }
 }
 
-/// Frees files, the smallest first, until the queue is closed. While the disk `has_room`, it frees them in parts.
-pub(crate) fn free_files(queue: &Receiver<Gone>, disk: &dyn Disk, has_room: impl Fn() -> bool) {
+/// Frees files, the smallest first, until the queue is closed. While the disk `has_free_space`, it frees them in parts.
+pub(crate) fn free_files(queue: &Receiver<ObsoleteFile>, disk: &dyn Disk, has_free_space: impl Fn() -> bool) {
     let mut waiting: Vec<Box<dyn DiskFile>> = Vec::new();
     loop {
         let next = if waiting.is_empty() { queue.recv().map_err(TryRecvError::from) } else { queue.try_recv() };
@@ -46,7 +46,7 @@ pub(crate) fn free_files(queue: &Receiver<Gone>, disk: &dyn Disk, has_room: impl
                 waiting.sort_by_cached_key(|file| std::cmp::Reverse(file.len().unwrap_or(0)));
                 waiting.truncate(MAX_WAITING);
             }
-            Err(TryRecvError::Empty) => drop(waiting.pop_if(|file| !(has_room() && file.free_part()))),
+            Err(TryRecvError::Empty) => drop(waiting.pop_if(|file| !(has_free_space() && file.free_part()))),
             Err(TryRecvError::Disconnected) => return,
         }
     }
@@ -103,13 +103,14 @@ mod tests {
 
     /// Removes files of these sizes at once. Returns the sizes of those that were not freed in parts.
     #[allow(clippy::disallowed_methods, reason = "the queue is served by a thread")]
-    fn freed_whole(sizes: impl IntoIterator<Item = u64>, has_room: bool) -> Vec<u64> {
+    fn freed_whole(sizes: impl IntoIterator<Item = u64>, has_free_space: bool) -> Vec<u64> {
         let ((gone, queue), (dropped, drops)) = (channel(), channel());
         for parts in sizes {
-            gone.send(Gone::Store(Box::new(Removed { parts: parts.into(), dropped: dropped.clone() }))).unwrap();
+            gone.send(ObsoleteFile::Store(Box::new(Removed { parts: parts.into(), dropped: dropped.clone() })))
+                .unwrap();
         }
         drop(dropped);
-        let thread = std::thread::spawn(move || free_files(&queue, &SimDisk::new(1), || has_room));
+        let thread = std::thread::spawn(move || free_files(&queue, &SimDisk::new(1), || has_free_space));
         let whole = drops.iter().filter(|parts| *parts > 0).collect();
         drop(gone);
         thread.join().unwrap();

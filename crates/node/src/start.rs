@@ -205,7 +205,7 @@ pub fn start(disk: Arc<dyn Disk>, options: &StartOptions, config: Config, now: M
         config.shadow,
         &machine,
     );
-    let Begin { storage, hard_state, marked } = begin;
+    let InitialRaftState { storage, hard_state, marked } = begin;
     let raft = RawNode::new(&raft_config(&config, machine.applied()), storage)
         .map_err(|error| StartError::Raft(error.to_string()))?;
     let log = options.layout.wal.clone();
@@ -217,7 +217,7 @@ pub fn start(disk: Arc<dyn Disk>, options: &StartOptions, config: Config, now: M
 }
 
 /// The state from which raft continues.
-struct Begin {
+struct InitialRaftState {
     storage: MemoryStorage,
     hard_state: HardState,
     marked: Index,
@@ -232,7 +232,7 @@ fn open_log(
     config: &Config,
     machine: &mut Machine,
     now: Mono,
-) -> Result<(Wal, Begin), StartError> {
+) -> Result<(Wal, InitialRaftState), StartError> {
     let layout = &options.layout;
     let applied = machine.position();
     Wal::reload_without_room(&**disk, &layout.wal)?;
@@ -302,7 +302,7 @@ fn open_log(
         let id = timeline_id(config.seed, config.incarnation);
         let timeline = Timeline::new(id, Origin::Rescue, config.incarnation, parent.as_ref());
         let log = alone::Log { wal: &mut wal, entries: &mut entries, hard_state: &mut hard_state };
-        base = alone::go_on(&marker, &state, machine, timeline, log, now)?.unwrap_or(base);
+        base = alone::force_single_member(&marker, &state, machine, timeline, log, now)?.unwrap_or(base);
     }
     marker.flag_used().update(options.bootstrap == Bootstrap::Alone)?;
     let mut storage = MemoryStorage::new();
@@ -318,7 +318,7 @@ fn open_log(
     hard_state = in_term(hard_state, term);
     hard_state.commit = hard_state.commit.max(applied.index.get());
     storage.set_hard_state(hard_state);
-    Ok((wal, Begin { storage, hard_state, marked: base.position().index }))
+    Ok((wal, InitialRaftState { storage, hard_state, marked: base.position().index }))
 }
 
 /// The hard state advanced to at least this term. In a later term, no vote has been cast.

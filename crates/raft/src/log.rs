@@ -125,7 +125,7 @@ impl<S: Storage> RaftLog<S> {
             return None;
         }
         let last_new = previous.index + entries.len() as u64;
-        if let Some(at) = self.find_news(&entries) {
+        if let Some(at) = self.find_first_new(&entries) {
             let index = entries[at].position().index;
             assert!(index > self.committed, "entry {index} would replace a committed one");
             if at == 0 {
@@ -148,7 +148,7 @@ impl<S: Storage> RaftLog<S> {
     }
 
     /// Position of the first entry that is missing from the log or differs.
-    fn find_news(&self, entries: &[Entry]) -> Option<usize> {
+    fn find_first_new(&self, entries: &[Entry]) -> Option<usize> {
         let at = entries.iter().position(|entry| !self.matches(entry.position()))?;
         let news = entries[at].position();
         if news.index <= self.last_index() {

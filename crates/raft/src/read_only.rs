@@ -36,7 +36,7 @@ pub(crate) struct ReadOnly {
 
 /// Why an echo was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct BadEcho(pub &'static str);
+pub(crate) struct InvalidContext(pub &'static str);
 
 impl ReadOnly {
     pub(crate) const fn new(option: ReadOnlyOption) -> Self {
@@ -81,12 +81,12 @@ impl ReadOnly {
     /// Handles an echoed context. Only the first 8 bytes count.
     ///
     /// # Errors
-    /// `BadEcho` for fewer bytes, or for a number that was never sent.
-    pub(crate) fn receive_ack(&mut self, from: u64, context: &[u8]) -> Result<(), BadEcho> {
-        let number = context.first_chunk().ok_or(BadEcho("heartbeat context is shorter than 8 bytes"))?;
+    /// `InvalidContext` for fewer bytes, or for a number that was never sent.
+    pub(crate) fn receive_ack(&mut self, from: u64, context: &[u8]) -> Result<(), InvalidContext> {
+        let number = context.first_chunk().ok_or(InvalidContext("heartbeat context is shorter than 8 bytes"))?;
         let number = u64::from_le_bytes(*number);
         if number > self.newest() {
-            return Err(BadEcho("heartbeat context was never sent"));
+            return Err(InvalidContext("heartbeat context was never sent"));
         }
         let ack = self.acks.entry(from).or_default();
         *ack = number.max(*ack);

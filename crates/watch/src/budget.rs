@@ -40,7 +40,7 @@ impl Budget {
     }
 
     /// Whether half of the budget is used: connections that hold much and read nothing should then be closed.
-    pub(crate) fn is_pressed(&self) -> bool {
+    pub(crate) fn is_under_pressure(&self) -> bool {
         self.used() > self.total / 2
     }
 
@@ -62,7 +62,7 @@ impl Budget {
     /// Counts the bytes until the last of their clones and slices is dropped.
     pub(crate) fn keep(self: &Arc<Self>, bytes: Vec<u8>) -> Bytes {
         let _charge = self.charge(bytes.capacity());
-        Bytes::from_owner(Kept { bytes, _charge })
+        Bytes::from_owner(ChargedBytes { bytes, _charge })
     }
 }
 
@@ -86,12 +86,12 @@ impl Drop for Charge {
     }
 }
 
-struct Kept {
+struct ChargedBytes {
     bytes: Vec<u8>,
     _charge: Charge,
 }
 
-impl AsRef<[u8]> for Kept {
+impl AsRef<[u8]> for ChargedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }

@@ -213,7 +213,7 @@ impl Hub {
         for slot in slots {
             self.watcher_mut(*slot).next = damaged.unwrap_or(slice.through + 1);
             match damaged {
-                Some(_) => self.await_mending(*slot),
+                Some(_) => self.await_repair(*slot),
                 None => self.place(*slot),
             }
         }

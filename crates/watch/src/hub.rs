@@ -16,7 +16,7 @@ use crate::event::{Encoded, History, HistoryError, ends};
 use crate::head::{HeadFields, put_bytes};
 use crate::index::{Index, Place};
 use crate::live::Live;
-use crate::outbox::{Attached, CloseReason, Cut, Frame, Outbox, Pushed, Shared};
+use crate::outbox::{Attached, CloseReason, FragmentEnd, Frame, Outbox, Pushed, Shared};
 use crate::scan::{Audience, MAX_RESPONSE};
 
 /// Identifies a stream; unique during the life of the process.
@@ -29,7 +29,7 @@ const NO_WATCHER: i64 = -1;
 const FRAGMENT_SLACK: usize = 512 * 1024;
 
 /// Nanoseconds until a damaged record is tried again: fetching it from another member takes about a second.
-const MENDING: u64 = 1_000_000_000;
+const REPAIR_RETRY_NANOS: u64 = 1_000_000_000;
 
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
@@ -203,17 +203,17 @@ pub struct Hub {
     next_ticket: u64,
     pub(crate) held: BTreeSet<u32>,
     /// When watchers that wait for a damaged record may continue; `None` without such watchers.
-    mended_at: Option<Mono>,
+    repair_retry_at: Option<Mono>,
     pub(crate) live: Live,
     pub(crate) lanes: Lanes,
     /// Watchers of closed streams, with the stream's position.
     closing: VecDeque<(u32, IntoIter<i64, u32>)>,
     /// Streams whose victims may continue.
-    roomy: VecDeque<StreamId>,
+    resumable: VecDeque<StreamId>,
     /// Streams with watchers that asked for progress, by the time when it is due.
     progress: BTreeSet<(Mono, StreamId)>,
     /// Streams whose watchers are being sent progress, with the lowest watch id still to be served.
-    telling: VecDeque<(StreamId, i64)>,
+    sending_progress: VecDeque<(StreamId, i64)>,
     pub(crate) budget: Arc<Budget>,
     wakeups: Vec<(u16, u64)>,
     alive: u64,
@@ -242,13 +242,13 @@ impl Hub {
             unsynced: BTreeSet::new(),
             next_ticket: 0,
             held: BTreeSet::new(),
-            mended_at: None,
+            repair_retry_at: None,
             live: Live::default(),
             lanes: Lanes::default(),
             closing: VecDeque::new(),
-            roomy: VecDeque::new(),
+            resumable: VecDeque::new(),
             progress: BTreeSet::new(),
-            telling: VecDeque::new(),
+            sending_progress: VecDeque::new(),
             budget: Budget::new(config.queue_bytes),
             wakeups: Vec::new(),
             alive: 0,
@@ -293,7 +293,7 @@ impl Hub {
     ///
     /// Rejects, in this order: a negative start revision, an empty range, an id in use on this stream.
     pub fn create(&mut self, stream: StreamId, request: CreateRequest, current_revision: i64, compact_revision: i64) {
-        self.see(current_revision);
+        self.observe_revision(current_revision);
         let Some(&at) = self.ids.get(&stream) else { return };
         if request.start_revision < 0 {
             return self.refuse(stream, COMPACTED);
@@ -393,14 +393,14 @@ impl Hub {
             state.early.pop_first();
         }
         if !state.watchers.is_empty() && state.behind == 0 && state.early.is_empty() {
-            self.tell_progress(at, vec![NO_WATCHER]);
+            self.send_progress(at, vec![NO_WATCHER]);
         }
         self.answered(stream);
     }
 
     /// Reports that the stream's reader has made room in its outbox: watchers whose events were refused continue.
     pub fn room(&mut self, stream: StreamId) {
-        self.roomy.push_back(stream);
+        self.resumable.push_back(stream);
     }
 
     /// Removes a stream, and gradually its watchers. Unknown ids are ignored.
@@ -433,8 +433,8 @@ impl Hub {
     /// call, so its interval only affects the precision of those times.
     pub fn tick(&mut self, now: Mono) {
         self.now = self.now.max(now);
-        if self.mended_at.is_some_and(|at| at <= self.now) {
-            self.mended_at = None;
+        if self.repair_retry_at.is_some_and(|at| at <= self.now) {
+            self.repair_retry_at = None;
             self.release_held();
         }
         while let Some(&(at, stream)) = self.progress.first().filter(|(at, _)| *at <= self.now) {
@@ -443,7 +443,7 @@ impl Hub {
             let Some(&at) = self.ids.get(&stream) else { continue };
             self.stream_mut(at).progress_at = again;
             self.progress.insert((again, stream));
-            self.telling.push_back((stream, i64::MIN));
+            self.sending_progress.push_back((stream, i64::MIN));
         }
     }
 
@@ -454,17 +454,17 @@ impl Hub {
     /// Errors of `source`, except for damaged records. They are fatal for the member: some watchers have received these
     /// events and others have not.
     pub fn work(&mut self, source: &dyn History) -> Result<bool, HistoryError> {
-        self.see(source.current());
+        self.observe_revision(source.current());
         let mut left = TURN;
         self.work_live(source, &mut left)?;
         while left > 0 && self.close_some(&mut left) {}
         while left > 0 && self.resume_some(&mut left) {}
-        while left > 0 && self.tell_some(&mut left) {}
+        while left > 0 && self.send_some_progress(&mut left) {}
         let behind = self.work_lanes(source, &mut left)?;
         let idle = self.live.is_empty()
             && self.closing.is_empty()
-            && self.roomy.is_empty()
-            && self.telling.is_empty()
+            && self.resumable.is_empty()
+            && self.sending_progress.is_empty()
             && !behind;
         Ok(!idle)
     }
@@ -496,7 +496,7 @@ impl Hub {
 
     /// Bytes of unsent responses, and whether that is more than half of the limit.
     pub fn waiting(&self) -> (u64, bool) {
-        (self.budget.used() as u64, self.budget.is_pressed())
+        (self.budget.used() as u64, self.budget.is_under_pressure())
     }
 
     // ---- internals ----
@@ -515,13 +515,14 @@ impl Hub {
             watcher.quiet = false;
             ids.push(watcher.id);
         }
-        let cuts = if fragment && encoded.events > 1 { cuts(head, encoded, limit) } else { Vec::new() };
-        if cuts.is_empty() && encoded.bytes.len() > MAX_RESPONSE {
+        let fragment_ends =
+            if fragment && encoded.events > 1 { fragment_ends(head, encoded, limit) } else { Vec::new() };
+        if fragment_ends.is_empty() && encoded.bytes.len() > MAX_RESPONSE {
             self.too_large(stream, encoded.bytes.len());
             return true;
         }
         let events = u64::from(encoded.events) * ids.len() as u64;
-        let shared = Shared { head, tail: encoded.bytes.clone(), events: encoded.events, cuts, ids };
+        let shared = Shared { head, tail: encoded.bytes.clone(), events: encoded.events, fragment_ends, ids };
         let outbox = &self.stream(stream).outbox;
         let Pushed::Taken { wake } = outbox.push(shared) else { return false };
         let address = outbox.address();
@@ -568,14 +569,14 @@ impl Hub {
 
     /// Lets some victims continue. `false` when none can.
     fn resume_some(&mut self, left: &mut usize) -> bool {
-        let Some(stream) = self.roomy.pop_front() else { return false };
+        let Some(stream) = self.resumable.pop_front() else { return false };
         let Some(&at) = self.ids.get(&stream) else { return true };
         while let Some(slot) = self.stream_mut(at).victims.pop_first() {
             self.slow -= 1;
             self.place(slot);
             *left -= 1;
             if *left == 0 {
-                self.roomy.push_front(stream);
+                self.resumable.push_front(stream);
                 break;
             }
         }
@@ -583,8 +584,8 @@ impl Hub {
     }
 
     /// Sends progress to some watchers that asked for it. `false` when there are none.
-    fn tell_some(&mut self, left: &mut usize) -> bool {
-        let Some((stream, from)) = self.telling.pop_front() else { return false };
+    fn send_some_progress(&mut self, left: &mut usize) -> bool {
+        let Some((stream, from)) = self.sending_progress.pop_front() else { return false };
         let Some(&at) = self.ids.get(&stream) else { return true };
         let some: Vec<(i64, u32)> =
             self.stream(at).watchers.range(from..).take(*left).map(|(id, slot)| (*id, *slot)).collect();
@@ -592,7 +593,7 @@ impl Hub {
             && some.len() == *left
             && *last < i64::MAX
         {
-            self.telling.push_front((stream, last + 1));
+            self.sending_progress.push_front((stream, last + 1));
         }
         *left -= some.len();
         let notified = self.notified;
@@ -607,15 +608,15 @@ impl Hub {
             }
         }
         if !told.is_empty() {
-            self.tell_progress(at, told);
+            self.send_progress(at, told);
         }
         true
     }
 
-    fn tell_progress(&mut self, at: u32, ids: Vec<i64>) {
+    fn send_progress(&mut self, at: u32, ids: Vec<i64>) {
         let head = HeadFields { revision: self.notified, ..self.head() };
         let outbox = &self.stream(at).outbox;
-        if outbox.push_optional(Shared { head, tail: Bytes::new(), events: 0, cuts: Vec::new(), ids }) {
+        if outbox.push_optional(Shared { head, tail: Bytes::new(), events: 0, fragment_ends: Vec::new(), ids }) {
             let address = outbox.address();
             self.wakeups.push(address);
         }
@@ -656,7 +657,7 @@ impl Hub {
         self.streams[at as usize].as_mut().expect("streams outlive their watchers")
     }
 
-    pub(crate) fn see(&mut self, revision: i64) {
+    pub(crate) fn observe_revision(&mut self, revision: i64) {
         self.revision = self.revision.max(revision);
     }
 
@@ -731,9 +732,9 @@ impl Hub {
     }
 
     /// Pauses a watcher that is in no structure and needs a damaged record next.
-    pub(crate) fn await_mending(&mut self, slot: u32) {
+    pub(crate) fn await_repair(&mut self, slot: u32) {
         self.hold(slot);
-        self.mended_at.get_or_insert(Mono(self.now.0 + MENDING));
+        self.repair_retry_at.get_or_insert(Mono(self.now.0 + REPAIR_RETRY_NANOS));
     }
 
     /// Whether a synced watcher still has to receive the events of a revision.
@@ -796,24 +797,24 @@ impl Hub {
 }
 
 /// Splits a response so that each part is smaller than `limit` or has a single event; empty when it fits whole.
-fn cuts(head: HeadFields, encoded: &Encoded, limit: usize) -> Vec<Cut> {
+fn fragment_ends(head: HeadFields, encoded: &Encoded, limit: usize) -> Vec<FragmentEnd> {
     // The longest head that any watcher can have.
     let head = HeadFields { watch_id: i64::MIN, fragment: true, ..head }.encode().len();
-    let mut cuts: Vec<Cut> = Vec::new();
+    let mut fragment_ends: Vec<FragmentEnd> = Vec::new();
     if head + encoded.bytes.len() < limit {
-        return cuts;
+        return fragment_ends;
     }
-    let (mut begin, mut last) = (0, Cut { end: 0, events: 0 });
+    let (mut begin, mut last) = (0, FragmentEnd { end: 0, events: 0 });
     for end in ends(&encoded.bytes) {
         if last.events > 0 && head + end - begin >= limit {
             begin = last.end;
-            cuts.push(last);
+            fragment_ends.push(last);
             last.events = 0;
         }
-        last = Cut { end, events: last.events + 1 };
+        last = FragmentEnd { end, events: last.events + 1 };
     }
-    cuts.push(last);
-    cuts
+    fragment_ends.push(last);
+    fragment_ends
 }
 
 /// Copies a range's keys, because a watcher would otherwise keep the request's buffer alive. An empty key means the

@@ -41,7 +41,7 @@ pub(crate) struct Live {
 }
 
 enum Work {
-    Few(Few),
+    SmallRevisions(SmallRevisions),
     Part(Part),
     /// All parts of the revision have arrived.
     End(i64),
@@ -51,14 +51,14 @@ enum Work {
 }
 
 /// Revisions with few events.
-struct Few {
+struct SmallRevisions {
     events: Vec<Event>,
     at: usize,
     /// Set while the revision at `at` is being sent.
-    spread: Option<Spread>,
+    fan_out: Option<FanOut>,
 }
 
-struct Spread {
+struct FanOut {
     /// End of the revision in the events.
     to: usize,
     /// Watchers, with the index of their events in `positions`.
@@ -73,7 +73,7 @@ struct Spread {
 #[derive(Clone, Copy)]
 enum Form {
     Nothing,
-    TooMuch,
+    FallBehind,
     /// Number in the batch.
     Made(u32),
 }
@@ -110,9 +110,9 @@ impl Live {
         self.queue.push_back(Work::Part(Part { events, at: 0, found: Vec::new() }));
     }
 
-    fn push_few(&mut self, events: Vec<Event>) {
+    fn push_small(&mut self, events: Vec<Event>) {
         self.waiting += events.len();
-        self.queue.push_back(Work::Few(Few { events, at: 0, spread: None }));
+        self.queue.push_back(Work::SmallRevisions(SmallRevisions { events, at: 0, fan_out: None }));
     }
 }
 
@@ -128,16 +128,16 @@ impl Hub {
             let large = events.split_off(begin);
             let main = large[0].rev.main;
             if !events.is_empty() {
-                self.live.push_few(events);
+                self.live.push_small(events);
             }
             self.live.push_part(large);
             self.live.queue.push_back(Work::End(main));
             events = rest;
         }
         if !events.is_empty() {
-            self.live.push_few(events);
+            self.live.push_small(events);
         }
-        self.see(last);
+        self.observe_revision(last);
     }
 
     /// Queues some events of a revision that is too large for one call. It need not be visible to readers yet; call
@@ -152,13 +152,13 @@ impl Hub {
     /// Reports that all parts of revision `main` have been passed, and that readers see it.
     pub fn notify_end(&mut self, main: i64) {
         self.live.queue.push_back(Work::End(main));
-        self.see(main);
+        self.observe_revision(main);
     }
 
     /// Reports that a snapshot replaced the store, which is now at `revision`: synced watchers catch up from their
     /// position. None moves back: those that only want later revisions are unchanged.
     pub fn on_restore(&mut self, revision: i64) {
-        self.see(revision);
+        self.observe_revision(revision);
         // A partly notified revision is in the snapshot, or will arrive again.
         self.live.in_parts = 0;
         self.live.queue.push_back(Work::Restore(Restore { revision, missed: None, slot: 0 }));
@@ -168,7 +168,7 @@ impl Hub {
         while *left > 0 || self.live.waiting > MAX_WAITING {
             let Some(work) = self.live.queue.pop_front() else { break };
             let rest = match work {
-                Work::Few(few) => self.hand_out(few, source, left)?,
+                Work::SmallRevisions(small) => self.dispatch(small, source, left)?,
                 Work::Part(part) => self.mark(part, left),
                 Work::End(main) => self.end(main),
                 Work::Restore(restore) => self.restore(restore, left),
@@ -182,40 +182,45 @@ impl Hub {
     }
 
     /// Sends revisions until the budget is spent, the last one possibly to only some of its watchers.
-    fn hand_out(&mut self, mut few: Few, source: &dyn History, left: &mut usize) -> Result<Option<Work>, HistoryError> {
-        while let Some(first) = few.events.get(few.at) {
+    fn dispatch(
+        &mut self,
+        mut small: SmallRevisions,
+        source: &dyn History,
+        left: &mut usize,
+    ) -> Result<Option<Work>, HistoryError> {
+        while let Some(first) = small.events.get(small.at) {
             let main = first.rev.main;
-            let mut spread = match few.spread.take() {
-                Some(spread) => spread,
-                None => match self.find(&few.events[few.at..]) {
-                    Some(spread) => spread,
-                    None => return Ok(self.hand_out_in_parts(few)),
+            let mut fan_out = match small.fan_out.take() {
+                Some(fan_out) => fan_out,
+                None => match self.find(&small.events[small.at..]) {
+                    Some(fan_out) => fan_out,
+                    None => return Ok(self.dispatch_in_parts(small)),
                 },
             };
-            if !spread.matches.is_empty() {
-                let events = &few.events[few.at..few.at + spread.to];
-                self.hand_on(main, events, &mut spread, source, left)?;
+            if !fan_out.matches.is_empty() {
+                let events = &small.events[small.at..small.at + fan_out.to];
+                self.deliver(main, events, &mut fan_out, source, left)?;
             }
-            if spread.next < spread.matches.len() {
-                few.spread = Some(spread);
+            if fan_out.next < fan_out.matches.len() {
+                small.fan_out = Some(fan_out);
             } else {
-                few.at += spread.to;
-                self.live.waiting -= spread.to;
+                small.at += fan_out.to;
+                self.live.waiting -= fan_out.to;
                 self.notified = self.notified.max(main);
                 *left = left.saturating_sub(1);
             }
             if *left == 0 {
-                return Ok(Some(Work::Few(few)));
+                return Ok(Some(Work::SmallRevisions(small)));
             }
         }
         Ok(None)
     }
 
     /// Finds the watchers for the first revision of `events`, and their events. `None` when there are too many.
-    fn find(&self, events: &[Event]) -> Option<Spread> {
+    fn find(&self, events: &[Event]) -> Option<FanOut> {
         let main = events[0].rev.main;
         let to = events.iter().take_while(|event| event.rev.main == main).count();
-        let mut spread = Spread {
+        let mut fan_out = FanOut {
             to,
             matches: Vec::new(),
             next: 0,
@@ -235,44 +240,44 @@ impl Hub {
         }
         for run in pairs.chunk_by(|a, b| a.0 == b.0) {
             // If the revision has a single event, all matching ranges share one list of positions.
-            if to > 1 || spread.positions.is_empty() {
-                spread.positions.push(run.iter().map(|(_, at)| *at).collect());
+            if to > 1 || fan_out.positions.is_empty() {
+                fan_out.positions.push(run.iter().map(|(_, at)| *at).collect());
             }
-            let wanted = spread.positions.len() as u32 - 1;
-            spread.matches.extend(self.index.watchers(run[0].0).iter().map(|slot| (*slot, wanted)));
+            let wanted = fan_out.positions.len() as u32 - 1;
+            fan_out.matches.extend(self.index.watchers(run[0].0).iter().map(|slot| (*slot, wanted)));
         }
-        spread.forms = vec![None; spread.positions.len() * FORMS];
-        Some(spread)
+        fan_out.forms = vec![None; fan_out.positions.len() * FORMS];
+        Some(fan_out)
     }
 
     /// The next revision matches too many ranges: its watchers read it from the store.
-    fn hand_out_in_parts(&mut self, mut few: Few) -> Option<Work> {
-        let mut events = few.events.split_off(few.at);
+    fn dispatch_in_parts(&mut self, mut small: SmallRevisions) -> Option<Work> {
+        let mut events = small.events.split_off(small.at);
         let main = events[0].rev.main;
         let rest = events.split_off(events.iter().take_while(|event| event.rev.main == main).count());
         self.live.in_parts = self.live.in_parts.max(main);
         if !rest.is_empty() {
-            self.live.queue.push_front(Work::Few(Few { events: rest, at: 0, spread: None }));
+            self.live.queue.push_front(Work::SmallRevisions(SmallRevisions { events: rest, at: 0, fan_out: None }));
         }
         self.live.queue.push_front(Work::End(main));
         Some(Work::Part(Part { events, at: 0, found: Vec::new() }))
     }
 
     /// Sends a revision to its next watchers.
-    fn hand_on(
+    fn deliver(
         &mut self,
         main: i64,
         events: &[Event],
-        spread: &mut Spread,
+        fan_out: &mut FanOut,
         source: &dyn History,
         left: &mut usize,
     ) -> Result<(), HistoryError> {
-        let to = spread.matches.len().min(spread.next + step(*left));
-        let spent = spread.batch.spent;
-        *left = left.saturating_sub(to - spread.next);
-        let mut deliveries = Vec::with_capacity(to - spread.next);
-        for at in spread.next..to {
-            let (slot, wanted) = spread.matches[at];
+        let to = fan_out.matches.len().min(fan_out.next + step(*left));
+        let spent = fan_out.batch.spent;
+        *left = left.saturating_sub(to - fan_out.next);
+        let mut deliveries = Vec::with_capacity(to - fan_out.next);
+        for at in fan_out.next..to {
+            let (slot, wanted) = fan_out.matches[at];
             if !self.awaits(slot, main) {
                 continue;
             }
@@ -281,27 +286,27 @@ impl Hub {
             let variant =
                 usize::from(watcher.no_put) | usize::from(watcher.no_delete) << 1 | usize::from(watcher.prev_kv) << 2;
             let at = wanted as usize * FORMS + variant;
-            let form = match spread.forms[at] {
+            let form = match fan_out.forms[at] {
                 Some(form) => form,
                 None => {
-                    let form = self.form(events, slot, wanted, spread, source)?;
-                    *spread.forms[at].insert(form)
+                    let form = self.form(events, slot, wanted, fan_out, source)?;
+                    *fan_out.forms[at].insert(form)
                 }
             };
             match form {
                 Form::Made(made) => deliveries.push((stream, fragment, made, slot)),
-                Form::TooMuch => self.fall_behind(slot, main),
+                Form::FallBehind => self.fall_behind(slot, main),
                 Form::Nothing => {}
             }
         }
-        spread.next = to;
-        *left = left.saturating_sub((spread.batch.spent - spent) / ENCODE_UNIT);
+        fan_out.next = to;
+        *left = left.saturating_sub((fan_out.batch.spent - spent) / ENCODE_UNIT);
         deliveries.sort_unstable();
         let mut slots = Vec::new();
         for run in deliveries.chunk_by(|a, b| (a.0, a.1, a.2) == (b.0, b.1, b.2)) {
             slots.clear();
             slots.extend(run.iter().map(|(.., slot)| *slot));
-            let taken = self.send(&slots, main, spread.batch.get(run[0].2));
+            let taken = self.send(&slots, main, fan_out.batch.get(run[0].2));
             for slot in &slots {
                 self.watcher_mut(*slot).next = main + i64::from(taken);
                 if !taken {
@@ -318,22 +323,22 @@ impl Hub {
         events: &[Event],
         slot: u32,
         wanted: u32,
-        spread: &mut Spread,
+        fan_out: &mut FanOut,
         source: &dyn History,
     ) -> Result<Form, HistoryError> {
         let watcher = self.watcher(slot);
         let filtered = |at: &u32| if events[*at as usize].tombstone { watcher.no_delete } else { watcher.no_put };
         let positions: Vec<u32> =
-            spread.positions[wanted as usize].iter().copied().filter(|at| !filtered(at)).collect();
+            fan_out.positions[wanted as usize].iter().copied().filter(|at| !filtered(at)).collect();
         if positions.is_empty() {
             return Ok(Form::Nothing);
         }
-        if spread.batch.spent > MAX_ENCODED || self.budget.is_spent() {
-            return Ok(Form::TooMuch);
+        if fan_out.batch.spent > MAX_ENCODED || self.budget.is_spent() {
+            return Ok(Form::FallBehind);
         }
-        match spread.batch.make(events, &positions, watcher.prev_kv, source, &self.budget) {
+        match fan_out.batch.make(events, &positions, watcher.prev_kv, source, &self.budget) {
             // These watchers fall behind and read the revision from the store, where they can wait for the record.
-            Err(HistoryError::Damaged | HistoryError::Cold) => Ok(Form::TooMuch),
+            Err(HistoryError::Damaged | HistoryError::Cold) => Ok(Form::FallBehind),
             made => made.map(Form::Made),
         }
     }

@@ -133,7 +133,7 @@ impl Connection {
 
 /// The end of a fragment: its offset in the tail, and the number of events in the fragment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Cut {
+pub(crate) struct FragmentEnd {
     pub end: usize,
     pub events: u32,
 }
@@ -146,33 +146,36 @@ pub(crate) struct Shared {
     pub tail: Bytes,
     pub events: u32,
     /// Empty when it is sent whole.
-    pub cuts: Vec<Cut>,
+    pub fragment_ends: Vec<FragmentEnd>,
     pub ids: Vec<i64>,
 }
 
 impl Shared {
     fn weight(&self) -> usize {
-        self.tail.len() + size_of::<Entry>() + self.ids.len() * size_of::<i64>() + self.cuts.len() * size_of::<Cut>()
+        self.tail.len()
+            + size_of::<Entry>()
+            + self.ids.len() * size_of::<i64>()
+            + self.fragment_ends.len() * size_of::<FragmentEnd>()
     }
 
     /// Whether it is the same response for more watchers: a very large group is served over several turns.
     fn joins(&self, last: &Self) -> bool {
         let same = self.tail.as_ptr() == last.tail.as_ptr() && self.tail.len() == last.tail.len();
-        same && self.events > 0 && self.head == last.head && self.cuts == last.cuts
+        same && self.events > 0 && self.head == last.head && self.fragment_ends == last.fragment_ends
     }
 
     fn parts(&self) -> usize {
-        self.cuts.len().max(1)
+        self.fragment_ends.len().max(1)
     }
 
     /// The frame at a position: all fragments for the first watcher, then all for the second.
     fn frame(&self, at: usize) -> Frame {
         let (watcher, part) = (at / self.parts(), at % self.parts());
         let head = HeadFields { watch_id: self.ids[watcher], fragment: part + 1 < self.parts(), ..self.head };
-        match self.cuts.get(part) {
+        match self.fragment_ends.get(part) {
             None => Frame { head: head.encode(), tail: self.tail.clone(), events: self.events },
             Some(cut) => {
-                let begin = part.checked_sub(1).map_or(0, |before| self.cuts[before].end);
+                let begin = part.checked_sub(1).map_or(0, |before| self.fragment_ends[before].end);
                 Frame { head: head.encode(), tail: self.tail.slice(begin..cut.end), events: cut.events }
             }
         }

@@ -155,7 +155,7 @@ impl Scan {
             Ok((current, through)) => Ok(Slice {
                 current,
                 through,
-                shares: work.piles.into_iter().map(|pile| pile.share(&budget)).collect(),
+                shares: work.buffers.into_iter().map(|buffer| buffer.share(&budget)).collect(),
                 gave_up: work.gave_up,
             }),
         };
@@ -165,7 +165,7 @@ impl Scan {
 
 /// The events collected for one audience.
 #[derive(Default)]
-struct Pile {
+struct EventBuffer {
     done: Vec<(Vec<u8>, u32, Vec<Mark>)>,
     bytes: Vec<u8>,
     events: u32,
@@ -176,7 +176,7 @@ struct Pile {
     out: Option<Share>,
 }
 
-impl Pile {
+impl EventBuffer {
     fn begin(&mut self, main: i64) {
         if self.marks.last().is_some_and(|mark| mark.main == main) {
             return;
@@ -215,7 +215,7 @@ struct Work<'a> {
     bounds: Bounds,
     source: &'a dyn History,
     index: Index,
-    piles: Vec<Pile>,
+    buffers: Vec<EventBuffer>,
     /// Number of audiences still served, counted from the first.
     serving: usize,
     read: usize,
@@ -237,7 +237,7 @@ impl<'a> Work<'a> {
             bounds,
             source,
             index,
-            piles: audiences.iter().map(|_| Pile::default()).collect(),
+            buffers: audiences.iter().map(|_| EventBuffer::default()).collect(),
             serving: audiences.len(),
             read: 0,
             encoded: 0,
@@ -286,7 +286,7 @@ impl<'a> Work<'a> {
                 self.gave_up = Some(main);
                 return ControlFlow::Break(());
             }
-            self.thin_out(main);
+            self.defer_audiences(main);
             ControlFlow::Continue(())
         })?;
         if let Some(error) = failed {
@@ -296,8 +296,8 @@ impl<'a> Work<'a> {
             return Ok((current, from - 1));
         }
         if cut {
-            for pile in &mut self.piles {
-                pile.drop_revision(main);
+            for buffer in &mut self.buffers {
+                buffer.drop_revision(main);
             }
             return Ok((current, through));
         }
@@ -324,8 +324,8 @@ impl<'a> Work<'a> {
         let mut previous_damaged = false;
         for at in 0..self.wanted.len() {
             let at = self.wanted[at] as usize;
-            let (audience, pile) = (&self.audiences[at], &mut self.piles[at]);
-            if at >= self.serving || !audience.wants(event) || pile.out.is_some() || pile.damaged.is_some() {
+            let (audience, buffer) = (&self.audiences[at], &mut self.buffers[at]);
+            if at >= self.serving || !audience.wants(event) || buffer.out.is_some() || buffer.damaged.is_some() {
                 continue;
             }
             let previous = audience.prev_kv && !event.is_create() && !event.is_damaged();
@@ -342,8 +342,8 @@ impl<'a> Work<'a> {
             }
             if event.is_damaged() || previous && previous_damaged {
                 // Audiences that do not need the damaged record continue.
-                pile.damaged = Some(event.rev.main);
-                self.encoded -= pile.drop_revision(event.rev.main);
+                buffer.damaged = Some(event.rev.main);
+                self.encoded -= buffer.drop_revision(event.rev.main);
                 continue;
             }
             let encoded = if previous {
@@ -354,26 +354,26 @@ impl<'a> Work<'a> {
                 }
                 &self.plain
             };
-            pile.begin(event.rev.main);
-            pile.bytes.extend_from_slice(encoded);
-            pile.events += 1;
+            buffer.begin(event.rev.main);
+            buffer.bytes.extend_from_slice(encoded);
+            buffer.events += 1;
             self.encoded += encoded.len();
-            if pile.bytes.len() > MAX_RESPONSE {
-                let bytes = pile.bytes.len();
+            if buffer.bytes.len() > MAX_RESPONSE {
+                let bytes = buffer.bytes.len();
                 self.encoded -= bytes;
-                *pile = Pile { out: Some(Share::TooLarge(bytes)), ..Pile::default() };
+                *buffer = EventBuffer { out: Some(Share::TooLarge(bytes)), ..EventBuffer::default() };
             }
         }
         Ok(())
     }
 
     /// A single revision is too large for all audiences: serves fewer. The first one always remains.
-    fn thin_out(&mut self, main: i64) {
+    fn defer_audiences(&mut self, main: i64) {
         while self.encoded >= 2 * self.bounds.encoded && self.serving > 1 {
             self.serving -= 1;
-            let pile = &mut self.piles[self.serving];
-            self.encoded -= pile.drop_revision(main);
-            *pile = Pile { out: Some(Share::Later), ..Pile::default() };
+            let buffer = &mut self.buffers[self.serving];
+            self.encoded -= buffer.drop_revision(main);
+            *buffer = EventBuffer { out: Some(Share::Later), ..EventBuffer::default() };
         }
     }
 }

@@ -143,7 +143,7 @@ impl Authors {
     }
 
     /// Adds another member's [`Authors::blocks_before`], unless a snapshot has changed what is missing.
-    pub(crate) fn precede(&self, revision: i64, blocks: &[AuthorBlock], ops: &mut Vec<TableOp>) {
+    pub(crate) fn prepend(&self, revision: i64, blocks: &[AuthorBlock], ops: &mut Vec<TableOp>) {
         let mut state = self.0.write();
         if state.first() != revision {
             return;

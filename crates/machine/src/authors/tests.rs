@@ -115,9 +115,9 @@ fn a_member_that_began_with_a_snapshot_copies_earlier_authors() {
     assert_eq!((source.authors.missing_before(0), member.authors.missing_before(0)), (None, Some(5001)));
     assert_eq!(source.authors.blocks_before(5001), [], "it is behind");
     source.write(2000, 5);
-    member.commit(|authors, _, ops| authors.precede(4000, &source.authors.blocks_before(4000), ops));
+    member.commit(|authors, _, ops| authors.prepend(4000, &source.authors.blocks_before(4000), ops));
     member.check();
-    member.commit(|authors, _, ops| authors.precede(5001, &source.authors.blocks_before(5001), ops));
+    member.commit(|authors, _, ops| authors.prepend(5001, &source.authors.blocks_before(5001), ops));
     member.users = source.users[..=5000].to_vec();
     member.restart(0);
     member.check();

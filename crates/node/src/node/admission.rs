@@ -56,7 +56,7 @@ pub(super) fn cost(bytes: usize) -> u64 {
 }
 
 impl Admission {
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         let window = (self.ended_before / PARTS_OF_TICK).max(self.latency / NANOS_PER_BYTE).clamp(WINDOW.0, WINDOW.1);
         !self.is_paused && self.in_flight < window
     }
@@ -68,7 +68,7 @@ impl Admission {
 
     /// Admits a proposal, or queues it and returns `None`.
     pub(super) fn offer(&mut self, sender: Sender, id: u64, bytes: usize, now: Mono) -> Option<Ticket> {
-        if self.has_room() && self.queue.peek().is_none() {
+        if self.has_capacity() && self.queue.peek().is_none() {
             return Some(self.admit(bytes, now));
         }
         if !self.is_paused
@@ -85,7 +85,7 @@ impl Admission {
 
     /// The id of the next queued proposal, if there is room to [admit](Self::admit) it.
     pub(super) fn next(&mut self) -> Option<u64> {
-        self.has_room().then(|| self.queue.pop()).flatten().map(|item| item.id)
+        self.has_capacity().then(|| self.queue.pop()).flatten().map(|item| item.id)
     }
 
     pub(super) fn admit(&mut self, bytes: usize, now: Mono) -> Ticket {
@@ -113,13 +113,13 @@ impl Admission {
         self.queue.has((sender.user, (sender.connection, ())))
     }
 
-    /// Handles a tick. If nothing has ended for `patience` ticks, the window may be full of lost proposals, and is
-    /// reset.
-    pub(super) fn tick(&mut self, patience: usize, is_over: impl Fn(u64) -> bool) {
+    /// Handles a tick. If nothing has ended for `max_idle_ticks` ticks, the window may be full of lost proposals, and
+    /// is reset.
+    pub(super) fn tick(&mut self, max_idle_ticks: usize, is_over: impl Fn(u64) -> bool) {
         self.queue.expire(&is_over);
         self.ended_before = std::mem::take(&mut self.ended);
         self.idle_ticks = if self.ended_before == 0 && self.in_flight > 0 { self.idle_ticks + 1 } else { 0 };
-        if self.idle_ticks >= patience {
+        if self.idle_ticks >= max_idle_ticks {
             (self.epoch, self.in_flight, self.idle_ticks) = (self.epoch + 1, 0, 0);
         }
     }

@@ -105,7 +105,7 @@ impl Node {
     /// Applies committed entries until the budget is spent.
     pub(super) fn apply(&mut self, budget: &mut Budget) {
         let mut outcomes = Outcomes::with_capacity(self.applying.expected());
-        while self.ending.damage().is_none() && !self.records.is_waiting() {
+        while self.shutdown.damage().is_none() && !self.records.is_waiting() {
             if !self.machine.is_busy() {
                 let next = self.applying.next(self.machine.applied(), &mut outcomes.responses);
                 let Some(entry) = next.filter(|_| !budget.is_spent()) else { break };
@@ -124,7 +124,7 @@ impl Node {
                         let (begun, entry) = self.applying.begun.clone();
                         Done { begun, entry, answer: answer_size(&applied.outcome) }
                     });
-                    if ChainPoints::is_round(applied.index) {
+                    if ChainPoints::is_sample_index(applied.index) {
                         self.note_chain();
                     }
                     self.applied(applied, &mut outcomes);
@@ -151,7 +151,7 @@ impl Node {
     pub(super) fn can_apply(&self) -> bool {
         !self.applying.is_empty()
             && !self.records.is_waiting()
-            && self.ending.damage().is_none()
+            && self.shutdown.damage().is_none()
             && !self.waits_for_store()
     }
 
@@ -178,7 +178,7 @@ impl Node {
         self.note_chain();
         self.take_over_leases();
         self.hub.notify(events);
-        if self.ending.damage().is_some() || self.ending.is_here() {
+        if self.shutdown.damage().is_some() || self.shutdown.is_stopped() {
             return;
         }
         if reconfigured {
@@ -295,7 +295,7 @@ impl Node {
         let knows_all = self.leads() && self.machine.applied_term() == status.term;
         // A read replica may apply a write, and acknowledge it, before its leader does.
         let is_only_member = self.is_only_voter() && self.machine.conf_state().learners.is_empty();
-        self.cx.shared.set_leads_alone(knows_all && is_only_member && !self.ending.is_here());
+        self.cx.shared.set_leads_alone(knows_all && is_only_member && !self.shutdown.is_stopped());
         self.cx.shared.set_expects_leader(self.leadership.expects_leader(&self.cx));
         self.cx.shared.set_status(
             self.leadership.leader(),

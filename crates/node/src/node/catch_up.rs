@@ -25,7 +25,7 @@ use dolmen_wal::{LogReader, Stretch};
 use super::Node;
 
 /// Bytes of entries that are read and sent at a time; the next ones follow when these are acknowledged.
-const STRETCH_BYTES: usize = 4 << 20;
+const CHUNK_BYTES: usize = 4 << 20;
 
 /// A chunk of the log to read, on any thread.
 pub struct LogJob {
@@ -45,7 +45,7 @@ impl LogJob {
     /// Reads the chunk. If that fails, the member gets a snapshot instead.
     pub fn run(mut self) -> LogRead {
         // If the segment was removed in the meantime, or cannot be read, fall back to a snapshot.
-        let stretch = self.reader.read(STRETCH_BYTES).unwrap_or(None);
+        let stretch = self.reader.read(CHUNK_BYTES).unwrap_or(None);
         LogRead { to: self.to, reader: self.reader, stretch }
     }
 }
@@ -88,7 +88,7 @@ impl Node {
         let needs =
             self.raft.progress().find(|(id, _)| *id == to.get()).map_or(Index::ZERO, |(_, progress)| progress.needs);
         // For a member with an empty log, a snapshot is cheaper than replaying all entries.
-        if needs <= Index::new(1) || self.cx.config.snapshot_beyond && needs <= self.too_late() {
+        if needs <= Index::new(1) || self.cx.config.snapshot_beyond && needs <= self.last_unretained_index() {
             return false;
         }
         self.read_log(to, needs.previous());
@@ -155,9 +155,9 @@ impl Node {
 
     /// Gives up on members that do not respond; they will be probed again.
     pub(super) fn expire_catch_up(&mut self) {
-        let patience = 2 * self.cx.config.election_nanos();
+        let timeout = 2 * self.cx.config.election_nanos();
         let now = self.cx.now;
-        let silent = |behind: &Behind| behind.sent.is_some() && now.since(behind.since) > patience;
+        let silent = |behind: &Behind| behind.sent.is_some() && now.since(behind.since) > timeout;
         while let Some(id) = self.catch_up.behind.iter().find(|(_, behind)| silent(behind)).map(|(id, _)| *id) {
             self.catch_up.behind.remove(&id);
             self.raft.report_snapshot(id.get(), false);

@@ -6,12 +6,12 @@ use dolmen_proto::raftpb::{Message, MessageType};
 use dolmen_types::LeaseId;
 
 use super::Node;
-use super::context::{Context, GATHER_NANOS};
+use super::context::{Context, MAX_BATCH_DELAY_NANOS};
 use crate::request::{Reply, ReplyAddress, RequestError};
 
 /// Number of followers' read index requests that may wait for a round. A follower has one at a time, and repeats it
 /// after half a second.
-const MAX_GATHERED: usize = 1024;
+const MAX_FORWARDED_READS: usize = 1024;
 
 /// Requests that wait for confirmed leadership.
 pub(super) enum Confirm {
@@ -21,7 +21,7 @@ pub(super) enum Confirm {
     /// A query for the remaining TTL of a lease, and whether to list its keys.
     TimeToLive(ReplyAddress, LeaseId, bool),
     /// Internal: the node itself wants to know whether it still leads.
-    Doubt,
+    LeadershipCheck,
     /// Internal: a read replica wants to know whether it keeps up.
     Lag,
     /// Internal: a member that starts wants to know when it has caught up.
@@ -34,7 +34,7 @@ impl Confirm {
             Self::Read(completion) => cx.reply(completion, Reply::ReadReady(Err(error))),
             Self::Renew(completion, _) => cx.reply(completion, Reply::LeaseRenewed(Err(error))),
             Self::TimeToLive(completion, ..) => cx.reply(completion, Reply::LeaseTimeToLive(Err(error))),
-            Self::Doubt | Self::Start => {}
+            Self::LeadershipCheck | Self::Start => {}
             Self::Lag => cx.shared.set_lags(true),
         }
     }
@@ -44,7 +44,7 @@ impl Confirm {
 #[derive(Default)]
 pub(super) struct Rounds {
     /// Followers' read index requests for the next round.
-    passed_on: Vec<Message>,
+    forwarded: Vec<Message>,
     /// When the last round began.
     began: Mono,
     /// The latest time for the next round, if anything waits for it.
@@ -60,35 +60,35 @@ impl Rounds {
 
 impl Node {
     /// Takes a read index request that a follower has forwarded to this leader; returns any other message.
-    pub(super) fn take_question(&mut self, message: Message) -> Option<Message> {
-        let gathers = message.r#type == MessageType::MsgReadIndex as i32 && self.leads();
-        if !gathers || self.rounds.passed_on.len() >= MAX_GATHERED {
+    pub(super) fn take_read_index_request(&mut self, message: Message) -> Option<Message> {
+        let is_batching = message.r#type == MessageType::MsgReadIndex as i32 && self.leads();
+        if !is_batching || self.rounds.forwarded.len() >= MAX_FORWARDED_READS {
             return Some(message);
         }
-        self.rounds.passed_on.push(message);
+        self.rounds.forwarded.push(message);
         None
     }
 
     /// Asks raft to confirm the leader for all waiting reads, and at a leader for those of its followers. A leader
     /// delays its next round while the last one is in flight.
-    pub(super) fn ask_reads(&mut self) {
+    pub(super) fn request_read_index(&mut self) {
         if self.raft.has_ready() {
             // Raft's pending `Ready` may hold the answer to the last round, after which this member's own readers can
             // share the next one.
             return;
         }
         let now = self.cx.now;
-        let due = Mono(self.rounds.began.0 + GATHER_NANOS);
+        let due = Mono(self.rounds.began.0 + MAX_BATCH_DELAY_NANOS);
         self.rounds.due = None;
         if self.raft.has_unconfirmed_reads() && now < due {
-            let waits = !self.rounds.passed_on.is_empty() || self.reads.is_waiting();
+            let waits = !self.rounds.forwarded.is_empty() || self.reads.is_waiting();
             self.rounds.due = waits.then_some(due);
             return;
         }
-        for question in std::mem::take(&mut self.rounds.passed_on) {
+        for request in std::mem::take(&mut self.rounds.forwarded) {
             self.rounds.began = now;
             // The request was valid for a leader. If this member no longer leads, raft forwards it again or drops it.
-            let _dropped = self.raft.step(question);
+            let _dropped = self.raft.step(request);
         }
         if self.leadership.leader().is_some()
             && let Some(context) = self.reads.ask(now)
@@ -112,7 +112,7 @@ impl Node {
                     self.answer_time_to_live(id, keys, completion);
                 }
                 // A quorum has just confirmed that this member leads.
-                Confirm::Doubt => self.leadership.confirmed(),
+                Confirm::LeadershipCheck => self.leadership.confirmed(),
                 Confirm::Lag => self.cx.shared.set_lags(false),
                 Confirm::Start => self.publication.caught_up(),
             }

@@ -13,7 +13,7 @@ use crate::shared::Shared;
 /// committed, read index requests until the previous round has ended, and notices of a commit until the next append.
 /// Each message or batch costs every member wake-ups, however much it contains. If the network latency is higher than
 /// this, several batches are in flight.
-pub(super) const GATHER_NANOS: u64 = 2_000_000;
+pub(super) const MAX_BATCH_DELAY_NANOS: u64 = 2_000_000;
 
 pub(super) struct Context {
     pub(super) config: Config,

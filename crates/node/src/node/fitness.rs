@@ -50,12 +50,12 @@ impl Node {
             sync_micros: u32::try_from(sync_time / 1000).unwrap_or(u32::MAX),
             priority: self.cx.config.leader_priority,
             declines: self.succession.declines(self.cx.now)
-                || self.ending.is_near()
-                || self.is_held_up()
+                || self.shutdown.is_stopping()
+                || self.is_blocked_by_storage()
                 || shared.disk_room() == DiskRoom::Out
                 || shared.ballast_level() != BallastLevel::Intact
                 || shared.agreement().is_fenced(),
-            blocked: self.is_held_up(),
+            blocked: self.is_blocked_by_storage(),
             connected: self.reports.connected.clone(),
             // With a full disk this member accepts no entries, which affects a quorum like a stalled log.
             stalled: Vec::from_iter(
@@ -102,7 +102,7 @@ impl Node {
     }
 
     /// Whether a disk keeps this member from accepting or applying entries.
-    pub(super) fn is_held_up(&self) -> bool {
+    pub(super) fn is_blocked_by_storage(&self) -> bool {
         self.is_behind() || self.waits_for_store() || self.records.is_waiting()
     }
 }

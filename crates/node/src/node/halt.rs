@@ -15,10 +15,10 @@ impl Node {
         shared.set_leads_alone(false);
         shared.set_expects_leader(false);
         shared.set_status(None, status.term, status.commit, self.machine.applied(), self.is_learner(), 0);
-        self.answer_everybody(&RequestError::Stopped);
+        self.fail_all_requests(&RequestError::Stopped);
         // A stop that has begun would wait for the store forever.
-        if self.ending.is_near() {
-            self.ending.now(StopReason::Asked);
+        if self.shutdown.is_stopping() {
+            self.shutdown.now(StopReason::Asked);
         }
     }
 
@@ -31,7 +31,7 @@ impl Node {
                 self.refuse(request, completion, RequestError::Stopped)
             }
             Input::Overflow(completion) => self.cx.reply(completion, Reply::Applied(Err(RequestError::Stopped))),
-            Input::Stop { .. } => self.ending.now(StopReason::Asked),
+            Input::Stop { .. } => self.shutdown.now(StopReason::Asked),
             _ => {}
         }
     }

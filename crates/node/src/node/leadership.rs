@@ -43,7 +43,7 @@ pub(super) struct Leadership {
     /// The last tick was late: this process was paused, and may no longer be the leader.
     was_paused: bool,
     /// Members whose process is known to run Dolmen.
-    dolmens: BTreeSet<MemberId>,
+    dolmen_members: BTreeSet<MemberId>,
     /// Set while this member campaigns because the leader's process has apparently died.
     hint: Option<Hint>,
     /// The last term in which this member campaigned because of such a hint.
@@ -68,7 +68,7 @@ impl Leadership {
             transfer: None,
             last_tick: now,
             was_paused: false,
-            dolmens: BTreeSet::new(),
+            dolmen_members: BTreeSet::new(),
             hint: None,
             hinted: Term::ZERO,
             rng: Rng::new(seed),
@@ -77,14 +77,14 @@ impl Leadership {
 
     pub(super) fn set_dolmen(&mut self, id: MemberId, dolmen: bool) {
         if dolmen {
-            self.dolmens.insert(id);
+            self.dolmen_members.insert(id);
         } else {
-            self.dolmens.remove(&id);
+            self.dolmen_members.remove(&id);
         }
     }
 
     pub(super) fn is_dolmen(&self, id: MemberId) -> bool {
-        self.dolmens.contains(&id)
+        self.dolmen_members.contains(&id)
     }
 
     /// When the node has to act even if no input arrives.
@@ -132,7 +132,7 @@ impl Leadership {
             // The messages of this tick should have left with the previous one.
             cx.shared.metrics.late_heartbeats.add(1);
         }
-        // Only a quorum's confirmation removes the doubt (see `Confirm::Doubt`). A sole voter has no doubt.
+        // Only a quorum's confirmation removes the doubt (see `Confirm::LeadershipCheck`). A sole voter has no doubt.
         self.was_paused = late || (self.was_paused && leads);
         self.last_tick = cx.now;
     }
@@ -180,7 +180,7 @@ impl Node {
             || status.role != Role::Follower
             || status.term == self.leadership.hinted
             || !self.cx.config.pre_vote
-            || self.ending.is_near()
+            || self.shutdown.is_stopping()
         {
             return;
         }
@@ -225,7 +225,7 @@ impl Node {
         let is_syncing = self.is_syncing();
         let Some(hint) = &mut self.leadership.hint else { return };
         let status = self.raft.basic_status();
-        if status.leader_id != dolmen_raft::NONE || hint.attempts == 0 || self.ending.is_near() {
+        if status.leader_id != dolmen_raft::NONE || hint.attempts == 0 || self.shutdown.is_stopping() {
             self.leadership.hint = None;
             return;
         }
@@ -254,7 +254,7 @@ impl Node {
     }
 
     /// Handles raft's report of the current leader.
-    pub(super) fn led_by(&mut self, leader: Option<MemberId>, leads: bool) {
+    pub(super) fn on_leader_change(&mut self, leader: Option<MemberId>, leads: bool) {
         let (cx, own, term) = (&self.cx, self.cx.config.member_id, self.raft.term());
         match (self.leadership.leader, leader) {
             (None, Some(new)) => cx.info(format_args!("raft.node: {own} elected leader {new} at term {term}")),
@@ -272,7 +272,7 @@ impl Node {
         }
         if !leads {
             self.catch_up.clear();
-            self.proposals.drop_passed_on();
+            self.proposals.drop_forwarded();
             self.notices.clear();
         }
         let lessor = self.machine.lessor_mut();
@@ -303,7 +303,7 @@ impl Node {
     }
 
     /// See [`crate::Request::HandOver`].
-    pub(super) fn leave_to_another(&mut self, completion: ReplyAddress) {
+    pub(super) fn hand_over_on_request(&mut self, completion: ReplyAddress) {
         let answer = if !self.leads() {
             Ok(())
         } else if let Some(target) = self.most_caught_up_voter(|_| true) {
@@ -332,13 +332,13 @@ impl Node {
         } else if self.leads()
             && self.raft_status().transferee == 0
             && (persists
-                || self.ending.is_near()
-                || !self.could_lead(self.cx.config.member_id.get()) && self.is_able(target.get()))
+                || self.shutdown.is_stopping()
+                || !self.could_lead(self.cx.config.member_id.get()) && self.is_available(target.get()))
         {
             // Raft aborts a transfer after one election timeout, but a slow transferee needs longer. A leader that is
             // stopping or cannot make progress tries again. Other leaders do not retry, because nothing is proposed
             // during a transfer, and the transferee may be down permanently.
-            let target = self.most_caught_up_voter(|_| self.ending.is_near()).unwrap_or(target);
+            let target = self.most_caught_up_voter(|_| self.shutdown.is_stopping()).unwrap_or(target);
             self.raft.transfer_leader(target.get());
             if let Some(transfer) = &mut self.leadership.transfer {
                 transfer.target = target;

@@ -27,7 +27,7 @@ use crate::request::{Reply, ReplyAddress, RequestError};
 
 const LEASE_REVOKES_PER_TICK: usize = 100;
 /// How outdated the order of a list may be. The set of leases in it is always current.
-const LISTED_NANOS: u64 = 100_000_000;
+const LIST_CACHE_NANOS: u64 = 100_000_000;
 
 /// The leader's state for leases, besides the lessor itself.
 pub(super) struct LeaseKeeper {
@@ -35,7 +35,7 @@ pub(super) struct LeaseKeeper {
     waiting: BTreeMap<LeaseId, Vec<ReplyAddress>>,
     /// Until when other threads may renew leases; 0 if only the node's thread may.
     open_until: Mono,
-    listed: Option<Listed>,
+    listed: Option<CachedList>,
     /// Leases with a revoke that is committed and not applied, and the index of the last one.
     revoking: BTreeMap<LeaseId, Index>,
     /// How far the log was searched for such revokes.
@@ -54,8 +54,8 @@ fn revoked_by(entry: &Entry) -> Option<LeaseId> {
     LeaseId::new(Revoke::decode(data).ok()?.request?.id)
 }
 
-/// A list of all leases, reused for [`LISTED_NANOS`]: sorting many thousands takes milliseconds.
-struct Listed {
+/// A list of all leases, reused for [`LIST_CACHE_NANOS`]: sorting many thousands takes milliseconds.
+struct CachedList {
     at: Mono,
     /// The lessor's change counter at that time.
     changes: u64,
@@ -88,12 +88,13 @@ impl LeaseKeeper {
 
     /// All leases, with the earliest deadline first.
     pub(super) fn list(&mut self, lessor: &Lessor, now: Mono) -> Arc<[LeaseId]> {
-        let is_good = |listed: &&Listed| listed.changes == lessor.changes() && now.since(listed.at) < LISTED_NANOS;
+        let is_good =
+            |listed: &&CachedList| listed.changes == lessor.changes() && now.since(listed.at) < LIST_CACHE_NANOS;
         if let Some(listed) = self.listed.as_ref().filter(is_good) {
             return Arc::clone(&listed.ids);
         }
         let ids: Arc<[LeaseId]> = lessor.list().into();
-        self.listed = Some(Listed { at: now, changes: lessor.changes(), ids: Arc::clone(&ids) });
+        self.listed = Some(CachedList { at: now, changes: lessor.changes(), ids: Arc::clone(&ids) });
         ids
     }
 
@@ -195,7 +196,7 @@ impl Node {
             && self.leases.revoking.is_empty()
             && !self.leadership.in_doubt()
             && self.machine.lessor().is_primary()
-            && !self.ending.is_near();
+            && !self.shutdown.is_stopping();
         let until = if sure { self.leadership.sure_until(&self.cx) } else { Mono(0) };
         self.leases.open(&self.cx, until);
     }

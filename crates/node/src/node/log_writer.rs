@@ -150,7 +150,7 @@ impl LogWriter {
     }
 
     /// Whether the leader may send more than its window. The other half of the limit is for that window.
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         self.bytes <= MAX_UNWRITTEN_BYTES / 2
     }
 

@@ -24,7 +24,7 @@ use crate::request::RequestError;
 /// Limit for waiting changes forwarded by other members. Further ones are dropped as if lost on the network, and time out.
 const MAX_HELD: usize = 64;
 /// The fraction of the leader's log that a learner must have before it can become a voter, as in etcd.
-const READY: f64 = 0.9;
+const LEARNER_READY_RATIO: f64 = 0.9;
 
 /// The state of membership changes that are in progress.
 #[derive(Default)]
@@ -33,8 +33,8 @@ pub(super) struct Reconfiguration {
     held: VecDeque<Message>,
     /// The id of the change that removes this leader, once it has tried to transfer leadership because of it.
     handed_over_for: Option<u64>,
-    /// The id of the change that removes this follower, and since when it has waited: see [`Node::awaits_feed`].
-    unfed: Option<(u64, Mono)>,
+    /// The id of the change that removes this follower, and since when it has waited: see [`Node::delays_own_removal`].
+    delayed_removal: Option<(u64, Mono)>,
     /// The other members, as last told to the transport.
     peers: BTreeMap<MemberId, PeerAddress>,
     /// Recently removed members, and until when connections to them are kept so that they learn of their removal.
@@ -54,8 +54,8 @@ fn removal_of(member: MemberId, entry: &Entry) -> Option<u64> {
 impl Node {
     /// Takes a change that another member has forwarded to this leader; returns any other message.
     pub(super) fn hold_change(&mut self, message: Message) -> Option<Message> {
-        let passed_on = message.r#type == MessageType::MsgProp as i32 && message.entries.iter().any(is_change);
-        if !passed_on || !self.leads() {
+        let forwarded = message.r#type == MessageType::MsgProp as i32 && message.entries.iter().any(is_change);
+        if !forwarded || !self.leads() {
             return Some(message);
         }
         if self.reconfiguration.held.len() < MAX_HELD {
@@ -71,13 +71,13 @@ impl Node {
             if let Some(message) = self.reconfiguration.held.front() {
                 let entries = message.entries.clone();
                 let removal = entries.iter().find_map(|entry| removal_of(self.cx.config.member_id, entry));
-                if leads && self.leaves_first(removal) {
+                if leads && self.hands_over_first(removal) {
                     return;
                 }
                 // Changes held here are in no log, and a sender that does not run Dolmen will not retry with the next
                 // leader. So this member forwards them once there is one. If a change is proposed twice as a result, nothing
                 // waits for the second outcome.
-                if !leads && !self.proposes_anew() && self.raft.propose_entries(entries).is_err() {
+                if !leads && !self.retries_lost_proposals() && self.raft.propose_entries(entries).is_err() {
                     return;
                 }
                 if let Some(message) = self.reconfiguration.held.pop_front().filter(|_| leads) {
@@ -88,10 +88,10 @@ impl Node {
             }
             let Some(entry) = self.proposals.next_change() else { return };
             let removal = removal_of(self.cx.config.member_id, &entry);
-            if leads && self.leaves_first(removal) {
+            if leads && self.hands_over_first(removal) {
                 return;
             }
-            if !leads && self.awaits_feed(removal) {
+            if !leads && self.delays_own_removal(removal) {
                 return;
             }
             if self.raft.propose_entries(vec![entry]).is_err() {
@@ -103,7 +103,7 @@ impl Node {
 
     /// Whether this leader transfers leadership before it proposes its own removal. It tries only once: if no voter is
     /// caught up, it removes itself.
-    fn leaves_first(&mut self, removal: Option<u64>) -> bool {
+    fn hands_over_first(&mut self, removal: Option<u64>) -> bool {
         let Some(id) = removal else { return false };
         self.reconfiguration.handed_over_for.replace(id) != Some(id) && self.hand_over("the leader is being removed")
     }
@@ -111,13 +111,13 @@ impl Node {
     /// Whether this follower holds back its own removal. A new leader sends a member nothing more until it has answered, and
     /// nothing once it is removed: if the others were quicker, this member would never learn the outcome. It waits for an
     /// election timeout at most, since a disk that has failed is a likely reason to remove it.
-    fn awaits_feed(&mut self, removal: Option<u64>) -> bool {
+    fn delays_own_removal(&mut self, removal: Option<u64>) -> bool {
         let storage = self.raft.storage();
         let acknowledged = storage.term(storage.last_index()).unwrap_or_default().min(self.machine.applied_term());
         let Some(id) = removal.filter(|_| acknowledged < self.raft_status().term) else { return false };
-        let unfed = &mut self.reconfiguration.unfed;
-        unfed.take_if(|(earlier, _)| *earlier != id);
-        let (_, since) = *unfed.get_or_insert((id, self.cx.now));
+        let delayed_removal = &mut self.reconfiguration.delayed_removal;
+        delayed_removal.take_if(|(earlier, _)| *earlier != id);
+        let (_, since) = *delayed_removal.get_or_insert((id, self.cx.now));
         self.cx.now.since(since) < self.cx.config.election_nanos()
     }
 
@@ -132,7 +132,7 @@ impl Node {
         let own = matched(self.cx.config.member_id).unwrap_or(0);
         match matched(id) {
             None => Err(ApplyError::MemberNotFound.into()),
-            Some(matched) if (matched as f64) < READY * own as f64 => Err(RequestError::LearnerNotReady),
+            Some(matched) if (matched as f64) < LEARNER_READY_RATIO * own as f64 => Err(RequestError::LearnerNotReady),
             Some(_) => Ok(()),
         }
     }
@@ -148,7 +148,7 @@ impl Node {
             self.fatal(&error);
         }
         if self.is_removed() {
-            self.ending.removed(self.cx.now);
+            self.shutdown.removed(self.cx.now);
         }
     }
 
@@ -178,7 +178,7 @@ impl Node {
     }
 
     /// Closes the connections to members that were removed a while ago.
-    pub(super) fn part_with_removed(&mut self) {
+    pub(super) fn disconnect_removed(&mut self) {
         let now = self.cx.now;
         let leaving = &mut self.reconfiguration.leaving;
         let before = leaving.len();

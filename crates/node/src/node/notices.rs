@@ -1,9 +1,9 @@
 //! Commit notices: appends without entries, by which a leader only tells a follower how far the log is committed.
 //!
 //! While one proposal follows another, the next append says the same a moment later. So a notice waits for it for a short
-//! time ([`GATHER_NANOS`]), which spares each follower two wake-ups and a message for every write of a single busy caller. It
-//! does not wait if callers of that follower need it: those whose proposals it has forwarded, or whose reads have just been
-//! confirmed. Delayed notices are as safe as delayed messages.
+//! time ([`MAX_BATCH_DELAY_NANOS`]), which spares each follower two wake-ups and a message for every write of a single
+//! busy caller. It does not wait if callers of that follower need it: those whose proposals it has forwarded, or whose
+//! reads have just been confirmed. Delayed notices are as safe as delayed messages.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use dolmen_env::Mono;
 use dolmen_proto::raftpb::{Message, MessageType};
 use dolmen_types::Index;
 
-use super::context::GATHER_NANOS;
+use super::context::MAX_BATCH_DELAY_NANOS;
 
 #[derive(Default)]
 pub(super) struct Notices {
@@ -30,7 +30,7 @@ pub(super) struct Notices {
 impl Notices {
     /// Records an append that ends at `last`, with proposals that these followers have forwarded.
     pub(super) fn appended(&mut self, now: Mono, last: Index, forwarders: &[u64]) {
-        self.is_dense = now.since(self.appended) < GATHER_NANOS;
+        self.is_dense = now.since(self.appended) < MAX_BATCH_DELAY_NANOS;
         self.appended = now;
         self.awaited.extend(forwarders.iter().map(|follower| (*follower, last)));
     }
@@ -57,7 +57,7 @@ impl Notices {
                 self.awaited.remove(&to);
             }
             if message.entries.is_empty() && awaited.is_none() && self.is_dense {
-                self.due.get_or_insert(Mono(now.0 + GATHER_NANOS));
+                self.due.get_or_insert(Mono(now.0 + MAX_BATCH_DELAY_NANOS));
                 self.held.insert(to, message);
                 return;
             }

@@ -49,8 +49,8 @@ impl Patience {
 impl Node {
     pub(super) fn patience(&self) -> Patience {
         let status = self.raft_status();
-        let is_calm = !self.ending.is_near()
-            && self.ending.damage().is_none()
+        let is_steady = !self.shutdown.is_stopping()
+            && self.shutdown.damage().is_none()
             && status.transferee == dolmen_raft::NONE
             && self.publication.is_done();
         let last = self.raft.raft().last_index();
@@ -62,13 +62,13 @@ impl Node {
             _ => false,
         };
         Patience {
-            log: is_calm
+            log: is_steady
                 && waits_for_others
                 && status.commit <= self.raft.storage().last_index()
                 && !self.log.holds_jobs(),
-            proposals: is_calm && self.proposals.wake_at().is_some(),
-            reads: is_calm && self.reads.is_asking(self.cx.now),
-            answers: is_calm
+            proposals: is_steady && self.proposals.wake_at().is_some(),
+            reads: is_steady && self.reads.is_asking(self.cx.now),
+            answers: is_steady
                 && status.role == Role::Leader
                 && status.commit == last
                 && !self.raft.has_unconfirmed_reads()

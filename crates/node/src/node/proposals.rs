@@ -4,7 +4,7 @@
 //! possible ([`Node::propose_queued`]). [`Node::propose`] rejects some immediately, and defines the limits.
 //!
 //! A leader appends one batch at a time: whatever arrives while the last one is written, from its own callers or forwarded
-//! to it, is collected for the next ([`GATHER_NANOS`]).
+//! to it, is collected for the next ([`MAX_BATCH_DELAY_NANOS`]).
 //!
 //! No proposal is applied twice. One that was sent to a leader and has no outcome yet is left alone until it cannot have one
 //! any more, and only then proposed again. This works because a proposal carries the term in which it was sent, a leader
@@ -25,7 +25,7 @@ use rustc_hash::FxHashMap;
 
 use super::Node;
 use super::admission::{Admission, Ticket, cost};
-use super::context::{Context, GATHER_NANOS};
+use super::context::{Context, MAX_BATCH_DELAY_NANOS};
 use crate::request::{ProposeKind, Reply, ReplyAddress, RequestError, Sender};
 use crate::stall::Stall;
 
@@ -37,13 +37,13 @@ const MAX_APPLY_GAP_PRIORITY: u64 = 10_000;
 const MAX_PENDING_BYTES: usize = 512 << 20;
 const MAX_PENDING: usize = 200_000;
 /// The cost of forwarded proposals that a leader keeps while its disk is behind: the windows of four followers.
-const MAX_PASSED_ON_COST: u64 = 64 << 20;
+const MAX_FORWARDED_COST: u64 = 64 << 20;
 /// Entries forwarded or proposed in one message.
 const MAX_PROPOSAL_BYTES: usize = 1 << 20;
 /// After a batch with at least this many entries is committed, the next batch waits for as long as that commit took,
-/// within [`GATHER_NANOS`] in total. Otherwise busy callers split into two groups that wait for each other's sync,
-/// which gives the same latency with twice as many syncs.
-const CROWD: usize = 8;
+/// within [`MAX_BATCH_DELAY_NANOS`] in total. Otherwise busy callers split into two groups that wait for each other's
+/// sync, which gives the same latency with twice as many syncs.
+const LARGE_BATCH_ENTRIES: usize = 8;
 
 /// The content of a log entry, and the id under which its outcome is returned.
 #[derive(Clone)]
@@ -126,7 +126,7 @@ pub(super) enum Sent {
     /// Sent to a leader that accepts it in this term or never: this member, or another Dolmen member.
     In(Term),
     /// Sent to the leader of this term; it may be applied at any time.
-    Somewhere(Term),
+    Untracked(Term),
     /// It is applied, and its answer waits for follow-up work.
     Done,
 }
@@ -156,8 +156,8 @@ pub(super) struct Proposals {
     /// Ids in order of arrival, for timeouts; answered ones are dropped at the next check.
     deadlines: VecDeque<(Mono, u64)>,
     /// Proposals that other members have forwarded to this leader, for its next batch.
-    passed_on: Vec<Message>,
-    passed_on_cost: u64,
+    forwarded: Vec<Message>,
+    forwarded_cost: u64,
     last: Batch,
     /// The latest time for the next batch, if anything waits for it or is expected.
     due: Option<Mono>,
@@ -175,7 +175,7 @@ impl Proposals {
 
     /// Whether another proposal fits. The last eighth of the capacity is reserved for connections that have nothing
     /// queued.
-    fn has_room(&self, sender: Sender, bytes: usize) -> bool {
+    fn has_capacity(&self, sender: Sender, bytes: usize) -> bool {
         let fits = |eighths| {
             self.waiting.len() < MAX_PENDING / 8 * eighths && self.bytes + bytes <= MAX_PENDING_BYTES / 8 * eighths
         };
@@ -206,7 +206,7 @@ impl Proposals {
     pub(super) fn tick(&mut self, cx: &Context) {
         self.admission.tick(cx.config.election_ticks, |id| !self.waiting.contains_key(&id));
         if cx.shared.stall().is_some_and(Stall::is_local) {
-            self.drop_passed_on();
+            self.drop_forwarded();
         }
     }
 
@@ -215,8 +215,8 @@ impl Proposals {
         let Some(waiting) = self.waiting.get_mut(&id) else { return };
         match waiting.sent {
             Sent::No => self.refuse(cx, id),
-            Sent::In(term) => waiting.sent = Sent::Somewhere(term),
-            Sent::Somewhere(_) | Sent::Done => {}
+            Sent::In(term) => waiting.sent = Sent::Untracked(term),
+            Sent::Untracked(_) | Sent::Done => {}
         }
     }
 
@@ -273,20 +273,20 @@ impl Proposals {
 
     /// Drops the forwarded proposals, like messages to a member that does not lead: their senders propose them again or
     /// time out.
-    pub(super) fn drop_passed_on(&mut self) {
-        self.passed_on.clear();
-        self.passed_on_cost = 0;
+    pub(super) fn drop_forwarded(&mut self) {
+        self.forwarded.clear();
+        self.forwarded_cost = 0;
     }
 
     /// The proposals that were forwarded in `term`, or by a member that does not state the term, and who has forwarded them.
-    fn passed_on_in(&mut self, term: Term) -> (Vec<Entry>, Vec<u64>) {
+    fn take_forwarded_in(&mut self, term: Term) -> (Vec<Entry>, Vec<u64>) {
         let sent_in = |message: &Message| message.sent_term == 0 || message.sent_term == term.get();
         let (mut entries, mut forwarders) = (Vec::new(), Vec::new());
-        for mut message in self.passed_on.drain(..).filter(sent_in) {
+        for mut message in self.forwarded.drain(..).filter(sent_in) {
             entries.append(&mut message.entries);
             forwarders.push(message.from);
         }
-        self.passed_on_cost = 0;
+        self.forwarded_cost = 0;
         (entries, forwarders)
     }
 
@@ -296,16 +296,16 @@ impl Proposals {
     }
 
     /// Whether new proposals wait for the leader's last batch; `committed` tells whether that is committed.
-    fn gathers(&mut self, committed: bool, now: Mono) -> bool {
+    fn is_batching(&mut self, committed: bool, now: Mono) -> bool {
         let last = &mut self.last;
-        let is_crowded = last.entries >= CROWD;
-        let nanos = match (committed, is_crowded) {
-            (false, _) => GATHER_NANOS,
-            (true, true) => GATHER_NANOS.min(2 * last.committed.get_or_insert(now).since(last.appended)),
+        let is_large_batch = last.entries >= LARGE_BATCH_ENTRIES;
+        let nanos = match (committed, is_large_batch) {
+            (false, _) => MAX_BATCH_DELAY_NANOS,
+            (true, true) => MAX_BATCH_DELAY_NANOS.min(2 * last.committed.get_or_insert(now).since(last.appended)),
             (true, false) => 0,
         };
         let due = Mono(last.appended.0 + nanos);
-        let waits = now < due && (is_crowded || !self.queued.is_empty() || !self.passed_on.is_empty());
+        let waits = now < due && (is_large_batch || !self.queued.is_empty() || !self.forwarded.is_empty());
         self.due = waits.then_some(due);
         waits
     }
@@ -363,10 +363,10 @@ impl Proposals {
     }
 
     /// Records that outcomes may have been missed, so that nothing that was sent is proposed again.
-    pub(super) fn lost_track(&mut self) {
+    pub(super) fn mark_untracked(&mut self) {
         for waiting in self.waiting.values_mut() {
             if let Sent::In(term) = waiting.sent {
-                waiting.sent = Sent::Somewhere(term);
+                waiting.sent = Sent::Untracked(term);
             }
         }
     }
@@ -393,7 +393,7 @@ impl Proposals {
             while self.queued.pop_front_if(is_over).is_some() {}
             let (since, id) = self.deadlines.pop_front_if(|(since, _)| *since < deadline)?;
             let sent_term = match self.waiting.get(&id)?.sent {
-                Sent::In(term) | Sent::Somewhere(term) => Some(term),
+                Sent::In(term) | Sent::Untracked(term) => Some(term),
                 Sent::No => None,
                 Sent::Done => continue,
             };
@@ -426,15 +426,15 @@ impl Proposals {
 impl Node {
     /// Takes requests that another member has forwarded to this leader, or drops them if too many wait for its disk; returns
     /// any other message.
-    pub(super) fn take_passed_on(&mut self, message: Message) -> Option<Message> {
+    pub(super) fn take_forwarded_proposal(&mut self, message: Message) -> Option<Message> {
         let requests = message.r#type == MessageType::MsgProp as i32
             && message.entries.iter().all(|entry| entry.r#type == EntryType::EntryNormal as i32);
         if !requests || !self.leads() || !self.may_propose() {
             return Some(message);
         }
-        if self.proposals.passed_on_cost < MAX_PASSED_ON_COST || !self.is_behind() {
-            self.proposals.passed_on_cost += message.entries.iter().map(|entry| cost(entry.data.len())).sum::<u64>();
-            self.proposals.passed_on.push(message);
+        if self.proposals.forwarded_cost < MAX_FORWARDED_COST || !self.is_behind() {
+            self.proposals.forwarded_cost += message.entries.iter().map(|entry| cost(entry.data.len())).sum::<u64>();
+            self.proposals.forwarded.push(message);
         }
         None
     }
@@ -454,7 +454,7 @@ impl Node {
         };
         let is_behind = self.is_behind();
         self.proposals.admission.set_paused(is_behind);
-        let full = !self.proposals.has_room(sender, proposal.len());
+        let full = !self.proposals.has_capacity(sender, proposal.len());
         let error = if self.cx.config.shadow && !(self.cx.config.mirrors() && kind == ProposeKind::Mirror) {
             // All proposals of clients and services pass through here, so this check covers them. Unless it leads, the
             // node itself only proposes its own name.
@@ -481,7 +481,7 @@ impl Node {
 
     /// Whether there is a leader that is not transferring its leadership.
     fn may_propose(&self) -> bool {
-        self.leadership.leader().is_some() && self.raft_status().transferee == 0 && self.ending.damage().is_none()
+        self.leadership.leader().is_some() && self.raft_status().transferee == 0 && self.shutdown.damage().is_none()
     }
 
     /// Passes all queued proposals to raft in as few messages as possible, if there is a leader that is not transferring its
@@ -496,23 +496,23 @@ impl Node {
         self.proposals.admission.set_paused(is_behind);
         let led = self.leads().then_some(status.term);
         self.proposals.admit(&mut self.cx);
-        let (mut passed_on, mut forwarders) = (Vec::new(), Vec::new());
+        let (mut forwarded, mut forwarders) = (Vec::new(), Vec::new());
         if led.is_some() {
             let committed = status.commit >= self.log.newest();
-            if self.proposals.gathers(committed, self.cx.now) {
+            if self.proposals.is_batching(committed, self.cx.now) {
                 return;
             }
             if !is_behind {
-                (passed_on, forwarders) = self.proposals.passed_on_in(status.term);
+                (forwarded, forwarders) = self.proposals.take_forwarded_in(status.term);
             }
         }
         let kept =
             led.is_some() || MemberId::new(status.leader_id).is_some_and(|leader| self.leadership.is_dolmen(leader));
-        let sent = if kept { Sent::In(status.term) } else { Sent::Somewhere(status.term) };
+        let sent = if kept { Sent::In(status.term) } else { Sent::Untracked(status.term) };
         let mut has_appended = false;
         loop {
             let (mut entries, ids) = self.proposals.next_run(led, sent);
-            entries.append(&mut passed_on);
+            entries.append(&mut forwarded);
             if entries.is_empty() {
                 break;
             }
@@ -536,14 +536,14 @@ impl Node {
         if std::mem::replace(&mut self.proposals.applied_term, term) == term {
             return;
         }
-        if self.proposes_anew() {
+        if self.retries_lost_proposals() {
             self.proposals.put_back_lost(term);
         }
     }
 
     /// Whether members repeat proposals that a former leader left undone. They do if all members that may lead run Dolmen,
     /// and so respect the terms in proposals. (Learners do not count, because many are added before they are started.)
-    pub(super) fn proposes_anew(&self) -> bool {
+    pub(super) fn retries_lost_proposals(&self) -> bool {
         let mut voters = self.machine.membership().members.values().filter(|member| !member.is_learner);
         let own = self.cx.config.member_id;
         voters.all(|member| member.id == own || self.leadership.is_dolmen(member.id))
@@ -581,21 +581,24 @@ mod tests {
             last: Batch { appended: Mono(1000), entries, committed: None },
             ..Proposals::default()
         };
-        let mut few = after(CROWD - 1);
-        assert!(!few.gathers(false, Mono(1100)), "nothing to wait for");
+        let mut few = after(LARGE_BATCH_ENTRIES - 1);
+        assert!(!few.is_batching(false, Mono(1100)), "nothing to wait for");
         few.take(
             Proposal::Normal { id: 1, data: Bytes::new() },
             Sender::default(),
             ReplyAddress { runtime: 0, slot: 0 },
             Mono(1200),
         );
-        assert!(few.gathers(false, Mono(1200)) && !few.gathers(true, Mono(1300)));
+        assert!(few.is_batching(false, Mono(1200)) && !few.is_batching(true, Mono(1300)));
 
-        let mut crowd = after(CROWD);
-        assert!(crowd.gathers(true, Mono(1300)) && crowd.gathers(true, Mono(1599)));
+        let mut crowd = after(LARGE_BATCH_ENTRIES);
+        assert!(crowd.is_batching(true, Mono(1300)) && crowd.is_batching(true, Mono(1599)));
         assert_eq!(crowd.wake_at(), Some(Mono(1600)));
-        assert!(!crowd.gathers(true, Mono(1600)) && crowd.wake_at().is_none());
-        assert!(!after(CROWD).gathers(true, Mono(1000 + GATHER_NANOS)), "a slow disk has gathered enough");
+        assert!(!crowd.is_batching(true, Mono(1600)) && crowd.wake_at().is_none());
+        assert!(
+            !after(LARGE_BATCH_ENTRIES).is_batching(true, Mono(1000 + MAX_BATCH_DELAY_NANOS)),
+            "a slow disk has gathered enough"
+        );
     }
 
     /// A member without a leader, and clients that retry for hours.

@@ -32,7 +32,7 @@ impl Publication {
 impl Node {
     /// Asks for a read index, and proposes this member's name and client URLs, until both are applied.
     pub(super) fn publish_self(&mut self) {
-        if self.publication.is_done || self.leadership.leader().is_none() || self.ending.is_near() {
+        if self.publication.is_done || self.leadership.leader().is_none() || self.shutdown.is_stopping() {
             return;
         }
         // Wait until our own log has left the founding term. Otherwise, after a restart in between, this member would

@@ -14,7 +14,7 @@ impl Node {
     pub(super) fn carry_out_ready(&mut self) {
         let ready = self.raft.ready_messages();
         if let Some(soft_state) = ready.soft_state {
-            self.led_by(MemberId::new(soft_state.leader_id), soft_state.role == Role::Leader);
+            self.on_leader_change(MemberId::new(soft_state.leader_id), soft_state.role == Role::Leader);
         }
         for read in ready.read_states {
             self.reads.answered(&read.request_ctx, read.index);
@@ -32,7 +32,7 @@ impl Node {
     fn send(&mut self, mut message: Message) {
         if message.r#type == MessageType::MsgHeartbeatResp as i32 {
             message.fitness = Some(self.fitness());
-            if !self.log.has_room() {
+            if !self.log.has_capacity() {
                 message.received = 0;
             }
         }
@@ -115,7 +115,7 @@ impl Node {
         if !job.entries.is_empty()
             && let Err(error) = storage.append(job.entries)
         {
-            self.ending.fatal(format!("appending entries would leave a gap in the raft log: {error}"));
+            self.shutdown.fatal(format!("appending entries would leave a gap in the raft log: {error}"));
         }
         for answer in job.own_answers {
             let _refused = self.raft.step_local(answer);

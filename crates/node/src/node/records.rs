@@ -4,7 +4,7 @@
 //!   in memory      read by the node's thread
 //!   on disk        another thread reads it; applying pauses meanwhile, but not ticks, messages and the log
 //!   damaged        the same, until the record has been repaired from another member; a leader transfers leadership
-//!   irreparable    the node stops: immediately if nobody can repair it, or after [`PATIENCE_NANOS`]
+//!   irreparable    the node stops: immediately if nobody can repair it, or after [`REPAIR_TIMEOUT_NANOS`]
 //! ```
 //!
 //! Nothing of the entry has been executed by then, so other threads read the state before it.
@@ -16,7 +16,7 @@ use dolmen_types::{Revision, error_chain};
 use super::Node;
 
 /// How long a damaged record may take to be repaired. Other members may have to come back first.
-const PATIENCE_NANOS: u64 = 300_000_000_000;
+const REPAIR_TIMEOUT_NANOS: u64 = 300_000_000_000;
 /// Interval for checking whether it has been repaired.
 const RETRY_NANOS: u64 = 500_000_000;
 
@@ -92,7 +92,7 @@ impl Node {
         let Some(wait) = self.records.wait.take_if(|wait| wait.record == record) else { return };
         let Some((error, reparable)) = damage else { return };
         let alone = self.machine.membership().members.len() == 1;
-        if alone || !reparable || self.cx.now.since(wait.since) > PATIENCE_NANOS {
+        if alone || !reparable || self.cx.now.since(wait.since) > REPAIR_TIMEOUT_NANOS {
             return self.damaged(error_chain(&error));
         }
         self.records.wait = Some(Wait { retry_at: Some(Mono(self.cx.now.0 + RETRY_NANOS)), ..wait });

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! No request is left without an answer: [`Node::expire_requests`] answers those that time out, and
-//! [`Node::answer_everybody`] those that remain when the node stops.
+//! [`Node::fail_all_requests`] those that remain when the node stops.
 
 use dolmen_env::Mono;
 use dolmen_machine::Response;
@@ -22,7 +22,7 @@ use crate::request::{ProposeKind, Reply, ReplyAddress, Request, RequestError, Se
 impl Node {
     pub(super) fn submit(&mut self, submission: Submission) {
         let Submission { request, completion, since } = submission;
-        if self.ending.is_near() {
+        if self.shutdown.is_stopping() {
             self.refuse(request, completion, RequestError::Stopped);
             return;
         }
@@ -62,7 +62,7 @@ impl Node {
                 self.cx.reply(completion, Reply::Alarms(alarms));
             }
             Request::MoveLeader { target } => self.move_leader(target, completion, "it was requested"),
-            Request::HandOver => self.leave_to_another(completion),
+            Request::HandOver => self.hand_over_on_request(completion),
             Request::Defragment => {
                 self.upkeep.ask_reclaim();
                 self.cx.reply(completion, Reply::Done(Ok(())));
@@ -129,7 +129,7 @@ impl Node {
         }
     }
 
-    pub(super) fn answer_everybody(&mut self, error: &RequestError) {
+    pub(super) fn fail_all_requests(&mut self, error: &RequestError) {
         for completion in self.proposals.drain() {
             self.cx.reply(completion, Reply::Applied(Err(error.clone())));
         }

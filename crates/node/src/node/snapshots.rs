@@ -102,7 +102,7 @@ impl Node {
 
     /// Pins the whole state. Returns `None` if the store cannot be read, which ends this node.
     pub(super) fn snapshot_source(&mut self) -> Option<Box<SnapshotSource>> {
-        if self.ending.damage().is_some() || self.ending.is_here() {
+        if self.shutdown.damage().is_some() || self.shutdown.is_stopped() {
             return None;
         }
         match self.machine.snapshot_source() {
@@ -117,7 +117,7 @@ impl Node {
     /// Handles an append for our own WAL: entries and a hard state, and possibly a snapshot that has to be installed first.
     pub(super) fn persist(&mut self, mut message: Message) {
         if self.snapshots.installing.is_some() {
-            self.vote_meanwhile(&mut message);
+            self.persist_vote_during_install(&mut message);
             self.snapshots.held.push_back(message);
             return;
         }
@@ -138,13 +138,13 @@ impl Node {
                 self.snapshots.installing = Some((message, file));
                 self.cx.effects.install = Some(if self.publication.is_done() { job } else { job.unpaced() });
             }
-            None => self.ending.fatal(format!("the database of the snapshot at index {index} is missing")),
+            None => self.shutdown.fatal(format!("the database of the snapshot at index {index} is missing")),
         }
     }
 
     /// Writes the term and vote of an append without waiting for the installation, which takes longer the larger the store
     /// is: without this member's vote there may be no leader. The rest of the append follows the snapshot.
-    fn vote_meanwhile(&mut self, append: &mut Message) {
+    fn persist_vote_during_install(&mut self, append: &mut Message) {
         let votes = [MessageType::MsgVoteResp, MessageType::MsgPreVoteResp].map(|kind| kind as i32);
         let responses: Vec<Message> = append.responses.extract_if(.., |it| votes.contains(&it.r#type)).collect();
         if append.term > 0 || !responses.is_empty() {
@@ -161,7 +161,7 @@ impl Node {
             Err(error) => Err(error_chain(&error)),
         };
         if let Err(error) = outcome {
-            self.ending.fatal(error);
+            self.shutdown.fatal(error);
             return;
         }
         self.cx.shared.metrics.snapshots_applied.add(1);
@@ -171,7 +171,7 @@ impl Node {
         self.history = History::new(self.machine.store().reader());
         self.cx.shared.set_reader(self.machine.store().reader());
         self.hub.on_restore(self.machine.store().revision());
-        self.proposals.lost_track();
+        self.proposals.mark_untracked();
         self.snapshots.marked = self.machine.applied();
         self.snapshots.mark = None;
         self.snapshots.unmarked_bytes = 0;
@@ -240,18 +240,18 @@ impl Node {
 
     /// The last entry that is not kept for followers: one that lacks it is more than `catch_up_entries` behind the
     /// newest snapshot mark.
-    pub(super) fn too_late(&self) -> Index {
+    pub(super) fn last_unretained_index(&self) -> Index {
         self.snapshots.marked.back(self.cx.config.catch_up_entries)
     }
 
     /// Whether the store must sync now because the log is waiting to be truncated. An operator who has configured entry
     /// counts expects truncation as soon as they are reached, and a nearly full disk needs the space.
-    pub(super) fn wants_to_cut(&self) -> bool {
+    pub(super) fn wants_to_truncate(&self) -> bool {
         (self.cx.config.snapshot_beyond || self.snapshots.retention != Retention::Configured)
             && self.snapshots.mark.is_some()
     }
 
-    pub(super) fn cut_log(&mut self) {
+    pub(super) fn truncate_log(&mut self) {
         let Some(logged) = self.applied_in_storage() else { return };
         let retention = match self.cx.shared.disk_room() {
             DiskRoom::Enough => Retention::Configured,
@@ -271,7 +271,7 @@ impl Node {
         self.snapshots.marked = mark.index;
         self.cx.shared.set_marked(mark.index);
         // Raft may read entries again until it is told that they are applied.
-        let cut = self.too_late().min(self.raft.applied());
+        let cut = self.last_unretained_index().min(self.raft.applied());
         let storage = self.raft.storage_mut();
         // Both calls fail only if a newer snapshot has been installed.
         let _outdated = storage.create_snapshot(mark.index, Some(mark.conf_state.clone()), Bytes::new());

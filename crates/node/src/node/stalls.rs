@@ -58,7 +58,7 @@ impl Node {
             self.stalls = Stalls::default();
             return self.cx.shared.set_stall(None, self.log_hangs());
         }
-        let is_at_limit = self.is_behind() || !self.log.has_room();
+        let is_at_limit = self.is_behind() || !self.log.has_capacity();
         let (applied, config, stalls) = (self.machine.applied(), &self.cx.config, &mut self.stalls);
         let is_withheld = stalls.leader_commit > applied && !self.log.is_idle();
         let has_work = is_at_limit || is_withheld || self.raft.raft().last_index() > applied;
@@ -79,9 +79,9 @@ impl Node {
     }
 
     fn cause_of_stall(&self, log_hangs: bool) -> Stall {
-        if log_hangs || !self.log.has_room() {
+        if log_hangs || !self.log.has_capacity() {
             Stall::Log
-        } else if self.is_held_up() {
+        } else if self.is_blocked_by_storage() {
             Stall::Store
         } else if self.raft.committed() > self.machine.applied() {
             Stall::Apply

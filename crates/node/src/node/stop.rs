@@ -28,7 +28,7 @@ const ABANDONED_ELECTIONS: u64 = 6;
 
 /// The progress of stopping.
 #[derive(Default)]
-pub(super) struct Ending {
+pub(super) struct Shutdown {
     /// This member is stopping, and will have stopped by this time.
     by: Option<Mono>,
     /// The damage found in the store. Until the node stops because of it, it only transfers leadership.
@@ -39,9 +39,9 @@ pub(super) struct Ending {
     reason: Option<StopReason>,
 }
 
-impl Ending {
+impl Shutdown {
     /// Whether this member is stopping, and accepts nothing new.
-    pub(super) fn is_near(&self) -> bool {
+    pub(super) fn is_stopping(&self) -> bool {
         self.by.is_some()
     }
 
@@ -54,7 +54,7 @@ impl Ending {
     }
 
     /// Whether the node has stopped, and carries out nothing more.
-    pub(super) fn is_here(&self) -> bool {
+    pub(super) fn is_stopped(&self) -> bool {
         self.reason.is_some()
     }
 
@@ -80,28 +80,28 @@ impl Ending {
 
 impl Node {
     pub(super) fn begin_stop(&mut self, transfer: bool) {
-        if self.ending.is_near() {
+        if self.shutdown.is_stopping() {
             return;
         }
         let handing_over = transfer && self.hand_over(STOPPING);
-        let patience = if handing_over { self.cx.config.request_timeout_nanos() } else { 0 };
-        self.ending.by = Some(Mono(self.cx.now.0 + patience));
-        self.ending.flush = Some(self.machine.applied());
+        let timeout = if handing_over { self.cx.config.request_timeout_nanos() } else { 0 };
+        self.shutdown.by = Some(Mono(self.cx.now.0 + timeout));
+        self.shutdown.flush = Some(self.machine.applied());
     }
 
     /// Stops because our store cannot be read, after transferring leadership to a member whose store can. If that takes too
     /// long, the others elect a leader by themselves.
     pub(super) fn damaged(&mut self, what: String) {
-        if self.ending.damage.is_some() || self.ending.is_here() {
+        if self.shutdown.damage.is_some() || self.shutdown.is_stopped() {
             return;
         }
         if !self.hand_over("the leader's store is damaged") {
-            self.ending.fatal(what);
+            self.shutdown.fatal(what);
             return;
         }
         let until = Mono(self.cx.now.0 + self.cx.config.election_nanos());
-        self.ending.by = Some(self.ending.by.map_or(until, |asked| asked.min(until)));
-        self.ending.damage = Some(what);
+        self.shutdown.by = Some(self.shutdown.by.map_or(until, |asked| asked.min(until)));
+        self.shutdown.damage = Some(what);
         // The transfer's messages may be waiting behind the work that has just failed.
         self.cx.effects.busy = true;
     }
@@ -110,36 +110,36 @@ impl Node {
     /// handled elsewhere; this is for a member that was down or disconnected when it was removed. A member that has a quorum
     /// or a leader belongs to a working cluster, so the peer must be in a different one with the same id, as
     /// `--force-new-cluster` creates them.
-    pub(super) fn told_removed(&mut self) {
-        let patience = ABANDONED_ELECTIONS * self.cx.config.election_nanos();
-        if !self.leads() && !self.leadership.was_heard(self.cx.now, patience) {
-            self.ending.now(StopReason::Removed);
+    pub(super) fn handle_removal_claim(&mut self) {
+        let timeout = ABANDONED_ELECTIONS * self.cx.config.election_nanos();
+        if !self.leads() && !self.leadership.was_heard(self.cx.now, timeout) {
+            self.shutdown.now(StopReason::Removed);
         }
     }
 
     /// Stops once the new leader is known, or the time is up, and the store has written everything. A damaged store is not
     /// written.
     pub(super) fn finish_stop(&mut self) {
-        let Some(by) = self.ending.by else { return };
+        let Some(by) = self.shutdown.by else { return };
         let handing_over = self.leadership.is_handing_over() && self.cx.now < by;
-        if self.ending.damage.is_some() {
+        if self.shutdown.damage.is_some() {
             if !handing_over {
-                self.ending.reason = self.ending.damage.take().map(StopReason::Fatal);
+                self.shutdown.reason = self.shutdown.damage.take().map(StopReason::Fatal);
             }
             return;
         }
-        let flush = *self.ending.flush.get_or_insert(self.machine.applied());
+        let flush = *self.shutdown.flush.get_or_insert(self.machine.applied());
         if !handing_over && self.machine.store().log_ref().durable_index() >= flush {
             let removed = self.is_removed();
             if !removed || self.cx.now >= by {
                 self.write_commit();
-                self.ending.now(if removed { StopReason::Removed } else { StopReason::Asked });
+                self.shutdown.now(if removed { StopReason::Removed } else { StopReason::Asked });
             }
         }
     }
 
     /// Stops the node because of a fatal error.
     pub(super) fn fatal(&mut self, error: &dyn std::error::Error) {
-        self.ending.fatal(error_chain(error));
+        self.shutdown.fatal(error_chain(error));
     }
 }

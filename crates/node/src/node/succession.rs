@@ -52,7 +52,7 @@ impl Node {
     fn is_blocked(&self, id: u64) -> bool {
         self.reports.is_stalled(id)
             || self.reports.of(id).is_some_and(|report| report.blocked)
-            || id == self.cx.config.member_id.get() && self.is_held_up()
+            || id == self.cx.config.member_id.get() && self.is_blocked_by_storage()
     }
 
     /// The state of the voters if `leader` were the leader. If it reports no connections, it is assumed to have the
@@ -69,7 +69,7 @@ impl Node {
     }
 
     /// Whether a follower answers, and stores entries.
-    pub(super) fn is_able(&self, id: u64) -> bool {
+    pub(super) fn is_available(&self, id: u64) -> bool {
         self.reports.of(id).is_some() && !self.is_blocked(id)
     }
 
@@ -89,7 +89,7 @@ impl Node {
     pub(super) fn is_last_resort(&self, id: u64) -> bool {
         self.is_stuck()
             && self.reports.of(id).is_some()
-            && (self.is_able(id) || self.most_caught_up_voter(|other| self.is_able(other)).is_none())
+            && (self.is_available(id) || self.most_caught_up_voter(|other| self.is_available(other)).is_none())
     }
 
     /// Hands over after an election timeout in which this leader could not make progress, if a follower can.
@@ -107,9 +107,9 @@ impl Node {
             && !self.leadership.is_handing_over()
             && let Some(target) = self
                 .most_caught_up_voter(|id| self.could_lead(id))
-                .or_else(|| self.most_caught_up_voter(|id| self.is_stuck() && self.is_able(id)))
+                .or_else(|| self.most_caught_up_voter(|id| self.is_stuck() && self.is_available(id)))
         {
-            let reason = match (self.log_hangs(), self.is_held_up()) {
+            let reason = match (self.log_hangs(), self.is_blocked_by_storage()) {
                 (true, _) => "the leader's write-ahead log does not finish syncing",
                 (_, true) => "the leader's storage does not keep up with the writes",
                 _ => "the leader cannot reach a quorum of members that can write to disk",

@@ -12,7 +12,7 @@ use crate::history::HistoryJob;
 /// Number of keys and revisions that are pruned at a time, which takes a fraction of a millisecond, and the time
 /// between two such steps. Pruning is not urgent, but a thread that never pauses delays everything, including other
 /// members on the same machine.
-const PRUNED_AT_ONCE: usize = 512;
+const PRUNE_BATCH: usize = 512;
 const PRUNE_INTERVAL: u64 = 500_000;
 /// Limit for the hashes waiting for their thread; each one pins a view of the store. If compactions come faster, some get no
 /// hash, and requests for these report that there is none.
@@ -20,11 +20,11 @@ const MAX_HASHING: usize = 8;
 
 /// How long a time of day must have been stable before history is forgotten according to it: a hundredth of the retention
 /// time, within these bounds.
-const SETTLED_NANOS: (u64, u64) = (1_000_000_000, 600_000_000_000);
+const STABLE_CLOCK_NANOS: (u64, u64) = (1_000_000_000, 600_000_000_000);
 
 /// How long the store waits for a moment in which the log does not write. Two syncs on one disk delay each other, and
 /// callers wait for the log's sync.
-const STORE_PATIENCE_NANOS: u64 = 100_000_000;
+const MAX_STORE_DELAY_NANOS: u64 = 100_000_000;
 
 /// The state of background work.
 #[derive(Default)]
@@ -40,21 +40,21 @@ pub(super) struct Upkeep {
     slice_at: Option<Mono>,
     /// Since when the log has been writing without a pause.
     log_busy_since: Option<Mono>,
-    clock: Settled,
+    clock: StableClock,
 }
 
 /// A time of day that has been stable for a while, so that a clock that was wrong for a moment has no effect.
 #[derive(Default)]
-struct Settled {
+struct StableClock {
     seen: Option<(Mono, u64)>,
 }
 
-impl Settled {
-    /// Takes the time of day in milliseconds. Returns the one from `patience` nanoseconds ago, once, if time has only moved
-    /// forward since then.
-    fn take(&mut self, now: Mono, time: u64, patience: u64) -> Option<u64> {
+impl StableClock {
+    /// Takes the time of day in milliseconds. Returns the one from `stable_nanos` nanoseconds ago, once, if time has
+    /// only moved forward since then.
+    fn take(&mut self, now: Mono, time: u64, stable_nanos: u64) -> Option<u64> {
         match self.seen {
-            Some((since, seen)) if time >= seen && now.since(since) < patience => None,
+            Some((since, seen)) if time >= seen && now.since(since) < stable_nanos => None,
             Some((_, seen)) if time >= seen => {
                 self.seen = Some((now, time));
                 Some(seen)
@@ -85,7 +85,7 @@ impl Upkeep {
             self.log_busy_since = None;
             return true;
         }
-        now.since(*self.log_busy_since.get_or_insert(now)) >= STORE_PATIENCE_NANOS
+        now.since(*self.log_busy_since.get_or_insert(now)) >= MAX_STORE_DELAY_NANOS
     }
 
     /// When the next step is due.
@@ -101,12 +101,12 @@ impl Upkeep {
 
 impl Node {
     pub(super) fn background(&mut self) {
-        if self.ending.damage().is_some() {
+        if self.shutdown.damage().is_some() {
             self.finish_stop();
             return;
         }
         if self.upkeep.prune_at.is_none_or(|at| at <= self.cx.now) {
-            let more = self.machine.store_mut().compact_step(PRUNED_AT_ONCE);
+            let more = self.machine.store_mut().compact_step(PRUNE_BATCH);
             self.upkeep.prune_at = more.then_some(Mono(self.cx.now.0 + PRUNE_INTERVAL));
         }
         if self.upkeep.prune_at.is_none() {
@@ -116,29 +116,29 @@ impl Node {
         }
         self.machine.purge();
         self.serve_watchers();
-        self.keep_store();
-        self.cut_log();
+        self.schedule_store_jobs();
+        self.truncate_log();
         self.finish_stop();
     }
 
     /// Forgets records that were superseded too long ago, according to both the log's clock, which is that of the proposing
     /// members, and this member's own. Either may be wrong by days for a moment.
     pub(super) fn forget_history(&mut self) {
-        let patience =
-            self.machine.history_keep_millis().saturating_mul(10_000).clamp(SETTLED_NANOS.0, SETTLED_NANOS.1);
+        let stable_nanos =
+            self.machine.history_keep_millis().saturating_mul(10_000).clamp(STABLE_CLOCK_NANOS.0, STABLE_CLOCK_NANOS.1);
         let time = self.machine.log_time().min(self.cx.unix_millis);
-        if let Some(time) = self.upkeep.clock.take(self.cx.now, time, patience) {
+        if let Some(time) = self.upkeep.clock.take(self.cx.now, time, stable_nanos) {
             self.machine.forget_history(time);
         }
     }
 
     /// Hands out the store's pending writes and clean-up work.
-    fn keep_store(&mut self) {
+    fn schedule_store_jobs(&mut self) {
         self.machine.store_mut().log().limit_history(self.cx.shared.history_room());
         self.machine.store_mut().log().reclaim_eagerly(self.cx.shared.disk_room() != DiskRoom::Enough);
         self.upkeep.slice_at = None;
         let may_store = self.upkeep.may_store(self.cx.now, self.log.is_idle());
-        let hint = if self.ending.wants_flush() || self.wants_to_cut() {
+        let hint = if self.shutdown.wants_flush() || self.wants_to_truncate() {
             Hint::Sync
         } else if std::mem::take(&mut self.upkeep.reclaim) {
             Hint::Reclaim
@@ -183,7 +183,7 @@ mod tests {
     #[test]
     fn a_clock_that_was_briefly_ahead_is_ignored() {
         const DAY: u64 = 86_400_000;
-        let mut clock = Settled::default();
+        let mut clock = StableClock::default();
         let mut take = |now, time| clock.take(Mono(now), time, 10);
         assert_eq!((take(0, 1000), take(5, 1005), take(10, 1010)), (None, None, Some(1000)));
         assert_eq!((take(15, 2 * DAY), take(19, 1019)), (None, None));

@@ -24,24 +24,24 @@ const FOUNDED: u64 = 3;
 const INDEX: u64 = 8;
 const TERM: u64 = 5;
 
-struct Turned {
+struct TestNode {
     node: Node,
     wal: Wal,
     _lock: DiskLock,
 }
 
-fn start(id: u64, disk: &SimDisk) -> Result<Turned, StartError> {
+fn start(id: u64, disk: &SimDisk) -> Result<TestNode, StartError> {
     start_with_history(id, disk, 0)
 }
 
-fn start_with_history(id: u64, disk: &SimDisk, history_bytes: u64) -> Result<Turned, StartError> {
+fn start_with_history(id: u64, disk: &SimDisk, history_bytes: u64) -> Result<TestNode, StartError> {
     let log = dolmen_revlog::Options { segment_bytes: 1 << 16, sync_interval: 1, history_bytes, ..Default::default() };
     let (options, config) = (common::options(found(FOUNDED), log, 2048), common::config(id, FOUNDED));
     let Started { node, wal, lock } = dolmen_node::start(Arc::new(disk.clone()), &options, config, Mono(0))?;
-    Ok(Turned { node, wal, _lock: lock })
+    Ok(TestNode { node, wal, _lock: lock })
 }
 
-impl Turned {
+impl TestNode {
     /// Processes one input until nothing is left to do; an error stands for the end of the process.
     fn turn(&mut self, input: Input) -> Result<(), String> {
         self.node.step(Mono(TICK), input);
@@ -70,7 +70,7 @@ impl Turned {
     }
 
     /// Index and term of the last entry, and the index that is applied.
-    fn stands_at(&self) -> (u64, u64, u64) {
+    fn log_state(&self) -> (u64, u64, u64) {
         let storage = self.node.raft().storage();
         let last = storage.last_index();
         (last.get(), storage.term(last).expect("the last entry").get(), self.node.machine().applied().get())
@@ -135,7 +135,7 @@ fn with_tail(tail: u64) -> SimDisk {
     let disk = SimDisk::new(tail);
     let mut member = start(1, &disk).expect("starts");
     member.turn(puts(1, 2, (FOUNDED, 1), tail, FOUNDED)).expect("a good disk");
-    assert_eq!(member.stands_at(), (FOUNDED + tail, 2, FOUNDED));
+    assert_eq!(member.log_state(), (FOUNDED + tail, 2, FOUNDED));
     disk
 }
 
@@ -155,7 +155,7 @@ fn stream_of(bytes: &[u8]) -> Vec<u8> {
     stream
 }
 
-fn stage(member: &Turned, mut stream: &[u8], message: &Message) -> Option<ReceivedSnapshot> {
+fn stage(member: &TestNode, mut stream: &[u8], message: &Message) -> Option<ReceivedSnapshot> {
     let builder = member.node.machine().store().log_ref().builder_factory().create().expect("the store is open");
     ReceivedSnapshot::stage(builder, &mut stream, message.chain).ok()
 }
@@ -174,7 +174,7 @@ fn a_voter_whose_row_in_the_snapshot_says_learner_is_a_voter() {
     let disk = with_tail(2);
     let mut member = start(1, &disk).expect("starts");
     member.turn(Input::PeerSnapshot(message, save(&disk, &bytes))).expect("a good disk");
-    assert_eq!(member.stands_at(), (INDEX, TERM, INDEX));
+    assert_eq!(member.log_state(), (INDEX, TERM, INDEX));
     assert_eq!(member.node.machine().membership().voters().count(), 3);
 }
 
@@ -222,7 +222,7 @@ fn a_stream_that_is_cut_off_or_ignored_leaves_no_file() {
     assert_ne!(files(), before);
     member.turn(Input::PeerSnapshot(Message { term: 1, ..message }, whole)).expect("a good disk");
     member.turn(Input::Tick { unix_millis: 1 }).expect("a good disk");
-    assert_eq!((files(), member.stands_at()), (before, (FOUNDED + 2, 2, FOUNDED)));
+    assert_eq!((files(), member.log_state()), (before, (FOUNDED + 2, 2, FOUNDED)));
 }
 
 #[test]
@@ -255,12 +255,12 @@ fn an_interrupted_installation_leaves_store_and_log_consistent() {
                 outcomes[usize::from(installed)] += 1;
                 if !installed {
                     assert!(!whole, "{what}: it is forgotten");
-                    let (last, term, applied) = member.stands_at();
+                    let (last, term, applied) = member.log_state();
                     assert_eq!((last, term), (FOUNDED + tail, 2), "{what}");
                     assert!(applied <= FOUNDED, "{what}: the tail was never committed");
                     continue;
                 }
-                assert_eq!(member.stands_at(), (INDEX, TERM, INDEX), "{what}");
+                assert_eq!(member.log_state(), (INDEX, TERM, INDEX), "{what}");
                 let chain = member.node.machine().snapshot_chain();
                 assert_eq!((Some(chain), chain.from), (message.chain, 0), "{what}: the running hash came with it");
                 let state = member.node.raft().storage().hard_state();
@@ -269,7 +269,7 @@ fn an_interrupted_installation_leaves_store_and_log_consistent() {
                 drop(member);
                 disk.power_loss(PowerLoss::LoseAll);
                 let member = start(1, &disk).unwrap_or_else(|error| panic!("{what}, and once more: {error}"));
-                assert_eq!(member.stands_at(), (INDEX + 2, TERM, INDEX), "{what}, and once more");
+                assert_eq!(member.log_state(), (INDEX + 2, TERM, INDEX), "{what}, and once more");
             }
             if whole {
                 break;
@@ -291,9 +291,9 @@ fn low_disk_space_after_an_installation_does_not_mark_a_stale_entry() {
     let installed = member.node.advance(Mono(TICK)).install.expect("it is installed").run();
     member.node.shared().set_disk_room(DiskRoom::Low, 0);
     member.turn(Input::Installed(installed)).expect("a good disk");
-    assert_eq!(member.stands_at(), (INDEX, TERM, INDEX));
+    assert_eq!(member.log_state(), (INDEX, TERM, INDEX));
     member.turn(puts(1, TERM, (INDEX, TERM), 2, INDEX + 2)).expect("a good disk");
-    assert_eq!(member.stands_at(), (INDEX + 2, TERM, INDEX + 2), "it follows");
+    assert_eq!(member.log_state(), (INDEX + 2, TERM, INDEX + 2), "it follows");
 }
 
 /// The store may hold more than the log knows to be committed. If disk space runs low and a snapshot mark is written
@@ -313,7 +313,7 @@ fn a_snapshot_mark_written_right_after_a_start_is_valid() {
     drop(member);
     disk.power_loss(PowerLoss::LoseAll);
     let mut member = start(1, &disk).expect("starts");
-    assert_eq!(member.stands_at(), (FOUNDED + 5, TERM, FOUNDED + 5));
+    assert_eq!(member.log_state(), (FOUNDED + 5, TERM, FOUNDED + 5));
     member.node.shared().set_disk_room(DiskRoom::Low, 0);
     member.turn(Input::Tick { unix_millis: 0 }).expect("a good disk");
     drop(member);
@@ -336,7 +336,7 @@ fn a_disk_that_fills_up_costs_the_oldest_history_first() {
         member.turn(append(1, TERM, (last + 20, TERM), compaction, last + 21)).expect("a good disk");
         last += 21;
     }
-    let past = |member: &Turned| {
+    let past = |member: &TestNode| {
         let sizes = member.node.machine().store().reader().sizes();
         (sizes.history_bytes, sizes.history_floor, sizes.history_dropped)
     };
@@ -364,7 +364,7 @@ fn a_member_votes_while_it_installs() {
     let install = member.node.advance(Mono(TICK)).install.expect("it is installed");
     let mut sent = Vec::new();
     let mut now = Mono(TICK);
-    let mut exchange = |member: &mut Turned, input: Input| {
+    let mut exchange = |member: &mut TestNode, input: Input| {
         now.0 += TICK;
         member.node.step(now, input);
         for _ in 0..3 {
@@ -391,7 +391,7 @@ fn a_member_votes_while_it_installs() {
     cut_off.power_loss(PowerLoss::LoseAll);
     let member = start(1, &cut_off).expect("starts");
     let state = member.node.raft().storage().hard_state();
-    let (last, term, _) = member.stands_at();
+    let (last, term, _) = member.log_state();
     assert_eq!((state.term, state.vote, last, term), (TERM + 1, 2, FOUNDED + 2, 2));
     drop(install);
 }

@@ -44,12 +44,12 @@ fn lease(id: i64) -> LeaseId {
     LeaseId::new(id).expect("not 0")
 }
 
-struct Turned {
+struct TestNode {
     node: Node,
     wal: Wal,
 }
 
-impl Turned {
+impl TestNode {
     fn start(id: u64, disk: &SimDisk, now: u64) -> Self {
         Self::with(id, disk, now, &|_| {})
     }
@@ -100,7 +100,7 @@ const REQUEST_TIMEOUT: usize = 54;
 struct Group {
     now: u64,
     disks: BTreeMap<u64, SimDisk>,
-    members: BTreeMap<u64, Turned>,
+    members: BTreeMap<u64, TestNode>,
     /// The members that stopped by themselves, and why.
     stopped: BTreeMap<u64, StopReason>,
     replies: BTreeMap<u64, Reply>,
@@ -123,7 +123,7 @@ impl Group {
 
     fn with(settings: &dyn Fn(&mut Config)) -> Self {
         let disks = BTreeMap::from([1, 2, 3].map(|id| (id, SimDisk::new(id))));
-        let members = disks.iter().map(|(id, disk)| (*id, Turned::with(*id, disk, 0, settings))).collect();
+        let members = disks.iter().map(|(id, disk)| (*id, TestNode::with(*id, disk, 0, settings))).collect();
         Self {
             now: 0,
             disks,
@@ -259,12 +259,12 @@ impl Group {
 
     /// Submits a request; returns the slot for its reply.
     fn submit(&mut self, id: u64, request: Request) -> u64 {
-        let slot = self.hand_in(id, request);
+        let slot = self.enqueue(id, request);
         self.settle();
         slot
     }
 
-    fn hand_in(&mut self, id: u64, request: Request) -> u64 {
+    fn enqueue(&mut self, id: u64, request: Request) -> u64 {
         self.next_slot += 1;
         let completion = ReplyAddress { runtime: 0, slot: self.next_slot };
         let submission = Submission { request, completion, since: Mono(self.now) };
@@ -285,7 +285,7 @@ impl Group {
 
     /// Restarts a member with the values of some keys corrupted, in sealed segments that it does not read at startup.
     /// The member then becomes the leader.
-    fn rot(&mut self, id: u64, keys: &[&str]) {
+    fn corrupt(&mut self, id: u64, keys: &[&str]) {
         for n in 0..40 {
             self.put(id, "other", &format!("{n} {}", "x".repeat(200)));
         }
@@ -305,7 +305,7 @@ impl Group {
             let (name, at) = names.iter().find_map(|name| Some((name, place(name)?))).expect("the value is in a file");
             disk.flip_bit(&dir.join(name), at as u64 * 8).unwrap();
         }
-        self.members.insert(id, Turned::start(id, &disk, self.now));
+        self.members.insert(id, TestNode::start(id, &disk, self.now));
         for _ in 0..3 * ELECTION_TICKS {
             self.tick(&[1, 2, 3]);
         }

@@ -22,15 +22,15 @@ impl<S: Storage> Raft<S> {
     pub(crate) fn step(&mut self, message: Message) -> Result<(), Error> {
         let kind = message_type(&message);
         if message.term != 0 {
-            let go_on = match Term::new(message.term).cmp(&self.term) {
-                Ordering::Greater => self.meet_later_term(kind, &message),
+            let proceeds = match Term::new(message.term).cmp(&self.term) {
+                Ordering::Greater => self.handle_later_term(kind, &message),
                 Ordering::Less => {
-                    self.meet_earlier_term(kind, &message)?;
+                    self.handle_earlier_term(kind, &message)?;
                     false
                 }
                 Ordering::Equal => true,
             };
-            if !go_on {
+            if !proceeds {
                 return Ok(());
             }
         }
@@ -49,7 +49,7 @@ impl<S: Storage> Raft<S> {
     }
 
     /// Handles a message from a later term. False when it must not be processed further.
-    fn meet_later_term(&mut self, kind: MessageType, message: &Message) -> bool {
+    fn handle_later_term(&mut self, kind: MessageType, message: &Message) -> bool {
         if matches!(kind, MsgVote | MsgPreVote) {
             let by_leader = message.context == CAMPAIGN_TRANSFER;
             let in_lease = self.check_quorum && self.leader_id != NONE && self.election_elapsed < self.election_timeout;
@@ -99,7 +99,7 @@ impl<S: Storage> Raft<S> {
         true
     }
 
-    fn meet_earlier_term(&mut self, kind: MessageType, request: &Message) -> Result<(), Error> {
+    fn handle_earlier_term(&mut self, kind: MessageType, request: &Message) -> Result<(), Error> {
         match kind {
             MsgHeartbeat | MsgApp if self.check_quorum || self.pre_vote => {
                 // The sender is a leader of an earlier term that does not know of this one. With these options, members
@@ -309,18 +309,18 @@ impl<S: Storage> Raft<S> {
                     );
                     return Err(Error::ProposalDropped);
                 }
-                self.pass_to_leader(Message { sent_term: self.term.get(), ..message });
+                self.forward_to_leader(Message { sent_term: self.term.get(), ..message });
             }
             MsgApp => {
-                self.hear_leader(message.from);
+                self.record_leader_contact(message.from);
                 self.handle_append(message);
             }
             MsgHeartbeat => {
-                self.hear_leader(message.from);
+                self.record_leader_contact(message.from);
                 return self.handle_heartbeat(message);
             }
             MsgSnap => {
-                self.hear_leader(message.from);
+                self.record_leader_contact(message.from);
                 return self.handle_snapshot(message);
             }
             MsgTransferLeader => {
@@ -334,7 +334,7 @@ impl<S: Storage> Raft<S> {
                     );
                     return Ok(());
                 }
-                self.pass_to_leader(message);
+                self.forward_to_leader(message);
             }
             MsgForgetLeader => self.handle_forget_leader(),
             MsgTimeoutNow => {
@@ -360,7 +360,7 @@ impl<S: Storage> Raft<S> {
                     );
                     return Ok(());
                 }
-                self.pass_to_leader(message);
+                self.forward_to_leader(message);
             }
             MsgReadIndexResp => self.handle_read_index_response(message),
             _ => {}
@@ -368,12 +368,12 @@ impl<S: Storage> Raft<S> {
         Ok(())
     }
 
-    fn hear_leader(&mut self, leader_id: u64) {
+    fn record_leader_contact(&mut self, leader_id: u64) {
         self.election_elapsed = 0;
         self.leader_id = leader_id;
     }
 
-    fn pass_to_leader(&mut self, mut message: Message) {
+    fn forward_to_leader(&mut self, mut message: Message) {
         message.to = self.leader_id;
         self.send(message);
     }

@@ -165,7 +165,7 @@ impl World {
         };
     }
 
-    fn storm(&mut self, steps: usize, changes: bool) {
+    fn run_with_faults(&mut self, steps: usize, changes: bool) {
         for step in 0..steps {
             let at = self.rng.below(MEMBERS) as usize;
             match self.rng.below(100) {
@@ -217,7 +217,7 @@ impl World {
     }
 
     /// Removes all faults and checks that the group makes progress.
-    fn calm(&mut self) {
+    fn heal(&mut self) {
         (self.loss, self.repeat) = (0, 0);
         self.cut_off.clear();
         let mut proposed = None;
@@ -318,8 +318,8 @@ fn run_seeds(count: u64, run: impl Fn(u64)) {
 fn safety_and_progress_with_fixed_members() {
     run_seeds(60, |seed| {
         let mut world = World::new(seed, MEMBERS);
-        world.storm(8000, false);
-        world.calm();
+        world.run_with_faults(8000, false);
+        world.heal();
     });
 }
 
@@ -327,15 +327,15 @@ fn safety_and_progress_with_fixed_members() {
 fn safety_and_progress_while_members_change() {
     run_seeds(60, |seed| {
         let mut world = World::new(seed, 3);
-        world.storm(8000, true);
-        world.calm();
+        world.run_with_faults(8000, true);
+        world.heal();
     });
 }
 
 #[test]
 fn reads_are_answered_under_random_faults() {
     let mut world = World::new(3, 3);
-    world.storm(40_000, false);
+    world.run_with_faults(40_000, false);
     assert!(world.answered_reads > 50, "{} reads answered", world.answered_reads);
 }
 
@@ -343,7 +343,7 @@ fn reads_are_answered_under_random_faults() {
 fn the_same_seed_gives_the_same_run() {
     let run = || {
         let mut world = World::new(7, 3);
-        world.storm(3000, true);
+        world.run_with_faults(3000, true);
         let state: Vec<_> = world.members.iter().map(|member| (member.node.status(), member.machine.clone())).collect();
         (state, world.network, world.rng.next())
     };
@@ -383,7 +383,7 @@ fn junk_snapshot(rng: &mut Rng) -> Snapshot {
 }
 
 /// Overwrites some fields of a message at random.
-fn spoil(rng: &mut Rng, message: &mut Message) {
+fn mutate(rng: &mut Rng, message: &mut Message) {
     for _ in 0..1 + rng.below(4) {
         match rng.below(13) {
             0 => message.r#type = rng.below(27) as i32 - 1,
@@ -455,7 +455,7 @@ fn junk_never_panics() {
                     };
                     let to = 1 + rng.below(3);
                     message.to = to;
-                    spoil(&mut rng, &mut message);
+                    mutate(&mut rng, &mut message);
                     match nodes[to as usize - 1].node.step(message) {
                         Ok(()) => taken += 1,
                         Err(_) => refused += 1,

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use common::{Hasty, Op, Store, decode, settle};
+use common::{NonBlocking, Op, Store, decode, settle};
 use dolmen_env::{Mono, Rng};
 use dolmen_proto::etcdserverpb::WatchResponse;
 use dolmen_proto::mvccpb;
@@ -261,7 +261,7 @@ impl World {
     }
 
     fn work(&mut self) -> bool {
-        self.hub.work(&Hasty(&self.store)).expect("the model store reads")
+        self.hub.work(&NonBlocking(&self.store)).expect("the model store reads")
     }
 
     fn any_client(&mut self) -> Option<u64> {
@@ -449,15 +449,15 @@ impl World {
 
 fn run(seed: u64) -> (String, u64, u64) {
     /// Says which seed failed, whatever panics.
-    struct Said(u64);
-    impl Drop for Said {
+    struct SeedReporter(u64);
+    impl Drop for SeedReporter {
         fn drop(&mut self) {
             if std::thread::panicking() {
                 eprintln!("WATCH_SEED={} cargo test -p dolmen-watch --test integration model::", self.0);
             }
         }
     }
-    let _said = Said(seed);
+    let _said = SeedReporter(seed);
     let mut world = World::new(seed);
     for _ in 0..1500 {
         world.step();

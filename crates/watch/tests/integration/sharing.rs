@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use common::{Hasty, Op, Store, decode, settle};
+use common::{NonBlocking, Op, Store, decode, settle};
 use dolmen_env::Mono;
 use dolmen_types::KeyRange;
 use dolmen_watch::{CloseReason, Config, CreateRequest, Drained, History, Hub, Limits, Outbox, StreamId};
@@ -247,7 +247,7 @@ fn only_watchers_that_need_a_disk_read_wait_for_it() {
     }
     // History is served on the non-blocking thread up to the first record that is not in memory.
     hub.create(StreamId(2), with_previous(1), store.current(), store.compact_revision());
-    while hub.work(&Hasty(&store)).expect("readable") {}
+    while hub.work(&NonBlocking(&store)).expect("readable") {}
     assert_eq!(read(0), [(2, false), (3, true)]);
     assert_eq!(read(1), [(2, false), (3, false), (4, false), (5, false)]);
     assert_eq!(read(2), [(2, false), (3, true)]);

@@ -92,7 +92,7 @@ fn an_entry_waits_for_a_damaged_value_that_it_depends_on() {
         group.put(leader, "a", &value("a"));
         let payload = group.get(leader, "a").unwrap().remove(0);
         let record = Revision::new(dolmen_mvcc::KeyValueRef::decode(&payload).unwrap().mod_revision, 0);
-        group.rot(leader, &["a"]);
+        group.corrupt(leader, &["a"]);
 
         let slot = group.propose(leader, request.clone());
         let next = group.leader().expect("no tick has passed: leadership was handed over");
@@ -125,7 +125,7 @@ fn a_value_that_nobody_repairs_stops_the_member_in_the_end() {
         let mut group = Group::new();
         let leader = group.elect(&[1, 2, 3]);
         group.put(leader, "a", &value("a"));
-        group.rot(leader, &["a"]);
+        group.corrupt(leader, &["a"]);
         group.propose(leader, request);
         group.now += 299_000_000_000;
         group.tick(&[1, 2, 3]);
@@ -159,7 +159,7 @@ fn a_member_survives_damage_that_affects_no_outcome() {
         let modified = dolmen_mvcc::KeyValueRef::decode(&payload).unwrap().mod_revision;
         records.push((Revision::new(modified, 0), Some(payload)));
     }
-    group.rot(leader, &keys);
+    group.corrupt(leader, &keys);
 
     // Watch all keys with previous values, from now and from the beginning; also watch undamaged data.
     let now = group.watch(leader, CreateRequest { prev_kv: true, ..CreateRequest::new(KeyRange::From("a".into())) });

@@ -21,11 +21,11 @@ fn a_long_entry_does_not_block_other_work() {
     let delete = InternalRaftRequest { delete_range: Some(delete), ..InternalRaftRequest::default() };
     let other = 1 + leader % 3;
     let proposal = group.proposal(other, delete);
-    let deleted = group.hand_in(other, proposal);
+    let deleted = group.enqueue(other, proposal);
     let put = PutRequest { key: "behind".into(), ..PutRequest::default() };
     let put = InternalRaftRequest { put: Some(put), ..InternalRaftRequest::default() };
     let proposal = group.proposal(leader, put);
-    let behind = group.hand_in(leader, proposal);
+    let behind = group.enqueue(leader, proposal);
     let (mut turns, mut asked) = (0, None);
     while !group.replies.contains_key(&deleted) || !group.replies.contains_key(&behind) {
         group.now += TICK;
@@ -43,7 +43,7 @@ fn a_long_entry_does_not_block_other_work() {
         }
         let machine = group.members[&leader].node.machine();
         if asked.is_none() && machine.is_busy() && machine.lessor().keys(lease(7)).unwrap().count() < KEYS {
-            asked = Some(group.hand_in(leader, Request::LeaseTimeToLive { id: lease(7), keys: true }));
+            asked = Some(group.enqueue(leader, Request::LeaseTimeToLive { id: lease(7), keys: true }));
         }
     }
     group.settle();
@@ -88,7 +88,7 @@ fn a_follower_with_a_full_disk_is_not_flooded_with_retries() {
         if at < 8 {
             let put = PutRequest { key: "k".into(), value: vec![1; LARGE].into(), ..PutRequest::default() };
             let proposal = group.proposal(leader, InternalRaftRequest { put: Some(put), ..Default::default() });
-            slots.push(group.hand_in(leader, proposal));
+            slots.push(group.enqueue(leader, proposal));
         }
         group.now += TICK;
         for member in group.members.values_mut() {
@@ -124,15 +124,15 @@ fn a_leader_appends_one_batch_at_a_time() {
             lost
         })
     };
-    let hand_in = |group: &mut Group, at: u64| {
+    let enqueue = |group: &mut Group, at: u64| {
         let put = PutRequest { key: "k".into(), ..PutRequest::default() };
         let proposal = group.proposal(at, InternalRaftRequest { put: Some(put), ..InternalRaftRequest::default() });
-        group.hand_in(at, proposal)
+        group.enqueue(at, proposal)
     };
     group.lose = watch(false);
-    let first = hand_in(&mut group, leader);
+    let first = enqueue(&mut group, leader);
     group.turn();
-    let slots = [first, hand_in(&mut group, leader), hand_in(&mut group, leader), hand_in(&mut group, other)];
+    let slots = [first, enqueue(&mut group, leader), enqueue(&mut group, leader), enqueue(&mut group, other)];
     group.settle();
     assert_eq!(batches.take(), [1, 3]);
     assert!(slots.iter().all(|slot| matches!(group.replies.get(slot), Some(Reply::Applied(Ok(_))))));
@@ -140,7 +140,7 @@ fn a_leader_appends_one_batch_at_a_time() {
     // No follower responds, as with a high latency.
     group.lose = watch(true);
     for _ in 0..2 {
-        hand_in(&mut group, leader);
+        enqueue(&mut group, leader);
         group.settle();
     }
     assert_eq!(batches.take(), [1]);
@@ -199,9 +199,9 @@ fn reads_of_all_members_share_rounds() {
         seen.set(seen.get() + usize::from(message.r#type == MessageType::MsgHeartbeat as i32));
         false
     });
-    let first = group.hand_in(leader, Request::ReadIndex);
+    let first = group.enqueue(leader, Request::ReadIndex);
     group.turn();
-    let others: Vec<u64> = [1, 2, 3].map(|id| group.hand_in(id, Request::ReadIndex)).into();
+    let others: Vec<u64> = [1, 2, 3].map(|id| group.enqueue(id, Request::ReadIndex)).into();
     group.settle();
     for read in others.into_iter().chain([first]) {
         assert!(matches!(group.replies.get(&read), Some(Reply::ReadReady(Ok(())))));
@@ -273,10 +273,10 @@ fn acknowledged_writes_survive_forcing_a_new_cluster_on_a_follower() {
         group.lose = Box::new(move |message| message.to == survivor && message.commit > commit);
         let put = PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() };
         let put = group.proposal(leader, InternalRaftRequest { put: Some(put), ..Default::default() });
-        let slot = group.hand_in(leader, put);
+        let slot = group.enqueue(leader, put);
         if removed {
             let request = members::change(&group, leader, ConfChangeType::ConfChangeRemoveNode, survivor);
-            group.hand_in(leader, request);
+            group.enqueue(leader, request);
         }
         group.settle();
         assert!(matches!(group.replies.get(&slot), Some(Reply::Applied(Ok(_)))));
@@ -286,7 +286,7 @@ fn acknowledged_writes_survive_forcing_a_new_cluster_on_a_follower() {
 
         group.members.clear();
         let disk = group.disks[&survivor].fork(0);
-        group.members.insert(survivor, Turned::begin(survivor, &disk, group.now, Bootstrap::Alone, &|_| {}));
+        group.members.insert(survivor, TestNode::begin(survivor, &disk, group.now, Bootstrap::Alone, &|_| {}));
         assert_eq!(group.elect(&[survivor]), survivor);
         group.tick(&[survivor]);
         assert_eq!(group.get(survivor, "k").unwrap().len(), 1);
@@ -351,7 +351,7 @@ fn put_from(group: &mut Group, at: u64, connection: u64, bytes: usize) -> u64 {
     let mut request = group.proposal(at, InternalRaftRequest { put, ..InternalRaftRequest::default() });
     let Request::Propose { sender, .. } = &mut request else { unreachable!() };
     sender.connection = connection;
-    group.hand_in(at, request)
+    group.enqueue(at, request)
 }
 
 #[test]

@@ -181,7 +181,7 @@ fn the_first_election_comes_earlier_when_ticks_are_advanced() {
 }
 
 /// Tells all remaining members that a member's process has died.
-fn show_death(group: &mut Group, id: u64) {
+fn report_death(group: &mut Group, id: u64) {
     group.members.remove(&id);
     for member in group.members.values_mut() {
         member.node.step(Mono(group.now), Input::PeerGone(id_of(id)));
@@ -201,7 +201,7 @@ fn pass(group: &mut Group, ticks: u64) {
 fn a_leader_whose_process_has_died_is_replaced_without_a_timeout() {
     let mut group = Group::new();
     let old = group.elect(&[1, 2, 3]);
-    show_death(&mut group, old);
+    report_death(&mut group, old);
     pass(&mut group, 50);
     let new = group.leader().expect("no tick has passed, but a moment");
     let slot = group.put(new, "k", "v");
@@ -213,14 +213,14 @@ fn a_leader_is_expected_throughout_a_quick_election_but_not_without_a_quorum() {
     let mut group = Group::new();
     let old = group.elect(&[1, 2, 3]);
     let all_expect = |group: &Group| group.members.values().all(|member| member.node.shared().expects_leader());
-    show_death(&mut group, old);
+    report_death(&mut group, old);
     assert_eq!(group.leader(), None);
     for _ in 0..50 {
         assert!(all_expect(&group));
         pass(&mut group, 1);
     }
     let new = group.leader().expect("a leader");
-    show_death(&mut group, new);
+    report_death(&mut group, new);
     pass(&mut group, ELECTION_TICKS as u64);
     assert!(!all_expect(&group));
 }
@@ -260,7 +260,7 @@ fn a_proposal_pending_at_a_dead_leader_is_applied_once() {
         let slot = group.put(at, "k", "v");
         assert!(!group.replies.contains_key(&slot));
         group.lose = Box::new(|_| false);
-        show_death(&mut group, old);
+        report_death(&mut group, old);
         pass(&mut group, 50);
         assert!(matches!(group.replies.get(&slot), Some(Reply::Applied(Ok(_)))), "arrived: {arrived}");
         let found = group.get(at, "k").unwrap();
@@ -336,7 +336,7 @@ fn a_member_stops_under_load() {
     for turn in 0.. {
         let put = PutRequest { key: "l".into(), ..PutRequest::default() };
         let put = group.proposal(second, InternalRaftRequest { put: Some(put), ..InternalRaftRequest::default() });
-        group.hand_in(second, put);
+        group.enqueue(second, put);
         group.turn();
         if group.stopped.contains_key(&first) {
             break;

@@ -32,7 +32,7 @@ fn changes_submitted_at_different_members_are_serialized() {
         .into_iter()
         .map(|(at, id)| {
             let request = change(&group, at, ConfChangeType::ConfChangeAddLearnerNode, id);
-            group.hand_in(at, request)
+            group.enqueue(at, request)
         })
         .collect();
     for _ in 0..3 {
@@ -159,7 +159,7 @@ fn only_a_single_member_reads_without_confirmation() {
     let disk = group.disks[&leader].clone();
     group.members.retain(|id, _| *id != leader);
     group.hanging_stores.clear();
-    group.members.insert(leader, Turned::start(leader, &disk, group.now));
+    group.members.insert(leader, TestNode::start(leader, &disk, group.now));
     let mut turns = 0;
     while !alone(&group) {
         assert!(turns < 1000, "it never leads");
@@ -179,7 +179,7 @@ fn only_a_single_member_reads_without_confirmation() {
         (ConfChangeType::ConfChangeAddNode, 5, false),
     ] {
         let request = change(&group, leader, kind, id);
-        group.hand_in(leader, request);
+        group.enqueue(leader, request);
         for _ in 0..20 {
             group.turn();
             let members = &group.members[&leader].node.machine().membership().members;
@@ -195,7 +195,7 @@ fn a_rescued_member_refuses_the_others_from_its_first_turn() {
     group.elect(&[1, 2, 3]);
     (0..5).for_each(|_| group.tick(&[1, 2, 3]));
     group.members.clear();
-    let mut rescued = Turned::begin(1, &group.disks[&1], group.now, Bootstrap::Alone, &|_| {});
+    let mut rescued = TestNode::begin(1, &group.disks[&1], group.now, Bootstrap::Alone, &|_| {});
     let (peers, removed) = rescued.node.advance(Mono(group.now)).peers.unwrap();
     assert_eq!((peers.len(), removed), (0, vec![id_of(2), id_of(3)]));
 }

@@ -12,7 +12,7 @@ fn with_learner(read_replica: bool) -> (Group, u64) {
     let request = members::change(&group, leader, ConfChangeType::ConfChangeAddLearnerNode, LEARNER);
     group.submit(leader, request);
     let settings = |config: &mut Config| config.read_replica = read_replica;
-    group.members.insert(LEARNER, Turned::begin(LEARNER, &SimDisk::new(4), group.now, Bootstrap::Join, &settings));
+    group.members.insert(LEARNER, TestNode::begin(LEARNER, &SimDisk::new(4), group.now, Bootstrap::Join, &settings));
     ticks(&mut group, 3);
     assert_eq!(known_leader(&group), leader);
     (group, leader)

@@ -10,7 +10,7 @@ fn a_restarted_member_serves_only_once_it_has_caught_up() {
     let (mut group, leader, [away, _]) = settled(&|_| {});
     group.members.remove(&away);
     group.put(leader, "k", "v");
-    group.members.insert(away, Turned::start(away, &group.disks[&away], group.now));
+    group.members.insert(away, TestNode::start(away, &group.disks[&away], group.now));
     group.lose = Box::new(move |message| message.to == away && message.r#type == MessageType::MsgApp as i32);
     group.wait(2 * REQUEST_TIMEOUT);
     assert!(group.handle(away).status().leader.is_some() && !group.handle(away).is_published());

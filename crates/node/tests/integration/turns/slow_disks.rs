@@ -116,7 +116,7 @@ fn a_member_that_loses_power_while_ahead_of_its_log_catches_up() {
     group.wait(2);
     group.members.remove(&sick);
     group.hanging.clear();
-    group.members.insert(sick, Turned::start(sick, &group.disks[&sick], group.now));
+    group.members.insert(sick, TestNode::start(sick, &group.disks[&sick], group.now));
     assert!(group.get(sick, "k").unwrap().is_empty());
     group.wait(1);
     assert_eq!(group.get(sick, "k").unwrap(), group.get(leader, "k").unwrap());
@@ -313,7 +313,7 @@ fn every_member_knows_whose_log_hangs() {
 fn a_priority_cuts_no_member_off() {
     let (mut group, leader, [preferred, other]) = settled(&|_| {});
     group.members.remove(&preferred);
-    let member = Turned::with(preferred, &group.disks[&preferred], group.now, &|config| config.leader_priority = 1);
+    let member = TestNode::with(preferred, &group.disks[&preferred], group.now, &|config| config.leader_priority = 1);
     group.members.insert(preferred, member);
     group.cut([preferred, other]);
     group.wait(30);

@@ -135,9 +135,9 @@ impl History for Store {
 }
 
 /// The store as seen by a thread that does not wait for the disk.
-pub struct Hasty<'s>(pub &'s Store);
+pub struct NonBlocking<'s>(pub &'s Store);
 
-impl History for Hasty<'_> {
+impl History for NonBlocking<'_> {
     fn current(&self) -> i64 {
         self.0.current()
     }
@@ -172,7 +172,7 @@ pub fn decode(frame: &Frame) -> WatchResponse {
 /// Runs all of the hub's pending work, including scans meant for another thread.
 pub fn settle(hub: &mut Hub, store: &Store) -> Result<(), HistoryError> {
     for _ in 0..100_000 {
-        let more = hub.work(&Hasty(store))?;
+        let more = hub.work(&NonBlocking(store))?;
         match hub.next_scan() {
             Some(scan) => hub.scanned(scan.run(store))?,
             None if !more => return Ok(()),
