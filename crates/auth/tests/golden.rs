@@ -2,7 +2,7 @@
 //! same.
 //!
 //! ```text
-//! > as NAME [REVISION]          whose the next changes are, at the present auth revision unless said; `as -`: nobody's
+//! > as NAME [REVISION]          the user of the next changes, by default at the current auth revision; `as -`: none
 //! > enable | disable            > login NAME PREFIX
 //! > user add NAME [none]        > user delete NAME      > user passwd NAME     > user get NAME     > user list
 //! > user grant NAME ROLE        > user revoke NAME ROLE

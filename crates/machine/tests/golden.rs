@@ -7,8 +7,8 @@
 //! > grant ID TTL     > revoke ID     > checkpoint ID SECONDS     > leases
 //! > alarm get|raise|clear MEMBER none|nospace|corrupt
 //! > member add|learn|promote|remove|update ID [URL]     > member name ID NAME URL     > members
-//! > max-learners N|-                                 what the next changes of the membership say; `-`: nothing
-//! > as NAME [REVISION] | as -     whose the next requests are; `as -`: nobody's
+//! > max-learners N|-                                 the limit in the next membership changes; `-`: none
+//! > as NAME [REVISION] | as -     the user of the next requests; `as -`: none
 //! > auth on|off    > login NAME PREFIX    > user NAME [ROLE]    > role NAME [read|write|both KEY [END]]    > users
 //! > downgrade [X.Y.Z|off]    > version X.Y.Z    > compact N     > empty    > junk HEX    > term N    > chain
 //! > reopen                                             commits, syncs, and opens the store again

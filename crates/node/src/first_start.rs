@@ -10,7 +10,7 @@
 //!   a confirmed list is without it                              refuse: it does not belong there
 //!   a confirmed list has it in a cluster of other founders      refuse: its flags are wrong
 //!   a running cluster lists it as not published                 start
-//!   a majority of the founders holds nothing, itself included   start   (only when founding)
+//!   a majority of the founders has no data, itself included     start   (only when founding)
 //!   otherwise                                                   wait, and ask again
 //! ```
 //!

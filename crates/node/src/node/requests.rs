@@ -4,7 +4,7 @@
 //!   propose      -> proposals.rs    answered when applied, or by its timeout here
 //!   read, renew  -> confirm.rs     answered when a quorum has confirmed that this member leads
 //!   watch        -> the hub        answered through the stream's outbox
-//!   move leader  -> leadership.rs  answered when the other one leads
+//!   move leader  -> leadership.rs  answered when the transferee leads
 //!   the rest     answered at once
 //! ```
 //!
