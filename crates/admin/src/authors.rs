@@ -1,4 +1,4 @@
-//! Who made a change: the author that the member recorded, and what Kubernetes knows beyond it.
+//! Identifies who made a change: the author that the member recorded, plus Kubernetes field managers and audit logs.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -77,7 +77,7 @@ impl RevisionAuthors {
         let mut found = Self::default();
         for revision in revisions {
             match found.add(client, revision).await {
-                // The history has dropped it meanwhile.
+                // The revision has been dropped from the history in the meantime.
                 Err(error) if error.code() == Code::OutOfRange => {}
                 outcome => outcome?,
             }
@@ -138,7 +138,7 @@ impl FieldManagers {
             }
             _ => None,
         };
-        // Undo writes an old value, whose managers had no part in that.
+        // Undo writes back an old value. The field managers in that value did not make this change.
         let manager = before.filter(|_| !has_cause(change)).and_then(|before| {
             let mut new = entries.iter().filter(|entry| before.binary_search(entry).is_err());
             let [manager, ..] = new.next()?;
@@ -199,7 +199,7 @@ pub fn audit_filter(layout: &Layout, key: &[u8]) -> Option<String> {
     };
     conditions.push(format!(r#"({verb} and {} or .verb == "deletecollection")"#, is("name", object.name)));
     conditions.push(r#".stage == "ResponseComplete" and .responseStatus.code < 400"#.to_owned());
-    // kubectl asks for a dry run in the body, which the log has only from the level Request on.
+    // kubectl requests a dry run in the request body, which the audit log includes only at level Request or higher.
     conditions.push(r#"([.requestURI, .requestObject] | tostring | contains("dryRun") | not)"#.to_owned());
     Some(format!("select({})", conditions.join(" and ")))
 }

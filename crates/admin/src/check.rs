@@ -25,7 +25,7 @@ pub enum Finding {
     },
 }
 
-/// Explains a failed request; empty if the error says it all.
+/// Explains a failed request. Returns no findings if the error needs no explanation.
 pub fn request(error: &Error) -> Vec<Finding> {
     let known = [
         (text::NO_SPACE, Finding::NoSpace(None)),

@@ -6,7 +6,8 @@ const EXTENSIONS: &[&str] = &[
     "apk-new", "bak", "bck", "bkp", "old", "orig", "pacnew", "pacorig", "pacsave", "rej", "rpmnew", "rpmorig",
     "rpmsave", "save", "swn", "swo", "swp", "swx", "tmp",
 ];
-/// Endings that real names have too, such as `db.backup`. They count only beside the original.
+/// Suffixes that also occur in real names, such as `db.backup`. They count only if the name without the suffix exists
+/// too.
 const ENDINGS: &[&str] = &[" - copy", " copy", "-bak", "_bak", ".backup", ".copy", ".dist", ".new", ".temp"];
 
 /// Whether `name` is that of a backup or temporary file. `names`: all names beside it.
@@ -28,7 +29,8 @@ pub fn is_leftover(name: &str, names: &[String]) -> bool {
         || name.strip_prefix("sed").is_some_and(is_random)
 }
 
-/// Like [`is_leftover`], but also for names that may well be meant: another name with a number, a date or `old` after it.
+/// Like [`is_leftover`], but also matches names that may be intentional: another name followed by a number, a date or
+/// `old`.
 pub fn may_be_leftover(name: &str, names: &[String]) -> bool {
     const SEPARATORS: [char; 4] = ['.', '-', '_', ' '];
     let mut endings = names.iter().filter_map(|other| name.strip_prefix(other.as_str())?.strip_prefix(SEPARATORS));
@@ -46,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn leftovers_are_told_from_names() {
+    fn backup_files_are_distinguished_from_user_names() {
         let names = ["app".to_owned()];
         let leftovers = "app~|app.~1~|#app#|app.bak|gone.BAK|app.bak2|app.bak.2026-01-31|app.save.1|root.orig|app.swp|\
             app.rpmnew|app.dpkg-old|app.ucf-dist|app.pacsave|app.prefix~|app.prefix.txt|app.prefix-e|app.new|app copy 2|\

@@ -1,7 +1,7 @@
 //! Administration of a running cluster. Returns values and typed errors, and prints nothing.
 
 #![forbid(unsafe_code)]
-// This crate is at the edge: it reads the clock.
+// This crate is outside the deterministic core, so it may read the clock.
 #![allow(clippy::disallowed_methods)]
 
 pub mod authors;

@@ -11,13 +11,13 @@ pub const REMEDY: &str = "Move its clients and keys to the v3 API, delete the v2
 /// What a member's v2 API shows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum V2Api {
-    /// It is not served, so keys from an earlier time cannot be seen.
+    /// The v2 API is disabled, so any keys written earlier cannot be seen.
     Off,
-    /// It lists no keys. It never lists those that begin with `_`.
+    /// The API lists no keys. It never lists keys that begin with `_`.
     Empty,
-    /// With the evidence.
+    /// The API is in use. Holds the evidence.
     InUse(String),
-    /// It has answered with this status, and not as etcd does.
+    /// The response had this HTTP status, and did not look like etcd's.
     Unknown(u16),
 }
 

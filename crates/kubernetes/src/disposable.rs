@@ -1,18 +1,18 @@
-//! The objects that leave a history that is too large first, once they are deleted: Events, and pods that a built-in
-//! controller replaces by itself.
+//! Defines which deleted objects are dropped first when the history is too large: Events, and pods that a built-in
+//! controller replaces automatically.
 //!
 //! **This rule is part of the stored format.** A history records only up to which revision it was applied, and readers apply
 //! it again to know what may be missing. So it shares no code with the decoders, which follow Kubernetes. Another prefix or
 //! encoding needs a new version of the format.
 
-/// The folder of which every object is disposable.
+/// Every object with this prefix is disposable.
 pub const EVENTS: &[u8] = b"/registry/events/";
-/// The folder in which the value decides.
+/// For objects with this prefix, the value determines whether they are disposable.
 pub const PODS: &[u8] = b"/registry/pods/";
 /// The API versions of ReplicaSet, DaemonSet and StatefulSet, and of Job.
 const CONTROLLERS: [&[u8]; 2] = [b"apps/v1", b"batch/v1"];
 
-/// Whether this is a version of a disposable object. A pod that is not plain protobuf is none.
+/// Whether this is a version of a disposable object. A pod that is not stored as plain protobuf is never disposable.
 pub fn is_disposable(key: &[u8], value: &[u8]) -> bool {
     key.starts_with(EVENTS) || key.starts_with(PODS) && has_controller(value)
 }

@@ -93,7 +93,7 @@ mod tests {
     ];
 
     #[test]
-    fn keys_tell_their_resource_and_namespace() {
+    fn resource_and_namespace_are_parsed_from_keys() {
         for (key, resource, namespace) in KEYS {
             let expected = ObjectKey { resource: resource.as_bytes(), namespace: namespace.map(str::as_bytes) };
             assert_eq!(ObjectKey::parse(key.as_bytes()), Some(expected), "{key}");

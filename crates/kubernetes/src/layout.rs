@@ -66,7 +66,7 @@ impl Layout {
     }
 }
 
-/// The range of a folder that ends with a slash, which `0` follows.
+/// The key range of a prefix that ends with `/`. The range ends at `0`, the next byte after `/`.
 fn range(folder: String) -> (Bytes, Bytes) {
     let end = format!("{}0", &folder[..folder.len() - 1]);
     (folder.into(), end.into())

@@ -41,7 +41,7 @@ impl<'a> Name<'a> {
         (!is_built_in).then(|| self.global(CRDS, format!("{plural}.{group}").as_bytes()))
     }
 
-    /// The keys of its Namespace and its CustomResourceDefinition, if it has them.
+    /// The keys of the object's Namespace and its CustomResourceDefinition, if it has them.
     pub fn containers(&self) -> impl Iterator<Item = Bytes> + use<> {
         self.namespace_key().into_iter().chain(self.crd_key())
     }
@@ -53,7 +53,7 @@ impl<'a> Name<'a> {
         Some((format!("{}/{release}", String::from_utf8_lossy(self.namespace?)), number.parse().ok()?))
     }
 
-    /// The keys of the controllers from which its name may be derived.
+    /// The keys of the controllers from which the object's name may be derived.
     pub fn controllers_by_name(&self) -> Vec<Bytes> {
         match self.generated_by() {
             Some((resources, base)) => resources.iter().map(|resource| self.sibling(resource, base)).collect(),
@@ -61,22 +61,22 @@ impl<'a> Name<'a> {
         }
     }
 
-    /// Whether deleting the object deletes a whole class of others.
+    /// Whether the object is a Namespace or a CRD, whose deletion deletes all objects in it.
     pub fn is_container(&self) -> bool {
         matches!(self.resource, NAMESPACES | CRDS)
     }
 
-    /// Whether it is the ServiceAccount that every namespace has until it is deleted.
+    /// Whether the object is the ServiceAccount that every namespace has until it is deleted.
     pub fn is_default_account(&self) -> bool {
         self.resource == "serviceaccounts" && self.name == b"default"
     }
 
-    /// Whether controllers create it in every active namespace.
+    /// Whether controllers create the object in every active namespace.
     pub fn is_default(&self) -> bool {
         self.is_default_account() || self.resource == "configmaps" && self.name == b"kube-root-ca.crt"
     }
 
-    /// Whether the object lets somebody in, or gives them rights. A ServiceAccount makes the tokens for its UID valid.
+    /// Whether the object grants access or permissions. A ServiceAccount makes the tokens for its UID valid.
     pub fn grants_access(&self) -> bool {
         match self.resource {
             "roles" | "rolebindings" | "clusterroles" | BINDINGS => true,
@@ -84,7 +84,7 @@ impl<'a> Name<'a> {
             // Bootstrap tokens, and by convention those of ServiceAccounts.
             "secrets" => memchr::memmem::find(self.name, b"-token").is_some(),
             "configmaps" => self.namespace == Some(b"kube-system") && self.name == b"aws-auth",
-            // OpenShift's.
+            // OpenShift resources.
             "groups" | "users" | "useridentities" | "oauth" => true,
             _ => false,
         }
@@ -95,8 +95,8 @@ impl<'a> Name<'a> {
         self.expects_pods() || matches!(self.resource, "deployments" | NAMESPACES)
     }
 
-    /// Whether its controller counts the pods that it has asked for. If a namespace refuses them because it is being
-    /// deleted, the controller waits for them all the same, until it sees the object deleted.
+    /// Whether the object's controller counts the pods that it has requested. If a terminating namespace rejects those
+    /// pods, the controller keeps waiting for them until it sees the object deleted.
     pub fn expects_pods(&self) -> bool {
         matches!(self.resource, "replicasets" | "controllers" | "daemonsets" | "jobs")
     }
@@ -122,7 +122,8 @@ impl<'a> Name<'a> {
         suffix.iter().all(u8::is_ascii_digit).then_some((&["statefulsets"], base))
     }
 
-    /// For another object that may have a generated name: the keys that the owner it is named after may have.
+    /// For an object other than a pod whose name may be generated: the possible keys of the owner that it is named
+    /// after.
     pub fn named_after(&self) -> Option<Vec<Bytes>> {
         let resources: &[&str] = match self.resource {
             "replicasets" => &["deployments"],
@@ -148,7 +149,8 @@ impl<'a> Name<'a> {
         }
     }
 
-    /// For a name that both people and controllers choose: the key of the object whose controller would choose it.
+    /// For a name that either a user or a controller may have chosen: the key of the object whose controller would
+    /// generate it.
     pub fn possible_controller(&self) -> Option<Bytes> {
         let numbered = self.split_suffix().filter(|(_, suffix)| suffix.iter().all(u8::is_ascii_digit));
         match (self.resource, numbered) {

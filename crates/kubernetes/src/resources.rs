@@ -1,4 +1,4 @@
-//! Resources, as keys spell them.
+//! Resource names as they appear in keys.
 
 pub const BINDINGS: &str = "clusterrolebindings";
 pub const CLAIMS: &str = "persistentvolumeclaims";

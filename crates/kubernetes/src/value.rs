@@ -25,9 +25,9 @@ const MAX_DEPTH: usize = 128;
 pub enum Decoded {
     /// A JSON object, shaped as the API serves it in the stored version.
     ///
-    /// It has no `metadata.resourceVersion`, which is not stored. If it was protobuf, fields that the API serves as `null`
-    /// are left out, and a field without a known name appears under its number, such as `"#12"`. Of an unknown kind, only
-    /// `apiVersion`, `kind` and `metadata` have names.
+    /// The object has no `metadata.resourceVersion`, which is not stored. If it was protobuf, fields that the API
+    /// serves as `null` are left out, and a field without a known name appears under its number, such as `"#12"`. Of an
+    /// unknown kind, only `apiVersion`, `kind` and `metadata` have names.
     Object(Value),
     /// Encrypted at rest: only the API server can read it.
     Encrypted(Encryption),
@@ -65,7 +65,7 @@ fn self_describing(bytes: &[u8]) -> Option<Value> {
     }
 }
 
-/// Bytes as Kubernetes' JSON has them.
+/// Encodes bytes as base64, as Kubernetes does in JSON.
 fn base64(bytes: &[u8]) -> Value {
     base64::Engine::encode(&base64::engine::general_purpose::STANDARD, bytes).into()
 }

@@ -29,13 +29,13 @@ pub async fn is_enabled(client: &Client) -> Result<bool, Error> {
         return takes_logins(client, None).await;
     }
     match client.auth_status().await {
-        // etcd 3.6 tells only root.
+        // etcd 3.6 returns the authentication status only to root.
         Err(error) if error.code() == Code::PermissionDenied => Ok(true),
         status => Ok(status?.enabled),
     }
 }
 
-/// Like [`is_enabled`], by trying a login, which every release knows. Without a `user`, etcd logs a warning.
+/// Like [`is_enabled`], but tries a login, which every release supports. Without a `user`, etcd logs a warning.
 ///
 /// # Errors
 /// No quorum.
@@ -87,7 +87,7 @@ impl Directory {
         let roles: BTreeSet<String> = roles.unwrap_or_else(granted).into_iter().collect();
         found.is_truncated |= roles.len() > MAX_NAMES;
         for role in roles.into_iter().take(MAX_NAMES) {
-            // Root may do everything, and can be granted without having been added.
+            // The root role has all permissions, and can be granted without having been created.
             let permissions = if role == ROOT { Vec::new() } else { client.role_get(&role).await?.perm };
             found.roles.push((role, permissions));
         }

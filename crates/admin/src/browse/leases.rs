@@ -17,9 +17,10 @@ const KEYS: usize = 20;
 /// A page of leases.
 #[derive(Debug, Default)]
 pub struct Leases {
-    /// Each with its first keys, and the number of all. Those with a key that the caller may not read are left out.
+    /// Each lease with its first keys and its total number of keys. Leases with a key that the caller may not read are
+    /// omitted.
     pub leases: Vec<(pb::LeaseTimeToLiveResponse, usize)>,
-    /// Of all pages.
+    /// The number of leases across all pages.
     pub total: usize,
     /// The names of the locks that these leases hold or wait for, each with its keys; the first is the holder's.
     pub locks: Vec<(Bytes, Vec<KeyValue>)>,

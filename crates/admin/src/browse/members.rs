@@ -1,4 +1,4 @@
-//! Asks every member for its status, again and again over the same connections, and chooses whom to read from.
+//! Polls every member for its status over reused connections, and chooses the member to read from.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,14 +13,14 @@ use super::{is_unimplemented, samples};
 use crate::cluster::conditions;
 use crate::metrics;
 
-/// What answered at an endpoint.
+/// A member that responded at an endpoint.
 #[derive(Clone)]
 pub struct Reached {
     pub endpoint: String,
     /// Only connects to this endpoint.
     pub client: Client,
     pub status: pb::StatusResponse,
-    /// It has `dolmen.v1`.
+    /// The member serves the `dolmen.v1` API.
     pub is_dolmen: bool,
     /// `None` on etcd, and without a quorum.
     pub coverage: Option<CoverageResponse>,
@@ -39,14 +39,14 @@ pub struct Members {
     /// In the order of their names, each with its answer or the reason why there is none.
     pub all: Vec<(pb::Member, Result<Reached, Error>)>,
     pub cluster_id: u64,
-    /// By member id. A member that does not serve clients yet has one too.
+    /// Condition reports by member id. A member that does not serve clients yet also has a report.
     pub reports: BTreeMap<u64, Report>,
-    /// Those that did not answer, but from which another member receives messages.
+    /// The ids of members that did not respond, but from which another member receives messages.
     pub connected: BTreeSet<u64>,
 }
 
 impl Members {
-    /// Those that answered.
+    /// The members that responded.
     pub fn reached(&self) -> impl Iterator<Item = &Reached> {
         self.all.iter().filter_map(|(_, reached)| reached.as_ref().ok())
     }
@@ -57,7 +57,7 @@ impl Members {
         known.max_by_key(|member| member.status.raft_term).map(|member| member.status.leader)
     }
 
-    /// The member to read keys from and write them to: one of Dolmen if possible, and the leader, which is never behind.
+    /// The member to use for reads and writes. Prefers a Dolmen member, and then the leader, which never lags.
     pub fn best(&self) -> Option<&Reached> {
         self.reached().max_by_key(|member| {
             let Reached { status, is_dolmen, .. } = member;
@@ -154,7 +154,8 @@ impl Finder {
         Ok(members)
     }
 
-    /// Behind a forwarded port, only the members that answer can tell whether the others run. etcd does so in its metrics.
+    /// The unreachable members that their peers are connected to. Behind a forwarded port, only the responding members
+    /// can report whether the others are running. etcd reports this in its metrics.
     async fn connected(&self, members: &Members) -> BTreeSet<u64> {
         let silent = members
             .all

@@ -17,7 +17,7 @@ use dolmen_client::{Code, Error, pb};
 
 pub use crate::undo::history::prefix_range;
 
-/// Whether the server is etcd, or a Dolmen from before that call.
+/// Whether the call failed because the server is etcd, or a Dolmen release that predates the call.
 pub fn is_unimplemented(error: &Error) -> bool {
     error.code() == Code::Unimplemented
 }

@@ -25,7 +25,7 @@ pub struct Page {
 pub struct Pages<'a> {
     pub client: &'a Client,
     pub readable: &'a Readable,
-    /// 0: that of the first page.
+    /// The revision to read. If 0, it is set to the revision of the first page.
     pub revision: i64,
 }
 

@@ -1,4 +1,4 @@
-//! Makes what `Inspect.Recent` returns from a member's Prometheus metrics, for members that lack the call.
+//! Builds the result of `Inspect.Recent` from Prometheus metrics, for members that do not implement that call.
 
 use dolmen_client::history::{PeerLink, Sample};
 
@@ -13,7 +13,7 @@ pub fn between((then, earlier): &(i64, Metrics), (time, now): &(i64, Metrics)) -
     let seconds = (time - then).max(1) as f64 / 1000.0;
     let rate = |name: &str, labels: &[(&str, &str)]| {
         let count = |metrics: &Metrics| metrics.sum(name, labels).unwrap_or(0.0);
-        // Counters begin anew when a member restarts.
+        // Counters reset when a member restarts.
         (count(now) - count(earlier)).max(0.0) / seconds
     };
     let p99 = |name: &str, labels: &[(&str, &str)]| {

@@ -66,7 +66,7 @@ async fn read_all(
         let goes_on = report(SearchResponse { header, matches, examined, next: later }).await;
         next = rest.filter(|_| goes_on && !is_last);
         if next.is_some() {
-            // Leaves as much of the member's time to other clients as this search takes.
+            // Throttle: sleep for as long as the page took, which leaves half of the member's time to other clients.
             tokio::time::sleep(asked.elapsed()).await;
         }
     }

@@ -40,7 +40,7 @@ pub enum TransferError {
 
 #[derive(Serialize, Deserialize)]
 struct File {
-    /// etcdctl's output has it, and no `kvs` if it found none.
+    /// etcdctl's output always has a header, but omits `kvs` if no key was found.
     #[serde(default, skip_serializing)]
     header: Option<IgnoredAny>,
     #[serde(default)]
@@ -109,7 +109,7 @@ pub struct Import {
     pub unchanged: usize,
     /// Number of keys that have another value and keep it.
     pub kept: usize,
-    /// Number of keys that had a lease, which they do not get again.
+    /// Number of keys that had a lease when they were exported. The import does not restore leases.
     pub leased: usize,
 }
 

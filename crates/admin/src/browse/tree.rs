@@ -12,7 +12,7 @@ use super::{is_unimplemented, prefix_range};
 
 /// Maximum number of children in a listing.
 const LIMIT: usize = 200;
-/// A listing that is made of ranges ends with the first page after this time.
+/// A listing that falls back to range requests stops at the end of the first page after this time.
 const TIME_LIMIT: Duration = Duration::from_secs(1);
 
 /// Children in the order of their keys.
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_listing_goes_on_with_the_first_key_that_it_lacks() {
+    fn a_full_listing_continues_at_the_first_omitted_key() {
         let mut listing = Listing::default();
         listing.add(0, &kvs((0..LIMIT + 5).map(|at| format!("{at:03}"))), None);
         assert_eq!((listing.children.len(), listing.next), (LIMIT, Some(format!("{LIMIT}").into())));

@@ -20,7 +20,7 @@ pub async fn fetch(client: &Client, limit: Duration) -> Result<Report, Error> {
     }
 }
 
-/// The error of a status that stands for a kind of condition.
+/// The entry in `status.errors` that corresponds to this kind of condition.
 pub fn in_status(status: &pb::StatusResponse, kind: Kind) -> Option<&str> {
     status.errors.iter().map(String::as_str).find(|error| Kind::of_error(error) == Some(kind))
 }
@@ -38,7 +38,7 @@ pub fn member_list(report: &Report) -> Option<pb::MemberListResponse> {
         .then(|| pb::MemberListResponse { header: Some(header(report)), members: members.collect() })
 }
 
-/// The part of a status that a report tells: the position in the log, the leader and the errors.
+/// Builds a status from the fields that a report has: the log position, the leader and the errors.
 pub fn partial_status(report: &Report) -> pb::StatusResponse {
     let errors = Kind::IN_STATUS.into_iter().flat_map(|kind| report.of(kind));
     pb::StatusResponse {

@@ -14,7 +14,7 @@ const MAX_LAG: u64 = 1000;
 #[derive(Debug)]
 pub struct Drained {
     pub member: pb::Member,
-    /// If it was the leader: the id of the new one, and the response to the transfer.
+    /// If the member was the leader: the id of the new one, and the response to the transfer.
     pub transfer: Option<(u64, pb::MoveLeaderResponse)>,
 }
 
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_goes_before_an_id() {
+    fn a_name_takes_precedence_over_an_id() {
         let mut all = members(3, 0);
         all[0].name = "3".into();
         let found = |name, id| find(&all, name, id).map(|member| member.id);

@@ -5,10 +5,10 @@ use std::net::IpAddr;
 use dolmen_types::conditions::{Condition, Kind, Reason};
 use dolmen_types::url::{Parts, split_host_port};
 
-/// What a member advertises without the flag, which it needs only for its first start.
+/// The default of `--initial-advertise-peer-urls`. A member needs that flag only for its first start.
 const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 
-/// A member's place in its cluster.
+/// A member's peer URLs, and the size of its cluster.
 pub struct Membership<'a> {
     pub peer_urls: &'a [String],
     /// The number of members, with this one.
@@ -34,7 +34,8 @@ pub fn mismatches(flags: &Membership<'_>, stored: &Membership<'_>) -> Vec<Condit
     found
 }
 
-/// Names are not resolved: one may stand for any address, and for the same name in another domain.
+/// Whether two URLs may refer to the same server. Host names are not resolved, so a name matches any non-loopback
+/// address, and the same name in another domain.
 fn may_be_same(one: &str, other: &str) -> bool {
     let split = |url| {
         let parts = Parts::split(url)?;

@@ -18,7 +18,7 @@ pub enum LeaderError {
     Connect(Error),
     #[error(transparent)]
     Request(Error),
-    /// None of these endpoints leads. The message is etcdctl's.
+    /// None of these endpoints is the leader. The message matches etcdctl's.
     #[error("no leader endpoint given at [{}]", .0.join(" "))]
     NotFound(Vec<String>),
 }
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_log_leads() {
+    fn the_member_with_the_longest_log_is_the_successor() {
         let reach = |id, index, applied| Progress { id, applied, index };
         assert_eq!(best_successor(&[]), None);
         assert_eq!(best_successor(&[reach(1, 5, 5), reach(2, 7, 4), reach(3, 6, 6)]), Some(2));

@@ -11,11 +11,11 @@ use super::conditions::{fetch, in_status, member_list, partial_status};
 /// Time limit for the conditions of an endpoint, which need no quorum.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A member, and what it has answered.
+/// A member and its responses.
 #[derive(Clone, Debug, Default)]
 pub struct Asked {
     pub member: pb::Member,
-    /// Of a member with a report, only what that tells.
+    /// For a member that sent a report, this has only the fields that the report provides.
     pub status: Option<pb::StatusResponse>,
     pub report: Option<Report>,
 }
@@ -96,7 +96,7 @@ async fn ask(
             return Ok(Asked { member, status, report });
         }
     }
-    // A member that runs must not be taken for lost.
+    // A running member must not be reported as lost.
     match needs_login {
         Some(url) => {
             Err(Error::client(format!("{url} requires a login without TLS; to allow that, add it to --endpoints")))

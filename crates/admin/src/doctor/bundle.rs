@@ -42,7 +42,7 @@ fn member(member: &Member) -> Value {
     })
 }
 
-/// A response as text for people.
+/// Formats a response as human-readable text.
 fn dump(response: &Observed<impl Debug>) -> String {
     response.as_ref().map_or_else(ToString::to_string, |response| format!("{response:?}"))
 }

@@ -1,7 +1,7 @@
 //! Whether Dolmen can take an etcd cluster over, and the steps to do so.
 //!
-//! A migration stops members, so what it rests on must be confirmed: what doctor cannot tell is a failure, or the first
-//! step.
+//! A migration stops members, so its preconditions must be confirmed. A precondition that doctor cannot check becomes a
+//! failure, or the first step.
 
 use std::time::Duration;
 
@@ -16,10 +16,10 @@ use crate::v2::{self, V2Api};
 /// The releases of etcd whose data Dolmen imports.
 const SUPPORTED: [&str; 3] = ["3.5.", "3.6.", "3.7."];
 
-/// The least time for hashes that is suggested after a timeout.
+/// The minimum timeout that is suggested after hashing has timed out.
 const LONG_HASH: Duration = Duration::from_secs(300);
 
-/// What is known of the members beyond what they report.
+/// The caller's input to the migration checks, beyond what the members report.
 #[derive(Clone, Debug, Default)]
 pub struct Migration {
     pub flags: Option<FlagReview>,
@@ -27,13 +27,13 @@ pub struct Migration {
     pub hash_timeout: Option<Duration>,
 }
 
-/// What the server makes of a member's manifest or configuration file.
+/// The result of the server's validation of a member's manifest or configuration file.
 #[derive(Clone, Debug, Default)]
 pub struct FlagReview {
     pub file: String,
-    /// Why it would not start.
+    /// Why the server would refuse to start.
     pub refusal: Option<String>,
-    /// What it accepts with a warning, or ignores.
+    /// The settings that the server accepts with a warning, or ignores.
     pub notes: Vec<String>,
     /// What cannot be checked on this machine.
     pub unchecked: Vec<String>,
@@ -108,7 +108,7 @@ fn versions(cluster: &Cluster) -> Option<Verdict> {
     })
 }
 
-/// Whether a release of etcd serves some calls to anybody that later ones, and Dolmen, refuse.
+/// Whether this etcd release serves some calls without the permission checks of later releases and of Dolmen.
 fn is_lenient(version: &str) -> bool {
     let numbers: Vec<u32> = version.split(['.', '-']).map_while(|number| number.parse().ok()).collect();
     matches!(numbers[..], [3, 5, ..28, ..] | [3, 6, ..9, ..])

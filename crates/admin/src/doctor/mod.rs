@@ -1,7 +1,7 @@
 //! Examines a cluster and says what is wrong with it. Changes nothing.
 //!
-//! `gather` asks all members at once, with deadlines, has `host` read this machine, and returns `observations`. `checks`
-//! are pure functions from those to findings, one file an area.
+//! `gather` queries all members concurrently with deadlines, examines this machine through `host`, and returns
+//! `observations`. `checks` are pure functions from observations to findings, with one file per area.
 //! `docs/reference/doctor.md` lists them with their thresholds.
 
 mod bundle;
@@ -32,11 +32,11 @@ pub struct Options {
     pub read_only: bool,
     /// Also sends the password or token to the URLs that members advertise, as `--cluster` does in other commands.
     pub cluster: bool,
-    /// Those of the endpoints that the caller has found, and the user did not name.
+    /// The endpoints that the caller discovered, as opposed to those that the user specified.
     pub discovered: Vec<String>,
     /// How suggested commands begin. `None`: `dolmen ctl`, with the endpoints, files and user of the configuration.
     pub ctl: Option<Suggestion>,
-    /// The member on this machine, if the endpoints were taken from its set-up.
+    /// The member on this machine, if the endpoints were taken from its configuration.
     pub local: Option<Local>,
     /// Also checks whether Dolmen can take the cluster over, and lists the steps.
     pub migration: Option<Migration>,
@@ -47,7 +47,7 @@ pub async fn examine(config: &Config, options: &Options) -> Report {
     Examination::run(config, options).await.report
 }
 
-// Callers run it as a task.
+// Asserts at compile time that the future is `Send`, because callers spawn it as a task.
 const _: fn(&Config, &Options) = |config, options| {
     fn is_send(_: impl Send) {}
     is_send(examine(config, options));
@@ -74,7 +74,7 @@ impl Examination {
     /// Writes the support bundle: gzipped JSON without values or credentials.
     ///
     /// # Errors
-    /// Those of `out`.
+    /// Writing to `out` fails.
     pub fn write_bundle(&self, out: impl std::io::Write) -> std::io::Result<()> {
         bundle::write(&self.report, &self.cluster, out)
     }

@@ -92,7 +92,7 @@ pub struct Cluster {
     pub ctl: Suggestion,
     /// Why the configuration cannot be used to examine members.
     pub unusable: Option<String>,
-    /// The certificates of this client and its authorities, with their files.
+    /// The certificates of this client and its CAs, with their files.
     pub own_certificates: Vec<(String, Certificate)>,
     /// Whether this client accepts any certificate.
     pub skips_verification: bool,
@@ -100,7 +100,7 @@ pub struct Cluster {
     pub login: Option<Observed<()>>,
     /// The endpoints that the user named.
     pub named: Vec<Contact>,
-    /// Those among `named` that the caller has added.
+    /// The endpoints in `named` that the caller discovered.
     pub discovered: Vec<String>,
     /// The other URLs that members advertise, by member id.
     pub advertised: Vec<(u64, Contact)>,
@@ -108,7 +108,7 @@ pub struct Cluster {
     pub listed: Vec<pb::Member>,
     /// The peer ports that doctor has tried itself, because no member reports its errors there.
     pub peer_ports: Vec<PeerPort>,
-    /// The member on this machine, if the endpoints are its.
+    /// The member on this machine, if the endpoints belong to it.
     pub local: Option<LocalMember>,
     pub connections: Connections,
     /// Whether doctor itself runs in a pod.
@@ -127,30 +127,30 @@ pub struct Cluster {
     pub v2: BTreeMap<u64, Observed<V2Api>>,
 }
 
-/// What was found at the addresses in the set-up of the member on this machine.
+/// What was found at the addresses in the configuration of the member on this machine.
 #[derive(Default)]
 pub struct Connections {
     pub peers: Vec<Peer>,
-    /// According to its metrics port.
+    /// Whether the local member has a leader, according to its metrics port.
     pub has_leader: Option<bool>,
     /// The HTTP status for each probe of its pod.
     pub probes: Vec<Observed<u16>>,
-    /// For each endpoint of the API server, with that server's TLS files.
+    /// One connection attempt for each etcd endpoint of the API server, made with the API server's TLS files.
     pub api_server: Vec<Contact>,
 }
 
-/// Another member, as the one on this machine would find it.
+/// A peer, as seen from the local member.
 pub struct Peer {
     pub listed: ListedMember,
-    /// Of its peer port.
+    /// The peer URL.
     pub url: String,
     pub members: Observed<Vec<ListedMember>>,
-    /// How far connecting gets, if there is no list.
+    /// The result of a connection probe, if the member list could not be fetched.
     pub failed: Option<Contact>,
-    /// It serves TLS although the URL has none, or the reverse.
+    /// The peer serves TLS although the URL has none, or the reverse.
     pub has_other_scheme: bool,
     pub client_url: Option<String>,
-    /// `None` if its client port does not tell.
+    /// `None` if this could not be read from the peer's client port.
     pub has_leader: Option<bool>,
 }
 
@@ -183,9 +183,9 @@ pub struct PeerPort {
 pub struct FailedCalls {
     pub method: String,
     pub code: String,
-    /// Since its start.
+    /// The number of failures since the member started.
     pub total: f64,
-    /// While doctor waited.
+    /// The number of failures while doctor waited.
     pub new: f64,
 }
 
@@ -194,9 +194,9 @@ pub struct FailedCalls {
 pub struct Contact {
     pub url: String,
     pub probe: Probe,
-    /// Of the probe's failure.
+    /// The cause of the probe's failure.
     pub cause: Option<Cause>,
-    /// It closes connections at once, with TLS and without.
+    /// The server closes connections immediately, both with and without TLS.
     pub closes_all: bool,
     pub conditions: Observed<Report>,
     /// `None` if nothing answered, or the member was already known.
@@ -209,13 +209,13 @@ impl Contact {
         self.probe.failure.as_ref().map(|failure| (failure.step, failure.error.reason))
     }
 
-    /// Whether it accepts connections, and then says nothing.
+    /// Whether the server accepts connections but then does not respond.
     pub fn is_silent(&self) -> bool {
         matches!(self.failure(), Some((Step::Tls | Step::Http2, ConnectionReason::Timeout)))
             && self.starting().is_none()
     }
 
-    /// Whether a member runs here that accepts no gRPC, and tells the reason only to its users.
+    /// Whether the member at this URL accepts no gRPC calls, and reports the reason only to authenticated users.
     pub fn needs_login_to_explain(&self) -> bool {
         self.probe.failure.is_some() && self.conditions == Err(Missing::NeedsLogin)
     }
@@ -296,9 +296,9 @@ pub struct Member {
     pub recent: Observed<v1::RecentResponse>,
     pub backups: Observed<v1::BackupStatusResponse>,
     pub coverage: Observed<v1::CoverageResponse>,
-    /// Only asked if it has any.
+    /// Requested only if the member's metrics show prefix quotas.
     pub quotas: Vec<v1::PrefixQuota>,
-    /// Only of etcd, which has no conditions.
+    /// Collected only for etcd, which reports no conditions.
     pub failed_calls: Observed<Vec<FailedCalls>>,
     /// A linearizable read.
     pub read: Observed<()>,
@@ -311,11 +311,11 @@ pub struct Member {
     /// By flag name: from `describe`, or else those on the command line.
     pub settings: BTreeMap<String, String>,
     pub clock: Observed<Clock>,
-    /// Whether it serves profiles.
+    /// Whether the member serves profiles.
     pub pprof: Observed<bool>,
 }
 
-/// A member's clock against this machine's, in milliseconds.
+/// The offset of a member's clock from this machine's clock, in milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     pub offset: i64,
@@ -333,16 +333,17 @@ pub enum Link {
 
 /// Observations whose cost grows with the store.
 pub struct Store {
-    /// By member id, all for one revision.
+    /// The hashes by member id, all at the same revision.
     pub hashes: Vec<(u64, Observed<pb::HashKvResponse>)>,
-    /// Of one member, by Kubernetes resource.
+    /// One member's space usage, by Kubernetes resource.
     pub usage: Observed<v1::UsageResponse>,
     pub leases: Observed<usize>,
     /// The keys that the latest revisions changed.
     pub changes: Observed<BTreeMap<Bytes, Changes>>,
     /// The number of Kubernetes' Events.
     pub events: Observed<i64>,
-    /// The prefix of the Secrets, if the history has plain ones. `Unsupported` unless the sampled ones are encrypted.
+    /// The prefix of the Secrets, if the history has unencrypted versions. `Unsupported` unless the sampled Secrets are
+    /// encrypted.
     pub old_secrets: Observed<Option<String>>,
 }
 
@@ -363,7 +364,7 @@ pub struct Secrets {
 }
 
 impl Member {
-    /// Its conditions of one kind; none if it reports none.
+    /// The member's conditions of one kind; none if it reports none.
     pub fn reported(&self, kind: Kind) -> impl Iterator<Item = &Condition> {
         self.conditions.iter().flat_map(move |report| report.of(kind))
     }
@@ -381,7 +382,7 @@ impl Member {
         found.map(Some).ok_or_else(|| missing.clone())
     }
 
-    /// Why it cannot connect to another member.
+    /// Why the member cannot connect to another member.
     pub fn dial_error(&self, to: u64) -> Option<&Condition> {
         self.conditions.as_ref().ok()?.dial_error(to)
     }
@@ -414,7 +415,7 @@ impl Member {
         dolmen_cli::golang::parse_bool(self.setting(flag)?).map_err(|_| Missing::Unsupported)
     }
 
-    /// Whether it runs Dolmen rather than etcd.
+    /// Whether the member runs Dolmen rather than etcd.
     pub fn is_dolmen(&self) -> Observed<bool> {
         match (&self.metrics, &self.coverage) {
             (Err(_), _) if self.conditions.is_ok() => Ok(true),
@@ -429,7 +430,7 @@ impl Member {
         self.is_dolmen() == Ok(false)
     }
 
-    /// The etcd version that it reports.
+    /// The etcd version that the member reports.
     pub fn version(&self) -> Observed<&str> {
         let reported = self.status.as_ref().map(|status| status.version.as_str());
         reported.or_else(|_| self.label("etcd_server_version", "server_version"))
@@ -479,24 +480,24 @@ impl Member {
         if self.is_etcd() { self.file_bytes() } else { self.live_bytes() }
     }
 
-    /// Whether it can be hashed unasked. etcd holds a lock for the whole scan, which can stall every write.
+    /// Whether doctor may hash the store by default. etcd holds a lock for the whole scan, which can stall every write.
     pub fn is_cheap_to_hash(&self) -> Observed<bool> {
         Ok(self.is_dolmen() == Ok(true) || self.live_bytes()? <= SMALL_STORE_BYTES)
     }
 
-    /// Negative if there is none.
+    /// The quota in bytes; negative if the quota is disabled.
     pub fn quota(&self) -> Observed<i64> {
-        // The status of etcd 3.5 has none, and that of early 3.6 has 0 for the default.
+        // etcd 3.5 has no quota in its status, and early 3.6 releases report 0 for the default.
         let reported = self.status.as_ref().ok().map(|status| status.db_size_quota).filter(|quota| *quota != 0);
         reported.map_or_else(|| self.metric("etcd_server_quota_backend_bytes").map(|quota| quota as i64), Ok)
     }
 
-    /// Seconds since it started.
+    /// Seconds since the member started.
     pub fn uptime(&self, now: i64) -> Observed<f64> {
         Ok(self.time(now) as f64 / 1000.0 - self.metric("process_start_time_seconds")?)
     }
 
-    /// What its clock shows when this machine's shows `now`.
+    /// Converts `now` from this machine's clock to the member's clock.
     pub fn time(&self, now: i64) -> i64 {
         now.saturating_add(self.clock.as_ref().map_or(0, |clock| clock.offset))
     }
@@ -521,7 +522,7 @@ impl Member {
         Ok(alarms.collect())
     }
 
-    /// Its connection to another member.
+    /// The member's connection to another member.
     pub fn link(&self, to: u64) -> Observed<Link> {
         let reported =
             self.conditions.iter().flat_map(|report| &report.members).map(|it| (it.id, it.sending, it.receiving));
@@ -541,7 +542,7 @@ impl Member {
 /// What is known of a member in the list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence {
-    /// It answered, or another member is connected to it.
+    /// The member answered, or another member is connected to it.
     Up,
     Down,
     NeverStarted,
@@ -557,7 +558,8 @@ impl Cluster {
     /// A suggested command for one member.
     pub fn ctl_at(&self, member: &Member, words: &str) -> Suggestion {
         let command = self.ctl(words).instead("endpoints", &member.url);
-        // Discovery wins over the endpoints. It is emptied rather than left out, because its variable may be exported.
+        // `--discovery-srv` overrides the endpoints. It is set to an empty value rather than omitted, because its
+        // environment variable may be exported.
         let carried = self.ctl.to_string();
         let discovers = carried.contains("--discovery-srv=") || carried.contains("_DISCOVERY_SRV=");
         if discovers { command.instead("discovery-srv", "") } else { command }
@@ -567,7 +569,7 @@ impl Cluster {
         self.members.iter().find(|member| member.id == id)
     }
 
-    /// The member that speaks for the cluster: the leader, or else the first.
+    /// The member used for cluster-wide checks: the leader, or else the first member.
     pub fn main(&self) -> Option<&Member> {
         self.members.iter().find(|member| member.leads()).or(self.members.first())
     }
@@ -606,14 +608,15 @@ impl Cluster {
         named.chain(self.advertised.iter().filter(|(id, _)| *id == member.id).map(|(_, contact)| contact))
     }
 
-    /// A member that doctor cannot reach may be fine, so the word of the other members decides.
+    /// Whether a member is running. One that doctor cannot reach may still be healthy, so its peers' connections to it
+    /// decide.
     pub fn presence(&self, member: &pb::Member) -> Presence {
         if self.member(member.id).is_some() {
             return Presence::Up;
         }
         let links: Vec<Link> = self.members.iter().filter_map(|observer| observer.link(member.id).ok()).collect();
-        // Members take some seconds to give up on one that hangs. Silence could also be a proxy's, unless the cluster has
-        // stalled, or the advertised URL of another member works.
+        // Peers take some seconds to disconnect from a member that hangs. A missing response could also be a proxy's
+        // fault, so it counts only if the cluster has stalled or another member's advertised URL works.
         let answers = |other: &pb::Member| self.contacts(other).any(|contact| contact.member_id() == Some(other.id));
         let is_stalled = |voter: &Member| matches!(voter.read, Err(Missing::Timeout | Missing::Failed(_)));
         let hangs = self.contacts(member).any(Contact::is_silent)

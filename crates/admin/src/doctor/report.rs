@@ -15,7 +15,7 @@ pub enum Status {
     Fail,
     /// Something works, but is at risk or slow.
     Warn,
-    /// Nothing tells.
+    /// There is not enough information to decide.
     Unknown,
     Pass,
 }
@@ -62,10 +62,10 @@ pub struct Report {
     pub status: Status,
     /// By status, the worst first; within one status, causes before symptoms.
     pub findings: Vec<Finding>,
-    /// Of a migration that can begin.
+    /// The steps of the migration, if it can begin.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<Step>,
-    /// The checks of that migration which are unknown. The first steps settle them.
+    /// The migration checks whose result is unknown. The first steps resolve them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<&'static str>,
 }
@@ -123,8 +123,8 @@ impl Verdict {
         Verdict { command: command.to_string(), ..self }
     }
 
-    /// The first of the worst verdicts, with the other problems as evidence. If all pass, the summary is `pass_summary` and
-    /// theirs are the evidence. `None` without verdicts.
+    /// The first of the worst verdicts, with the other problems as evidence. If all pass, the summary is
+    /// `pass_summary`, and their summaries become the evidence. `None` without verdicts.
     pub fn worst(verdicts: impl IntoIterator<Item = Verdict>, pass_summary: &str) -> Option<Verdict> {
         let mut verdicts: Vec<Verdict> = verdicts.into_iter().collect();
         verdicts.sort_by_key(|verdict| verdict.status);
@@ -165,7 +165,7 @@ impl Verdict {
     }
 }
 
-/// A text as one harmless line of limited length.
+/// Turns a text into one escaped line of limited length, without credentials.
 pub(super) fn line(text: &str) -> String {
     let text = without_credentials(text);
     match text.char_indices().nth(MAX_LINE_CHARS) {

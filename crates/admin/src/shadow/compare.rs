@@ -12,16 +12,17 @@ use prost::Message as _;
 /// Limits of the range that a round reads from etcd. It contains at least one key, however large.
 const RANGE_KEYS: usize = 100;
 const RANGE_BYTES: usize = 1 << 20;
-/// A round watches at most this many of the newest revisions, and none at etcd if they have more bytes.
+/// A round watches at most this many of the newest revisions. If they exceed `WATCH_BYTES`, the watch on etcd is
+/// skipped.
 const WATCH_REVISIONS: i64 = 100;
 const WATCH_BYTES: usize = 4 << 20;
 const WATCH_TIMEOUT: Duration = Duration::from_secs(10);
-/// etcd applies no writes while `HashKV` reads its whole store. So hashes are compared once in so many rounds, and for at
-/// most one part in so many of the time.
+/// etcd applies no writes while `HashKV` reads its whole store. So hashes are compared once every `HASH_ROUNDS` rounds,
+/// and take at most 1/`HASH_SHARE` of the time.
 const HASH_ROUNDS: u32 = 10;
 const HASH_SHARE: u32 = 1000;
 const HASH_TIMEOUT: Duration = Duration::from_secs(300);
-/// The lowest key. As the end of a range, it means that there is none.
+/// The lowest key. As a range end, it means that the range is unbounded.
 const ZERO: Bytes = Bytes::from_static(b"\0");
 
 /// The side whose call has ended a round.
@@ -88,8 +89,8 @@ fn summary(event: Option<&Event>) -> String {
 pub struct Comparison {
     /// Whether the member's store is small enough to be hashed.
     pub may_hash: bool,
-    /// Whether the shadow is a learner. A client has its own member list, and another order within the revisions that it
-    /// has copied, which changes hashes.
+    /// Whether the shadow is a learner. A shadow in client mode has its own member list, and orders the changes within
+    /// copied revisions differently, which changes hashes.
     pub is_member: bool,
     /// Where the next range begins; `None`: at the first key.
     next_key: Option<Bytes>,
@@ -107,7 +108,7 @@ impl Comparison {
         // These reads are linearizable, so their revisions cannot decrease.
         let before = revision(etcd).await.map_err(Failed::Etcd)?;
         let own = revision(shadow).await;
-        // If etcd has failed meanwhile, that is why the shadow has.
+        // Report etcd's error first: if etcd has failed, that also explains the shadow's error.
         let (after, own) = (revision(etcd).await.map_err(Failed::Etcd)?, own.map_err(Failed::Shadow)?);
         round.revision = before.min(own);
         if !(before..=after).contains(&own) {

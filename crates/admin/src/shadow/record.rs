@@ -20,18 +20,18 @@ const VERSION: u32 = 1;
 /// A longer record is ignored.
 const MAX_BYTES: u64 = 64 << 10;
 
-/// What a shadow tells the users of its machine. It has no secrets.
+/// The information that a shadow publishes to local users. It contains no secrets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// Its first client URL.
+    /// The shadow's first client URL.
     pub url: String,
-    /// Whether its socket uses TLS.
+    /// Whether the shadow's socket uses TLS.
     pub is_tls: bool,
     pub is_learner: bool,
     pub cluster_id: u64,
     /// The endpoints of etcd.
     pub endpoints: Vec<String>,
-    /// The files of its client certificate; empty if it has none.
+    /// The files of the shadow's client certificate; empty if it has none.
     pub cert: String,
     pub key: String,
 }
@@ -39,7 +39,7 @@ pub struct Record {
 #[derive(Serialize, Deserialize)]
 struct Stored {
     version: u32,
-    /// In another one, the same addresses mean other servers.
+    /// In another network namespace, the same addresses refer to different servers.
     network_namespace: u64,
     shadow: Record,
 }
@@ -98,7 +98,8 @@ pub struct Registration {
 }
 
 impl Registration {
-    /// Makes room for the shadow with this data directory, whose socket has the same path after each start.
+    /// Creates and locks the socket directory of the shadow with this data directory. The socket path is the same after
+    /// each restart.
     ///
     /// # Errors
     /// No directory can be used, or that shadow already runs.
@@ -171,7 +172,7 @@ impl Found {
         applies.then(|| Self { record: stored.shadow, socket: dir.join(SOCKET), owner })
     }
 
-    /// The URL of its socket, once the kernel has confirmed that the record's owner listens there.
+    /// The URL of the shadow's socket, once the kernel has confirmed that the record's owner listens there.
     ///
     /// # Errors
     /// `PermissionDenied` for all but that user and root; nobody or another user listens.
@@ -185,7 +186,7 @@ impl Found {
 
 /// The shadows of root, of units, and of the caller.
 pub fn find() -> Vec<Found> {
-    // Whoever owns a directory in /run has got it from root, as the user of a unit does.
+    // Only root can give a user a directory in /run, as systemd does for a unit's user, so its owner is trusted.
     let is_run_closed = sole_writer(&run_dir(), Metadata::is_dir) == Some(0);
     let in_run = entries(&run_dir()).filter(|dir| has_prefix(dir)).map(|dir| (dir, is_run_closed));
     let mut found = Vec::new();

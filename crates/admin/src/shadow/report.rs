@@ -48,7 +48,7 @@ pub fn notes(report: &ShadowReport) -> Vec<String> {
 async fn backup_problems(shadow: &Client) -> Vec<String> {
     let repositories = match shadow.backup_status(BackupStatusRequest {}).await {
         Ok(status) => status.repositories,
-        // It has no repository.
+        // The shadow has no backup repository.
         Err(error) if error.code() == Code::FailedPrecondition => Vec::new(),
         Err(error) => return vec![format!("The state of the backups is unknown: {error}")],
     };

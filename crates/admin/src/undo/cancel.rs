@@ -1,8 +1,8 @@
-//! Saves the volumes of a namespace by cancelling its deletion while Kubernetes is still at work.
+//! Saves the volumes of a namespace by cancelling its deletion while that is still in progress.
 //!
-//! Recent Kubernetes deletes claims only after their pods have stopped. A first run takes the mark off the namespace. The
-//! pass that its controller has begun goes on all the same: it may delete more objects, and remove the namespace's
-//! finalizer. So a second plan follows when that pass has ended.
+//! Recent Kubernetes releases delete claims only after their pods have stopped. A first undo run removes the deletion
+//! mark from the namespace. The namespace controller still finishes its current pass: it may delete more objects, and
+//! remove the namespace's finalizer. So a second plan is made after that pass.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -21,18 +21,19 @@ use super::warning::Warning;
 use super::{finder, verify};
 
 const POLL: Duration = Duration::from_secs(1);
-/// The longest wait for pods to stop: twice their default grace period. After it they count as not back.
+/// The longest wait for pods to stop: twice their default grace period. After that, they count as not restored.
 const POD_STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A PersistentVolume whose disk is erased when its claim is deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VolumeAtRisk {
     pub name: Bytes,
-    /// As `shop/data`.
+    /// The claim as `namespace/name`.
     pub claim: String,
 }
 
-/// The volumes at risk in the namespaces that a scope names, with a few reads and no history. `None`: none is marked.
+/// Finds the volumes at risk in the scope's namespaces, with a few reads and no history. `None` if no namespace is
+/// marked for deletion.
 ///
 /// # Errors
 /// A connection error.
@@ -101,7 +102,8 @@ pub(super) async fn await_last_pass(
     }
 }
 
-/// Makes the second plan answer for the first run too. `lost`: from [`await_last_pass`].
+/// Merges the first run's unresolved keys into the second plan, so that its result covers both runs. `lost`: from
+/// [`await_last_pass`].
 pub(super) fn carry_over(first: Plan, lost: &BTreeSet<Bytes>, second: &mut Plan) {
     let planned: BTreeSet<Bytes> = second.steps.iter().map(|(key, ..)| key.clone()).collect();
     for key in lost.difference(&planned) {

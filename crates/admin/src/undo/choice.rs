@@ -1,4 +1,4 @@
-//! Chooses the deletions that a request means, and what to offer with them.
+//! Chooses the deletions that a request refers to, and the related keys to offer to the user.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use super::request::{Restore, Source, Target};
 use super::rows::Reason;
 use super::scope::Scope;
 
-/// A deletion shortly before the last one may be meant if it has this many times its keys.
+/// A request is ambiguous if a deletion shortly before the last one has this many times as many keys.
 const LARGER_DELETION_FACTOR: usize = 5;
 
 /// The keys that the user may add to a plan.
@@ -54,7 +54,8 @@ pub(super) async fn find(
     }
 }
 
-/// The deletions that a request means. If it names none, also the earlier ones that still lack keys in the scope.
+/// The deletions that a request refers to. If it gives no deletion id, also returns the earlier deletions whose keys in
+/// scope are still missing.
 pub(super) async fn choose(
     past: &impl HistoryReader,
     all: &[Deletion],
@@ -104,7 +105,8 @@ pub(super) async fn choose(
     if is_ambiguous { Err(UndoError::Ambiguous(chosen)) } else { Ok((chosen, others)) }
 }
 
-/// The last of the deletions in a scope with those of the same script, and the earlier ones that still lack keys.
+/// The last deletion in a scope together with those made by the same script, and the earlier deletions whose keys are
+/// still missing.
 async fn last_in_scope(
     past: &impl HistoryReader,
     mut all: Vec<&Deletion>,
@@ -137,7 +139,7 @@ async fn last_in_scope(
             next = earlier;
         }
     }
-    // A repeated undo has nothing to choose.
+    // If the chosen keys are already restored, this is a repeated undo, and it is not ambiguous.
     if chosen.iter().all(|it| missing(it) == 0) {
         doubtful.clear();
     }
@@ -157,7 +159,8 @@ async fn last_in_scope(
     if is_clear { Ok((chosen, others)) } else { Err(UndoError::Ambiguous(chosen)) }
 }
 
-/// Whether two deletions may be steps of one action. They are not if the second took only keys that are newer than the first.
+/// Whether two deletions may be steps of one action. They are not if the second removed only keys created after the
+/// first.
 fn may_continue(earlier: &Deletion, next: &Deletion, scope: &Scope, is_prefix: bool) -> bool {
     let longest_pause = match (&earlier.subject, &next.subject) {
         (Subject::Request, Subject::Request) => NEARBY_MILLIS,
@@ -167,7 +170,8 @@ fn may_continue(earlier: &Deletion, next: &Deletion, scope: &Scope, is_prefix: b
     next.time - earlier.ended <= longest_pause && in_scope(next, scope).any(|member| member.created < earlier.id)
 }
 
-/// Whether the evidence that joins single removals joins these too: plain keys, one known author, and a short pause.
+/// Whether two deletions meet the rule that groups single removals: non-Kubernetes keys, the same known author, and a
+/// short pause.
 fn is_same_script(earlier: &Deletion, next: &Deletion, scope: &Scope) -> bool {
     let are_plain = earlier.members.keys().chain(next.members.keys()).all(|key| scope.layout.name(key).is_none());
     let is_prompt = earlier.ended > 0 && next.time - earlier.ended <= PAUSE;
@@ -212,7 +216,8 @@ pub(super) fn offers(all: &[Deletion], chosen: &[Deletion], scope: &Scope) -> Of
     offers
 }
 
-/// The offered encrypted objects that went right after a chosen custom resource in their namespace, which may have owned them.
+/// The offered encrypted objects that were deleted right after a chosen custom resource in the same namespace, which
+/// may have owned them.
 pub(super) fn maybe_owned(offers: &Offers, chosen: &[Deletion], scope: &Scope) -> BTreeSet<Bytes> {
     let mut first_in = BTreeMap::new();
     for (key, member) in chosen.iter().flat_map(|it| &it.members) {

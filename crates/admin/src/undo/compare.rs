@@ -56,7 +56,7 @@ impl Plan {
         comparison.check(past, Some(at.revision)).await
     }
 
-    /// Like [`Plan::of_past`], for keys that were saved elsewhere.
+    /// Like [`Plan::of_past`], for keys from a snapshot or backup repository.
     pub(super) async fn of_keys(
         past: &impl HistoryReader,
         scope: &Scope,
@@ -72,7 +72,7 @@ impl Plan {
     }
 }
 
-/// A plan in the making.
+/// The state of a plan while it is being built.
 pub(super) struct Comparison<'a> {
     scope: &'a Scope,
     plan: Plan,
@@ -82,20 +82,21 @@ pub(super) struct Comparison<'a> {
     purged: Vec<KeyRange>,
     /// Keys that existed at `at`, with values that are not known.
     thinned: Vec<Bytes>,
-    /// The namespaces that have lost their default ServiceAccount. That is how an encrypted one shows that it is being
+    /// The namespaces whose default ServiceAccount was deleted. For an encrypted namespace, this shows that it is being
     /// deleted.
     emptied: BTreeSet<Vec<u8>>,
     /// The keys of the encrypted namespaces that the history shows as marked, with the revisions of the marks.
     marks: BTreeMap<Bytes, i64>,
     /// The keys of the encrypted objects that an earlier run has restored.
     restored: BTreeSet<Bytes>,
-    /// For a revert.
+    /// Set only when a run is reverted.
     since_run: Option<ChangesSinceRun>,
     /// The keys of the namespaces and CRDs that existed then and are being deleted now.
     deleting: BTreeSet<Bytes>,
     /// The keys of the StatefulSets, the CronJobs, and the Services that have or may have a selector.
     controlling: BTreeSet<Bytes>,
-    /// The encrypted objects and Helm records with their old bytes again, and the revisions that created and wrote those.
+    /// The encrypted objects and Helm records that have their old values again, with the create and mod revisions of
+    /// those old values.
     originals: BTreeMap<Bytes, (i64, i64)>,
     /// The uids of the deleted objects that each selector excludes.
     excluded: BTreeMap<Bytes, BTreeSet<String>>,
@@ -199,7 +200,7 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// A claim that an earlier run has restored without its volume is still not back.
+    /// Warns about claims that an earlier run restored without their volumes. They still count as not restored.
     fn find_lost_claims(&mut self, then: &Keys, now: &Keys) {
         let layout = &self.scope.layout;
         for (key, kv) in now.iter().filter(|(key, _)| self.scope.exclusion(key).is_none()) {
@@ -267,8 +268,8 @@ impl<'a> Comparison<'a> {
         undecided
     }
 
-    /// A key whose earlier value is not known has changed since, and is left as it is. That is an exception unless the plan
-    /// would have left it anyway.
+    /// Handles a key whose earlier value was thinned out. It has changed since, and is left as it is. That makes the
+    /// run incomplete, unless the plan would have left the key anyway.
     fn judge_thinned(&mut self, key: Bytes, now: Option<KeyValue>) {
         let (scope, name) = (self.scope, self.scope.layout.name(&key));
         let is_in_deleted_container = name.is_some_and(|name| self.is_being_emptied(&name));
@@ -304,11 +305,11 @@ impl<'a> Comparison<'a> {
             return;
         }
         let marked = now.as_ref().is_some_and(|now| self.is_marked(now));
-        // It has lost its pods to the deletion of its namespace, and could not replace them.
+        // The deletion of the namespace removed this workload's pods, and its controller could not replace them.
         let is_stalled = name.is_some_and(|name| {
             (name.expects_pods() || name.resource == "statefulsets") && self.is_being_emptied(&name)
         });
-        // An earlier run has restored it, and only its controller has written it since.
+        // Skip an object that an earlier run has restored, and that only its controller has written since.
         let is_settled = scope.member(&key).is_some() && !marked && !is_stalled;
         if is_settled && then.as_ref().zip(now.as_ref()).is_some_and(|(a, b)| is_equivalent(&scope.layout, a, b)) {
             return;
@@ -325,7 +326,7 @@ impl<'a> Comparison<'a> {
             plan.forgotten += 1;
             return;
         }
-        // The last pass of a cancelled deletion has taken it.
+        // The namespace controller removed the finalizer in its last pass, after the deletion was cancelled.
         let lacks_finalizer = scope.member(&key).is_some()
             && object.as_ref().is_some_and(|old| {
                 let current = || Object::read(&scope.layout, now.as_ref()?);
@@ -368,7 +369,8 @@ impl<'a> Comparison<'a> {
                     let has_new_volume = name.resource == CLAIMS && !has_old_volume;
                     plan.warn(if has_new_volume { Warning::ClaimReplaced } else { Warning::Replaced }, &key);
                     let has_same_role = object.as_ref().is_some_and(|old| old.is_hook || current.has_role_of(old));
-                    // A kubelet registers its Node again, but without the labels and taints that whoever names it may want.
+                    // A kubelet registers its Node again, but without the old labels and taints. A user who names the
+                    // Node's key may want those.
                     let is_auto_recreated = match name.resource {
                         NODES => !scope.single_keys().any(|it| *it == key),
                         _ => current.is_by_kubernetes,
@@ -457,7 +459,7 @@ impl<'a> Comparison<'a> {
         }
         let mut cluster = Cluster::read(past, &self.scope.layout, &self.candidates, since, self.plan.seen).await?;
 
-        // Old bytes cannot name an owner that was created after them.
+        // Use the original revisions: an old value cannot refer to an owner that was created after it.
         for (key, revisions) in &self.originals {
             if let Some(Some(object)) = cluster.objects.get_mut(key) {
                 (object.created, object.written) = *revisions;

@@ -34,15 +34,16 @@ pub(super) fn list(id: i64, revision: i64, steps: &[Planned]) -> Option<Put> {
     (!list.is_empty()).then(|| Put::new(format!("{CREATED}{id}/{revision}"), serde_json::json!(list).to_string()))
 }
 
-/// Identifies an object apart from what controllers write into it. Its random UID keeps a reader of the list from guessing
-/// its content, so other values have no digest.
+/// A hash of an object without the fields that controllers write. The object's random UID prevents guessing its content
+/// from the hash. Values without a UID lack that protection, so they get no digest.
 fn digest(value: &[u8]) -> Option<String> {
     let mut object = desired_state(value).filter(|object| object["metadata"]["uid"].is_string())?;
     object.sort_all_objects();
     Some(hex(&Sha256::digest(object.to_string())[..16]))
 }
 
-/// What is known of the past of a run's keys: they did not exist before it, and their digests after it.
+/// A substitute for the history of a run's keys: they did not exist before the run, and had the recorded digests after
+/// it.
 pub(super) struct Created<'a> {
     now: Live<'a>,
     id: i64,
@@ -65,7 +66,7 @@ impl<'a> Created<'a> {
         Ok(Self { now: Live::new(client), id, keys })
     }
 
-    /// From now on, reads other namespaces than the run's only if one of its keys may have dependents there.
+    /// Limits later reads to the run's namespaces, unless one of the run's keys may have dependents elsewhere.
     pub async fn narrow(&mut self, client: &'a Client, layout: &Layout) {
         if self.keys.keys().all(|key| layout.name(key).is_some_and(|name| name.namespace.is_some()))
             && let Ok(resources) = Resources::read(client, layout, 0).await

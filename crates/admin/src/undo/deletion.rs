@@ -10,18 +10,18 @@ pub const MANY: usize = 20;
 /// Keys that were deleted together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Deletion {
-    /// The revision of its first mark or removal.
+    /// The revision of the deletion's first mark or removal.
     pub id: i64,
-    /// The times of that and of its last one, in milliseconds since 1970; 0 if they are not known.
+    /// The times of the first and the last mark or removal, in milliseconds since 1970; 0 if unknown.
     pub time: i64,
     pub ended: i64,
     pub subject: Subject,
-    /// Identifies who removed its first key, if that is a plain one. Empty if it is not known.
+    /// Identifies who removed the first key, if that is not a Kubernetes object. Empty if unknown.
     pub author: String,
     pub members: Members,
 }
 
-/// Keys, each with the moment to restore it from.
+/// Keys, each with the restore point it from.
 pub type Members = BTreeMap<Bytes, Member>;
 
 /// What was deleted.
@@ -31,11 +31,11 @@ pub enum Subject {
     Container(Bytes),
     /// A Helm release, as `namespace/name`.
     Release(String),
-    /// Objects with this tracking mark, such as `Argo CD application shop`.
+    /// Objects with the same tracking label or annotation, such as `Argo CD application shop`.
     Tracked(String),
     /// Several keys that one request removed.
     Request,
-    /// The first of any other keys.
+    /// Any other group of keys, identified by its first key.
     Keys(Bytes),
     /// Keys that are removed in normal operation.
     Routine(Routine),
@@ -51,9 +51,9 @@ pub enum Routine {
     /// A Job or pod that has finished.
     Finished,
     Hook,
-    /// One of many similar keys that come and go.
+    /// One of many similar keys that are created and soon deleted, as in a queue.
     ShortLived,
-    /// An undo run removed it.
+    /// An undo run removed the key.
     Undo,
 }
 
@@ -62,27 +62,27 @@ pub enum Routine {
 pub struct Member {
     /// The last revision before the deletion of the key, or of its owner, namespace or CRD. That state is restored.
     pub before: i64,
-    /// The revision of its creation; 0 if that was not read.
+    /// The revision of the key's creation; 0 if that was not read.
     pub created: i64,
-    /// The revision of its last write that is not known to be a mark; 0 if that was not read.
+    /// The revision of the key's last write that is not known to be a mark; 0 if that was not read.
     pub written: i64,
-    /// The revision of its mark, or else of its removal.
+    /// The revision of the key's mark, or else of its removal.
     pub first: i64,
-    /// `None`: it is marked, and still exists.
+    /// The revision of the removal; `None` if the object is marked for deletion and still exists.
     pub removed: Option<i64>,
-    /// It expires anyway, or its controller makes it again.
+    /// The key expires anyway, or its controller recreates it.
     pub is_generated: bool,
     /// The key has been created again.
     pub is_back: bool,
-    /// That was not done by an undo, so it may have another value.
+    /// The key was recreated by something other than an undo, so it may have a different value.
     pub is_replaced: bool,
     pub is_encrypted: bool,
-    /// It is encrypted, and was written after `before`: perhaps to mark it, perhaps to edit it.
+    /// The object is encrypted, and was written after `before`: perhaps to mark it, perhaps to edit it.
     pub is_rewritten: bool,
 }
 
 impl Member {
-    /// Whether only an undo brings it back.
+    /// Whether the key is missing, and only an undo would restore it.
     pub fn is_missing(&self) -> bool {
         !self.is_generated && !self.is_back
     }
@@ -98,7 +98,7 @@ impl Deletion {
         self.members.values().filter(|member| !member.is_generated).count()
     }
 
-    /// Number of those that have not been created again.
+    /// Number of keys, without the generated ones, that have not been created again.
     pub fn missing(&self) -> usize {
         self.members.values().filter(|member| member.is_missing()).count()
     }
@@ -108,7 +108,8 @@ impl Deletion {
         self.missing() >= if matches!(self.subject, Subject::Container(_) | Subject::Release(_)) { 1 } else { MANY }
     }
 
-    /// Whether it marked or removed a key at this revision. So an id stays valid when more of the history is read.
+    /// Whether the deletion marked or removed a key at this revision. So an id stays valid when more of the history is
+    /// read.
     pub fn has_id(&self, id: i64) -> bool {
         self.members.values().any(|member| member.first == id || member.removed == Some(id))
     }

@@ -31,7 +31,8 @@ const POLL: Duration = Duration::from_millis(500);
 /// How long to wait for deletions outside a marked namespace or CRD. In a busy scope they never end.
 const CHURN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Each selector that [`Driver::propose_again`] drops costs a plan. Further ones are errors.
+/// The maximum number of selectors that [`Driver::propose_again`] drops, because each requires a new plan. Further
+/// stale selectors are errors.
 const MAX_STALE_SELECTORS: usize = 32;
 
 /// What the driver is doing.
@@ -39,9 +40,9 @@ const MAX_STALE_SELECTORS: usize = 32;
 pub enum Event<'a> {
     /// Kubernetes is still deleting this key.
     Waiting { key: &'a Bytes, waited: Duration },
-    /// It is deleting a namespace, and will erase these volumes. Those that cannot be read are missing.
+    /// Kubernetes is deleting a namespace, and will erase these volumes. Volumes that cannot be read are not listed.
     AtRisk(&'a [VolumeAtRisk]),
-    /// Objects such as this one keep being deleted, and the plan is made all the same.
+    /// Objects such as this one keep being deleted, and the plan is made anyway.
     Churning(&'a Bytes),
     /// From now on, the run can be continued after an interruption.
     Started { run: i64, steps: u64 },
@@ -58,13 +59,13 @@ pub struct Finished {
     pub request: UndoRequest,
     pub plan: Plan,
     pub run: Run,
-    /// Its written keys include those from before an interruption.
+    /// The results of the steps. The written keys include those from before an interruption.
     pub applied: Applied,
     pub reversed: Reversed,
 }
 
 impl Finished {
-    /// The keys in scope that are neither back nor left out on purpose. The run has succeeded if there are none.
+    /// The keys in scope that were neither restored nor deliberately left out. The run has succeeded if there are none.
     pub fn not_back(&self) -> BTreeSet<&Bytes> {
         let Self { plan, applied, reversed, .. } = self;
         let absent: BTreeSet<&Bytes> = plan.steps.iter().filter(|step| step.1 == 0).map(|step| &step.0).collect();
@@ -81,11 +82,12 @@ impl Finished {
 
 /// What is left of an interrupted run.
 pub struct Remainder {
-    /// Its plan lacks the steps that were made.
+    /// The proposal, without the steps that were already applied.
     pub proposal: Proposal,
-    /// The run began with another plan, as that of an older release may. The user has not approved this one.
+    /// The run began with a different plan, which can happen if an older release started it. The user has not approved
+    /// the new plan.
     pub is_new: bool,
-    /// By how many keys this plan is smaller than that one.
+    /// How many fewer keys the new plan has than the original plan.
     pub dropped: u64,
     run: Run,
     written: BTreeMap<Bytes, i64>,
@@ -94,7 +96,7 @@ pub struct Remainder {
 /// How a wait for Kubernetes has ended.
 #[derive(PartialEq)]
 enum Waited {
-    /// No deletion was under way, or they never end.
+    /// No deletion was in progress, or deletions did not stop within the time limit.
     NoChange,
     Settled,
     /// Volumes are at risk.
@@ -103,13 +105,13 @@ enum Waited {
 
 /// Carries out undo requests, and passes its progress to `report`.
 pub struct Driver<F> {
-    /// The member with the longest history; any if none has one.
+    /// A client of the member with the longest history, or of any member if none keeps a history.
     pub history: Client,
     /// The longest wait for Kubernetes to stop deleting; zero: do not check.
     pub wait: Duration,
     /// The time between the last write and the check that Kubernetes keeps the objects.
     pub watch: Duration,
-    /// If the wait would cost volumes, the plan is made at once: [`Proposal::is_early`].
+    /// Whether to plan immediately if waiting would let Kubernetes erase volumes. See [`Proposal::is_early`].
     pub may_plan_early: bool,
     pub report: F,
 }
@@ -132,7 +134,7 @@ impl<F: FnMut(Event<'_>)> Driver<F> {
         let waited = match &request {
             _ if self.wait.is_zero() => Waited::NoChange,
             UndoRequest::Restore(restore) if restore.selection.edits.is_some() => Waited::NoChange,
-            // Its scope is known only once it is found, and may grow during the wait.
+            // The scope of a deletion is known only after the deletion is found, and may grow during the wait.
             UndoRequest::Restore(restore) if restore.is_whole_deletion() => loop {
                 let all = choice::find(&self.history, &request.scope(), None, 0).await?;
                 let members = choice::members(&choice::choose(&self.history, &all, restore, &request.scope()).await?.0);
@@ -173,8 +175,8 @@ impl<F: FnMut(Event<'_>)> Driver<F> {
         Ok(second)
     }
 
-    /// Like [`Driver::propose`] from the history, for selectors that come from an earlier plan. Those that match nothing
-    /// in this one are no typos, and are dropped.
+    /// Like [`Driver::propose`] from the history, for selectors that come from an earlier plan. Selectors that match
+    /// nothing in the new plan are not typos, so they are dropped.
     ///
     /// # Errors
     /// As for [`Driver::propose`].
@@ -213,7 +215,8 @@ impl<F: FnMut(Event<'_>)> Driver<F> {
                 Err(UndoError::Terminating(key)) if begun.elapsed() < self.wait => key,
                 outcome => return outcome.map(|plan| Proposal::new(request, plan)),
             };
-            // For named ones, the caller has asked `cancel::at_risk_now` before it read the source.
+            // For namespaces that the user named, the caller has already called `cancel::at_risk_now` before reading
+            // the source.
             if request.scope().namespaces.is_empty()
                 && layout.name(&key).is_some_and(|name| name.resource == NAMESPACES)
             {
@@ -228,7 +231,7 @@ impl<F: FnMut(Event<'_>)> Driver<F> {
         }
     }
 
-    /// Whether a deletion that was at rest, and that the plan cancels, has gone on since.
+    /// Whether a stalled deletion that the plan cancels has made progress since the plan was made.
     ///
     /// # Errors
     /// The history cannot be read.

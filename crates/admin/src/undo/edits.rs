@@ -18,20 +18,20 @@ use crate::authors::{self, FieldManagers};
 /// Limit for the old and the current values of all changed keys, which are held in memory.
 pub(super) const MAX_BYTES: usize = 512 << 20;
 
-/// What reverting a key takes back: its first change in the interval, and all later ones.
+/// The changes that reverting a key undoes: its first change in the interval, and all later ones.
 #[derive(Clone, Debug, Default)]
 pub struct Edit {
     /// The revision and time of that first change.
     pub first: Moment,
-    /// Those of the last one.
+    /// The revision and time of the last change.
     pub last: Moment,
     /// `created`, `modified`, `deleted` or `terminating`.
     pub change: &'static str,
     pub authors: BTreeSet<String>,
-    /// `None`: it did not exist, or its value was thinned out.
+    /// `None`: the key did not exist, or its value was thinned out.
     pub before: Option<KeyValue>,
     pub now: Option<KeyValue>,
-    /// It is as it was before.
+    /// The key is in the same state as before the first change.
     pub(super) is_back: bool,
     is_new: bool,
 }
@@ -55,7 +55,8 @@ impl Edit {
     }
 }
 
-/// The edits after `after` as of revision `seen` (0: now). Writes of undo and updates of an object's status are none.
+/// The edits after `after`, as of revision `seen` (0: now). Writes by undo and updates of an object's status do not
+/// count.
 pub(super) async fn read(
     past: &impl HistoryReader,
     scope: &Scope,

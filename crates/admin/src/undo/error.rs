@@ -126,16 +126,16 @@ pub enum SnapshotError {
     Record(Vec<u8>),
 }
 
-/// Why a revert would leave half an application.
+/// Why a revert is refused: it would leave an incomplete application.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Obstacle {
     /// The kinds, as `kubectl` spells them, and the names.
     #[error("it brought back a namespace or CRD that only Kubernetes can delete completely")]
     Containers(Vec<(&'static str, Bytes)>),
-    /// The keys.
+    /// Holds the keys of the encrypted objects.
     #[error("encrypted objects have changed since, perhaps only in their status")]
     HiddenChanges(Vec<Bytes>),
-    /// The keys.
+    /// Holds the keys of the objects that must be kept.
     #[error(
         "some of its objects have to be kept, because they have changed since or hold data, and may need the others"
     )]
@@ -145,11 +145,11 @@ pub enum Obstacle {
     Owners(Vec<Bytes>),
 }
 
-/// What the history has instead.
+/// Suggestions from the history for a request that matched nothing.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Alternatives {
     /// The key in scope that was updated last, other than routinely, and the revision before that.
     pub edited: Option<(Bytes, i64)>,
-    /// For a namespace or CRD: the names of the others that have deletions.
+    /// If the request was for a namespace or CRD: the names of other namespaces or CRDs that have deletions.
     pub names: BTreeSet<Bytes>,
 }

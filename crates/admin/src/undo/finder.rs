@@ -1,6 +1,6 @@
 //! Finds the deletions in a history, for `undo`, `restore points` and the console alike.
 //!
-//! It reads the tombstones, and then only the folders of the keys that they name. The rules are in
+//! The finder reads the tombstones, and then only the folders of the keys that they name. The rules are in
 //! `docs/internals/undo.md`.
 
 mod containers;
@@ -26,7 +26,7 @@ use super::error::UndoError;
 use super::history::HistoryReader;
 use super::layout::Layout;
 
-/// How much is read before a period, for the beginnings of its deletions, in milliseconds.
+/// How many milliseconds of history before a period are read, to find where its deletions began.
 pub const MARGIN: i64 = 3_600_000;
 
 /// The deletions and routine removals, in the order in which they began.
@@ -46,7 +46,7 @@ pub struct Listing {
     pub routine: BTreeMap<Routine, usize>,
 }
 
-/// Lists the deletions that reach into the period between two times, each as a whole.
+/// Lists the complete deletions that overlap the period between two times.
 ///
 /// # Errors
 /// No permission to read all keys; a connection error.
@@ -54,7 +54,7 @@ pub async fn list(client: &Client, layout: &Layout, from: i64, to: i64) -> Resul
     list_in(client, layout, from, to).await
 }
 
-/// A quick part of [`list`]: the deletions since a time, without pods, generated objects and those that are terminating.
+/// A faster subset of [`list`]: the deletions since a time, without pods, generated objects and terminating objects.
 ///
 /// # Errors
 /// As for [`list`].

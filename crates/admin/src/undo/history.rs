@@ -32,7 +32,7 @@ pub(super) fn revision(revision: i64) -> history::Moment {
 pub struct Filter {
     /// Only keys that contain these bytes.
     pub key_contains: Bytes,
-    /// Only deletions, of changes.
+    /// When reading changes, return only deletions.
     pub deletions_only: bool,
 }
 
@@ -47,7 +47,7 @@ pub fn is_before(change: &history::Change, time: i64) -> bool {
     is_earlier(change.time, time)
 }
 
-/// Whether what the history dates at `made` certainly happened before `time`.
+/// Whether a change with the history timestamp `made` certainly happened before `time`.
 pub(super) fn is_earlier(made: i64, time: i64) -> bool {
     made > 0 && time.saturating_sub(made) >= MARK_MILLIS as i64
 }
@@ -94,7 +94,7 @@ pub(super) trait HistoryReader {
         visit: impl FnMut(KeyValue),
     ) -> Result<(history::Moment, Vec<history::Gap>), UndoError>;
 
-    /// Like [`HistoryReader::each_change`], with a filter. Returns whether those were all: none was thinned out.
+    /// Like [`HistoryReader::each_change`], with a filter. Returns true if no change was thinned out.
     async fn each_filtered_change(
         &self,
         request: history::ChangesRequest,
@@ -123,7 +123,8 @@ pub(super) trait HistoryReader {
         self.each_filtered_change(request, Filter::default(), visit).await.map(drop)
     }
 
-    /// The keys of a range at `to`, or now. The current ones cost the same however often they were updated.
+    /// Visits the keys of a range at `to`, or now. The cost of reading current keys does not depend on how often they
+    /// were updated.
     async fn each_last_key(
         &self,
         range: Range,
@@ -133,7 +134,8 @@ pub(super) trait HistoryReader {
         self.each_known_key(range, Filter::default(), to.unwrap_or_default(), visit).await.map(drop)
     }
 
-    /// If the other reads skip keys to save work: visits all keys of a range at a revision, until `visit` has seen enough.
+    /// For readers whose other methods skip keys to save work: visits all keys of a range at a revision, until `visit`
+    /// breaks.
     async fn search_skipped(
         &self,
         _range: Range,
@@ -173,12 +175,13 @@ pub(super) trait HistoryReader {
 #[derive(Debug, PartialEq)]
 pub(super) enum Lookup {
     Absent,
-    /// It existed, but its value was thinned out.
+    /// The key existed, but its value was thinned out.
     Thinned,
     Found(KeyValue),
 }
 
-/// For a read that one can do without: the user may lack the permission, and the history may begin later.
+/// Ignores the expected errors of an optional read: the user lacks permission, or the history does not reach back far
+/// enough.
 pub(super) fn ignore_unreadable(read: Result<(), UndoError>) -> Result<(), UndoError> {
     match read {
         Err(UndoError::History(error)) if matches!(error.code(), Code::OutOfRange | Code::PermissionDenied) => Ok(()),

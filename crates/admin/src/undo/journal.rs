@@ -81,7 +81,8 @@ impl Default for StoredRequest {
 /// A run of `undo` or `rewind`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Run {
-    /// The revision at which its plan was made; a later one before its first write, if another run has that id.
+    /// The revision at which the plan was made. If another run already has that id, a later revision before this run's
+    /// first write.
     pub id: i64,
     pub request: StoredRequest,
     pub plan_hash: String,
@@ -96,10 +97,10 @@ pub struct Run {
     pub done: u64,
     /// Number of keys that were skipped because they had been changed in the meantime.
     pub kept: u64,
-    /// Number of keys for which the plan has no step, although they are not as asked: [`Plan::not_reverted`].
+    /// Number of keys that are not in the requested state, but have no step in the plan. See [`Plan::not_reverted`].
     pub not_reverted: u64,
     pub ended: bool,
-    /// It relies on no history, and lists the keys that it creates.
+    /// The run relies on no history, and lists the keys that it creates.
     pub lists_created: bool,
     /// The revision at which this process last saw or wrote the run's key, to detect concurrent writes.
     pub revision: i64,
@@ -284,8 +285,8 @@ impl Run {
                 }
             })
             .await?;
-        // A run writes only the keys of its plan, so gaps are those of others if all of these were found. A run of version 1
-        // may have had two plans.
+        // A run writes only the keys of its plan. If all of those were found, any gaps belong to other writers. This
+        // does not hold for a version 1 run, which may have had two plans.
         let has_all_keys = matches!(self.request, StoredRequest::Typed(_)) && written.len() as u64 == self.keys;
         if has_all_revisions && (has_all_changes || has_all_keys) {
             Ok(written)
@@ -300,7 +301,7 @@ impl Run {
     /// As for [`Run::written`].
     pub async fn skip_done(&mut self, client: &Client, plan: &mut Plan) -> Result<BTreeMap<Bytes, i64>, UndoError> {
         let mut written = self.written(client).await?;
-        // A key that it has deleted to make way for the old object is still to be written.
+        // A key that the run deleted in order to recreate the old object still has to be written.
         for (key, _, step) in &plan.steps {
             if *step != Step::Delete && written.get(key) == Some(&0) {
                 written.remove(key);
@@ -324,7 +325,8 @@ impl Run {
         mut progress: impl FnMut(u64),
     ) -> Result<Applied, UndoError> {
         let mut applied = Applied::default();
-        // Of this call only: what controllers created while the run was interrupted may hold data by now.
+        // `first_write` covers only this call: objects that controllers created while the run was interrupted may hold
+        // data by now.
         let (steps, mut first_write) = self.delete_recreated(client, plan, &mut applied).await?;
         progress(applied.changed.len() as u64);
         // Reversed, so that the next batch is the last element.
@@ -333,14 +335,14 @@ impl Run {
         let mut pauses = plan.pauses.clone();
         while let Some(batch) = waiting.pop() {
             if let Some(at) = batch.iter().position(|step| plan.withholds(step, applied.skipped())) {
-                // The steps before it keep their turn.
+                // The steps before the withheld step still run first.
                 let (first, rest) = batch.split_at(at.max(1));
                 waiting.extend((!rest.is_empty()).then_some(rest));
                 if at == 0 {
                     applied.withheld.insert(first[0].0.clone());
                     applied.changed.push(first[0].0.clone());
                     progress(1);
-                    // Its pause is for the steps after it too.
+                    // The withheld step's pause also applies to the steps after it, so move it to the next step.
                     if let (Some(pause), Some(next)) = (pauses.remove(&first[0].0), waiting.last()) {
                         let longest = pauses.entry(next[0].0.clone()).or_default();
                         *longest = pause.max(*longest);
@@ -373,13 +375,13 @@ impl Run {
                     let revision = |step: &Step| if *step == Step::Delete { 0 } else { self.revision };
                     applied.written.extend(batch.iter().map(|(key, _, step)| (key.clone(), revision(step))));
                 }
-                // Smaller parts may be accepted, or everything except the changed key.
+                // Split the batch: smaller batches may fit the limits, and those without the changed key can succeed.
                 (_, [_, _, ..]) => {
                     let (first, second) = batch.split_at(batch.len() / 2);
                     waiting.extend([second, first]);
                     continue;
                 }
-                // Somebody else was faster, such as the garbage collector.
+                // Another client, such as the garbage collector, has already deleted the key.
                 (Outcome::Changed, [(key, _, Step::Delete)]) if is_absent(client, key).await? => self.done += 1,
                 (Outcome::Changed, _) => applied.changed.extend(batch.iter().map(|step| step.0.clone())),
                 (Outcome::TooLarge(error), _) => {
@@ -387,7 +389,7 @@ impl Run {
                 }
             }
             progress(batch.len() as u64);
-            // Leaves as much of the members' time to other clients as this run takes.
+            // Throttle: sleep for as long as the batch took, up to a limit, to leave time for other clients.
             tokio::time::sleep(begun.elapsed().min(MAX_THROTTLE_PAUSE)).await;
         }
         (self.kept, self.ended) = (applied.changed.len() as u64, applied.refused.is_empty());
@@ -406,7 +408,8 @@ impl Run {
         applied: &mut Applied,
     ) -> Result<(Vec<Planned>, Option<i64>), UndoError> {
         let (mut steps, mut first, mut kept) = (plan.steps.clone(), None, BTreeSet::new());
-        // All are read before the first is deleted, which makes controllers write the others. Owners come first.
+        // Read all objects before deleting any, because a deletion makes controllers update the others. Owners come
+        // first.
         for step in &steps {
             if !plan.recreated.contains(&step.0) {
                 continue;
@@ -533,8 +536,8 @@ impl Run {
     }
 }
 
-/// The objects that others have deleted since the plan was made, or since the run wrote them. Only a step that needs another
-/// object has a use for them.
+/// The objects that other clients have deleted since the plan was made, or since the run wrote them. They matter only
+/// to steps that depend on another object.
 pub(super) async fn deleted_meanwhile(
     past: &impl HistoryReader,
     plan: &Plan,
@@ -560,7 +563,7 @@ pub(super) async fn deleted_meanwhile(
             Ok(_) => {}
         }
     }
-    // These are still to be written, or will count as skipped.
+    // These keys are still to be written, or will count as skipped.
     for (key, ..) in plan
         .steps
         .iter()
@@ -585,7 +588,7 @@ async fn is_absent(client: &Client, key: &Bytes) -> Result<bool, UndoError> {
     Ok(client.get(key.clone()).keys_only(true).await.map_err(UndoError::Read)?.kvs.is_empty())
 }
 
-/// What became of the steps.
+/// The results of applying the steps.
 #[derive(Default)]
 pub struct Applied {
     /// The keys that were written, with the revisions; 0: deleted.

@@ -41,17 +41,17 @@ pub fn is_record(key: &[u8]) -> bool {
     key.starts_with(RUNS) || key.starts_with(PURGES)
 }
 
-/// The API server keeps one for each group and version of a CRD.
+/// The APIService resource. The API server maintains one object for each group and version of a CRD.
 pub(super) const API_SERVICES: &str = "apiregistration.k8s.io/apiservices";
 
-/// Resources whose objects come and go in normal operation, whatever their names are.
+/// Resources whose objects are created and deleted in normal operation, regardless of their names.
 pub(super) const TRANSIENT: &[&str] = &["volumeattachments", "csistoragecapacities", "certificatesigningrequests"];
 
-/// Resources whose objects others may name, whether or not they exist.
+/// Resources whose objects can be referenced by name even if they do not exist.
 pub(super) const CLASSES: &[&str] =
     &["storageclasses", "ingressclasses", "priorityclasses", "runtimeclasses", "clusterroles"];
 
-/// Whether the deletion mark of an object begins the deletion of others.
+/// Whether marking this object for deletion starts the deletion of other objects.
 pub(super) fn deletion_cascades(name: &Name) -> bool {
     name.is_container() || name.helm_record().is_some()
 }
@@ -60,7 +60,8 @@ pub(super) fn deletion_cascades(name: &Name) -> bool {
 pub(super) const ADOPTED: &[&str] =
     &[CLAIMS, "secrets", "configmaps", "pods", "replicasets", "controllerrevisions", "endpointslices", ENDPOINTS];
 
-/// Whether Kubernetes may delete an object for lack of another one, as far as their keys tell. A volume needs its claim.
+/// Whether, judging only by their keys, Kubernetes may delete `dependent` when `owner` is missing. A volume depends on
+/// its claim.
 pub(super) fn may_own(owner: &Name, dependent: &Name) -> bool {
     match (owner.resource, dependent.resource) {
         (CLAIMS, resource) => resource == VOLUMES,

@@ -20,7 +20,7 @@ pub(super) const PAGE_KEYS: usize = 500;
 pub(super) const FIRST_PAGE_KEYS: usize = 32;
 const PAGE_BYTES: usize = 8 << 20;
 
-/// Each step of the search for resources makes etcd walk the rest of its index. After these, it is given up.
+/// Resource discovery gives up after this many requests, because each one makes etcd scan the rest of its index.
 const MAX_RESOURCE_STEPS: usize = 2000;
 
 /// With more namespaces, a resource is read as a whole.
@@ -32,7 +32,8 @@ pub(super) struct Resources(BTreeMap<Vec<u8>, Resource>);
 
 #[derive(Default)]
 struct Resource {
-    /// Its objects concern only their own namespaces. Services hold addresses, and claims volumes.
+    /// The resource's objects affect only their own namespace. Not true of Services and claims, which hold cluster-wide
+    /// addresses and volumes.
     is_local: bool,
     is_encrypted: bool,
 }
@@ -49,7 +50,7 @@ impl Resources {
         resource.is_encrypted |= is_encrypted(&kv.value);
     }
 
-    /// Stands for all that there may be.
+    /// A placeholder that covers every possible resource.
     pub fn unknown(layout: &Layout) -> Self {
         Self(layout.ranges().into_iter().map(|(root, _)| (root.to_vec(), Resource::default())).collect())
     }
@@ -75,7 +76,7 @@ impl Resources {
         ranges
     }
 
-    /// Finds them by reading one key of each at a revision (0: now).
+    /// Discovers the resources by reading one key of each at a revision (0: now).
     pub async fn read(client: &Client, layout: &Layout, revision: i64) -> Result<Self, dolmen_client::Error> {
         let mut found = Self::default();
         let mut steps = 0;
@@ -108,7 +109,7 @@ pub(super) fn resource_folder<'a>(layout: &Layout, key: &'a [u8]) -> &'a [u8] {
 /// The keys of a cluster, as a history in which no change is known.
 pub(super) struct Live<'a> {
     client: &'a Client,
-    /// Disjoint ranges with ends, outside of which nothing is read. `None`: everything is.
+    /// If set, only these disjoint, bounded ranges are read.
     only: Option<Vec<Range>>,
 }
 
@@ -117,8 +118,8 @@ impl<'a> Live<'a> {
         Self { client, only: None }
     }
 
-    /// Only the objects that can concern those with these keys, which spares a large cluster most of the reading.
-    /// `with_encrypted`: also all that may show which encryption keys are in use.
+    /// Reads only the objects that can affect those with these keys, which avoids most reads in a large cluster.
+    /// `with_encrypted`: also read the objects that may show which encryption keys are in use.
     pub fn around<'k>(
         client: &'a Client,
         layout: &Layout,
@@ -167,7 +168,7 @@ impl HistoryReader for Live<'_> {
         revision: i64,
         visit: impl FnMut(KeyValue) -> ControlFlow<()>,
     ) -> Result<(), UndoError> {
-        // A compaction must not pass for a lack of objects.
+        // A compaction error must not be mistaken for a range without objects.
         match read_until(self.client, range, revision, false, visit).await {
             Err(UndoError::History(error)) if error.code() == Code::OutOfRange => Err(UndoError::Read(error)),
             outcome => outcome.map(drop),
@@ -199,7 +200,7 @@ pub(super) async fn read(
     read_until(client, range, revision, keys_only, visit).await
 }
 
-/// Like [`read`], until `visit` has seen enough.
+/// Like [`read`], but stops when `visit` breaks.
 pub(super) async fn read_until(
     client: &Client,
     (mut start, end): Range,

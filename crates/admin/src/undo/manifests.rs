@@ -1,7 +1,8 @@
 //! Turns stored objects into manifests for `kubectl create`. The rules are in `docs/reference/undo-manifests.md`.
 //!
-//! [`Objects`] are read from any source of an undo. From there on nothing is read: `selection` leaves out what Kubernetes
-//! makes by itself, `fields` drops what it assigns, `versions` converts to what it serves, and `disks` keeps the data safe.
+//! [`Objects`] are read from any undo source. The later stages read nothing: `selection` omits objects that Kubernetes
+//! generates, `fields` drops fields that it assigns, `versions` converts to API versions that it serves, and `disks`
+//! protects volume data.
 
 mod disks;
 mod fields;
@@ -20,7 +21,8 @@ use super::layout::{API_SERVICES, BINDINGS, CLAIMS, CRDS, NAMESPACES, Name, SERV
 use super::object::Object;
 use super::rows::Reason;
 
-/// What others need when they are created, in its order. A token is deleted if its ServiceAccount is missing.
+/// Resources that other objects need at creation, in the order in which to create them. A token is deleted if its
+/// ServiceAccount is missing.
 const FIRST: &[&str] = &[
     NAMESPACES,
     CRDS,
@@ -43,7 +45,8 @@ const FIRST: &[&str] = &[
     "rolebindings",
     SERVICES,
 ];
-/// What would refuse the others: a quota until its usage is counted, a webhook until its pods run.
+/// Resources that are created last because they would reject other objects: a quota until its usage is counted, a
+/// webhook until its pods run.
 const LAST: &[&str] = &[
     "resourcequotas",
     API_SERVICES,
@@ -57,7 +60,7 @@ const LAST: &[&str] = &[
 #[derive(Debug)]
 pub struct Manifest {
     pub key: Bytes,
-    /// The value that it was made from.
+    /// The value that the manifest was made from.
     pub stored: Bytes,
     pub object: Value,
 }
@@ -66,29 +69,30 @@ pub struct Manifest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Unprintable {
     Encrypted,
-    /// Its kind, or one of its fields, has no known name.
+    /// The object's kind, or one of its fields, has no known name.
     UnknownFields,
-    /// It is a plain key, or damaged.
+    /// The value is not a Kubernetes object, or is damaged.
     NoObject,
     /// The history no longer has its value.
     NoValue,
-    /// It is a namespace or CRD whose deletion had begun. It has a manifest, but some of its objects may be gone.
+    /// The object is a namespace or CRD whose deletion had begun. It has a manifest, but some of its objects may be
+    /// gone.
     InsideDeletion,
 }
 
 /// What the user has to know or do about some objects.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Remark {
-    /// They are left out, because a custom resource controls them.
+    /// The objects are left out, because a custom resource controls them.
     LeftToOperator,
-    /// They are left out, because other objects have their names now.
+    /// The objects are left out, because other objects have their names now.
     Replaced,
-    /// They are printed, but can only be created once they are gone.
+    /// The objects are printed, but can be created only after the existing ones are deleted.
     StillExists,
-    /// Their deletion had begun in the source.
+    /// The objects' deletion had begun in the source.
     WasTerminating,
     OwnersDropped,
-    /// Their `apiVersion`, which is alpha or beta.
+    /// The objects' `apiVersion`, which is alpha or beta.
     OldVersion(String),
     /// CRDs whose objects are printed too.
     HasObjects,
@@ -103,16 +107,16 @@ pub enum Remark {
     },
     NewToken,
     HelmRecord,
-    /// A tool manages their fields on the server side, and will find that `kubectl` owns them.
+    /// A tool manages the objects with server-side apply, and will find that `kubectl` now owns their fields.
     ManagerChanged,
     RunsAgain,
-    /// Their policy was to erase a disk, and is `Retain` now.
+    /// The objects' policy was to erase a disk, and is `Retain` now.
     Retained,
     /// A claim asks for its old volume, which is still reserved for the old uid.
     VolumeReserved {
         name: String,
     },
-    /// A claim gives up its volume. With the key of that, if it can be included.
+    /// The claim no longer refers to its old volume. Holds the volume's key if the user can include it.
     ClaimEmpty(Option<Bytes>),
     /// VolumeSnapshots that name their old contents instead of their claims.
     NeedsContent,
@@ -135,12 +139,12 @@ pub struct Manifests {
     pub remarks: BTreeMap<Remark, BTreeSet<Bytes>>,
 }
 
-/// A decoded object on its way to a manifest.
+/// A decoded object that is being converted to a manifest.
 struct Draft<'a> {
     key: &'a Bytes,
     name: Name<'a>,
     stored: &'a Bytes,
-    /// Of the stored value.
+    /// The fields that were parsed from the stored value.
     facts: Object,
     json: Value,
     remarks: Vec<Remark>,

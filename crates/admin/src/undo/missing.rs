@@ -47,7 +47,8 @@ pub(super) async fn plan(client: &Client, restore: &Restore, snapshot: &Snapshot
     let layout = &scope.layout;
     let release = restore.selection.release.as_ref().map(|it| parts::find_release(snapshot, layout, it)).transpose()?;
     let (seen, mut differences) = differences(client, snapshot, &scope).await?;
-    // No plan writes these, and they are most of what differs in a cluster.
+    // Ignore Events and changes to generated objects: the plan would not write them, and they are most of the
+    // differences in a cluster.
     differences.retain(|key, exists| {
         let Some(name) = layout.name(key) else { return true };
         if *exists { scope.exact || !name.is_routine() } else { scope.with_volatile || name.resource != "events" }
@@ -112,7 +113,8 @@ pub(super) async fn plan(client: &Client, restore: &Restore, snapshot: &Snapshot
     Ok(plan)
 }
 
-/// Whoever names a key wants its old value. A replaced object has been judged already.
+/// Reports named keys that now have a different value, because a user who names a key wants its old value. Replaced
+/// objects already have a warning.
 fn note_overwritten(scope: &Scope, plan: &mut Plan) {
     for key in scope.single_keys().filter(|key| scope.exclusion(key).is_none()) {
         if plan.changed.contains(key) && !plan.warnings.values().any(|keys| keys.contains(key)) {
@@ -121,7 +123,7 @@ fn note_overwritten(scope: &Scope, plan: &mut Plan) {
     }
 }
 
-/// Whether more has to be known of a changed key than that it is kept.
+/// Whether the plan needs the values of a changed key, instead of only listing the key as kept.
 fn affects_plan(layout: &Layout, old: &KeyValue, current: &KeyValue) -> bool {
     layout.name(&old.key).is_some_and(|name| {
         let is_special = name.is_container()
@@ -152,7 +154,7 @@ async fn require_containers(client: &Client, plan: &Plan, is_kubernetes: bool) -
     Ok(())
 }
 
-/// Also returns the cluster's revision.
+/// The cluster's revision, and the keys of the snapshot that differ in the cluster.
 async fn differences<'a>(
     client: &Client,
     snapshot: &'a Snapshot,
@@ -170,8 +172,8 @@ async fn differences<'a>(
 
 /// Visits sorted keys with what the cluster has for them at `revision` (0: now), and returns that revision.
 ///
-/// Each request ends at a known key, because etcd walks the whole range of a request whatever its limit is. It also
-/// begins at one, so that no more than a page of the keys between two is read.
+/// Each request ends at one of the given keys, because etcd scans the whole range regardless of the limit. It also
+/// begins at one, so at most one page of unrelated keys is read between two given keys.
 pub(super) async fn look_up<'a, T>(
     client: &Client,
     scope: &Scope,

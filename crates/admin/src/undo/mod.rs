@@ -4,6 +4,10 @@
 //! [`driver`] waits until Kubernetes has stopped deleting, makes a [`plan`], applies it through the [`journal`], and has
 //! [`verify`] check that Kubernetes keeps it. Without a history, [`missing`] makes the plan from a [`snapshot`],
 //! which is a file or one of etcd's own [`revisions`].
+//!
+//! An object is *marked* once Kubernetes has set its `deletionTimestamp`, and *removed* once its key is deleted. A
+//! *container* is a Namespace or a CRD, a *claim* is a PersistentVolumeClaim, and a *plain* key is one that is not a
+//! Kubernetes object.
 
 mod alternatives;
 pub mod cancel;

@@ -18,7 +18,7 @@ const REFERENCES: &[(&str, &str, &str)] = &[
     ("pods", "/spec/nodeName", NODES),
     ("ingress", "/spec/ingressClassName", "ingressclasses"),
 ];
-/// The same for the fields of a pod's `spec`, and the places where objects have one.
+/// The cluster-scoped resources that fields of a pod's `spec` refer to, and the paths at which objects have a pod spec.
 const POD_REFERENCES: &[(&str, &str)] =
     &[("priorityClassName", "priorityclasses"), ("runtimeClassName", "runtimeclasses")];
 const POD_SPECS: &[&str] = &["/spec", "/spec/template/spec", "/spec/jobTemplate/spec/template/spec"];
@@ -32,7 +32,7 @@ const POD_CONTROLLERS: &[&str] = &["ReplicaSet", "StatefulSet", "DaemonSet", "Jo
 /// The field managers of Kubernetes itself.
 const COMPONENTS: &[&str] = &["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet"];
 
-/// The resources whose objects give tracking marks to others.
+/// The resources whose controllers put tracking labels or annotations on the objects that they install.
 pub(super) const INSTALLERS: [&str; 3] =
     ["argoproj.io/applications", "helm.toolkit.fluxcd.io/helmreleases", "kustomize.toolkit.fluxcd.io/kustomizations"];
 
@@ -47,7 +47,7 @@ pub struct Progress {
     pub scheduled: String,
 }
 
-/// An object without which Kubernetes deletes another one.
+/// An owner reference. Kubernetes deletes an object whose owners no longer exist.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Owner {
     pub kind: String,
@@ -55,7 +55,7 @@ pub struct Owner {
     pub uid: String,
 }
 
-/// Something that only one Service or Node may have.
+/// An address, port or address range that only one Service or Node may use.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Address {
     ClusterIp(String),
@@ -71,34 +71,34 @@ pub struct Object {
     pub created: i64,
     pub written: i64,
     pub api_version: String,
-    /// Its `status.phase`.
+    /// The object's `status.phase`.
     pub phase: String,
     pub uid: String,
-    /// Its deletion has begun: if it were restored, it would be deleted again.
+    /// The object's deletion has begun: if it were restored, it would be deleted again.
     pub terminating: bool,
     /// Of one of Helm's records: the release was uninstalled with `--keep-history`.
     pub uninstalled: bool,
-    /// Its Helm release as `namespace/name`.
+    /// The object's Helm release as `namespace/name`.
     pub release: Option<String>,
-    /// The tracking marks that it has, and those that it gives to the objects which it installs.
+    /// The object's tracking labels and annotations, and those that it puts on the objects that it installs.
     pub tracking: Vec<String>,
-    /// The API server creates it when it is missing, at the latest when it restarts.
+    /// The API server creates the object when it is missing, at the latest when it restarts.
     pub is_built_in: bool,
-    /// Only components of Kubernetes have written it.
+    /// Only components of Kubernetes have written the object.
     pub is_by_kubernetes: bool,
-    /// Helm or Argo CD runs it as a hook.
+    /// Helm or Argo CD runs the object as a hook.
     pub is_hook: bool,
-    /// It comes from a manifest of `kubectl apply` or Helm.
+    /// The object comes from a manifest of `kubectl apply` or Helm.
     pub is_applied: bool,
     pub progress: Progress,
-    /// Its status has conditions. A Namespace gets them from the first attempt to delete its objects.
+    /// The object's status has conditions. A Namespace gets them from the first attempt to delete its objects.
     pub has_conditions: bool,
     pub owners: Vec<Owner>,
-    /// The owner that is its controller.
+    /// The owner that is the object's controller.
     pub controller: Option<Owner>,
     /// The owner whose controller creates a new one when this one is missing.
     pub recreated_by: Option<Owner>,
-    /// The cluster-scoped objects that it needs, as resource and name.
+    /// The cluster-scoped objects that the object needs, as resource and name.
     pub references: Vec<(&'static str, String)>,
     /// Of a CRD: the versions that it defines, and those in which objects may be stored.
     pub versions: BTreeSet<String>,
@@ -157,7 +157,8 @@ impl Object {
             && self.owners.iter().zip(&other.owners).all(same)
     }
 
-    /// Whether a controller made it for its owner. Only the name of an encrypted object can tell.
+    /// Whether a controller generated the object for its owner. For an encrypted object, this is inferred from its
+    /// name.
     pub(super) fn is_generated(&self, name: &Name) -> bool {
         match name.resource {
             _ if self.encrypted => name.is_routine(),
@@ -288,7 +289,7 @@ impl Object {
     }
 }
 
-/// An object without what controllers write into it.
+/// Decodes an object, and removes the status and the metadata that controllers write.
 pub(super) fn desired_state(value: &[u8]) -> Option<Value> {
     let Decoded::Object(mut object) = decode(value) else { return None };
     object.as_object_mut()?.remove("status");

@@ -1,8 +1,9 @@
-//! Tells whether Kubernetes is still deleting in a scope. A plan that is made meanwhile is outdated before it is written.
+//! Detects whether Kubernetes is still deleting objects in a scope. A plan made during a deletion is outdated before it
+//! is applied.
 //!
-//! A deletion is over, or has come to rest, when it has made no step for a while. Each removal of an object is a step.
-//! In a namespace or CRD that is marked for deletion, so is the first write of each key, which may mark it. Later writes
-//! are not, so that a controller which keeps reporting on a stuck finalizer does not hold up the undo.
+//! A deletion counts as finished or stalled after a quiet period without a step. Each removal of an object is a step.
+//! In a namespace or CRD that is marked for deletion, so is the first write of each key, which may mark it. Later
+//! writes are not steps, so that a controller which keeps reporting a stuck finalizer does not block the undo.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,13 +18,13 @@ use super::layout::{CRDS, NAMESPACES};
 use super::object::Object;
 use super::scope::Scope;
 
-// The times without a step after which a deletion is at rest, in milliseconds.
+// The quiet periods after which a deletion counts as finished or stalled.
 /// The garbage collector works without pauses.
 const GC_QUIET_MILLIS: i64 = 3_000;
 /// The namespace controller retries every eight seconds while it waits for finalizers.
 const MARKED_QUIET_MILLIS: i64 = 10_000;
-/// Until that controller has reported, it may be busy with others. An encrypted namespace shows that it is marked only
-/// when its pods have stopped, by default within 30 seconds.
+/// Until the namespace controller has updated the status, it may be busy with other namespaces. The deletion of an
+/// encrypted namespace becomes visible only when its pods have stopped, by default within 30 seconds.
 const UNCONFIRMED_QUIET_MILLIS: i64 = 40_000;
 
 /// The deletions in a scope, as far as they have been read. Times are milliseconds since 1970.
@@ -31,16 +32,17 @@ pub struct Ongoing {
     scope: Scope,
     /// The last revision that was read.
     seen: i64,
-    /// The namespaces and CRDs that are or may be marked, each with the time that it needs and that of its last step.
+    /// The namespaces and CRDs that are or may be marked for deletion, each with its quiet period and the time of its
+    /// last step.
     containers: BTreeMap<Bytes, (i64, i64)>,
-    /// The keys in those that have been written.
+    /// The keys in those namespaces and CRDs that have been written.
     written: BTreeSet<Bytes>,
     /// The last other object that was removed, and when.
     removed: Option<(Bytes, i64)>,
 }
 
 impl Ongoing {
-    /// Has read nothing yet.
+    /// Creates a tracker that has not read any revision yet.
     pub fn new(scope: Scope) -> Self {
         Self { scope, seen: 0, containers: BTreeMap::new(), written: BTreeSet::new(), removed: None }
     }
@@ -48,7 +50,7 @@ impl Ongoing {
     /// Reads what has happened since the last call, and returns the key of what is still being deleted at time `now`.
     pub async fn check(&mut self, client: &Client, now: i64) -> Result<Option<Bytes>, UndoError> {
         match self.check_in(client, now).await {
-            // Making the plan reports these, if they matter to it.
+            // Planning reports these errors later, if they affect the plan.
             Err(UndoError::History(error)) if matches!(error.code(), Code::OutOfRange | Code::PermissionDenied) => {
                 Ok(None)
             }
@@ -66,7 +68,7 @@ impl Ongoing {
         let Some((first, _)) = ranges.first() else { return Ok(None) };
         let (since, to) = (self.seen, past.each_key((first.clone(), Bytes::new()), Moment::default(), drop).await?);
         let to = Moment { time: 0, ..to };
-        // Only what happened before the first call is dated by the members' clocks.
+        // Only changes from before the first call use the members' timestamps. Later changes use `now`.
         let from =
             Moment { revision: since, time: if since == 0 { (now - UNCONFIRMED_QUIET_MILLIS).max(1) } else { 0 } };
         let mut changes = Vec::new();
@@ -101,7 +103,7 @@ impl Ongoing {
         Ok(containers.chain(removed).find(|(_, until)| *until > now).map(|(key, _)| key.clone()))
     }
 
-    /// If the change is of a namespace or CRD, looks at its value at `revision`.
+    /// If the change is to a namespace or CRD, reads its value at `revision` to see whether it is being deleted.
     async fn add_container(
         &mut self,
         past: &impl HistoryReader,
@@ -120,7 +122,7 @@ impl Ongoing {
         Ok(())
     }
 
-    /// The time without a step that a namespace or CRD needs; `None` if it is not being deleted.
+    /// The quiet period to wait for a namespace or CRD; `None` if it is not being deleted.
     fn quiet_period(&self, container: &KeyValue) -> Option<i64> {
         match Object::read(&self.scope.layout, container)? {
             Object { terminating: true, has_conditions: true, .. } => Some(MARKED_QUIET_MILLIS),
@@ -202,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stuck_deletion_is_at_rest_whatever_else_is_written() {
+    fn other_writes_do_not_extend_the_wait_for_a_stuck_deletion() {
         let mut changes = vec![(1, "~namespaces/a", TERMINATING), (100, "~x.org/widgets/a/w", TERMINATING)];
         for second in 101..200 {
             changes.extend(["~namespaces/a", "~x.org/widgets/a/w"].map(|key| (second, key, TERMINATING)));

@@ -37,7 +37,7 @@ const LAST_PASS: Duration = Duration::from_secs(5);
 const DISCOVER: Duration = Duration::from_secs(40);
 /// Deeper chains of owners get no further pauses.
 const MAX_STAGE: usize = 5;
-/// The pause before an encrypted object, which may belong to the previous one, and the most that they take together.
+/// The pause before an encrypted object, which the previous object may own, and the limit for all such pauses together.
 const ENCRYPTED_PAUSE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(10));
 
 /// Resources that workloads use, in the order of restoring.
@@ -72,7 +72,7 @@ struct Node<'a> {
     owners: Vec<usize>,
     dependents: Vec<usize>,
     phase: Phase,
-    /// Number of pauses that must precede it.
+    /// Number of pauses that must precede the step.
     stage: usize,
     /// See [`deferred`].
     is_deferred: bool,
@@ -87,12 +87,12 @@ impl Node<'_> {
         self.name.map_or("", |name| name.resource)
     }
 
-    /// Whether its key does not exist when the steps begin.
+    /// Whether the object's key does not exist when the steps begin.
     fn is_absent(&self) -> bool {
         self.candidate.revision == 0 || self.name.is_some_and(|name| self.candidate.is_recreated(&name))
     }
 
-    /// Whether it has a restored owner, or may have one.
+    /// Whether the object has a restored owner, or may have one.
     fn may_be_owned(&self) -> bool {
         !self.owners.is_empty() || self.is_encrypted()
     }
@@ -185,7 +185,7 @@ fn graph<'a>(layout: &Layout, candidates: &'a Candidates) -> Vec<Node<'a>> {
     nodes
 }
 
-/// The order without regard to owners that are known.
+/// Orders the nodes by phase, ignoring known owner references.
 fn by_phase(nodes: &[Node], candidates: &Candidates) -> Vec<usize> {
     let mut turns = RoundRobin::default();
     let mut position = |node: &Node| {
@@ -229,7 +229,8 @@ fn owners_first(nodes: &mut [Node], order: &[usize]) -> Vec<usize> {
     let (roots, owned): (Vec<usize>, Vec<usize>) = order.iter().partition(|at| waiting[**at] == 0);
     let (last, roots): (Vec<usize>, Vec<usize>) =
         roots.iter().partition(|at| nodes[**at].phase == Phase::DeletedNamespace);
-    // Of the owned objects, only those in a cycle of owners are still left when their turn comes.
+    // Owned objects are placed right after their owners, so only those in an ownership cycle remain when the loop
+    // reaches them.
     for first in [roots, owned, last].concat() {
         let mut stack = vec![first];
         while let Some(at) = stack.pop() {
@@ -271,7 +272,7 @@ fn pauses(ordered: &[&Node]) -> BTreeMap<Bytes, Duration> {
         node.may_be_owned() && !node.dependents.is_empty() && is_recreated(node.name.and_then(|name| name.crd_key()))
     });
     let undiscovered: BTreeSet<usize> = undiscovered.map(|node| node.stage).collect();
-    // Where controllers can create objects, a pause would only let them come first.
+    // Pause only while the namespace does not exist. Otherwise a pause would let controllers create the objects first.
     let follows_hidden_owner = |previous: &Node, node: &Node| {
         node.is_encrypted()
             && node.phase == Phase::Related

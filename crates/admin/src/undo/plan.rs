@@ -66,10 +66,10 @@ pub(super) struct Candidate {
 }
 
 impl Candidate {
-    /// Whether the current object is deleted before the old one is written. Controllers take a write for an update: they
-    /// would neither collect the dependents of the current object, nor forget what they know about it.
+    /// Whether the current object is deleted before the old one is written. Controllers treat an overwrite as an
+    /// update: they would neither collect the dependents of the current object, nor drop their cached state for it.
     pub fn is_recreated(&self, name: &Name) -> bool {
-        // Others may hide that they own a claim, whose disk would be erased.
+        // Any other encrypted object may own a claim, whose disk would be erased.
         let is_safe = |current: &Object| !current.encrypted || name.owns_no_claim();
         !self.delete && self.displaces && self.current.as_ref().is_some_and(is_safe)
     }
@@ -101,9 +101,9 @@ pub(super) fn drop_dependents(candidates: &mut Candidates, mut dropped: BTreeSet
 /// The steps to restore a past state, and what is left alone.
 #[derive(Debug, Default)]
 pub struct Plan {
-    /// The moment to restore.
+    /// The restore point: the moment whose state is restored.
     pub at: Moment,
-    /// That was given as a time, and the next revisions may have been made before it too.
+    /// The restore point was given as a time, and the next revisions may also have been written before that time.
     pub may_be_early: bool,
     /// The revision at which the plan was made.
     pub seen: i64,
@@ -112,7 +112,8 @@ pub struct Plan {
     pub steps: Vec<Planned>,
     /// Keys that begin a transaction, and the time to wait before it.
     pub pauses: BTreeMap<Bytes, Duration>,
-    /// The Kubernetes objects that the steps write, except the Jobs of controllers, which may end and go at any time.
+    /// The Kubernetes objects that the steps write, except Jobs with a controller, which may finish and be deleted at
+    /// any time.
     pub objects: BTreeSet<Bytes>,
     /// The keys whose current objects are deleted before the first step.
     pub recreated: BTreeSet<Bytes>,
@@ -122,20 +123,20 @@ pub struct Plan {
     pub unwanted: BTreeSet<Bytes>,
     /// The objects that an unfinished deletion of their namespace or CRD has not reached.
     pub survivors: BTreeSet<Bytes>,
-    /// The owners and claims without which steps must not be made.
+    /// The owners and claims that must exist before steps may be applied.
     pub needs: Needs,
     /// The keys that the user may add, or has dropped.
     pub left_out: BTreeMap<Bytes, Reason>,
-    /// Keys that are not as asked: those that cannot be restored, those whose steps could make Kubernetes delete
-    /// something, and for a revert all that the run wrote and that no step reverts.
+    /// Keys that will not be in the requested state: those that cannot be restored, those whose steps could make
+    /// Kubernetes delete something, and for a revert all keys that the run wrote and no step reverts.
     pub not_reverted: BTreeSet<Bytes>,
     /// Objects that are written or exist, but that cannot work or stay, such as a claim without its volume.
     pub unusable: BTreeMap<Bytes, Warning>,
     /// For a revert: why it must not be started.
     pub obstacle: Option<Obstacle>,
-    /// It was made without the history: it only creates keys or overwrites named ones, or reverts such a run.
+    /// The plan was made without the history: it only creates keys or overwrites named ones, or reverts such a run.
     pub is_without_history: bool,
-    /// Neither state has a key in scope, or in one of its namespaces.
+    /// Neither the past nor the current state has a key in the scope, or in one of the scope's namespaces.
     pub is_scope_empty: bool,
     /// Keys that were changed since, and are kept.
     pub changed: Vec<Bytes>,
@@ -185,7 +186,7 @@ impl Plan {
         rows::group(&self.layout, self.steps.iter().map(|step| (Action::of(step), &step.0)))
     }
 
-    /// The keys that will be neither back nor left out on purpose, even if all steps are made.
+    /// The keys that will be neither restored nor deliberately left out, even if all steps are applied.
     pub fn not_back(&self) -> BTreeSet<&Bytes> {
         self.not_reverted.iter().chain(self.unusable.keys()).collect()
     }
@@ -208,7 +209,7 @@ impl Plan {
         self.warnings.contains_key(&Warning::StillDeleting)
     }
 
-    /// Whether the key is that of such a namespace or CRD, or of an object in it.
+    /// Whether the key is a namespace or CRD whose deletion the plan cancels, or an object in one.
     pub(super) fn is_in_cancelled_deletion(&self, key: &Bytes) -> bool {
         let (Some(deleting), Some(name)) = (self.warnings.get(&Warning::StillDeleting), self.layout.name(key)) else {
             return false;
@@ -224,7 +225,7 @@ impl Plan {
         is_cancelled || self.deferred.contains(key) && is_generated()
     }
 
-    /// Whether the step must not be made after those of the keys `skipped` were not: it needs one of them, or it waits for
+    /// Whether the step must be skipped because the keys in `skipped` were: it depends on one of them, or it waits for
     /// the revert of its owner, which may be one of them.
     pub(super) fn withholds<'a>(&self, (key, ..): &Planned, skipped: impl Iterator<Item = &'a Bytes> + Clone) -> bool {
         self.deferred.contains(key) && skipped.clone().any(|key| !self.deferred.contains(key))
@@ -252,7 +253,7 @@ impl Plan {
         self.not_reverted.insert(key.clone());
     }
 
-    /// Warns of an object that is not back although its key is.
+    /// Warns about an object whose key is restored, but which cannot work or will be deleted again.
     pub(super) fn warn_unusable(&mut self, warning: Warning, key: &Bytes) {
         self.warn(warning.clone(), key);
         self.unusable.insert(key.clone(), warning);
@@ -267,7 +268,7 @@ impl Plan {
 #[derive(Debug)]
 pub(super) enum Need {
     Keys(Vec<Bytes>),
-    /// It is encrypted: any object that may own it.
+    /// The value is encrypted, so it may refer to any object that could own it.
     Hidden,
     /// An object that will not exist.
     Missing,
@@ -289,7 +290,7 @@ impl Needs {
         self.by_key.keys()
     }
 
-    /// Whether the step of `key` may lack what it needs, after those of the keys `skipped` were not made.
+    /// Whether the step of `key` may be missing a dependency, given that the keys in `skipped` were not written.
     pub(super) fn is_unmet<'a>(&self, layout: &Layout, key: &Bytes, skipped: impl Iterator<Item = &'a Bytes>) -> bool {
         let (Some(need), Some(name)) = (self.by_key.get(key), layout.name(key)) else { return false };
         let is_needed = |absent: &Bytes| match need {

@@ -1,4 +1,4 @@
-//! Summarizes a period of the history, to find the moment to restore: changes by minute, and every deletion.
+//! Summarizes a period of the history, to find the restore point: changes by minute, and every deletion.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -137,7 +137,7 @@ async fn find(
 /// deleted keys are kept in memory.
 ///
 /// # Errors
-/// Those of `read`.
+/// Any error that `read` returns.
 pub fn of_archive<E>(
     layout: &Layout,
     from: i64,

@@ -18,22 +18,23 @@ use super::scope::Scope;
 use super::snapshot::Snapshot;
 use super::warning::Warning;
 
-/// The state of a snapshot or repository. The caller opens it, because clients can write the paths in a journal.
+/// The state of a snapshot or repository. The caller opens it: clients can write to the journal, so paths stored there
+/// are not trusted.
 pub type Saved = Option<Snapshot>;
 
-/// A plan, and what it is for.
+/// A plan, with the request and the deletions or edits that it was made for.
 #[derive(Debug)]
 pub struct Proposal {
-    /// With what the user left open filled in.
+    /// The request, with the parts that the user did not specify filled in.
     pub request: UndoRequest,
     pub plan: Plan,
-    /// The deletions that it undoes.
+    /// The deletions that the plan undoes.
     pub deletions: Vec<Deletion>,
-    /// If the user named none: the others that still lack keys in scope, the last one first.
+    /// If the user gave no deletion id: the other deletions whose keys in scope are still missing, newest first.
     pub others: Vec<Deletion>,
     /// If edits were asked for: those that can be reverted, chosen or not.
     pub edits: Option<BTreeMap<Bytes, Edit>>,
-    /// It was made without waiting for Kubernetes, to save volumes: see [`super::cancel`].
+    /// The plan was made without waiting for Kubernetes, to save volumes: see [`super::cancel`].
     pub is_early: bool,
 }
 
@@ -65,7 +66,7 @@ impl Proposal {
             (deletions, others) = choice::choose(past, &all, &restore, &scope).await?;
             offers = choice::offers(&all, &deletions, &scope);
             at = deletions.iter().flat_map(|it| in_scope(it, &scope)).map(|member| member.before).min();
-            // With a scope, `--exact` is about all its keys.
+            // With a scope, `--exact` applies to all keys in the scope, not only to those of the deletion.
             let is_named =
                 restore.deletion.is_some() || restore.is_whole_deletion() || !restore.selection.keys.is_empty();
             if (is_named || !restore.exact) && !Bug::RestoresWholeScope.is_planted() {
@@ -130,20 +131,22 @@ impl Proposal {
         }
         let must_exist = match restore.target {
             Target::Namespace(_) | Target::Crd(_) => true,
-            // With `--exact`, no keys is a state that one can ask for.
+            // With `--exact`, an empty range is a valid state to restore.
             Target::Key(_) | Target::Prefix(_) => !restore.exact,
             Target::All => false,
         };
         if plan.is_scope_empty && must_exist && edits.is_none() {
             return Err(UndoError::NoSuchName(Alternatives::find(past, &scope).await?));
         }
-        // Its deletion has not been waited for, and the objects in it have not been read.
+        // Refuse an included namespace or CRD that is still being deleted: undo has neither waited for that deletion
+        // nor read its objects.
         let mut cancelled = plan.warnings.get(&Warning::StillDeleting).into_iter().flatten();
         if let Some(key) = cancelled.find(|key| scope.added.contains_key(*key)) {
             return Err(UndoError::IncludesTerminating(key.clone()));
         }
         if let (Some(time), Some((key, _))) = (time, scope.ranges.first()) {
-            // Changes are dated to the second, so those of the last one may lie on either side.
+            // Timestamps have a resolution of one second, so changes in the last second may be before or after the
+            // requested time.
             let next = past.resolve(key, history::revision(plan.at.revision + 1)).await;
             plan.may_be_early = next.is_ok_and(|next| (1..=time).contains(&next.time));
         }
@@ -170,7 +173,7 @@ fn take_included(offers: &mut Offers, selectors: &[Bytes], scope: &Scope) -> Res
     Ok(added)
 }
 
-/// Adds to a plan what only the selection knows.
+/// Adds the offered keys to a plan, and the warnings that depend on how its keys were selected.
 fn annotate(plan: &mut Plan, scope: &Scope, offers: Offers) {
     let kept = plan.warnings.get(&Warning::NamespaceNotEmpty).into_iter().flatten();
     plan.not_reverted.extend(kept.filter(|key| scope.added.contains_key(*key)).cloned());

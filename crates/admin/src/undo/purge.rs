@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub struct Superseded {
     /// Number of values, and their size in bytes.
     pub keys: BTreeMap<Bytes, (u64, u64)>,
-    /// The revision that superseded the last one.
+    /// The revision that superseded the last of these values.
     last: i64,
 }
 
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_has_forgotten_once_it_says_so_or_tells_no_longer_of_that_time() {
+    fn a_purge_is_done_when_the_member_reports_it_or_its_history_begins_later() {
         let keys = (Bytes::from("a"), Bytes::from("b"));
         let coverage = |first: i64, purges: Vec<Purge>| CoverageResponse {
             first: Some(Moment { revision: first, time: 0 }),

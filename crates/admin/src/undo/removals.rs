@@ -11,7 +11,7 @@ use bytes::Bytes;
 pub use self::choice::Choice;
 pub(super) use self::log::Log;
 
-/// What makes some keys one removal.
+/// Why several keys are grouped into one removal.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cause {
     /// One request deleted them, or marked one for deletion.
@@ -20,14 +20,14 @@ pub enum Cause {
     Mark(Bytes),
     /// An encrypted object was written, and deleted later. That write may have been its mark.
     EncryptedWrite,
-    /// They had a lease, or a controller had generated them.
+    /// The keys had a lease, or a controller had generated them.
     Routine,
 }
 
 /// Keys that were deleted together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Removal {
-    /// The last revision before it began.
+    /// The last revision before the removal began.
     pub before: i64,
     pub cause: Cause,
     /// Sorted, and not empty.
@@ -36,22 +36,23 @@ pub struct Removal {
     pub missing: usize,
     /// The first revision that has all of them as they were at `before`.
     written: i64,
-    /// Of the marked object.
+    /// The uid of the object that was marked for deletion.
     uid: String,
 }
 
 /// The result of a search.
 #[derive(Debug, Default)]
 pub struct Removals {
-    /// Those in scope, oldest first. Routine ones only if there are no others.
+    /// The removals in scope, oldest first. Routine removals are included only if there are no others.
     pub list: Vec<Removal>,
-    /// Those of other keys that the search came across, and that are still missing.
+    /// The removals outside the scope that the search found, and whose keys are still missing.
     pub elsewhere: Vec<Removal>,
     /// The oldest revision that is not compacted.
     pub oldest: i64,
     /// Removals up to this revision may not be listed.
     pub searched_after: i64,
-    /// Keys in scope went shortly before that, so the list may have only the end of a mistake.
+    /// Keys in scope were deleted shortly before `searched_after`, so the list may have only the last part of an
+    /// accidental deletion.
     pub is_cut_off: bool,
     /// The key in scope that was overwritten last, and the revision before that.
     pub overwritten: Option<(Bytes, i64)>,

@@ -71,7 +71,7 @@ pub struct Release {
 }
 
 impl Release {
-    /// Whether it fits a release that is given as `namespace/name`.
+    /// Whether this matches a release that is given as `namespace/name`.
     pub(super) fn is(&self, release: &str) -> bool {
         let (namespace, name) = release.split_once('/').unwrap_or_default();
         name == self.name && (self.namespace.is_empty() || namespace == self.namespace)
@@ -99,7 +99,7 @@ impl Restore {
         Self { target, source, exact, with_leased, with_volatile, force, etcd_prefix, deletion, selection }
     }
 
-    /// The ids of the deletions that it names.
+    /// The ids of the deletions that the request names.
     pub fn deletions(&self) -> Vec<i64> {
         self.deletion.iter().chain(&self.selection.deletions).copied().collect()
     }
@@ -111,7 +111,7 @@ impl Restore {
         self
     }
 
-    /// Whether it names a deletion, and no scope.
+    /// Whether the request names a deletion, and no scope.
     pub fn is_whole_deletion(&self) -> bool {
         self.target == Target::Prefix(Vec::new())
             && (self.deletion.is_some()
@@ -137,12 +137,12 @@ pub enum Target {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Source {
-    /// On etcd, its own revisions.
+    /// A point in Dolmen's history or, on etcd, one of etcd's uncompacted revisions.
     History(Point),
     /// The history before [`Restore::deletion`], or before the last deletion. Planning replaces it, so it is never stored.
     #[serde(skip)]
     Deletion,
-    /// Likewise for the last deletion of a Helm release. `namespace` may be empty.
+    /// Like `Deletion`, for the last deletion of a Helm release. `namespace` may be empty.
     #[serde(skip)]
     Release { namespace: String, name: String },
     /// The path of a snapshot file.

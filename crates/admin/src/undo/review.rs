@@ -1,11 +1,11 @@
 //! Checks the candidates of a plan against the Kubernetes cluster that they are written into.
 //!
-//! Undo writes to the store directly, so nothing that the API server checks is checked. An object is left out only if a
-//! controller recreates it or if writing it would break something else. Whatever else may keep an object from being as
-//! it was becomes a [`Warning`].
+//! Undo writes to the store directly, which bypasses all validation by the API server. An object is left out only if a
+//! controller recreates it or if writing it would break something else. Any other risk to its restoration becomes a
+//! [`Warning`].
 //!
-//! No step is made that could make Kubernetes delete a claim with a disk, or an object that stays. That is judged by the
-//! current objects and their current owners, and what encryption hides is taken for the worst.
+//! No step may make Kubernetes delete a claim with a disk, or an object that is kept. This is decided from the current
+//! objects and their current owners. For encrypted objects, the worst case is assumed.
 
 mod cluster;
 mod dependents;
@@ -118,7 +118,8 @@ pub(super) fn review(scope: &Scope, cluster: &Cluster, candidates: &mut Candidat
     }
     leave_out_stopping(layout, cluster, candidates, plan);
     check_releases(scope, cluster, candidates, plan);
-    // What one check keeps may need what another one has let go.
+    // Repeat until nothing changes: a candidate that one check keeps may depend on a candidate that another check has
+    // removed.
     loop {
         let before = candidates.len();
         readable::check(scope, cluster, candidates, plan);
@@ -236,7 +237,8 @@ fn leave_out_stopping(layout: &Layout, cluster: &Cluster, candidates: &mut Candi
     });
 }
 
-/// Helm goes by the record with the highest number, so old ones must not join those of a release that was installed again.
+/// Helm uses the release record with the highest number, so old records must not be mixed with those of a reinstalled
+/// release.
 fn check_releases(scope: &Scope, cluster: &Cluster, candidates: &mut Candidates, plan: &mut Plan) {
     let (layout, at) = (&scope.layout, plan.at.revision);
     // A cluster that was rebuilt or restored does not continue the revisions of a snapshot.
@@ -247,7 +249,8 @@ fn check_releases(scope: &Scope, cluster: &Cluster, candidates: &mut Candidates,
     let release = |key: &Bytes| Some(layout.name(key)?.helm_record()?.0);
     let replaced: BTreeSet<String> =
         plan.warnings.get(&Warning::Replaced).into_iter().flatten().filter_map(release).collect();
-    // If Helm had pruned the first records, the new installation takes none of the old names, only lower numbers.
+    // If Helm had pruned the first records, the new installation reuses none of the old record names: it only has lower
+    // numbers.
     let record = |key: &Bytes| layout.name(key)?.helm_record();
     let is_new = |(key, object): &(&Bytes, &Option<Object>)| {
         object.as_ref().is_some_and(|it| came_later(key, it))
@@ -379,7 +382,7 @@ fn warn_of_dependencies(outcome: &Outcome, cluster: &Cluster, candidates: &Candi
         for owner in object.owners.iter().filter(|owner| outcome.owners.find(&name, owner).is_none()) {
             plan.warn(owner_gone(outcome, cluster, &deleted, &name, owner), key);
         }
-        // Nobody misses what a controller has generated, or a pod that has finished.
+        // The loss of a generated object or a finished pod does not make the run incomplete.
         let is_needed = !object.is_generated(&name) && !object.progress.finished;
         if let Some(owner) = object.owners.first().filter(|_| is_needed)
             && object.owners.iter().all(|owner| outcome.owners.find(&name, owner).is_none())
@@ -400,7 +403,7 @@ fn warn_of_dependencies(outcome: &Outcome, cluster: &Cluster, candidates: &Candi
                 plan.warn_unusable(warning, key);
             }
         }
-        // What did not exist at that moment either is not the undo's concern.
+        // Ignore dependencies that did not exist at the restore point either.
         for missing in
             needed.into_iter().filter(|needed| !outcome.has(needed) && cluster.has_lost(outcome.layout, needed))
         {
@@ -456,12 +459,13 @@ fn volume_warning(
     if !volume.claim.is_empty() && volume.claim != uid {
         return Some(Warning::VolumeTaken(key));
     }
-    // Its disk has been up for deletion since the claim was deleted.
+    // Kubernetes may have erased the volume's disk at any time since the claim was deleted.
     let is_released = volume.deletes_disk && claim.revision == 0 && !candidates.contains_key(&key);
     is_released.then_some(Warning::VolumeGone(key))
 }
 
-/// An encrypted claim hides its volume. But a readable volume names its claim, and an encrypted one may be that of any.
+/// Warns about the volumes of encrypted claims, whose volume names cannot be read. An unencrypted volume names its
+/// claim, and an encrypted volume may belong to any claim.
 fn warn_of_hidden_volumes(
     scope: &Scope,
     outcome: &Outcome,
@@ -522,7 +526,7 @@ fn warn_of_encryption(outcome: &Outcome, cluster: &Cluster, candidates: &Candida
         }
         resources.insert(name.resource);
     }
-    // These refer to nothing but their owners.
+    // Secrets, ConfigMaps and Namespaces refer to no objects other than their owners.
     let has_references = resources.iter().any(|resource| !matches!(*resource, "secrets" | "configmaps" | NAMESPACES));
     for key in cluster.deleted.iter().flatten().filter(|key| !outcome.has(key)) {
         let is_needed = outcome.layout.name(key).is_some_and(|name| match name.resource {

@@ -1,7 +1,7 @@
 //! Reads the revisions that a running etcd keeps until it compacts.
 //!
-//! [`search()`] finds the [`removals`](super::removals) in them. [`read`] makes the state at one revision a
-//! [`Snapshot`](super::snapshot::Snapshot), which takes the same path as any other.
+//! [`search()`] finds the [`removals`](super::removals) in these revisions. [`read`] turns the state at one revision
+//! into a [`Snapshot`](super::snapshot::Snapshot), which is then handled like a snapshot file.
 
 mod etcd;
 mod search;

@@ -8,35 +8,35 @@ use bytes::Bytes;
 
 use super::layout::Layout;
 
-/// With more folders of plain keys, their subfolders share rows.
+/// If non-Kubernetes keys have more folders than this, subfolders are merged into their parent's row.
 const MAX_FOLDERS: usize = 30;
 
-/// Follows a key in a selector that stands for nothing else.
+/// The suffix of a selector that matches exactly one key.
 const ONLY_KEY: &[u8] = b"@key";
 
 /// Why a plan leaves out a key that the user may add.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
-    /// By this selector, or together with its owner.
+    /// Excluded by this selector, directly or through its owner.
     Excluded(Bytes),
-    /// It belongs to the deletion with this id.
+    /// The key belongs to the deletion with this id.
     OutsideScope(i64),
-    /// It is a Job or CronJob from a snapshot, and may have run since.
+    /// The object is a Job or CronJob from a snapshot, and may have run since.
     MayHaveRun,
-    /// It is encrypted, and may belong to the Helm release or CRD from a snapshot.
+    /// The object is encrypted, and may belong to the Helm release or CRD from a snapshot.
     MaybeOwned,
-    /// It belongs to another deletion, `seconds` apart.
+    /// The key belongs to another deletion, `seconds` apart.
     Nearby {
         seconds: i64,
         id: i64,
     },
     Routine,
-    /// It was changed in the interval.
+    /// The key was changed in the interval.
     Edited,
 }
 
 impl Reason {
-    /// The end of a row's name, which tells it from other rows of the same folder.
+    /// The suffix of a row's name that distinguishes it from other rows of the same folder.
     fn suffix(&self) -> String {
         match self {
             Self::OutsideScope(id) | Self::Nearby { id, .. } => format!("@{id}"),
@@ -55,7 +55,7 @@ impl Reason {
 #[derive(Debug)]
 pub struct Row<T> {
     pub kind: T,
-    /// A selector for it.
+    /// The row's name, which is also a selector for it.
     pub name: Bytes,
     /// The length of the folder, with which all its keys begin.
     pub folder_len: usize,

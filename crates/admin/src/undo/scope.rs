@@ -29,7 +29,8 @@ pub struct Scope {
     pub members: Option<Members>,
     /// Also these keys, wherever they are.
     pub added: Members,
-    /// Missing encrypted objects that may belong to the others. They are not back unless the user adds or excludes them.
+    /// Missing encrypted objects that the objects in scope may have owned. They make the run incomplete unless the user
+    /// includes or excludes them.
     pub undecided: BTreeSet<Bytes>,
     /// Selectors for the keys that the user has added.
     pub include: Vec<Bytes>,
@@ -50,9 +51,9 @@ pub struct Scope {
     pub is_foreign: bool,
     /// The keys of all Helm records in the snapshot, if the source is one.
     pub saved_records: Option<BTreeSet<Bytes>>,
-    /// Likewise all its PersistentVolumes.
+    /// All PersistentVolumes in the snapshot, if the source is one.
     pub saved_volumes: Keys,
-    /// Its Jobs and CronJobs that are known to have done no work since.
+    /// The snapshot's Jobs and CronJobs that are known to have done no work since.
     pub settled: BTreeSet<Bytes>,
     /// The source is a revision that the cluster still has, so what is missing was deleted from this very cluster.
     pub is_own_revision: bool,
@@ -74,14 +75,15 @@ impl Scope {
                 || !self.namespaces.is_empty() && self.layout.name(key).is_some_and(|it| it.resource == NAMESPACES))
     }
 
-    /// Whether the deletion, if there is one, has taken a key or is still emptying its namespace or CRD.
+    /// Whether the chosen deletion removed the key, or is still emptying the key's namespace or CRD. True if no
+    /// deletion was chosen.
     pub(super) fn is_reached(&self, key: &[u8]) -> bool {
         let Some(members) = &self.members else { return true };
         let is_emptying = |container: Bytes| members.get(&container).is_some_and(|it| it.removed.is_none());
         self.member(key).is_some() || self.layout.name(key).is_some_and(|name| name.containers().any(is_emptying))
     }
 
-    /// Whether one of its namespaces has none of these keys, as after a typo.
+    /// Whether one of the scope's namespaces has none of these keys, as after a typo.
     pub(super) fn lacks_namespace<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> bool {
         let found: BTreeSet<&[u8]> = keys.filter_map(|key| self.layout.name(key)?.namespace).collect();
         self.namespaces.iter().any(|wanted| !found.contains(&wanted[..]))
@@ -92,7 +94,7 @@ impl Scope {
         self.ranges.iter().filter(|(_, end)| end.is_empty()).map(|(key, _)| key)
     }
 
-    /// The keys of its namespaces, or of its CRD.
+    /// The keys of the scope's namespaces, or of its CRD.
     pub(super) fn container_keys(&self) -> Vec<Bytes> {
         let key = |resource, name: &Bytes| [&self.layout.ranges_of(&[resource])[0].0[..], name].concat().into();
         let namespaces = self.namespaces.iter().map(|name| key(NAMESPACES, name));
@@ -109,7 +111,8 @@ impl Scope {
         self.exclude.iter().find(|selector| rows::matches(selector, key))
     }
 
-    /// Whether the user has asked for an object from a snapshot although it may repeat its work, or it will not.
+    /// Whether an object from a snapshot may be restored: the user accepts that it may repeat its work, or it is known
+    /// not to.
     pub(super) fn accepts_rerun(&self, key: &[u8]) -> bool {
         self.exact || self.with_volatile && !self.skips_surplus || self.includes(key) || self.settled.contains(key)
     }
@@ -118,7 +121,7 @@ impl Scope {
         self.include.iter().any(|selector| rows::matches(selector, key))
     }
 
-    /// What lets a member skip most of the keys that the scope does not hold.
+    /// A filter that lets a member skip most keys outside the scope.
     pub(super) fn filter(&self) -> Filter {
         let only = self.namespaces.first().filter(|_| self.namespaces.len() == 1);
         let name = only.map(|name| [b"/", &name[..name.len().min(MAX_FILTER)]].concat());

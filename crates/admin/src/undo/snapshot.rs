@@ -46,17 +46,18 @@ pub struct Snapshot {
     log: Log,
     /// See [`Scope::saved_volumes`].
     pub(super) volumes: Keys,
-    /// Their last versions after an earlier state, as far as they were read.
+    /// If an earlier revision is read: the last known versions of `volumes` after that revision.
     pub(super) later_volumes: Keys,
-    /// The keys of its [`CLASSES`].
+    /// The keys of the snapshot's [`CLASSES`].
     classes: BTreeSet<Bytes>,
-    /// See [`Scope::settled`]. Only an earlier state has any.
+    /// See [`Scope::settled`]. Empty unless an earlier revision is read.
     pub(super) settled: BTreeMap<Bytes, Progress>,
     /// The objects in scope whose deletion had begun.
     pub(super) marked: BTreeSet<Bytes>,
-    /// When its newest Lease was renewed, which Kubernetes does every few seconds. Milliseconds since 1970; 0: not known.
+    /// When the snapshot's newest Lease was renewed, which Kubernetes does every few seconds. Milliseconds since 1970;
+    /// 0: not known.
     pub(super) time: i64,
-    /// A copy of `member/snap/db` has none.
+    /// Whether the file ends with a checksum. A copy of `member/snap/db` does not.
     pub has_checksum: bool,
     /// See [`Scope::is_foreign`].
     pub(super) is_foreign: bool,
@@ -85,7 +86,7 @@ impl Snapshot {
         let file = archive::unpack(file)?;
         let length = file.metadata()?.len();
         let reader = BoltReader::open(file.try_clone()?)?;
-        // Anything but whole pages is a checksum, or what is left of one.
+        // Any bytes after the last whole page are a checksum, which may be truncated.
         let has_checksum = !length.is_multiple_of(reader.page_size().into());
         let mut snapshot = Self { has_checksum, ..Self::empty(1) };
         std::thread::scope(|threads| {
@@ -204,7 +205,7 @@ impl Snapshot {
         }
     }
 
-    /// Takes a finished Job or a CronJob for settled, until a later version shows more progress.
+    /// Records a finished Job or a CronJob in `settled`, until a later version shows more progress.
     pub(super) fn note_work(&mut self, layout: &Layout, kv: &KeyValue) {
         let Some(name) = layout.name(&kv.key).filter(|name| matches!(name.resource, "jobs" | "cronjobs")) else {
             return;
@@ -225,12 +226,12 @@ impl Snapshot {
         }
     }
 
-    /// Whether it has any key below the prefix of Kubernetes that it was opened for.
+    /// Whether the snapshot has any key below the prefix of Kubernetes that it was opened for.
     pub fn has_objects(&self) -> bool {
         !self.resources.is_empty()
     }
 
-    /// Whether it was read from the cluster, and not from a file.
+    /// Whether the snapshot was read from the cluster, and not from a file.
     pub fn is_own_revision(&self) -> bool {
         matches!(self.contents, Contents::Memory(_))
     }
@@ -240,7 +241,7 @@ impl Snapshot {
         self.log.removals(scope, self.oldest)
     }
 
-    /// Adds to a scope what only its source knows.
+    /// Fills in the fields of a scope that come from the snapshot.
     pub(super) fn complete_scope(&self, scope: Scope) -> Scope {
         Scope {
             is_foreign: self.is_foreign,
@@ -257,7 +258,7 @@ impl Snapshot {
         self.marked.iter().filter(|key| layout.name(key).is_some_and(|name| deletion_cascades(&name)))
     }
 
-    /// Adds to a plan what only its source knows.
+    /// Adds the snapshot's time to a plan, and adjusts the warnings that depend on the snapshot.
     pub(super) fn complete_plan(&self, scope: &Scope, plan: &mut Plan) {
         let (layout, named) = (&scope.layout, scope.container_keys());
         plan.at.time = self.time;
@@ -271,20 +272,20 @@ impl Snapshot {
                 plan.warn_unusable(Warning::DiskErased, key);
             }
         }
-        // What did not exist then either is not the undo's concern.
+        // Ignore dependencies that did not exist in the snapshot either.
         let is_class = |key: &Bytes| layout.name(key).is_some_and(|name| CLASSES.contains(&name.resource));
         plan.warnings
             .retain(|it, _| !matches!(it, Warning::Missing(key) if is_class(key) && !self.classes.contains(key)));
     }
 
-    /// The error for a name that it does not have.
+    /// The error for a requested name that is not in the snapshot.
     pub(super) fn lacks_scope(&self) -> UndoError {
         if self.is_own_revision() { UndoError::NotAtRevision(self.revision) } else { UndoError::NotInSnapshot }
     }
 
     /// The revision of a cluster, if it is lower than this one's.
     pub async fn lower_revision_of(&self, cluster: &dolmen_client::Client) -> Option<i64> {
-        // The user may read nothing but the keys in scope.
+        // The user may have read permission only for the keys in scope.
         let (key, _) = self.versions().next()?;
         let header = cluster.get(key.to_vec()).count_only(true).await.ok()?.header?;
         (header.revision < self.revision).then_some(header.revision)
@@ -298,7 +299,8 @@ impl Snapshot {
         }
     }
 
-    /// Refuses a selector that matches none of its keys. One may well match no key that the cluster lacks.
+    /// Rejects a selector that matches no key in the snapshot. A valid selector need not match a key that is missing
+    /// from the cluster.
     pub(super) fn check_selectors(&self, selectors: &[Bytes]) -> Result<(), UndoError> {
         let unmatched = selectors.iter().find(|it| !self.versions().any(|(key, _)| rows::matches(it, key)));
         unmatched.map_or(Ok(()), |selector| Err(UndoError::NoSuchRow(selector.clone())))
@@ -325,7 +327,7 @@ impl Snapshot {
             .collect()
     }
 
-    /// The ids of the members that it lists.
+    /// The ids of the members that the snapshot lists.
     pub(super) fn members(&self) -> Result<BTreeSet<u64>, SnapshotError> {
         let mut ids = BTreeSet::new();
         if let Contents::File { reader, .. } = &self.contents

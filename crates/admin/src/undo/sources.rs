@@ -49,8 +49,8 @@ pub async fn history_sources(client: &Client, timeout: Duration) -> Result<Vec<H
     Ok(requests.deduplicate(sources))
 }
 
-/// The member with the longest history: one that was replaced has to copy it first. Unresponsive members are only
-/// waited for until another has responded, plus [`GRACE`].
+/// The member with the longest history. Lengths differ, because a replaced member has to copy the history first. After
+/// the first response, other members get [`GRACE`] to respond.
 ///
 /// # Errors
 /// No member could be asked, or none keeps a history.

@@ -76,7 +76,7 @@ fn set_status(cluster: &mut Cluster, record: &str, status: &str) {
     cluster.edit(record, |it| it["metadata"]["labels"]["status"] = status.into());
 }
 
-/// Creates the bystanders and the application, and returns the keys of its manifest.
+/// Creates unrelated objects and the application, and returns the keys of the application's manifest.
 fn install(cluster: &mut Cluster, with_helm: bool) -> Vec<String> {
     let bystanders = "namespaces/shop namespaces/other secrets/other/key deployments/other/api deployments/shop/api cronjobs/shop/report";
     bystanders
@@ -147,11 +147,11 @@ struct Incident {
     /// A revision shortly before the mistake, and its first one.
     earlier: i64,
     first: i64,
-    /// The lasting objects that it took.
+    /// The user-managed objects that the mistake deleted.
     lost: BTreeMap<String, Value>,
     /// Somebody has created another object under one of their names.
     is_obstructed: bool,
-    /// Nothing but time connects its parts in different namespaces.
+    /// The parts of the mistake in different namespaces are related only by time.
     is_scattered: bool,
 }
 

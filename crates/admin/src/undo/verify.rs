@@ -1,4 +1,4 @@
-//! Checks that Kubernetes has left the objects of a run as the run left them.
+//! Checks that Kubernetes has not reversed the changes of a run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,8 @@ pub struct Reversed {
     pub deleted: Vec<Bytes>,
     /// Objects that the run deleted, and that exist again.
     pub created: Vec<Bytes>,
-    /// Those of `deleted` that went in normal operation: a controller has replaced them, or their time to live was over.
+    /// The objects in `deleted` that were removed in normal operation: a controller replaced them, or their time to
+    /// live expired.
     pub routine: BTreeSet<Bytes>,
 }
 
@@ -73,8 +74,8 @@ pub(super) fn is_regenerated(plan: &Plan, key: &[u8]) -> bool {
     plan.layout.name(key).is_some_and(|name| name.is_default() || name.may_be_routine())
 }
 
-/// Replaces what the plan expects of claims with what has become of them: a released volume may have been bound again in
-/// time, and another one may have been deleted during the run.
+/// Updates the plan's predictions for claims with their actual state: a released volume may have been bound again in
+/// time, and another may have been deleted during the run.
 pub(super) async fn check_claims(past: &impl HistoryReader, plan: &mut Plan) -> Result<(), UndoError> {
     let is_claim = |key: &&Bytes| plan.layout.name(key).is_some_and(|name| name.resource == CLAIMS);
     let keys: BTreeSet<Bytes> = plan.objects.iter().chain(plan.unusable.keys()).filter(is_claim).cloned().collect();

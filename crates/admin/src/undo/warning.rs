@@ -8,16 +8,16 @@ use super::object::Address;
 /// Why the API server may be unable to read a value.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Unreadable {
-    /// Its `apiVersion`, which its CRD lacks, or which its resource is not known to use.
+    /// The object's `apiVersion`, which its CRD lacks, or which its resource is not known to use.
     Version(String),
-    /// Encryption hides its version, and its CRD was replaced or has dropped one.
+    /// Encryption hides the object's version, and its CRD was replaced or has dropped a version.
     HiddenVersion,
-    /// It is a CRD that lacks the version of an existing object.
+    /// The object is a CRD that lacks the version of an existing object.
     DropsVersion,
     Cbor,
-    /// Its resource is encrypted now.
+    /// The object's resource is encrypted now.
     Unencrypted,
-    /// Its resource no longer uses this key.
+    /// The object's resource no longer uses this encryption key.
     Key(Encryption),
 }
 
@@ -26,19 +26,20 @@ pub enum Unreadable {
 pub enum Warning {
     /// Nothing is known of what has happened since the snapshot. It is about the whole plan, and has no keys.
     NoHistory,
-    /// They are left out, because one of them could break every list of its resource.
+    /// The objects are left out, because one of them could break every list of its resource.
     Unreadable(Unreadable),
     /// Nothing shows that the API server still reads their version and encoding, and nothing contradicts it.
     FormatUnconfirmed,
-    /// They are marked for deletion, which a plan without the history cancels only with `exact`.
+    /// The objects are marked for deletion, which a plan without the history cancels only with `exact`.
     Terminating,
-    /// The user has named them, but they have other values now, which such a plan keeps.
+    /// Keys that the user named, but that have different values now. A plan without the history keeps those values.
     Overwritten,
-    /// Encrypted objects that may belong to the Helm release or CRD, and whose names new ones have.
+    /// Encrypted objects that may belong to the Helm release or CRD, and that were replaced by new objects with the
+    /// same names.
     MaybeReplaced,
     /// Jobs, CronJobs and pods that have done work since. They are skipped, or come back in their later state.
     AlreadyRan,
-    /// Such objects that are written all the same, and those of which the history does not tell.
+    /// Jobs, CronJobs and pods that are restored although they have done work since, or whose later work is unknown.
     MayRunAgain,
     /// Encrypted records of Helm, which hide the status of their release.
     ReleaseHidden,
@@ -52,7 +53,7 @@ pub enum Warning {
     MaybeDeleting,
     /// The controller has removed the finalizer of this namespace, although its deletion was cancelled.
     FinalizerLost,
-    /// They were deleted after the deletion of their namespace was cancelled, perhaps by somebody else.
+    /// The objects were deleted after the deletion of their namespace was cancelled, perhaps by somebody else.
     DeletedMeanwhile,
     /// Pods that are marked for deletion, and are left to their controllers or kubelets.
     StaysMarked,
@@ -60,20 +61,20 @@ pub enum Warning {
     ClaimReplaced,
     /// Other objects with the same names were created since, and are kept.
     Replaced,
-    /// Namespaces and CRDs that were created again. The new ones are kept, and count as back.
+    /// Namespaces and CRDs that were created again. The new ones are kept, and count as restored.
     ContainerReplaced,
     /// Default ServiceAccounts that Kubernetes has created again, without these pull secrets and annotations.
     SettingsLost(Vec<String>),
-    /// An owner no longer exists; if its own owner is gone too, this is that one. `key`: where it was, if the history
-    /// shows that. `replaced`: another object is there now.
+    /// An owner no longer exists. If its own owner is missing too, the topmost missing owner is named. `key`: the
+    /// owner's key, if the history shows it. `replaced`: another object has that key now.
     OwnerGone { kind: String, name: String, key: Option<Bytes>, replaced: bool },
-    /// They need an object outside the scope that is deleted, or is being deleted.
+    /// The objects need an object outside the scope that is deleted, or is being deleted.
     Missing(Bytes),
     /// Pods whose Node does not exist.
     NodeGone,
     /// Deleted cluster-scoped objects outside the scope, which restored objects owned or got permissions from.
     LeftBehind,
-    /// They are encrypted, were written after the deletion began, and come back without that change.
+    /// The objects are encrypted, were written after the deletion began, and come back without that change.
     Rewritten,
     /// Claims that are left as they are, with their volumes, owners and StatefulSets, because a disk could be erased.
     DiskAtRisk,
@@ -85,7 +86,7 @@ pub enum Warning {
     VolumeTaken(Bytes),
     /// A PersistentVolume is restored whose disk was probably deleted with it.
     DiskDeleted,
-    /// The same, and the history shows that Kubernetes released it for deletion.
+    /// Like `DiskDeleted`, and the history shows that Kubernetes released the volume for deletion.
     DiskErased,
     /// The Service or Node is left out, because another one has its address now.
     AddressTaken { address: Address, holder: Bytes },
@@ -95,13 +96,13 @@ pub enum Warning {
     Expires,
     /// The namespace or CRD is not deleted, because objects would remain in it.
     NamespaceNotEmpty,
-    /// They are not deleted, because Kubernetes would delete objects with them that the plan keeps.
+    /// The objects are not deleted, because Kubernetes would delete objects with them that the plan keeps.
     OwnerInUse,
-    /// They are left as they are, because their old versions have, or may have, owners that are not restored.
+    /// The objects are left as they are, because their old versions have, or may have, owners that are not restored.
     NeedsOwner,
-    /// Their owners and references cannot be read.
+    /// The objects' owners and references cannot be read.
     Encrypted,
-    /// The values do not say which key of this provider encrypted them, so it may be one that is gone.
+    /// The values do not record which key of this provider encrypted them, so that key may no longer exist.
     KeyUnknown(Encryption),
     /// Encrypted Services and Nodes, whose addresses cannot be compared.
     AddressesHidden,
@@ -111,7 +112,7 @@ pub enum Warning {
     MaybeNeeded,
     /// Encrypted objects that were deleted since, and that may have belonged to the CRD or the Helm release.
     MaybeOwned,
-    /// They are left as they are, because their values at that moment were thinned out of the history.
+    /// The keys are left as they are, because their values at that moment were thinned out of the history.
     Thinned,
     /// The user may not read the rest of the cluster, so nothing was checked.
     Unchecked,

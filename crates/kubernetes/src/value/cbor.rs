@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn items_become_what_kubernetes_json_has() {
+    fn cbor_items_decode_to_kubernetes_json() {
         for (bytes, expected) in [
             (&b"\xa2\x41a\x42hi\x61b\xd6\x42hi"[..], json!({"a": "hi", "b": "aGk="})),
             (b"\x84\xf6\xf5\x19\x03\xe8\x38\x63", json!([null, true, 1000, -100])),

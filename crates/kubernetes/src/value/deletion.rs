@@ -1,4 +1,4 @@
-//! Finds the mark that the API server puts on an object when its deletion begins.
+//! Finds the deletion mark: the `deletionTimestamp` that the API server sets when an object's deletion begins.
 
 use dolmen_proto::fields::{Fields, Value};
 
@@ -10,7 +10,7 @@ const PATH: [u64; 3] = [2, 1, 9];
 
 /// Whether a stored value is an object that is marked for deletion. The mark of an encrypted object cannot be seen.
 ///
-/// Only JSON and CBOR that contain the name of the mark are decoded.
+/// JSON and CBOR values are decoded only if they contain the text `deletionTimestamp`.
 pub fn is_terminating(value: &[u8]) -> bool {
     let Some(plain) = decompress(value) else { return false };
     if let Some(envelope) = plain.strip_prefix(protobuf::MAGIC) {

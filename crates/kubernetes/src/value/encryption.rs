@@ -15,7 +15,7 @@ const KMS_V2_KEY_ID: u64 = 2;
 pub struct Encryption {
     /// `aescbc`, `aesgcm`, `secretbox`, or a KMS plugin with its configured name, such as `kms v2 vault`.
     pub provider: String,
-    /// The name of the key, or with KMS v2 its id. `None` if the value does not tell, as with KMS v1.
+    /// The name of the key, or with KMS v2 its id. `None` if the value does not record it, as with KMS v1.
     ///
     /// A KMS plugin keeps its name when its key is rotated. So two values are known to need the same key only if they are
     /// equal in both fields and this one is `Some`.

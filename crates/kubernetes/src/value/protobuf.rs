@@ -86,7 +86,8 @@ fn add(object: &mut Map<String, Value>, field: &Field, wire: Wire<'_>, depth: us
             Value::Null => {}
             value if field.omit_zero && is_zero(&value) => {}
             Value::Object(inlined) if field.name.is_empty() => {
-                // Its unnamed fields are numbered apart from those of the outer message.
+                // Prefix the inlined message's unnamed fields, because their numbers may clash with those of the outer
+                // message.
                 let outer =
                     |name: String| if name.starts_with('#') { format!("#{}{name}", field.number) } else { name };
                 object.extend(inlined.into_iter().map(|(name, value)| (outer(name), value)));
@@ -161,8 +162,8 @@ fn add_unnamed(object: &mut Map<String, Value>, name: String, value: Value) {
     }
 }
 
-/// The value of a field of unknown type. Text is told from a message by its control characters: the tags and short
-/// lengths of a message are such, and text rarely begins with one.
+/// Guesses the value of a field of unknown type. Control characters distinguish a message from text: a message's tags
+/// and short lengths are control characters, and text rarely begins with one.
 fn guess(wire: Wire<'_>, depth: usize) -> Value {
     let is_text = |text: &&str| {
         !text.starts_with(char::is_control) && !text.contains(|c: char| c.is_control() && !"\n\r\t".contains(c))

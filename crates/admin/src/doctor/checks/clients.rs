@@ -77,7 +77,8 @@ pub fn growth(cluster: &Cluster) -> Option<Verdict> {
 pub fn ranges(cluster: &Cluster) -> Option<Verdict> {
     let pass_summary = "Few reads were slow in the last 15 minutes.";
     check_members(&cluster.members, "whether clients read large ranges", pass_summary, |member| {
-        // Members list slow requests only for root, which the description needs as well.
+        // Members list slow requests only for root. `Describe` also requires root, so its result shows whether the list
+        // is visible.
         member.describe.as_ref()?;
         let (recent, now) = (member.recent.as_ref()?, member.time(cluster.now));
         let ranges = recent

@@ -24,7 +24,7 @@ pub fn links(cluster: &Cluster) -> Option<Verdict> {
     const FIX: &str =
         "Check the firewalls, the MTU and the peer certificates, and that each member listens at its listed peer URL.";
     let mut running: Vec<_> = cluster.listed.iter().filter(|listed| cluster.presence(listed) == Presence::Up).collect();
-    // A member that has lost its files leaves the others by itself, and `reach.suspended` says so.
+    // A member that has lost its files disconnects from its peers on purpose. `reach.suspended` reports that.
     running.retain(|listed| !cluster.member(listed.id).is_some_and(is_suspended));
     let members = cluster.members.iter().filter(|member| running.len() > 1 && !is_suspended(member));
     check_members(members, "whether the members are connected", "The members that answer are connected.", |member| {
@@ -57,7 +57,7 @@ pub fn links(cluster: &Cluster) -> Option<Verdict> {
     })
 }
 
-/// Restarts of the other member do not count.
+/// Whether the connection between two members breaks repeatedly. Restarts of the other member do not count.
 fn keeps_breaking(cluster: &Cluster, member: &Member, other: &Member) -> bool {
     let has_run_since =
         |time| other.uptime(cluster.now).is_ok_and(|uptime| uptime > age(member.time(cluster.now), time));
@@ -138,7 +138,7 @@ pub fn writes(cluster: &Cluster) -> Option<Verdict> {
     })
 }
 
-/// How many entries a member has applied fewer than the foremost.
+/// By how many applied entries a member lags behind the most advanced member.
 pub fn lag_of(cluster: &Cluster, member: &Member) -> Observed<i64> {
     // An index from metrics is older than one from a status, so only one kind is compared.
     let comparable = cluster.members.iter().filter(|other| other.status.is_ok() == member.status.is_ok());
@@ -161,7 +161,7 @@ pub fn elections(cluster: &Cluster) -> Option<Verdict> {
     let pass_summary = "There were fewer than 4 elections in the last 15 minutes.";
     check_members(with_peers(cluster), "how often the leader changes", pass_summary, |member| {
         let started_recently = member.uptime(cluster.now).is_ok_and(|uptime| uptime < RECENT_SECONDS);
-        // The first leader that a member sees after its start is no change.
+        // The first leader that a member sees after it starts does not count as a leader change.
         let total =
             member.metric("etcd_server_leader_changes_seen_total").map(|seen| (seen as usize).saturating_sub(1));
         let recent_changes = match (total, &member.recent) {
@@ -194,7 +194,7 @@ pub fn clocks(cluster: &Cluster) -> Option<Verdict> {
     with_peers(cluster).next()?;
     check_cluster("whether the clocks agree", || {
         let clocks = || cluster.members.iter().filter_map(|member| Some((&member.name, *member.clock.as_ref().ok()?)));
-        // Only what the time of the requests cannot explain counts.
+        // Count only the clock difference that request latency cannot explain.
         let ahead = clocks().map(|(name, clock)| (clock.offset.saturating_sub(clock.error), name)).max();
         let behind = clocks().map(|(name, clock)| (clock.offset.saturating_add(clock.error), name)).min();
         let evidence =

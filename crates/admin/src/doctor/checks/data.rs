@@ -18,7 +18,8 @@ pub fn alarms(cluster: &Cluster) -> Option<Verdict> {
     check_cluster("whether an alarm is raised", || {
         let Some(main) = cluster.main() else { return Ok(None) };
         let mut alarms = main.alarms()?;
-        // The first alarm gives the advice. `alarm disarm` clears all of them, so that is NOSPACE only if all are.
+        // The advice comes from the first alarm. `alarm disarm` clears all alarms, so NOSPACE comes first only if there
+        // is no other kind.
         alarms.sort_by_key(|(_, kind)| *kind == "NOSPACE");
         let verdicts = alarms.into_iter().map(|(id, kind)| {
             let verdict = Verdict::fail(format!("The alarm {kind} is raised for {}.", cluster.name(id)));

@@ -4,14 +4,14 @@ use super::{check_members, member_passes};
 use crate::doctor::observations::{Cluster, Member, Missing, Observed, is_local, is_tls};
 use crate::doctor::report::Verdict;
 
-/// The URLs of a port that other machines can reach. `advertised` tells if the member's flags are not known; it can
-/// show a fault, but not that there is none.
+/// The listen URLs in `flag` that other machines can reach. If the member's flags are unknown, falls back to
+/// `advertised`, which can show that the port is exposed, but not that it is safe.
 fn exposed<'c>(member: &'c Member, flag: &str, advertised: &'c [String]) -> Observed<Vec<&'c str>> {
     match member.setting(flag) {
         Ok(urls) => Ok(urls.split(',').map(str::trim).filter(|url| !url.is_empty() && !is_local(url)).collect()),
         Err(missing) => {
             let urls: Vec<&str> = advertised.iter().map(String::as_str).filter(|url| !is_local(url)).collect();
-            // A member that advertises loopback may still listen on more.
+            // A member that advertises a loopback address may still listen on other addresses.
             if urls.is_empty() { Err(missing) } else { Ok(urls) }
         }
     }
@@ -39,7 +39,8 @@ pub fn plain_text(cluster: &Cluster) -> Option<Verdict> {
 pub fn authentication(cluster: &Cluster) -> Option<Verdict> {
     let pass_summary = "Clients on other machines must authenticate.";
     check_members(cluster.voters(), "whether clients must authenticate", pass_summary, |member| {
-        // A certificate can stand for a user, so a read with one does not show whether users are enabled.
+        // A client certificate can authenticate a user, so a successful read with one does not show whether
+        // authentication is enabled.
         let is_certified = member.probe.asks_for_certificate;
         match &member.anonymous_read {
             Err(Missing::NeedsLogin | Missing::Denied) => return member_passes(member, "requires a login"),
@@ -102,7 +103,7 @@ pub fn peers(cluster: &Cluster) -> Option<Verdict> {
         let Some(url) = urls.iter().find(|url| !is_tls(url)).or(urls.first()) else {
             return member_passes(member, "listens on loopback only");
         };
-        // A file of authorities makes a member require certificates, too.
+        // Setting a trusted CA file also makes a member require certificates.
         let has_authority = member.setting("peer-trusted-ca-file").is_ok_and(|file| !file.is_empty())
             || member
                 .describe
@@ -127,7 +128,7 @@ pub fn pprof(cluster: &Cluster) -> Option<Verdict> {
     })
 }
 
-/// Warns of members that run with a switch.
+/// Warns about members that run with the boolean flag `flag`.
 fn unsafe_flag(cluster: &Cluster, flag: &str, risk: &str) -> Option<Verdict> {
     check_members(
         &cluster.members,

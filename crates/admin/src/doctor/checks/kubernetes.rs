@@ -11,13 +11,13 @@ const MANY_EVENTS: i64 = 10_000;
 /// The share of the quota that is too much for one resource.
 const LARGE_RESOURCE: f64 = 0.25;
 
-/// The costly observations of a cluster that may be Kubernetes'.
+/// The observations of the store and the main member, if the cluster may belong to Kubernetes.
 fn store(cluster: &Cluster) -> Option<(&Store, &Member)> {
     cluster.secrets.as_ref()?;
     cluster.store.as_ref().zip(cluster.main())
 }
 
-/// A warning, or a failure if the quota is full: then it is the cause.
+/// A warning, or a failure if the quota is full, because the finding is then the cause of the full quota.
 fn severity(main: &Member) -> Observed<Status> {
     Ok(pressure(main)?.min(Status::Warn))
 }
@@ -39,7 +39,8 @@ pub fn events(cluster: &Cluster) -> Option<Verdict> {
 pub fn resources(cluster: &Cluster) -> Option<Verdict> {
     let (store, main) = store(cluster)?;
     check_cluster("whether a Kubernetes resource is too large", || {
-        // Beside a full quota, the largest resource would be taken for the cause. `space.restricted` names what grows.
+        // With a full quota, users would mistake the largest resource for the cause. `space.restricted` reports which
+        // keys grow.
         if pressure(main)? == Status::Fail {
             return Ok(None);
         }

@@ -15,9 +15,10 @@ const NOTICEABLE_FSYNC: f64 = 0.05;
 const UNUSABLE_FSYNC: f64 = 1.0;
 /// With fewer syncs, one slow one is the 99th percentile.
 const MIN_SYNCS: f64 = 100.0;
-/// The samples with syncs that describe the last minutes better than the time since the start does.
+/// With at least this many recent samples that contain syncs, the samples are used instead of the histogram since
+/// startup.
 const MIN_SAMPLES: usize = 6;
-/// So many slow syncs that a member reports are a warning, whatever the percentile.
+/// If a member reports this many slow syncs, doctor warns regardless of the percentile.
 const MIN_SLOW_SYNCS: u64 = 3;
 const LOW_DISK_SHARE: f64 = 0.1;
 const LOW_DISK_BYTES: i64 = 10_000_000_000;
@@ -74,13 +75,13 @@ fn fsync_p99(cluster: &Cluster, member: &Member) -> Observed<(f64, &'static str)
     Ok((p99.ok_or_else(|| Missing::Failed(format!("only {} syncs so far", syncs.count())))?, "since its start"))
 }
 
-/// Whether a member says so. Without a login, only its metrics do.
+/// Whether the member reports a full disk. Without a login, only its metrics show this.
 pub fn is_disk_full(member: &Member) -> bool {
     let metric = member.metrics.as_ref().ok().and_then(|metrics| metrics.sum("dolmen_no_space", &[("of", "disk")]));
     member.condition(Kind::DiskFull).map_or(metric == Some(1.0), |full| full.is_some())
 }
 
-/// None unless the member is on this machine.
+/// The member's volumes; empty unless the member is on this machine.
 fn volumes<'c>(cluster: &'c Cluster, member: &Member) -> &'c [Volume] {
     cluster.local.as_ref().filter(|local| local.setup.name() == member.name).map_or(&[], |local| &local.volumes)
 }
@@ -147,7 +148,7 @@ pub fn copies(cluster: &Cluster) -> Option<Verdict> {
 
 pub fn file_system(cluster: &Cluster) -> Option<Verdict> {
     check_members(&cluster.members, "which file system holds the data", "The data is on local disks.", |member| {
-        // Seen from the host, an overlay is no sign of a container.
+        // When doctor sees an overlay file system from the host, that does not mean that the data is in a container.
         let kind = match volumes(cluster, member).first().filter(|it| member.describe.is_err() && it.kind != "overlay")
         {
             Some(volume) => volume.kind.as_str(),
@@ -210,7 +211,7 @@ pub fn descriptors(cluster: &Cluster) -> Option<Verdict> {
     let pass_summary = "The members have enough free file descriptors.";
     check_members(&cluster.members, "how many file descriptors are in use", pass_summary, |member| {
         let files = (member.metric("process_open_fds")?, member.metric("process_max_fds")?, "file descriptors");
-        // Dolmen keeps descriptors for its files, and refuses clients before it has none left.
+        // Dolmen reserves descriptors for its own files, so it refuses clients before it runs out of descriptors.
         let limit = member.metrics.as_ref()?.sum("dolmen_connections_limit", &[("Port", "client")]);
         let connections = member.metric("dolmen_client_connections").ok().zip(limit);
         let connections = connections.map(|(open, limit)| (open, limit, "client connections"));
@@ -222,7 +223,8 @@ pub fn descriptors(cluster: &Cluster) -> Option<Verdict> {
     })
 }
 
-/// A sync that never ends is in no percentile, and a member serves on while others write for it.
+/// Detects a stalled sync. It appears in no percentile, and the member keeps serving while the other members commit the
+/// writes.
 pub fn hung_sync(cluster: &Cluster) -> Option<Verdict> {
     check_members(
         cluster.dolmen_members(),

@@ -12,7 +12,7 @@ use crate::doctor::observations::{Cluster, Link, Member, Missing, Observed, Peer
 use crate::doctor::report::{Status, Verdict};
 use crate::shadow::membership::is_shadow;
 
-/// Fewer unclean starts in an hour are no warning.
+/// Doctor warns from this number of unclean starts within an hour.
 const MIN_UNCLEAN_STARTS: u64 = 3;
 
 pub const CHOOSE_SIDE: &str = "Delete nothing yet: each side may hold acknowledged writes that the other lacks. Stop the clients, \
@@ -72,7 +72,8 @@ fn duplicate_members(cluster: &Cluster) -> Option<Verdict> {
     })
 }
 
-/// The member's own comparison of its flags with the membership. For etcd, doctor makes it.
+/// Differences between a member's flags and the stored membership. Dolmen reports them itself; for etcd, doctor
+/// compares them.
 fn mismatches(member: &Member) -> Observed<Vec<Condition>> {
     if member.conditions.is_ok() {
         return Ok(member.reported(Kind::FlagMismatch).cloned().collect());
@@ -132,7 +133,9 @@ pub fn timeline(cluster: &Cluster) -> Option<Verdict> {
             if conflict.is_none() && member.metric("dolmen_timeline_conflicts")? == 0.0 {
                 return member_passes(member, "no conflict");
             }
-            Ok(Verdict::fail(format!("{} has detected a member with a different history.", member.name)).evidence(conflict).fix(
+            Ok(Verdict::fail(format!("{} has detected a member with a different history.", member.name))
+                .evidence(conflict)
+                .fix(
             "Copy the data of both sides, decide which to keep, and stop the other: see the guide \"Resolve a timeline conflict\".",
         ))
         },
@@ -258,7 +261,7 @@ fn is_down(cluster: &Cluster, member: &pb::Member, name: &str) -> Verdict {
         .evidence([host::log_hint(cluster)])
 }
 
-/// Whether nothing listens at a member's peer URL, for any of the members that tell.
+/// Whether every member that reports a dial error for `member` gets "connection refused" from its peer URL.
 fn seems_stopped(cluster: &Cluster, member: &pb::Member) -> bool {
     cluster
         .members

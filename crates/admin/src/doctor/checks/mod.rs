@@ -27,7 +27,8 @@ type Check = fn(&Cluster) -> Option<Verdict>;
 
 const LOG: &str = "reach.log";
 
-/// Every check, causes before their symptoms. Standing risks come last, behind what affects the cluster now.
+/// All checks, with causes before their symptoms. Long-term risks come last, after problems that affect the cluster
+/// now.
 const CHECKS: &[(&str, Check)] = &[
     ("reach.local", host::diagnosis),
     ("reach.config", reach::config),
@@ -133,7 +134,7 @@ pub fn findings(cluster: &Cluster) -> Vec<Finding> {
         .iter()
         .filter(|(name, _)| !cluster.members.is_empty() || name.starts_with("reach.") || name.starts_with("host."));
     let mut verdicts: Vec<_> = possible.filter_map(|(name, check)| Some((*name, check(cluster)?))).collect();
-    // During a failure, the log is about that.
+    // If a check has failed, repeated log warnings are symptoms of that failure, so they become its evidence.
     if verdicts.iter().any(|(_, verdict)| verdict.status == Status::Fail)
         && let Some(at) = verdicts.iter().position(|(name, _)| *name == LOG)
     {
@@ -144,8 +145,8 @@ pub fn findings(cluster: &Cluster) -> Vec<Finding> {
     verdicts.into_iter().map(|(name, verdict)| verdict.finding(name)).collect()
 }
 
-/// Judges each member, and keeps the worst verdict. `pass_summary` is the summary if all pass; `question` completes "Cannot
-/// tell ...".
+/// Checks each member, and keeps the worst verdict. `pass_summary` is the summary if all pass; `question` completes
+/// "Cannot tell ...".
 pub fn check_members<'c>(
     members: impl IntoIterator<Item = &'c Member>,
     question: &str,
@@ -158,7 +159,7 @@ pub fn check_members<'c>(
     Verdict::worst(members.into_iter().map(verdict), pass_summary)
 }
 
-/// Judges the cluster as a whole. `question` is as in [`check_members`].
+/// Checks the cluster as a whole. `question` is as in [`check_members`].
 pub fn check_cluster(question: &str, judge: impl FnOnce() -> Observed<Option<Verdict>>) -> Option<Verdict> {
     judge().unwrap_or_else(|missing| {
         Some(match missing {
@@ -172,7 +173,7 @@ fn unknown(question: &str, why: impl std::fmt::Display) -> Verdict {
     Verdict::unknown(format!("Cannot tell {question}.")).evidence([why.to_string()])
 }
 
-/// A member's pass, with what was measured.
+/// A passing verdict for one member, with the measured value.
 pub fn member_passes(member: &Member, measured: impl std::fmt::Display) -> Observed<Verdict> {
     Ok(Verdict::pass(format!("{}: {measured}", member.name)))
 }
@@ -205,7 +206,7 @@ pub fn count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
-/// A duration in the largest unit of which it has two.
+/// Formats a duration in the largest unit that gives a value of at least 2.
 fn duration(seconds: f64) -> String {
     let units = [(86_400.0, "days"), (3600.0, "hours"), (60.0, "minutes"), (1.0, "s")];
     match units.iter().find(|(length, _)| seconds >= 2.0 * length) {
@@ -221,5 +222,5 @@ fn age(now: i64, then: i64) -> f64 {
 }
 
 const DAY: f64 = 86_400.0;
-/// What "lately" means, in seconds.
+/// The maximum age of an event that counts as recent.
 const RECENT_SECONDS: f64 = 15.0 * 60.0;

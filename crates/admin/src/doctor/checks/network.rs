@@ -9,7 +9,7 @@ use crate::doctor::report::Verdict;
 const DEFAULT_HEARTBEAT_MILLIS: f64 = 100.0;
 /// A read is late if it takes this many seconds more than two round trips.
 const LATE_READ_SECONDS: f64 = 0.05;
-/// Late reads are a warning from this number on, or from this many seconds in all.
+/// Doctor warns if this many reads are late, or if their delays add up to this many seconds.
 const MIN_LATE_READS: usize = 3;
 const MIN_LATE_SECONDS: f64 = 1.0;
 const CHECK_LINK: &str = "Check its link for packet loss and saturation (ping, ss -ti, ip -s link), and then its CPU.";
@@ -44,7 +44,7 @@ pub fn round_trip(cluster: &Cluster) -> Option<Verdict> {
     })
 }
 
-/// The id of the peer with the longest round trip, and that in seconds.
+/// The id of the peer with the longest round trip, and that round-trip time in seconds.
 fn slowest_peer(member: &Member) -> Observed<(u64, f64)> {
     const METRIC: &str = "etcd_network_peer_round_trip_time_seconds";
     let trips: Vec<(u64, f64)> = match &member.recent {

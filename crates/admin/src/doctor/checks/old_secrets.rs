@@ -1,4 +1,4 @@
-//! Plain Secrets that outlast their encryption.
+//! Finds unencrypted Secrets that remain in the history after encryption was enabled.
 
 use super::check_cluster;
 use crate::doctor::observations::{Cluster, Missing};

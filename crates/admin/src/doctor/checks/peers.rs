@@ -26,7 +26,8 @@ pub fn other_clusters(cluster: &Cluster) -> Vec<Verdict> {
         let errors = cluster.members.iter().filter_map(|member| Some((member, member.dial_error(listed.id)?)));
         let mismatches = errors.filter(|(_, error)| error.reason == Reason::ClusterId);
         let mut evidence: Vec<String> = mismatches.map(|(member, error)| quote(cluster, member, error)).collect();
-        // etcd reports no errors. If the member is connected, its URL just leads elsewhere from this machine.
+        // etcd reports no dial errors, so doctor relies on its own probes. If the member is connected to its peers, a
+        // different cluster id only means that the URL reaches another server from this machine.
         if cluster.presence(listed) == Presence::Down {
             let ids = cluster.contacts(listed).filter_map(|contact| Some((&contact.url, contact.cluster_id()?)));
             evidence.extend(ids.filter(|(_, id)| Some(*id) != own).map(|(url, id)| format!("{url}: cluster {id:x}")));
@@ -73,7 +74,8 @@ pub fn connections(cluster: &Cluster) -> Option<Verdict> {
     probed.into_iter().chain(reported(cluster)).min_by_key(|verdict| verdict.status)
 }
 
-/// What doctor has met at a peer port. Its own route and authority may be the cause, unless another port got further.
+/// Evaluates doctor's probe of a peer port. A failure may be due to doctor's own route or CA, unless the probe of
+/// another peer port got further.
 fn peer_port(cluster: &Cluster, PeerPort { id, contact, .. }: &PeerPort) -> Option<Verdict> {
     let (name, url, (step, reason)) = (cluster.name(*id), &contact.url, contact.failure()?);
     let differs = cluster.peer_ports.iter().any(|other| other.contact.failure().is_none_or(|(other, _)| other > step));

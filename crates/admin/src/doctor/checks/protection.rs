@@ -1,4 +1,4 @@
-//! Whether the data can be brought back: backups and undo.
+//! Checks that the data can be recovered, from backups and with undo.
 
 use dolmen_proto::dolmen::NO_REPOSITORY;
 use dolmen_proto::dolmen::v1::{BackupRepository, Moment};
@@ -31,7 +31,7 @@ fn best<K: Ord>(
     all.into_iter()
 }
 
-/// The place of a repository among those of its member. Metrics have the same order, but may spell the URL differently.
+/// The index of a repository in its member's list. Metrics have the same order, but may spell the URL differently.
 fn position(member: &Member, repository: &BackupRepository) -> usize {
     member.backups.iter().flat_map(|status| &status.repositories).take_while(|one| one.url != repository.url).count()
 }

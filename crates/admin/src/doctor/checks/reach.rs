@@ -15,7 +15,7 @@ const EXPIRY_WARNING: f64 = 21.0 * DAY;
 const RENEW: &str = "Renew it (with kubeadm: `kubeadm certs renew all`), and restart any component that still fails.";
 
 pub fn config(cluster: &Cluster) -> Option<Verdict> {
-    // Doctor has borrowed the member's files, and `reach.local` says what is wrong with them.
+    // Doctor uses the local member's TLS files, and `reach.local` reports what is wrong with them.
     let is_borrowed = cluster.local.iter().flat_map(|local| &local.credentials).any(|it| it.unusable.is_some());
     if is_borrowed && diagnosis(cluster).is_some() {
         return None;
@@ -141,7 +141,7 @@ fn is_down(cluster: &Cluster, contact: &Contact) -> bool {
     down.flat_map(|member| &member.client_ur_ls).any(|url| same_address(url, &contact.url))
 }
 
-/// Judges the named endpoints that got as far as `stage`.
+/// Checks the endpoints that the user specified, if their connections reached `stage`.
 fn named(
     cluster: &Cluster,
     stage: Stage,
@@ -260,7 +260,8 @@ pub fn login(cluster: &Cluster) -> Option<Verdict> {
     let is_named = |member: &&Member| cluster.named.iter().any(|named| named.url == member.url);
     let reads = cluster.members.iter().filter(is_named).filter_map(|member| member.read.as_ref().err());
     let refusals = statuses.iter().filter_map(|status| status.as_ref().err()).chain(reads);
-    // A user need not be allowed to read, or to ask for the status, as long as something can be examined.
+    // A user without permission to read keys or the status is not a login failure, as long as some member can be
+    // examined.
     let is_limited = |why: &Missing| *why == Missing::Denied && !cluster.members.is_empty();
     let refusal = refusals.filter(|why| is_login_problem(why)).find(|why| !is_limited(why));
     let is_denied = |member: &Member| {
@@ -356,7 +357,7 @@ struct Expiry {
     what: String,
     /// Seconds since 1970.
     not_after: f64,
-    /// A file of authorities may keep an old one that nothing uses.
+    /// Whether this is a CA certificate. A CA file may still contain an old CA that nothing uses.
     is_authority: bool,
 }
 
@@ -368,7 +369,7 @@ impl Expiry {
         Expiry { what: format!("{kind} {name}{place}"), not_after, is_authority }
     }
 
-    /// The certificates that a member has loaded; `None` if it does not tell.
+    /// The certificates that a member has loaded; `None` if the member does not report them.
     fn loaded(member: &Member) -> Option<Vec<Expiry>> {
         let expiry = |what: String, not_after, is_authority| {
             let kind = if is_authority { "authority" } else { "certificate" };
@@ -406,7 +407,8 @@ pub fn expiry(cluster: &Cluster) -> Option<Verdict> {
     let mut verdicts = Vec::new();
     let peers_use_tls = cluster.listed.iter().flat_map(|member| &member.peer_ur_ls).any(|url| is_tls(url));
     for member in &cluster.members {
-        // Without the description, as before a member serves, only its conditions tell.
+        // Without a `Describe` response, for example before the member serves clients, only its conditions show an
+        // expired certificate.
         let expired = member.reported(Kind::CertificateExpired).filter(|_| member.describe.is_err());
         verdicts.extend(expired.map(|expired| {
             Verdict::fail(format!("On {}, {}.", member.name, expired.evidence))

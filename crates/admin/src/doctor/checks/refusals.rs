@@ -8,15 +8,16 @@ use super::{age, check_members, member_passes, quote};
 use crate::doctor::observations::{Cluster, FailedCalls, Member, Observed};
 use crate::doctor::report::{Status, Verdict};
 
-/// Refusals are frequent from this number on, at this rate a second. Tokens expire and people mistype in any cluster.
+/// Refusals count as frequent from this number and this rate per second. Every cluster has some expired tokens and
+/// mistyped passwords.
 const MIN_REFUSALS: u64 = 3;
 const MIN_RATE: f64 = 0.05;
-/// A refusal is recent, or still going on, for so many seconds.
+/// For how many seconds a refusal counts as recent, and as ongoing.
 const RECENT_REFUSAL_SECONDS: f64 = 120.0;
 const ONGOING_SECONDS: f64 = 10.0;
-/// Every election fails requests for up to so many seconds.
+/// A normal election makes requests fail for up to this many seconds.
 const ELECTION_SECONDS: f64 = 8.0;
-/// So many failures on etcd while doctor waits are frequent.
+/// On etcd, failures count as frequent if this many occur while doctor waits.
 const MIN_NEW_FAILURES: f64 = 2.0;
 
 pub fn limits(cluster: &Cluster) -> Option<Verdict> {
@@ -89,7 +90,8 @@ fn reported(cluster: &Cluster, member: &Member, is_wanted: fn(Kind, Reason) -> b
     Ok(verdicts.collect())
 }
 
-/// Of conditions with one reason. Only a member that cannot keep up fails: the rest is the fault of a client.
+/// The severity of conditions with the same reason. The check fails only if the member cannot keep up: other refusals
+/// are a client's fault.
 fn severity(group: &[&Condition], now: i64) -> Option<Status> {
     let count = group.iter().fold(0u64, |sum, one| sum.saturating_add(one.count));
     let (since, last) = (group.iter().map(|one| one.since).min()?, group.iter().map(|one| one.last).max()?);
@@ -102,7 +104,7 @@ fn severity(group: &[&Condition], now: i64) -> Option<Status> {
     }
 }
 
-/// The same for etcd, which counts only codes.
+/// Like `reported`, for etcd, whose metrics count failures only by gRPC code.
 fn counted(cluster: &Cluster, member: &Member, is_wanted: fn(Kind, Reason) -> bool) -> Observed<Vec<Verdict>> {
     let uptime = member.uptime(cluster.now).unwrap_or(f64::INFINITY);
     let verdicts = member.failed_calls.as_ref()?.iter().filter_map(|FailedCalls { method, code, total, new }| {

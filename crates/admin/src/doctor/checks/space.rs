@@ -39,7 +39,8 @@ pub fn pressure(member: &Member) -> Observed<Status> {
     })
 }
 
-/// The revision to compact at; `None` if only the margin is left. A young store's margin is a tenth of its revisions.
+/// The revision to compact at; `None` if only the safety margin of recent revisions is left. In a store with few
+/// revisions, the margin is a tenth of them.
 fn compaction_target(member: &Member) -> Observed<Option<i64>> {
     let (revision, compacted) = (member.revision()?, member.metric("etcd_debugging_mvcc_compact_revision")? as i64);
     Ok(Some(revision - KEPT_REVISIONS.min(revision / 10)).filter(|target| *target > compacted))
@@ -63,7 +64,8 @@ pub fn quota(cluster: &Cluster) -> Option<Verdict> {
             _ => return member_passes(member, shown),
         };
         let verdict = verdict.evidence([format!("{name}: {shown}")]);
-        // etcd reports what a compaction has freed only after the next write, and a full member takes none.
+        // etcd reports the space freed by a compaction only after the next write, and a member at its quota accepts no
+        // writes.
         let is_just_compacted = compaction_target(member) == Ok(None);
         Ok(if member.is_etcd() && is_just_compacted {
             verdict
@@ -104,7 +106,7 @@ pub fn restricted(cluster: &Cluster) -> Option<Verdict> {
             let evidence = restricted.iter().map(|(prefix, bytes)| {
                 format!("{}: {} has {} of the newest data", member.name, escape::name(prefix), size(*bytes))
             });
-            // With authentication, only these name the prefix.
+            // With authentication enabled, metrics hide the prefix, and only these conditions show it.
             let refusals = member.reported(Kind::LimitReached).filter(|refusal| refusal.reason == Reason::Space);
             let evidence = evidence.chain(refusals.map(|refusal| quote(cluster, member, refusal)));
             Ok(Verdict::fail(format!(

@@ -1,4 +1,5 @@
-//! The checks whose faults are too costly to stage with processes. `cargo xtask doctor` stages the others.
+//! Tests the checks whose faults are too expensive to reproduce with real processes. `cargo xtask doctor` covers the
+//! others.
 
 use std::sync::Arc;
 
@@ -323,7 +324,7 @@ fn the_cause_is_named_first() {
 }
 
 #[test]
-fn what_nothing_tells_does_not_pass() {
+fn a_check_without_evidence_does_not_pass() {
     let mut cluster = healthy();
     for member in &mut cluster.members {
         let denied = Missing::Denied;
@@ -350,7 +351,7 @@ fn without_a_test_request_only_a_reported_stall_is_a_finding() {
 }
 
 #[test]
-fn text_from_members_stays_text() {
+fn text_from_members_is_escaped() {
     let mut cluster = healthy();
     repositories(&mut cluster, |one| one.error = format!("https://id:secret@host/\x1b[2J\n{}", "x".repeat(5000)));
     cluster.members[0].url = "http://a;$(reboot):1".into();
@@ -425,7 +426,7 @@ fn a_full_disk_is_shown_with_its_directories() {
 }
 
 #[test]
-fn a_member_without_its_files_is_no_fault_of_the_network() {
+fn a_removed_data_directory_is_not_reported_as_a_network_fault() {
     let mut cluster = healthy();
     recent(&mut cluster).peers[0] = v1::PeerLink { id: 1, ..Default::default() };
     status(&mut cluster, 1).leader = 0;

@@ -18,7 +18,7 @@ const METHODS: [&str; 6] = ["Range", "Put", "Txn", "DeleteRange", "LeaseGrant", 
 /// Health checks without a login, and logins while authentication is off.
 const HARMLESS: [(&str, &str); 2] = [("Range", "InvalidArgument"), ("Authenticate", "FailedPrecondition")];
 
-/// Must follow doctor's own calls, so that they do not count.
+/// Must run after doctor's own calls, so that their failures are not counted.
 pub async fn examine(session: &Session, members: &mut [Member]) {
     let mut etcd_members: Vec<&mut Member> = members.iter_mut().filter(|member| member.is_etcd()).collect();
     let watches = etcd_members.iter().map(|member| {
@@ -48,7 +48,7 @@ async fn watch(session: &Session, id: u64, url: &str) -> Observed<Vec<FailedCall
     Ok(calls.collect())
 }
 
-/// By method and code.
+/// The numbers of failed calls, by method and gRPC code.
 fn totals(metrics: &Metrics) -> BTreeMap<(String, String), f64> {
     let failed = metrics.series("grpc_server_handled_total").filter_map(|calls| {
         let (method, code) = (calls.label("grpc_method"), calls.label("grpc_code"));

@@ -1,5 +1,5 @@
-//! Examines the member on this machine, and tries the connections that its set-up names: to its peers, from the kubelet,
-//! and from the API server. None of them gets a password or token.
+//! Examines the member on this machine, and tries the connections that its configuration names: to its peers, from the
+//! kubelet, and from the API server. None of them gets a password or token.
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::doctor::host::{LocalMember, firewall};
 use crate::doctor::observations::{Connections, Contact, Missing, Observed, Peer, address, is_tls};
 use crate::metrics::Metrics;
 
-/// Time limits for reading the machine, for a page, and for each attempt to find out why there was none.
+/// Timeouts for examining the machine, for an HTTP request, and for each probe that diagnoses a failed request.
 const FILES_TIMEOUT: Duration = Duration::from_millis(4500);
 const HTTP_TIMEOUT: Duration = Duration::from_millis(1500);
 const RETRY_TIMEOUT: Duration = Duration::from_millis(500);
@@ -49,16 +49,16 @@ pub async fn examine(setup: Option<&Local>, config: &Config) -> (Option<LocalMem
     (Some(local), Connections { peers, has_leader, probes, api_server })
 }
 
-/// On a thread that nothing waits for, because the disk may hang.
+/// Runs `read` on a detached thread, because the disk may hang.
 fn detached<T: Send + 'static>(setup: &Local, read: fn(Local) -> T) -> oneshot::Receiver<T> {
     let (sender, receiver) = oneshot::channel();
     let setup = setup.clone();
-    // Without a thread, the sender is dropped.
+    // If the thread cannot be spawned, the sender is dropped, and the receiver gets an error.
     let _detached = std::thread::Builder::new().spawn(move || drop(sender.send(read(setup))));
     receiver
 }
 
-/// What the member itself presents to its peers, and trusts.
+/// The certificate that the member presents to its peers, and the CAs that it trusts.
 fn peer_tls(setup: &Local) -> Tls {
     let path = |flag| setup.path(flag).map(Path::to_owned);
     Tls {
@@ -80,7 +80,8 @@ async fn contact(url: String, tls: Tls, limit: Duration) -> Contact {
     Contact { url, probe, cause, closes_all: false, conditions: Err(Missing::Unsupported), identity: None }
 }
 
-/// Metrics need no login, and their own port serves them while etcd waits for a quorum.
+/// Reads the leader state from metrics, which need no login. A separate metrics port serves them even while etcd waits
+/// for a quorum.
 async fn has_leader(url: Option<&str>, tls: Option<&Tls>) -> Option<bool> {
     let page = page(url?, tls, "/metrics", HTTP_TIMEOUT).await.ok()?;
     Some(Metrics::parse(&String::from_utf8_lossy(&page.body)).sum("etcd_server_has_leader", &[])? > 0.0)

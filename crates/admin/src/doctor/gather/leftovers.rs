@@ -8,7 +8,7 @@ use crate::leftovers::may_be_leftover;
 use crate::v2::{self, V2Api};
 
 pub async fn users(session: &Session, members: &[Member]) -> Vec<String> {
-    // Only root gets a description, so these calls are not denied.
+    // `Describe` succeeds only for root, so the following calls will not be denied.
     let Some(member) = members.iter().find(|it| it.describe.is_ok() && it.read.is_ok() && !it.is_learner()) else {
         return Vec::new();
     };

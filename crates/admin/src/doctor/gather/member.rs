@@ -86,7 +86,7 @@ pub async fn examine(session: Session, id: u64, name: String, contact: Contact, 
         profiles,
         quotas,
     ) = tokio::join!(
-        // Again, so that the indexes of all members are of one moment.
+        // Request the status again, so that the indexes of all members are read at the same time.
         session.within(CALL_TIMEOUT, client.status()),
         describe,
         session.within(CALL_TIMEOUT, client.inspect_recent(v1::RecentRequest::default())),
@@ -182,7 +182,8 @@ async fn write(session: &Session, client: &Client, identity: &Identity, end: Ins
     session.within(WRITE_TIMEOUT, revoke).await
 }
 
-/// The conditions after the test request has reached the member's own disk, or at `end`. A quorum can commit it without that.
+/// Fetches the conditions once the member has synced the test request to its own disk, or at `end`. A quorum can commit
+/// the request before this member syncs it.
 async fn conditions_once_synced(session: &Session, url: &str, end: Instant) -> Observed<Report> {
     let mut report = session.conditions(url).await?;
     let committed = report.committed;

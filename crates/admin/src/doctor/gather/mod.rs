@@ -45,7 +45,7 @@ struct Session {
     anonymous: Client,
     /// Has the password or token, unless the login failed.
     authorized: Client,
-    /// For conditions: also has the password if the login has only timed out.
+    /// The client for fetching conditions. It keeps the password if the login only timed out.
     reporting: Client,
     /// Whether advertised URLs get the password or token.
     trusts_advertised: bool,
@@ -54,7 +54,7 @@ struct Session {
     read_only: bool,
     quick: bool,
     end: Instant,
-    /// Why no call is made at all.
+    /// If set, all calls are skipped for this reason.
     skipped: Option<Missing>,
 }
 
@@ -72,7 +72,8 @@ impl Session {
         outcome.map_err(|_| Missing::Timeout)?.map_err(Into::into)
     }
 
-    /// For calls that need a user. It makes none that the member is known to deny, because operators alert on those.
+    /// A session for calls that need a login. It skips calls that the member is known to deny, because operators alert
+    /// on denied calls.
     fn as_user(&self, conditions: &Observed<Report>) -> Session {
         let refusal = conditions.as_ref().err().filter(|why| **why == Missing::NeedsLogin);
         Session { skipped: self.skipped.as_ref().or(refusal).cloned(), ..self.clone() }
@@ -85,7 +86,7 @@ impl Session {
         Session { skipped: user.skipped.or(refusal), ..user }
     }
 
-    /// Where the member at `url` serves its pages. k3s and RKE2 give them a port of their own.
+    /// The URL of the HTTP endpoints of the member at `url`. k3s and RKE2 serve them on a separate port.
     fn pages<'u>(&'u self, url: &'u str) -> &'u str {
         let is_local_member = self.config.endpoints == [url];
         self.http_urls.split(',').find(|http| is_local_member && host(http) == host(url)).unwrap_or(url)
@@ -265,7 +266,7 @@ fn of_first_cluster(cluster: &Cluster) -> impl Iterator<Item = &Contact> {
     cluster.named.iter().filter(move |contact| contact.cluster_id().is_none_or(|id| Some(id) == first))
 }
 
-/// The list of the member that has applied most.
+/// The member list of the member with the highest applied index.
 fn member_list(cluster: &Cluster) -> Vec<dolmen_client::pb::Member> {
     let identities = of_first_cluster(cluster).filter_map(|contact| contact.identity.as_ref());
     let lists = identities.filter_map(|identity| {
@@ -277,7 +278,8 @@ fn member_list(cluster: &Cluster) -> Vec<dolmen_client::pb::Member> {
     members
 }
 
-/// A socket, or the loopback address of another machine, would be something else on this one.
+/// Whether `url` is a Unix socket or another machine's loopback address. From this machine, it would reach a different
+/// server.
 fn is_local_to_member(cluster: &Cluster, url: &str) -> bool {
     let is_remote = !cluster.named.iter().any(|named| is_local(&named.url));
     Parts::split(url).is_none_or(|parts| parts.scheme.is_unix()) || is_remote && is_local(url)
@@ -302,7 +304,7 @@ async fn advertised(session: &Session, cluster: &Cluster) -> Vec<(u64, Contact)>
     all(visits).await
 }
 
-/// A member's id, where it answered, and what it said.
+/// A member's id, the URL at which it responded, and its first responses.
 type RespondingMember = (u64, Contact, Identity);
 
 /// One contact for each member of the cluster that answered.

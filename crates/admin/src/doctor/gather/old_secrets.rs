@@ -8,10 +8,11 @@ use dolmen_proto::mvccpb::KeyValue;
 
 /// How many pages are read of the oldest state, and of the changes after it. Each has about 512 KiB.
 const PAGES: usize = 4;
-/// How many plain values are compared with the present.
+/// How many unencrypted versions are compared with the current version of their key.
 const COMPARED: usize = 5;
 
-/// The prefix of the Secrets, if an overwritten or deleted one is plain. Those are the oldest, so the search begins there.
+/// Returns the prefix of the Secrets if an overwritten or deleted version is unencrypted. Such versions are the oldest,
+/// so the search starts at the beginning of the history.
 pub async fn find(client: &Client, root: &str) -> Result<Option<String>, Error> {
     let prefix = format!("{root}/secrets/");
     let (key, range_end) = (Bytes::from(prefix.clone()), Bytes::from(prefix_end(prefix.as_bytes())));

@@ -12,7 +12,8 @@ struct ListedMember {
     id: u64,
 }
 
-/// A port with TLS logs a rejected handshake, so it is only tried if etcd lacks a connection. Then all are, for comparison.
+/// Probes the peer ports. A TLS port logs each rejected handshake, so it is probed only if an etcd member is missing a
+/// peer connection. In that case all ports are probed, for comparison.
 pub async fn examine(session: &Session, cluster: &Cluster, found: &[RespondingMember]) -> Vec<PeerPort> {
     let etcd_members =
         found.iter().filter_map(|(.., identity)| identity.metrics.as_ref().ok()).filter(|it| !is_from_dolmen(it));

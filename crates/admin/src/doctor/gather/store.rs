@@ -1,4 +1,4 @@
-//! Reads what concerns the keys. No value is kept.
+//! Collects observations about the stored keys. No value is kept.
 
 use std::collections::BTreeMap;
 
@@ -18,13 +18,15 @@ const SAMPLED_SECRETS: i64 = 5;
 const SAMPLED_REVISIONS: i64 = 2000;
 const MAX_CHANGES: usize = 20_000;
 
-/// The sample of Secrets if this is Kubernetes' cluster, and unless `quick` the costly observations but the hashes.
+/// Samples the Secrets if the cluster belongs to Kubernetes. Unless `quick` is set, also collects the expensive
+/// observations, except for the hashes.
 pub async fn examine(
     session: &Session,
     found: &[RespondingMember],
     quick: bool,
 ) -> (Option<Observed<Secrets>>, Option<Store>) {
-    // A follower if there is one, to spare the leader; and one that has a leader and answers this user.
+    // Prefer a member that responds to this user and has a leader, and among those a follower, to keep load off the
+    // leader.
     let fitness = |(id, _, identity): &&RespondingMember| {
         let status = identity.status.as_ref().ok();
         status.map(|status| (!status.is_learner, status.leader != 0, status.leader != *id))
@@ -82,7 +84,7 @@ async fn kubernetes_root(permissions: &Permissions, client: &Client) -> Observed
         match permissions.for_key(&key).within(CALL_TIMEOUT, count.into_future()).await {
             Ok(found) if found.count > 0 => return Ok(Some(root)),
             Ok(_) => {}
-            // The user may be allowed to read the next one.
+            // The user may have permission for the next prefix.
             Err(Missing::Denied) => otherwise = Err(Missing::Denied),
             Err(missing) => return Err(missing),
         }
@@ -109,7 +111,8 @@ pub async fn hashes(
     }
     let revision = voters.iter().filter_map(|voter| Some(voter.status.as_ref().ok()?.header?.revision)).min();
     let revision = revision.unwrap_or(1);
-    // For the revision of a compaction, a member that has not restarted since gives the hash from before it.
+    // Asked for the compact revision, a member that has not restarted since the compaction returns the hash from before
+    // the compaction.
     let is_compacted = |voter: &&Member| voter.metric("etcd_debugging_mvcc_compact_revision") == Ok(revision as f64);
     let requested = if voters.iter().any(is_compacted) { 0 } else { revision };
     let timeout = migration.and_then(|migration| migration.hash_timeout).unwrap_or_default();

@@ -15,20 +15,20 @@ use crate::doctor::observations::{host, is_tls};
 
 /// The TLS files of the member's client port or peer port.
 pub struct Credentials {
-    /// Of its flags: empty, or `peer-`.
+    /// The prefix of the port's TLS flags: empty, or `peer-`.
     pub prefix: &'static str,
     pub tls: Tls,
     /// The flag whose file cannot be loaded, and why.
     pub unusable: Option<(String, String)>,
     pub certificate: Option<Certificate>,
-    /// The host in its advertised URL.
+    /// The host in the member's advertised URL.
     pub host: String,
-    /// Why whoever trusts the member's own authorities rejects it at that host.
+    /// Why a client that trusts the member's own CAs rejects the certificate for `host`.
     pub fault: Option<CertificateFault>,
 }
 
 impl Credentials {
-    /// Those of the ports that use TLS.
+    /// The credentials of the ports that use TLS.
     pub fn of(setup: &Local) -> Vec<Credentials> {
         let ports = [
             ("peer-", "listen-peer-urls", "initial-advertise-peer-urls"),

@@ -22,7 +22,7 @@ const USUAL_DIRS: [&str; 2] = ["/var/lib/etcd", "/var/lib/dolmen"];
 #[serde(default)]
 pub struct ListedMember {
     pub id: u64,
-    /// Empty until it has started.
+    /// Empty until the member has started.
     pub name: String,
     #[serde(rename = "peerURLs")]
     pub peer_urls: Vec<String>,
@@ -35,16 +35,16 @@ pub struct ListedMember {
 /// The content of the member's data directory.
 #[derive(Default)]
 pub struct Data {
-    /// It is known to have no raft log.
+    /// The directory is known to have no raft log.
     pub lacks_log: bool,
     /// The length of etcd's database file.
     pub database_bytes: Option<u64>,
     pub is_from_dolmen: bool,
-    /// What is wrong with etcd's database. While etcd writes to it, this means nothing.
+    /// The corruption found in etcd's database. Not reliable while etcd is writing to the file.
     pub damage: Option<String>,
     /// The membership in etcd's database.
     pub members: Vec<ListedMember>,
-    /// Without that, the members that the beginning of its log adds.
+    /// If `members` is empty: the members that the oldest WAL file adds.
     pub logged_members: Vec<ListedMember>,
     /// The id of the member that has written its log.
     pub owner: Option<u64>,
@@ -57,12 +57,12 @@ pub struct Data {
 
 pub struct OtherData {
     pub dir: String,
-    /// A restore has made it since the member's own directory was made.
+    /// A restore created this directory after the member's own directory was created.
     pub is_later_restore: bool,
 }
 
 impl Data {
-    /// `others`: the processes but the member's.
+    /// `others`: all processes except the member's.
     pub fn examine(setup: &Local, is_stopped: bool, others: &[Process], deadline: Instant) -> Data {
         let Some(dir) = setup.path("data-dir") else { return Data::default() };
         let database = dir.join("member/snap/db");
@@ -99,7 +99,8 @@ impl Data {
     }
 
     fn read(&mut self, database: &Path, checks: bool) -> Result<(), Error> {
-        // etcd takes an empty file for a new database. Beside Dolmen's store, it is what a mistaken start has left.
+        // etcd treats an empty file as a new database. Next to a Dolmen store, the file is left over from starting etcd
+        // by mistake.
         if self.is_from_dolmen || self.database_bytes.is_none_or(|bytes| bytes == 0) {
             return Err(Error::Io(io::ErrorKind::NotFound.into()));
         }

@@ -14,7 +14,7 @@ const READ: u32 = 4;
 const WRITE: u32 = 2;
 const SEARCH: u32 = 1;
 
-/// Sorted; none if it cannot be read.
+/// The sorted entries of a directory; empty if it cannot be read.
 pub fn entries(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten().take(MAX_ENTRIES);
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
@@ -47,7 +47,7 @@ pub struct User {
 }
 
 impl User {
-    /// `None` if its set-up names none, or one that is not known.
+    /// `None` if the member's configuration specifies no user, or an unknown one.
     pub fn of(setup: &Local) -> Option<User> {
         let name = setup.unit().map(|unit| unit.directive("User")).or_else(|| setup.pod()?.user.as_deref())?;
         let Some(account) = table("/etc/passwd", &[':']).into_iter().find(|row| row[0] == name) else {
@@ -123,7 +123,7 @@ pub struct InaccessibleFile {
     pub file: String,
     pub owner: String,
     pub mode: u32,
-    /// It is a directory above the flag's path, which cannot be entered.
+    /// The file is an ancestor directory of the flag's path, and the user may not traverse it.
     pub is_ancestor: bool,
 }
 
@@ -141,7 +141,7 @@ pub struct Volume {
     pub kind: String,
     /// A mount point above the directory that is in `/etc/fstab`, and has nothing mounted.
     pub unmounted: Option<String>,
-    /// A file with the attribute that forbids changes.
+    /// A file with the immutable attribute (`chattr +i`).
     pub immutable: Option<PathBuf>,
 }
 
@@ -164,7 +164,7 @@ impl Volume {
             free_bytes: (sizes.f_bavail * sizes.f_frsize) as i64,
             total_bytes: (sizes.f_blocks * sizes.f_frsize) as i64,
             lacks_inodes: sizes.f_files > 0 && sizes.f_favail == 0,
-            // A container may have the host's files only for reading.
+            // A container may have the host's files mounted read-only.
             is_read_only: sizes.f_flag.contains(StatVfsMountFlags::RDONLY) && host_root().is_empty(),
             mount_point: mount.map_or_else(|| real.display().to_string(), |row| row[1].clone()),
             kind: mount.filter(|_| host_root().is_empty()).map(|row| row[2].clone()).unwrap_or_default(),

@@ -1,5 +1,5 @@
-//! The rules of this machine's packet filter. They are matched by port and address, not evaluated, so one only explains
-//! a connection that has failed.
+//! Reads this machine's firewall rules. They are only matched by port and address, not evaluated, so a rule is used
+//! only to explain a connection that has already failed.
 
 use std::process::Command;
 
@@ -12,11 +12,11 @@ pub struct Rule {
     pub text: String,
     /// The command that deletes it.
     pub removal: Vec<String>,
-    /// If it refuses all remaining incoming packets: a command that opens a port before it, with `PORT` for that.
+    /// For a default-deny rule: a command that opens a port ahead of the rule, with the placeholder `PORT`.
     open_command: Vec<String>,
 }
 
-/// None without root, or without the tools.
+/// The firewall rules; empty without root privileges, or without `iptables-save` and `nft`.
 pub fn rules() -> Vec<Rule> {
     if !host_root().is_empty() {
         return Vec::new();

@@ -18,16 +18,16 @@ const CONTAINERD_STATE: &str = "/var/lib/containerd/io.containerd.grpc.v1.cri/co
 const RUNTIMES: [&str; 3] = ["containerd", "crio", "dockerd"];
 const MAX_RUNS: usize = 4;
 
-/// The state of what runs static pods.
+/// The state of the kubelet and the container runtime.
 #[derive(Default)]
 pub struct Kubelet {
     pub is_stopped: bool,
     pub lacks_runtime: bool,
-    /// Why it has exited, if that is the last that it logged.
+    /// The error with which the kubelet exited, if that is its last log line.
     pub fatal: Option<String>,
-    /// Its last error about the pod, unless that only says that the container has ended.
+    /// The kubelet's last error about the pod, unless that only says that the container has ended.
     pub pod_error: Option<String>,
-    /// It has systemd manage control groups, and containerd does not.
+    /// The kubelet uses the systemd cgroup driver, and containerd does not.
     pub has_other_cgroup_driver: bool,
 }
 
@@ -61,7 +61,8 @@ fn text(path: &str) -> String {
     tail(Path::new(&(host_root() + path))).unwrap_or_default()
 }
 
-/// A static pod is named after its node, and kubeadm names the member so too.
+/// The possible names of the pod. A static pod is named after its node, and kubeadm gives the member the node's name
+/// too.
 fn pod_names(setup: &Local) -> [String; 2] {
     [setup.flag("name"), text("/proc/sys/kernel/hostname").trim()].map(|node| format!("etcd-{}", node.to_lowercase()))
 }
@@ -95,7 +96,7 @@ pub fn runs(setup: &Local) -> io::Result<(Vec<Run>, u64)> {
     for (_, path) in &logs[logs.len().saturating_sub(MAX_RUNS)..] {
         match tail(path) {
             Ok(log) => runs.push(Run { ending: ending(path).into_iter().collect(), ..Run::of(&log) }),
-            // The kubelet has just removed it.
+            // The kubelet has just removed the log file.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }
@@ -109,7 +110,8 @@ fn is_static_etcd(folder: &str) -> bool {
     rest.is_some_and(|(node, id)| !id.contains('-') && !node.starts_with("events-"))
 }
 
-/// How containerd says that a container ended. The name of a link to its log has its id.
+/// The container's exit status according to containerd. The container id is taken from the name of a symlink to its
+/// log.
 fn ending(log: &Path) -> Option<String> {
     let leads_there =
         |link: &PathBuf| fs::read_link(link).is_ok_and(|to| to.strip_prefix("/").is_ok_and(|to| log.ends_with(to)));

@@ -17,9 +17,9 @@ const DETAILS: [&str; 6] =
 const STARTED: [&str; 2] = ["Running: ", "etcd Version: "];
 const READY: &str = "ready to serve client requests";
 const SIGNALED: [&str; 2] = ["received signal; shutting down", " signal, shutting down"];
-/// A start without data.
+/// The messages of a member that starts without data.
 const BOOTSTRAPPED: [&str; 2] = ["starting local member", "starting member "];
-/// Earlier warnings were about a restart or an election that is over.
+/// Messages that show a recovery. Warnings before them were about a restart or an election that is over.
 const RECOVERED: [&str; 5] = [READY, "became active", "established TCP stream", "established a TCP", "elected leader"];
 /// The beginnings of messages after which the process ends, whatever their level.
 const FATAL: [&str; 15] = [
@@ -39,7 +39,8 @@ const FATAL: [&str; 15] = [
     "server error",
     "the member has been permanently removed",
 ];
-/// A warning is repeated if it is logged so often, over so long, within the last so many milliseconds.
+/// A warning counts as repeated if it is logged `MIN_REPEATS` times, over at least `MIN_SPAN_MILLIS`, within the last
+/// `RECENT_MILLIS`.
 const MIN_REPEATS: usize = 3;
 const MIN_SPAN_MILLIS: i64 = 2000;
 const RECENT_MILLIS: i64 = 60_000;
@@ -73,7 +74,7 @@ impl Record {
         };
         let known = Self::of_json(line).or_else(|| Self::of_console(line)).or_else(|| Self::of_capnslog(line));
         let mut record = known.unwrap_or_else(|| Record { time, level: Level::Unknown, text: line.to_owned() });
-        // The second is k3s's.
+        // k3s logs fatal errors with `level=fatal`.
         if FATAL.iter().any(|pattern| record.text.starts_with(pattern)) || record.text.contains(" level=fatal ") {
             record.level = Level::Fatal;
         }
@@ -145,11 +146,11 @@ fn millis(time: &str) -> Option<i64> {
     time.parse::<jiff::Timestamp>().ok().map(|time| time.as_millisecond())
 }
 
-/// One start of a member.
+/// The log of one run of a member, from its start to its exit.
 #[derive(Clone, Debug, Default)]
 pub struct Run {
     pub records: Vec<Record>,
-    /// What systemd or the container runtime says about its end.
+    /// The messages of systemd or the container runtime about how the run ended.
     pub ending: Vec<String>,
 }
 
@@ -158,7 +159,7 @@ impl Run {
         Run { records: log.lines().map(Record::parse).collect(), ending: Vec::new() }
     }
 
-    /// The last run in a file that several have written to.
+    /// The last run in a log file that contains several runs.
     pub fn last_of(log: &str) -> Run {
         let mut run = Run::of(log);
         run.records.drain(..run.records.iter().rposition(|record| record.has(&STARTED)).unwrap_or(0));
@@ -193,7 +194,7 @@ impl Run {
         self.ending.iter().any(|line| patterns.iter().any(|pattern| line.contains(pattern)))
     }
 
-    /// The error that has ended it, provided that it has ended.
+    /// The error that ended the run. Only meaningful if the run has ended.
     pub fn fatal(&self) -> Option<String> {
         // Errors during a shutdown are not its cause.
         let records = self.records.split(|record| record.has(&SIGNALED)).next()?;
@@ -208,14 +209,14 @@ impl Run {
         self.records.last().map(Record::shown)
     }
 
-    /// The last warning with one of these marks in the last minute of the log.
+    /// The last warning in the last minute of the log that contains one of the patterns.
     pub fn warning(&self, patterns: &[&str]) -> Option<String> {
         let since = self.last_time().map(|last| last - RECENT_MILLIS);
         let recent = self.records.iter().rev().take_while(|record| record.time.is_none() || record.time >= since);
         recent.filter(|record| record.level != Level::Info).find(|record| record.has(patterns)).map(Record::shown)
     }
 
-    /// Recent warnings with their numbers, the most frequent first. `now`: milliseconds since 1970.
+    /// Recent repeated warnings with their counts, the most frequent first. `now`: milliseconds since 1970.
     pub fn repeated(&self, now: i64) -> Vec<(usize, String)> {
         let mut groups: BTreeMap<String, (String, Vec<i64>)> = BTreeMap::new();
         for record in self.records.iter().rev().take_while(|record| !record.has(&RECOVERED)) {

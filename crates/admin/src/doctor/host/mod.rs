@@ -1,5 +1,5 @@
-//! Reads what this machine shows of its member, whether or not that answers: its process, its last runs, its ports, its
-//! files and its data. Nothing here judges, connects or writes.
+//! Collects local evidence about the member on this machine, whether or not it responds: its process, last runs, ports,
+//! files and data. This module does not evaluate, connect or write.
 
 pub mod certificates;
 pub mod data;
@@ -43,7 +43,7 @@ const HOLDER_SEARCH_TIMEOUT: Duration = Duration::from_millis(1500);
 #[derive(Default)]
 pub struct LocalMember {
     pub setup: Local,
-    /// Whether its process would have been found.
+    /// Whether doctor would see the member's process if it were running.
     pub sees_processes: bool,
     pub process: Option<Running>,
     pub unit: UnitState,
@@ -51,7 +51,7 @@ pub struct LocalMember {
     pub program_mode: Option<u32>,
     pub kubelet: Kubelet,
     pub logs: Logs,
-    /// Only read if a peer cannot be reached: a node of Kubernetes can have very many.
+    /// Read only if a peer is unreachable, because a Kubernetes node can have very many rules.
     pub firewall: Vec<firewall::Rule>,
     pub ports: Vec<Port>,
     pub addresses: BTreeSet<IpAddr>,
@@ -60,9 +60,9 @@ pub struct LocalMember {
     pub volumes: Vec<Volume>,
     pub data: Data,
     pub credentials: Vec<Credentials>,
-    /// Its own and the API server's, with their files.
+    /// The certificates of the member and of the API server, with their paths.
     pub certificates: Vec<(String, Certificate)>,
-    /// Its files were not read in time.
+    /// The member's files were not read in time.
     pub is_incomplete: bool,
 }
 
@@ -71,13 +71,13 @@ pub struct LocalMember {
 pub struct Running {
     pub process: Process,
     pub arguments: Vec<String>,
-    /// Its limit of open files, if it has reached that.
+    /// The process's limit of open files, if it has reached that.
     pub reached_file_limit: Option<u32>,
     /// The name of a variable that sets a proxy.
     pub proxy_variable: Option<String>,
     /// The value of `NO_PROXY`.
     pub proxy_exceptions: String,
-    /// The share of periods in which it has hit a CPU limit.
+    /// The share of periods in which the process has hit a CPU limit.
     pub throttling: Option<f64>,
 }
 
@@ -100,7 +100,7 @@ impl Running {
 }
 
 impl LocalMember {
-    /// Reads all but the logs. Blocks, on a hung disk for any time.
+    /// Reads everything except the logs. Blocks, indefinitely if the disk hangs.
     pub fn examine(setup: Local) -> LocalMember {
         // A container has its own processes and addresses.
         let is_on_host = host_root().is_empty();
@@ -136,7 +136,7 @@ impl LocalMember {
         }
     }
 
-    /// How often its supervisor has started it again.
+    /// How often the member's supervisor has started it again.
     pub fn restarts(&self) -> u64 {
         self.unit.number("NRestarts").unwrap_or(self.logs.pod_restarts)
     }
@@ -160,7 +160,7 @@ impl LocalMember {
         list.iter().filter(|it| Some(&it.peer_urls) != own && !it.peer_urls.is_empty()).cloned().collect()
     }
 
-    /// The other members that its data names, or else its flags.
+    /// The other members according to the data directory, or else according to the flags.
     pub fn peers(&self) -> Vec<ListedMember> {
         let configured = self.setup.initial_cluster().into_iter().map(|(name, url)| ListedMember {
             name: name.to_owned(),
@@ -197,7 +197,7 @@ fn own_process(setup: &Local, state: &UnitState, processes: &[Process]) -> Optio
     found.cloned()
 }
 
-/// Whether a process has the name or the configuration file of a set-up.
+/// Whether a process has the name or the configuration file of a configuration.
 fn is_named_by(process: &Process, setup: &Local) -> bool {
     let words = process.command_line();
     let words: Vec<&str> = words.iter().flat_map(|word| word.splitn(2, '=')).collect();

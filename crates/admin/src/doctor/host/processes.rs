@@ -12,7 +12,7 @@ const TICKS_PER_SECOND: f64 = 100.0;
 pub struct Process {
     pub pid: u32,
     pub parent: u32,
-    /// The kernel's short name of its program.
+    /// The kernel's short name of the process's program.
     pub name: String,
     /// As in `ps`.
     pub state: char,
@@ -56,7 +56,7 @@ impl Process {
         self.name.starts_with("etcd") || self.name == "dolmen"
     }
 
-    /// With the program.
+    /// The program and its arguments.
     pub fn command_line(&self) -> Vec<String> {
         self.text("cmdline").split_terminator('\0').map(str::to_owned).collect()
     }
@@ -67,12 +67,12 @@ impl Process {
         variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
     }
 
-    /// The first number after `label` in one of its files.
+    /// The first number after `label` in one of the process's files.
     fn number(&self, file: &str, label: &str) -> Option<u32> {
         self.text(file).lines().find_map(|line| line.strip_prefix(label))?.split_whitespace().next()?.parse().ok()
     }
 
-    /// The real user id: that of whoever started it.
+    /// The real user id, which is that of the user who started the process.
     pub fn user(&self) -> Option<u32> {
         self.number("status", "Uid:")
     }
@@ -81,24 +81,25 @@ impl Process {
         self.number("limits", "Max open files")
     }
 
-    /// Whether it is known to be in the caller's namespace of a kind, such as `net`.
+    /// Whether the process is known to be in the caller's namespace of a kind, such as `net`.
     pub fn shares(&self, namespace: &str) -> bool {
         let own = fs::read_link(format!("/proc/self/ns/{namespace}")).ok();
         own.is_some() && own == self.link(&format!("ns/{namespace}"))
     }
 
-    /// The system service that it is part of, without `.service`.
+    /// The system service that the process is part of, without `.service`.
     pub fn unit(&self) -> Option<String> {
         self.text("cgroup").lines().find_map(|line| unit_of(line.splitn(3, ':').nth(2)?)).map(str::to_owned)
     }
 
-    /// Whether it is in another pod that an API server has made. The id of a static pod is a hash, without dashes.
+    /// Whether the process is in another pod that an API server has made. The id of a static pod is a hash, without
+    /// dashes.
     pub(super) fn is_in_scheduled_pod(&self) -> bool {
         let begins_with_uuid = |id: &str| id.find(|it: char| !it.is_ascii_hexdigit()) == Some(8);
         !self.shares("mnt") && self.text("cgroup").split("pod").skip(1).any(begins_with_uuid)
     }
 
-    /// The share of periods in which its control group has hit a CPU limit.
+    /// The share of periods in which the process's control group has hit a CPU limit.
     pub(super) fn throttling(&self) -> Option<f64> {
         let statistics = self.text("cgroup").lines().find_map(|line| {
             let [_, controllers, group] = line.splitn(3, ':').collect::<Vec<_>>()[..] else { return None };
@@ -108,14 +109,15 @@ impl Process {
         Some(number("nr_throttled ")? / number("nr_periods ")?.max(1.0))
     }
 
-    /// The targets of its file descriptors.
+    /// The targets of the process's file descriptors.
     pub(super) fn open_files(&self) -> impl Iterator<Item = PathBuf> {
         let descriptors = fs::read_dir(format!("/proc/{}/fd", self.pid)).into_iter().flatten().flatten();
         descriptors.filter_map(|descriptor| fs::read_link(descriptor.path()).ok())
     }
 }
 
-/// Below a service or a scope, its owner chooses the names of control groups.
+/// The system service of a cgroup path. Cgroups nested in a service or scope do not count, because its owner can choose
+/// their names.
 fn unit_of(control_group: &str) -> Option<&str> {
     let (slices, last) = control_group.rsplit_once('/')?;
     let is_of_system = slices.split('/').skip(1).all(|name| name.ends_with(".slice") && name != "user.slice");

@@ -12,14 +12,14 @@ pub struct Logs {
     /// The oldest first.
     pub runs: Vec<Run>,
     pub pod_restarts: u64,
-    /// A file of its own that it logs to.
+    /// The member's log file, if it logs to a file.
     pub file: Option<PathBuf>,
     /// Why there are no runs.
     pub error: Option<String>,
 }
 
 impl Logs {
-    /// Blocks, on a hung disk for any time.
+    /// Reads the logs. Blocks, indefinitely if the disk hangs.
     pub fn read(setup: &Local) -> Logs {
         let found = match &setup.supervisor {
             Supervisor::Unit(unit) => {

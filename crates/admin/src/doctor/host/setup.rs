@@ -11,12 +11,12 @@ use dolmen_types::url::split_host_port;
 use super::sockets::overlap;
 use crate::doctor::observations::{address, same_address};
 
-/// The set-up of the member on this machine.
+/// The configuration of the member on this machine.
 #[derive(Clone, Debug, Default)]
 pub struct Local {
-    /// Its manifest, unit, environment file or process.
+    /// The member's manifest, unit, environment file or process.
     pub source: String,
-    /// By name without dashes. Paths other than those of logs begin with [`host_root`].
+    /// Flag values by name, without the leading dashes. All paths except log paths begin with [`host_root`].
     pub flags: BTreeMap<String, String>,
     /// By flag, how and where it is written: `ETCD_NAME in /etc/default/etcd`.
     pub origins: BTreeMap<String, String>,
@@ -24,18 +24,19 @@ pub struct Local {
     pub successors: BTreeMap<String, String>,
     /// The flags that are also set as variables.
     pub repeated: Vec<String>,
-    /// Why its configuration file cannot be used.
+    /// Why the member's configuration file cannot be used.
     pub config_error: Option<String>,
-    /// Lines of its files that do not have the effect that they seem to have.
+    /// Lines of the member's files that do not have the effect that they seem to have.
     pub mistakes: Vec<Mistake>,
     pub supervisor: Supervisor,
-    /// Neither a known installer nor the default port speaks for it, so only doctor may choose it unasked.
+    /// The member was not set up by a known installer and does not use the default port, so only doctor may select it
+    /// automatically.
     pub is_incidental: bool,
     /// The Kubernetes API server on this machine.
     pub api_server: Option<ApiServer>,
 }
 
-/// A line of a unit or an environment file that systemd reads otherwise than a shell would.
+/// A line of a unit or an environment file that systemd interprets differently than a shell would.
 #[derive(Clone, Debug)]
 pub struct Mistake {
     pub problem: String,
@@ -47,7 +48,7 @@ pub struct Mistake {
 pub enum Supervisor {
     Unit(Unit),
     Pod(Pod),
-    /// Nothing that is known; this is its process id.
+    /// No known supervisor. Holds the member's process id.
     Process(u32),
     #[default]
     Unknown,
@@ -62,7 +63,7 @@ pub struct Unit {
     pub program: String,
     /// The last value of each directive.
     pub directives: BTreeMap<String, String>,
-    /// The environment files that it requires, and that do not exist.
+    /// The environment files that the unit requires, and that do not exist.
     pub missing_files: Vec<String>,
 }
 
@@ -76,7 +77,7 @@ impl Unit {
 /// A static pod.
 #[derive(Clone, Debug, Default)]
 pub struct Pod {
-    /// The kubelet has no manifest for it.
+    /// The kubelet has no manifest for the pod.
     pub is_missing: bool,
     pub image: String,
     pub arguments: Vec<String>,
@@ -114,7 +115,7 @@ pub fn host_root() -> String {
     std::env::var("DOLMEN_HOST_ROOT").unwrap_or_default().trim_end_matches('/').to_owned()
 }
 
-/// The address in a URL, if that needs no name server.
+/// The socket address in a URL, if it needs no DNS lookup.
 pub fn socket_address(url: &str) -> Option<SocketAddr> {
     let (host, port) = split_host_port(address(url)).ok()?;
     let ip = if host == "localhost" { IpAddr::from(Ipv4Addr::LOCALHOST) } else { host.parse().ok()? };
@@ -151,7 +152,7 @@ impl Local {
         self.flag("initial-cluster").split(',').filter_map(|entry| entry.trim().split_once('=')).collect()
     }
 
-    /// Whether it is set up to serve clients at this endpoint.
+    /// Whether the member is set up to serve clients at this endpoint.
     pub fn serves(&self, endpoint: &str) -> bool {
         let listened = self.urls("listen-client-urls");
         let loopback = socket_address(endpoint).filter(|address| address.ip().is_loopback());
@@ -160,7 +161,7 @@ impl Local {
             || listened.iter().chain(&self.urls("advertise-client-urls")).any(|url| same_address(url, endpoint))
     }
 
-    /// Its systemd service.
+    /// The member's systemd service.
     pub fn unit(&self) -> Option<&Unit> {
         if let Supervisor::Unit(unit) = &self.supervisor { Some(unit) } else { None }
     }

@@ -27,7 +27,7 @@ pub struct Port {
 
 struct Listener {
     address: SocketAddr,
-    /// As the target of a file descriptor.
+    /// The socket as it appears in `/proc/PID/fd`: `socket:[INODE]`.
     file: PathBuf,
 }
 
@@ -56,7 +56,8 @@ pub fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
     one.port() == other.port() && (one.ip() == other.ip() || one.ip().is_unspecified() || other.ip().is_unspecified())
 }
 
-/// The kernel lists them before the connections, of which there can be millions.
+/// The listening TCP sockets. The kernel lists them first, so reading stops before the connections, of which there can
+/// be millions.
 fn listeners() -> Vec<Listener> {
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"].into_iter().filter_map(|table| File::open(table).ok());
     tables.flat_map(|table| BufReader::new(table).lines().skip(1).map_while(|line| listener(&line.ok()?))).collect()

@@ -14,7 +14,8 @@ const PROPERTIES: &str = "LoadState,LoadError,ActiveState,SubState,UnitFileState
     NRestarts,NeedDaemonReload,MemoryMax,MemoryLimit,ConditionResult,ConditionTimestampMonotonic,\
     Requires";
 const JOURNAL_FIELDS: &str = "MESSAGE,PRIORITY,UNIT,INVOCATION_ID,_SYSTEMD_UNIT,_SYSTEMD_INVOCATION_ID,_TRANSPORT";
-/// How many lines are read at first, and if they may all be the stacks that Go prints after some errors.
+/// How many journal lines are read at first, and how many if those may contain only the stack traces that Go prints
+/// after some errors.
 const JOURNAL_LINES: [usize; 2] = [600, 4000];
 /// systemd's messages about failures have this priority or a more urgent one.
 const NOTICE: u8 = 5;
@@ -90,7 +91,7 @@ fn split_runs(journal: &str, unit: &str) -> Vec<Run> {
         }
         let priority = field("PRIORITY").parse().unwrap_or(u8::MAX);
         if is_of_systemd {
-            // These quote lines of its files, which may hold credentials.
+            // systemd's "Ignoring ..." messages quote lines of the unit's files, which may contain credentials.
             let is_quote = field("MESSAGE").contains("gnoring");
             run.ending.extend((priority <= NOTICE && !is_quote).then(|| field("MESSAGE").to_owned()));
             continue;
@@ -116,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn last_words_without_a_unit_belong_to_the_current_run() {
+    fn final_log_lines_without_a_unit_belong_to_the_current_run() {
         let journal = r#"{"UNIT":"e","INVOCATION_ID":"1","PRIORITY":"4","MESSAGE":"killed"}
             {"UNIT":"e","INVOCATION_ID":"2","PRIORITY":"6","MESSAGE":"Starting"}
             {"_SYSTEMD_UNIT":"other","_TRANSPORT":"journal","PRIORITY":"2","MESSAGE":"foreign"}

@@ -1,5 +1,5 @@
-//! What the oldest file of a raft log says about its member and the others. A damaged log tells as much as precedes the
-//! damage. The format is in `docs/internals/formats/wal.md`.
+//! Reads the member id and the membership from the oldest WAL file. A damaged file is read up to the damage. The format
+//! is in `docs/internals/formats/wal.md`.
 
 use std::fs::File;
 use std::io::{BufReader, Read};
@@ -17,13 +17,13 @@ const METADATA: i64 = 1;
 const ENTRY: i64 = 2;
 const MAX_BYTES: u64 = 64 << 20;
 
-/// The id of the member that has written it.
+/// The id of the member that wrote the WAL file.
 pub fn owner(file: &Path) -> Option<u64> {
     let record = records(file)?.take(2).find(|record| record.r#type == METADATA)?;
     Some(Metadata::decode(record.data).ok()?.node_id)
 }
 
-/// The members that it adds, and does not remove.
+/// The members that the entries in the WAL file add and do not remove.
 pub fn members(file: &Path) -> Vec<ListedMember> {
     let entries = records(file).into_iter().flatten().filter(|record| record.r#type == ENTRY);
     let entries = entries.filter_map(|record| Entry::decode(record.data).ok());

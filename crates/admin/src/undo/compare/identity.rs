@@ -1,7 +1,7 @@
-//! Tells whether an encrypted object is the one from the past, although its key has been created again.
+//! Determines whether an encrypted object is the same object as in the past, although its key was created again.
 //!
-//! Its uid is hidden. But an API server never encrypts two values alike, so a value that appears a second time was copied
-//! by an undo, and continues the object that had it first.
+//! Encryption hides the uid. But an API server never produces the same ciphertext twice, so a value that appears a
+//! second time was copied by an undo, and belongs to the object that had it first.
 
 use std::collections::{BTreeMap, BTreeSet};
 

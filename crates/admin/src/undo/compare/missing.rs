@@ -33,8 +33,8 @@ impl Plan {
 }
 
 impl Comparison<'_> {
-    /// The candidates that exist are marked for deletion. Writing over one cannot be reverted, so that takes
-    /// `exact`, and is never done to another object of the same name.
+    /// Drops candidates whose keys still exist, marked for deletion. Overwriting one cannot be reverted, so it requires
+    /// `exact`, and is never done to a different object with the same name.
     fn leave_existing(&mut self) {
         self.plan.warnings.remove(&Warning::StillDeleting);
         let exact = self.scope.exact;
@@ -57,7 +57,7 @@ impl Comparison<'_> {
             jobs.insert(key);
         }
         let mut dependents = drop_dependents(&mut self.candidates, uids);
-        // Where encryption hides a uid or an owner, the name of a pod still tells.
+        // If encryption hides a uid or an owner reference, a pod's name still identifies its Job.
         let is_named_after_one = |key: &[u8]| {
             layout.name(key).is_some_and(|name| name.controllers_by_name().iter().any(|it| jobs.contains(it)))
         };

@@ -1,8 +1,8 @@
 //! Keeps a plan from making Kubernetes repeat work.
 //!
-//! The status of a Job, CronJob or pod is the only record of what it has done. One that got further after the moment to
-//! restore comes back in its last state, or not at all if Kubernetes would clean that up anyway. A CronJob from a
-//! snapshot whose last state is not known is only offered, because it would make up for its last scheduled run at once.
+//! The status of a Job, CronJob or pod is the only record of its work. An object that made progress after the restore
+//! point is restored in its last state, or skipped if Kubernetes would clean that up anyway. A CronJob from a snapshot
+//! whose last state is unknown is only offered, because it would immediately start its last scheduled run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,18 +19,18 @@ use crate::undo::rows::Reason;
 use crate::undo::scope::Scope;
 use crate::undo::warning::Warning;
 
-/// What became of an object.
+/// What happened to an object after the restore point.
 #[derive(Default)]
 struct LaterState {
-    /// The most that it has done, and the revision that first recorded that.
+    /// The object's furthest progress, and the revision that first recorded it.
     progress: (Progress, i64),
-    /// Its last version with that progress and without a deletion mark.
+    /// The object's last version with that progress and without a deletion mark.
     version: Option<(KeyValue, Object)>,
-    /// The history has a later change of it.
+    /// The history has a later change of the object.
     is_seen: bool,
-    /// Some of those are encrypted or thinned out.
+    /// Some of the later changes are encrypted or thinned out.
     is_hidden: bool,
-    /// The revision of its last removal.
+    /// The revision of the object's last removal.
     removed: Option<i64>,
 }
 
@@ -73,7 +73,7 @@ pub(super) async fn prevent(
             }
             continue;
         }
-        // The deletion of a namespace fails its Jobs, by taking their pods.
+        // Deleting a namespace deletes its pods, which makes its Jobs fail.
         let namespace = layout.name(&key).and_then(|name| name.namespace_key()).filter(|_| progress.failed);
         let namespace = if let Some(namespace) = namespace { past.key_at(&namespace, revision).await? } else { None };
         if scope.exact || namespace.is_some_and(|kv| Object::is_terminating(layout, &kv)) {
@@ -103,13 +103,13 @@ pub(super) async fn prevent(
             expired.is_none()
         });
     }
-    // Their Jobs and pods would run until the garbage collector gets to them.
+    // Also drop the dependent Jobs and pods, which would run until the garbage collector deletes them.
     drop_dependents(candidates, dropped);
     plan.left_out.extend(drop_dependents(candidates, offered).into_iter().map(|key| (key, Reason::MayHaveRun)));
     Ok(())
 }
 
-/// Whether it is a CronJob that is not known to be suspended.
+/// Whether the object is a CronJob that is not known to be suspended.
 fn is_scheduled(layout: &Layout, candidate: &Candidate) -> bool {
     layout.name(&candidate.kv.key).is_some_and(|name| name.resource == "cronjobs")
         && candidate.object.as_ref().is_some_and(|it| !it.is_suspended)

@@ -1,8 +1,8 @@
 //! Decides what the revert of a run does about Kubernetes objects, which controllers update as soon as they are restored.
 //!
-//! What only controllers have written is no change, provided that all objects of the run are reverted: one that is kept may
-//! depend on any other. A revert is refused if that does not hold or cannot be told, if it has to keep an owner, or if it
-//! could repeat the deletion of a namespace or CRD only in part: each would leave half an application.
+//! Writes by controllers do not count as changes, provided that all objects of the run are reverted: a kept object may
+//! depend on any other. A revert is refused if that does not hold or cannot be determined, if it has to keep an owner,
+//! or if it could delete a namespace or CRD only in part. Each case would leave an incomplete application.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,13 +20,13 @@ use crate::undo::warning::Warning;
 /// What has become of the objects that a run wrote.
 #[derive(Default)]
 pub(super) struct ChangesSinceRun {
-    /// Only controllers have written them since.
+    /// The objects that only controllers have written since the run.
     pub maintained: BTreeSet<Bytes>,
-    /// They are encrypted, and somebody has updated them since.
+    /// The encrypted objects that were updated since the run.
     hidden: Vec<Bytes>,
     /// The namespaces and CRDs that the run created.
     created: BTreeSet<Bytes>,
-    /// Those whose deletion it cancelled.
+    /// The namespaces and CRDs whose deletion the run cancelled.
     cancelled: BTreeSet<Bytes>,
 }
 
@@ -40,7 +40,7 @@ impl ChangesSinceRun {
         now: &Keys,
     ) -> Result<Self, UndoError> {
         let (mut found, marked) = (Self::default(), finder::unfinished(past, layout, then, run).await?);
-        // The objects of the run that are not as before it. Each is either reverted or listed as kept.
+        // The run's objects that differ from their state before the run. Each is either reverted or listed as kept.
         let differing = now.values().filter(|kv| then.get(&kv.key).is_none_or(|then| then.value != kv.value));
         let objects: BTreeMap<&Bytes, Object> =
             differing.filter_map(|kv| Some((&kv.key, Object::read(layout, kv)?))).collect();

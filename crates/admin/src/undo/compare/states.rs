@@ -20,7 +20,8 @@ use crate::undo::scope::Scope;
 pub(super) struct Current {
     pub revision: i64,
     pub keys: Keys,
-    /// The keys that the scope holds but does not name, and whose deletion has not begun. They are not in `keys`.
+    /// The keys for which `Scope::holds` is true but `Scope::names` is not, and whose deletion has not begun. They are
+    /// not in `keys`.
     pub unaffected: BTreeSet<Bytes>,
 }
 
@@ -42,7 +43,7 @@ impl Current {
 
 /// The state to restore.
 pub(super) struct PastState {
-    /// With its revision.
+    /// The restore point, resolved to a revision.
     pub at: Moment,
     pub keys: Keys,
     /// The keys that existed, but whose values were thinned out of the history.
@@ -56,7 +57,7 @@ pub(super) async fn states(
     mut at: Moment,
     seen: i64,
 ) -> Result<(PastState, Current), UndoError> {
-    // Fixes the revision first, so that it is not after the current state.
+    // Pin the past revision first, so that it cannot be later than the current state.
     if let Some(first) = scope.ranges.iter().map(|(start, _)| start).chain(scope.added.keys()).next() {
         at = past.resolve(first, at).await?;
     }
@@ -78,7 +79,7 @@ pub(super) async fn states(
 }
 
 impl PastState {
-    /// Takes the values of the keys that have a moment of their own.
+    /// Reads the values of the keys that are restored from a different revision than the rest.
     async fn advance(&mut self, past: &impl HistoryReader, scope: &Scope) -> Result<(), UndoError> {
         for (key, member) in scope.members.iter().flatten().chain(&scope.added) {
             let is_later = member.written.min(member.before) > self.at.revision;
@@ -106,7 +107,7 @@ async fn read(
     let added = ranges_by_folder(scope.added.keys()).into_iter().map(|range| (range, Filter::default()));
     let ranges: Vec<_> = scope.ranges.iter().map(|range| (range.clone(), scope.filter())).chain(added).collect();
     for (range, filter) in ranges {
-        // The first range fixes the revision for the others.
+        // The first range pins the revision for the other ranges.
         let gaps;
         (at, gaps) = past
             .each_known_key(range, filter, at, |kv| {

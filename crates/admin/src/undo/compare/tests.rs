@@ -81,7 +81,7 @@ fn warned(plan: &Plan, warning: &Warning) -> Vec<String> {
 }
 
 #[test]
-fn deleted_keys_come_back_and_all_else_only_when_asked() {
+fn only_deleted_keys_are_restored_by_default() {
     let mut then = keys(&[("gone", json!(1)), ("changed", json!(1)), ("same", json!(1)), ("leased", json!(1))]);
     let mut now = keys(&[("changed", json!(2)), ("same", json!(1)), ("created", json!(1)), ("session", json!(1))]);
     then.get_mut(&b"leased"[..]).expect("a key").lease = 7;
@@ -92,7 +92,7 @@ fn deleted_keys_come_back_and_all_else_only_when_asked() {
     assert_eq!((&*steps(&all), all.counts(), all.leased), ("changed -created gone", (1, 1, 1), 2));
     assert!(all.hash() != kept.hash() && all.hash() == plan(&exact(), &then, &now).hash());
 
-    // The revert of a run takes only the keys that are as the run left them.
+    // The revert of a run covers only the keys that have not changed since the run.
     let untouched = [("changed", 1), ("created", 2), ("gone", 0)].map(|(key, revision)| (key.into(), revision));
     let revert = plan(&Scope { untouched: Some(untouched.into()), ..exact() }, &then, &now);
     assert_eq!((&*steps(&revert), &*listed(&revert.not_reverted)), ("changed gone", "created"));
@@ -427,7 +427,7 @@ fn deleted_cluster_scoped_dependents_are_named() {
 }
 
 #[test]
-fn a_replaced_owner_is_told_from_a_deleted_one() {
+fn a_replaced_owner_is_distinguished_from_a_deleted_one() {
     let (owner, key) = ("~x.org/widgets/a/w", "~secrets/a/s");
     let past = recorded(&[
         (owner, object("w")),
@@ -632,7 +632,7 @@ fn the_topmost_missing_owner_is_the_one_to_restore() {
 }
 
 #[test]
-fn a_rollout_is_taken_back_by_its_deployment_first() {
+fn reverting_a_rollout_writes_the_deployment_first() {
     let (new, pod) = ("~replicasets/a/web-bbbbb", "~pods/a/web-bbbbb-x2k4z");
     let set = |uid, replicas: u64| with(owned(uid, "Deployment", "web"), "spec", json!({"replicas": replicas}));
     let mut changes = [
@@ -831,7 +831,7 @@ fn a_restored_encrypted_claim_cannot_belong_to_a_newer_object() {
 }
 
 #[test]
-fn a_new_namespace_and_what_kubernetes_has_mended_are_back() {
+fn a_new_namespace_and_objects_that_kubernetes_recreated_count_as_restored() {
     let by = |manager: &str| json!({"metadata": {"uid": "new", "managedFields": [{"manager": manager}]}});
     let now = [
         (NAMESPACE, by("kubectl")),
@@ -844,7 +844,7 @@ fn a_new_namespace_and_what_kubernetes_has_mended_are_back() {
 }
 
 #[test]
-fn a_volume_that_was_released_for_deletion_is_not_back() {
+fn a_volume_released_for_deletion_does_not_count_as_restored() {
     for (phase, not_back) in [("Bound", 0), ("Released", 1)] {
         let last = with(volume("Delete"), "status", json!({"phase": phase}));
         let past = recorded(&[
@@ -870,7 +870,7 @@ fn a_cron_job_from_a_snapshot_is_only_offered_unless_it_is_suspended() {
 }
 
 #[test]
-fn a_new_default_account_is_back_only_with_the_settings_of_the_old_one() {
+fn a_new_default_account_counts_as_restored_only_with_the_old_settings() {
     let state =
         |uid, secrets: Value| keys(&[("~serviceaccounts/a/default", with(object(uid), "imagePullSecrets", secrets))]);
     let then = state("old", json!([{"name": "registry"}]));

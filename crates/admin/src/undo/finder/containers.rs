@@ -16,17 +16,18 @@ use crate::undo::layout::{Layout, NAMESPACES};
 const STATUS_PAUSE: i64 = 70_000;
 /// How long API servers may still create objects in a namespace that was marked.
 const ADMISSION_LAG: i64 = 2_000;
-/// The least by which a namespace grows, in bytes, when its controller first reports on its deletion in five conditions.
+/// The minimum growth of a Namespace object when its controller first reports on the deletion, by adding five status
+/// conditions.
 const CONDITIONS_BYTES: usize = 400;
 /// How soon after the mark that report comes, unless the controller is busy.
 const FIRST_REPORT: i64 = 10_000;
 
-/// What the keys show of a namespace or CRD.
+/// What can be inferred about a namespace or CRD from key changes alone, without values.
 #[derive(Clone, Debug, Default)]
 struct Container {
-    /// Its creation, or the last creation of an object in it.
+    /// The namespace or CRD's creation, or the last creation of an object in it.
     filled: Stamp,
-    /// The last creation of a pod in it.
+    /// The last creation of a pod in the namespace or CRD.
     pod_created: Stamp,
     /// The last other change of a pod, and whether one was deleted, since the namespace was last written.
     pod_changed: Option<(Stamp, bool)>,
@@ -35,19 +36,19 @@ struct Container {
     reports: Vec<i64>,
     /// The keys of the existing pods that were created since the namespace was last written.
     new_pods: BTreeSet<Bytes>,
-    /// Any other pod was written or deleted since then.
+    /// A pod that is not in `new_pods` was written or deleted since the namespace was last written.
     old_pod_changed: bool,
-    /// The revisions of the writes at which that was so.
+    /// The revisions of the namespace's writes at which `old_pod_changed` was set.
     after_old_pods: BTreeSet<i64>,
     /// The deletion of a namespace's default ServiceAccount, which the namespace controller does when no pod is left.
     emptied: Option<Stamp>,
     deleted: Option<Stamp>,
-    /// It was written after its creation, perhaps to mark it.
+    /// The namespace or CRD was written after its creation, perhaps to mark it.
     updated: bool,
 }
 
 impl Container {
-    /// The write that marked it for deletion.
+    /// The write that marked the namespace or CRD for deletion.
     fn mark(&self, versions: &[Version]) -> Option<Stamp> {
         if versions.last()?.1.is_some() {
             return first_marked(versions);
@@ -73,9 +74,9 @@ impl Container {
         Some(mark)
     }
 
-    /// The write that marked an encrypted namespace of which no more than pods are deleted so far: since Kubernetes 1.33,
-    /// all else waits for them. The mark is followed by a change of its pods and then a report, and nothing can be
-    /// created after it.
+    /// Finds the write that marked an encrypted namespace in which only pods have been deleted so far. Since Kubernetes
+    /// 1.33, other objects are deleted only after the pods. The mark is followed by a change to the pods and then a
+    /// status update, and nothing can be created after the mark.
     fn mark_before_report(&self, versions: &[Version], sizes: &[usize]) -> Option<Stamp> {
         let created = self.filled.max(self.pod_created);
         let is_last_before_report = |at: &usize| {
@@ -99,7 +100,7 @@ impl Container {
 pub(super) struct Marked {
     pub key: Bytes,
     pub mark: Stamp,
-    /// The revision that removed it; `i64::MAX` if none has yet.
+    /// The revision that removed the namespace or CRD; `i64::MAX` if none has yet.
     pub removed: i64,
 }
 
@@ -166,7 +167,8 @@ impl Containers {
         }
     }
 
-    /// Reads the values up to `to` of those that were deleted or written, and returns those that were marked.
+    /// Reads the values of the deleted or updated namespaces and CRDs up to `to`, and returns those that were marked
+    /// for deletion.
     pub async fn marked(
         self,
         past: &impl HistoryReader,

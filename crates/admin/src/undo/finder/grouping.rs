@@ -1,5 +1,5 @@
-//! Assigns removals to deletions by evidence: their request, namespace or CRD, owner, Helm release or tracking mark.
-//! Time joins only the single removals that have none.
+//! Groups removals into deletions by evidence: the same request, namespace or CRD, owner, Helm release or tracking
+//! label. Only single removals without such evidence are grouped by time.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,8 @@ struct Cause<'a> {
 }
 
 impl Cause<'_> {
-    /// Whether it had not been removed for longer than `delay` when `next` began.
+    /// Whether this removal may have caused `next`: it was unfinished, or had ended at most `delay` earlier, when
+    /// `next` began.
     fn reaches(&self, next: &Removal, delay: i64) -> bool {
         self.removal.removed.is_none_or(|end| {
             next.first <= end || delay > 0 && next.first.time - end.time <= delay && next.created < end
@@ -45,14 +46,14 @@ struct Grouping<'a> {
     deletions: Vec<Deletion>,
     by_key: BTreeMap<&'a [u8], Cause<'a>>,
     by_uid: BTreeMap<&'a str, Cause<'a>>,
-    /// The marked records of Helm, by release.
+    /// The Helm release records that are marked as uninstalling, by release.
     uninstalls: BTreeMap<String, Cause<'a>>,
-    /// The last deletion with each tracking mark.
+    /// The index of the last deletion for each tracking label.
     tracked: BTreeMap<&'a str, usize>,
     /// For the cancelled deletions: the time of the last removal of an object that is older than the cancellation.
     passes: BTreeMap<usize, i64>,
-    /// By place and author: the deletions that single removals may join, each with its last request. The second is of
-    /// keys that were created during the first, which they must not cut in two.
+    /// The deletions that single removals may still join, by location and author, each with its last request. A second
+    /// entry collects keys that were created during the first deletion, so that they do not split it.
     open: BTreeMap<(Location<'a>, &'a str), Vec<(usize, Stamp)>>,
 }
 
@@ -82,7 +83,8 @@ impl<'a> Grouping<'a> {
             self.uninstalls.insert(release, Cause { removal, deletion, before: removal.first.revision - 1 });
             deletion
         } else if name.is_some_and(|name| name.is_container()) {
-            // One mark may be on the objects of all teams, so it takes a whole namespace or CRD only with its installer.
+            // The objects of all teams may share one tracking label. So a whole namespace or CRD joins a tracked
+            // deletion only if that includes the installer, such as the Argo CD Application.
             let is_installer = |key: &Bytes| self.layout.name(key).is_some_and(|it| INSTALLERS.contains(&it.resource));
             let tracked = marks.iter().find_map(|mark| self.tracked_by(mark, removal));
             let tracked = tracked.filter(|at| self.deletions[*at].members.keys().any(is_installer));
@@ -205,7 +207,7 @@ impl<'a> Grouping<'a> {
         .copied()
     }
 
-    /// The deletion of other objects with this tracking mark, if it is still under way.
+    /// The deletion of other objects with this tracking label, if it is still in progress.
     fn tracked_by(&self, mark: &str, removal: &Removal) -> Option<usize> {
         self.tracked.get(mark).copied().filter(|at| {
             let (it, time) = (&self.deletions[*at], removal.first.time);

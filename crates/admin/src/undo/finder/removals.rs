@@ -56,24 +56,24 @@ impl<'a> Query<'a> {
 #[derive(Default)]
 pub(super) struct Removal {
     pub key: Bytes,
-    /// Its mark, or else its removal.
+    /// When the key was marked for deletion, or else when it was removed.
     pub first: Stamp,
-    /// `None`: it is only marked.
+    /// `None` if the key is marked for deletion but not yet removed.
     pub removed: Option<Stamp>,
-    /// Zero if that is before the history, or was not read.
+    /// When the key was created. Zero if that was before the history begins, or was not read.
     pub created: Stamp,
-    /// Its last few writes.
+    /// The key's last few writes.
     pub writes: Vec<Version>,
     pub leased: bool,
     /// Who removed a plain key, if that is known. Empty for objects: all API servers are one author.
     pub author: String,
-    /// Its last value.
+    /// The object's last value.
     pub object: Option<Box<Object>>,
-    /// It is a pod that had finished before it was marked, and that no controller replaces.
+    /// The object is a pod that had finished before it was marked, and that no controller replaces.
     pub had_finished: bool,
-    /// It is named after a controller that exists or existed.
+    /// The object is named after a controller that exists or existed.
     pub has_controller_by_name: bool,
-    /// A run has taken its mark off, at `removed`.
+    /// An undo run removed the deletion mark. `removed` is that write.
     pub is_cancelled: bool,
     pub is_back: bool,
     pub is_replaced: bool,
@@ -89,7 +89,7 @@ impl Removal {
         self.object.as_ref()?.release.as_deref()
     }
 
-    /// Its last few writes, without its creation.
+    /// The key's last few writes, without its creation.
     pub fn updates(&self) -> impl DoubleEndedIterator<Item = Stamp> {
         self.writes.iter().map(|(write, _)| *write).filter(|write| *write != self.created)
     }
@@ -143,7 +143,7 @@ pub(super) async fn read(past: &impl HistoryReader, query: &Query<'_>) -> Result
         .await?;
     }
     find_controllers_by_name(past, query, &mut all).await?;
-    // Most removals are of these, and their keys say enough.
+    // Most removals are of these resources, and can be classified by key without reading values.
     let is_known = |removal: &Removal| {
         layout.name(&removal.key).is_some_and(|name| match name.resource {
             "pods" => removal.has_controller_by_name,
@@ -160,7 +160,8 @@ pub(super) async fn read(past: &impl HistoryReader, query: &Query<'_>) -> Result
     all.extend(known);
     containers.extend(all.keys().map(|(key, _)| key.clone()).filter(is_container));
     for ((key, revision), removal) in all.iter_mut().filter(|(_, it)| it.first.revision == 0) {
-        // The API server deletes one key at a time. Several were deleted in the store, without marks.
+        // The API server deletes one key at a time. Several keys in one revision were deleted directly in the store,
+        // without deletion marks.
         let name = layout.name(key).filter(|_| removal.removed.is_none() || sizes[revision] == 1);
         removal.first = name.and_then(|name| removal.mark(&name)).or(removal.removed).unwrap_or_default();
     }
@@ -170,7 +171,7 @@ pub(super) async fn read(past: &impl HistoryReader, query: &Query<'_>) -> Result
         }
     }
     let mut all: Vec<Removal> = all.into_values().filter(|removal| removal.first.revision != 0).collect();
-    // What a run has restored and its revert has removed is missing again.
+    // A key that a run restored, and that the run's revert removed, counts as missing again.
     for at in (1..all.len()).rev() {
         if all[at].routine == Some(Routine::Undo) && all[at - 1].key == all[at].key {
             (all[at - 1].is_back, all[at - 1].is_replaced) = (all[at].is_back, all[at].is_replaced);
@@ -291,7 +292,8 @@ async fn read_values(
         }
         if removal.writes.last().is_none_or(|(last, _)| last.revision == kv.mod_revision) {
             (removal.object, removal.leased) = (Object::read(layout, &kv).map(Box::new), kv.lease != 0);
-            // The API server marks even a pod that it removes at once, so its last value does not tell.
+            // The API server marks even a pod that it removes immediately, so the last value does not show whether the
+            // pod had finished before.
             let is_replaced = removal.object.as_ref().is_some_and(|pod| pod.recreated_by.is_some());
             let value = unmarked.remove(&kv.key).filter(|_| !is_replaced);
             let pod = value.and_then(|value| Object::read(layout, &KeyValue { value, ..kv }));
@@ -326,7 +328,7 @@ async fn marked_containers(
         })
         .await?;
     }
-    // The mark of an encrypted one shows only in what happens to its objects.
+    // The deletion mark of an encrypted namespace or CRD can only be inferred from the changes to its objects.
     if is_hidden {
         containers = Containers::default();
         for range in within(&query.ranges, layout.ranges()) {

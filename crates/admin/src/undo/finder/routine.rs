@@ -1,4 +1,5 @@
-//! Tells the removals that happen in normal operation. They belong to a deletion only if the data ties them to it.
+//! Recognizes the removals that happen in normal operation. They are part of a deletion only if the data links them to
+//! it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +19,7 @@ const SHORT_LIFE: i64 = 60_000;
 const ROUNDS: usize = 3;
 /// The most keys that a queue removes without a creation in between.
 const BATCH: usize = 9;
-/// How often one key may be deleted and put back before that counts as well.
+/// How often a single key may be deleted and recreated before it also counts as a queue.
 const REPEATS: usize = 5;
 
 /// Sets [`Removal::routine`].
@@ -46,7 +47,8 @@ fn by_value(layout: &Layout, removal: &Removal) -> Option<Routine> {
     let Some(object) = removal.object.as_ref().filter(|object| !object.encrypted) else {
         return (name.is_routine() || removal.has_controller_by_name).then_some(Routine::Replaced);
     };
-    // Such as a ResourceClaim or a network plugin's endpoint, which may go before its pod does.
+    // An object owned by a replica pod, such as a ResourceClaim or a network plugin's endpoint, may be deleted before
+    // its pod.
     let is_replica = |owner: &Owner| {
         let key = name.sibling("pods", owner.name.as_bytes());
         owner.kind == "Pod" && name.resource != CLAIMS && layout.name(&key).is_some_and(|pod| pod.may_be_routine())

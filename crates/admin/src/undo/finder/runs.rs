@@ -11,7 +11,7 @@ use crate::undo::history::{self, HistoryReader, ignore_unreadable};
 use crate::undo::layout::{Layout, RUNS};
 use crate::undo::object::Object;
 
-/// What the records of runs show.
+/// The undo runs found in the history of the journal.
 #[derive(Default)]
 pub struct Runs {
     /// The revisions of their transactions.
@@ -40,7 +40,8 @@ impl Runs {
         ignore_unreadable(read.await).map(|()| runs)
     }
 
-    /// Only root sees authors, and records may be thinned out, so either is enough.
+    /// Whether an undo run made the change, according to its author or the journal. Either is enough, because only root
+    /// sees authors and journal records may be thinned out.
     pub fn has(&self, change: &Change) -> bool {
         change.author.as_ref().is_some_and(|author| author.undo_run != 0)
             || change.kv.as_ref().is_some_and(|kv| self.revisions.contains(&kv.mod_revision))

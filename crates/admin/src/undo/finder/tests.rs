@@ -119,7 +119,7 @@ fn a_write_during_a_deletion_is_restored_unless_it_may_be_a_mark() {
 }
 
 #[test]
-fn keys_that_come_and_go_neither_split_a_deletion_nor_join_it() {
+fn short_lived_keys_neither_split_a_deletion_nor_join_it() {
     let once = "1 put /a/x, 1 put /a/y, 2 del /a/x, 2 put /a/job-1, 2 del /a/job-1, 2 del /a/y";
     assert_eq!(found(once, false), [(2, 2), (4, 1)]);
     assert_eq!(
@@ -179,7 +179,7 @@ fn a_pod_is_routine_if_it_had_finished_before_its_mark() {
 }
 
 #[test]
-fn what_comes_and_goes_with_pods_does_not_join_a_deletion() {
+fn objects_attached_to_pods_do_not_join_a_deletion() {
     for (put, key) in [("put", "~volumeattachments/csi-1"), ("attached", "~resourceclaims/a/gpu")] {
         let history = format!("1 put ~secrets/a/s, 1 {put} {key}, 90 del ~secrets/a/s, 90 del {key}");
         assert_eq!(found(&history, false), [(2, 1)], "{key}");
@@ -215,7 +215,7 @@ fn a_range_deletion_in_a_queue_is_not_routine() {
 }
 
 #[test]
-fn time_joins_only_single_removals_of_one_place_for_a_bounded_span() {
+fn only_single_removals_in_one_location_are_grouped_by_time_up_to_a_limit() {
     let made = "1 put ~namespaces/a, 1 put ~roles/a/r, 1 put ~roles/b/r, 1 put ~minions/n, 1 put ~clusterroles/r";
     let gone = "9 del ~roles/a/r, 9 del ~roles/b/r, 9 mark ~namespaces/a, 9 del ~minions/n, 9 del ~clusterroles/r";
     assert_eq!(found(&format!("{made}, {gone}"), false), [5, 6, 7, 8, 9].map(|before| (before, 1)));

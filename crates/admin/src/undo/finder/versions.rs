@@ -6,14 +6,15 @@ use dolmen_proto::mvccpb::KeyValue;
 use crate::undo::layout::Layout;
 use crate::undo::object::Object;
 
-// Times in milliseconds. The history has them to the second.
+// The durations below are in milliseconds. The history records times with a resolution of one second.
 /// The longest pause between the requests of one command.
 pub const PAUSE: i64 = 5_000;
 /// The longest pause between two removals in one pass of the namespace controller.
 pub const PASS_PAUSE: i64 = 10_000;
-/// The longest pause between removals with the same tracking mark, and between a deletion and those offered with it.
+/// The longest pause between removals with the same tracking label, and between a deletion and the deletions offered
+/// with it.
 pub const NEARBY_MILLIS: i64 = 60_000;
-/// The longest time that a command, a finalizer or the garbage collector is taken to need.
+/// The longest time that a command, a finalizer or the garbage collector is assumed to need.
 pub const MAX_DELETION_MILLIS: i64 = 600_000;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,7 +30,7 @@ pub fn is_marked(layout: &Layout, kv: &KeyValue) -> Option<bool> {
     Encryption::of(&kv.value).is_none().then(|| Object::is_terminating(layout, kv))
 }
 
-/// The first of the marked versions at the end.
+/// The first version in the trailing sequence of versions that have a deletion mark.
 pub fn first_marked(versions: &[Version]) -> Option<Stamp> {
     versions.iter().rev().take_while(|(_, marked)| *marked == Some(true)).last().map(|(write, _)| *write)
 }

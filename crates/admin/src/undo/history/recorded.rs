@@ -34,7 +34,7 @@ impl Recorded {
         self.changes.push(Change { kv: Some(kv), deleted, time: second * 1000, ..Change::default() });
     }
 
-    /// Makes the last change one of an undo run.
+    /// Attributes the last change to an undo run.
     #[cfg(test)]
     pub fn by_undo(&mut self) {
         self.changes.last_mut().expect("a change").author.get_or_insert_default().undo_run = 1;

@@ -1,7 +1,7 @@
-//! Keeps manifests from getting a disk erased, and leads claims back to their volumes.
+//! Prevents manifests from causing a disk to be erased, and rebinds claims to their volumes.
 //!
-//! A created claim has a new uid. A volume that names the old one counts as released, and its reclaim policy is carried
-//! out. One that names a claim without a uid is reserved for it.
+//! A newly created claim has a new uid. A volume that refers to the old uid counts as released, and its reclaim policy
+//! is applied. A volume that refers to a claim without a uid is reserved for that claim.
 
 use std::collections::BTreeSet;
 
@@ -31,13 +31,15 @@ pub(super) fn protect(draft: &mut Draft, objects: &Objects, printed: &BTreeSet<&
             let is_bound = point_at_snapshot(draft, "boundVolumeSnapshotContentName", "volumeSnapshotContentName");
             draft.remarks.extend(is_bound.then_some(Remark::NeedsContent));
         }
-        // It may have grown since. It would adopt the further pods, and remove them with their claims.
+        // The StatefulSet may have been scaled up since. The old version would adopt the extra pods, and delete them
+        // with their claims.
         "statefulsets" => retain(draft, "/spec/persistentVolumeClaimRetentionPolicy", "whenScaled"),
         _ => {}
     }
 }
 
-/// With its old source, a new snapshot would be taken under the old name. Returns whether the status names the old one.
+/// Points the source at the existing volume snapshot: with the old source, a new snapshot would be taken under the old
+/// name. Returns whether the status names the existing snapshot.
 fn point_at_snapshot(draft: &mut Draft, in_status: &str, in_source: &str) -> bool {
     let Some(name) = draft.json["status"][in_status].as_str() else { return false };
     let source = serde_json::json!({in_source: name});
@@ -63,7 +65,7 @@ fn claim(Draft { key, name, facts, json, remarks, .. }: &mut Draft, objects: &Ob
     let is_own = |it: &Object| it.claim_name == "/" || name.global(CLAIMS, it.claim_name.as_bytes()) == *key;
     let has_disk = match &now {
         Some(now) => now.encrypted || is_own(now) && !now.is_being_erased(),
-        // It has never had the volume that it asks for.
+        // Keep the volume name if the claim was never bound, or if the volume gets a manifest too.
         None if facts.phase == "Pending" || printed.contains(&volume) => true,
         None if objects.cluster.is_some() || objects.scope.exclusion(&volume).is_some() => false,
         None => then.as_ref().is_some_and(|it| it.encrypted || it.keeps_disk && is_own(it)),

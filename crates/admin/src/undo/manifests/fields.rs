@@ -1,4 +1,5 @@
-//! Drops the fields that a cluster assigns. It would refuse them, or take them for the state of the new object.
+//! Drops the fields that a cluster assigns. The API server would reject them, or treat them as the state of the new
+//! object.
 
 use serde_json::Value;
 
@@ -54,7 +55,7 @@ pub(super) fn drop_assigned(draft: &mut Draft, objects: &Objects) {
             remove(json, "/spec", &["username", "uid", "groups", "extra"]);
             remarks.push(Remark::GrantsAccess);
         }
-        // Its status, which only some releases had.
+        // Field 3 is the status, which only some Kubernetes releases had.
         "networkpolicies" => remove(json, "", &["#3"]),
         NODES => remove(json, "/spec", &["podCIDR", "podCIDRs"]),
         _ => {}
@@ -65,7 +66,7 @@ pub(super) fn drop_assigned(draft: &mut Draft, objects: &Objects) {
 }
 
 fn metadata(Draft { name, json, remarks, .. }: &mut Draft, objects: &Objects) {
-    // Keeping the managers would not help: whoever creates an object takes all its fields from them.
+    // Keeping `managedFields` would not help: the client that creates an object becomes the manager of all its fields.
     let is_applied = |entry: &Value| entry["operation"] == "Apply" && entry["subresource"].is_null();
     remarks.extend(items(&json["metadata"]["managedFields"]).any(is_applied).then_some(Remark::ManagerChanged));
     remove(json, "/metadata", METADATA);
@@ -74,7 +75,8 @@ fn metadata(Draft { name, json, remarks, .. }: &mut Draft, objects: &Objects) {
         remove(json, "/metadata", &["annotations"]);
     }
     retain(json, "/metadata", "finalizers", |it| !is_finalizer_of_kubernetes(it.as_str().unwrap_or_default()));
-    // The owner may go before the manifest is used, which must not cost a disk.
+    // Claims and volumes lose their owner references: the owner may be deleted before the manifest is applied, and that
+    // must not erase a disk.
     let has_disk = matches!(name.resource, CLAIMS | VOLUMES);
     let stays = |owner: &Value| !has_disk && owner["uid"].as_str().is_some_and(|uid| objects.live_owners.contains(uid));
     if !items(&json["metadata"]["ownerReferences"]).all(stays) {
@@ -83,7 +85,8 @@ fn metadata(Draft { name, json, remarks, .. }: &mut Draft, objects: &Objects) {
     retain(json, "/metadata", "ownerReferences", stays);
 }
 
-/// Kubernetes adds these when they are needed. Others may be settings, as those of Argo CD are.
+/// Whether Kubernetes adds this finalizer itself when it is needed. Other finalizers may be user settings, as in Argo
+/// CD.
 fn is_finalizer_of_kubernetes(finalizer: &str) -> bool {
     let domain = format!(".{}", finalizer.split('/').next().unwrap_or_default());
     matches!(finalizer, "orphan" | "foregroundDeletion")

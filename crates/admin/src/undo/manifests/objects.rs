@@ -33,7 +33,7 @@ const MAX_OWNERS: usize = 1000;
 /// The stored objects to make manifests of.
 #[derive(Default)]
 pub struct Objects {
-    /// The moment that they are from.
+    /// The moment that the objects are from.
     pub at: Moment,
     pub(super) scope: Scope,
     /// The keys that were given as arguments.
@@ -41,13 +41,13 @@ pub struct Objects {
     pub(super) chosen: Keys,
     /// The volumes of their claims and, if they are known, the Services of their Endpoints, at the same moment.
     pub(super) related: Keys,
-    /// What the cluster has now for all these keys, and for their namespaces and CRDs. `None`: it was not asked.
+    /// The current values of all these keys, and of their namespaces and CRDs. `None` if the cluster was not read.
     pub(super) cluster: Option<Keys>,
-    /// The uids of the owners that it has, and is not deleting.
+    /// The uids of the owners that exist in the cluster and are not being deleted.
     pub(super) live_owners: BTreeSet<String>,
     /// The keys that the history shows in an unfinished deletion, which encryption may hide.
     pub(super) being_deleted: BTreeSet<Bytes>,
-    /// What the source has already decided.
+    /// The keys that were already left out when the source was read, with the reasons.
     pub(super) left_out: BTreeMap<Bytes, Reason>,
     pub(super) generated: BTreeMap<String, usize>,
     pub(super) unprintable: BTreeMap<Bytes, Unprintable>,
@@ -108,7 +108,7 @@ impl Objects {
         let marked = plan.warnings.get(&Warning::InsideDeletion).into_iter().flatten();
         objects.unprintable.extend(marked.map(|key| (key.clone(), Unprintable::InsideDeletion)));
         let related = objects.related_keys();
-        // Their claims are better off with new volumes.
+        // Omit volumes whose disks were erased, so that their claims get new volumes.
         for key in plan.warnings.get(&Warning::DiskErased).into_iter().flatten() {
             if related.contains(key) && !objects.is_requested(key) {
                 objects.chosen.remove(key);
@@ -197,7 +197,7 @@ impl Objects {
         Ok(())
     }
 
-    /// Whether the user wants the object even if Kubernetes makes it, or would run it again.
+    /// Whether the user has requested the object even if Kubernetes generates it, or would run it again.
     pub(super) fn is_requested(&self, key: &Bytes) -> bool {
         self.scope.with_volatile || self.named.contains(key) || self.scope.includes(key)
     }

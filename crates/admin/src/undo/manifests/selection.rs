@@ -30,7 +30,7 @@ const RECORDS: &[&str] = &[
     "volumeattachments",
     NODES,
 ];
-/// The API server keeps these for itself. They cannot be created.
+/// Resources that are internal to the API server. Clients cannot create them.
 const INTERNAL: &[&str] = &["ranges", "peerserverleases"];
 
 /// Why an object gets no manifest.
@@ -50,7 +50,7 @@ pub(super) fn select<'a>(objects: &'a Objects, result: &mut Manifests) -> Vec<Dr
     let mut drafts: Vec<Draft> = objects.chosen.values().filter_map(|kv| admit(objects, kv, result)).collect();
     drop_dependents(objects, &mut drafts, result);
 
-    // A claim brings its volume along if that is known to be gone, and its disk was kept.
+    // Include a claim's volume if the volume is known to be deleted and its disk was retained.
     let is_lost = |key: &Bytes| {
         objects.cluster.is_some()
             && objects.current(key).is_none()
@@ -142,7 +142,8 @@ fn check_generated(objects: &Objects, draft @ Draft { name, facts, json, .. }: &
     let Some(controller) = items(&json["metadata"]["ownerReferences"]).find(|it| it["controller"] == true) else {
         return Ok(());
     };
-    // No controller can make their content again. The claim of an ephemeral volume is meant to end with its pod.
+    // No controller can recreate the data in these objects. The exception is the claim of an ephemeral volume, which is
+    // deleted with its pod by design.
     let has_data = matches!(name.resource, CLAIMS | VOLUMES | "secrets" | "configmaps") && controller["kind"] != "Pod";
     if has_data || name.is_container() {
         return Ok(());
@@ -151,7 +152,8 @@ fn check_generated(objects: &Objects, draft @ Draft { name, facts, json, .. }: &
     Err(if is_operator { Skip::Remarked(Remark::LeftToOperator) } else { Skip::Generated })
 }
 
-/// An object that the cluster has is printed only if it is named, has to be replaced, or is about to go.
+/// An object that exists in the cluster is printed only if the user named it, it has to be replaced, or it is being
+/// deleted.
 fn check_existing(objects: &Objects, draft: &mut Draft) -> Result<(), Skip> {
     let Some(now) = objects.current(draft.key) else { return Ok(()) };
     let is_being_deleted =
@@ -172,7 +174,8 @@ fn check_existing(objects: &Objects, draft: &mut Draft) -> Result<(), Skip> {
     }
 }
 
-/// What users have given a default ServiceAccount. Its controller is usually faster than `kubectl` to create it.
+/// The user settings of a default ServiceAccount, as a patch. Its controller usually creates the account before
+/// `kubectl` can.
 fn account_settings(Draft { name, json, .. }: &Draft) -> Option<Remark> {
     let mut account = name.is_default_account().then(|| json.clone())?;
     remove(&mut account, "/metadata/annotations", &[LAST_APPLIED]);
@@ -192,7 +195,7 @@ fn account_settings(Draft { name, json, .. }: &Draft) -> Option<Remark> {
     (patch != nothing).then(|| Remark::DefaultAccount { namespace, patch: patch.to_string() })
 }
 
-/// As in a plan, an object that is left out takes with it those that have no other owner.
+/// As in a plan, leaving out an object also leaves out the dependents that have no other owner.
 fn drop_dependents(objects: &Objects, drafts: &mut Vec<Draft>, result: &mut Manifests) {
     let uid = |key: &Bytes| Some(objects.earlier(key)?.uid);
     let mut dropped: BTreeMap<String, Reason> =

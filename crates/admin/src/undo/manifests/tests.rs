@@ -17,7 +17,7 @@ fn stored(path: &str, value: impl Into<Bytes>) -> (Bytes, KeyValue) {
     (key(path), KeyValue { key: key(path), value: value.into(), ..KeyValue::default() })
 }
 
-/// Its uid is its path.
+/// The object's uid is its path.
 fn object(path: &str, mut json: Value) -> (Bytes, KeyValue) {
     json["apiVersion"] = json["apiVersion"].as_str().unwrap_or("v1").into();
     json["kind"] = "Kind".into();
@@ -127,7 +127,7 @@ fn generated_objects_and_jobs_need_to_be_included() {
 }
 
 #[test]
-fn existing_objects_are_printed_only_if_they_are_about_to_go() {
+fn existing_objects_are_printed_only_if_they_are_being_deleted() {
     let mut objects = objects([object("secrets/blog/a", json!({})), object("secrets/shop/a", json!({}))]);
     let stuck = object("namespaces/shop", json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}));
     objects.cluster = Some(objects.chosen.clone().into_iter().chain([stuck]).collect());

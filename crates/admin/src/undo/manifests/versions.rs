@@ -24,7 +24,7 @@ pub(super) fn convert(Draft { name, facts, json, remarks, .. }: &mut Draft) {
     match stored {
         "apiextensions.k8s.io/v1beta1" => definition_to_v1(json),
         "apiregistration.k8s.io/v1beta1" => {}
-        // The backends of an Ingress did change.
+        // Ingress is an exception: the format of its backends changed in `v1`.
         _ if LIKE_V1.contains(&stored) && is_served && name.resource != "ingress" => {}
         _ => {
             let is_unstable = version.contains("alpha") || version.contains("beta");
@@ -57,7 +57,7 @@ fn definition_to_v1(crd: &mut Value) {
     if !webhook.is_empty() {
         set(crd, "/spec/conversion", "webhook", webhook);
     }
-    // `v1` refuses this switch, and has one in each schema instead.
+    // `v1` rejects `preserveUnknownFields`, and has an equivalent setting in each schema instead.
     if take(crd, "/spec", "preserveUnknownFields") == Some(true.into()) {
         for version in items_mut(crd, "/spec/versions") {
             let mut schema = take(version, "/schema", "openAPIV3Schema").unwrap_or(Map::new().into());
@@ -68,7 +68,7 @@ fn definition_to_v1(crd: &mut Value) {
     }
 }
 
-/// The switch of a schema does not reach the properties that it lists.
+/// Sets `x-kubernetes-preserve-unknown-fields` recursively, because a schema's properties do not inherit it.
 fn preserve_unknown_fields(schema: &mut Value) {
     if schema["type"] == "object" {
         set(schema, "", "x-kubernetes-preserve-unknown-fields", true);

@@ -12,12 +12,12 @@ use crate::undo::rows;
 use crate::undo::scope::Scope;
 use crate::undo::snapshot::Snapshot;
 
-/// Something that one command restores.
+/// A group of missing keys that one undo command restores.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Loss {
     Namespace(Bytes),
     Crd(Bytes),
-    /// As `namespace/name`. Its keys are only Helm's records.
+    /// A Helm release, as `namespace/name`. Only its release records are listed as its keys.
     Release(String),
     /// Other keys with this prefix.
     Folder(Bytes),
@@ -27,7 +27,7 @@ pub enum Loss {
 #[derive(Debug, Default)]
 pub struct Listing {
     pub losses: BTreeMap<Loss, Vec<Bytes>>,
-    /// Number of further keys that come and go by themselves: generated objects, and keys with leases.
+    /// Number of other missing keys that are deleted in normal operation: generated objects, and keys with leases.
     pub routine: usize,
 }
 

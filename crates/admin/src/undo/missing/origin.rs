@@ -1,4 +1,4 @@
-//! Tells whether a snapshot seems to be of another cluster. It does not record the id of its own.
+//! Detects whether a snapshot seems to come from another cluster. A snapshot does not record its cluster id.
 
 use dolmen_client::Client;
 
@@ -11,7 +11,8 @@ use crate::undo::snapshot::Snapshot;
 pub enum Mismatch {
     /// The namespace `kube-system` has another UID, or does not exist.
     SystemNamespace,
-    /// They have no member in common. A restore or the replacement of all members does that too.
+    /// The snapshot and the cluster have no member in common. This also happens after a restore, or after all members
+    /// were replaced.
     Members,
     /// The cluster has not reached the snapshot's revision, or has another version of a key from before it.
     Revisions,
@@ -20,7 +21,7 @@ pub enum Mismatch {
 /// Number of keys whose revisions are compared.
 const SAMPLE: usize = 8;
 
-/// What cannot be read is no evidence.
+/// Looks for evidence that the snapshot comes from another cluster. Failed reads do not count as evidence.
 pub async fn mismatch(client: &Client, snapshot: &Snapshot, layout: &Layout) -> Option<Mismatch> {
     let uid = |kv| Object::read(layout, kv).map(|object| object.uid).filter(|uid| !uid.is_empty());
     if let Some(then) = &snapshot.system

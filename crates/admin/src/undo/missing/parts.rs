@@ -1,4 +1,5 @@
-//! Finds the objects of a Helm release or CRD in a snapshot. They may be in any namespace, and only their values tell.
+//! Finds the objects of a Helm release or CRD in a snapshot. They may be in any namespace, and can be identified only
+//! by their values.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,7 @@ fn releases(snapshot: &Snapshot, layout: &Layout) -> BTreeSet<String> {
     snapshot.versions().filter_map(|(key, _)| Some(layout.name(key)?.helm_record()?.0)).collect()
 }
 
-/// The one of the [`releases`] that fits.
+/// The single release among [`releases`] that matches `wanted`.
 pub(in crate::undo) fn find_release(
     snapshot: &Snapshot,
     layout: &Layout,

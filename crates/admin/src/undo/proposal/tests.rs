@@ -169,7 +169,7 @@ fn requests_in_a_prefix_are_joined_by_evidence_and_otherwise_listed() {
 }
 
 #[test]
-fn an_encrypted_object_that_went_with_a_custom_resource_is_not_back_until_the_user_decides() {
+fn an_encrypted_object_deleted_with_a_custom_resource_must_be_included_or_excluded() {
     let (crd, secret) = ("~apiextensions.k8s.io/customresourcedefinitions/widgets.x.org", "/registry/secrets/a/s");
     let (mut past, widget) = (Recorded::default(), "~x.org/widgets/a/w");
     [crd, widget].iter().for_each(|key| past.write(1, key, Some(json!({"metadata": {}}).to_string()), 0));

@@ -25,7 +25,7 @@ impl Removals {
             _ => self.marks(&scope).or_else(|| Some(vec![self.last_request()?]))?,
         };
         let revision = removals.iter().map(|it| it.before).min()?;
-        // One revision has to serve them all.
+        // A single revision must contain the last values of all chosen removals.
         removals.iter().all(|it| it.written <= revision).then_some(Choice { revision, removals })
     }
 
@@ -49,15 +49,15 @@ impl Removals {
         })
     }
 
-    /// The last mark on a fitting key, unless several objects had one: a namespace that was created again, and deleted
-    /// to make way for the old one, is not what the user wants back.
+    /// The last deletion mark on a matching key, unless several different objects were marked. The user does not want a
+    /// namespace that was recreated and then deleted again so that the old one can be restored.
     fn last_mark(&self, fits: impl Fn(&[u8]) -> bool) -> Option<&Removal> {
         let mut marks = self.list.iter().filter(|it| matches!(&it.cause, Cause::Mark(key) if fits(key)));
         let last = marks.next_back()?;
         marks.all(|it| it.uid == last.uid).then_some(last)
     }
 
-    /// The marks of all named namespaces or of the CRD, if nothing else in scope has gone since.
+    /// The deletion marks of all named namespaces or of the CRD, if nothing else in scope was deleted since.
     fn marks(&self, scope: &Scope) -> Option<Vec<&Removal>> {
         let marks = scope.container_keys().into_iter().map(|own| self.last_mark(|key| key == own));
         let marks: Vec<&Removal> = marks.collect::<Option<_>>()?;
@@ -85,7 +85,8 @@ impl Removals {
             Cause::Mark(own) => _ = self.last_mark(|key| key == own)?,
             Cause::EncryptedWrite | Cause::Routine => return None,
         }
-        // Whoever deletes a whole folder has no reason to delete a few of its keys one by one first.
+        // A user who deletes a whole prefix has no reason to delete some of its keys one by one first, so such
+        // deletions are unrelated.
         let folder = history::folder(last.common_prefix());
         let is_unrelated = |it: &&Removal| {
             it.cause == Cause::Request
@@ -99,7 +100,7 @@ impl Removals {
 }
 
 impl Removal {
-    /// What all its keys begin with.
+    /// What all the removal's keys begin with.
     pub fn common_prefix(&self) -> &[u8] {
         let (first, last) = (&self.keys[0], &self.keys[self.keys.len() - 1]);
         &first[..first.iter().zip(last.iter()).take_while(|(a, b)| a == b).count()]

@@ -1,4 +1,4 @@
-//! Collects what matters of each key's versions, and groups the deletions into removals.
+//! Records the state of each version of a key, and groups the deletions into removals.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::undo::scope::Scope;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Present,
-    /// It is encrypted, and of a kind that is marked before it is deleted.
+    /// The object is encrypted, and of a kind that is marked before it is deleted.
     MaybeMarked,
     Marked,
     Deleted,
@@ -33,11 +33,11 @@ struct Version {
 /// The deletion of one key.
 struct KeyDeletion<'a> {
     key: &'a Bytes,
-    /// Its versions from its creation, as far as they are known, to its deletion.
+    /// The key's versions from its creation, as far as they are known, to its deletion.
     generation: &'a [Version],
-    /// The revision of its mark, or else of its deletion.
+    /// The revision of the key's mark, or else of its deletion.
     begun: i64,
-    /// `i64::MAX`: it is only marked so far.
+    /// `i64::MAX`: the key is only marked so far.
     ended: i64,
     is_missing: bool,
 }
@@ -77,14 +77,14 @@ impl Log {
         let versions = self.versions.entry(Bytes::copy_from_slice(&kv.key)).or_default();
         match versions.binary_search_by_key(&version.revision, |known| known.revision) {
             Ok(at) => versions[at] = version,
-            // A key costs the same however often it is updated.
+            // Keep only the last of consecutive updates, so that memory use does not grow with their number.
             Err(at @ 1..) if state == State::Present && versions[at - 1].state == state => versions[at - 1] = version,
             Err(at) => versions.insert(at, version),
         }
     }
 
-    /// The deleted or marked keys of which no version is known that is certainly without a mark, each with the revision
-    /// of its first known change.
+    /// The deleted or marked keys for which no certainly unmarked version is known, each with the revision of its first
+    /// known change.
     pub fn incomplete(&self) -> BTreeMap<Bytes, i64> {
         let is_incomplete = |key: &Bytes, first: &Version| first.state != State::Present && self.has_removal(key);
         let firsts = self.versions.iter().map(|(key, versions)| (key, &versions[0]));
@@ -106,7 +106,8 @@ impl Log {
             }
         }
         for ((begun, cause), members) in group(&scope.layout, &deletions) {
-            // Of a namespace, something may be left although its mark is compacted.
+            // Some objects of a namespace may still be recoverable although the revision of its deletion mark is
+            // compacted.
             if begun <= oldest && !matches!(cause, Cause::Mark(_)) {
                 continue;
             }
@@ -117,7 +118,7 @@ impl Log {
                 found.elsewhere.push(self.removal(begun, cause, &outside));
             }
         }
-        // A request that took keys with and without a lease is no lease's end.
+        // A revision that deleted keys both with and without a lease was a request, not a lease expiry.
         found.list.dedup_by(|next, first| {
             next.before == first.before && next.cause == Cause::Routine && scope.single_keys().next().is_none()
         });
@@ -162,7 +163,7 @@ impl Log {
 
 /// Groups deletions by the revision at which their cause began.
 fn group<'a>(layout: &Layout, deletions: &'a [KeyDeletion<'a>]) -> BTreeMap<(i64, Cause), Vec<&'a KeyDeletion<'a>>> {
-    // A Helm record stands under the key of its namespace.
+    // The mark of a Helm record is indexed by the key of its namespace.
     let mut marks = BTreeMap::<Bytes, Vec<&KeyDeletion>>::new();
     let mut newest_records = BTreeMap::<String, u64>::new();
     for deletion in deletions {
@@ -204,7 +205,7 @@ fn group<'a>(layout: &Layout, deletions: &'a [KeyDeletion<'a>]) -> BTreeMap<(i64
     groups
 }
 
-/// Whether a key in the place of a marked namespace, CRD or Helm record was deleted as part of that deletion.
+/// Whether a key in the namespace or CRD of `mark` was deleted as part of the deletion that `mark` began.
 fn follows(layout: &Layout, deletion: &KeyDeletion, mark: &KeyDeletion) -> bool {
     let release = |key: &Bytes| Some(layout.name(key)?.helm_record()?.0);
     let is_meanwhile = (mark.begun..=mark.ended).contains(&deletion.begun);

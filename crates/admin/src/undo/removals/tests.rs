@@ -59,7 +59,7 @@ fn a_request_is_chosen_unless_others_may_be_part_of_the_mistake() {
 }
 
 #[test]
-fn the_end_of_a_lease_is_no_evidence() {
+fn a_lease_expiry_does_not_select_a_revision() {
     check(&restore(Target::Prefix("/".into())), &[("%/a,/b -/a,/b", None), ("+/a %/b,/c -/a -/b,/c", Some(2))]);
     check(&restore(Target::Key("/a".into())), &[("%/a -/a", None), ("%/a +/a -/a", Some(2))]);
 }

@@ -38,16 +38,16 @@ impl<'a> Deleted<'a> {
 pub(in crate::undo) struct Cluster {
     /// The keys of all objects. Only those that the candidates concern are decoded.
     pub objects: BTreeMap<Bytes, Option<Object>>,
-    /// The keys of the objects deleted since the moment to restore; `None` if that is not known.
+    /// The keys of the objects deleted since the restore point; `None` if that is not known.
     pub deleted: Option<BTreeSet<Bytes>>,
-    /// The cluster-scoped ones of those, as they were at that moment.
+    /// The deleted cluster-scoped objects, as they were at the restore point.
     pub deleted_globals: BTreeMap<Bytes, Object>,
-    /// Likewise those that owned a candidate, directly or through others.
+    /// The deleted objects that directly or indirectly owned a candidate, as they were at the restore point.
     pub deleted_owners: BTreeMap<Bytes, Object>,
     /// The deleted volumes among the candidates that Kubernetes had released for deletion.
     pub erased: BTreeSet<Bytes>,
     pub(super) formats: Formats,
-    /// The user may not read all of it.
+    /// The user lacks permission to read some of the cluster's objects.
     pub forbidden: bool,
     /// The names of the objects to decode.
     wanted: BTreeSet<Vec<u8>>,
@@ -124,7 +124,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Reads the deleted owners at revision `at`, and decodes what has their keys at revision `seen`.
+    /// Reads the deleted owners at revision `at`, and decodes the objects that have the same keys at revision `seen`.
     async fn read_deleted_owners(
         &mut self,
         past: &impl HistoryReader,
@@ -227,7 +227,7 @@ impl Cluster {
         self.objects.insert(Bytes::copy_from_slice(&kv.key), object);
     }
 
-    /// Whether an object is being deleted, or may have been deleted since the moment to restore.
+    /// Whether an object is being deleted, or may have been deleted since the restore point.
     pub fn has_lost(&self, layout: &Layout, key: &Bytes) -> bool {
         self.is_terminating(layout, key) || self.deleted.as_ref().is_none_or(|deleted| deleted.contains(key))
     }

@@ -47,7 +47,7 @@ impl<'a> Current<'a> {
         self.candidates.get(key).is_some_and(|candidate| candidate.displaces)
     }
 
-    /// Whether the object is meant to outlast the run, and no controller would make it again.
+    /// Whether the object must still exist after the run, and no controller would recreate it.
     pub fn stays(&self, key: &[u8]) -> bool {
         self.objects.get(key).is_some_and(|(name, object)| {
             let is_generated = object.is_generated(name) || object.encrypted && name.may_be_routine();

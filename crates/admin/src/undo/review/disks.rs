@@ -13,8 +13,8 @@ use crate::undo::layout::{CLAIMS, Layout, Name, VOLUMES};
 use crate::undo::object::Object;
 use crate::undo::plan::{Candidate, Candidates};
 
-/// The candidates that remove a claim whose volume may be erased, or one of its owners, that change the volume of such a
-/// claim, or that make a controller give it up.
+/// The candidates that endanger a claim whose volume may be erased: they remove the claim or one of its owners, change
+/// its volume, or make a controller delete it.
 pub(super) fn bound_claims(
     layout: &Layout,
     cluster: &Cluster,

@@ -47,7 +47,7 @@ impl Format {
 pub(super) struct Resource {
     /// The formats of the candidates.
     wanted: BTreeSet<Format>,
-    /// Those of existing objects. The search ends when it has found the wanted ones.
+    /// The formats of existing objects. The search stops once it has found all formats in `wanted`.
     pub stored: BTreeSet<Format>,
     /// If it has no objects: the format of its newest write in the history.
     pub last_written: Option<Format>,
@@ -116,7 +116,8 @@ pub(super) struct Formats {
     /// By folder.
     pub resources: BTreeMap<Vec<u8>, Resource>,
     pub encryptions: BTreeMap<Encryption, Usage>,
-    /// For the CRDs of encrypted candidates, if the history tells: whether they still have the versions stored then.
+    /// For the CRDs of encrypted candidates: whether they still define the versions that were stored at the restore
+    /// point, if the history shows this.
     pub keeps_versions: BTreeMap<Bytes, bool>,
 }
 
@@ -130,7 +131,7 @@ impl Formats {
         formats
     }
 
-    /// Takes an existing key.
+    /// Records the format of an existing key.
     pub fn add(&mut self, layout: &Layout, kv: &KeyValue) {
         if let Some(encryption) = Encryption::of(&kv.value) {
             let unused = Usage { oldest: i64::MAX, newest: 0, has_namespace: false };
@@ -144,7 +145,8 @@ impl Formats {
         }
     }
 
-    /// Reads what the added keys leave open, as of revision `seen`. `since`: the revision to restore, if it is in the history.
+    /// Reads further evidence for the formats that the added keys did not confirm, as of revision `seen`. `since`: the
+    /// revision to restore, if it is in the history.
     pub async fn complete(
         &mut self,
         past: &impl HistoryReader,

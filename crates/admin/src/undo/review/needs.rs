@@ -32,7 +32,7 @@ impl Need {
             }
             keys.push(key);
         }
-        // An owner that it has now is enough to keep it.
+        // If the old value refers to one of the current owners, the garbage collector keeps the object.
         if live.is_some_and(|now| !now.owners.iter().any(|now| old.owners.iter().any(|old| old.uid == now.uid))) {
             for owner in &old.owners {
                 let Some(key) = outcome.owners.find(name, owner) else { return Some(Need::Missing) };
@@ -71,8 +71,8 @@ impl<'a> Differences<'a> {
             && self.scope.exclusion(key).is_none()
     }
 
-    /// Whether a current object may not have existed at the moment to restore. An undo may have created its key again.
-    /// The revisions of another cluster's snapshot say nothing about that.
+    /// Whether a current object may not have existed at the restore point. An undo may have created its key again. The
+    /// revisions of another cluster's snapshot say nothing about that.
     pub fn is_new(&self, key: &[u8], object: &Object) -> bool {
         if self.covers(key) { self.new.contains(key) } else { self.scope.is_foreign || object.created > self.at }
     }
@@ -107,7 +107,8 @@ pub(super) fn unmet(
 ) -> Vec<Bytes> {
     let is_left = |key: &&Bytes| !candidates.contains_key(*key);
     let skipped = Absent::new(outcome.layout, differences.lost.iter().filter(is_left));
-    // Outside the comparison, it is not known whether a deleted object existed then, or whether it is back.
+    // For keys outside the comparison, it is unknown whether a deleted object existed at the restore point, or has been
+    // restored.
     let deleted = cluster.deleted.iter().flatten().filter(is_left);
     let deleted = Absent::new(outcome.layout, deleted.filter(|key| !differences.covers(key)));
     let deletions_unknown = cluster.deleted.is_none() && differences.scope.namespaces.is_empty();

@@ -21,15 +21,15 @@ enum Evidence {
     Confirmed,
 }
 
-/// Leaves out the candidates that cannot be read, and the CRDs with which other objects could not.
+/// Leaves out the candidates that the API server cannot read, and the CRDs that would make other objects unreadable.
 pub(super) fn check(scope: &Scope, cluster: &Cluster, candidates: &mut Candidates, plan: &mut Plan) {
     if scope.force && scope.untouched.is_none() {
         return;
     }
-    // The revisions of another cluster say nothing about what came later.
+    // Revisions from another cluster cannot be compared with this cluster's, so every write counts as later.
     let at = if scope.is_foreign { 0 } else { plan.at.revision };
     let check = Check { scope, cluster, candidates, at };
-    // What is judged by a CRD that is left out waits for the next round of the review.
+    // The objects of a CRD that is left out are checked in the next round of the review.
     let crds = check.crds_without_stored_versions();
     let mut refused: Vec<_> = crds.iter().map(|key| (key.clone(), Unreadable::DropsVersion)).collect();
     plan.warnings.retain(|warning, _| !matches!(warning, Warning::FormatUnconfirmed | Warning::KeyUnknown(_)));
@@ -94,7 +94,8 @@ impl Check<'_> {
         Ok(by_crd.map_or(by_resource, |it| it.min(by_resource)))
     }
 
-    /// Judges the version by the CRD that is in force after the plan. `None`: there is none, or it does not tell.
+    /// Checks the object's version against the CRD that applies after the plan. `None` if there is no CRD, or it gives
+    /// no evidence.
     fn by_crd(&self, name: &Name, object: &Object) -> Option<Result<Evidence, Unreadable>> {
         let key = name.crd_key()?;
         let restored = self.candidates.get(&key).filter(|it| !it.delete);
@@ -120,7 +121,7 @@ impl Check<'_> {
             return Err(wrong_encryption(format));
         }
         if !resource.stored.is_empty() {
-            // `Ok` is the least.
+            // `Ok` sorts before `Err`, so one compatible format is enough.
             let best = resource.stored.iter().map(|stored| compare(format, stored)).min();
             return best.transpose().map(|_| Evidence::Confirmed);
         }
@@ -141,7 +142,8 @@ impl Check<'_> {
         }
     }
 
-    /// For a resource without objects: whether others have moved to a new key that probably applies to this one too.
+    /// For a resource without objects: whether other resources have moved to a new encryption key that probably applies
+    /// to this one too.
     fn has_encryption_changed(&self, name: &Name, candidate: &Candidate, format: &Format) -> bool {
         let in_use = &self.cluster.formats.encryptions;
         let is_new = |it: &&Usage| it.oldest > candidate.kv.mod_revision.min(self.at) && it.newest > self.at;

@@ -18,7 +18,7 @@ pub(super) struct Etcd<'a> {
 }
 
 impl<'a> Etcd<'a> {
-    /// Runs `read`, and once more if a compaction has overtaken it.
+    /// Runs `read`, and retries once if a revision was compacted in the meantime.
     pub async fn with<T>(
         client: &'a Client,
         scope: &Scope,
@@ -34,7 +34,7 @@ impl<'a> Etcd<'a> {
 
     /// etcd does not report its compact revision, so that is found by bisection.
     async fn open(client: &'a Client, scope: &Scope) -> Result<Self, UndoError> {
-        // The user may read nothing but the keys in scope.
+        // The user may have read permission only for the keys in scope.
         let key = scope.ranges.first().map(|(start, _)| start.clone()).unwrap_or_default();
         let probe = |revision| client.get(key.clone()).revision(revision).count_only(true);
         let newest = probe(0).await.map_err(UndoError::Read)?.header.map_or(1, |header| header.revision);

@@ -24,10 +24,11 @@ use crate::undo::scope::Scope;
 /// The watch covers at most about this many bytes, and this many revisions.
 const WATCHED_BYTES: i64 = 128 << 20;
 const MAX_WATCHED: i64 = 10_000;
-/// In a larger database it begins with this many, and each further watch is at most [`GROWTH`] times as long.
+/// In a larger database, the first watch covers this many revisions, and each further watch at most [`GROWTH`] times as
+/// many.
 const FIRST_WATCHED: i64 = 100;
 const GROWTH: i64 = 4;
-/// For a user who may not watch all keys, and so cannot tell the size of the revisions.
+/// The number of revisions to watch if the user may not watch all keys, so that their size cannot be measured.
 const UNMEASURED_WATCHED: i64 = 1000;
 /// etcd serves the watches that are behind every 100 ms.
 const ROUND: Duration = Duration::from_millis(150);
@@ -96,11 +97,12 @@ impl Search<'_> {
         Ok(!counts.iter().rev().is_sorted())
     }
 
-    /// Adds the changes of as many of the newest revisions as etcd can afford, and returns their number.
+    /// Adds the changes of as many of the newest revisions as the size limits allow, and returns the number of
+    /// revisions.
     async fn watch_newest(&mut self) -> Result<i64, Error> {
         let (Etcd { client, oldest, newest }, scope) = (self.etcd, self.scope);
         let most = MAX_WATCHED.min(newest - oldest);
-        // Some releases tell only root their size.
+        // Some etcd releases report the database size only to root.
         if client.status().await.is_ok_and(|status| status.db_size_in_use <= WATCHED_BYTES) {
             return self.watch(&scope.ranges, newest - most, newest).await.map(|_| most);
         }
@@ -118,9 +120,9 @@ impl Search<'_> {
 
     /// Adds the changes in scope after one revision, up to another, and returns the size of all that it has seen.
     ///
-    /// Nothing marks the end of the past events: older releases answer a progress request before they have sent them. But
-    /// etcd creates no watch while it loads them, and its answer queues behind those on their way. So each round ends
-    /// with the creation of another watch.
+    /// Nothing marks the end of the past events: older releases answer a progress request before they have sent them.
+    /// But etcd creates no watch while it loads past events, and the creation response is queued behind events in
+    /// flight. So each round ends by creating another watch as a barrier.
     async fn watch(&mut self, ranges: &[Range], after: i64, last: i64) -> Result<i64, Error> {
         if after == last {
             return Ok(0);
@@ -162,8 +164,8 @@ impl Search<'_> {
         Ok(bytes)
     }
 
-    /// Looks for the last deletion of a key up to revision `end`, at growing distances. It misses a key whose life was
-    /// much shorter than the time since.
+    /// Searches backwards from revision `end`, in growing steps, for the last deletion of a key. Misses a key whose
+    /// lifetime was much shorter than the time since its deletion.
     async fn probe(&mut self, key: &Bytes, mut end: i64) -> Result<(), UndoError> {
         if let Some(kv) = self.etcd.get(key, end).await? {
             self.log.add(self.scope, &kv, false);

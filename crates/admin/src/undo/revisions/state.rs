@@ -1,4 +1,4 @@
-//! Reads the state of a running etcd at one revision into memory, where no compaction can take it.
+//! Reads the state of a running etcd at one revision into memory, where a compaction cannot remove it.
 
 use std::ops::ControlFlow;
 
@@ -50,7 +50,7 @@ async fn read_once(etcd: &Etcd<'_>, scope: &Scope, revision: i64) -> Result<Snap
                     snapshot.observe(layout, kv, false);
                 }
             }
-            // The plan is then denied its reads too, and says that nothing is checked.
+            // The plan's reads will be denied too, and the plan will warn that nothing was checked.
             Err(error) if error.code() == Code::PermissionDenied => snapshot.resources = Resources::unknown(layout),
             Err(error) => return Err(UndoError::Read(error)),
         }

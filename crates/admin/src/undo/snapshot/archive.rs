@@ -11,7 +11,8 @@ use crate::undo::error::SnapshotError;
 /// The first 20 bytes of a bbolt file end with this.
 const BOLT_MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
 
-/// The file itself, or the one snapshot in it as a temporary file. That has no name, so no Secrets are left behind.
+/// Returns the file itself, or the archive's only snapshot as a temporary file. The temporary file is unnamed, so no
+/// Secrets are left on disk.
 pub(super) fn unpack(mut file: File) -> Result<File, SnapshotError> {
     let start = start_of(&mut file)?;
     file.rewind()?;
@@ -42,7 +43,7 @@ fn unzip(file: File) -> io::Result<Vec<File>> {
     Ok(found)
 }
 
-/// `None` if the content is no snapshot.
+/// Copies the content to a temporary file; `None` if it is not a snapshot.
 fn extract(mut content: impl Read) -> io::Result<Option<File>> {
     let start = start_of(&mut content)?;
     if !start.ends_with(&BOLT_MAGIC) {

@@ -12,7 +12,7 @@ use crate::doctor::host::certificates::Credentials;
 use crate::doctor::observations;
 use crate::doctor::report::Verdict;
 
-/// The command with which kubeadm makes one of its certificates again. Renewing keeps the names in it.
+/// The kubeadm command that renews or regenerates one of its certificates. Renewal keeps the subject alternative names.
 pub fn kubeadm_command(file: &Path, renews: bool) -> Option<String> {
     let path = file.to_str()?.strip_suffix(".crt")?;
     let name = match path.split_once("/etc/kubernetes/pki/")?.1 {
@@ -22,7 +22,7 @@ pub fn kubeadm_command(file: &Path, renews: bool) -> Option<String> {
         _ => return None,
     };
     Some(if renews {
-        // They expire together.
+        // All of kubeadm's certificates expire at the same time.
         "kubeadm certs renew all".to_owned()
     } else {
         let path = shell::quote(path);
@@ -58,7 +58,8 @@ pub fn unusable(host: &Host) -> Option<Verdict> {
     Some(verdict.fix(host.then_start(step)).command(command.unwrap_or_default()))
 }
 
-/// The others may trust other authorities than the member does, so a fault counts only where connections fail.
+/// Detects an invalid certificate. Peers and clients may trust different CAs than the member does, so a verification
+/// error counts only if connections fail.
 pub fn invalid(host: &Host) -> Option<Verdict> {
     let is_cut_off = host.state != State::Refusing && host.peers.iter().any(|peer| peer.rejects())
         || !host.peers.is_empty() && host.run.warning(&["tls: bad certificate"]).is_some();

@@ -3,7 +3,7 @@
 use super::member::Host;
 use crate::doctor::report::Verdict;
 
-/// What etcd and Dolmen say about each part of a data directory.
+/// Fragments of the errors that etcd and Dolmen log for each part of a data directory.
 const DATABASE_ERRORS: [&str; 11] = [
     "freepages",
     "freelist",

@@ -10,7 +10,8 @@ use crate::doctor::report::Verdict;
 /// etcd allocates two files of 64 MB for its log.
 const NEEDED_BYTES: i64 = 128_000_000;
 
-/// Data that it has used for a while must not be covered with an old volume.
+/// Detects an unmounted data volume, but only for a new or empty member: mounting an old volume would hide data that
+/// the member has been using.
 pub fn unmounted(host: &Host) -> Option<Verdict> {
     let is_empty = host.member.is_some_and(|member| member.revision() == Ok(1));
     let is_new = host.local.data.lacks_log || host.run.started_without_data() || host.exited_with(&["tocommit("]);
@@ -25,14 +26,14 @@ pub fn unmounted(host: &Host) -> Option<Verdict> {
     )
 }
 
-/// A file is looked for in the container.
+/// Detects a path outside the pod's volumes. The member resolves paths inside its container.
 pub fn outside_volumes(host: &Host) -> Option<Verdict> {
     let (flag, path) = host.setup.pod()?.unmounted.iter().find(|(_, path)| host.exited_with(&[path]))?;
     let step = format!("Correct {}, or add a hostPath volume and a volumeMount for that path", host.setting(flag));
     Some(host.fail(format!("cannot use {path}, which is in none of its pod's volumes")).fix(host.then_start(step)))
 }
 
-/// Any other file that a setting names, such as its log or the key for tokens.
+/// Detects any other missing file that a setting refers to, such as the log file or the token signing key.
 pub fn missing(host: &Host) -> Option<Verdict> {
     let path = host.error.split_once(": no such file")?.0.rsplit(' ').next().filter(|path| path.starts_with('/'))?;
     let (flag, _) = host.setup.flags.iter().find(|(_, value)| value.contains(path))?;
@@ -99,11 +100,12 @@ pub fn full(host: &Host) -> Option<Verdict> {
     )
 }
 
-/// Modes alone prove nothing, because of access control lists and capabilities.
+/// Detects a permission error. File modes alone are not proof, because access control lists and capabilities can
+/// override them.
 pub fn denied(host: &Host) -> Option<Verdict> {
     const DENIED: [&str; 2] = ["ermission denied", "peration not permitted"];
     let inaccessible_files = &host.local.inaccessible_files;
-    // etcd takes a log that it cannot list for a missing one, and fails with other errors.
+    // etcd treats a WAL directory that it cannot list as missing, and then fails with other errors.
     let is_locked_out = !host.error.is_empty() && inaccessible_files.iter().any(|it| it.flag.ends_with("-dir"));
     if !is_locked_out && !host.logged(&DENIED) {
         return None;
@@ -124,7 +126,7 @@ pub fn denied(host: &Host) -> Option<Verdict> {
         if inaccessible.flag.ends_with("-dir") && !inaccessible.file.starts_with(path) {
             needed.push(shell::join(&["mkdir", "-p", "-m", "700", path]));
         }
-        // Other services may use a key too, so it keeps its owner.
+        // Other services may also use a key file, so its owner is not changed.
         if inaccessible.flag.ends_with("-dir") {
             needed.extend(host.chown(path));
         } else if !inaccessible.is_ancestor {

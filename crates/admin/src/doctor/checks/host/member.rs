@@ -1,4 +1,4 @@
-//! The state of the member on this machine, and the evidence that every cause shows.
+//! The state of the local member, and the evidence that is printed with every diagnosis.
 
 use std::fmt::Display;
 
@@ -12,7 +12,7 @@ use crate::doctor::host::setup::Local;
 use crate::doctor::observations::{Cluster, Contact, Link, Member, Peer};
 use crate::doctor::report::Verdict;
 
-/// A younger process may be about to end as the one before it did.
+/// A process that has run for less than this may be about to fail in the same way as the previous one.
 pub const JUST_STARTED_SECONDS: f64 = 5.0;
 /// Messages of systemd that add nothing to those before them.
 const REDUNDANT_MESSAGES: [&str; 2] = ["Failed with result", "Failed to start"];
@@ -22,13 +22,13 @@ static NO_RUN: Run = Run { records: Vec::new(), ending: Vec::new() };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// It does not run, or keeps exiting.
+    /// The member does not run, or keeps exiting.
     Down,
-    /// It accepts connections, and does not serve them.
+    /// The member accepts connections, and does not serve them.
     Silent,
-    /// It runs, and connections or handshakes fail.
+    /// The member runs, and connections or handshakes fail.
     Refusing,
-    /// It answers, and lacks a leader or a connection to a member that runs.
+    /// The member responds, but has no leader or no connection to some running member.
     Disconnected,
     Working,
 }
@@ -40,12 +40,12 @@ pub struct Host<'c> {
     pub setup: &'c Local,
     pub peers: &'c [Peer],
     pub contact: Option<&'c Contact>,
-    /// What answers at its endpoint.
+    /// The member that responds at the local member's endpoint.
     pub member: Option<&'c Member>,
     pub state: State,
-    /// If it is down, the run that ended last; otherwise the current one.
+    /// The last finished run if the member is down, and otherwise the current run.
     pub run: &'c Run,
-    /// What has ended that run; may be empty.
+    /// The fatal error of that run; may be empty.
     pub error: String,
 }
 
@@ -56,15 +56,16 @@ impl<'c> Host<'c> {
         let member = contact.and_then(Contact::member_id).and_then(|id| cluster.member(id));
         let ended = ended_run(local, cluster.now);
         let error = ended.and_then(Run::fatal).unwrap_or_default();
-        // Then whoever answers is not this member. An inactive unit is not meant to run.
+        // If the port was in use, the server that responds there is not this member. An inactive unit is not expected
+        // to run.
         let has_lost_port =
             error.contains(PORT_IN_USE) && local.sees_processes && local.unit.get("ActiveState") != "inactive";
         let failed_step = match contact {
             Some(contact) => contact.failure().map(|(step, _)| step),
-            // No client could be made.
+            // The client could not be created.
             None => Some(if local.sees_processes { Step::Connect } else { Step::Tls }),
         };
-        // It may have ended while doctor was connecting.
+        // The process may have exited while doctor was connecting.
         let has_failed = !error.is_empty() || ended.is_some_and(|run| !run.ending.is_empty());
         let is_ending = local.process.is_some() || local.sees_processes && has_failed;
         let state = match failed_step {
@@ -83,7 +84,7 @@ impl<'c> Host<'c> {
         Some(Host { cluster, local, setup: &local.setup, peers, contact, member, state, run, error })
     }
 
-    /// `problem` continues a sentence that begins with the member.
+    /// A failure whose summary is the member's name followed by `problem`.
     pub fn fail(&self, problem: impl Display) -> Verdict {
         Verdict::fail(self.sentence(problem))
     }
@@ -100,17 +101,18 @@ impl<'c> Host<'c> {
         patterns.iter().any(|pattern| self.error.contains(pattern))
     }
 
-    /// Whether its fatal error has one of these marks, or without such an error, one of its last warnings.
+    /// Whether the fatal error contains one of the patterns. Without a fatal error, searches the most recent warnings.
     pub fn logged(&self, patterns: &[&str]) -> bool {
         if self.error.is_empty() { self.run.warning(patterns).is_some() } else { self.exited_with(patterns) }
     }
 
-    /// Dolmen tells why it waits, and other checks show that.
+    /// Whether the member reports its own conditions. Dolmen reports why it is waiting, and other checks show that
+    /// reason.
     pub fn reports_conditions(&self) -> bool {
         self.contact.is_some_and(|contact| contact.conditions.is_ok() || contact.needs_login_to_explain())
     }
 
-    /// Another member that has a leader, or else one of a majority that answers at its peer ports.
+    /// A peer that has a leader. Failing that, a peer that responds on its peer port, if a majority does.
     pub fn serving_peer(&self) -> Option<&'c Peer> {
         let answering: Vec<&Peer> =
             self.peers.iter().filter(|it| it.members.is_ok() && it.has_leader.is_none()).collect();
@@ -123,17 +125,17 @@ impl<'c> Host<'c> {
         self.serving_peer().into_iter().chain(self.peers).find_map(|peer| peer.members.as_deref().ok())
     }
 
-    /// This member in that list.
+    /// This member's entry in its peers' member list.
     pub fn entry_in_peer_list(&self) -> Option<&'c ListedMember> {
         self.local.entry_in(self.peer_member_list()?)
     }
 
-    /// This member in its own data.
+    /// This member's entry in the member list in its own data directory.
     pub fn stored_entry(&self) -> Option<&'c ListedMember> {
         self.local.entry_in(&self.local.data.members)
     }
 
-    /// Whether it is known to need no other member. `--initial-cluster` may name some that have left.
+    /// Whether this is known to be a single-member cluster. `--initial-cluster` may list members that were removed.
     pub fn is_alone(&self) -> bool {
         self.peers.is_empty() || self.local.data.members.len() == 1
     }
@@ -189,14 +191,14 @@ fn is_cut_off(cluster: &Cluster, member: &Member) -> bool {
             .any(|other| [member.link(other.id), other.link(member.id)].iter().flatten().any(|link| *link != Link::Up))
 }
 
-/// The run that tells why the member is down; `None` if it runs, and is not expected to end.
+/// The run whose log explains why the member is down; `None` if the member is running and is not expected to exit.
 fn ended_run(local: &LocalMember, now: i64) -> Option<&Run> {
     let mut runs = local.logs.runs.iter().rev().filter(|run| !run.records.is_empty() || !run.ending.is_empty());
     let last = runs.next().unwrap_or(&NO_RUN);
     let has_failed = |run: &&Run| run.fatal().is_some() || run.ended_with(&["status=9/KILL", "OOM", "exit code 137"]);
     let started_recently = match &local.process {
         Some(running) => running.process.age_seconds < JUST_STARTED_SECONDS,
-        // It may have started since the processes were listed.
+        // The process may have started since the processes were listed.
         None => last.first_time().is_some_and(|time| time >= now),
     };
     let repeated =

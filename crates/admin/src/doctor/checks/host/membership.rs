@@ -1,4 +1,4 @@
-//! The member's data and settings against the member list of the others.
+//! Compares the local member's data and settings with its peers' member list.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ fn ids(list: &[ListedMember]) -> BTreeSet<u64> {
     list.iter().map(|listed| listed.id).collect()
 }
 
-/// It runs on a copy of another member's directory, as in a cloned machine.
+/// Detects a member that runs on a copy of another member's data directory, as on a cloned machine.
 pub fn copied(host: &Host) -> Option<Verdict> {
     let (owner, expected) = (host.local.data.owner?, host.entry_in_peer_list()?);
     let original = host.peer_member_list()?.iter().find(|listed| listed.id == owner && owner != expected.id)?;
@@ -22,11 +22,11 @@ pub fn copied(host: &Host) -> Option<Verdict> {
     Some(host.replace_data(host.fail(problem), ""))
 }
 
-/// It works as a cluster of one, which its settings or other members contradict.
+/// Detects a member that runs as a single-member cluster although its settings or its peers say otherwise.
 pub fn alone(host: &Host) -> Option<Verdict> {
     let ([own], dir) = (&host.cluster.listed[..], host.data_dir()) else { return None };
     host.local.process.as_ref()?;
-    // A cluster that has shrunk keeps its old settings too, but not the default URL.
+    // A cluster that was scaled down also has outdated settings, but its member does not have the default peer URL.
     let has_default_url = own.peer_ur_ls == [DEFAULT_PEER_URL] && host.peer_url() != DEFAULT_PEER_URL;
     let has_running_peer = host.peers.iter().any(|peer| peer.members.is_ok());
     if !host.peers.is_empty() && (has_default_url || has_running_peer && host.setup.flag("force-new-cluster") != "true")
@@ -58,7 +58,7 @@ pub fn alone(host: &Host) -> Option<Verdict> {
     )
 }
 
-/// The others expect it, and its data is that of another member or cluster.
+/// Detects a member that its peers list, but whose data belongs to another member or cluster.
 pub fn other_cluster(host: &Host) -> Option<Verdict> {
     let (stored, expected) = (&host.local.data.members, host.entry_in_peer_list()?);
     let lists = || host.peers.iter().filter_map(|peer| peer.members.as_deref().ok());
@@ -109,7 +109,7 @@ pub fn removed(host: &Host) -> Option<Verdict> {
     })
 }
 
-/// The others remember more of it than it does.
+/// Detects a member whose data was lost or rolled back: its peers know of a later state than it has.
 pub fn lost_data(host: &Host) -> Option<Verdict> {
     let has_run = host.entry_in_peer_list().is_some_and(|listed| !listed.client_urls.is_empty());
     let is_empty = host.state == State::Down && host.local.data.lacks_log && has_run;
@@ -133,7 +133,7 @@ pub fn lost_data(host: &Host) -> Option<Verdict> {
     })
 }
 
-/// Its first start in an existing cluster fails.
+/// Detects why a new member fails to join an existing cluster.
 pub fn joining(host: &Host) -> Option<Verdict> {
     if host.exited_with(&["cannot fetch cluster info"]) && host.peers.is_empty() {
         let step = format!(

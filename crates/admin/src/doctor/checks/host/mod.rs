@@ -1,7 +1,7 @@
 //! Why the member on this machine does not work.
 //!
-//! `member` decides in which state it is. Each cause is a function that recognizes one kind of fault, and `steps` words
-//! the cure for the way in which the member is installed. `running` has the checks of a member that works.
+//! `member` determines the member's state. Each cause is a function that recognizes one kind of fault, and `steps`
+//! writes the fix to suit how the member is installed. `running` has the checks for a working member.
 
 pub mod api_server;
 mod certificates;
@@ -30,7 +30,8 @@ const DISCONNECTED: &[State] = &[State::Down, State::Silent, State::Disconnected
 const FAILING: &[State] = &[State::Down, State::Silent, State::Refusing, State::Disconnected];
 const ANY: &[State] = &[State::Down, State::Silent, State::Refusing, State::Disconnected, State::Working];
 
-/// The causes, with the states that they can explain, in the order in which a start meets them. The first one counts.
+/// The causes, each with the states that it can explain, in the order in which they occur during startup. The first
+/// match is reported.
 const CAUSES: &[(&[State], Cause)] = &[
     (UNANSWERED, files::unmounted),
     (DOWN, supervisor::unit),
@@ -93,7 +94,7 @@ pub fn log_hint(cluster: &Cluster) -> String {
     }
 }
 
-/// How to continue with one member, if a distribution has its own way.
+/// How to recover with a single member, if the distribution (k3s or RKE2) has its own procedure.
 pub fn reset_hint(cluster: &Cluster) -> Option<String> {
     Host::of(cluster).filter(|host| host.setup.distribution().is_some()).map(|host| host.continue_alone())
 }

@@ -1,4 +1,4 @@
-//! What the member meets at the peer ports of the others. Doctor has connected with the member's own certificate.
+//! Diagnoses the local member's connections to its peers. Doctor has tested them with the member's own certificate.
 
 use std::collections::BTreeSet;
 
@@ -13,13 +13,13 @@ use crate::doctor::host::firewall;
 use crate::doctor::observations::{Peer, is_tls};
 use crate::doctor::report::Verdict;
 
-/// Whether it waits for the others, or was ended while it did.
+/// Whether the member is waiting for its peers, or was stopped while it was waiting.
 fn waits(host: &Host) -> bool {
     let was_ended = host.run.ended_with(&[TIMED_OUT]) || host.setup.pod().is_some() && host.error.is_empty();
     host.state != State::Down || was_ended || host.exited_with(&["cannot fetch cluster info"])
 }
 
-/// Whether it and the voters that answer it are a majority.
+/// Whether the member and the voters that it can reach form a majority.
 fn reaches_quorum(host: &Host) -> bool {
     let voters = || host.peers.iter().filter(|peer| !peer.listed.is_learner);
     host.is_alone() || 2 * (voters().filter(|peer| peer.members.is_ok()).count() + 1) > voters().count() + 1
@@ -29,7 +29,7 @@ pub fn rejected(host: &Host) -> Option<Verdict> {
     if !waits(host) {
         return None;
     }
-    // Ranges and domains among the exceptions are taken to cover the peers.
+    // Assume that any CIDR range or wildcard domain in `NO_PROXY` covers the peers.
     let is_exempt = |list: &str| {
         list.contains(['/', '*'])
             || list.split(',').any(|it| !it.is_empty() && host.peers.iter().any(|peer| peer.url.contains(it)))
@@ -84,7 +84,7 @@ pub fn rejected(host: &Host) -> Option<Verdict> {
     Some(host.fail(problem).fix(host.then_start(step)))
 }
 
-/// The others answer, and none of them knows this member.
+/// Detects that the peers respond, but none of them lists this member.
 fn unknown_to_peers(host: &Host) -> Option<Verdict> {
     let mut lists = host.peers.iter().filter_map(|peer| peer.members.as_ref().ok());
     let is_unknown =
@@ -155,7 +155,7 @@ pub fn unreachable(host: &Host) -> Option<Verdict> {
             .fix(format!("{open}, and check that they listen there. Keep its data.")),
         );
     }
-    // Then the checks of the members know more.
+    // If the member reports its conditions, the `members.*` checks give a better diagnosis.
     if host.reports_conditions() {
         return None;
     }

@@ -1,4 +1,4 @@
-//! The member's URLs against this machine's addresses and ports.
+//! Compares the member's URLs with this machine's addresses and ports.
 
 use dolmen_cli::shell;
 use dolmen_client::{ConnectionReason, Step};
@@ -19,7 +19,7 @@ pub fn foreign_address(host: &Host) -> Option<Verdict> {
                 .fix(host.then_start(step))
         });
     };
-    // The files may be those of a member that something else has replaced.
+    // The configuration files may be left over from a member that another installation has replaced.
     if host.state != State::Down && port.holder.is_none() {
         return None;
     }
@@ -64,7 +64,7 @@ pub fn taken(host: &Host) -> Option<Verdict> {
             };
             let verdict =
                 host.fail(format!("cannot start, because {address} is already in use by another process, {holder}"));
-            // That server may have the only data.
+            // The server that holds the port may have the only copy of the data.
             if host.local.data.lacks_log && holder.process.is_named_like_a_server() {
                 let own = host
                     .setup
@@ -98,14 +98,14 @@ pub fn taken(host: &Host) -> Option<Verdict> {
     Some(host.fail("has exited, because one of its ports was already in use").fix(host.then_start(step)))
 }
 
-/// Whether it is known not to listen at a URL with this machine's address.
+/// Whether `url` has an address of this machine, and the listen URLs in `flag` are known not to cover it.
 fn is_not_listening_at(host: &Host, flag: &str, url: &str) -> bool {
     let Some(address) = socket_address(url).filter(|it| host.local.addresses.contains(&it.ip())) else { return false };
     let covers = |own: &&str| is_tls(own) == is_tls(url) && socket_address(own).is_none_or(|own| overlap(own, address));
     host.setup.config_error.is_none() && !host.setup.urls(flag).iter().any(covers)
 }
 
-/// The other members look for it elsewhere.
+/// Detects that the peers connect to a URL at which the member does not listen.
 pub fn peer_url(host: &Host) -> Option<Verdict> {
     if host.run.warning(&["failed to resolve", "failed resolving"]).is_some()
         || host.exited_with(&["failed to resolve"])
@@ -117,7 +117,7 @@ pub fn peer_url(host: &Host) -> Option<Verdict> {
     if host.peers.is_empty() || !host.error.is_empty() {
         return None;
     }
-    // Before the cluster has formed, only the settings tell.
+    // Before the cluster has formed there is no member list, so use the configured URLs.
     let peer_urls = host.peer_url().split(',').map(str::to_owned).collect();
     let configured = ListedMember { peer_urls, ..ListedMember::default() };
     let listed = host.entry_in_peer_list().or(host.stored_entry()).unwrap_or(&configured);
@@ -146,7 +146,7 @@ pub fn peer_url(host: &Host) -> Option<Verdict> {
     })
 }
 
-/// Clients look for it elsewhere.
+/// Detects an advertised client URL at which the member does not listen.
 pub fn client_url(host: &Host) -> Option<Verdict> {
     host.local.process.as_ref().filter(|_| host.state != State::Down)?;
     let (advertised, listened) = (host.setup.urls("advertise-client-urls"), host.setup.urls("listen-client-urls"));
@@ -161,7 +161,7 @@ pub fn client_url(host: &Host) -> Option<Verdict> {
     )
 }
 
-/// Its process does not listen where its files say.
+/// Detects a process that does not listen on the address in its configuration files.
 pub fn outdated(host: &Host) -> Option<Verdict> {
     host.local.process.as_ref().filter(|_| host.run.was_ready() && !host.run.received_stop_signal())?;
     let port = host
@@ -179,7 +179,7 @@ pub fn outdated(host: &Host) -> Option<Verdict> {
     )
 }
 
-/// It listens, and connections do not get there.
+/// Detects a firewall: the member listens, but connections do not reach it.
 pub fn filtered(host: &Host) -> Option<Verdict> {
     let contact = host.contact.filter(|it| it.failure().is_some_and(|(step, _)| step == Step::Connect))?;
     let address =

@@ -1,4 +1,4 @@
-//! What this machine shows about a member that runs.
+//! Checks a running local member with evidence from this machine.
 
 use dolmen_cli::shell;
 
@@ -11,9 +11,9 @@ use crate::doctor::host::sockets::overlap;
 use crate::doctor::observations::{Cluster, Missing, is_tls};
 use crate::doctor::report::{Status, Verdict};
 
-/// Fewer restarts may be an operator's.
+/// Fewer restarts than this may have been done by an operator.
 const MIN_RESTARTS: u64 = 2;
-/// For so long after a start, in seconds, an unused data directory is worth a warning.
+/// For this many seconds after a start, doctor warns about an unused data directory.
 const NEW_SECONDS: f64 = 3600.0;
 
 /// Files that no process uses may be left over from an earlier installation.
@@ -54,7 +54,7 @@ fn wrong_probe(host: &Host) -> Option<Verdict> {
     })
 }
 
-/// Why the kubelet ends a container that works.
+/// Explains why the kubelet stops a working container.
 pub(super) fn stopped_by_kubelet(host: &Host) -> Option<Verdict> {
     wrong_probe(host).or_else(|| {
         host.local.kubelet.has_other_cgroup_driver.then(|| {
@@ -64,7 +64,8 @@ pub(super) fn stopped_by_kubelet(host: &Host) -> Option<Verdict> {
     })
 }
 
-/// Runs that served, and were ended. Those that failed to start are history once it runs.
+/// Reports runs that served clients and were then terminated. Earlier failures to start no longer matter once the
+/// member is running.
 pub fn restarts(cluster: &Cluster) -> Option<Verdict> {
     let host = running(cluster)?;
     if let Some(probe) = wrong_probe(&host).filter(|_| host.state == State::Working) {
@@ -72,7 +73,7 @@ pub fn restarts(cluster: &Cluster) -> Option<Verdict> {
     }
     let [.., previous, _] = &host.local.logs.runs[..] else { return None };
     let is_recent = |run: &Run| run.last_time().is_some_and(|time| age(cluster.now, time) < RECENT_SECONDS);
-    // The kubelet counts since the pod was made, so a run must also have been short.
+    // The kubelet counts restarts since the pod was created, so also require that the previous run was short.
     let was_short = previous.first_time().is_some_and(|time| age(cluster.now, time) < RECENT_SECONDS);
     if host.local.restarts() == 0 || !is_recent(previous) {
         return None;
@@ -116,7 +117,7 @@ pub(super) fn data_outside_volumes(host: &Host) -> Option<Verdict> {
     )
 }
 
-/// Whether it runs on the data that it is meant to.
+/// Checks that the member uses the intended data directory.
 pub fn data(cluster: &Cluster) -> Option<Verdict> {
     let host = running(cluster).filter(|host| host.state == State::Working)?;
     let is_empty = host.member.is_some_and(|member| member.revision() == Ok(1));
@@ -139,7 +140,8 @@ pub fn data(cluster: &Cluster) -> Option<Verdict> {
     Some(host.warn(problem).fix(host.then_start(step)))
 }
 
-/// What differs between its files and its process, or would keep it from starting again.
+/// Reports differences between the configuration files and the running process, and problems that would prevent a
+/// restart.
 pub fn setup(cluster: &Cluster) -> Option<Verdict> {
     let host = running(cluster)?;
     let (mut verdicts, state) = (Vec::new(), &host.local.unit);
@@ -182,7 +184,7 @@ pub fn setup(cluster: &Cluster) -> Option<Verdict> {
     if host.state == State::Working {
         verdicts.extend(ports::outdated(&host).map(as_warning));
         verdicts.extend(certificates::unusable(&host).map(as_warning));
-        // Its open connections outlast a certificate that was replaced with a wrong one.
+        // Open connections keep working after the certificate file was replaced with an invalid one.
         if host.peers.iter().any(|peer| peer.rejects()) {
             verdicts.extend(certificates::invalid(&host).map(as_warning));
         }
@@ -205,7 +207,8 @@ pub fn warnings(cluster: &Cluster) -> Option<Verdict> {
     )
 }
 
-/// Compares the numbers in the member's file with those in effect. Other values have too many spellings.
+/// Compares the numeric settings in the member's file with the values in effect. Other settings can be written in too
+/// many ways to compare.
 pub fn settings(cluster: &Cluster) -> Option<Verdict> {
     let setup = &cluster.local.as_ref()?.setup;
     let member = cluster.members.iter().find(|member| member.name == setup.name())?;

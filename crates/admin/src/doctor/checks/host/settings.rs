@@ -1,5 +1,6 @@
-//! Settings that the member refuses, or does not get. Only the program knows which flags its release has, so its error
-//! decides; the set-up tells where the setting is written, and what it should be.
+//! Diagnoses settings that the member rejects or never receives. Only the server knows which flags its release
+//! supports, so the diagnosis rests on its error. The local configuration shows where the setting is and what it should
+//! be.
 
 use super::member::{Host, State};
 use crate::doctor::observations::is_tls;
@@ -17,7 +18,7 @@ pub fn files(host: &Host) -> Option<Verdict> {
         );
         return Some(host.fail(format!("cannot use its configuration file: {error}")).fix(host.then_start(step)));
     }
-    // A mistake can lie unnoticed for years, so a fault of another kind is not blamed on it.
+    // A configuration mistake can be harmless for years, so it is reported only if it can explain the failure.
     let is_plausible = host.state == State::Refusing
         || !host.error.is_empty() && host.local.data.lacks_log
         || host.error.contains('#')
@@ -31,7 +32,7 @@ pub fn refused(host: &Host) -> Option<Verdict> {
     Some(host.fail(format!("cannot start, because {problem}")).fix(host.then_start(step)))
 }
 
-/// The name of the flag or variable that follows `pattern`, as a flag.
+/// Extracts the flag or variable name that follows `pattern` in the error, and returns it as a flag name.
 fn name_after(error: &str, pattern: &str) -> Option<String> {
     let rest = error.split_once(pattern)?.1.trim_start_matches('-');
     let name = rest.split([' ', ':', '"', '=']).next()?;

@@ -1,4 +1,4 @@
-//! Words the steps of a cure for a unit, a static pod, or k3s and RKE2.
+//! Writes the steps of a fix for a systemd unit, a static pod, or k3s and RKE2.
 
 use std::fmt::Display;
 
@@ -12,7 +12,7 @@ use crate::doctor::observations::Peer;
 use crate::doctor::report::Verdict;
 
 impl Host<'_> {
-    /// A flag as it is written here, with its file.
+    /// A flag as this member's configuration spells it, with the file that sets it.
     pub fn setting(&self, flag: &str) -> String {
         self.setup
             .origins
@@ -21,13 +21,13 @@ impl Host<'_> {
             .unwrap_or_else(|| format!("{} in {}", self.setting_name(flag), self.file()))
     }
 
-    /// How its name or another flag is written, and where.
+    /// The spelling and the file of a common flag such as `--name`, as a model for flags that are not set.
     fn example(&self) -> Option<(&str, &str)> {
         let origins = &self.setup.origins;
         ["initial-cluster", "listen-client-urls", "name"].iter().find_map(|flag| origins.get(*flag))?.split_once(" in ")
     }
 
-    /// The file with its settings.
+    /// The file with the member's settings.
     pub fn file(&self) -> &str {
         self.example().map_or(&self.setup.source, |(_, file)| file)
     }
@@ -46,7 +46,7 @@ impl Host<'_> {
         self.setup.flags.get("data-dir").map_or("DATA_DIR", String::as_str)
     }
 
-    /// The setting that chooses its data directory on the host.
+    /// The setting that chooses the member's data directory on the host.
     pub fn data_setting(&self) -> String {
         match self.setup.pod() {
             Some(_) => format!("the hostPath of its data volume in {}", self.file()),
@@ -67,7 +67,7 @@ impl Host<'_> {
         self.setup.unit().map(|unit| format!("systemctl {verb} {}", shell::quote(&unit.name))).unwrap_or_default()
     }
 
-    /// Empty if the place of its log is not known.
+    /// The command that shows the member's log; empty if the log's location is unknown.
     pub fn log_command(&self) -> String {
         match (&self.local.logs.file, &self.setup.supervisor) {
             (Some(file), _) => shell::join(&["tail", "-n", "50", &file.to_string_lossy()]),
@@ -77,12 +77,12 @@ impl Host<'_> {
         }
     }
 
-    /// Reloading also lets a unit start that has reached its limit of starts.
+    /// The reload also lets a unit start after it has hit systemd's start limit.
     fn restart_command(&self) -> String {
         format!("systemctl daemon-reload && {}", self.systemctl("restart"))
     }
 
-    /// `step`, and how the member starts afterwards.
+    /// Appends to `step` the instructions for starting the member.
     pub fn then_start(&self, step: impl Display) -> String {
         match &self.setup.supervisor {
             Supervisor::Unit(_) => format!("{step}. Then run `{}`.", self.restart_command()),
@@ -94,7 +94,7 @@ impl Host<'_> {
         }
     }
 
-    /// `command`, followed by a restart if that takes a command.
+    /// Appends a restart command to `command` if the member is a systemd unit.
     pub fn and_restart(&self, command: impl Display) -> String {
         match self.setup.unit() {
             Some(_) => format!("{command} && {}", self.restart_command()),
@@ -102,7 +102,7 @@ impl Host<'_> {
         }
     }
 
-    /// `steps`, between a stop and a start.
+    /// Surrounds `steps` with the instructions for stopping and starting the member.
     pub fn while_stopped(&self, steps: impl Display) -> String {
         match &self.setup.supervisor {
             Supervisor::Unit(_) => self.then_start(format!("Run `{}`, {steps}", self.systemctl("stop"))),
@@ -113,12 +113,12 @@ impl Host<'_> {
         }
     }
 
-    /// A command for the cluster of another member.
+    /// A suggested command that uses `peer` as its endpoint.
     pub fn ctl_at(&self, peer: &Peer, words: &str) -> Suggestion {
         self.cluster.ctl(words).instead("endpoints", peer.client_url.as_deref().unwrap_or("ANOTHER_MEMBER"))
     }
 
-    /// The value of `--initial-cluster` with which it joins these members.
+    /// The value of `--initial-cluster` with which the member joins these members.
     pub fn initial_cluster(&self, list: &[ListedMember]) -> String {
         let mut entries = Vec::new();
         for other in self.local.others_in(list) {
@@ -135,8 +135,8 @@ impl Host<'_> {
         format!("move {}/member{wal} elsewhere", self.data_dir())
     }
 
-    /// Adds the steps that give it new data: from the other members if they have a quorum, and otherwise from a backup.
-    /// `first`: sentences to put before them.
+    /// Adds the steps that replace the member's data: from its peers if they have a quorum, and otherwise from a
+    /// backup. `first`: text to put before the steps.
     pub fn replace_data(&self, verdict: Verdict, first: &str) -> Verdict {
         let fix = |steps: String| format!("{first} {steps}").trim_start().to_owned();
         let Some(peer) = self.serving_peer() else { return verdict.fix(fix(self.restore())) };
@@ -168,7 +168,8 @@ impl Host<'_> {
         verdict.fix(fix(format!("Let the member copy the data from the other members. {steps}"))).command(command)
     }
 
-    /// For a cure that keeps the data, if it applies. Replacing the member is then no command to paste.
+    /// Like `replace_data`, when `first` describes a fix that may keep the data. The command that replaces the member
+    /// is shown only as evidence, so that it is not pasted by mistake.
     pub fn or_replace_data(&self, verdict: Verdict, first: &str) -> Verdict {
         let verdict = self.replace_data(verdict, first);
         let last_resort = Some(&verdict.command)
@@ -217,7 +218,7 @@ impl Host<'_> {
         )
     }
 
-    /// The command that gives a path to the member's user.
+    /// The command that makes the member's user the owner of a path.
     pub fn chown(&self, path: &str) -> Option<String> {
         Some(shell::join(&["chown", "-RH", &self.local.user.as_ref()?.name, path]))
     }

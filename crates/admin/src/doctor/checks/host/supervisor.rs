@@ -1,4 +1,4 @@
-//! Causes in systemd and the kubelet: they do not start the member, or they end it.
+//! Diagnoses systemd and the kubelet when they fail to start the member, or stop it.
 
 use dolmen_cli::shell;
 
@@ -10,7 +10,7 @@ use crate::doctor::report::Verdict;
 
 pub const TIMED_OUT: &str = "start operation timed out";
 
-/// systemd does not get as far as the program.
+/// Detects that systemd fails before it executes the server.
 pub fn unit(host: &Host) -> Option<Verdict> {
     let (unit, state) = (host.setup.unit()?, &host.local.unit);
     let (name, status) = (&unit.name, state.number("ExecMainStatus").unwrap_or(0));
@@ -82,7 +82,7 @@ pub fn unit(host: &Host) -> Option<Verdict> {
     Some(host.fail(format!("cannot start, because {problem}")).fix(host.then_start(step)))
 }
 
-/// Why a program cannot be executed, and the cure.
+/// Why a program cannot be executed, and the fix.
 fn program(host: &Host, path: &str) -> (String, String) {
     let (problem, step) = match host.local.program_mode {
         None => ("does not exist", "Install the program there, or correct the path in ExecStart=".to_owned()),
@@ -101,7 +101,7 @@ fn program(host: &Host, path: &str) -> (String, String) {
     (format!("its program {path} {problem}"), step)
 }
 
-/// The kubelet does not get as far as the program.
+/// Detects that the kubelet fails before it executes the server.
 pub fn pod(host: &Host) -> Option<Verdict> {
     let (pod, kubelet, file) = (host.setup.pod()?, &host.local.kubelet, &host.setup.source);
     if pod.is_missing {
@@ -137,7 +137,7 @@ pub fn pod(host: &Host) -> Option<Verdict> {
     Some(host.fail(format!("cannot start, because {problem}")).evidence([pod_error]).fix(host.then_start(step)))
 }
 
-/// Its process exists, and cannot work.
+/// Detects a process that is suspended or has run out of file descriptors.
 pub fn process(host: &Host) -> Option<Verdict> {
     let running = host.local.process.as_ref();
     if let Some(stopped) = running.filter(|running| running.process.state == 'T') {
@@ -161,7 +161,7 @@ pub fn was_killed(run: &Run) -> bool {
         && !run.ended_with(&["timed out"])
 }
 
-/// That a run has ended for lack of memory. With cgroup v1, systemd only sees the signal.
+/// Detects a run that ended because it ran out of memory. With cgroup v1, systemd sees only the signal.
 pub fn out_of_memory(host: &Host, run: &Run) -> Option<Verdict> {
     let is_certain = run.ended_with(&["OOM", "oom-kill"]) || host.exited_with(&["out of memory", "allocate memory"]);
     let of_unit = ["MemoryMax", "MemoryLimit"].into_iter().find_map(|name| {
@@ -187,7 +187,7 @@ pub fn out_of_memory(host: &Host, run: &Run) -> Option<Verdict> {
     )
 }
 
-/// A limit of its unit or pod has ended a run.
+/// Detects a run that was ended by a limit of the unit or pod.
 pub fn limit_of(host: &Host, run: &Run) -> Option<Verdict> {
     let (problem, step) = if run.ended_with(&["Watchdog timeout"]) {
         ("is killed by systemd's watchdog, which it never notifies", "Remove WatchdogSec= from its unit")
@@ -214,7 +214,7 @@ pub fn limits(host: &Host) -> Option<Verdict> {
     limit_of(host, host.run)
 }
 
-/// Nothing tries to start it.
+/// Detects that nothing tries to start the member: its unit, the kubelet or the container runtime is stopped.
 pub fn stopped(host: &Host) -> Option<Verdict> {
     let (state, kubelet) = (&host.local.unit, &host.local.kubelet);
     if !host.error.is_empty() {
@@ -253,7 +253,7 @@ pub fn stopped(host: &Host) -> Option<Verdict> {
     Some(verdict.evidence(last.map(|last| format!("it last ran {last} ago"))))
 }
 
-/// It was ended from outside.
+/// Detects a member that was killed or stopped by another process.
 pub fn killed(host: &Host) -> Option<Verdict> {
     if !host.error.is_empty() {
         None

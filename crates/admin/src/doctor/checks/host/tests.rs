@@ -1,4 +1,5 @@
-//! What the scripts in `testing/labs/doctor` cannot stage at will: races, leftovers, and advice that must not be given.
+//! Tests what the scripts in `testing/labs/doctor` cannot reproduce reliably: races, leftovers of earlier
+//! installations, and advice that must not be given.
 
 use dolmen_client::{ConnectionError, ConnectionReason, Probe, Step, StepFailure};
 
@@ -69,7 +70,7 @@ fn data_is_replaced_only_if_the_others_have_a_quorum() {
 }
 
 #[test]
-fn a_unit_that_was_turned_off_does_not_miss_its_port() {
+fn an_inactive_unit_has_no_port_conflict() {
     let mut cluster = cluster(None, &["panic: address already in use"], None);
     assert_says(&cluster, "already in use");
     cluster.local.as_mut().unwrap().unit.0.insert("ActiveState".into(), "inactive".into());
@@ -77,7 +78,7 @@ fn a_unit_that_was_turned_off_does_not_miss_its_port() {
 }
 
 #[test]
-fn k3s_gets_its_own_way_to_continue_alone() {
+fn k3s_is_advised_to_use_cluster_reset() {
     let mut cluster = cluster(SILENT, &[], Some(60.0));
     assert_says(&cluster, "FORCE_NEW_CLUSTER");
     cluster.local.as_mut().unwrap().setup.source = "/var/lib/rancher/k3s/server/db/etcd/config".into();
@@ -85,7 +86,7 @@ fn k3s_gets_its_own_way_to_continue_alone() {
 }
 
 #[test]
-fn intact_data_is_not_given_up() {
+fn advice_never_discards_intact_data() {
     assert_says(&cluster(REFUSED, &["panic: detected disallowed v2 WAL for stage"], None), "etcd 3.5 again");
     let mut cluster = cluster(REFUSED, &["panic: input/output error"], None);
     cluster.connections.peers[0].has_leader = Some(true);
@@ -104,7 +105,7 @@ fn a_member_without_data_does_not_displace_a_server() {
 }
 
 #[test]
-fn what_etcd_cannot_read_of_dolmen_is_not_corrupt() {
+fn dolmen_data_that_etcd_cannot_read_is_not_reported_as_corrupt() {
     let mut cluster = cluster(REFUSED, &[r#"{"level":"fatal","msg":"wal: file not found"}"#], None);
     cluster.local.as_mut().unwrap().data.is_from_dolmen = true;
     assert_says(&cluster, "dolmen utl export");

@@ -228,7 +228,7 @@ fn a_successor_that_was_edited_after_the_plan_is_not_deleted() {
 }
 
 #[test]
-fn an_encrypted_claim_is_not_back_without_its_volume() {
+fn an_encrypted_claim_without_its_volume_does_not_count_as_restored() {
     for (volume, is_deleted, is_lost) in [
         (volume("Retain"), false, false),
         (volume("Retain"), true, true),
@@ -244,7 +244,7 @@ fn an_encrypted_claim_is_not_back_without_its_volume() {
 }
 
 #[test]
-fn a_node_that_registered_again_is_back_unless_it_was_named() {
+fn a_reregistered_node_counts_as_restored_unless_it_was_named() {
     const NODE: &str = "~minions/n";
     let past = recorded(&[(NODE, object("old")), (NODE, Value::Null), (NODE, object("new"))]);
     assert_eq!([everything(), only(NODE)].map(|scope| plan_at(&scope, &past, 1).not_back().len()), [0, 1]);
