@@ -9,10 +9,11 @@ use super::{DAY, check_cluster, check_members, duration, member_passes};
 use crate::doctor::observations::{Cluster, Missing};
 use crate::doctor::report::Verdict;
 
-const REPLACE: &str = "Confirm that the other members are healthy and have a quorum. Stop the member and copy its \
-    data directory: it may hold writes that they lack. Then remove the member, and add it again with an empty data directory.";
-const RESTORE: &str = "Save a snapshot of every member first: each may hold writes that the others lack. Then decide which \
-    is right, and restore its snapshot on all members.";
+const REPLACE: &str = "Confirm that the other members are healthy and have a quorum. Stop the member and \
+     copy its data directory: it may hold writes that they lack. Then remove the member, and add it again \
+     with an empty data directory.";
+const RESTORE: &str = "Save a snapshot of every member first: each may hold writes that the others lack. \
+     Then decide which is right, and restore its snapshot on all members.";
 
 pub fn alarms(cluster: &Cluster) -> Option<Verdict> {
     check_cluster("whether an alarm is raised", || {
@@ -102,12 +103,14 @@ pub fn divergence(cluster: &Cluster) -> Option<Verdict> {
         |member| {
             let name = &member.name;
             Ok(match member.metric("dolmen_divergence")? as i64 {
-            0 => return member_passes(member, "agrees"),
-            1 => Verdict::fail(format!("{name} differs from other members, and no majority agrees.")).fix(RESTORE),
-            2 => Verdict::fail(format!("{name} differs from the majority, and has stopped serving.")).fix(REPLACE),
-            _ => Verdict::fail(format!("{name} was superseded by a rescue, and has stopped serving."))
-                .fix("Copy its data directory, and decide which side to keep: see the guide \"Resolve a timeline conflict\"."),
-        })
+                0 => return member_passes(member, "agrees"),
+                1 => Verdict::fail(format!("{name} differs from other members, and no majority agrees.")).fix(RESTORE),
+                2 => Verdict::fail(format!("{name} differs from the majority, and has stopped serving.")).fix(REPLACE),
+                _ => Verdict::fail(format!("{name} was superseded by a rescue, and has stopped serving.")).fix(
+                    "Copy its data directory, and decide which side to keep: see the guide \"Resolve a \
+                     timeline conflict\".",
+                ),
+            })
         },
     )
 }
@@ -118,9 +121,10 @@ pub fn damage(cluster: &Cluster) -> Option<Verdict> {
         if loss.is_none() && member.metric("dolmen_store_damaged_records")? == 0.0 {
             return member_passes(member, "none");
         }
-        Ok(Verdict::fail(format!("{} has damaged records.", member.name))
-            .evidence(loss)
-            .fix("Check its disk. If no other member can repair the records, copy its data directory, and then restore a backup, which loses later writes."))
+        Ok(Verdict::fail(format!("{} has damaged records.", member.name)).evidence(loss).fix(
+            "Check its disk. If no other member can repair the records, copy its data directory, and \
+                 then restore a backup, which loses later writes.",
+        ))
     })
 }
 

@@ -15,9 +15,10 @@ use crate::shadow::membership::is_shadow;
 /// Doctor warns from this number of unclean starts within an hour.
 const MIN_UNCLEAN_STARTS: u64 = 3;
 
-pub const CHOOSE_SIDE: &str = "Delete nothing yet: each side may hold acknowledged writes that the other lacks. Stop the clients, \
-    and save a snapshot of each side. Decide which side to keep, and copy the missing writes to it. Only then stop the \
-    members of the other side, and add them again with empty data directories.";
+pub const CHOOSE_SIDE: &str = "Delete nothing yet: each side may hold acknowledged writes that the other \
+     lacks. Stop the clients, and save a snapshot of each side. Decide which side to keep, and copy the \
+     missing writes to it. Only then stop the members of the other side, and add them again with empty \
+     data directories.";
 
 /// Two leaders that each have a quorum. An election can look the same, but then both are in every member list.
 pub fn split_brain(cluster: &Cluster) -> Option<Verdict> {
@@ -136,8 +137,9 @@ pub fn timeline(cluster: &Cluster) -> Option<Verdict> {
             Ok(Verdict::fail(format!("{} has detected a member with a different history.", member.name))
                 .evidence(conflict)
                 .fix(
-            "Copy the data of both sides, decide which to keep, and stop the other: see the guide \"Resolve a timeline conflict\".",
-        ))
+                    "Copy the data of both sides, decide which to keep, and stop the other: see the guide \
+             \"Resolve a timeline conflict\".",
+                ))
         },
     )
 }
@@ -244,8 +246,10 @@ fn is_down(cluster: &Cluster, member: &pb::Member, name: &str) -> Verdict {
         Verdict::fail(format!("{name} hangs: it accepts connections but does not answer."))
             .fix("Read its log, check its disk, and restart it.")
     } else {
-        Verdict::fail(format!("{name} is down, or cut off from the members that answer."))
-            .fix("Start it or repair its network. Before you replace it, confirm that it is stopped and the others have a quorum.")
+        Verdict::fail(format!("{name} is down, or cut off from the members that answer.")).fix(
+            "Start it or repair its network. Before you replace it, confirm that it is stopped and \
+                 the others have a quorum.",
+        )
     };
     let failures = cluster.contacts(member).filter_map(|contact| contact.probe.failure.as_ref());
     let cut_off = cluster.members.iter().filter(|observer| observer.link(member.id) == Ok(Link::Down));

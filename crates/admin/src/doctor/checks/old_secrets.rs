@@ -15,8 +15,8 @@ pub fn in_history(cluster: &Cluster) -> Option<Verdict> {
         };
         let verdict = Verdict::warn("Secrets are encrypted now, but the history still has unencrypted versions.")
             .fix(
-                "Once all Secrets are written again, purge their history. Earlier changes of Secrets then cannot be undone. \
-                 Backups keep the unencrypted versions until they are pruned.",
+                "Once all Secrets are written again, purge their history. Earlier changes of Secrets then \
+                 cannot be undone. Backups keep the unencrypted versions until they are pruned.",
             )
             .command(cluster.ctl("history purge").top_level().arg(prefix).switch("prefix"));
         Ok(Some(verdict))

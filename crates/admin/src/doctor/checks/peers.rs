@@ -41,8 +41,9 @@ pub fn other_clusters(cluster: &Cluster) -> Vec<Verdict> {
     }
     let unstarted = cluster.listed.iter().filter(|listed| listed.name.is_empty());
     for (id, url) in unstarted.filter_map(|listed| Some((listed.id, foreign(listed.id)?))) {
-        const JOIN: &str = "If the URL is right, stop that server, move its data directory aside and keep it, and start it with \
-            --initial-cluster-state=existing. Otherwise correct the URL with `member update`.";
+        const JOIN: &str = "If the URL is right, stop that server, move its data directory aside and keep \
+             it, and start it with --initial-cluster-state=existing. Otherwise correct the URL with \
+             `member update`.";
         let summary =
             format!("The server at {url} belongs to a different cluster, and has not joined as member {id:x}.");
         verdicts.push(

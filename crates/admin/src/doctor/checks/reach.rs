@@ -87,13 +87,14 @@ fn explain(cluster: &Cluster, contact: &Contact) -> Option<(Stage, Verdict)> {
             format!(
                 "{url} closes new connections: it has probably reached its limit of connections or file descriptors."
             ),
-            "If its log confirms that, find the clients that leak connections, or raise the limit (ulimit -n). Otherwise correct --advertise-client-urls.",
+            "If its log confirms that, find the clients that leak connections, or raise the limit (ulimit \
+             -n). Otherwise correct --advertise-client-urls.",
         ),
         (Step::Tls, _) => (
             Stage::Tls,
             format!("{url} does not complete a TLS handshake."),
-            "Use the client port rather than the peer port; if the member serves plain text, use http://. A member at its \
-             limit of connections also closes new ones.",
+            "Use the client port rather than the peer port; if the member serves plain text, use http://. \
+             A member at its limit of connections also closes new ones.",
         ),
         _ if contact.probe.tls => {
             (Stage::Answer, format!("{url} does not serve gRPC."), "Use the member's client port.")
@@ -448,16 +449,27 @@ pub fn suspended(cluster: &Cluster) -> Option<Verdict> {
     let verdicts = contacts.filter_map(|contact| {
         let (url, condition) = (&contact.url, contact.conditions.as_ref().ok()?.suspension()?);
         Some(if condition.kind == Kind::DataRemoved {
-            Verdict::fail(format!("The data directory of the member at {url} was removed or replaced, so it serves no clients.")).fix(
-                "If it was moved, move it back and restart the member. \
-                 If the other members have a quorum, stop it and replace it. Otherwise do not stop it yet, because it may have \
-                 the only copy: run `dolmen ctl snapshot save FILE` with only this endpoint, and restore that.",
+            Verdict::fail(format!(
+                "The data directory of the member at {url} was removed or replaced, so it serves no clients."
+            ))
+            .fix(
+                "If it was moved, move it back and restart the member. If the other members have a quorum, \
+                 stop it and replace it. Otherwise do not stop it yet, because it may have the only copy: \
+                 run `dolmen ctl snapshot save FILE` with only this endpoint, and restore that.",
             )
         } else {
             Verdict::fail(format!("The disk of the member at {url} is full, so it serves no clients."))
-                .evidence(contact.member_id().and_then(|id| cluster.member(id)).map(|it| directories(cluster, it)).unwrap_or_default())
-                .fix("Free some space or inodes on the disk of its --data-dir or --wal-dir, or enlarge it. The \
-                     member recovers automatically.")
+                .evidence(
+                    contact
+                        .member_id()
+                        .and_then(|id| cluster.member(id))
+                        .map(|it| directories(cluster, it))
+                        .unwrap_or_default(),
+                )
+                .fix(
+                    "Free some space or inodes on the disk of its --data-dir or --wal-dir, or enlarge it. The \
+                     member recovers automatically.",
+                )
         })
     });
     Verdict::worst(verdicts, "")

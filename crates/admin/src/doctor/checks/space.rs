@@ -69,7 +69,10 @@ pub fn quota(cluster: &Cluster) -> Option<Verdict> {
         let is_just_compacted = compaction_target(member) == Ok(None);
         Ok(if member.is_etcd() && is_just_compacted {
             verdict
-                .fix("Defragment; if the quota stays full, save a snapshot, delete keys and compact, or raise --quota-backend-bytes.")
+                .fix(
+                    "Defragment; if the quota stays full, save a snapshot, delete keys and compact, or \
+                     raise --quota-backend-bytes.",
+                )
                 .command(cluster.ctl_at(member, "defrag"))
         } else if member.is_etcd() {
             let compact = |target| {
@@ -156,8 +159,14 @@ pub fn prefixes(cluster: &Cluster) -> Option<Verdict> {
         "All prefixes are below 90 % of their quotas.",
         |member| {
             if prefix_limits(member)? != limits {
-                return Ok(Verdict::warn(format!("{} does not enforce the same prefix quotas as {}.", member.name, first.name))
-                .fix("Run this version of Dolmen on all members, then repeat `quota set` with both limits, or `quota remove`.")
+                return Ok(Verdict::warn(format!(
+                    "{} does not enforce the same prefix quotas as {}.",
+                    member.name, first.name
+                ))
+                .fix(
+                    "Run this version of Dolmen on all members, then repeat `quota set` with both limits, \
+                     or `quota remove`.",
+                )
                 .command(cluster.ctl_at(first, "quota list").top_level()));
             }
             let used = member.metrics.as_ref()?.series("dolmen_prefix_quota_used");
@@ -225,7 +234,8 @@ pub fn compaction(cluster: &Cluster) -> Option<Verdict> {
         }
         let then = if main.is_etcd() { ", defragment," } else { "," };
         let fix = format!(
-            "Compact{then} and set --auto-compaction-retention, for example to 1h. Save a snapshot first if you need old revisions."
+            "Compact{then} and set --auto-compaction-retention, for example to 1h. Save a snapshot first \
+             if you need old revisions."
         );
         let share = percent(superseded);
         let verdict = if usage.is_some() {
@@ -239,9 +249,10 @@ pub fn compaction(cluster: &Cluster) -> Option<Verdict> {
             Some(target) => verdict
                 .evidence([format!("the command cancels watches over {} revisions behind", revision - target)])
                 .command(cluster.ctl(&format!("compaction {target}"))),
-            None => {
-                verdict.fix("Raise --quota-backend-bytes, or save a snapshot and compact further, which cancels every watch that lags.")
-            }
+            None => verdict.fix(
+                "Raise --quota-backend-bytes, or save a snapshot and compact further, which \
+                     cancels every watch that lags.",
+            ),
         }))
     })
 }

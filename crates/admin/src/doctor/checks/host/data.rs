@@ -60,7 +60,8 @@ pub fn version(host: &Host) -> Option<Verdict> {
         (
             format!("runs etcd on {dir}, which has Dolmen's format"),
             format!(
-                "{install} Dolmen again, or convert the data with `dolmen utl export`, as the guide \"Go back to etcd\" says"
+                "{install} Dolmen again, or convert the data with `dolmen utl export`, as the guide \"Go \
+                 back to etcd\" says"
             ),
         )
     } else if host.exited_with(&DOWNGRADE_ERRORS) {
@@ -79,8 +80,8 @@ pub fn version(host: &Host) -> Option<Verdict> {
         (
             "has keys of the v2 API, which its release does not support".to_owned(),
             format!(
-                "{install} etcd 3.5 again, with --enable-v2. Move or delete those keys, and upgrade once `etcdutl check \
-                 v2store` passes"
+                "{install} etcd 3.5 again, with --enable-v2. Move or delete those keys, and upgrade once \
+                 `etcdutl check v2store` passes"
             ),
         )
     } else if host.exited_with(&["incompatible with current running cluster"]) {

@@ -109,8 +109,9 @@ pub fn filtered(host: &Host) -> Option<Verdict> {
             host.fail(format!("has no connection to its peers, and its firewall does not open the peer port {port}"))
                 .evidence([format!("incoming packets are blocked by: {}", rule.text)])
                 .fix(format!(
-                    "Open that port on every member, and save the rule; with firewalld, use `firewall-cmd --add-port={port}/tcp`, \
-                     also with --permanent. On an open network, allow only the members' addresses. Keep its data."
+                    "Open that port on every member, and save the rule; with firewalld, use `firewall-cmd \
+                     --add-port={port}/tcp`, also with --permanent. On an open network, allow only the \
+                     members' addresses. Keep its data."
                 ))
                 .command(shell::join(&open_command)),
         );

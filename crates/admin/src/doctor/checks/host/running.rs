@@ -59,7 +59,10 @@ pub(super) fn stopped_by_kubelet(host: &Host) -> Option<Verdict> {
     wrong_probe(host).or_else(|| {
         host.local.kubelet.has_other_cgroup_driver.then(|| {
             host.fail("keeps being stopped, and the kubelet uses the cgroup driver systemd, while containerd does not")
-                .fix("Set SystemdCgroup = true for runc in /etc/containerd/config.toml, and restart containerd and the kubelet.")
+                .fix(
+                    "Set SystemdCgroup = true for runc in /etc/containerd/config.toml, and restart \
+                     containerd and the kubelet.",
+                )
         })
     })
 }

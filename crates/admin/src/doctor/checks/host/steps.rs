@@ -231,8 +231,8 @@ impl Host<'_> {
                 format!("stop it, and run `{}`", shell::join(&["dolmen", "rescue", self.data_dir()]))
             }
             None => format!(
-                "make sure that they stay stopped, keep a copy of {}, start this member once with {} set to true, remove \
-                 that setting, and add new members",
+                "make sure that they stay stopped, keep a copy of {}, start this member once with {} set \
+                 to true, remove that setting, and add new members",
                 self.data_dir(),
                 self.setting("force-new-cluster")
             ),

@@ -106,7 +106,8 @@ pub fn pod(host: &Host) -> Option<Verdict> {
     let (pod, kubelet, file) = (host.setup.pod()?, &host.local.kubelet, &host.setup.source);
     if pod.is_missing {
         return Some(host.fail(format!("does not run, because its manifest {file} is missing")).fix(
-            "Move the manifest back, or write it again with `kubeadm init phase etcd local` and this cluster's --config.",
+            "Move the manifest back, or write it again with `kubeadm init phase etcd local` and this \
+             cluster's --config.",
         ));
     }
     let pod_error = kubelet.pod_error.as_ref().filter(|_| !kubelet.is_stopped && !kubelet.lacks_runtime);

@@ -49,8 +49,8 @@ fn cluster(failure: Option<(Step, ConnectionReason)>, logs: &[&str], age: Option
 
 #[track_caller]
 fn assert_says(cluster: &Cluster, words: &str) {
-    let find_message = format!("{:?}", diagnosis(cluster));
-    assert!(find_message.contains(words), "{find_message}");
+    let output = format!("{:?}", diagnosis(cluster));
+    assert!(output.contains(words), "{output}");
 }
 
 #[test]
