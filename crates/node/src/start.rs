@@ -91,7 +91,7 @@ pub enum StartError {
         source: std::io::Error,
     },
     #[error(
-        "{db} is the database of an etcd that has run in this data directory: move this file away to continue with \
+        "{db} is the database of an etcd that has run on this data directory: move this file away to continue with \
          Dolmen's store, or choose another --data-dir"
     )]
     ForeignDatabase { db: PathBuf },
