@@ -316,7 +316,7 @@ fn a_directory_of_etcd_is_taken_over_whole_or_refused() {
     let db = half.join("member/snap/db");
     cut(&db, fs::metadata(&db).expect("a file").len() / 2);
     let before = contents(&half);
-    refused(&half, DAMAGED, &["member/snap/db is no sound etcd database", "restore a snapshot"]);
+    refused(&half, DAMAGED, &["member/snap/db is not a valid etcd database", "restore a snapshot"]);
     untouched(&before, &half);
 
     let mut server = Start::on(&of_etcd).spawn();

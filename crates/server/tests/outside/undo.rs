@@ -781,7 +781,7 @@ fn usage_mistakes_get_a_hint() {
     };
     assert_eq!(ctl(&["put", "/app/3/a", "value"]), "OK\n");
     assert!(ctl(&["top"]).starts_with("PREFIX "), "nothing here is Kubernetes'");
-    assert_eq!(ctl(&["history", "/app/3"]), "(no changes; --prefix takes in all keys that begin so)\n");
+    assert_eq!(ctl(&["history", "/app/3"]), "(no changes; --prefix includes all keys that begin with this one)\n");
     assert!(ctl(&["undo", "/app/3", "--at", "rev:2"]).contains("add --prefix"));
     let early = ctl(&["undo", "--prefix", "/app", "--at", "-1h"]);
     assert!(early.contains("\nError: dolmen: that moment is before the history of this member"), "{early}");
