@@ -18,7 +18,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use dolmen_api::{Config, Forwarder, Listener, Mode, Options, PeerAnswer, Runtimes, serve};
 use dolmen_env::{Memory, Mono, RealClock, SimDisk};
-use dolmen_net::{Bound, Room};
+use dolmen_net::{Bound, ConnectionLimit};
 use dolmen_node::{Bootstrap, Layout, Member, NoStreams, PeerAddress, PeerSender, StartOptions, spawn, start};
 use dolmen_proto::etcdserverpb::{PutRequest, RangeRequest};
 use dolmen_types::MemberId;
@@ -121,12 +121,17 @@ fn member() {
     };
     let started = start(disk.clone(), &options, config, RealClock::mono()).expect("an empty disk starts");
     let (runtimes, sinks) = Runtimes::new(Runtimes::count(0));
-    let running = spawn(started, disk, Arc::new(NoPeers), Arc::new(NoStreams::default()), sinks, Memory::untold())
+    let running = spawn(started, disk, Arc::new(NoPeers), Arc::new(NoStreams::default()), sinks, Memory::noop())
         .expect("threads");
     let socket = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = socket.local_addr().expect("a bound socket has an address");
-    let listener =
-        Listener { socket: Bound::Tcp(socket), mode: Mode::GrpcAndHttp, plain: true, tls: None, room: Room::new(1000) };
+    let listener = Listener {
+        socket: Bound::Tcp(socket),
+        mode: Mode::GrpcAndHttp,
+        plain: true,
+        tls: None,
+        limit: ConnectionLimit::new(1000),
+    };
     let node = running.handle().clone();
     while !node.is_published() {
         std::thread::sleep(Duration::from_millis(10));
@@ -139,7 +144,7 @@ fn member() {
         debug_pages: None,
         backups: None,
         host: None,
-        memory: Memory::untold(),
+        memory: Memory::noop(),
     };
     let _edge = serve(runtimes, vec![listener], options).expect("threads");
     println!("{address}");

@@ -300,7 +300,7 @@ async fn watch_leader(server: Arc<Server>, lost: watch::Sender<u64>) {
 async fn watch_watches(server: Arc<Server>) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        if server.node.much_waits() {
+        if server.node.has_watch_backlog() {
             server.budget.signal_pressure();
         }
     }

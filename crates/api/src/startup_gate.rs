@@ -103,18 +103,18 @@ async fn accept(listener: Listener, state: Arc<State>, mut released: watch::Rece
         let (accepted, permit) = tokio::select! {
             biased;
             _ = released.changed() => break,
-            accepted = socket.accept(&listener.room) => accepted,
+            accepted = socket.accept(&listener.limit) => accepted,
         };
         waiting.extend(std::iter::from_fn(|| connections.try_join_next()).flatten().flatten());
         let (state, mut released) = (state.clone(), released.clone());
-        let (plain, tls) = (listener.plain, listener.tls.as_ref().map(ServerTls::with_http1_alone));
+        let (plain, tls) = (listener.plain, listener.tls.as_ref().map(ServerTls::with_http1_only));
         connections.spawn(async move {
             let (peer, stream) = (accepted.remote(), accepted.adopt().ok()?);
             let asks = tokio::select! {
                 biased;
                 _ = released.changed() => None,
                 asks = is_status_request(&stream) => Some(asks),
-                () = permit.asked_to_leave() => Some(false),
+                () = permit.close_requested() => Some(false),
             };
             let Some(asks) = asks else { return stream.leave(peer).ok() };
             if asks {

@@ -76,13 +76,13 @@ async fn accept(
     mut closing: watch::Receiver<bool>,
     connection: mpsc::Sender<Infallible>,
 ) -> Option<Listener> {
-    let Listener { socket, mode, plain, tls, room } = listener;
+    let Listener { socket, mode, plain, tls, limit } = listener;
     let tls = tls.as_ref();
     let socket = dolmen_net::Listener::new(socket).ok()?;
     loop {
         tokio::select! {
-            (accepted, permit) = socket.accept(&room) => {
-                let (tls, connection) = (tls.map(ServerTls::with_http1_alone), connection.clone());
+            (accepted, permit) = socket.accept(&limit) => {
+                let (tls, connection) = (tls.map(ServerTls::with_http1_only), connection.clone());
                 tokio::spawn(async move {
                     let served = serve(accepted, &permit, plain, tls, server_version);
                     let _too_slow = timeout(TIMEOUT, served).await;
@@ -92,7 +92,7 @@ async fn accept(
             _ = closing.wait_for(|closing| *closing) => break,
         }
     }
-    Some(Listener { socket: socket.leave().ok()?, mode, plain, tls: tls.cloned(), room })
+    Some(Listener { socket: socket.leave().ok()?, mode, plain, tls: tls.cloned(), limit })
 }
 
 async fn serve(
@@ -132,7 +132,7 @@ mod tests {
     use std::net::TcpStream;
 
     use dolmen_grpc::Mode;
-    use dolmen_net::{Bound, Room, bind_tcp};
+    use dolmen_net::{Bound, ConnectionLimit, bind_tcp};
 
     use super::*;
 
@@ -148,7 +148,7 @@ mod tests {
             stream.read_to_string(&mut answer).unwrap();
             answer
         };
-        let listener = Listener { socket, mode: Mode::Metrics, plain: true, tls: None, room: Room::new(8) };
+        let listener = Listener { socket, mode: Mode::Metrics, plain: true, tls: None, limit: ConnectionLimit::new(8) };
         let server = StartupProbeServer::open(vec![listener], "3.7.3").unwrap();
         // The responses of etcd 3.7.3 while the other members are missing.
         for (path, status, text) in [

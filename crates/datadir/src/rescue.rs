@@ -89,7 +89,7 @@ pub fn survivor_on(disk: &Arc<dyn Disk>, data_dir: &Path, wal_dir: Option<&Path>
         time_ms: member.machine.times().time_of(member.machine.store().revision()),
         timeline: member.machine.timeline().cloned(),
         members: member.machine.membership().members.values().cloned().collect(),
-        is_chosen: alone::is_to_go_on(&**disk, &member.layout)?,
+        is_chosen: alone::is_forced_at_next_start(&**disk, &member.layout)?,
         is_incomplete,
         term: log.hard_state.term,
         log: kept,

@@ -1,5 +1,5 @@
 //! Handles SIGBUS, which the kernel sends when a mapped file is truncated or its disk fails while the mapping is being
-//! read. By default the process would end without a message. [`end_with_words`] makes it name the file and exit with a
+//! read. By default the process would end without a message. [`install_handler`] makes it name the file and exit with a
 //! specific code.
 //!
 //! A signal handler can run at any point of the program, so it only makes a few system calls on its own buffer: no
@@ -11,7 +11,7 @@ static EXIT_CODE: AtomicI32 = AtomicI32::new(1);
 
 /// Installs the handler: from now on SIGBUS writes the name of the affected file to stderr and ends the process with
 /// `exit_code`.
-pub fn end_with_words(exit_code: u8) {
+pub fn install_handler(exit_code: u8) {
     EXIT_CODE.store(exit_code.into(), Ordering::Relaxed);
     // SAFETY: an all-zero `sigaction` is valid, and is filled in below. The handler has the signature that SA_SIGINFO
     // requires, is a static function, and only calls async-signal-safe functions. SA_RESETHAND: if the handler itself
@@ -162,7 +162,7 @@ mod tests {
     const FILE: &str = "DOLMEN_TEST_CUT_FILE";
 
     fn read_cut_file(path: &Path) -> ! {
-        end_with_words(65);
+        install_handler(65);
         let file = RealDisk.open(path, crate::OpenMode::Read).unwrap();
         let map = file.map(file.len().unwrap()).unwrap();
         std::fs::File::options().write(true).open(path).unwrap().set_len(0).unwrap();

@@ -25,7 +25,7 @@ impl Mapping {
 
     /// Whether these bytes can be read without waiting for a disk. The result may be a few seconds old: a repeated call
     /// costs almost nothing, and pages in use stay in memory for longer.
-    pub fn is_at_hand(&self, range: Range<usize>) -> bool {
+    pub fn is_resident(&self, range: Range<usize>) -> bool {
         let Some(pages) = &self.pages else { return true };
         let range = range.start..range.end.min(self.bytes.len());
         pages
@@ -36,7 +36,7 @@ impl Mapping {
     /// if the disk cannot read them: a direct access would then end the process with SIGBUS.
     pub fn load(&self, range: Range<usize>) -> Option<&[u8]> {
         let bytes = self.bytes.get(range.clone())?;
-        let Some(pages) = self.pages.as_ref().filter(|_| !self.is_at_hand(range.clone())) else { return Some(bytes) };
+        let Some(pages) = self.pages.as_ref().filter(|_| !self.is_resident(range.clone())) else { return Some(bytes) };
         let from_boundary = &self.bytes[range.start - range.start % pages.size..range.end];
         let is_readable = || from_boundary.chunks(pages.size).all(fault_in);
         if is_readable() {
@@ -177,7 +177,7 @@ mod tests {
         const BYTES: usize = CHUNK_PAGES * 10;
         let pages = Pages { path: PathBuf::new(), size: 10, chunks: (0..3).map(|_| Chunk::default()).collect() };
         let asked = RefCell::new(Vec::new());
-        let at_hand = |range: Range<usize>, now, missing: &[usize]| {
+        let in_memory = |range: Range<usize>, now, missing: &[usize]| {
             let all = pages.are_resident(range, now, |chunk| {
                 asked.borrow_mut().push(chunk.start / BYTES);
                 let inside = missing.iter().filter(|page| chunk.contains(&(**page * 10)));
@@ -185,16 +185,16 @@ mod tests {
             });
             (all, asked.take())
         };
-        assert_eq!(at_hand(0..0, 9, &[]), (true, vec![]));
+        assert_eq!(in_memory(0..0, 9, &[]), (true, vec![]));
         // The end of page 3, and nothing of page 5.
-        assert_eq!(at_hand(39..50, 9, &[3, 5]), (false, vec![0]));
-        assert_eq!(at_hand(40..50, 9, &[]), (true, vec![]));
+        assert_eq!(in_memory(39..50, 9, &[3, 5]), (false, vec![0]));
+        assert_eq!(in_memory(40..50, 9, &[]), (true, vec![]));
         // Missing pages are checked again, because they may have been read since.
-        assert_eq!(at_hand(39..50, 9, &[]), (true, vec![0]));
-        assert_eq!(at_hand(BYTES - 1..2 * BYTES + 1, 10, &[]), (true, vec![1, 2]));
-        assert_eq!(at_hand(0..3 * BYTES, 11, &[0]), (true, vec![]));
-        assert_eq!(at_hand(0..3 * BYTES, 12, &[64]), (true, vec![0]));
-        assert_eq!(at_hand(0..3 * BYTES, 13, &[64]), (false, vec![1]));
+        assert_eq!(in_memory(39..50, 9, &[]), (true, vec![0]));
+        assert_eq!(in_memory(BYTES - 1..2 * BYTES + 1, 10, &[]), (true, vec![1, 2]));
+        assert_eq!(in_memory(0..3 * BYTES, 11, &[0]), (true, vec![]));
+        assert_eq!(in_memory(0..3 * BYTES, 12, &[64]), (true, vec![0]));
+        assert_eq!(in_memory(0..3 * BYTES, 13, &[64]), (false, vec![1]));
     }
 
     #[test]
@@ -205,15 +205,15 @@ mod tests {
         file.write_all_at(&vec![7; len], 0).unwrap();
         file.sync_data().unwrap();
         RealDisk.remove_file(&path).unwrap();
-        assert!(file.map(len as u64).unwrap().is_at_hand(0..len));
+        assert!(file.map(len as u64).unwrap().is_resident(0..len));
         rustix::fs::fadvise(file.descriptor().unwrap(), 0, None, Advice::DontNeed).unwrap();
         let map = file.map(len as u64).unwrap();
         // A file system in memory keeps all pages.
-        let kept = map.is_at_hand(0..len);
+        let kept = map.is_resident(0..len);
         for page in [0, CHUNK_PAGES, 2 * CHUNK_PAGES] {
-            assert!(!kept || map.is_at_hand(page * size..page * size + 1));
+            assert!(!kept || map.is_resident(page * size..page * size + 1));
             assert_eq!(map[page * size], 7);
-            assert!(map.is_at_hand(page * size..page * size + 1));
+            assert!(map.is_resident(page * size..page * size + 1));
         }
     }
 }

@@ -22,7 +22,7 @@ impl Memory {
     }
 
     /// Does nothing: for tests and the simulator.
-    pub const fn untold() -> Self {
+    pub const fn noop() -> Self {
         Self::new(|| {})
     }
 

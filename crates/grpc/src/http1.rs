@@ -84,7 +84,7 @@ pub(crate) async fn serve<S, H: Service>(
     let must_close = tokio::select! {
         biased;
         _ = stopping.wait_for(|stopping| *stopping) => true,
-        () = permit.asked_to_leave() => true,
+        () = permit.close_requested() => true,
         _ended = connection.as_mut() => false,
         () = abandoned.as_mut() => return,
     };

@@ -93,7 +93,7 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin, H: Service>(io: S, 
             biased;
             () = &mut connection => break (false, false),
             _ = poll_on_wake(stopping.wait_for(|stopping| *stopping)) => break (true, false),
-            () = poll_on_wake(permit.asked_to_leave()) => break (true, true),
+            () = poll_on_wake(permit.close_requested()) => break (true, true),
             () = poll_on_wake(budget.under_pressure()) => if connection.is_stalled() { return },
         }
     };

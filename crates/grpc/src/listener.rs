@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dolmen_net::{Accepted, Bound, HANDSHAKE_TIMEOUT, NOT_TLS, Permit, Rewind, Room, ServerTls};
+use dolmen_net::{Accepted, Bound, ConnectionLimit, HANDSHAKE_TIMEOUT, NOT_TLS, Permit, Rewind, ServerTls};
 use dolmen_tls::Certificate;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{mpsc, watch};
@@ -29,7 +29,7 @@ pub struct Listener {
     /// Serves TLS connections if present.
     pub tls: Option<ServerTls>,
     /// Limits the number of connections, together with all listeners that share this value.
-    pub room: Arc<Room>,
+    pub limit: Arc<ConnectionLimit>,
 }
 
 /// Shared by all connections of a listener.
@@ -87,7 +87,7 @@ pub async fn accept(
     let Ok(socket) = dolmen_net::Listener::new(listener.socket) else { return };
     loop {
         let (accepted, permit) = tokio::select! {
-            accepted = socket.accept(&listener.room) => accepted,
+            accepted = socket.accept(&listener.limit) => accepted,
             _ = stopping.wait_for(|stopping| *stopping) => return,
         };
         let arrival = Arrival { accepted, ahead: Vec::new(), served: served.clone(), permit };
@@ -117,13 +117,13 @@ async fn connection<H: Service>(service: Arc<H>, arrival: Arrival, probes: Optio
     let established = tokio::select! {
         established = established => established,
         _ = stopping.wait_for(|stopping| *stopping) => Err(io::ErrorKind::Interrupted.into()),
-        () = permit.asked_to_leave() => Err(io::ErrorKind::Interrupted.into()),
+        () = permit.close_requested() => Err(io::ErrorKind::Interrupted.into()),
     };
     if let Ok((stream, protocol)) = established {
         match (protocol, &served.tls) {
             (Protocol::Tls, Some(tls)) => {
                 // Offer only HTTP/1 while HTTP/2 is refused: probes and scrapers would otherwise choose HTTP/2.
-                let http1_only = refuses_http2(service.admission().as_ref()).then(|| tls.with_http1_alone());
+                let http1_only = refuses_http2(service.admission().as_ref()).then(|| tls.with_http1_only());
                 if let Some(stream) = http1_only.as_ref().unwrap_or(tls).accept(stream, peer).await {
                     let session = stream.get_ref().1;
                     let is_h2 = session.alpn_protocol() == Some(b"h2");
@@ -134,7 +134,7 @@ async fn connection<H: Service>(service: Arc<H>, arrival: Arrival, probes: Optio
                     let protocol = async { if is_h2 { Ok(Protocol::Http2) } else { sniff(&mut stream).await } };
                     let protocol = tokio::select! {
                         protocol = protocol => protocol.ok(),
-                        () = permit.asked_to_leave() => None,
+                        () = permit.close_requested() => None,
                     };
                     if let Some(protocol) = protocol {
                         http(service.clone(), stream, protocol, served.mode, client, &permit).await;

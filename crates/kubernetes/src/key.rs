@@ -51,7 +51,7 @@ pub fn is_lease(key: &[u8]) -> bool {
 }
 
 /// Whether an API server writes the key to announce itself or a compaction, below any prefix.
-pub fn is_of_api_server(key: &[u8]) -> bool {
+pub fn is_api_server_key(key: &[u8]) -> bool {
     key.ends_with(COMPACTION_KEY) || matches!(part_from_end(key, 1), Some(b"masterleases" | b"peerserverleases"))
 }
 

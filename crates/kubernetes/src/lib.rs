@@ -12,7 +12,7 @@ mod name;
 pub mod resources;
 mod value;
 
-pub use self::key::{COMPACTION_KEY, ObjectKey, is_lease, is_of_api_server};
+pub use self::key::{COMPACTION_KEY, ObjectKey, is_api_server_key, is_lease};
 pub use self::layout::{DEFAULT_PREFIX, Layout, PREFIXES};
 pub use self::name::Name;
 pub use self::value::{Decoded, Encryption, decode, decompress, is_encrypted, is_plain_object, is_terminating};

@@ -365,7 +365,7 @@ impl Machine {
             Slices::KeySpace(run) => run,
             Slices::Revoke(request) => return Ok(self.revoke(request, suspended, budget)?),
         };
-        *budget = budget.at_hand();
+        *budget = budget.nonblocking();
         loop {
             let mut txn = if suspended { self.store.resume() } else { self.store.begin() };
             let stepped = run.step(&mut txn, &self.lessor, budget);
@@ -390,7 +390,7 @@ impl Machine {
                     // If the value was read but has been evicted from memory again, wait for the disk instead of
                     // retrying forever.
                     if error.is_cold() && waited_for.replace(record) == Some(record) {
-                        *budget = budget.patient();
+                        *budget = budget.blocking();
                         continue;
                     }
                     return Ok(Slice::Waits(record));

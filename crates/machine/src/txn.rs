@@ -24,8 +24,8 @@ pub trait ReadView {
     fn range(&self, range: &KeyRange, options: &RangeOptions) -> Result<RangeResult, RangeError>;
     /// Prepares the same read, to be done after the transaction.
     fn read_later(&self, range: &KeyRange, options: &RangeOptions) -> Result<RangeSlices, RangeError>;
-    /// The lease of an existing key. `at_hand`: see [`RangeOptions::at_hand`].
-    fn lease(&self, key: &Bytes, at_hand: bool) -> ReadResult<i64>;
+    /// The lease of an existing key. `nonblocking`: see [`RangeOptions::nonblocking`].
+    fn lease(&self, key: &Bytes, nonblocking: bool) -> ReadResult<i64>;
     /// The current revision, without changes of an open transaction.
     fn revision(&self) -> i64;
     /// The lowest readable revision; `None` if there has never been a compaction.
@@ -39,8 +39,8 @@ impl ReadView for ReadTxn {
     fn read_later(&self, range: &KeyRange, options: &RangeOptions) -> Result<RangeSlices, RangeError> {
         Ok(RangeSlices::new(range, options))
     }
-    fn lease(&self, key: &Bytes, at_hand: bool) -> ReadResult<i64> {
-        Ok(previous(self, key, at_hand)?.map_or(0, |kv| kv.lease))
+    fn lease(&self, key: &Bytes, nonblocking: bool) -> ReadResult<i64> {
+        Ok(previous(self, key, nonblocking)?.map_or(0, |kv| kv.lease))
     }
     fn revision(&self) -> i64 {
         ReadTxn::revision(self)
@@ -107,7 +107,7 @@ pub fn range_options(request: &RangeRequest) -> RangeOptions {
         max_mod_revision: request.max_mod_revision,
         min_create_revision: request.min_create_revision,
         max_create_revision: request.max_create_revision,
-        at_hand: false,
+        nonblocking: false,
     }
 }
 
@@ -125,8 +125,9 @@ fn range(view: &impl ReadView, keys: &KeyRange, options: &RangeOptions) -> ReadR
     })
 }
 
-fn previous(view: &impl ReadView, key: &Bytes, at_hand: bool) -> ReadResult<Option<KeyValue>> {
-    let result = view.range(&KeyRange::Single(key.clone()), &RangeOptions { at_hand, ..RangeOptions::default() })?;
+fn previous(view: &impl ReadView, key: &Bytes, nonblocking: bool) -> ReadResult<Option<KeyValue>> {
+    let result =
+        view.range(&KeyRange::Single(key.clone()), &RangeOptions { nonblocking, ..RangeOptions::default() })?;
     Ok(result.kvs.first().map(decode))
 }
 
@@ -438,8 +439,8 @@ fn compare_some(
     let range = KeyRange::parse(compare.key.clone(), compare.range_end.clone());
     // Everything except the value is available without reading the record.
     let keys_only = compare.target != CompareTarget::Value as i32;
-    let (at_hand, mut has_advanced) = (!budget.may_wait(), false);
-    let options = RangeOptions { limit: COMPARE_BATCH, keys_only, at_hand, ..RangeOptions::default() };
+    let (nonblocking, mut has_advanced) = (!budget.may_wait(), false);
+    let options = RangeOptions { limit: COMPARE_BATCH, keys_only, nonblocking, ..RangeOptions::default() };
     loop {
         let rest = match (&from, &range) {
             (None, range) => range.clone(),
@@ -463,7 +464,7 @@ fn compare_some(
             budget.spend(payload.len());
             let mut kv = decode(payload);
             if compare.target == CompareTarget::Lease as i32 {
-                kv.lease = view.lease(&kv.key, at_hand)?;
+                kv.lease = view.lease(&kv.key, nonblocking)?;
             }
             if !key_satisfies(compare, &kv) {
                 return Ok(CompareOutcome::No);
@@ -705,7 +706,7 @@ fn begin_range(
     if let KeyRange::Single(_) = keys
         && answer.inline_reads.has_budget()
     {
-        match range(view, &keys, &RangeOptions { at_hand: true, ..range_options(request) }) {
+        match range(view, &keys, &RangeOptions { nonblocking: true, ..range_options(request) }) {
             Err(ReadError::Log(_)) => {}
             read => {
                 answer.inline_reads.count(read.as_ref().ok().and_then(|read| read.kvs.first()));
@@ -733,7 +734,7 @@ mod tests {
     impl ReadView for Cold {
         fn range(&self, range: &KeyRange, options: &RangeOptions) -> Result<RangeResult, RangeError> {
             if !self.0.borrow().contains(range) {
-                assert!(options.at_hand);
+                assert!(options.nonblocking);
                 self.0.borrow_mut().push(range.clone());
                 return Err(dolmen_revlog::Error::Cold(Revision::default()).into());
             }
@@ -768,10 +769,10 @@ mod tests {
         let mut plan = Plan::new(TxnRequest { compare, success: vec![RequestOp::default()], failure: Vec::new() });
         let view = Cold::default();
         for _ in 0..3 {
-            let waits = plan.decide(&view, &mut Budget::turn().at_hand());
+            let waits = plan.decide(&view, &mut Budget::turn().nonblocking());
             assert!(matches!(waits, Err(ReadError::Log(error)) if error.is_cold()));
         }
-        assert!(plan.decide(&view, &mut Budget::turn().at_hand()).unwrap());
+        assert!(plan.decide(&view, &mut Budget::turn().nonblocking()).unwrap());
         assert!(matches!(plan.steps[..], [Step::Open(true), Step::Nothing, Step::Close]));
     }
 }

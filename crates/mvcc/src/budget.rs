@@ -32,13 +32,13 @@ impl Budget {
 
     /// The same budget for a thread that must not wait for a disk. A read that would have to wait fails with
     /// [`RangeError::is_cold`](crate::RangeError::is_cold), and can continue from there with a budget from
-    /// [`Self::patient`].
-    pub fn at_hand(self) -> Self {
+    /// [`Self::blocking`].
+    pub fn nonblocking(self) -> Self {
         Self { may_wait: false, ..self }
     }
 
     /// The same budget, but allowed to wait for a disk.
-    pub fn patient(self) -> Self {
+    pub fn blocking(self) -> Self {
         Self { may_wait: true, ..self }
     }
 

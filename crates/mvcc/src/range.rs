@@ -69,7 +69,7 @@ pub struct RangeOptions {
     pub max_create_revision: i64,
     /// Do not wait for a disk: the read fails if a value is not in memory ([`RangeError::is_cold`]). For a read in slices,
     /// the budget determines this.
-    pub at_hand: bool,
+    pub nonblocking: bool,
 }
 
 /// The result of reading a range.
@@ -500,7 +500,7 @@ impl RangeOptions {
 
     /// Applies these options to the budget of a read that is completed in one call.
     pub(crate) fn allow(&self, budget: Budget) -> Budget {
-        if self.at_hand { budget.at_hand() } else { budget }
+        if self.nonblocking { budget.nonblocking() } else { budget }
     }
 
     fn limit(&self) -> usize {

@@ -84,7 +84,7 @@ impl Reader {
                 None => {
                     let log = inner.log.clone();
                     drop(inner);
-                    log.read(rev, !options.at_hand)?.ok_or(RangeError::Lost(rev))
+                    log.read(rev, !options.nonblocking)?.ok_or(RangeError::Lost(rev))
                 }
             };
             match options.single(key, found, revision, read) {
@@ -142,15 +142,15 @@ impl Reader {
     }
 
     /// The encoded `KeyValue` of a key as of just before `mod_revision`, which is a watch event's `prev_kv`. `None` if the
-    /// key did not exist then, or the revision has been compacted. `at_hand`: see [`RangeOptions::at_hand`].
+    /// key did not exist then, or the revision has been compacted. `nonblocking`: see [`RangeOptions::nonblocking`].
     ///
     /// # Errors
     /// The log cannot be read. A damaged record is included in [`Reader::damaged`] from then on.
-    pub fn prev_payload(&self, key: &[u8], mod_revision: i64, at_hand: bool) -> Result<Option<Bytes>, RangeError> {
+    pub fn prev_payload(&self, key: &[u8], mod_revision: i64, nonblocking: bool) -> Result<Option<Bytes>, RangeError> {
         if mod_revision <= 1 {
             return Ok(None);
         }
-        match self.get(key, &RangeOptions { revision: mod_revision - 1, at_hand, ..RangeOptions::default() }) {
+        match self.get(key, &RangeOptions { revision: mod_revision - 1, nonblocking, ..RangeOptions::default() }) {
             Ok(mut result) => Ok(result.kvs.pop()),
             Err(RangeError::Compacted | RangeError::FutureRevision) => Ok(None),
             Err(error) => {
@@ -286,7 +286,7 @@ impl ReadTxn {
         let revision = self.capture.current;
         let at = resolve(options.revision, revision, self.capture.floor())?;
         let found = self.held()?.index().get(key, at);
-        options.single(key, found, revision, |rev| self.read(rev, !options.at_hand))
+        options.single(key, found, revision, |rev| self.read(rev, !options.nonblocking))
     }
 
     /// Continues a read until the budget is spent. Returns the result once it is complete, and must not be called again

@@ -23,9 +23,9 @@ impl Reader {
         self.log().verify(from, bytes)
     }
 
-    /// See [`dolmen_revlog::Reader::damaged_beside`].
-    pub fn damaged_beside(&self, rev: Revision) -> Vec<Revision> {
-        self.log().damaged_beside(rev)
+    /// See [`dolmen_revlog::Reader::damaged_in_segment`].
+    pub fn damaged_in_segment(&self, rev: Revision) -> Vec<Revision> {
+        self.log().damaged_in_segment(rev)
     }
 
     /// What the store still knows about a record. `None` if it knows nothing, or if the record is in the growing file.

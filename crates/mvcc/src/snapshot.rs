@@ -102,10 +102,10 @@ impl SnapshotSource {
 
     /// Whether the table of a bucket was not modified since `earlier`, which must be from the same store. `meta` is compared
     /// by content, so it may have been different in between.
-    pub fn has_kept(&self, bucket: &[u8], earlier: &Tables) -> bool {
+    pub fn is_unchanged_since(&self, bucket: &[u8], earlier: &Tables) -> bool {
         match Table::from_name(bucket) {
             Some(Table::Meta) => self.tables.iter(Table::Meta).eq(earlier.iter(Table::Meta)),
-            Some(table) => self.tables.has_kept(table, earlier),
+            Some(table) => self.tables.is_unchanged_since(table, earlier),
             None => false,
         }
     }

@@ -40,7 +40,7 @@ pub struct ExpiryWarnings(HashMap<(&'static str, PathBuf), Instant>);
 
 impl ExpiryWarnings {
     /// Logs the warnings that are due.
-    pub fn look(&mut self, expiries: &[Expiry]) {
+    pub fn log_due(&mut self, expiries: &[Expiry]) {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         for expiry in self.due(expiries, now, Instant::now()) {
             let left = expiry.not_after.saturating_sub(i64::try_from(now.as_secs()).unwrap_or(i64::MAX));

@@ -53,7 +53,7 @@ impl ServerTls {
     }
 
     /// The same settings for a server without HTTP/2.
-    pub fn with_http1_alone(&self) -> Self {
+    pub fn with_http1_only(&self) -> Self {
         Self { http1_only: true, ..self.clone() }
     }
 

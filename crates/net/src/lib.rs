@@ -5,7 +5,7 @@
 //! ```
 //!
 //! * `socket`: binding and accepting on TCP and Unix sockets. As in Go, `0.0.0.0` means both address families.
-//! * `room`: connection limits. A full port asks the longest idle connections to close, and refuses new ones if there are
+//! * `limit`: connection limits. A full port asks the longest idle connections to close, and refuses new ones if there are
 //!   none.
 //! * `tls`: the TLS flags of a port; `files`: certificates, keys, CAs and revocation lists, reloaded when they change;
 //!   `expiry`: warnings before they expire.
@@ -24,10 +24,10 @@ mod conditions;
 mod expiry;
 mod files;
 mod handshake;
+mod limit;
 mod log_limit;
 mod peek;
 mod rewind;
-mod room;
 mod san;
 mod self_cert;
 mod socket;
@@ -39,8 +39,8 @@ pub use dolmen_tls::{NOT_TLS, RELOAD_INTERVAL};
 pub use dolmen_types::conditions::Reason;
 pub use expiry::{Expiry, ExpiryWarnings};
 pub use handshake::{HANDSHAKE_TIMEOUT, ServerTls, handshake_reason};
+pub use limit::{ConnectionLimit, Held, OpenStream, Permit, Shares, raise_descriptors};
 pub use log_limit::LogLimit;
 pub use rewind::Rewind;
-pub use room::{Held, OpenStream, Permit, Room, Shares, raise_descriptors};
 pub use socket::{Accepted, Bound, Listener, Stream, bind_tcp, bind_tcp_shared, bind_unix, keep_alive};
 pub use tls::{ClientTls, Port, TlsError, TlsInfo, TlsVersion};

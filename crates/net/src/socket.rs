@@ -16,7 +16,7 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, ipproto, sockopt};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 
-use crate::room::{Permit, Room};
+use crate::limit::{ConnectionLimit, Permit};
 
 /// Length of the kernel's queue of connections to accept, which `net.core.somaxconn` may limit. A thousand clients that
 /// connect at once must not have to retransmit their SYN.
@@ -171,22 +171,22 @@ impl Listener {
         })
     }
 
-    /// Accepts the next connection that `room` admits; the others are closed. When descriptors or memory are exhausted,
+    /// Accepts the next connection that `limit` admits; the others are closed. When descriptors or memory are exhausted,
     /// this waits, while the kernel queues new connections.
-    pub async fn accept(&self, room: &Arc<Room>) -> (Accepted, Permit) {
+    pub async fn accept(&self, limit: &Arc<ConnectionLimit>) -> (Accepted, Permit) {
         let mut pause = PAUSE.0;
         let mut last_logged = None;
         loop {
             match self.accept_once().await {
                 Ok(accepted) => {
                     pause = PAUSE.0;
-                    if let Some(permit) = room.admit().await {
+                    if let Some(permit) = limit.admit().await {
                         return (accepted, permit);
                     }
                     let now = Instant::now();
                     if last_logged.is_none_or(|last_logged| now.duration_since(last_logged) >= REFUSAL_LOG_INTERVAL) {
                         last_logged = Some(now);
-                        let (remote, capacity, refused) = (accepted.remote(), room.capacity(), room.refused());
+                        let (remote, capacity, refused) = (accepted.remote(), limit.capacity(), limit.refused());
                         tracing::warn!(
                             ?remote,
                             capacity,
@@ -198,7 +198,7 @@ impl Listener {
                 // The connection was closed before it was accepted: try the next one.
                 Err(error) if is_connection_error(&error) => {}
                 Err(error) => {
-                    room.evict_idle();
+                    limit.evict_idle();
                     tracing::warn!(%error, retry_in = ?pause, "cannot accept a connection");
                     tokio::time::sleep(pause).await;
                     pause = (2 * pause).min(PAUSE.1);
@@ -453,7 +453,7 @@ mod tests {
         let port = port(&bound);
         let listener = Listener::new(bound).expect("registers");
         let client = TcpStream::connect(("127.0.0.1", port)).await.expect("connects");
-        let (accepted, _permit) = listener.accept(&Room::new(1)).await;
+        let (accepted, _permit) = listener.accept(&ConnectionLimit::new(1)).await;
         assert_eq!(accepted.remote(), Some(client.local_addr().expect("connected")));
     }
 }

@@ -9,7 +9,7 @@
 //! Writing only some of these changes is dangerous: a member that started with them in its log could win an election
 //! among the old members, whose logs are the correct ones. So a marker file next to the log records that they are being
 //! written. While it exists, every start writes them again, with or without the flag. Setting the marker on a stopped
-//! member is enough to make it the only member at its next start ([`go_on_from_next_start`]).
+//! member is enough to make it the only member at its next start ([`force_at_next_start`]).
 //!
 //! The marker of a rescue also holds a [`Jump`]. No entry could make etcd or an older release skip revisions, so the
 //! start applies the log, raises the store's revision, and makes the log begin after the last applied entry. New
@@ -62,7 +62,7 @@ impl Jump {
     }
 }
 
-/// As [`go_on_from_next_start`], with a jump.
+/// As [`force_at_next_start`], with a jump.
 ///
 /// # Errors
 /// The member is running, or the disk fails.
@@ -84,7 +84,7 @@ pub fn pending_jump(disk: &dyn Disk, layout: &Layout) -> Result<Option<Jump>, St
 ///
 /// # Errors
 /// The member is running, or the disk fails.
-pub fn go_on_from_next_start(disk: &dyn Disk, layout: &Layout) -> Result<(), StartError> {
+pub fn force_at_next_start(disk: &dyn Disk, layout: &Layout) -> Result<(), StartError> {
     let _lock = lock(disk, layout)?;
     Marker::new(disk, layout).set()
 }
@@ -93,7 +93,7 @@ pub fn go_on_from_next_start(disk: &dyn Disk, layout: &Layout) -> Result<(), Sta
 ///
 /// # Errors
 /// The folder cannot be read.
-pub fn is_to_go_on(disk: &dyn Disk, layout: &Layout) -> Result<bool, StartError> {
+pub fn is_forced_at_next_start(disk: &dyn Disk, layout: &Layout) -> Result<bool, StartError> {
     Marker::new(disk, layout).is_set()
 }
 

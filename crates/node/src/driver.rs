@@ -17,7 +17,7 @@ use dolmen_types::error_chain;
 use dolmen_wal::Wal;
 
 use crate::history::HistoryJob;
-use crate::node::{Done, Effects, Input, LogJob, Node, Output, Patience, RecordJob, StopReason, WalJob};
+use crate::node::{DeferrableInputs, Done, Effects, Input, LogJob, Node, Output, RecordJob, StopReason, WalJob};
 use crate::peers::{PeerReceiver, PeerSender};
 use crate::removals::{ObsoleteFile, free_files};
 use crate::request::Sink;
@@ -260,15 +260,15 @@ impl Driver {
         // The first tick is immediate, so that a lone voter does not have to wait for it.
         let mut next_tick = RealClock::mono();
         let mut inputs = VecDeque::new();
-        let (mut sleep_until, mut patience) = (next_tick, Patience::default());
+        let (mut sleep_until, mut deferrable) = (next_tick, DeferrableInputs::default());
         let mut throttle = ReleaseThrottle::new(self.memory);
         let mut served = RealClock::mono();
         loop {
             if inputs.is_empty() {
-                self.shared.inbox.take(&mut inputs, &self.streams, sleep_until, patience);
+                self.shared.inbox.take(&mut inputs, &self.streams, sleep_until, deferrable);
             }
             let now = RealClock::mono();
-            let idle = inputs.iter().all(|input| patience.covers(input));
+            let idle = inputs.iter().all(|input| deferrable.covers(input));
             if now >= next_tick {
                 self.node.step(now, Input::Tick { unix_millis: RealClock::unix_millis() });
                 // Ticks missed while the process was stopped are skipped: time has passed for the other members too.
@@ -293,7 +293,7 @@ impl Driver {
                 }
             }
             let busy = effects.busy;
-            patience = effects.patience;
+            deferrable = effects.deferrable;
             let wake_at = effects.wake_at.map_or(next_tick, |at| at.min(next_tick));
             if busy || !effects.wal.is_empty() || !effects.replies.is_empty() {
                 served = now;
@@ -463,7 +463,7 @@ fn run_wal_jobs(
 /// Whether freeing the space of removed files can be delayed. It cannot once history is being cut for lack of disk
 /// space.
 fn has_free_space(shared: &Shared) -> bool {
-    shared.history_room() >= 1000
+    shared.history_share() >= 1000
 }
 
 fn run_store_jobs(

@@ -10,7 +10,7 @@ use std::time::Duration;
 use dolmen_env::{Mono, RealClock};
 use parking_lot::Mutex;
 
-use crate::node::{Input, Patience};
+use crate::node::{DeferrableInputs, Input};
 use crate::peers::PeerReceiver;
 use crate::request::{Request, Submission};
 
@@ -30,7 +30,7 @@ struct State {
     /// What counts for [`MAX_BYTES`].
     bytes: usize,
     /// While the consumer sleeps: the inputs that need not wake it, and the receiver on which it waits.
-    sleeping: Option<(Patience, Arc<dyn PeerReceiver>)>,
+    sleeping: Option<(DeferrableInputs, Arc<dyn PeerReceiver>)>,
 }
 
 impl State {
@@ -62,7 +62,7 @@ impl Inbox {
         let (mut state, mut sleeper) = (self.state.lock(), None);
         for item in items {
             let Some(item) = state.admit(item) else { continue };
-            sleeper = sleeper.or_else(|| state.sleeping.take_if(|(patience, _)| !patience.covers(&item)));
+            sleeper = sleeper.or_else(|| state.sleeping.take_if(|(deferrable, _)| !deferrable.covers(&item)));
             state.queue.push_back(item);
         }
         drop(state);
@@ -71,17 +71,23 @@ impl Inbox {
         }
     }
 
-    /// Moves all waiting items into `into`, which must be empty, after waiting for the first that `patience` does not cover,
+    /// Moves all waiting items into `into`, which must be empty, after waiting for the first that `deferrable` does not cover,
     /// at most `until` that time. The streams are read in any case, so that a busy node still hears the other members.
-    pub fn take(&self, into: &mut VecDeque<Input>, streams: &Arc<dyn PeerReceiver>, until: Mono, patience: Patience) {
+    pub fn take(
+        &self,
+        into: &mut VecDeque<Input>,
+        streams: &Arc<dyn PeerReceiver>,
+        until: Mono,
+        deferrable: DeferrableInputs,
+    ) {
         debug_assert!(into.is_empty(), "the previous inputs have been handled");
         let (mut has_read, mut covered) = (false, 0);
         loop {
             let mut limit = Duration::from_nanos(until.since(RealClock::mono()));
             let mut state = self.state.lock();
-            if !limit.is_zero() && state.queue.range(covered..).all(|item| patience.covers(item)) {
+            if !limit.is_zero() && state.queue.range(covered..).all(|item| deferrable.covers(item)) {
                 covered = state.queue.len();
-                state.sleeping = Some((patience, streams.clone()));
+                state.sleeping = Some((deferrable, streams.clone()));
             } else if has_read {
                 std::mem::swap(&mut state.queue, into);
                 state.bytes = 0;
@@ -125,7 +131,7 @@ mod tests {
         let inbox = Inbox::default();
         let take = || {
             let mut taken = VecDeque::new();
-            inbox.take(&mut taken, &no_streams(), Mono(0), Patience::default());
+            inbox.take(&mut taken, &no_streams(), Mono(0), DeferrableInputs::default());
             Vec::from(taken)
         };
         inbox.extend([proposal(MAX_BYTES - 1), proposal(2), append(), Input::Hashed(3)]);
@@ -141,7 +147,7 @@ mod tests {
         let long = Mono(RealClock::mono().0 + 600_000_000_000);
         let sleeper = std::thread::spawn(move || {
             let mut taken = VecDeque::new();
-            other.take(&mut taken, &no_streams(), long, Patience::for_log());
+            other.take(&mut taken, &no_streams(), long, DeferrableInputs::for_log());
             taken.len()
         });
         while inbox.state.lock().sleeping.is_none() {
@@ -154,7 +160,7 @@ mod tests {
         // The consumer does not sleep if an input that is already queued has become urgent.
         inbox.push(Input::WalDone(crate::WalJob::default()));
         let mut taken = VecDeque::new();
-        inbox.take(&mut taken, &no_streams(), long, Patience::default());
+        inbox.take(&mut taken, &no_streams(), long, DeferrableInputs::default());
         assert_eq!(taken.len(), 1);
     }
 }

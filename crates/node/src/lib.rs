@@ -17,7 +17,7 @@
 
 pub mod alone;
 mod chain_points;
-mod disk_room;
+mod disk_space;
 pub mod driver;
 mod fair_queue;
 pub mod first_start;
@@ -36,7 +36,7 @@ mod start;
 pub mod wal_steps;
 
 pub use chain_points::ChainPoint;
-pub use disk_room::{DiskRoom, PeerRoom};
+pub use disk_space::{DiskSpace, PeerSpace};
 pub use dolmen_lease::TimeToLive;
 pub use dolmen_machine::{
     ApplyError, Backfill, Member, Membership, Past, ReceivedSnapshot, Response, Shrink, Timeline, TimelineId,
@@ -48,8 +48,8 @@ pub use history::HistoryJob;
 pub use identity::{cluster_id, member_id};
 pub use metrics::Metrics;
 pub use node::{
-    Config, Effects, Input, LOG_BYTES, LOG_DISK_BYTES, LogJob, LogRead, Node, Output, Patience, RecordJob, RecordRead,
-    StopReason, WalJob,
+    Config, DeferrableInputs, Effects, Input, LOG_BYTES, LOG_DISK_BYTES, LogJob, LogRead, Node, Output, RecordJob,
+    RecordRead, StopReason, WalJob,
 };
 pub use peers::{NoStreams, PeerAddress, PeerReceiver, PeerSender, RaftSink};
 pub use request::{ProposeKind, Reply, ReplyAddress, Request, RequestError, Sender, Sink, Submission};

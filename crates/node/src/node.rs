@@ -44,6 +44,7 @@ mod apply;
 mod catch_up;
 mod confirm;
 mod context;
+mod deferrable;
 mod fitness;
 mod halt;
 mod leadership;
@@ -52,7 +53,6 @@ mod log_writer;
 mod members;
 mod mirror;
 mod notices;
-mod patience;
 mod proposals;
 mod publication;
 mod ready;
@@ -87,13 +87,13 @@ use self::catch_up::CatchUp;
 pub use self::catch_up::{LogJob, LogRead};
 use self::confirm::{Confirm, Rounds};
 use self::context::Context;
+pub use self::deferrable::DeferrableInputs;
 use self::fitness::Reports;
 use self::leadership::Leadership;
 use self::leases::LeaseKeeper;
 use self::log_writer::LogWriter;
 use self::members::Reconfiguration;
 use self::notices::Notices;
-pub use self::patience::Patience;
 use self::proposals::Proposals;
 use self::publication::Publication;
 use self::records::Records;
@@ -104,7 +104,7 @@ use self::stalls::Stalls;
 use self::stop::Shutdown;
 use self::succession::Succession;
 use self::upkeep::Upkeep;
-use crate::disk_room::DiskRoom;
+use crate::disk_space::DiskSpace;
 use crate::history::{History, HistoryJob};
 use crate::identity::first_id;
 use crate::metrics::Applied;
@@ -231,8 +231,8 @@ pub enum Input {
     PeerGone(MemberId),
     Unreachable(MemberId),
     SnapshotStatus(MemberId, bool),
-    /// Replacements for damaged records; see [`dolmen_revlog::Log::mend`].
-    Mend(Vec<(Revision, Option<Bytes>)>),
+    /// Replacements for damaged records; see [`dolmen_revlog::Log::repair`].
+    Repair(Vec<(Revision, Option<Bytes>)>),
     /// Earlier records, copied from other members; see [`dolmen_revlog::Log::backfill`].
     Backfill(Backfill),
     /// A step that makes the history smaller.
@@ -317,7 +317,7 @@ pub struct Effects {
     /// Start a turn at this time, even if no input arrives.
     pub wake_at: Option<Mono>,
     /// The inputs that need not start a turn.
-    pub patience: Patience,
+    pub deferrable: DeferrableInputs,
     pub stopped: Option<StopReason>,
 }
 
@@ -513,7 +513,7 @@ impl Node {
             Input::SnapshotStatus(id, arrived) => self.raft.report_snapshot(id.get(), arrived),
             // A leader that cannot create a snapshot would never bring a follower up to date; the next leader can.
             Input::StoreDamaged(what) => self.damaged(format!("cannot make a snapshot: {what}")),
-            Input::Mend(records) => self.machine.store_mut().log().mend(records),
+            Input::Repair(records) => self.machine.store_mut().log().repair(records),
             Input::Backfill(step) => self.machine.backfill(step),
             Input::Shrink(step) => self.machine.shrink_history(step),
             Input::RemovedFromCluster => self.handle_removal_claim(),
@@ -562,7 +562,7 @@ impl Node {
             Ok(MessageType::MsgPreVote) if self.is_syncing() => return,
             _ => false,
         };
-        if adds_entries && self.cx.shared.disk_room() == DiskRoom::Out {
+        if adds_entries && self.cx.shared.disk_space() == DiskSpace::Out {
             return;
         }
         let Some(message) = self.take_forwarded_proposal(message) else { return };
@@ -630,7 +630,7 @@ impl Node {
             self.upkeep.wake_at(),
         ];
         self.cx.effects.wake_at = wakes.into_iter().flatten().min();
-        self.cx.effects.patience = self.patience();
+        self.cx.effects.deferrable = self.deferrable();
         self.wake_streams();
         self.end_turn()
     }

@@ -23,7 +23,7 @@ use dolmen_types::{ClusterId, Index, LeaseId, MemberId, Revision, Term};
 use parking_lot::{Mutex, RwLock};
 
 use crate::chain_points::{ChainPoint, ChainPoints};
-use crate::disk_room::{Disk, DiskRoom};
+use crate::disk_space::{Disk, DiskSpace};
 use crate::identity::first_id;
 use crate::inbox::Inbox;
 use crate::metrics::{Counter, Metrics};
@@ -120,8 +120,8 @@ pub struct Shared {
     alone: AtomicBool,
     /// See [`Shared::expects_leader`].
     expects_leader: AtomicBool,
-    /// See [`Handle::much_waits`].
-    much_waits: AtomicBool,
+    /// See [`Handle::has_watch_backlog`].
+    has_watch_backlog: AtomicBool,
     published: AtomicBool,
     next_id: AtomicU64,
     membership: RwLock<Arc<Membership>>,
@@ -190,7 +190,7 @@ impl Shared {
             cannot_follow: AtomicBool::new(false),
             alone: AtomicBool::new(false),
             expects_leader: AtomicBool::new(false),
-            much_waits: AtomicBool::new(false),
+            has_watch_backlog: AtomicBool::new(false),
             published: AtomicBool::new(false),
             next_id: AtomicU64::new(first_id(member_id, incarnation)),
             membership: RwLock::default(),
@@ -323,27 +323,27 @@ impl Shared {
         *self.disk.ballast.lock() = level;
     }
 
-    /// See [`Handle::disk_room`].
-    pub fn disk_room(&self) -> DiskRoom {
-        self.disk.room()
+    /// See [`Handle::disk_space`].
+    pub fn disk_space(&self) -> DiskSpace {
+        self.disk.space()
     }
 
     /// Records the result of checking the disk. `spare`: the bytes available for an incoming snapshot.
-    pub fn set_disk_room(&self, room: DiskRoom, spare: u64) {
-        self.disk.set(room, spare);
+    pub fn set_disk_space(&self, space: DiskSpace, spare: u64) {
+        self.disk.set(space, spare);
     }
 
     /// Sets the share of its size limit that history may use while disk space is short, in thousandths.
-    pub fn set_history_room(&self, thousandths: u64) {
+    pub fn set_history_share(&self, thousandths: u64) {
         self.disk.set_for_history(thousandths);
     }
 
-    pub(crate) fn history_room(&self) -> u64 {
+    pub(crate) fn history_share(&self) -> u64 {
         self.disk.for_history()
     }
 
-    pub(crate) fn set_much_waits(&self, much: bool) {
-        self.much_waits.store(much, Ordering::Relaxed);
+    pub(crate) fn set_watch_backlog(&self, much: bool) {
+        self.has_watch_backlog.store(much, Ordering::Relaxed);
     }
 
     pub(crate) fn applied(&self) -> Index {
@@ -610,7 +610,7 @@ impl Handle {
 
     /// Whether this member accepts no entries from its leader because its disk is full or hangs.
     pub fn is_left_behind(&self) -> bool {
-        self.disk_room() == DiskRoom::Out && !self.status().is_leader() || self.shared.cannot_follow()
+        self.disk_space() == DiskSpace::Out && !self.status().is_leader() || self.shared.cannot_follow()
     }
 
     /// The last applied entry that this member's own log has on disk.
@@ -629,13 +629,13 @@ impl Handle {
     }
 
     /// Whether events waiting for slow clients use more than half of their memory limit.
-    pub fn much_waits(&self) -> bool {
-        self.shared.much_waits.load(Ordering::Relaxed)
+    pub fn has_watch_backlog(&self) -> bool {
+        self.shared.has_watch_backlog.load(Ordering::Relaxed)
     }
 
     /// The free space of this member's disk, as of the last check.
-    pub fn disk_room(&self) -> DiskRoom {
-        self.shared.disk_room()
+    pub fn disk_space(&self) -> DiskSpace {
+        self.shared.disk_space()
     }
 
     /// Seconds until the quota is reached if live data keeps growing at its current rate; 0 if it is not growing, or
@@ -649,9 +649,9 @@ impl Handle {
         self.shared.disk.set_full_in(seconds);
     }
 
-    /// As [`Shared::set_disk_room`].
-    pub fn set_disk_room(&self, room: DiskRoom, spare: u64) {
-        self.shared.set_disk_room(room, spare);
+    /// As [`Shared::set_disk_space`].
+    pub fn set_disk_space(&self, space: DiskSpace, spare: u64) {
+        self.shared.set_disk_space(space, spare);
     }
 
     /// As [`Shared::set_ballast_level`].
@@ -675,14 +675,14 @@ impl Handle {
         self.shared.has_lost_files()
     }
 
-    /// As [`Shared::set_history_room`].
-    pub fn set_history_room(&self, thousandths: u64) {
-        self.shared.set_history_room(thousandths);
+    /// As [`Shared::set_history_share`].
+    pub fn set_history_share(&self, thousandths: u64) {
+        self.shared.set_history_share(thousandths);
     }
 
     /// The share of its size limit that history may use, in thousandths, as of the last disk check.
-    pub fn history_room(&self) -> u64 {
-        self.shared.history_room()
+    pub fn history_share(&self) -> u64 {
+        self.shared.history_share()
     }
 
     /// Recent samples of the running hash over applied entries, newest first.
@@ -726,9 +726,9 @@ impl Handle {
     }
 
     /// Replaces damaged records of the store by payloads that have been verified, or marks them as lost; see
-    /// [`dolmen_revlog::Log::mend`]. Reading the records shows when this is done.
-    pub fn mend(&self, records: Vec<(Revision, Option<Bytes>)>) {
-        self.shared.inbox.push(Input::Mend(records));
+    /// [`dolmen_revlog::Log::repair`]. Reading the records shows when this is done.
+    pub fn repair(&self, records: Vec<(Revision, Option<Bytes>)>) {
+        self.shared.inbox.push(Input::Repair(records));
     }
 
     /// Adds a step of history that was copied from other members. [`dolmen_mvcc::Reader::backfill`] shows the progress, and

@@ -235,7 +235,7 @@ fn open_log(
 ) -> Result<(Wal, InitialRaftState), StartError> {
     let layout = &options.layout;
     let applied = machine.position();
-    Wal::reload_without_room(&**disk, &layout.wal)?;
+    Wal::reload_if_low_on_space(&**disk, &layout.wal)?;
     // The newest mark that the store has reached. A log without one starts at zero.
     let from = Wal::newest_mark(&**disk, &layout.wal, applied.index)?
         .ok_or_else(|| StartError::MissingLog { applied: applied.index, dir: layout.wal.clone() })?;

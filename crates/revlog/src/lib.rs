@@ -34,7 +34,7 @@
 //! A record is *dead* once a compaction has superseded it. Dead records that are kept as history may be compressed.
 //! Reading one of those returns a copy.
 //!
-//! Stored data may be damaged later. [`Reader::verify`] checks all sealed records, and [`Log::mend`] rewrites a segment with
+//! Stored data may be damaged later. [`Reader::verify`] checks all sealed records, and [`Log::repair`] rewrites a segment with
 //! payloads obtained from another member.
 
 #![forbid(unsafe_code)]

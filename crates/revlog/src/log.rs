@@ -188,7 +188,7 @@ pub(crate) struct ReclaimState {
     pub is_eager: bool,
     /// The state in which no segment was worth rewriting, if no task has begun since.
     pub idle_at: Option<GarbageSummary>,
-    /// Records to repair; see [`Log::mend`].
+    /// Records to repair; see [`Log::repair`].
     pub repairs: BTreeMap<Revision, Option<Bytes>>,
     pub purges: Purges,
     /// Number of records that the task adds; see [`Log::backfill`].

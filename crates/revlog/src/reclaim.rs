@@ -154,16 +154,16 @@ impl Task {
             let (head, record) = match source.segment.record(&slot) {
                 Ok(found) => found,
                 Err(error) => {
-                    let mend = self.repairs.get(&slot.rev());
+                    let repair = self.repairs.get(&slot.rev());
                     // Once one dead record is lost, the history is dropped, so others may be omitted too. A damaged
                     // dictionary affects more records than one repair lists, and the listed ones may all be garbage.
                     let has_loss = || self.progress.has_hole || self.repairs.values().any(Option::is_none);
-                    let is_lost = mend.map_or_else(has_loss, Option::is_none);
+                    let is_lost = repair.map_or_else(has_loss, Option::is_none);
                     if is_lost && source.dead.contains(at) {
                         self.progress.has_hole = true;
                         continue;
                     }
-                    let Some(repaired) = mend.and_then(|mend| source.segment.mend(at, mend.as_ref()?)) else {
+                    let Some(repaired) = repair.and_then(|repair| source.segment.repair(at, repair.as_ref()?)) else {
                         let source = Some(source.segment.id);
                         return Ok(Outcome::Abandoned { generation: self.generation, error, source });
                     };

@@ -182,8 +182,8 @@ impl Head {
 pub(crate) fn is_in_memory(map: &Mapping, slot: &Slot) -> bool {
     let start = slot.offset as usize;
     let end = start + slot.weight() as usize;
-    map.is_at_hand(start..end)
-        && slot.total(&map[start..]).is_none_or(|total| start + total == end || map.is_at_hand(end..start + total))
+    map.is_resident(start..end)
+        && slot.total(&map[start..]).is_none_or(|total| start + total == end || map.is_resident(end..start + total))
 }
 
 /// Brings a record into memory, and returns its byte range; `None` if it cannot be read. Does not verify the checksum.

@@ -66,7 +66,7 @@ impl Reader {
     }
 
     /// The damaged records of the segment that contains a revision. All of them must be repaired together.
-    pub fn damaged_beside(&self, rev: Revision) -> Vec<Revision> {
+    pub fn damaged_in_segment(&self, rev: Revision) -> Vec<Revision> {
         let state = self.published.state();
         let Some(segment) = state.sealed_at(rev).filter(|segment| segment.last() >= rev) else { return Vec::new() };
         let damaged = |is_compressed: bool, max: usize| {
@@ -96,7 +96,7 @@ impl Log {
     ///
     /// A segment stays unchanged if another of its records is damaged, unless that is dead and follows one that is left out,
     /// or if one of the payloads is not the original one.
-    pub fn mend(&mut self, records: impl IntoIterator<Item = (Revision, Option<Bytes>)>) {
+    pub fn repair(&mut self, records: impl IntoIterator<Item = (Revision, Option<Bytes>)>) {
         self.reclaim.repairs.extend(records);
     }
 

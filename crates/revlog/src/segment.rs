@@ -321,7 +321,7 @@ impl Segment {
 
     /// Whether a record can be read without waiting for the disk.
     pub fn is_in_memory(&self, slot: &Slot) -> bool {
-        is_in_memory(&self.map, slot) && (!slot.is_compressed() || self.map.is_at_hand(self.dictionary()))
+        is_in_memory(&self.map, slot) && (!slot.is_compressed() || self.map.is_resident(self.dictionary()))
     }
 
     /// The slots of all records.
@@ -455,7 +455,7 @@ impl Segment {
 
     /// Reconstructs the record at a position from the footer and a payload from another member. `None` if that is not the
     /// original payload.
-    pub fn mend(&self, at: usize, payload: &Bytes) -> Option<(Head, Bytes)> {
+    pub fn repair(&self, at: usize, payload: &Bytes) -> Option<(Head, Bytes)> {
         let (RecordMeta { rev, tombstone, create, version, lease, key, len }, crc) = self.described(at)?;
         if payload.len() != len as usize || crc.is_some_and(|crc| crc != crc32c::crc32c(payload)) {
             return None;

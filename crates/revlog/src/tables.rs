@@ -111,7 +111,7 @@ impl Tables {
 
     /// Whether a table was never modified between `earlier`, which is a clone of the same tables, and `self`. A table that
     /// was changed and changed back counts as modified.
-    pub fn has_kept(&self, table: Table, earlier: &Self) -> bool {
+    pub fn is_unchanged_since(&self, table: Table, earlier: &Self) -> bool {
         let at = table as usize - 1;
         Arc::ptr_eq(&self.rows[at], &earlier.rows[at])
     }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use dolmen_api::{Edge, Listener, Mode, Startup, StartupGate, StartupProbeServer};
 use dolmen_net::{
-    Bound, ClientTls, Port, Room, ServerTls, Shares, TlsInfo, bind_tcp, bind_tcp_shared, bind_unix, raise_descriptors,
+    Bound, ClientTls, ConnectionLimit, Port, ServerTls, Shares, TlsInfo, bind_tcp, bind_tcp_shared, bind_unix,
+    raise_descriptors,
 };
 use dolmen_transport::PeerListener;
 use dolmen_types::error_chain;
@@ -20,14 +21,14 @@ pub struct Ports {
     pub peer: Vec<PeerListener>,
     pub client: Vec<ClientPort>,
     pub secrets: TlsConfigs,
-    pub rooms: ConnectionLimits,
+    pub connection_limits: ConnectionLimits,
 }
 
 /// The limits on the number of connections.
 #[derive(Clone)]
 pub struct ConnectionLimits {
-    pub clients: Arc<Room>,
-    pub peers: Arc<Room>,
+    pub clients: Arc<ConnectionLimit>,
+    pub peers: Arc<ConnectionLimit>,
 }
 
 impl ConnectionLimits {
@@ -41,7 +42,7 @@ impl ConnectionLimits {
             max_peer_connections = peers,
             "divided the open file limit between clients and peers"
         );
-        Self { clients: Room::new(clients), peers: Room::new(peers) }
+        Self { clients: ConnectionLimit::new(clients), peers: ConnectionLimit::new(peers) }
     }
 }
 
@@ -69,7 +70,7 @@ impl Ports {
     /// The problem with a certificate or a port.
     pub fn open(config: &Config) -> Result<Self, String> {
         let secrets = secrets(config)?;
-        let rooms = ConnectionLimits::of_system();
+        let connection_limits = ConnectionLimits::of_system();
         for warning in config.unused_tls_settings() {
             tracing::warn!(security = true, "{warning}");
         }
@@ -77,7 +78,11 @@ impl Ports {
         let mut peer = Vec::new();
         for url in &config.listen_peer {
             let tls = secrets.peer_server.clone().filter(|_| url.scheme.is_tls());
-            peer.push(PeerListener { socket: bind(url, config.share_ports)?, tls, room: rooms.peers.clone() });
+            peer.push(PeerListener {
+                socket: bind(url, config.share_ports)?,
+                tls,
+                limit: connection_limits.peers.clone(),
+            });
         }
         tracing::info!(listen_client_urls = ?shown(&config.listen_client), "configuring client listeners");
         let clients = if config.listen_client_http.is_empty() { Mode::GrpcAndHttp } else { Mode::Grpc };
@@ -104,13 +109,13 @@ impl Ports {
                     }
                     None => {
                         let socket = bind(url, config.share_ports)?;
-                        let listener = Listener { socket, mode, plain, tls, room: rooms.clients.clone() };
+                        let listener = Listener { socket, mode, plain, tls, limit: connection_limits.clients.clone() };
                         client.push(ClientPort { urls: vec![url.clone()], listener });
                     }
                 }
             }
         }
-        Ok(Self { peer, client, secrets, rooms })
+        Ok(Self { peer, client, secrets, connection_limits })
     }
 
     /// Opens a further client port. If it uses TLS, one of the others must.
@@ -120,7 +125,8 @@ impl Ports {
     pub fn add_client(&mut self, url: Url) -> Result<(), String> {
         let (socket, plain) = (bind(&url, false)?, !url.scheme.is_tls());
         let tls = self.secrets.client_server.clone().filter(|_| !plain);
-        let listener = Listener { socket, mode: Mode::GrpcAndHttp, plain, tls, room: self.rooms.clients.clone() };
+        let listener =
+            Listener { socket, mode: Mode::GrpcAndHttp, plain, tls, limit: self.connection_limits.clients.clone() };
         self.client.push(ClientPort { urls: vec![url], listener });
         Ok(())
     }

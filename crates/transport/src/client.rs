@@ -12,8 +12,8 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 
 use crate::ext::{MAY_PROMOTE_PATH, MEMBER_PATH};
 use crate::http1::{Call, HttpClient, PeerResponse, RequestError};
-use crate::lobby::ASKER;
 use crate::net::Dialer;
+use crate::startup_port::ASKER;
 use crate::timeline;
 use crate::url::PeerUrl;
 use crate::version::{self, CLUSTER_ID};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dolmen_env::{Memory, Mono};
-use dolmen_net::{Bound, ClientTls, Room, ServerTls};
+use dolmen_net::{Bound, ClientTls, ConnectionLimit, ServerTls};
 use dolmen_types::{ClusterId, MemberId};
 
 /// The identity of this member, and how it connects to others.
@@ -42,5 +42,5 @@ pub struct PeerListener {
     /// For `https` and `unixs`.
     pub tls: Option<ServerTls>,
     /// Limits the number of its connections.
-    pub room: Arc<Room>,
+    pub limit: Arc<ConnectionLimit>,
 }

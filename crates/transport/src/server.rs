@@ -9,7 +9,7 @@
 //! anything else                       handled by the `PeerApi`
 //! ```
 //!
-//! Before the member has started, [`lobby`] handles connections.
+//! Before the member has started, [`startup_port`] handles connections.
 
 use std::convert::Infallible;
 use std::io;
@@ -37,10 +37,10 @@ use crate::config::PeerListener;
 use crate::ext::{SNAPSHOT_PATH, TIMELINE_PATH, parameter};
 use crate::http1::{Outgoing, answer, encode_head, error, no_content};
 use crate::leases::{self, Left};
-use crate::lobby::{self, PortState};
 use crate::net::{BodyReader, IO_TIMEOUT, Io, WriteTimeout};
 use crate::shared::Shared;
 use crate::snapshot::Format;
+use crate::startup_port::{self, PortState};
 use crate::stream::{self, Granted, StreamKind};
 use crate::timeline;
 use crate::version::{self, CLUSTER_ID, PEER_URLS, RAFT_TO, SERVER_FROM, SERVER_VERSION};
@@ -55,7 +55,7 @@ const API_BODY_LIMIT: u64 = 1 << 20;
 pub(crate) async fn listen(port_state: watch::Receiver<PortState>, listener: PeerListener) -> io::Result<()> {
     let socket = Listener::new(listener.socket)?;
     loop {
-        let (accepted, permit) = socket.accept(&listener.room).await;
+        let (accepted, permit) = socket.accept(&listener.limit).await;
         tokio::spawn(serve(port_state.clone(), accepted, permit, listener.tls.clone()));
     }
 }
@@ -76,7 +76,7 @@ async fn serve(mut port_state: watch::Receiver<PortState>, accepted: Accepted, p
             Some(tls) => Box::new(tls.accept(io, remote).await?),
         };
         let mut io = WriteTimeout::new(secured);
-        let (shared, ahead) = lobby::wait_for_start(&mut port_state, &mut io, HEAD_TIMEOUT).await?;
+        let (shared, ahead) = startup_port::wait_for_start(&mut port_state, &mut io, HEAD_TIMEOUT).await?;
         let mut io = Rewind::ahead(io, ahead);
         match leases::serve(&*shared.api, &mut io, HEAD_TIMEOUT, || permit.touch()).await {
             Left::Nothing => None,
@@ -85,7 +85,7 @@ async fn serve(mut port_state: watch::Receiver<PortState>, accepted: Accepted, p
     };
     let begun = tokio::select! {
         begun = beginning => begun,
-        () = permit.asked_to_leave() => None,
+        () = permit.close_requested() => None,
     };
     let Some((shared, io)) = begun else { return };
     let permit = &permit;
@@ -116,7 +116,7 @@ async fn serve(mut port_state: watch::Receiver<PortState>, accepted: Accepted, p
             let (io, _) = connection.into_parts().io.into_inner().into_parts();
             return stream::serve(granted, head, io.into_parts().0.into_inner()).await;
         }
-        () = permit.asked_to_leave() => {
+        () = permit.close_requested() => {
             std::pin::Pin::new(&mut connection).graceful_shutdown();
             tokio::select! {
                 served = connection => served,

@@ -14,11 +14,11 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use crate::api::PeerApi;
 use crate::config::Config;
 use crate::inbound::Inbound;
-use crate::lobby::Lobby;
 use crate::metrics::NetworkStats;
 use crate::presence::Streams;
 use crate::shared::Shared;
 use crate::snapshot;
+use crate::startup_port::StartupPort;
 use dolmen_node::{PeerAddress, PeerReceiver, PeerSender, RaftSink};
 
 /// Maximum number of messages waiting for the transport's thread. It is only reached if the thread has stopped.
@@ -72,12 +72,12 @@ impl Transport {
         self.inbound.clone()
     }
 
-    /// Begins to serve connections from the lobby and to connect to peers. Messages are passed to `sink`, and requests
+    /// Begins to serve the startup port and to connect to peers. Messages are passed to `sink`, and requests
     /// outside raft to `api`.
     ///
     /// # Errors
     /// The directory for snapshots cannot be read, or the transport has already been started.
-    pub fn start(&self, lobby: Lobby, sink: Arc<dyn RaftSink>, api: Arc<dyn PeerApi>) -> io::Result<()> {
+    pub fn start(&self, startup_port: StartupPort, sink: Arc<dyn RaftSink>, api: Arc<dyn PeerApi>) -> io::Result<()> {
         snapshot::remove_leftovers(&self.config.snap_dir)?;
         let Some(receiver) = self.receiver.lock().take() else {
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the transport was already started"));
@@ -86,7 +86,7 @@ impl Transport {
         self.shared.get_or_init(|| Arc::clone(&shared));
         let queued = Arc::clone(&self.queued);
         let work = run(Arc::clone(&shared), receiver, queued);
-        let thread = lobby.open(shared, Box::pin(work));
+        let thread = startup_port.open(shared, Box::pin(work));
         *self.thread.lock() = Some(thread);
         Ok(())
     }

@@ -244,7 +244,7 @@ impl Wal {
             disk.remove_file(&next).context("remove", &next)?;
         }
         let found = slots::read(disk.as_ref(), dir)?;
-        let is_durable = Self::reload_without_room(disk.as_ref(), dir)?;
+        let is_durable = Self::reload_if_low_on_space(disk.as_ref(), dir)?;
         let (tail, recovered, metadata_bytes, last_index) =
             recover::recover(disk.as_ref(), dir, &names, &found, from, OpenMode::ReadWrite)?;
         // A process that died between a rename and its sync has left a name that is visible but not durable.
@@ -296,7 +296,7 @@ impl Wal {
     ///
     /// # Errors
     /// `Io`.
-    pub fn reload_without_room(disk: &dyn Disk, dir: &Path) -> Result<bool, WalError> {
+    pub fn reload_if_low_on_space(disk: &dyn Disk, dir: &Path) -> Result<bool, WalError> {
         let Some(tail) = names::list(disk, dir).context("list", dir)?.pop() else { return Ok(false) };
         let path = tail.path(dir);
         let file = disk.open(&path, OpenMode::ReadWrite).context("open", &path)?;
@@ -853,7 +853,7 @@ struct DurableTail {
 /// Makes what was read durable before anything depends on it. After a failed sync the page cache may show bytes that
 /// the disk never received and that no later sync writes, so bytes that are not proven durable are written again. This
 /// is not done in place, where a second crash could damage them, but in a new file that replaces the old one.
-/// `is_durable`: that is unnecessary after [`Wal::reload_without_room`].
+/// `is_durable`: that is unnecessary after [`Wal::reload_if_low_on_space`].
 fn make_tail_durable(
     disk: &dyn Disk,
     dir: &Path,

@@ -232,7 +232,7 @@ impl World {
         if let Some(payload) = others().find_map(of) {
             self.stats.mended += 1;
             self.trace.note(self.queue.now, node as u8, "mend", record.main as u64, 0);
-            self.input(node, Input::Mend(vec![(record, Some(payload))]));
+            self.input(node, Input::Repair(vec![(record, Some(payload))]));
         } else if others().all(|member| member.running.is_some()) {
             return self.broken(node, "nobody can repair a record");
         }

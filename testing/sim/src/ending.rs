@@ -1,6 +1,6 @@
 //! The end of a run: all faults are healed, a write must succeed, and every member must catch up.
 
-use dolmen_node::DiskRoom;
+use dolmen_node::DiskSpace;
 
 use crate::clients::{Issued, MAX_TTL, What};
 use crate::member::Member;
@@ -108,7 +108,7 @@ impl World {
             if applied != self.model.last_index() {
                 return Some(format!("n{node} has applied {applied} of {}", self.model.last_index()));
             }
-            if member.room() != DiskRoom::Enough {
+            if member.room() != DiskSpace::Enough {
                 return Some(format!("n{node} has space again, and its room is {:?}", member.room()));
             }
             if !member.serves() {

@@ -168,7 +168,7 @@ pub struct Stats {
     /// Numbers of writes that a member has refused, and that have reached its request timeout.
     pub refused_writes: u64,
     pub timeouts: u64,
-    /// How often a member has entered each state of `DiskRoom`.
+    /// How often a member has entered each state of `DiskSpace`.
     pub room_low: u64,
     pub room_needed: u64,
     pub room_out: u64,

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use dolmen_node::DiskRoom;
+use dolmen_node::DiskSpace;
 use dolmen_proto::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest};
 use dolmen_types::LeaseId;
 
@@ -349,7 +349,7 @@ impl World {
                 (self.is_learner(node), "learner".into()),
                 (!member.serves(), "not serving".into()),
                 (member.hit, "damaged".into()),
-                (member.room() != DiskRoom::Enough, format!("room {:?}", member.room())),
+                (member.room() != DiskSpace::Enough, format!("room {:?}", member.room())),
                 (member.paused_until == NEVER, "paused".into()),
                 (member.hangs_until == NEVER, "hung".into()),
                 (member.slow_until == NEVER, format!("syncs {} ms", member.slow_sync.1 / MS)),

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use dolmen_env::{Disk, DiskLock, Mono, SimDisk};
 use dolmen_node::{
-    Bootstrap, Config, DiskRoom, Handle, Input, Layout, Member as Peer, Node, Patience, StartError, StartOptions,
+    Bootstrap, Config, DeferrableInputs, DiskSpace, Handle, Input, Layout, Member as Peer, Node, StartError,
+    StartOptions,
 };
 use dolmen_proto::raftpb::{Entry, Message};
 use dolmen_types::{ClusterId, Index, MemberId, error_chain};
@@ -32,7 +33,7 @@ pub(crate) struct Running {
     pub connections: Arc<Connections>,
     pub inbox: VecDeque<Input>,
     /// Inputs for which the node need not be woken.
-    pub patience: Patience,
+    pub deferrable: DeferrableInputs,
     /// Whether a turn of the loop is scheduled.
     pub awake: bool,
     pub next_tick: u64,
@@ -148,7 +149,7 @@ impl Member {
 
     /// Whether the server has opened its client port, and has not suspended it.
     pub fn serves(&self) -> bool {
-        self.handle().is_some_and(|handle| handle.is_published()) && self.room() != DiskRoom::Out
+        self.handle().is_some_and(|handle| handle.is_published()) && self.room() != DiskSpace::Out
     }
 
     /// Makes the faults permanent that it has now.
@@ -296,7 +297,7 @@ impl Member {
             _lock: started.lock,
             storage,
             inbox: VecDeque::new(),
-            patience: Patience::default(),
+            deferrable: DeferrableInputs::default(),
             awake: false,
             next_tick: local.0,
             wake_at: None,

@@ -93,7 +93,7 @@ impl World {
             self.stats.jumps += 1;
             alone::jump_at_next_start(&disk, &Member::layout(), jump)
         } else {
-            alone::go_on_from_next_start(&disk, &Member::layout())
+            alone::force_at_next_start(&disk, &Member::layout())
         };
         marked.map_err(|error| error_chain(&error))?;
         for (at, member) in world.members.iter_mut().enumerate() {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use dolmen_env::{BallastDisk, BallastLevel, Disk, DiskFile, DiskLock, OpenMode, ShortageHandler, SimDisk};
-use dolmen_node::{DiskRoom, Handle, Input, PeerRoom, ReplyAddress, Request, Submission};
+use dolmen_node::{DiskSpace, Handle, Input, PeerSpace, ReplyAddress, Request, Submission};
 use dolmen_types::quorum;
 
 use crate::clients::What;
@@ -82,14 +82,14 @@ impl ShortageHandler for Shortage {
 
 impl Member {
     /// What its process last decided; `Enough` without one.
-    pub fn room(&self) -> DiskRoom {
-        self.running.as_ref().map_or(DiskRoom::Enough, |running| running.node.shared().disk_room())
+    pub fn room(&self) -> DiskSpace {
+        self.running.as_ref().map_or(DiskSpace::Enough, |running| running.node.shared().disk_space())
     }
 
     /// Whether its API refuses the request for lack of space.
     pub fn lacks_room_for(&self, what: &What) -> bool {
         let What::Propose(request) = what else { return false };
-        (request.put.is_some() || request.txn.is_some()) && matches!(self.room(), DiskRoom::Needed | DiskRoom::Out)
+        (request.put.is_some() || request.txn.is_some()) && matches!(self.room(), DiskSpace::Needed | DiskSpace::Out)
     }
 
     /// Whether its ballast is large enough for a start on a full disk.
@@ -191,18 +191,18 @@ impl World {
 
     fn decide_room(&mut self, node: usize, is_low: bool, level: BallastLevel) {
         let Some(own) = self.members[node].handle() else { return };
-        let (was, peers) = (own.disk_room(), self.ask_voters(node, &own));
-        let mut room = DiskRoom::decide(was, is_low, level, peer_room(&peers, own.members().voters().count()));
+        let (was, peers) = (own.disk_space(), self.ask_voters(node, &own));
+        let mut room = DiskSpace::decide(was, is_low, level, peer_room(&peers, own.members().voters().count()));
         if is_low && self.options.mutant == Some(Mutant::ForecastSuspends) {
-            room = DiskRoom::Out;
+            room = DiskSpace::Out;
         }
         if (room, level) != (was, own.ballast_level()) {
             self.trace.note(self.queue.now, node as u8, "room", room as u64, level as u64);
             self.count_change(&own, room, level);
         }
         own.set_ballast_level(level);
-        own.set_disk_room(room, 0);
-        if room == DiskRoom::Out {
+        own.set_disk_space(room, 0);
+        if room == DiskSpace::Out {
             self.drop_watches(node);
             let mut successors: Vec<&Peer> = peers.iter().filter(|peer| peer.is_working).collect();
             successors.sort_by_key(|peer| peer.has_room != Some(true));
@@ -219,11 +219,11 @@ impl World {
         }
     }
 
-    fn count_change(&mut self, own: &Handle, room: DiskRoom, level: BallastLevel) {
-        let enters = |counted| u64::from(room == counted && own.disk_room() != counted);
-        self.stats.room_low += enters(DiskRoom::Low);
-        self.stats.room_needed += enters(DiskRoom::Needed);
-        self.stats.room_out += enters(DiskRoom::Out);
+    fn count_change(&mut self, own: &Handle, room: DiskSpace, level: BallastLevel) {
+        let enters = |counted| u64::from(room == counted && own.disk_space() != counted);
+        self.stats.room_low += enters(DiskSpace::Low);
+        self.stats.room_needed += enters(DiskSpace::Needed);
+        self.stats.room_out += enters(DiskSpace::Out);
         let rises_to = |counted| u64::from(level == counted && own.ballast_level() < counted);
         self.stats.ballast_in_use += rises_to(BallastLevel::InUse);
         self.stats.ballast_full += rises_to(BallastLevel::Full);
@@ -257,14 +257,14 @@ struct Peer {
     has_room: Option<bool>,
 }
 
-fn peer_room(peers: &[Peer], voters: usize) -> PeerRoom {
+fn peer_room(peers: &[Peer], voters: usize) -> PeerSpace {
     let is_quorum = |counts: fn(&&Peer) -> bool| peers.iter().filter(counts).count() >= quorum::majority(voters);
     if is_quorum(|peer| peer.is_working && peer.has_room == Some(true)) {
-        PeerRoom::Quorum
+        PeerSpace::Quorum
     } else if is_quorum(|peer| peer.has_room != Some(false)) {
-        PeerRoom::Unknown
+        PeerSpace::Unknown
     } else {
-        PeerRoom::Full
+        PeerSpace::Full
     }
 }
 

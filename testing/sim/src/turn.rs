@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use dolmen_bolt::{BoltWriter, Source, WriteError};
 use dolmen_env::{Disk, Need};
 use dolmen_machine::snapshot_stream;
-use dolmen_node::{DiskRoom, Effects, Input, Output, ReceivedSnapshot, StopReason};
+use dolmen_node::{DiskSpace, Effects, Input, Output, ReceivedSnapshot, StopReason};
 use dolmen_proto::raftpb::{Message, MessageType};
 use dolmen_types::error_chain;
 
@@ -22,7 +22,7 @@ use crate::world::{Event, World};
 impl World {
     pub(crate) fn input(&mut self, node: usize, input: Input) {
         if let Some(running) = &mut self.members[node].running {
-            let can_wait = running.patience.covers(&input);
+            let can_wait = running.deferrable.covers(&input);
             running.inbox.push_back(input);
             if !can_wait {
                 self.wake(node);
@@ -73,7 +73,7 @@ impl World {
         {
             self.liveness.catches_up(node, now);
         }
-        running.patience = effects.patience;
+        running.deferrable = effects.deferrable;
         let next_tick = running.next_tick;
         let earlier = std::mem::replace(&mut running.wake_at, effects.wake_at);
         let wake_at = effects.wake_at.filter(|at| Some(*at) != earlier || *at <= local);
@@ -281,7 +281,7 @@ impl World {
         let index = message.snapshot.as_ref().ok_or("a MsgSnap without a snapshot")?.position().index.get();
         debug_assert_eq!(message.r#type, MessageType::MsgSnap as i32);
         let lost =
-            self.net.is_cut(from, to) || self.members[to].room() == DiskRoom::Out || self.rng.chance(self.plan.loss);
+            self.net.is_cut(from, to) || self.members[to].room() == DiskSpace::Out || self.rng.chance(self.plan.loss);
         let mut arrived = false;
         if let Some(receiver) = self.members[to].running.as_ref().filter(|_| !lost) {
             // Between Dolmen and etcd, it is a file.

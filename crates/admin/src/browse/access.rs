@@ -26,7 +26,7 @@ pub async fn is_enabled(client: &Client) -> Result<bool, Error> {
         Err(error) => return Err(error),
     };
     if may_have_3_4 {
-        return takes_logins(client, None).await;
+        return is_enabled_by_login(client, None).await;
     }
     match client.auth_status().await {
         // etcd 3.6 returns the authentication status only to root.
@@ -39,7 +39,7 @@ pub async fn is_enabled(client: &Client) -> Result<bool, Error> {
 ///
 /// # Errors
 /// No quorum.
-pub async fn takes_logins(client: &Client, user: Option<(String, String)>) -> Result<bool, Error> {
+pub async fn is_enabled_by_login(client: &Client, user: Option<(String, String)>) -> Result<bool, Error> {
     let (name, password) = user.unwrap_or_default();
     let request = prost::Message::encode_to_vec(&pb::AuthenticateRequest { name, password });
     match client.call_encoded("/etcdserverpb.Auth/Authenticate", &request).await {

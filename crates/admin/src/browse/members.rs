@@ -15,7 +15,7 @@ use crate::metrics;
 
 /// A member that responded at an endpoint.
 #[derive(Clone)]
-pub struct Reached {
+pub struct ReachableMember {
     pub endpoint: String,
     /// Only connects to this endpoint.
     pub client: Client,
@@ -26,7 +26,7 @@ pub struct Reached {
     pub coverage: Option<CoverageResponse>,
 }
 
-impl Reached {
+impl ReachableMember {
     /// The header of its status.
     pub fn header(&self) -> pb::ResponseHeader {
         self.status.header.unwrap_or_default()
@@ -37,7 +37,7 @@ impl Reached {
 #[derive(Clone, Default)]
 pub struct Members {
     /// In the order of their names, each with its answer or the reason why there is none.
-    pub all: Vec<(pb::Member, Result<Reached, Error>)>,
+    pub all: Vec<(pb::Member, Result<ReachableMember, Error>)>,
     pub cluster_id: u64,
     /// Condition reports by member id. A member that does not serve clients yet also has a report.
     pub reports: BTreeMap<u64, Report>,
@@ -47,7 +47,7 @@ pub struct Members {
 
 impl Members {
     /// The members that responded.
-    pub fn reached(&self) -> impl Iterator<Item = &Reached> {
+    pub fn reached(&self) -> impl Iterator<Item = &ReachableMember> {
         self.all.iter().filter_map(|(_, reached)| reached.as_ref().ok())
     }
 
@@ -58,16 +58,16 @@ impl Members {
     }
 
     /// The member to use for reads and writes. Prefers a Dolmen member, and then the leader, which never lags.
-    pub fn best(&self) -> Option<&Reached> {
+    pub fn best(&self) -> Option<&ReachableMember> {
         self.reached().max_by_key(|member| {
-            let Reached { status, is_dolmen, .. } = member;
+            let ReachableMember { status, is_dolmen, .. } = member;
             let is_leader = status.leader == member.header().member_id;
             (!status.is_learner, status.leader != 0, *is_dolmen, is_leader, status.raft_applied_index)
         })
     }
 
     /// The member with the longest history; of several, the leader.
-    pub fn longest_history(&self) -> Option<(&Reached, &CoverageResponse)> {
+    pub fn longest_history(&self) -> Option<(&ReachableMember, &CoverageResponse)> {
         let with_history = self.reached().filter_map(|member| Some((member, member.coverage.as_ref()?)));
         with_history.max_by_key(|(member, coverage)| {
             (
@@ -206,8 +206,9 @@ impl Finder {
         &self,
         member: &pb::Member,
         answers: &BTreeMap<String, Result<Answer, Error>>,
-    ) -> Result<Reached, Error> {
-        let is_it = |it: &&Reached| (it.header().cluster_id, it.header().member_id) == (self.cluster_id, member.id);
+    ) -> Result<ReachableMember, Error> {
+        let is_it =
+            |it: &&ReachableMember| (it.header().cluster_id, it.header().member_id) == (self.cluster_id, member.id);
         let order = self.client.endpoints().iter().chain(&member.client_ur_ls);
         let mut reached = order.filter_map(|endpoint| answers.get(endpoint)?.as_ref().ok()).map(|(it, _)| it);
         reached.find(is_it).cloned().ok_or_else(|| match member.client_ur_ls.iter().find_map(|url| answers.get(url)) {
@@ -221,7 +222,7 @@ impl Finder {
 }
 
 /// A member, and the members that it lists.
-type Answer = (Reached, Vec<pb::Member>);
+type Answer = (ReachableMember, Vec<pb::Member>);
 
 async fn ask(endpoint: String, client: Client, timeout: Duration) -> Result<Answer, Error> {
     let limited = client.with_timeout(Some(timeout));
@@ -229,5 +230,5 @@ async fn ask(endpoint: String, client: Client, timeout: Duration) -> Result<Answ
         tokio::join!(limited.status(), limited.member_list(false), limited.history_coverage());
     let (status, is_dolmen) = (status?, !coverage.as_ref().is_err_and(is_unimplemented));
     let members = members.map(|found| found.members).unwrap_or_default();
-    Ok((Reached { endpoint, client, status, is_dolmen, coverage: coverage.ok() }, members))
+    Ok((ReachableMember { endpoint, client, status, is_dolmen, coverage: coverage.ok() }, members))
 }

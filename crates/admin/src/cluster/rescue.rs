@@ -13,14 +13,14 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A member and its responses.
 #[derive(Clone, Debug, Default)]
-pub struct Asked {
+pub struct SurveyedMember {
     pub member: pb::Member,
     /// For a member that sent a report, this has only the fields that the report provides.
     pub status: Option<pb::StatusResponse>,
     pub report: Option<Report>,
 }
 
-impl Asked {
+impl SurveyedMember {
     /// The evidence of a condition that is part of the status.
     pub fn condition(&self, kind: Kind) -> Option<&str> {
         in_status(self.status.as_ref()?, kind)
@@ -40,7 +40,7 @@ pub enum RescueError {
 ///
 /// # Errors
 /// The members cannot be listed, or one requires a login in plain text although the endpoints use TLS.
-pub async fn survey(config: Config, timeout: Duration) -> Result<Vec<Asked>, RescueError> {
+pub async fn survey(config: Config, timeout: Duration) -> Result<Vec<SurveyedMember>, RescueError> {
     let lazy = Client::connect_lazily(config.clone())?.with_timeout(Some(timeout));
     let mut named = JoinSet::new();
     for client in config.endpoints.iter().map(|endpoint| lazy.at(endpoint)) {
@@ -58,7 +58,7 @@ pub async fn survey(config: Config, timeout: Duration) -> Result<Vec<Asked>, Res
         answers.spawn(ask(client.clone(), config.clone(), cluster_id, member, known.cloned(), timeout));
     }
     let mut asked = answers.join_all().await.into_iter().collect::<Result<Vec<_>, _>>()?;
-    asked.sort_by_key(|Asked { member, .. }| (member.name.clone(), member.id));
+    asked.sort_by_key(|SurveyedMember { member, .. }| (member.name.clone(), member.id));
     Ok(asked)
 }
 
@@ -70,9 +70,9 @@ async fn ask(
     member: pb::Member,
     known: Option<Report>,
     timeout: Duration,
-) -> Result<Asked, Error> {
+) -> Result<SurveyedMember, Error> {
     if let Some(report) = known {
-        return Ok(Asked { member, status: Some(partial_status(&report)), report: Some(report) });
+        return Ok(SurveyedMember { member, status: Some(partial_status(&report)), report: Some(report) });
     }
     let anonymous =
         Client::connect_lazily(Config { user: None, token: None, ..config.clone() })?.with_timeout(Some(timeout));
@@ -93,7 +93,7 @@ async fn ask(
         }
         let (status, report) = (status.ok(), report.ok());
         if status.as_ref().and_then(|status| status.header).is_some_and(|header| header.cluster_id == cluster_id) {
-            return Ok(Asked { member, status, report });
+            return Ok(SurveyedMember { member, status, report });
         }
     }
     // A running member must not be reported as lost.
@@ -101,7 +101,7 @@ async fn ask(
         Some(url) => {
             Err(Error::client(format!("{url} requires a login without TLS; to allow that, add it to --endpoints")))
         }
-        None => Ok(Asked { member, status: None, report: None }),
+        None => Ok(SurveyedMember { member, status: None, report: None }),
     }
 }
 
@@ -134,9 +134,11 @@ pub enum Verdict<'a> {
 
 impl<'a> Verdict<'a> {
     /// Interprets the result of [`survey`].
-    pub fn of(asked: &'a [Asked]) -> Self {
-        let alive: Vec<_> =
-            asked.iter().filter_map(|Asked { member, status, .. }| Some((member, status.as_ref()?.leader))).collect();
+    pub fn of(asked: &'a [SurveyedMember]) -> Self {
+        let alive: Vec<_> = asked
+            .iter()
+            .filter_map(|SurveyedMember { member, status, .. }| Some((member, status.as_ref()?.leader)))
+            .collect();
         if let Some((_, leader)) = alive.iter().find(|(_, leader)| *leader != 0) {
             return Self::HasLeader(*leader);
         }
@@ -154,9 +156,9 @@ mod tests {
 
     #[test]
     fn the_commit_index_does_not_choose_a_survivor() {
-        let asked = [9, 7].map(|raft_index| Asked {
+        let asked = [9, 7].map(|raft_index| SurveyedMember {
             status: Some(pb::StatusResponse { raft_index, ..Default::default() }),
-            ..Asked::default()
+            ..SurveyedMember::default()
         });
         assert_eq!(Verdict::of(&asked), Verdict::CompareLogs);
         assert_eq!(Verdict::of(&asked[..1]), Verdict::OneSurvivor(&asked[0].member));

@@ -462,7 +462,7 @@ mod tests {
             takes,
             max,
             &Budget::new(0),
-            &Arc::new(Helpers::start(2, dolmen_env::Memory::untold()).unwrap()),
+            &Arc::new(Helpers::start(2, dolmen_env::Memory::noop()).unwrap()),
         )
     }
 

@@ -180,7 +180,7 @@ fn store(page: &mut Page, server: &Server) {
     let lacks = Shortage::of(node, quota);
     for (of, lacking) in [
         ("quota", matches!(lacks, Some(Shortage::Quota { .. }))),
-        ("disk", node.disk_room() != dolmen_node::DiskRoom::Enough),
+        ("disk", node.disk_space() != dolmen_node::DiskSpace::Enough),
     ] {
         page.sample("dolmen_no_space", &[("of", of)], f64::from(u8::from(lacking)));
     }

@@ -10,7 +10,7 @@ use std::ops::ControlFlow;
 use dolmen_auth::Access;
 use dolmen_grpc::within;
 use dolmen_mvcc::{KeyValueRef, RangeError, RangeOptions};
-use dolmen_node::{DiskRoom, Handle};
+use dolmen_node::{DiskSpace, Handle};
 use dolmen_proto::etcdserverpb::alarm_request::AlarmAction;
 use dolmen_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, PutRequest};
 use dolmen_types::KeyRange;
@@ -46,7 +46,7 @@ pub enum Shortage {
 impl Shortage {
     /// The space shortage that this member currently has, if any. `quota`: a result of [`quota`].
     pub fn of(node: &Handle, quota: i64) -> Option<Self> {
-        if matches!(node.disk_room(), DiskRoom::Needed | DiskRoom::Out) {
+        if matches!(node.disk_space(), DiskSpace::Needed | DiskSpace::Out) {
             return Some(Self::Disk);
         }
         let live_bytes = node.live_bytes();
@@ -94,7 +94,7 @@ pub async fn admit<'r>(call: &Call, cost: u64, puts: impl FnOnce() -> Vec<&'r Pu
     let node = call.local.node();
     // A negative value means no quota.
     let quota = Quota(u64::try_from(quota(call.local.config().quota_bytes)).unwrap_or(u64::MAX));
-    let has_room = node.disk_room() != DiskRoom::Needed && node.live_bytes() + cost < quota.0;
+    let has_room = node.disk_space() != DiskSpace::Needed && node.live_bytes() + cost < quota.0;
     if cost == 0 || has_room && node.quotas().is_empty() {
         return Ok(());
     }
@@ -106,7 +106,7 @@ pub async fn admit<'r>(call: &Call, cost: u64, puts: impl FnOnce() -> Vec<&'r Pu
         }
         write.classify(&call.local).await?;
         let is_for_recovery = matches!(write.kind, Kind::Deletion | Kind::Heartbeat);
-        if node.disk_room() == DiskRoom::Needed && (!is_for_recovery || node.alarms().contains(&own_alarm(node))) {
+        if node.disk_space() == DiskSpace::Needed && (!is_for_recovery || node.alarms().contains(&own_alarm(node))) {
             return Err(no_space(Shortage::Disk));
         }
         if prefix_refusal(call, &write).await?.is_some() {
@@ -215,8 +215,8 @@ async fn admit_over_quota(call: &Call, quota: Quota, cost: u64, write: &Write<'_
 /// The length of the value that a put replaces; `None` if there is none, or it is damaged.
 async fn previous_len(local: &Local, put: &PutRequest) -> Result<Option<usize>, Status> {
     let (reader, key) = (local.node().reader(), KeyRange::Single(put.key.clone()));
-    let read = move |at_hand| -> Result<_, RangeError> {
-        let found = reader.range(&key, &RangeOptions { at_hand, ..RangeOptions::default() })?;
+    let read = move |nonblocking| -> Result<_, RangeError> {
+        let found = reader.range(&key, &RangeOptions { nonblocking, ..RangeOptions::default() })?;
         Ok(found.kvs.first().and_then(|kv| KeyValueRef::decode(kv)).map(|kv| kv.value.len()))
     };
     let found = match read(true) {

@@ -84,7 +84,7 @@ pub fn in_turns<R: Turns, T: Send + 'static>(
     mut read: R,
     then: impl FnOnce(R::Output) -> T + Send + 'static,
 ) -> impl Future<Output = Result<T, Status>> {
-    let ended = (0..TURNS).find_map(|_| read.turn(&mut Budget::turn().at_hand()).transpose());
+    let ended = (0..TURNS).find_map(|_| read.turn(&mut Budget::turn().nonblocking()).transpose());
     let begun = match ended {
         Some(Ok(result)) => ControlFlow::Break(Ok(then(result))),
         Some(Err(error)) if !error.is_cold() => ControlFlow::Break(Err(local.read_failed(error))),
@@ -127,7 +127,7 @@ async fn on_helpers<R: Turns, T: Send + 'static>(
         let mut held = Some(work);
         let turn = move || {
             let mut work = held.take().expect("a read ends once");
-            let mut budget = if is_cold { Budget::turn() } else { Budget::turn().at_hand() };
+            let mut budget = if is_cold { Budget::turn() } else { Budget::turn().nonblocking() };
             ControlFlow::Break(match (work.read.turn(&mut budget), work.hold.set(work.read.held_bytes())) {
                 (Err(error), _) if error.is_cold() => End::Cold(work),
                 (Err(error), _) => End::Failed(error),

@@ -1,6 +1,6 @@
 //! Classifies writes: those that Kubernetes needs to stay up and to recover, and those that add data.
 
-use dolmen_kubernetes::{COMPACTION_KEY, is_encrypted, is_lease, is_of_api_server, is_plain_object, is_terminating};
+use dolmen_kubernetes::{COMPACTION_KEY, is_api_server_key, is_encrypted, is_lease, is_plain_object, is_terminating};
 
 /// By how many bytes an update may grow an object: enough for a condition or a finalizer, with its `managedFields`.
 const MAX_UPDATE_GROWTH: usize = 1024;
@@ -25,7 +25,7 @@ impl Kind {
     /// The kind of a request with a single put. `previous`: the length of the key's value, if it exists.
     pub fn of(key: &[u8], value: &[u8], previous: Option<usize>) -> Self {
         let is_small = value.len() <= MAX_HEARTBEAT_BYTES;
-        let is_of_server = is_small && is_of_api_server(key);
+        let is_of_server = is_small && is_api_server_key(key);
         match previous.map(|previous| value.len().saturating_sub(previous)) {
             None if is_small && key == COMPACTION_KEY => Self::Heartbeat,
             None if is_of_server => Self::Update,

@@ -240,7 +240,7 @@ mod tests {
 
     #[tokio::test]
     async fn jobs_that_cannot_stop_leave_a_thread_to_the_others() {
-        let helpers = Helpers::start(2, Memory::untold()).unwrap();
+        let helpers = Helpers::start(2, Memory::noop()).unwrap();
         let threads = helpers.queue.threads;
         let (free, held) = mpsc::channel::<()>();
         let held = Arc::new(Mutex::new(held));
@@ -267,7 +267,7 @@ mod tests {
 
     #[tokio::test]
     async fn hashes_hold_up_nothing_but_hashes() {
-        let helpers = Helpers::start(2, Memory::untold()).unwrap();
+        let helpers = Helpers::start(2, Memory::noop()).unwrap();
         let (free, held) = mpsc::channel::<()>();
         let mut first = Box::pin(helpers.hash(move || held.recv().is_err()));
         let mut second = Box::pin(helpers.hash(|| true));
@@ -279,7 +279,7 @@ mod tests {
 
     #[tokio::test]
     async fn reads_from_a_disk_that_hangs_hold_up_nothing_but_such_reads() {
-        let helpers = Helpers::start(2, Memory::untold()).unwrap();
+        let helpers = Helpers::start(2, Memory::noop()).unwrap();
         let (free, held) = mpsc::channel::<()>();
         let held = Arc::new(Mutex::new(held));
         let mut stuck: Vec<_> = (0..=DISK_THREADS)
@@ -299,7 +299,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_job_ends_when_nobody_waits_for_it() {
-        let helpers = Helpers::start(2, Memory::untold()).unwrap();
+        let helpers = Helpers::start(2, Memory::noop()).unwrap();
         let (dropped, turns) = (Arc::new(()), Arc::new(AtomicUsize::new(0)));
         let (held, counted) = (dropped.clone(), turns.clone());
         let endless = helpers.in_turns(move || {
@@ -316,7 +316,7 @@ mod tests {
 
     #[tokio::test]
     async fn long_jobs_share_the_threads() {
-        let helpers = Helpers::start(2, Memory::untold()).unwrap();
+        let helpers = Helpers::start(2, Memory::noop()).unwrap();
         let busy = |millis: u64| {
             let mut left = millis;
             move || {

@@ -1,6 +1,6 @@
 //! The member's conditions. `Status`, the health checks, the metrics and the page of conditions all read them here.
 
-use dolmen_node::DiskRoom;
+use dolmen_node::DiskSpace;
 use dolmen_proto::etcdserverpb::{AlarmMember, AlarmType};
 use dolmen_types::conditions::{Condition, Kind, SYNC_STALLED};
 
@@ -27,7 +27,7 @@ pub fn current(server: &Server) -> Vec<Condition> {
     all.extend(node.stall().map(|stall| Condition::new(Kind::WritesStalled, stall).because(stall.reason())));
     all.extend(match server.suspension.cause() {
         Some(cause) => Some(cause.condition()),
-        None => (node.disk_room() != DiskRoom::Enough).then(|| Condition::new(Kind::DiskFull, Shortage::Disk)),
+        None => (node.disk_space() != DiskSpace::Enough).then(|| Condition::new(Kind::DiskFull, Shortage::Disk)),
     });
     all
 }
@@ -39,7 +39,7 @@ pub fn evidence(server: &Server, kind: Kind) -> Option<String> {
 
 /// Why this member is unhealthy although it may answer reads. Rolling restarts rely on that to keep a quorum.
 pub fn stall(server: &Server) -> Option<String> {
-    let disk = (server.node.disk_room() == DiskRoom::Out).then_some(Kind::DiskFull);
+    let disk = (server.node.disk_space() == DiskSpace::Out).then_some(Kind::DiskFull);
     let suspended = server.suspension.cause().map(|cause| cause.condition().kind);
     suspended
         .or(disk)

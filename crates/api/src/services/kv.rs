@@ -98,7 +98,7 @@ async fn read<T: Send + 'static>(
 ) -> Result<T, Status> {
     let reader = local.node().reader();
     if let KeyRange::Single(_) = keys {
-        match reader.range(keys, &RangeOptions { at_hand: true, ..*options }) {
+        match reader.range(keys, &RangeOptions { nonblocking: true, ..*options }) {
             Err(error) if error.is_cold() => {}
             result => return result.map(then).map_err(|error| local.read_failed(error)),
         }

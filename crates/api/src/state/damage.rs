@@ -3,7 +3,7 @@
 //! The client gets `DataLoss`, with the hint that other members may still have the data. The operator gets one log line
 //! per record, with file, offset, revision and key. `/health` reports the first record that cannot be read; records
 //! that have been repaired or compacted are forgotten at the next check. The repair service waits for
-//! [`Damage::noticed`].
+//! [`Damage::wait_for_new`].
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -90,7 +90,7 @@ impl Damage {
     }
 
     /// Returns when a record has been found since the last call. Only one caller may wait at a time.
-    pub async fn noticed(&self) {
+    pub async fn wait_for_new(&self) {
         self.added.notified().await;
     }
 
@@ -100,7 +100,7 @@ impl Damage {
     }
 
     /// Forgets a record that has been repaired or is gone.
-    pub fn mended(&self, revision: Revision) {
+    pub fn mark_repaired(&self, revision: Revision) {
         if self.records.lock().remove(&revision).is_some() {
             tracing::info!(
                 main = revision.main,
@@ -127,7 +127,7 @@ impl Damage {
         loop {
             let (revision, what) = self.records.lock().first_key_value().map(|(at, what)| (*at, what.clone()))?;
             match reader.payload(revision) {
-                Ok(_) => self.mended(revision),
+                Ok(_) => self.mark_repaired(revision),
                 Err(_) => return Some(format!("DATA LOSS: {what}")),
             }
         }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use dolmen_api::{Config, Mode, status};
-use dolmen_node::DiskRoom;
+use dolmen_node::DiskSpace;
 use dolmen_proto::dolmen::v1::usage_request::Grouping;
 use dolmen_proto::dolmen::v1::{Scrub, UsageRequest, UsageResponse};
 use dolmen_proto::etcdserverpb::compare::TargetUnion;
@@ -243,13 +243,13 @@ async fn a_nearly_full_disk_refuses_only_without_a_quorum_that_has_room_and_neve
     let member = TestMember::start();
     let client = Client::connect(member.address).await;
     let lease = "/registry/leases/kube-node-lease/n";
-    member.node().set_disk_room(DiskRoom::Low, 0);
+    member.node().set_disk_space(DiskSpace::Low, 0);
     for key in ["a", lease] {
         client.unary::<PutResponse>(PUT, &put(key, "1")).await.unwrap();
     }
     assert_eq!(http1(member.address, "GET", "/health", &[]).await.0, 200);
 
-    member.node().set_disk_room(DiskRoom::Needed, 0);
+    member.node().set_disk_space(DiskSpace::Needed, 0);
     for request in
         [put(lease, "12"), put("a", r#"{"apiVersion":"v1","kind":"Pod","metadata":{"deletionTimestamp":"now"}}"#)]
     {
@@ -268,7 +268,7 @@ async fn a_nearly_full_disk_refuses_only_without_a_quorum_that_has_room_and_neve
     let alarms: AlarmResponse =
         client.unary("/etcdserverpb.Maintenance/Alarm", &AlarmRequest::default()).await.unwrap();
     assert!(alarms.alarms.is_empty());
-    member.node().set_disk_room(DiskRoom::Enough, u64::MAX);
+    member.node().set_disk_space(DiskSpace::Enough, u64::MAX);
     client.unary::<PutResponse>(PUT, &put("a", "2")).await.unwrap();
 }
 

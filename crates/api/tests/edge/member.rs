@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dolmen_api::{Config, Edge, Forwarder, Listener, Mode, Options, PeerAnswer, Runtimes, serve};
 use dolmen_env::{Memory, Mono, RealClock, SimDisk};
-use dolmen_net::{Bound, Room};
+use dolmen_net::{Bound, ConnectionLimit};
 use dolmen_node::{
     Bootstrap, Handle, Layout, Member, NoStreams, PeerAddress, PeerSender, Running, StartOptions, spawn, start,
 };
@@ -118,11 +118,12 @@ impl TestMember {
         let started = start(disk.clone(), &options, node_config, RealClock::mono()).unwrap();
         let (runtimes, sinks) = Runtimes::new(2);
         let running =
-            spawn(started, disk.clone(), Arc::new(NoPeers), Arc::new(NoStreams::default()), sinks, Memory::untold())
+            spawn(started, disk.clone(), Arc::new(NoPeers), Arc::new(NoStreams::default()), sinks, Memory::noop())
                 .unwrap();
         let socket = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = socket.local_addr().unwrap();
-        let listener = Listener { socket: Bound::Tcp(socket), mode, plain: true, tls: None, room: Room::new(1000) };
+        let listener =
+            Listener { socket: Bound::Tcp(socket), mode, plain: true, tls: None, limit: ConnectionLimit::new(1000) };
         let node = running.handle().clone();
         let options = Options {
             config,
@@ -132,7 +133,7 @@ impl TestMember {
             debug_pages: None,
             backups: None,
             host: None,
-            memory: Memory::untold(),
+            memory: Memory::noop(),
         };
         let edge = serve(runtimes, vec![listener], options).unwrap();
         let member = Self { address, edge: Some(edge), running: Some(running), disk };

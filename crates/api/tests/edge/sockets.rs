@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use dolmen_api::{Listener, Mode};
-use dolmen_net::{Bound, Room, ServerTls};
+use dolmen_net::{Bound, ConnectionLimit, ServerTls};
 use dolmen_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use rustls::pki_types::{PrivateKeyDer, ServerName};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -55,7 +55,7 @@ async fn one_port_speaks_tls_and_plain_grpc_and_http() {
         mode: Mode::GrpcAndHttp,
         plain: true,
         tls: Some(server),
-        room: Room::new(1000),
+        limit: ConnectionLimit::new(1000),
     };
     member.edge.as_ref().unwrap().listen(listener);
     let name = ServerName::try_from("localhost").unwrap();
@@ -86,8 +86,13 @@ async fn a_unix_socket_serves_as_well() {
     let dir = std::env::temp_dir().join(format!("dolmen-api-{}", std::process::id()));
     let _absent = std::fs::remove_file(&dir);
     let socket = std::os::unix::net::UnixListener::bind(&dir).unwrap();
-    let listener =
-        Listener { socket: Bound::Unix(socket), mode: Mode::Grpc, plain: true, tls: None, room: Room::new(1000) };
+    let listener = Listener {
+        socket: Bound::Unix(socket),
+        mode: Mode::Grpc,
+        plain: true,
+        tls: None,
+        limit: ConnectionLimit::new(1000),
+    };
     member.edge.as_ref().unwrap().listen(listener);
     let client = Client::over(UnixStream::connect(&dir).await.unwrap()).await;
     client.unary::<RangeResponse>("/etcdserverpb.KV/Range", &any()).await.unwrap();

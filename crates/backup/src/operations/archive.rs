@@ -309,7 +309,7 @@ impl Archive {
             if table == "key" {
                 continue;
             }
-            let kept = self.tables.as_ref().is_some_and(|last| source.has_kept(&bucket, last));
+            let kept = self.tables.as_ref().is_some_and(|last| source.is_unchanged_since(&bucket, last));
             changed.any |= !kept;
             if kept && table != "meta" {
                 continue;

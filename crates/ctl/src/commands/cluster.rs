@@ -1,6 +1,6 @@
 //! `cluster rescue`: shows what to do when a cluster has lost its quorum. etcdctl has no such command.
 
-use dolmen_admin::cluster::rescue::{Asked, RescueError, Verdict, survey};
+use dolmen_admin::cluster::rescue::{RescueError, SurveyedMember, Verdict, survey};
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::shell::Suggestion;
 use dolmen_cli::{Call, Command, Failure, escape};
@@ -72,7 +72,7 @@ fn revision(status: &pb::StatusResponse) -> i64 {
     status.header.as_ref().map_or(0, |header| header.revision)
 }
 
-fn row(Asked { member, status, .. }: &Asked) -> Vec<String> {
+fn row(SurveyedMember { member, status, .. }: &SurveyedMember) -> Vec<String> {
     match status {
         None => vec![member.name.clone(), "does not answer".to_owned()],
         Some(status) => {
@@ -82,8 +82,8 @@ fn row(Asked { member, status, .. }: &Asked) -> Vec<String> {
     }
 }
 
-fn object(asked: &Asked) -> String {
-    let Asked { member, status, report } = asked;
+fn object(asked: &SurveyedMember) -> String {
+    let SurveyedMember { member, status, report } = asked;
     let object = Object::new().text("member", &member.name).text("member_id", &hex_id(member.id));
     let object = object.boolean("answers", status.is_some());
     let Some(status) = status else { return object.end() };
@@ -97,7 +97,7 @@ fn object(asked: &Asked) -> String {
 }
 
 /// A line for each member that another one cannot connect to.
-fn peer_errors(asked: &[Asked]) -> String {
+fn peer_errors(asked: &[SurveyedMember]) -> String {
     let pairs = asked.iter().flat_map(|from| asked.iter().map(move |to| (from, to)));
     let lines = pairs.filter_map(|(from, to)| {
         let error = from.report.as_ref()?.dial_error(to.member.id)?;
@@ -119,7 +119,7 @@ fn failure(error: RescueError) -> Failure {
     }
 }
 
-fn advice(asked: &[Asked]) -> String {
+fn advice(asked: &[SurveyedMember]) -> String {
     let verdict = Verdict::of(asked);
     if let Verdict::HasLeader(id) = verdict {
         let leader = asked.iter().find(|asked| asked.member.id == id);
@@ -153,7 +153,7 @@ fn advice(asked: &[Asked]) -> String {
             names = names.join(", ")
         );
     }
-    if let Some(Asked { member, .. }) =
+    if let Some(SurveyedMember { member, .. }) =
         asked.iter().find(|asked| asked.report.as_ref().is_some_and(|it| it.suspension().is_some()))
     {
         return format!(
@@ -162,7 +162,8 @@ fn advice(asked: &[Asked]) -> String {
             escape::name(&member.name)
         );
     }
-    if let Some(Asked { member, .. }) = asked.iter().find(|asked| asked.condition(Kind::SyncStalled).is_some()) {
+    if let Some(SurveyedMember { member, .. }) = asked.iter().find(|asked| asked.condition(Kind::SyncStalled).is_some())
+    {
         return format!(
             "The cluster has no leader, and the disk of {name} hangs. Do not stop {name}: it may hold acknowledged writes only in\n\
              memory. Start the members that do not answer, if you can. Otherwise save its data to another disk:\n  \
@@ -196,7 +197,7 @@ mod tests {
     #[test]
     fn members_without_files_must_not_be_stopped() {
         let errors = vec![dolmen_types::conditions::DATA_REMOVED.to_owned()];
-        let text = advice(&[1, 2].map(|id| Asked {
+        let text = advice(&[1, 2].map(|id| SurveyedMember {
             member: pb::Member { id, name: format!("m{id}"), ..Default::default() },
             status: Some(pb::StatusResponse { errors: errors.clone(), ..Default::default() }),
             report: None,
@@ -209,7 +210,7 @@ mod tests {
 
     #[test]
     fn a_survivor_whose_log_hangs_must_not_be_stopped() {
-        let member = |id, status| Asked {
+        let member = |id, status| SurveyedMember {
             member: pb::Member { id, name: format!("m{id}"), ..Default::default() },
             status,
             report: None,

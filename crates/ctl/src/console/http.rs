@@ -52,7 +52,7 @@ type Answer = Response<Either<Full<Bytes>, Lines>>;
 
 /// Serves until it is dropped. Must run in a `LocalSet`.
 pub async fn serve(console: Rc<Console>, listener: TcpListener, tls: Option<ServerTls>) {
-    let (places, tls) = (Arc::new(Semaphore::new(MAX_CONNECTIONS)), tls.map(|tls| tls.with_http1_alone()));
+    let (places, tls) = (Arc::new(Semaphore::new(MAX_CONNECTIONS)), tls.map(|tls| tls.with_http1_only()));
     loop {
         let place = places.clone().acquire_owned().await;
         let Ok((stream, remote)) = listener.accept().await else {

@@ -318,7 +318,7 @@ impl Node {
         metrics.events.set(stats.events_total);
         let (bytes, is_much) = self.hub.waiting();
         metrics.watch_bytes.set(bytes);
-        self.cx.shared.set_much_waits(is_much);
+        self.cx.shared.set_watch_backlog(is_much);
     }
 }
 

@@ -9,7 +9,7 @@ use dolmen_proto::raftpb::{Fitness, Message, MessageType};
 use dolmen_types::MemberId;
 
 use super::Node;
-use crate::disk_room::DiskRoom;
+use crate::disk_space::DiskSpace;
 
 #[derive(Default)]
 pub(super) struct Reports {
@@ -52,14 +52,14 @@ impl Node {
             declines: self.succession.declines(self.cx.now)
                 || self.shutdown.is_stopping()
                 || self.is_blocked_by_storage()
-                || shared.disk_room() == DiskRoom::Out
+                || shared.disk_space() == DiskSpace::Out
                 || shared.ballast_level() != BallastLevel::Intact
                 || shared.agreement().is_fenced(),
             blocked: self.is_blocked_by_storage(),
             connected: self.reports.connected.clone(),
             // With a full disk this member accepts no entries, which affects a quorum like a stalled log.
             stalled: Vec::from_iter(
-                (self.log_hangs() || shared.disk_room() == DiskRoom::Out).then_some(self.cx.config.member_id.get()),
+                (self.log_hangs() || shared.disk_space() == DiskSpace::Out).then_some(self.cx.config.member_id.get()),
             ),
         }
     }

@@ -18,7 +18,7 @@ use dolmen_types::quorum::{self, Voter};
 use dolmen_types::{Index, LogPosition, error_chain};
 
 use super::{Node, WalJob};
-use crate::disk_room::DiskRoom;
+use crate::disk_space::DiskSpace;
 use crate::history::History;
 
 /// Incoming snapshots, and the position where the log may be truncated.
@@ -253,8 +253,8 @@ impl Node {
 
     pub(super) fn truncate_log(&mut self) {
         let Some(logged) = self.applied_in_storage() else { return };
-        let retention = match self.cx.shared.disk_room() {
-            DiskRoom::Enough => Retention::Configured,
+        let retention = match self.cx.shared.disk_space() {
+            DiskSpace::Enough => Retention::Configured,
             _ if self.cx.shared.ballast_level() == BallastLevel::Intact => Retention::ForFollowers,
             _ => Retention::Nothing,
         };

@@ -12,7 +12,7 @@ use dolmen_types::Index;
 
 use super::Node;
 use super::proposals::Origin;
-use crate::disk_room::DiskRoom;
+use crate::disk_space::DiskSpace;
 use crate::stall::Stall;
 
 /// Number of own proposals whose outcome is recognized; older ones are forgotten.
@@ -53,7 +53,7 @@ impl Stalls {
 impl Node {
     /// Handles a tick.
     pub(super) fn check_progress(&mut self) {
-        if self.leadership.leader().is_none() || self.cx.shared.disk_room() == DiskRoom::Out {
+        if self.leadership.leader().is_none() || self.cx.shared.disk_space() == DiskSpace::Out {
             // A missing leader and a full disk are reported as separate conditions.
             self.stalls = Stalls::default();
             return self.cx.shared.set_stall(None, self.log_hangs());

@@ -22,7 +22,7 @@ use dolmen_env::{Disk, Mono, SimDisk};
 use dolmen_mvcc::{RangeError, RangeOptions};
 use dolmen_node::wal_steps::append_all;
 use dolmen_node::{
-    Bootstrap, Config, DiskRoom, Input, Layout, Node, ProposeKind, Reply, ReplyAddress, Request, RequestError,
+    Bootstrap, Config, DiskSpace, Input, Layout, Node, ProposeKind, Reply, ReplyAddress, Request, RequestError,
     Response, Started, StopReason, Submission,
 };
 use dolmen_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};

@@ -291,7 +291,7 @@ fn a_compressed_record_is_repaired_from_its_plain_payload() {
     let lost = log.reader().verify(rev(0), u64::MAX).damaged.remove(0).revision;
     let (payload, (meta, crc)) = (record(lost.main).payload, log.reader().described(lost).unwrap());
     assert_eq!((meta.len as usize, crc), (payload.len(), Some(crc32c::crc32c(&payload))));
-    log.mend([(lost, Some(payload))]);
+    log.repair([(lost, Some(payload))]);
     finish(&mut log);
     assert_has(&log, 2..=LAST);
     assert_eq!(log.history_floor(), 0);
@@ -307,9 +307,9 @@ fn a_damaged_dictionary_costs_the_history_and_no_live_record() {
     let mut log = open(&disk, options());
     let dead = dead_of(record, COMPACT);
     log.mark_dead(&dead);
-    let lost = log.reader().damaged_beside(rev(2));
+    let lost = log.reader().damaged_in_segment(rev(2));
     assert!(lost.len() == 65 && log.reader().get(rev(80)).is_err() && !lost.contains(&rev(80)), "{lost:?}");
-    log.mend(lost.into_iter().map(|rev| (rev, (rev.main == 75).then(|| record(75).payload))));
+    log.repair(lost.into_iter().map(|rev| (rev, (rev.main == 75).then(|| record(75).payload))));
     finish(&mut log);
     assert_eq!((log.history_floor(), log.reader().damaged().len()), (COMPACT, 0));
     assert!(log.reader().verify(rev(0), u64::MAX).damaged.is_empty());
@@ -325,11 +325,11 @@ fn a_damaged_dictionary_is_repaired_even_if_the_listed_records_are_garbage() {
     disk.flip_bit(&find(&disk, &record(75).payload).unwrap().0, 32 * 8).unwrap();
     let mut log = open(&disk, options());
     log.mark_dead(&dead_of(record, COMPACT));
-    let lost = log.reader().damaged_beside(rev(2));
+    let lost = log.reader().damaged_in_segment(rev(2));
     log.thin_history(
         &lost.iter().map(|rev| dolmen_revlog::Thinned { rev: *rev, by: rev.main + 1 }).collect::<Vec<_>>(),
     );
-    log.mend(lost.into_iter().map(|rev| (rev, None)));
+    log.repair(lost.into_iter().map(|rev| (rev, None)));
     finish(&mut log);
     assert_eq!((log.history_floor(), log.reader().damaged().len()), (COMPACT, 0));
 }

@@ -385,18 +385,18 @@ fn damaged_records_are_found_and_repaired_from_their_original_payloads() {
     flip(&head);
     let (mut log, _) = open(&disk).unwrap();
     assert_eq!(verify(&log), lost);
-    assert_eq!(log.reader().damaged_beside(lost[1]), lost);
+    assert_eq!(log.reader().damaged_in_segment(lost[1]), lost);
 
     // A repair of only some records, or with a wrong payload, changes nothing.
     let payload = |main: i64| Some(record(main).payload);
-    log.mend([(lost[0], payload(9))]);
+    log.repair([(lost[0], payload(9))]);
     settle(&mut log, Mono(1 << 40), Hint::Normal);
-    log.mend([(lost[0], payload(14)), (lost[1], payload(10)), (lost[2], payload(12))]);
+    log.repair([(lost[0], payload(14)), (lost[1], payload(10)), (lost[2], payload(12))]);
     settle(&mut log, Mono(2 << 40), Hint::Normal);
     assert_eq!(verify(&log).len(), 3);
 
     let view = log.reader().view();
-    log.mend([(lost[0], payload(9)), (lost[1], payload(10)), (lost[2], payload(12))]);
+    log.repair([(lost[0], payload(9)), (lost[1], payload(10)), (lost[2], payload(12))]);
     settle(&mut log, Mono(3 << 40), Hint::Normal);
     assert_eq!((verify(&log).len(), log.reader().damaged().len()), (0, 0));
     assert!(view.get(lost[0]).is_err(), "a view sees what it saw");
@@ -428,7 +428,7 @@ fn losing_a_history_record_drops_the_history() {
     log.mark_dead(&(2..79).map(|main| Revision::new(main, 0)).collect::<Vec<_>>());
     let lost = verify(&log);
     assert_eq!(lost.len(), 1);
-    log.mend([(lost[0], None)]);
+    log.repair([(lost[0], None)]);
     settle(&mut log, Mono(1 << 40), Hint::Normal);
     assert_eq!(verify(&log), []);
     assert_eq!(log.reader().get(lost[0]).unwrap(), None);
@@ -489,7 +489,7 @@ fn footer_damage_in_an_open_store_loses_no_record() {
     assert!(damaged.len() == sealed.len() && damaged.iter().all(|damaged| damaged.footer));
     // Keys are read from footers: a damaged footer must yield no key rather than a wrong one.
     assert!(log.reader().view().records(0, 1000).any(|record| matches!(record, Err(Error::Corrupt { .. }))));
-    log.mend(damaged.iter().map(|damaged| (damaged.revision, None)));
+    log.repair(damaged.iter().map(|damaged| (damaged.revision, None)));
     settle(&mut log, Mono(1 << 40), Hint::Normal);
     assert_eq!(log.reader().verify(Revision::default(), u64::MAX).damaged.len(), 0);
     same(&log);
@@ -523,7 +523,7 @@ fn a_rewrite_leaves_out_no_damaged_record_unless_the_history_goes_with_it() {
     disk.flip_bit(&dir().join(&name), (at + payload.len() - 1) as u64 * 8).unwrap();
 
     let lost = Revision::new(9, 0);
-    for mend in [Some(payload), None] {
+    for repair in [Some(payload), None] {
         let disk = disk.fork(0);
         let mut log = Log::open(Arc::new(disk.clone()), &dir(), options.clone()).unwrap().0;
         log.mark_dead(&(2..79).map(|main| Revision::new(main, 0)).collect::<Vec<_>>());
@@ -532,8 +532,8 @@ fn a_rewrite_leaves_out_no_damaged_record_unless_the_history_goes_with_it() {
         assert!(log.is_purging() && log.history_floor() == 0);
         let is_there = |log: &Log| log.reader().view().metas(lost, 9).next().is_some();
         assert!(is_there(&log), "it is damaged, and known");
-        let was_repaired = mend.is_some();
-        log.mend([(lost, mend)]);
+        let was_repaired = repair.is_some();
+        log.repair([(lost, repair)]);
         settle_but_for(&mut log, 0);
         assert!(!log.is_purging());
         let floor = if was_repaired { 0 } else { 79 };
@@ -565,7 +565,7 @@ fn pages_that_cannot_be_read_are_damage() {
     for revision in [sealed, active] {
         assert!(matches!(reader.get(revision), Err(Error::Record { .. })));
     }
-    let lost = reader.damaged_beside(sealed);
+    let lost = reader.damaged_in_segment(sealed);
     assert!(lost.len() > 1000, "all records of a segment are mended together");
     let found = reader.verify(*lost.last().unwrap(), u64::MAX).damaged;
     assert_eq!(found.iter().map(|damaged| damaged.footer).collect::<Vec<_>>(), [false, true]);

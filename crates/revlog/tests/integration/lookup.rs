@@ -83,7 +83,7 @@ fn a_damaged_directory_costs_only_time_and_is_rebuilt() {
         assert!(check_lookup(&log.reader().view(), &rare(), 0, to).1 > intact * 2);
         let damaged = log.reader().verify(Revision::default(), u64::MAX).damaged;
         assert!(damaged.len() == 1 && damaged[0].footer, "{damaged:?}");
-        log.mend([(damaged[0].revision, None)]);
+        log.repair([(damaged[0].revision, None)]);
         settle(&mut log, Mono(1 << 40), Hint::Normal);
         assert!(log.reader().verify(Revision::default(), u64::MAX).damaged.is_empty());
         assert_eq!(check_lookup(&log.reader().view(), &rare(), 0, to).1, intact);

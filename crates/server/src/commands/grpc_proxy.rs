@@ -6,7 +6,7 @@ use std::time::Duration;
 use dolmen_cli::{Args, Call, Command, Failure, Flag, Tool};
 use dolmen_client::Tls;
 use dolmen_client::discovery::Record;
-use dolmen_net::{Port, Room, ServerTls, Shares, TlsInfo, raise_descriptors};
+use dolmen_net::{ConnectionLimit, Port, ServerTls, Shares, TlsInfo, raise_descriptors};
 use dolmen_proxy::{Config, Listener, Mode, Proxy, Registration};
 use dolmen_types::error_chain;
 use dolmen_types::url::{Scheme, Url};
@@ -233,7 +233,7 @@ fn listeners(call: &Call) -> Result<Vec<Listener>, String> {
         }
         urls.push((url, Mode::Metrics));
     }
-    let room = Room::new(Shares::of(raise_descriptors()).clients);
+    let limit = ConnectionLimit::new(Shares::of(raise_descriptors()).clients);
     let listen = |(mut url, mode): (Url, Mode)| {
         // As in Go, no host means all addresses.
         if url.address.starts_with(':') {
@@ -245,7 +245,7 @@ fn listeners(call: &Call) -> Result<Vec<Listener>, String> {
             mode,
             plain,
             tls: tls.clone().filter(|_| !plain),
-            room: room.clone(),
+            limit: limit.clone(),
         })
     };
     urls.into_iter().map(listen).collect()

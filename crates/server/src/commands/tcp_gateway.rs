@@ -13,7 +13,9 @@ use dolmen_cli::{Args, Call, Command, Failure, Flag, Tool};
 use dolmen_client::discovery::{self, Record};
 use dolmen_dial::{Dialer, Route};
 use dolmen_env::{RealClock, Rng};
-use dolmen_net::{HANDSHAKE_TIMEOUT, Listener, Room, Shares, TlsInfo, bind_tcp, keep_alive, raise_descriptors};
+use dolmen_net::{
+    ConnectionLimit, HANDSHAKE_TIMEOUT, Listener, Shares, TlsInfo, bind_tcp, keep_alive, raise_descriptors,
+};
 use dolmen_types::url::decode_zone;
 use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
@@ -132,7 +134,7 @@ async fn run(call: &Call) -> Result<(), String> {
         bind_tcp(listen_host, port).map_err(|error| format!("listen tcp {listen}: bind: {}", io_text(&error)))?;
     let listener = Listener::new(bound).map_err(|error| error.to_string())?;
     // Each client connection needs a second one to a member.
-    let room = Room::new(Shares::of(raise_descriptors()).clients / 2);
+    let limit = ConnectionLimit::new(Shares::of(raise_descriptors()).clients / 2);
     let remotes = Remotes::new(records);
     let endpoints: Vec<&str> = remotes.all.iter().map(|remote| remote.address.as_str()).collect();
     tracing::info!(?endpoints, "ready to proxy client requests");
@@ -144,7 +146,7 @@ async fn run(call: &Call) -> Result<(), String> {
     };
     tokio::spawn(retry_inactive(remotes.clone(), delay));
     loop {
-        let (accepted, seat) = listener.accept(&room).await;
+        let (accepted, seat) = listener.accept(&limit).await;
         let remotes = remotes.clone();
         tokio::spawn(async move {
             if let (Ok(mut client), Some(mut member)) = (accepted.adopt(), dial(&remotes, delay).await) {

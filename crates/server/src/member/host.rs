@@ -12,7 +12,7 @@ use dolmen_api::BoxFuture;
 use dolmen_api::status::Status;
 use dolmen_cli::golang::format_duration;
 use dolmen_env::RealClock;
-use dolmen_net::{Conditions, Room, ServerTls};
+use dolmen_net::{Conditions, ConnectionLimit, ServerTls};
 use dolmen_node::{Handle, Layout};
 use dolmen_proto::dolmen::v1::{DescribeResponse, PeerLink, Setting};
 use dolmen_transport::Transport;
@@ -53,7 +53,7 @@ impl Host {
         secrets: TlsConfigs,
         transport: Arc<Transport>,
         shadow: Option<Arc<Shadow>>,
-        clients: Arc<Room>,
+        clients: Arc<ConnectionLimit>,
         node: Handle,
     ) -> Arc<Self> {
         let (config, settings, periods) = (config.clone(), settings(config), Mutex::default());
@@ -72,7 +72,7 @@ impl Host {
         self.secrets.peer_server.iter().chain(&self.secrets.client_server)
     }
 
-    async fn follow_ports(self: Arc<Self>, clients: Arc<Room>) {
+    async fn follow_ports(self: Arc<Self>, clients: Arc<ConnectionLimit>) {
         let mut refused = 0;
         loop {
             let count = clients.refused() - refused;

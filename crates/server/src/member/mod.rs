@@ -16,7 +16,7 @@ use dolmen_api::{Edge, Mailbox, Runtimes, Startup};
 use dolmen_env::{Disk, RealClock, RealDisk};
 use dolmen_machine::Member;
 use dolmen_node::{DiskFailure, Handle, Layout, PeerSender, StopReason};
-use dolmen_transport::{Lobby, PeerClient, Transport};
+use dolmen_transport::{PeerClient, StartupPort, Transport};
 use dolmen_types::conditions::Kind;
 use dolmen_types::hex_id;
 use tokio::signal::unix::SignalKind;
@@ -53,7 +53,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub fn run(config: Config) -> ExitCode {
     memory::refuse_huge_pages();
     // Segments are read through mappings; see docs/internals/adr/0001-mmap-sealed-segments.md.
-    dolmen_env::fault::end_with_words(failure::EXIT_DATA);
+    dolmen_env::fault::install_handler(failure::EXIT_DATA);
     tracing::info!(data_dir = %config.data_dir.display(), "Initialize and start etcd server");
     if config.enable_pprof {
         // Must precede the allocation of data, to include it in the profile.
@@ -94,7 +94,7 @@ async fn serve(config: Config, shadow: Option<Arc<Shadow>>) -> Result<ExitCode, 
     statefulset::peer_ca::prepare(&config)?;
     let mut ports = Ports::open(&config).map_err(|text| other_etcd::cannot_listen(text, &layout))?;
     let mut registration = shadow::registration::listen(&config, &mut ports);
-    let Ports { peer, client: clients, secrets, rooms } = ports;
+    let Ports { peer, client: clients, secrets, connection_limits } = ports;
     // Probes must see a live member while it waits for the others, or an orchestrator may kill it.
     let (metrics, clients) = clients.into_iter().partition(ClientPort::is_for_metrics);
     let probes = ports::serve_early(metrics)?;
@@ -104,7 +104,8 @@ async fn serve(config: Config, shadow: Option<Arc<Shadow>>) -> Result<ExitCode, 
         checks_hosts: !config.host_whitelist.is_empty() && !config.host_whitelist.contains("*"),
     };
     let clients = HeldPorts::new(clients, startup)?;
-    let lobby = Lobby::listen(peer, MEMORY).map_err(|error| format!("cannot start the peer port: {error}"))?;
+    let startup_port =
+        StartupPort::listen(peer, MEMORY).map_err(|error| format!("cannot start the peer port: {error}"))?;
     if let Some(shadow) = shadow {
         // Signals wait until the shadow knows whether it was added.
         let ended = async {
@@ -113,8 +114,15 @@ async fn serve(config: Config, shadow: Option<Arc<Shadow>>) -> Result<ExitCode, 
             };
             log_start(&config, &identity);
             shadow::registration::publish(registration.as_mut(), &config, identity.cluster_id);
-            let parts =
-                start(&config, &storage, identity, lobby, (secrets, rooms), (None, Some(shadow.clone()))).await?;
+            let parts = start(
+                &config,
+                &storage,
+                identity,
+                startup_port,
+                (secrets, connection_limits),
+                (None, Some(shadow.clone())),
+            )
+            .await?;
             probes.hand_over(&parts.edge).await;
             let (services, backups, transport) =
                 (parts.services.clone(), parts.backups.clone(), parts.transport.clone());
@@ -146,8 +154,8 @@ async fn serve(config: Config, shadow: Option<Arc<Shadow>>) -> Result<ExitCode, 
     let pod = Pod::new(&config, &disk, secrets.peer_client.clone())?;
     let identified = async {
         match &pod {
-            Some(pod) => statefulset::start::identify(pod, &config, &lobby, &secrets).await,
-            None => Ok((identify(&config, &disk, &layout, &lobby, &secrets).await?, None)),
+            Some(pod) => statefulset::start::identify(pod, &config, &startup_port, &secrets).await,
+            None => Ok((identify(&config, &disk, &layout, &startup_port, &secrets).await?, None)),
         }
     };
     // This may take until other members have started.
@@ -161,10 +169,12 @@ async fn serve(config: Config, shadow: Option<Arc<Shadow>>) -> Result<ExitCode, 
     };
     poll::WAITING.set(&[Kind::Starting], []);
     log_start(&config, &identity);
-    let parts = match start(&config, &storage, identity, lobby, (secrets, rooms), (pod.clone(), None)).await {
-        Ok(parts) => parts,
-        Err(failure) => return not_started(failure, pod.as_deref(), &mut signals).await,
-    };
+    let parts =
+        match start(&config, &storage, identity, startup_port, (secrets, connection_limits), (pod.clone(), None)).await
+        {
+            Ok(parts) => parts,
+            Err(failure) => return not_started(failure, pod.as_deref(), &mut signals).await,
+        };
     probes.hand_over(&parts.edge).await;
     clients.gate.attach(&parts.edge);
     let serves = async |parts: &Parts| {
@@ -198,12 +208,12 @@ async fn identify(
     config: &Config,
     disk: &Arc<dyn Disk>,
     layout: &Layout,
-    lobby: &Lobby,
+    startup_port: &StartupPort,
     secrets: &TlsConfigs,
 ) -> Result<Identity, Failure> {
-    restore::restore(config, disk, layout, lobby, secrets.peer_client.clone()).await?;
+    restore::restore(config, disk, layout, startup_port, secrets.peer_client.clone()).await?;
     bootstrap::import_etcd(config, disk, layout)?;
-    bootstrap::identify(config, disk, layout, lobby, secrets.peer_client.clone()).await
+    bootstrap::identify(config, disk, layout, startup_port, secrets.peer_client.clone()).await
 }
 
 /// Ends a failed start. A pod stays alive and unready instead, and then tries again.
@@ -245,8 +255,8 @@ async fn start(
     config: &Config,
     storage: &Storage,
     identity: Identity,
-    lobby: Lobby,
-    (secrets, rooms): (TlsConfigs, ConnectionLimits),
+    startup_port: StartupPort,
+    (secrets, connection_limits): (TlsConfigs, ConnectionLimits),
     (pod, shadow): (Option<Arc<Pod>>, Option<Arc<Shadow>>),
 ) -> Result<Parts, Failure> {
     let Storage { disk, layout, .. } = storage;
@@ -293,7 +303,7 @@ async fn start(
     let backups = Backups::new(config, &node, &mailbox, upstream);
     let rest = (traces.as_ref(), backups.clone(), shadow.clone());
     let mut options =
-        wiring::api_options(config, node.clone(), client.clone(), &transport, rooms, secrets.clone(), rest);
+        wiring::api_options(config, node.clone(), client.clone(), &transport, connection_limits, secrets.clone(), rest);
     let unapplied_users = user_sync::Unapplied::default();
     options.extra_metrics.push(unapplied_users.family());
     let edge = dolmen_api::serve(runtimes, Vec::new(), options)
@@ -310,7 +320,7 @@ async fn start(
         pod: pod.clone(),
     };
     transport
-        .start(lobby, Arc::new(node.clone()), Arc::new(peer_port))
+        .start(startup_port, Arc::new(node.clone()), Arc::new(peer_port))
         .map_err(|error| format!("cannot start the peer port: {error}"))?;
 
     tokio::spawn(dolmen_api::give_back(MEMORY));

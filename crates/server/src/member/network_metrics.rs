@@ -5,16 +5,16 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use dolmen_api::ExtraMetrics;
 use dolmen_api::prometheus::{Page, Type};
-use dolmen_net::Room;
+use dolmen_net::ConnectionLimit;
 use dolmen_transport::{NetworkStats, PeerStats, SnapshotCounts};
 use dolmen_types::MemberId;
 
 use crate::ports::ConnectionLimits;
 
 /// The metric families of ports and peers.
-pub fn families(local: MemberId, stats: Arc<NetworkStats>, rooms: ConnectionLimits) -> ExtraMetrics {
+pub fn families(local: MemberId, stats: Arc<NetworkStats>, connection_limits: ConnectionLimits) -> ExtraMetrics {
     Box::new(move |page| {
-        connections(page, &rooms);
+        connections(page, &connection_limits);
         let peers = stats.peers();
         let local = local.to_string();
         pairs(page, &local, &peers);
@@ -33,29 +33,29 @@ pub fn families(local: MemberId, stats: Arc<NetworkStats>, rooms: ConnectionLimi
     })
 }
 
-fn connections(page: &mut Page, rooms: &ConnectionLimits) {
-    type Value = fn(&Room) -> f64;
+fn connections(page: &mut Page, connection_limits: &ConnectionLimits) {
+    type Value = fn(&ConnectionLimit) -> f64;
     let families: [(&str, Type, &str, Value); 3] = [
-        ("dolmen_connections_limit", Type::Gauge, "Maximum number of connections on a port.", |room| {
-            room.capacity() as f64
+        ("dolmen_connections_limit", Type::Gauge, "Maximum number of connections on a port.", |limit| {
+            limit.capacity() as f64
         }),
         (
             "dolmen_connections_closed_idle_total",
             Type::Counter,
             "Connections without a stream that were closed to make room for others.",
-            |room| room.asked_to_leave() as f64,
+            |limit| limit.evicted() as f64,
         ),
         (
             "dolmen_connections_refused_total",
             Type::Counter,
             "Connections that were refused because all others had streams.",
-            |room| room.refused() as f64,
+            |limit| limit.refused() as f64,
         ),
     ];
     for (name, kind, help, value) in families {
         page.family(name, kind, help);
-        for (port, room) in [("client", &rooms.clients), ("peer", &rooms.peers)] {
-            page.sample(name, &[("Port", port)], value(room));
+        for (port, limit) in [("client", &connection_limits.clients), ("peer", &connection_limits.peers)] {
+            page.sample(name, &[("Port", port)], value(limit));
         }
     }
 }

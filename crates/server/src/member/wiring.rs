@@ -104,7 +104,7 @@ pub fn api_options(
     node: Handle,
     client: PeerClient,
     transport: &Arc<Transport>,
-    rooms: ConnectionLimits,
+    connection_limits: ConnectionLimits,
     secrets: TlsConfigs,
     (traces, backups, shadow): (Option<&Traces>, Option<Arc<Backups>>, Option<Arc<Shadow>>),
 ) -> dolmen_api::Options {
@@ -141,11 +141,11 @@ pub fn api_options(
         secrets.clone(),
         transport.clone(),
         shadow.clone(),
-        rooms.clients.clone(),
+        connection_limits.clients.clone(),
         node.clone(),
     ) as Arc<dyn dolmen_api::Host>);
     let mut extra_metrics = vec![
-        network_metrics::families(node.status().member_id, transport.stats().clone(), rooms),
+        network_metrics::families(node.status().member_id, transport.stats().clone(), connection_limits),
         agreement::families(node.clone()),
         timeline::families(node.clone()),
         config.gates.family(),

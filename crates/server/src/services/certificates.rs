@@ -30,7 +30,7 @@ pub async fn run(secrets: TlsConfigs) {
     let mut warnings = ExpiryWarnings::default();
     loop {
         let expiries: Vec<Expiry> = secrets.expiries().into_iter().map(|(_, expiry)| expiry).collect();
-        warnings.look(&expiries);
+        warnings.log_due(&expiries);
         tokio::time::sleep(INTERVAL).await;
     }
 }

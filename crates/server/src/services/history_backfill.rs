@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dolmen_mvcc::Reader;
-use dolmen_node::{Backfill, DiskRoom, Handle, Past};
+use dolmen_node::{Backfill, DiskSpace, Handle, Past};
 use dolmen_proto::dolmen::v1::{Moment, PastPage, PastRecord, Purge};
 use dolmen_revlog::{Deaths, NewRecord};
 use dolmen_transport::PeerUrl;
@@ -67,7 +67,7 @@ pub async fn run(services: Services, limit: u64, copying: Arc<Mutex<()>>) {
         let floor = services.node.reader().history_floor();
         // There is no history before revision 1, and a member that applied its oldest revision itself knows that
         // revision's time.
-        if floor <= 1 || services.node.times().reach(floor) || services.node.history_room() == 0 {
+        if floor <= 1 || services.node.times().reach(floor) || services.node.history_share() == 0 {
             continue;
         }
         // Objects were classified as routine from the versions in this store. Copying earlier versions could contradict
@@ -185,7 +185,7 @@ async fn fetch(services: &Services, source: &Other, to: i64, limit: u64) -> Resu
             // Records arrive uncompressed. As long as compression can keep them within the limit, wait for it.
             fits = fits && fits_soon(&services.node, limit).await;
         }
-        if services.node.disk_room() != DiskRoom::Enough {
+        if services.node.disk_space() != DiskSpace::Enough {
             return Err("the disk is nearly full".into());
         }
         sleep(Duration::from_nanos(new as u64 * 1_000_000_000 / MAX_RATE)).await;

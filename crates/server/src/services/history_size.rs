@@ -66,7 +66,7 @@ fn size(node: &Handle) -> u64 {
 
 /// As much of the configured limit as the disk has space for.
 fn room(node: &Handle, limit: u64) -> u64 {
-    (u128::from(limit) * u128::from(node.history_room().min(1000)) / 1000) as u64
+    (u128::from(limit) * u128::from(node.history_share().min(1000)) / 1000) as u64
 }
 
 /// Whether the history is within the limit and the disk's room, or compression gets it there in time. Gives up when it has

@@ -13,7 +13,7 @@
 //! ```
 //!
 //! Data from other members must match the checksum in the footer. All damaged records of a segment are replaced
-//! together, by rewriting the segment (`dolmen_revlog::Log::mend`); its other records remain available in the meantime.
+//! together, by rewriting the segment (`dolmen_revlog::Log::repair`); its other records remain available in the meantime.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,7 +51,7 @@ pub async fn run(services: Services, damage: Arc<Damage>) {
         let _retry = timeout(RETRY, wait_for_damage(&services, &damage)).await;
         for revision in damage.records() {
             match repair_segment(&services, revision).await {
-                Ok(()) => damage.mended(revision),
+                Ok(()) => damage.mark_repaired(revision),
                 Err(why) => {
                     let what = format!("the record of revision {}.{} is damaged: {why}", revision.main, revision.sub);
                     if damage.explain(revision, &what) {
@@ -72,7 +72,7 @@ async fn wait_for_damage(services: &Services, damage: &Damage) {
                 damage.found(&reader, *revision, error_chain(&*error));
             }
         }
-        if timeout(DAMAGE_POLL_INTERVAL, damage.noticed()).await.is_ok() {
+        if timeout(DAMAGE_POLL_INTERVAL, damage.wait_for_new()).await.is_ok() {
             return;
         }
     }
@@ -85,7 +85,7 @@ async fn repair_segment(services: &Services, revision: Revision) -> Result<(), S
         return Ok(());
     }
     let beside = move || -> Vec<(Revision, Option<Lost>)> {
-        reader.damaged_beside(revision).into_iter().map(|at| (at, reader.lost(at))).collect()
+        reader.damaged_in_segment(revision).into_iter().map(|at| (at, reader.lost(at))).collect()
     };
     let damaged = tokio::task::spawn_blocking(beside).await.map_err(|error| error.to_string())?;
     if damaged.is_empty() {
@@ -109,7 +109,7 @@ async fn repair_segment(services: &Services, revision: Revision) -> Result<(), S
         };
         records.push((at, payload));
     }
-    services.node.mend(records);
+    services.node.repair(records);
     let repaired = async {
         while shown.payload(revision).is_err() {
             sleep(POLL).await;

@@ -60,7 +60,7 @@ async fn pass(services: &Services, damage: &Damage, interval: Duration, from: Re
             let what = error_chain(&damaged.error);
             if damaged.footer {
                 tracing::error!(error = what, "a segment of the store is damaged; it is written anew");
-                services.node.mend(vec![(damaged.revision, None)]);
+                services.node.repair(vec![(damaged.revision, None)]);
             } else {
                 damage.found(&reader, damaged.revision, what);
             }

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use dolmen_api::reserve::Quota;
 use dolmen_api::{Reserve, is_voter};
 use dolmen_env::BallastLevel;
-use dolmen_node::DiskRoom;
+use dolmen_node::DiskSpace;
 use dolmen_proto::etcdserverpb::alarm_request::AlarmAction;
 use dolmen_proto::etcdserverpb::{AlarmMember, AlarmType};
 use dolmen_types::MemberId;
@@ -119,7 +119,7 @@ struct AlarmMonitor {
 impl AlarmMonitor {
     async fn turn(&mut self) {
         let node = &self.services.node;
-        let is_exhausted = node.disk_room() == DiskRoom::Needed && node.ballast_level() >= BallastLevel::Critical;
+        let is_exhausted = node.disk_space() == DiskSpace::Needed && node.ballast_level() >= BallastLevel::Critical;
         let was_exhausted = std::mem::replace(&mut self.is_exhausted, is_exhausted);
         if was_exhausted && !is_exhausted && self.limits.auto_disarm && !self.exceeded {
             tracing::info!("there is space again; lifting alarm NOSPACE of this member");

@@ -10,7 +10,7 @@ use dolmen_net::ClientTls;
 use dolmen_node::first_start::{self, Answer, Newcomer, Past, Refusal, Roster, Verdict};
 use dolmen_node::{Bootstrap, Layout, PeerAddress, cluster_id, member_id};
 use dolmen_transport::ext::{self, FIRST_REVISION, JOINING, MemberReport};
-use dolmen_transport::{Lobby, PeerClient};
+use dolmen_transport::{PeerClient, StartupPort};
 use dolmen_types::{MemberId, hex_id};
 
 use super::messages::refused;
@@ -77,7 +77,7 @@ pub async fn identify(
     config: &Config,
     disk: &Arc<dyn Disk>,
     layout: &Layout,
-    lobby: &Lobby,
+    startup_port: &StartupPort,
     tls: Option<ClientTls>,
 ) -> Result<Identity, Failure> {
     let client = PeerClient::new(tls, DIAL_TIMEOUT, config.local_address());
@@ -92,15 +92,15 @@ pub async fn identify(
             None => config,
         };
         if config.existing {
-            return join(config, lobby, &client).await;
+            return join(config, startup_port, &client).await;
         }
         other_etcd::check_founding(config)?;
         check_own_urls(config).await?;
-        return found(config, lobby, &client).await;
+        return found(config, startup_port, &client).await;
     }
     tracing::info!(member_dir = %layout.member.display(), "server has already been initialized");
     let own = dolmen_node::identity(&**disk, layout)?;
-    let marked = dolmen_node::alone::is_to_go_on(&**disk, layout)?;
+    let marked = dolmen_node::alone::is_forced_at_next_start(&**disk, layout)?;
     if config.force_new_cluster || marked {
         let mut known = first_start::known_members(disk, layout, &machine_config(config))?;
         if known.is_empty() {
@@ -131,7 +131,7 @@ pub async fn identify(
     let (mut known, mut founded) = (founders(config), None);
     if let Past::Founding { members, revision, restore_token } = past {
         let newcomer = newcomer(own.member_id, own.cluster_id, &members, revision);
-        may_found(config, &members, &newcomer, restore_token.as_deref(), lobby, &client).await?;
+        may_found(config, &members, &newcomer, restore_token.as_deref(), startup_port, &client).await?;
         // If the flags have another token than the restore had, the ids differ from those derived from the flags.
         known = members;
         founded = Some(revision);
@@ -234,12 +234,12 @@ pub(super) fn newcomer(id: MemberId, cluster_id: u64, founders: &[Member], revis
 }
 
 /// Bootstraps a new cluster, or joins it late as one of its initial members (founders).
-async fn found(config: &Config, lobby: &Lobby, client: &PeerClient) -> Result<Identity, Failure> {
+async fn found(config: &Config, startup_port: &StartupPort, client: &PeerClient) -> Result<Identity, Failure> {
     let members = founders(config);
     let ids: Vec<MemberId> = members.iter().map(|member| member.id).collect();
     let own = member_id(own_urls(config)?, &config.initial_cluster_token);
     let newcomer = newcomer(own, cluster_id(&ids), &members, FIRST_REVISION);
-    may_found(config, &members, &newcomer, None, lobby, client).await?;
+    may_found(config, &members, &newcomer, None, startup_port, client).await?;
     Ok(Identity {
         member_id: own,
         cluster_id: newcomer.cluster_id,
@@ -255,14 +255,14 @@ async fn may_found(
     members: &[Member],
     own: &Newcomer,
     restore_token: Option<&str>,
-    lobby: &Lobby,
+    startup_port: &StartupPort,
     client: &PeerClient,
 ) -> Result<(), Failure> {
     let report = founder_report(own, restore_token);
-    lobby.answer(report.clone());
+    startup_port.answer(report.clone());
     let others = members.iter().filter(|member| member.id != own.id);
     let asked: Vec<PolledMember> = others.map(|member| PolledMember::new(&member.name, &member.peer_urls)).collect();
-    let founding = Founding { own, report: report.into(), lobby };
+    let founding = Founding { own, report: report.into(), startup_port };
     let verdict = ask(config, client, asked.clone(), Some(&founding), |answers| first_start::may_found(own, answers));
     match restore_token.filter(|_| !config.existing) {
         None => verdict.await?,
@@ -308,8 +308,8 @@ async fn check_same_snapshot(
 }
 
 /// Asks the running cluster for the identity of this member, which got its id when it was added.
-async fn join(config: &Config, lobby: &Lobby, client: &PeerClient) -> Result<Identity, Failure> {
-    lobby.answer(ext::encode(&MemberReport::without_cluster(JOINING)));
+async fn join(config: &Config, startup_port: &StartupPort, client: &PeerClient) -> Result<Identity, Failure> {
+    startup_port.answer(ext::encode(&MemberReport::without_cluster(JOINING)));
     let own = own_urls(config)?;
     let asked = others(config);
     if asked.is_empty() {

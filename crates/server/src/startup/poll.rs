@@ -9,7 +9,7 @@ use dolmen_machine::Member;
 use dolmen_net::Conditions;
 use dolmen_node::first_start::{Answer, Newcomer, Roster, Verdict};
 use dolmen_transport::ext::{self, FIRST_REVISION, MemberReport};
-use dolmen_transport::{Lobby, NOT_STARTED, PeerClient, PeerUrl, RequestError};
+use dolmen_transport::{NOT_STARTED, PeerClient, PeerUrl, RequestError, StartupPort};
 use dolmen_types::conditions::{Condition, Kind, Reason};
 use dolmen_types::{error_chain, hex_id};
 
@@ -66,7 +66,7 @@ impl PolledMember {
 pub struct Founding<'a> {
     pub own: &'a Newcomer,
     pub report: Arc<str>,
-    pub lobby: &'a Lobby,
+    pub startup_port: &'a StartupPort,
 }
 
 /// Polls the other members until their answers allow a decision.
@@ -80,7 +80,7 @@ pub async fn ask<T>(
     let own = founding.map(|founding| founding.own);
     let ask_all = async |confirm| {
         let found = ask_all(client, &asked, founding.map(|founding| &founding.report), confirm).await;
-        let heard = founding.map(|founding| founding.lobby.heard()).unwrap_or_default();
+        let heard = founding.map(|founding| founding.startup_port.peer_reports()).unwrap_or_default();
         with_received_reports(&asked, found, &heard)
     };
     let (mut pause, mut silent_until) = (PAUSE.0, Instant::now() + LOG_DELAYS.0);

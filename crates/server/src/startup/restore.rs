@@ -17,7 +17,7 @@ use dolmen_env::{Disk, RealDisk};
 use dolmen_net::ClientTls;
 use dolmen_node::Layout;
 use dolmen_node::first_start::Roster;
-use dolmen_transport::Lobby;
+use dolmen_transport::StartupPort;
 use dolmen_transport::ext::{self, MemberReport};
 use dolmen_types::{ClusterId, error_chain, hex_id};
 use jiff::ZonedDateTime;
@@ -36,7 +36,7 @@ pub async fn restore(
     config: &Config,
     disk: &Arc<dyn Disk>,
     layout: &Layout,
-    lobby: &Lobby,
+    startup_port: &StartupPort,
     tls: Option<ClientTls>,
 ) -> Result<(), Failure> {
     let Some(from) = config.restore_from.clone() else { return Ok(()) };
@@ -61,7 +61,7 @@ pub async fn restore(
         // Only empty directories are left.
         disk.remove_dir_all(&layout.member).map_err(|error| failed(error.to_string()))?;
     }
-    lobby.answer(ext::encode(&MemberReport::without_cluster(ext::RESTORING)));
+    startup_port.answer(ext::encode(&MemberReport::without_cluster(ext::RESTORING)));
     let mut running = bootstrap::running_cluster(config, tls.clone()).await?;
     let url = from.url.clone();
     let mut site =

@@ -9,7 +9,7 @@ use dolmen_datadir::{ExportError, MemberError, RestoreOptions, StoredPeers};
 use dolmen_node::{Identity, StartError, cluster_id, member_id};
 use dolmen_statefulset::copied::{self, Finding};
 use dolmen_statefulset::{MAX_PODS, Nonce, Ordinal, Record, Report};
-use dolmen_transport::Lobby;
+use dolmen_transport::StartupPort;
 use dolmen_types::{ClusterId, LogPosition, hex_id};
 
 use super::Pod;
@@ -68,10 +68,10 @@ impl<'a> Copied<'a> {
     ///
     /// # Errors
     /// The volume cannot be read or written.
-    pub async fn wait_for_fork(self, lobby: &Lobby) -> Result<(), Failure> {
+    pub async fn wait_for_fork(self, startup_port: &StartupPort) -> Result<(), Failure> {
         let (pod, set) = (self.pod, &self.pod.set);
         let (Identity { member_id: id, cluster_id: cluster }, last) = (self.own, self.last);
-        pod.announce(lobby, Report::Copied { cluster, id, term: last.term.get(), index: last.index.get() });
+        pod.announce(startup_port, Report::Copied { cluster, id, term: last.term.get(), index: last.index.get() });
         let mut notices = Notices::new(CANNOT_START);
         loop {
             let notice = match pod.observe(set.ordinal + 1).await {
@@ -79,7 +79,7 @@ impl<'a> Copied<'a> {
                 Ok(round) => {
                     let founder = round.seen.record.as_ref().and_then(|record| self.founder_of(record));
                     if let Some(nonce) = pod.volume.nonce().filter(|nonce| founder == Some((set.ordinal, *nonce))) {
-                        pod.announce(lobby, Report::Other);
+                        pod.announce(startup_port, Report::Other);
                         return self.fork(nonce).await;
                     }
                     match copied::decide(set.ordinal, founder.is_some(), &round.seen) {

@@ -28,7 +28,7 @@ use dolmen_net::ClientTls;
 use dolmen_node::Handle;
 use dolmen_statefulset::{Member, Observation, Ordinal, Report, Roster, Status, View};
 use dolmen_transport::ext::{self, JOINING, MemberReport};
-use dolmen_transport::{Lobby, NOT_STARTED, PeerClient, PeerUrl, RequestError};
+use dolmen_transport::{NOT_STARTED, PeerClient, PeerUrl, RequestError, StartupPort};
 use dolmen_types::error_chain;
 use tokio::task::JoinSet;
 
@@ -98,8 +98,8 @@ impl Pod {
     }
 
     /// Sets the answer of this pod while it has no running member.
-    fn announce(&self, lobby: &Lobby, report: Report) {
-        lobby.answer(ext::encode(&self.answer(report, MemberReport::without_cluster(JOINING))));
+    fn announce(&self, startup_port: &StartupPort, report: Report) {
+        startup_port.answer(ext::encode(&self.answer(report, MemberReport::without_cluster(JOINING))));
     }
 
     /// The state of the running member.

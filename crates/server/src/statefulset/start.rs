@@ -8,7 +8,7 @@ use dolmen_node::first_start::{self, Past};
 use dolmen_node::{Bootstrap, PeerAddress, StartError, cluster_id, member_id};
 use dolmen_statefulset::start::{self, Start};
 use dolmen_statefulset::{MAX_PODS, Nonce, Record, Report};
-use dolmen_transport::Lobby;
+use dolmen_transport::StartupPort;
 use dolmen_transport::ext::FIRST_REVISION;
 use dolmen_types::{ClusterId, error_chain, hex_id};
 
@@ -36,7 +36,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 pub async fn identify(
     pod: &Pod,
     config: &Config,
-    lobby: &Lobby,
+    startup_port: &StartupPort,
     secrets: &TlsConfigs,
 ) -> Result<(Identity, Option<Imported>), Failure> {
     let (disk, layout) = (&pod.volume.disk, &pod.volume.layout);
@@ -47,15 +47,18 @@ pub async fn identify(
     pod.volume.end_fork()?;
     bootstrap::import_etcd(config, disk, layout)?;
     if let Some(copied) = Copied::detect(pod, config)? {
-        copied.wait_for_fork(lobby).await?;
+        copied.wait_for_fork(startup_port).await?;
         if let Some(forked) = bootstrap::import(disk, layout)? {
             return Ok((resume(pod, config, None)?, Some(forked)));
         }
     }
     if dolmen_node::is_initialized(&**disk, layout)? {
         let record = confirm(pod, dolmen_node::identity(&**disk, layout)?.cluster_id).await;
-        if dolmen_node::alone::is_to_go_on(&**disk, layout)? {
-            return Ok((bootstrap::identify(config, disk, layout, lobby, secrets.peer_client.clone()).await?, None));
+        if dolmen_node::alone::is_forced_at_next_start(&**disk, layout)? {
+            return Ok((
+                bootstrap::identify(config, disk, layout, startup_port, secrets.peer_client.clone()).await?,
+                None,
+            ));
         }
         return Ok((resume(pod, config, record.as_ref())?, None));
     }
@@ -67,8 +70,8 @@ pub async fn identify(
             return Err(StartError::MissingLog { applied, dir: layout.wal.clone() }.into());
         }
     }
-    let started = Empty { pod, config, prepared: None }.run(lobby).await;
-    pod.announce(lobby, Report::Other);
+    let started = Empty { pod, config, prepared: None }.run(startup_port).await;
+    pod.announce(startup_port, Report::Other);
     match started? {
         Some(identity) => Ok((identity, None)),
         None => Ok((resume(pod, config, None)?, None)),
@@ -142,7 +145,7 @@ enum Next {
 }
 
 impl Empty<'_> {
-    async fn run(mut self, lobby: &Lobby) -> Result<Option<Identity>, Failure> {
+    async fn run(mut self, startup_port: &StartupPort) -> Result<Option<Identity>, Failure> {
         let pod = self.pod;
         let mut nonce = pod.volume.nonce().map_or_else(|| pod.volume.renew_nonce(), Ok)?;
         let mut notices = Notices::new(CANNOT_START);
@@ -151,7 +154,7 @@ impl Empty<'_> {
             pod.volume.change(|disk| disk.remove_dir_all(&pod.volume.layout.member))?;
         }
         loop {
-            pod.announce(lobby, Report::Empty { nonce });
+            pod.announce(startup_port, Report::Empty { nonce });
             let next = match pod.observe(0).await {
                 Ok(round) => self.step(nonce, round).await,
                 Err(error) => Next::Wait(messages::api(&pod.set, &error)),

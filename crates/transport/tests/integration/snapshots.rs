@@ -14,7 +14,7 @@ use common::{Member, connect, id_of, wait};
 use dolmen_bolt::{BoltWriter, MemorySource, PagePlan, Source};
 use dolmen_env::Memory;
 use dolmen_proto::raftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
-use dolmen_transport::{Lobby, PeerSender};
+use dolmen_transport::{PeerSender, StartupPort};
 use dolmen_types::conditions::Kind;
 
 fn store(megabytes: u32) -> MemorySource {
@@ -152,16 +152,16 @@ fn leftovers_of_a_crash_are_removed() {
         tls: None,
         local_addr: None,
         clock: Arc::new(|| dolmen_env::Mono(1)),
-        memory: dolmen_env::Memory::untold(),
+        memory: dolmen_env::Memory::noop(),
     })
     .expect("has descriptors");
     let listener = dolmen_transport::PeerListener {
         socket: dolmen_net::Bound::Tcp(listener),
         tls: None,
-        room: dolmen_net::Room::new(4096),
+        limit: dolmen_net::ConnectionLimit::new(4096),
     };
-    let lobby = Lobby::listen(vec![listener], Memory::untold()).expect("listens");
-    transport.start(lobby, Arc::new(common::Recorder::default()), Arc::new(common::EchoApi)).expect("starts");
+    let startup_port = StartupPort::listen(vec![listener], Memory::noop()).expect("listens");
+    transport.start(startup_port, Arc::new(common::Recorder::default()), Arc::new(common::EchoApi)).expect("starts");
     transport.stop();
     let left: Vec<_> = std::fs::read_dir(dir.path()).expect("directory").collect();
     assert_eq!(left.len(), 1);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use dolmen_admin::browse::members::{Members, Reached};
+use dolmen_admin::browse::members::{Members, ReachableMember};
 use dolmen_admin::browse::{is_unimplemented, samples};
 use dolmen_admin::{doctor, metrics};
 use dolmen_cli::shell::Suggestion;
@@ -40,7 +40,7 @@ pub async fn members(settings: &Settings, session: &Session) -> Outcome {
         json!({"revision": revision.to_string(), "time": time})
     };
     let history = members.longest_history().map(|(_, it)| json!({"first": moment(it.first), "last": moment(it.last)}));
-    let header = members.best().map(Reached::header).unwrap_or_default();
+    let header = members.best().map(ReachableMember::header).unwrap_or_default();
     Ok(json!({
         "id": hex_id(members.cluster_id),
         "name": settings.name,
@@ -76,9 +76,13 @@ async fn read_versions(session: &Session, members: &Members) {
     session.versions.borrow_mut().extend(read);
 }
 
-fn member(session: &Session, members: &Members, (member, reached): &(pb::Member, Result<Reached, Error>)) -> Value {
-    let status = |reached: &Reached| {
-        let Reached { endpoint, status, is_dolmen, .. } = reached;
+fn member(
+    session: &Session,
+    members: &Members,
+    (member, reached): &(pb::Member, Result<ReachableMember, Error>),
+) -> Value {
+    let status = |reached: &ReachableMember| {
+        let ReachableMember { endpoint, status, is_dolmen, .. } = reached;
         json!({
             "endpoint": endpoint,
             "dolmen": is_dolmen,

@@ -280,6 +280,6 @@ pub fn options_of(rng: &mut Rng, model: &Model) -> RangeOptions {
         min_create_revision,
         max_create_revision,
         // All data on a simulated disk counts as being in memory.
-        at_hand: rng.chance(500),
+        nonblocking: rng.chance(500),
     }
 }

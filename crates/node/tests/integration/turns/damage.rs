@@ -108,7 +108,12 @@ fn an_entry_waits_for_a_damaged_value_that_it_depends_on() {
 
         // The record is reported for repair.
         assert!(!group.members[&leader].node.machine().store().reader().damaged().is_empty());
-        group.members.get_mut(&leader).unwrap().node.step(Mono(group.now), Input::Mend(vec![(record, Some(payload))]));
+        group
+            .members
+            .get_mut(&leader)
+            .unwrap()
+            .node
+            .step(Mono(group.now), Input::Repair(vec![(record, Some(payload))]));
         for _ in 0..200 {
             group.tick(&[1, 2, 3]);
         }
@@ -217,7 +222,7 @@ fn a_member_survives_damage_that_affects_no_outcome() {
 
     // The records are reported for repair, and after the repair all events arrive.
     assert!(!group.members[&leader].node.machine().store().reader().damaged().is_empty());
-    group.members.get_mut(&leader).unwrap().node.step(Mono(group.now), Input::Mend(records));
+    group.members.get_mut(&leader).unwrap().node.step(Mono(group.now), Input::Repair(records));
     for _ in 0..400 {
         group.tick(&[1, 2, 3]);
     }

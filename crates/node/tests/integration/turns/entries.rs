@@ -72,7 +72,7 @@ fn a_follower_with_a_full_disk_is_not_flooded_with_retries() {
     let mut group = Group::new();
     let leader = group.elect(&[1, 2, 3]);
     let full = 1 + leader % 3;
-    group.members[&full].node.shared().set_disk_room(DiskRoom::Out, 0);
+    group.members[&full].node.shared().set_disk_space(DiskSpace::Out, 0);
     let sent = Rc::new(Cell::new(0));
     let count = sent.clone();
     group.lose = Box::new(move |message| {
@@ -102,7 +102,7 @@ fn a_follower_with_a_full_disk_is_not_flooded_with_retries() {
     assert!(sent.get() <= (slots.len() + TICKS) * 2 * LARGE, "{} bytes", sent.get());
     assert_eq!(group.get(full, "k").unwrap().len(), 0);
 
-    group.members[&full].node.shared().set_disk_room(DiskRoom::Enough, 0);
+    group.members[&full].node.shared().set_disk_space(DiskSpace::Enough, 0);
     (0..5).for_each(|_| group.tick(&[1, 2, 3]));
     assert_eq!(group.get(full, "k").unwrap().len(), 1, "it catches up");
 }

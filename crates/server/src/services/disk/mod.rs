@@ -1,7 +1,7 @@
 //! Watches the member's disk, and suspends the member when it cannot continue
 //! (`docs/internals/adr/0023-serve-until-space-runs-out.md`).
 //!
-//! [`measure`] measures the disk, [`peers`] asks the other members about theirs, and [`DiskRoom::decide`] has the
+//! [`measure`] measures the disk, [`peers`] asks the other members about theirs, and [`DiskSpace::decide`] has the
 //! rules.
 
 mod measure;
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use dolmen_api::{Suspension, SuspensionCause};
 use dolmen_env::BallastLevel;
-use dolmen_node::{DiskRoom, Shared};
+use dolmen_node::{DiskSpace, Shared};
 use dolmen_transport::Transport;
 
 use self::measure::Measurement;
@@ -35,7 +35,7 @@ const LOG_INTERVALS: [Duration; 2] = [Duration::from_secs(60), Duration::from_se
 pub fn prepare(storage: &Storage, node: &Shared) -> Arc<Probe> {
     let probe = Arc::new(Probe::new(storage.clone()));
     if let Some(measured) = probe.measure() {
-        node.set_disk_room(DiskRoom::Enough, measured.for_snapshot);
+        node.set_disk_space(DiskSpace::Enough, measured.for_snapshot);
     }
     probe
 }
@@ -73,23 +73,23 @@ struct Monitor {
 impl Monitor {
     async fn act(&mut self, measured: Measurement, ballast: BallastLevel) {
         let node = self.services.node.clone();
-        let was = node.disk_room();
-        let is_low = measured.tightest.is_low(was != DiskRoom::Enough);
+        let was = node.disk_space();
+        let is_low = measured.tightest.is_low(was != DiskSpace::Enough);
         node.set_ballast_level(ballast);
-        node.set_history_room(measured.data.for_history());
+        node.set_history_share(measured.data.for_history());
         self.peers.set_wanted(is_low || ballast != BallastLevel::Intact);
-        let mut room = DiskRoom::decide(was, is_low, ballast, self.peers.room());
+        let mut room = DiskSpace::decide(was, is_low, ballast, self.peers.room());
         if node.is_shadow() {
             // A client shadow may share its disk with etcd, which has priority. The shadow's history stays readable.
-            if room != DiskRoom::Enough && !node.mirrors() {
-                room = DiskRoom::Out;
+            if room != DiskSpace::Enough && !node.mirrors() {
+                room = DiskSpace::Out;
             }
-        } else if room == DiskRoom::Out {
+        } else if room == DiskSpace::Out {
             self.suspend().await;
         }
-        node.set_disk_room(room, if room == DiskRoom::Out { 0 } else { measured.for_snapshot });
+        node.set_disk_space(room, if room == DiskSpace::Out { 0 } else { measured.for_snapshot });
         log_space(was, room, &measured);
-        if room != DiskRoom::Out && self.suspension.cause().is_some() {
+        if room != DiskSpace::Out && self.suspension.cause().is_some() {
             self.resume_if_current().await;
         }
         self.log_dropped(measured.data);
@@ -122,7 +122,7 @@ impl Monitor {
     fn log_dropped(&mut self, disk: Disk) {
         let node = &self.services.node;
         let sizes = node.reader().sizes();
-        let is_short = node.history_room() < 1000;
+        let is_short = node.history_share() < 1000;
         let (logged, before) = self.dropped.map_or((None, 0), |(logged, before)| (Some(logged), before));
         let is_due = logged.is_none_or(|logged| logged.elapsed() > LOG_INTERVALS[usize::from(!is_short)]);
         if sizes.history_dropped == before || !is_due {
@@ -141,16 +141,16 @@ impl Monitor {
     }
 }
 
-fn log_space(was: DiskRoom, room: DiskRoom, measured: &Measurement) {
+fn log_space(was: DiskSpace, room: DiskSpace, measured: &Measurement) {
     let (dir, disk) = (measured.tightest_dir.display(), measured.tightest);
     let Disk { free, total } = disk;
     let reserve = disk.warning_level();
     let text = match room {
         _ if was == room => return,
-        DiskRoom::Enough => return tracing::info!(%dir, free, total, reserve, "the disk has free space again"),
-        DiskRoom::Low => "the disk is nearly full: free some space on it",
-        DiskRoom::Needed => "the disk is full: this member refuses writes that add data until space is freed",
-        DiskRoom::Out => "the disk is full: this member stops replicating, and catches up once space is freed",
+        DiskSpace::Enough => return tracing::info!(%dir, free, total, reserve, "the disk has free space again"),
+        DiskSpace::Low => "the disk is nearly full: free some space on it",
+        DiskSpace::Needed => "the disk is full: this member refuses writes that add data until space is freed",
+        DiskSpace::Out => "the disk is full: this member stops replicating, and catches up once space is freed",
     };
     tracing::warn!(%dir, free, total, reserve, "{text}");
 }

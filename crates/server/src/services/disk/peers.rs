@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use dolmen_api::{QuotaProtection, is_voter};
 use dolmen_env::BallastLevel;
-use dolmen_node::{Handle, PeerRoom};
+use dolmen_node::{Handle, PeerSpace};
 use dolmen_transport::ext::{SPACE_PATH, SpaceReport};
 use dolmen_types::MemberId;
 use dolmen_types::quorum::{self, Voter};
@@ -51,17 +51,17 @@ impl Peers {
     }
 
     /// Whether the other voters have the space to continue without this member.
-    pub fn room(&self) -> PeerRoom {
+    pub fn room(&self) -> PeerSpace {
         let (own, voters) = (self.node.status().member_id, self.voters());
         let voter =
             |id: &MemberId| Voter { is_reachable: self.is_working(*id), is_stalled: self.has_room(*id) != Some(true) };
         let not_full = voters.iter().filter(|id| **id != own && self.has_room(**id) != Some(false));
         if quorum::can_sync(voters.iter().map(voter)) {
-            PeerRoom::Quorum
+            PeerSpace::Quorum
         } else if not_full.count() >= quorum::majority(voters.len()) {
-            PeerRoom::Unknown
+            PeerSpace::Unknown
         } else {
-            PeerRoom::Full
+            PeerSpace::Full
         }
     }
 

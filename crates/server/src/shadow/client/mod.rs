@@ -19,7 +19,7 @@ use dolmen_cli::{complain, humanize};
 use dolmen_client::{Error, text};
 use dolmen_env::{Disk, RealDisk};
 use dolmen_machine::Member;
-use dolmen_node::{Bootstrap, DiskRoom};
+use dolmen_node::{Bootstrap, DiskSpace};
 use dolmen_proto::etcdserverpb::{InternalMirrorRequest, InternalRaftRequest};
 use dolmen_types::error_chain;
 
@@ -72,7 +72,7 @@ fn with_advice(error: &Error) -> String {
 }
 
 fn check_space(services: &Services) -> Result<(), Stop> {
-    if services.node.disk_room() == DiskRoom::Enough { Ok(()) } else { Err(Stop::NoSpace) }
+    if services.node.disk_space() == DiskSpace::Enough { Ok(()) } else { Err(Stop::NoSpace) }
 }
 
 /// Applies a request to the shadow's store.

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
-use dolmen_admin::browse::access::takes_logins;
+use dolmen_admin::browse::access::is_enabled_by_login;
 use dolmen_auth::ROOT;
 use dolmen_client::{Client, Error, Watch, WatchError, authpb, pb, text};
 use dolmen_proto::etcdserverpb::{InternalMirrorRequest, InternalRaftRequest, MirrorUsers};
@@ -141,7 +141,7 @@ impl Tables {
             let read = read_users(etcd).await?;
             // Refused logins count as failed requests in etcd's alerts.
             let has_root = read.users.iter().any(|user| user.name == ROOT);
-            MirrorUsers { enabled: has_root && takes_logins(etcd, settings.etcd.user.clone()).await?, ..read }
+            MirrorUsers { enabled: has_root && is_enabled_by_login(etcd, settings.etcd.user.clone()).await?, ..read }
         };
         if self.users.as_ref() == Some(&read) && !retries {
             return Ok(());

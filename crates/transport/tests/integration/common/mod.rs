@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use dolmen_env::{Memory, Mono};
-use dolmen_net::{Bound, ClientTls, Room, ServerTls};
+use dolmen_net::{Bound, ClientTls, ConnectionLimit, ServerTls};
 use dolmen_proto::raftpb::{Entry, Message, MessageType};
 use dolmen_transport::{
-    ApiFuture, ApiRequest, ApiResponse, Config, Lobby, PeerAddress, PeerApi, PeerListener, PeerSender, RaftSink,
+    ApiFuture, ApiRequest, ApiResponse, Config, PeerAddress, PeerApi, PeerListener, PeerSender, RaftSink, StartupPort,
     Transport,
 };
 use dolmen_types::MemberId;
@@ -142,7 +142,7 @@ impl Member {
             tls: tls.client,
             local_addr: None,
             clock: Arc::new(move || Mono(1 + u64::try_from(start.elapsed().as_nanos()).expect("fits"))),
-            memory: Memory::untold(),
+            memory: Memory::noop(),
         })
         .expect("has descriptors");
         // Stands in for the node's thread.
@@ -154,9 +154,10 @@ impl Member {
             }
         });
         let sink = Arc::new(Recorder::default());
-        let listener = PeerListener { socket: Bound::Tcp(listener), tls: tls.server, room: Room::new(4096) };
-        let lobby = Lobby::listen(vec![listener], Memory::untold()).expect("listens");
-        transport.start(lobby, Arc::clone(&sink) as _, Arc::new(EchoApi)).expect("starts");
+        let listener =
+            PeerListener { socket: Bound::Tcp(listener), tls: tls.server, limit: ConnectionLimit::new(4096) };
+        let startup_port = StartupPort::listen(vec![listener], Memory::noop()).expect("listens");
+        transport.start(startup_port, Arc::clone(&sink) as _, Arc::new(EchoApi)).expect("starts");
         Self { id, url, transport, sink, dir }
     }
 

@@ -9,7 +9,7 @@ use crate::request::Request;
 /// Inputs that cause no work for an idle node. They may wait for the next input that does, or for the next tick. For
 /// each write of a single caller, this spares every member a wake-up.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Patience {
+pub struct DeferrableInputs {
     /// Nothing waits for the log: a follower's answers are sent by the WAL's thread ([`super::WalJob::answers`]), a
     /// leader has not heard from its followers yet, and all committed entries are durable here.
     log: bool,
@@ -21,7 +21,7 @@ pub struct Patience {
     reads: bool,
 }
 
-impl Patience {
+impl DeferrableInputs {
     #[cfg(test)]
     pub(crate) fn for_log() -> Self {
         Self { log: true, ..Self::default() }
@@ -47,7 +47,7 @@ impl Patience {
 }
 
 impl Node {
-    pub(super) fn patience(&self) -> Patience {
+    pub(super) fn deferrable(&self) -> DeferrableInputs {
         let status = self.raft_status();
         let is_steady = !self.shutdown.is_stopping()
             && self.shutdown.damage().is_none()
@@ -61,7 +61,7 @@ impl Node {
             }
             _ => false,
         };
-        Patience {
+        DeferrableInputs {
             log: is_steady
                 && waits_for_others
                 && status.commit <= self.raft.storage().last_index()

@@ -1,7 +1,7 @@
 //! Limits the number of connections of a port, and decides which ones must close when it is full.
 //!
 //! File descriptors are a server's scarcest resource, and storage and peers need them too: clients must not be
-//! able to use them up. So [`Shares`] divides the system's limit, and each port has a [`Room`] for its share.
+//! able to use them up. So [`Shares`] divides the system's limit, and each port has a [`ConnectionLimit`] for its share.
 //! When a limit is reached, connections without an open stream are asked to close, those idle for longest
 //! first; their clients simply reconnect. When every connection has a stream, new ones are refused.
 
@@ -65,13 +65,13 @@ impl Shares {
 }
 
 /// The connections of one port, or of several ports that share a limit.
-pub struct Room {
+pub struct ConnectionLimit {
     capacity: usize,
     created: Instant,
     state: Mutex<State>,
     /// Notified when a connection has closed.
     freed: Notify,
-    asked_to_leave: AtomicU64,
+    evicted: AtomicU64,
     refused: AtomicU64,
 }
 
@@ -84,7 +84,7 @@ struct State {
 }
 
 struct ConnectionState {
-    /// Copied from the [`Room`], so that streams do not access memory shared by all cores.
+    /// Copied from the [`ConnectionLimit`], so that streams do not access memory shared by all cores.
     created: Instant,
     /// Number of open streams.
     open: AtomicU32,
@@ -96,7 +96,7 @@ struct ConnectionState {
     close_signal: Notify,
 }
 
-impl Room {
+impl ConnectionLimit {
     /// Creates a limit of `capacity` connections, at least one.
     pub fn new(capacity: usize) -> Arc<Self> {
         Arc::new(Self {
@@ -104,7 +104,7 @@ impl Room {
             created: Instant::now(),
             state: Mutex::default(),
             freed: Notify::new(),
-            asked_to_leave: AtomicU64::new(0),
+            evicted: AtomicU64::new(0),
             refused: AtomicU64::new(0),
         })
     }
@@ -125,8 +125,8 @@ impl Room {
     }
 
     /// Total number of idle connections that were asked to close.
-    pub fn asked_to_leave(&self) -> u64 {
-        self.asked_to_leave.load(Ordering::Relaxed)
+    pub fn evicted(&self) -> u64 {
+        self.evicted.load(Ordering::Relaxed)
     }
 
     /// Total number of new connections that were refused because no other was idle.
@@ -176,7 +176,7 @@ impl Room {
         let id = state.next;
         state.next += 1;
         state.connections.insert(id, Arc::clone(&connection));
-        Some(Permit { room: Arc::clone(self), id, connection })
+        Some(Permit { limit: Arc::clone(self), id, connection })
     }
 
     /// Asks the connections that have been idle for longest to close. False when there are none, or when a search just
@@ -205,7 +205,7 @@ impl Room {
             connection.closing.store(true, Ordering::Relaxed);
             connection.close_signal.notify_one();
         }
-        self.asked_to_leave.fetch_add(count as u64, Ordering::Relaxed);
+        self.evicted.fetch_add(count as u64, Ordering::Relaxed);
         true
     }
 }
@@ -222,7 +222,7 @@ impl ConnectionState {
 
 /// A connection's share of the connection limit, which is released on drop.
 pub struct Permit {
-    room: Arc<Room>,
+    limit: Arc<ConnectionLimit>,
     id: u64,
     connection: Arc<ConnectionState>,
 }
@@ -254,7 +254,7 @@ impl Permit {
     }
 
     /// Waits until the connection is asked to close. Requests already begun may be finished.
-    pub async fn asked_to_leave(&self) {
+    pub async fn close_requested(&self) {
         self.connection.close_signal.notified().await;
     }
 
@@ -275,8 +275,8 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.room.state.lock().connections.remove(&self.id);
-        self.room.freed.notify_one();
+        self.limit.state.lock().connections.remove(&self.id);
+        self.limit.freed.notify_one();
     }
 }
 
@@ -339,26 +339,26 @@ mod tests {
 
     #[tokio::test]
     async fn idle_connections_are_evicted_and_busy_ones_stay() {
-        let room = Room::new(2);
-        let (busy, idle) = (room.admit().await.expect("room"), room.admit().await.expect("room"));
+        let limit = ConnectionLimit::new(2);
+        let (busy, idle) = (limit.admit().await.expect("room"), limit.admit().await.expect("room"));
         let stream = busy.open();
-        let leaves = tokio::spawn(async move { idle.asked_to_leave().await });
-        let third = room.admit().await.expect("the idle one left");
+        let leaves = tokio::spawn(async move { idle.close_requested().await });
+        let third = limit.admit().await.expect("the idle one left");
         leaves.await.expect("left");
-        assert_eq!((room.len(), room.asked_to_leave(), room.refused()), (2, 1, 0));
+        assert_eq!((limit.len(), limit.evicted(), limit.refused()), (2, 1, 0));
 
         let other = third.open();
-        assert!(room.admit().await.is_none(), "all have streams");
-        assert_eq!(room.refused(), 1);
+        assert!(limit.admit().await.is_none(), "all have streams");
+        assert_eq!(limit.refused(), 1);
         drop((stream, other));
         drop(third);
-        assert!(room.admit().await.is_some());
+        assert!(limit.admit().await.is_some());
     }
 
     #[tokio::test]
     async fn unused_connections_close_at_once_and_used_ones_get_a_grace_period() {
-        let room = Room::new(2);
-        let (stranger, client) = (room.take().expect("room"), room.take().expect("room"));
+        let limit = ConnectionLimit::new(2);
+        let (stranger, client) = (limit.take().expect("room"), limit.take().expect("room"));
         drop(client.open());
         stranger.close_grace_elapsed().await;
         let left = tokio::time::timeout(CLOSE_GRACE / 4, client.close_grace_elapsed()).await;
@@ -367,30 +367,30 @@ mod tests {
 
     #[tokio::test]
     async fn the_longest_idle_connections_are_evicted_first() {
-        let room = Room::new(3);
-        let permits = [room.take().expect("room"), room.take().expect("room"), room.take().expect("room")];
+        let limit = ConnectionLimit::new(3);
+        let permits = [limit.take().expect("room"), limit.take().expect("room"), limit.take().expect("room")];
         for (at, since) in [30, 10, 20].into_iter().enumerate() {
             permits[at].connection.idle_since.store(since, Ordering::Relaxed);
         }
-        assert!(room.evict_idle());
+        assert!(limit.evict_idle());
         let closing = permits.each_ref().map(|permit| permit.connection.closing.load(Ordering::Relaxed));
         assert_eq!(closing, [false, true, false]);
-        assert!(room.evict_idle(), "one is on its way out");
-        assert_eq!(room.asked_to_leave(), 1);
+        assert!(limit.evict_idle(), "one is on its way out");
+        assert_eq!(limit.evicted(), 1);
         let _stream = permits[1].open();
-        assert!(room.evict_idle(), "it has begun something and stays: another has to go");
-        assert_eq!(room.asked_to_leave(), 2);
+        assert!(limit.evict_idle(), "it has begun something and stays: another has to go");
+        assert_eq!(limit.evicted(), 2);
     }
 
     #[tokio::test]
     async fn a_failed_search_for_idle_connections_is_not_repeated_at_once() {
-        let room = Room::new(1);
-        let permit = room.take().expect("room");
+        let limit = ConnectionLimit::new(1);
+        let permit = limit.take().expect("room");
         let stream = permit.open();
-        assert!(!room.evict_idle());
+        assert!(!limit.evict_idle());
         drop(stream);
-        assert!(!room.evict_idle(), "looked for a moment ago");
-        room.state.lock().searched_until = 0;
-        assert!(room.evict_idle());
+        assert!(!limit.evict_idle(), "looked for a moment ago");
+        limit.state.lock().searched_until = 0;
+        assert!(limit.evict_idle());
     }
 }

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 /// How short of disk space a member is, which decides what it still accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum DiskRoom {
+pub enum DiskSpace {
     Enough,
     /// A warning: the member keeps no history and little log, but accepts all writes.
     Low,
@@ -21,7 +21,7 @@ pub enum DiskRoom {
 
 /// What the other voters report about their disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PeerRoom {
+pub enum PeerSpace {
     /// A quorum has free space, and can commit without this member.
     Quorum,
     /// No quorum is known to have free space, but there may be one once all members are back. The restart of a member
@@ -31,14 +31,14 @@ pub enum PeerRoom {
     Full,
 }
 
-impl DiskRoom {
+impl DiskSpace {
     /// The next state after `was`. `is_low`: little space is free, which is never more than a warning.
-    pub fn decide(was: Self, is_low: bool, ballast: BallastLevel, peers: PeerRoom) -> Self {
+    pub fn decide(was: Self, is_low: bool, ballast: BallastLevel, peers: PeerSpace) -> Self {
         match (ballast, peers) {
             (BallastLevel::Intact, _) if !is_low => Self::Enough,
-            (BallastLevel::Exhausted, _) | (BallastLevel::Critical, PeerRoom::Quorum) => Self::Out,
-            (BallastLevel::Full, PeerRoom::Quorum) if was == Self::Out => Self::Out,
-            (BallastLevel::Critical, _) | (BallastLevel::Full, PeerRoom::Full) => Self::Needed,
+            (BallastLevel::Exhausted, _) | (BallastLevel::Critical, PeerSpace::Quorum) => Self::Out,
+            (BallastLevel::Full, PeerSpace::Quorum) if was == Self::Out => Self::Out,
+            (BallastLevel::Critical, _) | (BallastLevel::Full, PeerSpace::Full) => Self::Needed,
             _ => Self::Low,
         }
     }
@@ -46,7 +46,7 @@ impl DiskRoom {
 
 /// The result of the latest check.
 pub(crate) struct Disk {
-    room: AtomicU8,
+    space: AtomicU8,
     pub(crate) ballast: Mutex<BallastLevel>,
     /// Disk space available for an incoming snapshot, in bytes.
     spare: AtomicU64,
@@ -60,7 +60,7 @@ impl Default for Disk {
     /// The disk has not been checked yet.
     fn default() -> Self {
         Self {
-            room: AtomicU8::new(DiskRoom::Enough as u8),
+            space: AtomicU8::new(DiskSpace::Enough as u8),
             ballast: Mutex::default(),
             spare: AtomicU64::new(u64::MAX),
             full_in: AtomicU64::new(0),
@@ -70,12 +70,12 @@ impl Default for Disk {
 }
 
 impl Disk {
-    pub(crate) fn room(&self) -> DiskRoom {
-        match self.room.load(Ordering::Relaxed) {
-            room if room == DiskRoom::Out as u8 => DiskRoom::Out,
-            room if room == DiskRoom::Low as u8 => DiskRoom::Low,
-            room if room == DiskRoom::Needed as u8 => DiskRoom::Needed,
-            _ => DiskRoom::Enough,
+    pub(crate) fn space(&self) -> DiskSpace {
+        match self.space.load(Ordering::Relaxed) {
+            space if space == DiskSpace::Out as u8 => DiskSpace::Out,
+            space if space == DiskSpace::Low as u8 => DiskSpace::Low,
+            space if space == DiskSpace::Needed as u8 => DiskSpace::Needed,
+            _ => DiskSpace::Enough,
         }
     }
 
@@ -93,15 +93,15 @@ impl Disk {
 
     /// Current data has priority over history, so no history is kept on a nearly full disk.
     pub(crate) fn for_history(&self) -> u64 {
-        if self.room() == DiskRoom::Enough { self.history.load(Ordering::Relaxed) } else { 0 }
+        if self.space() == DiskSpace::Enough { self.history.load(Ordering::Relaxed) } else { 0 }
     }
 
     pub(crate) fn set_for_history(&self, thousandths: u64) {
         self.history.store(thousandths, Ordering::Relaxed);
     }
 
-    pub(crate) fn set(&self, room: DiskRoom, spare: u64) {
-        self.room.store(room as u8, Ordering::Relaxed);
+    pub(crate) fn set(&self, space: DiskSpace, spare: u64) {
+        self.space.store(space as u8, Ordering::Relaxed);
         self.spare.store(spare, Ordering::Relaxed);
     }
 }
@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn only_failed_allocations_refuse_anything() {
-        use DiskRoom::{Enough, Low, Needed, Out};
+        use DiskSpace::{Enough, Low, Needed, Out};
         for (was, ballast, expected) in [
             (Enough, BallastLevel::Intact, [Low, Low, Low]),
             (Low, BallastLevel::InUse, [Low, Low, Low]),
@@ -122,8 +122,12 @@ mod tests {
             (Out, BallastLevel::Full, [Out, Low, Needed]),
             (Out, BallastLevel::Intact, [Low, Low, Low]),
         ] {
-            let peers = [PeerRoom::Quorum, PeerRoom::Unknown, PeerRoom::Full];
-            assert_eq!(peers.map(|peers| DiskRoom::decide(was, true, ballast, peers)), expected, "{was:?} {ballast:?}");
+            let peers = [PeerSpace::Quorum, PeerSpace::Unknown, PeerSpace::Full];
+            assert_eq!(
+                peers.map(|peers| DiskSpace::decide(was, true, ballast, peers)),
+                expected,
+                "{was:?} {ballast:?}"
+            );
         }
     }
 }

@@ -2,11 +2,11 @@
 //!
 //! On its first start, a member asks the others whether it may start (see `dolmen_node::first_start`). They may be
 //! asking at the same time, so the port must respond before the node exists. A request for the member's report gets the
-//! JSON set by [`Lobby::answer`]. A raft request is held until the [`Transport`](crate::Transport) starts, and is then
+//! JSON set by [`StartupPort::answer`]. A raft request is held until the [`Transport`](crate::Transport) starts, and is then
 //! served normally. Any other request gets 503.
 //!
 //! A member that asks sends its own report in a header. So even if connections work in only one direction, this member
-//! gets the reports of members that it cannot reach ([`Lobby::heard`]).
+//! gets the reports of members that it cannot reach ([`StartupPort::peer_reports`]).
 
 use std::collections::VecDeque;
 use std::io;
@@ -65,22 +65,22 @@ impl Announcements {
 type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Active listeners, and the thread on which they run.
-pub struct Lobby {
+pub struct StartupPort {
     port_state: watch::Sender<PortState>,
-    heard: Arc<Announcements>,
+    peer_reports: Arc<Announcements>,
     begin: oneshot::Sender<Work>,
     thread: JoinHandle<()>,
 }
 
-impl Lobby {
+impl StartupPort {
     /// Begins to accept connections.
     ///
     /// # Errors
     /// The thread cannot be created.
     pub fn listen(listeners: Vec<PeerListener>, memory: Memory) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let heard = Arc::<Announcements>::default();
-        let (port_state, state_receiver) = watch::channel(PortState::Closed(None, heard.clone()));
+        let peer_reports = Arc::<Announcements>::default();
+        let (port_state, state_receiver) = watch::channel(PortState::Closed(None, peer_reports.clone()));
         let (begin, begun) = oneshot::channel::<Work>();
         let thread = std::thread::Builder::new().name("peers".into()).spawn(move || {
             runtime.block_on(async {
@@ -93,7 +93,7 @@ impl Lobby {
                         }
                     });
                 }
-                // If the lobby is dropped, this ends here.
+                // If the startup port is dropped, this ends here.
                 if let Ok(work) = begun.await {
                     work.await;
                 }
@@ -102,17 +102,17 @@ impl Lobby {
             // write.
             runtime.shutdown_background();
         })?;
-        Ok(Self { port_state, heard, begin, thread })
+        Ok(Self { port_state, peer_reports, begin, thread })
     }
 
     /// Sets the JSON response for [`MEMBER_PATH`] until the transport starts.
     pub fn answer(&self, json: String) {
-        self.port_state.send_replace(PortState::Closed(Some(json.into()), self.heard.clone()));
+        self.port_state.send_replace(PortState::Closed(Some(json.into()), self.peer_reports.clone()));
     }
 
     /// The JSON reports that other members have sent with their requests in the last few seconds, the newest last.
-    pub fn heard(&self) -> Vec<Bytes> {
-        let announcements = self.heard.0.lock();
+    pub fn peer_reports(&self) -> Vec<Bytes> {
+        let announcements = self.peer_reports.0.lock();
         announcements
             .iter()
             .filter(|(since, _)| since.elapsed() < ANNOUNCEMENT_TTL)
@@ -150,16 +150,16 @@ where
     let mut ahead = Vec::new();
     let deadline = Instant::now() + time_limit;
     loop {
-        let (answer, heard) = match &*port_state.borrow_and_update() {
+        let (answer, peer_reports) = match &*port_state.borrow_and_update() {
             PortState::Open(shared) => return Some((Arc::clone(shared), ahead)),
-            PortState::Closed(answer, heard) => (answer.clone(), heard.clone()),
+            PortState::Closed(answer, peer_reports) => (answer.clone(), peer_reports.clone()),
         };
         let path = path(&ahead);
         let head = ahead.windows(4).any(|end| end == b"\r\n\r\n");
         if head && !path.starts_with(b"/raft") {
             let is_asked = path == MEMBER_PATH.as_bytes();
             if let Some(announcement) = asker(&ahead).filter(|_| is_asked) {
-                heard.note(announcement);
+                peer_reports.note(announcement);
             }
             let bytes = match answer.filter(|_| is_asked) {
                 Some(json) => response("200 OK", "application/json", &json),
