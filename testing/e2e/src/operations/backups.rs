@@ -13,8 +13,8 @@ const ENCRYPT: Step = Step {
 };
 
 const DRILL: Step = Step {
-    page: "test-backups.md",
-    section: "Run a drill",
+    page: "backup.md",
+    section: "Test backups",
     commands: &["dolmen backup"],
     etcd: Etcd::Newest,
     before: |world, _| world.tell("mkdir -p /mnt/large").map(drop),
@@ -30,13 +30,7 @@ pub(super) const STEPS: &[Step] = &[
         ..ENCRYPT
     },
     DRILL,
-    Step {
-        section: "Practise a restore",
-        commands: &["dolmen restore"; 2],
-        before: |_, _| Ok(()),
-        after: the_cluster_is_for_practice,
-        ..DRILL
-    },
+    Step { commands: &["dolmen restore"; 2], before: |_, _| Ok(()), after: the_cluster_is_for_practice, ..DRILL },
 ];
 
 const SECRET: &str = "a-value-to-keep";

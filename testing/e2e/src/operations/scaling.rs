@@ -14,11 +14,14 @@ const PROXY: Step = Step {
 };
 
 const TENANTS: Step = Step {
-    page: "tenants.md",
-    section: "",
+    page: "tls-and-auth.md",
+    section: "Host several tenants",
     commands: &["dolmen "; 6],
     etcd: Etcd::Newest,
-    before: |_, _| Ok(()),
+    before: |world, block| {
+        world.tell("rm -r voter.etcd")?;
+        serve(world, block)
+    },
     after: the_tenant_is_confined,
 };
 
@@ -47,21 +50,15 @@ pub(super) const STEPS: &[Step] = &[
         after: a_learner_took_the_write,
     },
     Step {
-        page: "standby.md",
-        section: "Fail over",
+        page: "read-replicas.md",
+        section: "Keep a standby at a second site",
         commands: &["dolmen rescue", "dolmen --name r1"],
         etcd: Etcd::Newest,
         before: |world, _| world.stop(None).and_then(|()| world.stop_joined()),
-        after: |world, _| world.ask(&["put", "site", "second"]).and_then(|_| has(world, "greeting", "hello")),
+        after: the_standby_serves_clients,
     },
     TENANTS,
-    Step {
-        section: "Roll one tenant back",
-        commands: &["dolmen undo"; 2],
-        before: two_tenants_write,
-        after: one_tenant_is_rolled_back,
-        ..TENANTS
-    },
+    Step { commands: &["dolmen undo"; 2], before: two_tenants_write, after: one_tenant_is_rolled_back, ..TENANTS },
 ];
 
 fn serve(world: &mut World, _: &Block) -> Result {
@@ -81,6 +78,12 @@ fn a_learner_took_the_write(world: &mut World, _: &Block) -> Result {
     has(world, "greeting", "hello")?;
     let list = world.ask(&["member", "list"])?;
     if list.lines().any(|line| line.contains(", r1, ") && line.ends_with(", true")) { Ok(()) } else { Err(list) }
+}
+
+fn the_standby_serves_clients(world: &mut World, _: &Block) -> Result {
+    world.tell("dolmen ctl --endpoints http://10.0.1.1:2379 put site second")?;
+    let found = world.tell("dolmen ctl --endpoints http://10.0.1.1:2379 get greeting")?;
+    if found.contains("hello") { Ok(()) } else { Err(format!("the standby has {found:?}")) }
 }
 
 fn the_tenant_is_confined(world: &mut World, _: &Block) -> Result {

@@ -9,11 +9,9 @@ use crate::wait;
 pub fn readme(lab: &Lab) -> Result {
     lab.install_dolmen()?;
     let section = Section::read("README.md", "Dolmen")?;
-    let [_on_etcd, first_steps] = section.blocks()?;
-    let [up, put, console, _install, _dist, _test] = first_steps.steps()?;
-    let mut machine = lab.on(1);
-    machine.substitute("cargo run --release --", "dolmen");
-    machine.substitute("target/release/dolmen", "dolmen");
+    let [first_steps] = section.blocks()?;
+    let [_install, up, put, console, _test] = first_steps.steps()?;
+    let machine = lab.on(1);
     in_background(&machine, &up, "127.0.0.1:2379")?;
     lab.write()?;
     machine.follow(&put)?;

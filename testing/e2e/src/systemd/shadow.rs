@@ -26,8 +26,8 @@ const USE_TLS: &str = r"set -e
     systemctl daemon-reload";
 
 pub fn readme(lab: &Lab) -> Result {
-    let (machine, section) = (lab.on(1), Section::read("README.md", "Dolmen")?);
-    let [on_etcd, _first_steps] = section.blocks()?;
+    let (machine, section) = (lab.on(1), Section::read("README.md", "Use it on your etcd")?);
+    let [on_etcd, _sample_run] = section.blocks()?;
     let [doctor, undo, shadow] = on_etcd.steps()?;
     lab.install_etcd(12)?;
     lab.install_dolmen()?;

@@ -19,7 +19,7 @@ pub fn to_dolmen(plane: &mut ControlPlane) -> Result {
 
 pub fn to_etcd(plane: &mut ControlPlane) -> Result {
     lower_the_version(plane)?;
-    let section = Section::read("docs/guide/kubeadm-return.md", "Go back to etcd under kubeadm")?;
+    let section = Section::read(GUIDE, "Go back to etcd under kubeadm")?;
     let [save, stop, export, start] = section.blocks()?;
     let [start, health] = start.steps()?;
     plane.first().paste(save)?;

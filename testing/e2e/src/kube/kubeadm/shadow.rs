@@ -10,7 +10,7 @@ const LEARNER_PAGE: &str = "docs/guide/shadow-learner.md";
 
 /// The README's commands, and then the guide's, all in a shell without variables.
 pub fn readme(plane: &mut ControlPlane) -> Result {
-    let readme = Section::read("README.md", "Dolmen")?;
+    let readme = Section::read("README.md", "Use it on your etcd")?;
     let [doctor, from_snapshot, shadow] = readme.blocks::<2>()?[0].steps()?;
     let [undo, status, console] = Section::read(PAGE, "Use it")?.blocks::<1>()?[0].steps()?;
     let [report] = Section::read(PAGE, "Read the report")?.blocks::<1>()?[0].steps()?;
