@@ -2,6 +2,8 @@
 
 use std::cmp::Ordering;
 
+use dolmen_types::common_prefix_len;
+
 use crate::index::FANOUT;
 
 /// Number of entries by which a node's arrays grow: small steps keep memory use close to what is needed.
@@ -44,24 +46,11 @@ struct Mark {
     end: u32,
 }
 
-/// The first four bytes as a number. Avoids a slice copy, which compiles to a call of `memcpy`: in musl, that costs
+/// The first four bytes as a number, padded with zeroes.
 /// more than the rest of a search.
 fn head(suffix: &[u8]) -> u32 {
     let byte = |at: usize| suffix.get(at).copied().unwrap_or(0);
     u32::from_be_bytes([byte(0), byte(1), byte(2), byte(3)])
-}
-
-/// The length of the common prefix.
-fn shared(a: &[u8], b: &[u8]) -> usize {
-    let words = a.as_chunks::<8>().0.iter().zip(b.as_chunks::<8>().0);
-    let same = 8 * words.take_while(|(a, b)| a == b).count();
-    same + a[same..].iter().zip(&b[same..]).take_while(|(a, b)| a == b).count()
-}
-
-/// `a.cmp(b)` without `memcmp`, which in musl takes one byte at a time.
-fn compare(a: &[u8], b: &[u8]) -> Ordering {
-    let at = shared(a, b);
-    a.get(at).cmp(&b.get(at))
 }
 
 impl Keys {
@@ -107,7 +96,7 @@ impl Keys {
         let mut high = low + self.marks[low..].iter().take_while(|mark| mark.head == head).count();
         while low < high {
             let middle = (low + high) / 2;
-            match compare(self.suffix(middle), suffix) {
+            match self.suffix(middle).cmp(suffix) {
                 Ordering::Less => low = middle + 1,
                 Ordering::Equal => return Ok(middle),
                 Ordering::Greater => high = middle,
@@ -121,7 +110,7 @@ impl Keys {
         if self.marks.is_empty() {
             return Err(0);
         }
-        match compare(&key[..key.len().min(self.prefix)], self.prefix()) {
+        match key[..key.len().min(self.prefix)].cmp(self.prefix()) {
             Ordering::Less => Err(0),
             Ordering::Equal => self.search(&key[self.prefix..]),
             Ordering::Greater => Err(self.len()),
@@ -149,7 +138,7 @@ impl Keys {
             self.bytes.extend_from_slice(key);
             self.prefix = key.len();
         } else {
-            let prefix = shared(self.prefix(), key);
+            let prefix = common_prefix_len(self.prefix(), key);
             if prefix < self.prefix {
                 self.set_prefix(prefix);
             }
@@ -207,7 +196,7 @@ impl Keys {
         if self.marks.is_empty() {
             (self.bytes, self.prefix) = (other.prefix().to_vec(), other.prefix);
         }
-        let prefix = shared(self.prefix(), other.prefix());
+        let prefix = common_prefix_len(self.prefix(), other.prefix());
         self.set_prefix(prefix);
         let rest = &other.prefix()[prefix..];
         self.bytes.reserve_exact(other.bytes.len() + other.len() * rest.len());
@@ -237,7 +226,7 @@ impl Keys {
     /// Sets the prefix to the longest possible one, which the first and last key share.
     fn find_prefix(&mut self) {
         if let Some(last) = self.len().checked_sub(1) {
-            self.set_prefix(self.prefix + shared(self.suffix(0), self.suffix(last)));
+            self.set_prefix(self.prefix + common_prefix_len(self.suffix(0), self.suffix(last)));
         }
     }
 
@@ -306,8 +295,7 @@ mod tests {
             }
         }
         for (a, b) in keys.iter().flat_map(|a| keys.iter().map(move |b| (a, b))) {
-            assert_eq!(compare(a, b), a.cmp(b), "{a:?} {b:?}");
-            assert_eq!(shared(a, b), a.iter().zip(b).take_while(|(a, b)| a == b).count());
+            assert_eq!(common_prefix_len(a, b), a.iter().zip(b).take_while(|(a, b)| a == b).count());
             assert!(a > b || head(a) <= head(b), "{a:?} {b:?}");
         }
     }

@@ -160,9 +160,7 @@ type Entry<'k> = (&'k [u8], [i64; 4]);
 
 fn put_entry(out: &mut Vec<u8>, (key, row): Entry<'_>, before: Option<Entry<'_>>) {
     let (last_key, last) = before.unwrap_or_default();
-    let words = last_key.as_chunks::<8>().0.iter().zip(key.as_chunks::<8>().0);
-    let whole = 8 * words.take_while(|(a, b)| a == b).count();
-    let shared = whole + last_key[whole..].iter().zip(&key[whole..]).take_while(|(a, b)| a == b).count();
+    let shared = dolmen_types::common_prefix_len(last_key, key);
     if before.is_some() && shared == key.len() && shared == last_key.len() {
         out.push(0);
     } else {

@@ -139,7 +139,7 @@ impl FooterBuilder {
         put_signed(out, head.lease);
         let payload = &record[head.head..head.head + head.len];
         let key = &record[head.key_range()];
-        let shared = self.key.iter().zip(key).take_while(|(a, b)| a == b).count();
+        let shared = dolmen_types::common_prefix_len(&self.key, key);
         put_varint(out, shared as u64);
         put_varint(out, (key.len() - shared) as u64);
         out.extend_from_slice(&key[shared..]);

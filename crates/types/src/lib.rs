@@ -332,6 +332,14 @@ impl KeyRange {
 /// The prefix of an error in `Status` that reports a member on another timeline. Tools match it.
 pub const TIMELINE_CONFLICT: &str = "timeline conflict";
 
+/// The number of bytes with which both begin.
+#[inline]
+pub fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
+    let words = a.as_chunks::<8>().0.iter().zip(b.as_chunks::<8>().0);
+    let same = 8 * words.take_while(|(a, b)| a == b).count();
+    same + a[same..].iter().zip(&b[same..]).take_while(|(a, b)| a == b).count()
+}
+
 /// Formats a cluster's id, or one that may be 0, as etcd prints it: hexadecimal, no leading zeroes.
 pub fn hex_id(id: u64) -> String {
     format!("{id:x}")
