@@ -8,10 +8,11 @@ use std::sync::OnceLock;
 
 use bytes::Bytes;
 use dolmen_env::Mapping;
-use dolmen_types::Revision;
+use dolmen_types::{KeyRange, Revision};
 use parking_lot::RwLock;
 
 use crate::Error;
+use crate::prefix_filter::PrefixFilter;
 use crate::reader::Take;
 use crate::record::{Head, RecordMeta, Slot, checksum_matches, is_in_memory, load};
 use crate::slots::search;
@@ -32,6 +33,8 @@ pub(crate) struct Active {
 #[derive(Default)]
 struct Inner {
     chunks: Vec<Vec<Slot>>,
+    /// The keys of each chunk.
+    filters: Vec<PrefixFilter>,
     count: usize,
     /// The first bytes of the file, which are durable and never change again.
     mapped: Mapping,
@@ -55,17 +58,31 @@ impl Active {
     /// Adds a frame. Its records are readable on return.
     pub fn push(&self, offset: u32, frame: Bytes, slots: &[Slot]) {
         let mut inner = self.inner.write();
-        inner.frames.push_back((offset, frame));
         if let Some(slot) = slots.first() {
             self.first.get_or_init(|| slot.rev());
         }
         for slot in slots {
             if inner.count.is_multiple_of(CHUNK) {
                 inner.chunks.push(Vec::with_capacity(CHUNK));
+                inner.filters.push(PrefixFilter::new());
             }
             inner.chunks.last_mut().expect("just pushed").push(*slot);
             inner.count += 1;
+            let filter = inner.filters.last_mut().expect("just pushed");
+            let record = &frame[(slot.offset - offset) as usize..];
+            match Head::parse(record) {
+                Some(head) => filter.insert(&record[head.key_range()]),
+                // Lookups must find the damage.
+                None => filter.insert_all(),
+            }
         }
+        inner.frames.push_back((offset, frame));
+    }
+
+    /// The position of the next chunk, if the chunk of position `at` has none of these keys.
+    pub fn skip_chunk(&self, at: usize, keys: &KeyRange) -> Option<usize> {
+        let chunk = at / CHUNK;
+        (!self.inner.read().filters.get(chunk)?.may_overlap(keys)).then_some((chunk + 1) * CHUNK)
     }
 
     /// Replaces the frames in memory by a mapping of the file's first bytes, which must be durable and end with a frame.

@@ -59,6 +59,7 @@ mod log;
 mod lookup;
 mod manifest;
 mod options;
+mod prefix_filter;
 mod purge;
 mod reader;
 mod reclaim;

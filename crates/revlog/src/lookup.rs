@@ -1,4 +1,5 @@
-//! Finds the records of a range of keys: in the directory of a sealed segment, and otherwise by reading all record heads.
+//! Finds the records of a range of keys: in the directory of a sealed segment, and otherwise by reading the record
+//! heads that a [prefix filter](crate::prefix_filter) does not rule out.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -146,6 +147,10 @@ impl KeyRecords {
                 Some(Stage::Footer { segment, entries })
             }
             Stage::Growing { growing, mut left } => {
+                if let Some(next) = growing.skip_chunk(left.start, &self.keys) {
+                    self.pauses = 1;
+                    return Ok((next < left.end).then_some(Stage::Growing { growing, left: next..left.end }));
+                }
                 let chunk = growing.read(left.start, left.end, CHUNK);
                 for (slot, record) in &chunk {
                     let parsed = record.as_ref().and_then(|record| Some((Head::parse(record)?, record)));

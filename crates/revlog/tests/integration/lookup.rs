@@ -98,3 +98,18 @@ fn a_segment_that_was_cut_shows_no_later_record() {
     log.append(batch(LAST as u64, vec![put(1301, 0, "rare", b"again")]));
     assert_eq!(check_lookup(&log.reader().view(), &rare(), 0, i64::MAX).0, 3);
 }
+
+#[test]
+fn a_lookup_skips_other_keys_in_the_growing_segment() {
+    let mut log = Log::open(Arc::new(SimDisk::new(1)), &dir(), Options::default()).unwrap().0;
+    let key = |main: i64| match main {
+        5 | 30_000 => "/registry/pods/shop/web".to_owned(),
+        _ => format!("/registry/{}/{main}", ["leases", "secrets"][main as usize % 2]),
+    };
+    log.append(batch(1, (1..50_000).map(|main| put(main, 0, &key(main), b"value")).collect()));
+    let shop = KeyRange::parse("/registry/pods/shop/".into(), "/registry/pods/shop0".into());
+    for (from, to, expected) in [(0, i64::MAX, 2), (700, 30_000, 1), (6, 29_999, 0)] {
+        let (found, steps) = check_lookup(&log.reader().view(), &shop, from, to);
+        assert!(found == expected && steps < 2_500, "{found} records in {steps} steps");
+    }
+}
