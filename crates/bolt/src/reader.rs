@@ -308,7 +308,19 @@ impl<'r, R: ReadAt> Bucket<'r, R> {
     ///
     /// # Errors
     /// Any fault in the pages, as [`Bucket::pairs`], or the error of `visit`.
-    pub fn visit<E: From<Error>>(&self, mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), E>) -> Result<(), E> {
+    pub fn visit<E: From<Error>>(&self, visit: impl FnMut(&[u8], &[u8]) -> Result<(), E>) -> Result<(), E> {
+        self.visit_by_leaf(visit, |_| Ok(()))
+    }
+
+    /// Like [`Bucket::visit`]. After the pairs of each leaf, `visited` gets the part of the file that held only them.
+    ///
+    /// # Errors
+    /// As [`Bucket::visit`], or the error of `visited`.
+    pub fn visit_by_leaf<E: From<Error>>(
+        &self,
+        mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
+        mut visited: impl FnMut(std::ops::Range<u64>) -> Result<(), E>,
+    ) -> Result<(), E> {
         let mut walk = Walk::start(self.reader, self.root.clone(), None, None)?;
         while let Some(page) = walk.next_leaf()? {
             for index in 0..page.len() {
@@ -316,6 +328,10 @@ impl<'r, R: ReadAt> Bucket<'r, R> {
                     return Err(fault(page.id, Fault::NestedBucket).into());
                 }
                 visit(page.key(index), page.value(index))?;
+            }
+            if let Root::Page(_) = self.root {
+                let pages = (page.bytes.len() as u64).div_ceil(self.reader.page_size().into());
+                visited(self.reader.offset(page.id)..self.reader.offset(page.id + pages))?;
             }
         }
         Ok(())

@@ -6,14 +6,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dolmen_bolt::{BoltReader, Source};
-use dolmen_env::{Disk, DiskFile, OpenMode};
+use dolmen_bolt::Source;
+use dolmen_env::{Disk, OpenMode};
 use dolmen_mvcc::{RangeError, RestoreError, Restored, SnapshotSource, Staged};
 use dolmen_proto::raftpb::{self, SnapshotChain};
 use dolmen_revlog::{Builder, Table, TableOp};
 use dolmen_types::{Index, LogPosition};
 
 use crate::chain::{CHAIN, Chain};
+use crate::snapshot_file::{SnapshotBuckets, SnapshotFile};
 use crate::timeline::TIMELINE;
 use crate::{Machine, MembersError, OpenError, Overlay, read_etcd_members};
 use crate::{purges, snapshot_stream, times};
@@ -40,7 +41,7 @@ pub enum InstallError {
 
 /// A peer's snapshot that has arrived completely.
 pub enum ReceivedSnapshot {
-    /// A bbolt file, which is converted when it is installed.
+    /// A bbolt file, which its installation converts and destroys.
     File(PathBuf),
     /// A stream, which was converted while it arrived.
     Staged(Box<Staged>),
@@ -152,9 +153,10 @@ fn with_database<T>(
     read: impl FnOnce(&dyn Source) -> Result<T, InstallError>,
 ) -> Result<T, InstallError> {
     let unreadable = |source| InstallError::Snapshot { path: path.to_owned(), source };
-    let file = disk.open(path, OpenMode::Read).map_err(|e| unreadable(e.into()))?;
-    let reader = BoltReader::open(Snapshot { file }).map_err(|e| unreadable(e.into()))?;
-    read(&reader.source().map_err(|e| unreadable(e.into()))?)
+    let file = disk.open(path, OpenMode::ReadWrite).and_then(SnapshotFile::new).map_err(|e| unreadable(e.into()))?;
+    let result = read(&SnapshotBuckets::open(&file).map_err(|e| unreadable(e.into()))?)?;
+    file.verify_moves().map_err(|e| unreadable(e.into()))?;
+    Ok(result)
 }
 
 impl InstallJob {
@@ -236,22 +238,5 @@ impl Source for WithChain<'_> {
             }
             visit(key, value)
         })
-    }
-}
-
-/// Provides a snapshot file to bbolt's reader.
-struct Snapshot {
-    file: Box<dyn DiskFile>,
-}
-
-impl dolmen_bolt::ReadAt for Snapshot {
-    fn byte_len(&self) -> io::Result<u64> {
-        self.file.len()
-    }
-
-    fn bytes_at(&self, offset: u64, len: usize) -> io::Result<Bytes> {
-        let mut bytes = vec![0; len];
-        self.file.read_exact_at(&mut bytes, offset)?;
-        Ok(bytes.into())
     }
 }

@@ -38,6 +38,7 @@ mod overlay;
 mod purges;
 mod quotas;
 mod shrink;
+pub mod snapshot_file;
 pub mod snapshot_stream;
 mod table_changes;
 mod timeline;

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::{Buf, Bytes};
 use dolmen_bolt::BoltReader;
 use dolmen_env::RealDisk;
+use dolmen_machine::snapshot_file::conversion_bytes;
 use dolmen_machine::{InstallError, check_etcd_snapshot, v2_keys};
 use dolmen_node::metrics::nanos;
 use dolmen_node::{ReceivedSnapshot, StoreBuilder};
@@ -99,8 +100,7 @@ async fn admit_file(shared: &Shared, body: &mut BodyReader) -> Result<Bytes, Rec
         Err(dolmen_bolt::Error::Truncated { needed, .. }) => needed,
         _ => head.len() as u64,
     };
-    // Twice the size is needed, because the store is built while the file still exists.
-    admit(shared, len, len.saturating_mul(2))?;
+    admit(shared, len, len.saturating_add(conversion_bytes(len)))?;
     Ok(head.into())
 }
 
@@ -262,7 +262,7 @@ async fn pump(
     while let Some(bytes) = body.chunk().await? {
         // Check again, because something else may fill the disk meanwhile. A bbolt file also needs space for its
         // conversion.
-        admit(shared, body.received, if is_file { body.received } else { bytes.len() as u64 })?;
+        admit(shared, body.received, if is_file { conversion_bytes(body.received) } else { bytes.len() as u64 })?;
         if body.received < began.elapsed().saturating_sub(GRACE).as_secs() * MIN_BYTES_PER_SECOND {
             return Err(UploadError::TooSlow);
         }
