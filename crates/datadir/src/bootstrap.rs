@@ -7,7 +7,7 @@ use dolmen_dial::resolve_blocking;
 use dolmen_dial::urls::{RESOLVE_TIMEOUT, compare_within};
 use dolmen_machine::Member;
 use dolmen_node::{cluster_id, member_id};
-use dolmen_types::url::{UrlError, normalize_peer_urls};
+use dolmen_types::url::{UrlError, normalize_peer_urls, split_initial_cluster};
 use dolmen_types::{ClusterId, MemberId};
 
 /// Why the flags are invalid.
@@ -42,15 +42,14 @@ impl Bootstrap {
     pub(crate) fn new(name: &str, advertised: &[String], cluster: &str, token: &str) -> Result<Self, BootstrapError> {
         let advertised = normalize_peer_urls(advertised)?;
         let mut listed: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for part in cluster.split(',').filter(|part| !part.is_empty()) {
-            let (name, url) = part.split_once('=').unwrap_or((part, ""));
-            listed.entry(name.to_owned()).or_default().push(url.to_owned());
+        for (name, url) in split_initial_cluster(cluster) {
+            listed.entry(name.to_owned()).or_default().push(url.unwrap_or_default().to_owned());
         }
         let mut urls_of = BTreeMap::new();
         for (name, urls) in listed {
             urls_of.insert(name, normalize_peer_urls(&urls)?);
         }
-        let own = urls_of.get(name).ok_or_else(|| BootstrapError::NoLocalName { name: name.to_owned() })?;
+        let own = urls_of.get(name.trim()).ok_or_else(|| BootstrapError::NoLocalName { name: name.to_owned() })?;
         check_advertised(name, &advertised, own)?;
         let mut seen = BTreeSet::new();
         if urls_of.values().flatten().any(|url| !seen.insert(url)) {
@@ -116,6 +115,12 @@ mod tests {
         let found = bootstrap("a", "http://a:11,http://a:1", three).unwrap();
         assert_eq!(found.members.len(), 3);
         assert_eq!(found.members[&found.own].peer_urls, ["http://a:1", "http://a:11"]);
+    }
+
+    #[test]
+    fn white_space_around_entries_is_ignored() {
+        let plain = bootstrap("b", "http://b:1", "a=http://a:1,b=http://b:1").unwrap();
+        assert_eq!(bootstrap("b", "http://b:1", "a=http://a:1, b = http://b:1,\n"), Ok(plain));
     }
 
     #[test]

@@ -177,6 +177,16 @@ pub fn normalize_peer_urls(texts: &[String]) -> Result<Vec<String>, UrlError> {
     Ok(urls)
 }
 
+/// Splits the value of `--initial-cluster` into names and URLs, without the white space around them. An entry without
+/// `=` has no URL.
+pub fn split_initial_cluster(text: &str) -> impl Iterator<Item = (&str, Option<&str>)> {
+    let entries = text.split(',').map(str::trim).filter(|entry| !entry.is_empty());
+    entries.map(|entry| match entry.split_once('=') {
+        Some((name, url)) => (name.trim(), Some(url.trim())),
+        None => (entry, None),
+    })
+}
+
 fn normalize(text: &str) -> Result<String, UrlError> {
     let url = || text.to_owned();
     let failed = |what: String| UrlError::Parse { url: url(), what };

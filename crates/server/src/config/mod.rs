@@ -472,12 +472,11 @@ fn initial_cluster(values: &Values, name: &str, own: &[Url]) -> Result<BTreeMap<
 /// etcd's message.
 pub fn parse_initial_cluster(text: &str) -> Result<BTreeMap<String, Vec<String>>, String> {
     let mut cluster: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
-        let (name, url) = part
-            .split_once('=')
-            .ok_or_else(|| format!("error setting up initial cluster: invalid member {part:?}, expected name=url"))?;
-        let url = Url::parse(url.trim()).map_err(|what| format!("error setting up initial cluster: {what}"))?;
-        cluster.entry(name.trim().to_owned()).or_default().push(url.to_string());
+    for (name, url) in dolmen_types::url::split_initial_cluster(text) {
+        let url =
+            url.ok_or_else(|| format!("error setting up initial cluster: invalid member {name:?}, expected name=url"))?;
+        let url = Url::parse(url).map_err(|what| format!("error setting up initial cluster: {what}"))?;
+        cluster.entry(name.to_owned()).or_default().push(url.to_string());
     }
     let mut seen = BTreeSet::new();
     for urls in cluster.values_mut() {

@@ -149,7 +149,8 @@ impl Local {
 
     /// The names and peer URLs in `--initial-cluster`.
     pub(crate) fn initial_cluster(&self) -> Vec<(&str, &str)> {
-        self.flag("initial-cluster").split(',').filter_map(|entry| entry.trim().split_once('=')).collect()
+        let entries = dolmen_types::url::split_initial_cluster(self.flag("initial-cluster"));
+        entries.filter_map(|(name, url)| Some((name, url?))).collect()
     }
 
     /// Whether the member is set up to serve clients at this endpoint.
