@@ -8,6 +8,7 @@
 //!
 //! ```text
 //! startup_gate    the client ports before the member serves
+//! startup_http    one request on a connection, for the gate and the probes
 //! startup_probe   health and metrics before there is a node
 //! edge            single-threaded runtimes, and the `Service` that their connections call
 //! recorder/       samples and events of the recent past
@@ -48,6 +49,7 @@ pub mod reserve;
 mod runtime;
 mod services;
 mod startup_gate;
+mod startup_http;
 mod startup_probe;
 mod state;
 pub mod status;

@@ -4,27 +4,17 @@
 //! Other connections are neither read nor answered, as if they were still in the kernel's queue: a gRPC client would take a
 //! completed handshake for a usable member. They are passed to the edge with the listeners.
 
-use std::convert::Infallible;
 use std::io;
-use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use dolmen_grpc::Peer;
 use dolmen_grpc::body::Body;
 use dolmen_grpc::listener::Listener;
 use dolmen_grpc::page::error;
-use dolmen_grpc::sniff::{Protocol, sniff};
-use dolmen_net::{Bound, Conditions, Rewind, ServerTls, Stream};
-use dolmen_tls::Certificate;
+use dolmen_net::{Bound, Conditions, ServerTls, Stream};
 use dolmen_types::conditions::{Condition, Kind, PATH, Report};
 use http::request::Parts;
-use http::{Request, Response, StatusCode};
-use hyper::body::Incoming;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite};
+use http::{Response, StatusCode};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -32,11 +22,9 @@ use tokio::time::timeout;
 use crate::edge::Edge;
 use crate::http::{conditions, router};
 use crate::request::call::Transport;
+use crate::startup_http::{self, TIMEOUT};
 use crate::state::server::Local;
 use crate::telemetry::recent;
-
-/// Time limit for a connection that asks for the conditions.
-const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What is known about a member before it has a node.
 pub struct Startup {
@@ -120,7 +108,9 @@ async fn accept(listener: Listener, state: Arc<State>, mut released: watch::Rece
             if asks {
                 // A separate task, so that a slow client cannot delay the opening of the gate.
                 tokio::spawn(async move {
-                    let _too_slow = timeout(TIMEOUT, serve(stream, peer, plain, tls, &state)).await;
+                    let page = |head, client| state.page(head, client);
+                    let _unanswered =
+                        timeout(TIMEOUT, startup_http::serve(stream, peer, plain, tls.as_ref(), page)).await;
                     drop(permit);
                 });
             }
@@ -141,41 +131,18 @@ async fn is_status_request(stream: &Stream) -> bool {
     asks
 }
 
-async fn serve(stream: Stream, peer: Option<SocketAddr>, plain: bool, tls: Option<ServerTls>, state: &State) {
-    let mut stream = Rewind::new(stream);
-    match (sniff(&mut stream).await, tls) {
-        (Ok(Protocol::Tls), Some(tls)) => {
-            let Some(stream) = tls.accept(stream, peer).await else { return };
-            let chain = stream.get_ref().1.peer_certificates();
-            let common_name = chain.and_then(|chain| Certificate::parse(chain.first()?)?.common_name);
-            answer(stream, &Peer { address: peer, secure: true, common_name }, state).await;
-        }
-        (Ok(Protocol::Http1), _) if plain => answer(stream, &Peer { address: peer, ..Peer::default() }, state).await,
-        _ => {}
-    }
-}
-
-async fn answer<S: AsyncRead + AsyncWrite + Unpin>(stream: S, client: &Peer, state: &State) {
-    let service = service_fn(move |request: Request<Incoming>| async move {
-        Ok::<_, Infallible>(state.page(&request.into_parts().0, client).await)
-    });
-    // The client may have disconnected.
-    let _gone = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service).await;
-}
-
 impl State {
-    async fn page(&self, head: &Parts, client: &Peer) -> Response<Body> {
+    async fn page(&self, head: Parts, client: Peer) -> Response<Body> {
         if head.uri.path() == "/livez" {
-            return router::before_start(head.clone(), "");
+            return router::before_start(head, "");
         }
         if head.uri.path() != PATH {
             return error(StatusCode::SERVICE_UNAVAILABLE, "this member does not serve clients yet");
         }
         let Startup { conditions, expects_users, checks_hosts } = &self.startup;
         if let Some(local) = self.local.get().filter(|local| !expects_users || local.node().is_auth_enabled()) {
-            let client = Peer { common_name: client.common_name.clone(), ..*client };
             let transport = Transport::new(client, &local.stats.callers);
-            return router::conditions_page(local, head, &transport, false).await;
+            return router::conditions_page(local, &head, &transport, false).await;
         }
         let (time, mut conditions) = (recent::now(), conditions.list());
         if *expects_users || *checks_hosts {

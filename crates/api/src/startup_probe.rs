@@ -6,25 +6,15 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::time::Duration;
 
 use dolmen_grpc::listener::Listener;
-use dolmen_grpc::sniff::{Protocol, sniff};
-use dolmen_net::{Accepted, NOT_TLS, Permit, Rewind, ServerTls};
-use http::Request;
-use hyper::body::Incoming;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite};
+use dolmen_net::{Accepted, NOT_TLS, Permit, ServerTls};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
 use crate::edge::Edge;
 use crate::http::router;
-
-/// Time limit for a connection, which makes one request.
-const TIMEOUT: Duration = Duration::from_secs(10);
+use crate::startup_http::{self, TIMEOUT};
 
 /// Listeners that are served until there is an [`Edge`].
 pub struct StartupProbeServer {
@@ -104,26 +94,12 @@ async fn serve(
 ) {
     let peer = accepted.remote();
     let Ok(stream) = accepted.adopt() else { return };
-    let mut stream = Rewind::new(stream);
-    match (sniff(&mut stream).await, tls) {
-        (Ok(Protocol::Tls), Some(tls)) => {
-            if let Some(stream) = tls.accept(stream, peer).await {
-                answer(stream, server_version).await;
-            }
-        }
-        (Ok(Protocol::Http1), _) if plain => answer(stream, server_version).await,
-        (Ok(_), Some(tls)) => tls.reject(peer, NOT_TLS),
-        _ => {}
+    let page = |head, _client| std::future::ready(router::before_start(head, server_version));
+    if startup_http::serve(stream, peer, plain, tls.as_ref(), page).await.is_err()
+        && let Some(tls) = tls
+    {
+        tls.reject(peer, NOT_TLS);
     }
-}
-
-/// Answers one request. The connection is not kept open, so that the next request can reach the edge.
-async fn answer<S: AsyncRead + AsyncWrite + Unpin>(stream: S, server_version: &'static str) {
-    let service = service_fn(async |request: Request<Incoming>| {
-        Ok::<_, Infallible>(router::before_start(request.into_parts().0, server_version))
-    });
-    // The client may have disconnected.
-    let _gone = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service).await;
 }
 
 #[cfg(test)]
