@@ -130,6 +130,17 @@ pub enum RequestError {
 }
 
 impl RequestError {
+    /// Whether the member runs, but has not started yet. The status alone does not tell: a proxy also answers 503 for a
+    /// member that is gone.
+    pub fn is_not_started(&self) -> bool {
+        matches!(self, Self::Unexpected { status: 503, body, .. } if body == crate::NOT_STARTED)
+    }
+
+    /// Whether the member has compacted the requested revision.
+    pub fn is_compacted(&self) -> bool {
+        matches!(self, Self::Unexpected { body, .. } if body.contains("has been compacted"))
+    }
+
     /// Whether the connection was refused.
     pub(crate) fn is_refused(&self) -> bool {
         matches!(self, Self::Dial { source, .. } if source.kind() == io::ErrorKind::ConnectionRefused)

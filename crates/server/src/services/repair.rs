@@ -190,8 +190,7 @@ async fn from_go(
         };
         let mut answer = ask(readable).await;
         // The other member may have carried out a compaction that this one has not applied yet.
-        let ahead =
-            matches!(&answer, Err(RequestError::Unexpected { body, .. }) if body.contains("has been compacted"));
+        let ahead = answer.as_ref().is_err_and(RequestError::is_compacted);
         if ahead {
             answer = ask(NEWEST).await;
         }

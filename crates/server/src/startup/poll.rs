@@ -9,7 +9,7 @@ use dolmen_machine::Member;
 use dolmen_net::Conditions;
 use dolmen_node::first_start::{Answer, Newcomer, Roster, Verdict};
 use dolmen_transport::ext::{self, FIRST_REVISION, MemberReport};
-use dolmen_transport::{NOT_STARTED, PeerClient, PeerUrl, RequestError, StartupPort};
+use dolmen_transport::{PeerClient, PeerUrl, RequestError, StartupPort};
 use dolmen_types::conditions::{Condition, Kind, Reason};
 use dolmen_types::{error_chain, hex_id};
 
@@ -227,10 +227,8 @@ async fn ask_at(
     own: Option<&str>,
     confirm: bool,
 ) -> Result<Answer, NoAnswer> {
-    let failed = |error: RequestError| match error {
-        // A proxy answers 503 for a member that is gone, too.
-        RequestError::Unexpected { status: 503, body, .. } if body == NOT_STARTED => NoAnswer::Starting,
-        error => NoAnswer::Failed(error_chain(&error)),
+    let failed = |error: RequestError| {
+        if error.is_not_started() { NoAnswer::Starting } else { NoAnswer::Failed(error_chain(&error)) }
     };
     if let Some(json) = client.get_member(url, own, ASK_TIMEOUT).await.map_err(failed)? {
         let report: MemberReport = serde_json::from_slice(&json).map_err(NoAnswer::failed)?;

@@ -28,7 +28,7 @@ use dolmen_net::ClientTls;
 use dolmen_node::Handle;
 use dolmen_statefulset::{Member, Observation, Ordinal, Report, Roster, Status, View};
 use dolmen_transport::ext::{self, JOINING, MemberReport};
-use dolmen_transport::{NOT_STARTED, PeerClient, PeerUrl, RequestError, StartupPort};
+use dolmen_transport::{PeerClient, PeerUrl, StartupPort};
 use dolmen_types::error_chain;
 use tokio::task::JoinSet;
 
@@ -169,7 +169,7 @@ async fn ask_one(client: &PeerClient, text: &str) -> Result<Report, String> {
     let report = match client.get_member(&url, None, ASK_TIMEOUT).await {
         Ok(json) => json.and_then(|json| ext::decode::<MemberReport>(&json)).unwrap_or_default(),
         // A proxy answers 503 for a pod that is gone, too.
-        Err(RequestError::Unexpected { status: 503, body, .. }) if body == NOT_STARTED => return Ok(Report::Other),
+        Err(error) if error.is_not_started() => return Ok(Report::Other),
         Err(error) => return Err(error_chain(&error)),
     };
     // A stale DNS record may lead to an address that another pod has by now.
