@@ -2,6 +2,8 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use jiff::Timestamp;
+
 use crate::json;
 use crate::output;
 
@@ -155,24 +157,9 @@ impl Logger {
 
 /// `2026-08-20T14:13:00Z`, or with microseconds. `micros`: since 1970.
 pub fn time(micros: u64, fraction: bool) -> String {
-    let seconds = micros / 1_000_000;
-    let (year, month, day) = date(seconds / 86_400);
-    let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
-    let fraction = if fraction { format!(".{:06}", micros % 1_000_000) } else { String::new() };
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}{fraction}Z")
-}
-
-/// Year, month and day of the Gregorian calendar. `days`: since 1970-01-01.
-fn date(days: u64) -> (u64, u64, u64) {
-    // Years are counted from March, so that a leap day is the last of its year; day 0 is 0000-03-01.
-    let days = days + 719_468;
-    let (era, of_era) = (days / 146_097, days % 146_097);
-    let year = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year + year / 4 - year / 100);
-    let from_march = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * from_march + 2) / 5 + 1;
-    let month = if from_march < 10 { from_march + 3 } else { from_march - 9 };
-    (era * 400 + year + u64::from(month <= 2), month, day)
+    let micros = i64::try_from(micros).unwrap_or(i64::MAX);
+    let time = Timestamp::from_microsecond(micros).unwrap_or(Timestamp::MAX);
+    if fraction { format!("{time:.6}") } else { format!("{time:.0}") }
 }
 
 #[cfg(test)]
