@@ -17,6 +17,7 @@ use std::sync::mpsc::sync_channel;
 
 use bytes::Bytes;
 use dolmen_bolt::{BoltReader, Patch, Sha256, TRAILER_LEN, has_trailer};
+use dolmen_dial::os_text;
 use dolmen_env::{Disk, DiskFile, OpenMode, RealDisk};
 use dolmen_machine::{Member, Membership};
 use dolmen_proto::raftpb::{ConfChange, ConfState, Entry, EntryType, HardState, SnapshotMetadata};
@@ -91,16 +92,6 @@ pub enum RestoreError {
     Disk(#[from] DiskError),
     #[error(transparent)]
     Wal(#[from] WalError),
-}
-
-/// The operating system's error text in Go's spelling, for the most common one.
-fn os_text(error: &io::Error) -> String {
-    match error.kind() {
-        io::ErrorKind::NotFound => "no such file or directory".into(),
-        io::ErrorKind::PermissionDenied => "permission denied".into(),
-        io::ErrorKind::IsADirectory => "is a directory".into(),
-        _ => error.to_string(),
-    }
 }
 
 /// Formats bytes as Go prints a slice.
