@@ -124,7 +124,7 @@ impl Deletion {
         let (Some(first), Some(last)) = (self.members.keys().next(), self.members.keys().next_back()) else {
             return &[];
         };
-        let common = first.iter().zip(last).take_while(|(a, b)| a == b).count();
+        let common = dolmen_types::common_prefix_len(first, last);
         &first[..first[..common].iter().rposition(|byte| *byte == b'/').map_or(0, |at| at + 1)]
     }
 }
