@@ -17,7 +17,8 @@ impl Bar {
 
     /// As [`Bar::bytes`], for a count of items.
     pub fn count(label: &'static str, total: Option<u64>) -> Bar {
-        Bar::new(label, total, "{human_pos}", "{human_len}", "{per_sec}")
+        // indicatif takes the width of `per_sec` as its number of decimals.
+        Bar::new(label, total, "{human_pos}", "{human_len}", "{per_sec:0}")
     }
 
     fn new(label: &'static str, total: Option<u64>, done: &str, of: &str, rate: &str) -> Bar {
