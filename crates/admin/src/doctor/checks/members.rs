@@ -253,6 +253,10 @@ fn is_down(cluster: &Cluster, member: &pb::Member, name: &str) -> Verdict {
     };
     let failures = cluster.contacts(member).filter_map(|contact| contact.probe.failure.as_ref());
     let cut_off = cluster.members.iter().filter(|observer| observer.link(member.id) == Ok(Link::Down));
+    let log = host::log_hint(cluster, |local| {
+        let own = local.urls("initial-advertise-peer-urls");
+        member.peer_ur_ls.iter().any(|url| own.iter().any(|own| url == own))
+    });
     verdict
         .evidence(failures.map(|failure| format!("{}: {}", failure.error.endpoint, failure.error.text)))
         .evidence(cut_off.map(|observer| match observer.dial_error(member.id) {
@@ -262,7 +266,7 @@ fn is_down(cluster: &Cluster, member: &pb::Member, name: &str) -> Verdict {
         .evidence(
             is_at_risk(cluster).then_some("the cluster stops if one more member fails: do not restart another member"),
         )
-        .evidence([host::log_hint(cluster)])
+        .evidence([log])
 }
 
 /// Whether every member that reports a dial error for `member` gets "connection refused" from its peer URL.

@@ -110,7 +110,8 @@ fn explain(cluster: &Cluster, contact: &Contact) -> Option<(Stage, Verdict)> {
     let refusal = contact.conditions.as_ref().err().filter(|why| contact.is_silent() && **why != Missing::Timeout);
     let verdict =
         Verdict::fail(summary).evidence([detail]).evidence(refusal.map(|why| format!("its conditions: {why}")));
-    let log = (reason == Reason::Refused || contact.is_silent()).then(|| log_hint(cluster));
+    let log = (reason == Reason::Refused || contact.is_silent())
+        .then(|| log_hint(cluster, |local| local.serves(&contact.url)));
     Some((stage, verdict.evidence(log).fix(fix)))
 }
 

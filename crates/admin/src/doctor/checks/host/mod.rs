@@ -19,6 +19,7 @@ mod supervisor;
 mod tests;
 
 use self::member::{Host, State};
+use crate::doctor::host::setup::Local;
 use crate::doctor::observations::Cluster;
 use crate::doctor::report::Verdict;
 
@@ -83,9 +84,11 @@ pub fn explains(cluster: &Cluster, endpoint: &str) -> bool {
     Host::of(cluster).is_some_and(is_own) && diagnosis(cluster).is_some()
 }
 
-/// Where a member's log is, on any machine that is set up like this one.
-pub fn log_hint(cluster: &Cluster) -> String {
-    match Host::of(cluster).map(|host| host.log_command()).filter(|command| !command.is_empty()) {
+/// Where a member's log is. Only the local member's log is known. `is_same` tells from the local setup whether that
+/// member is the one meant.
+pub fn log_hint(cluster: &Cluster, is_same: impl Fn(&Local) -> bool) -> String {
+    let host = Host::of(cluster).filter(|host| is_same(host.setup));
+    match host.map(|host| host.log_command()).filter(|command| !command.is_empty()) {
         Some(command) => format!("its log, on its machine: {command}"),
         None if cluster.is_in_pod => "its log, if it is a pod: `kubectl logs POD`, also with --previous".to_owned(),
         None => {

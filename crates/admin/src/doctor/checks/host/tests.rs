@@ -70,6 +70,15 @@ fn data_is_replaced_only_if_the_others_have_a_quorum() {
 }
 
 #[test]
+fn the_local_log_is_suggested_only_for_the_local_member() {
+    let mut cluster = cluster(None, &[], None);
+    cluster.local.as_mut().unwrap().logs.file = Some("/srv/m1.log".into());
+    let hint = |endpoint: &str| log_hint(&cluster, |local| local.serves(endpoint));
+    assert!(hint("http://localhost:2379").contains("/srv/m1.log"));
+    assert!(!hint("http://localhost:32379").contains("/srv/m1.log"));
+}
+
+#[test]
 fn an_inactive_unit_has_no_port_conflict() {
     let mut cluster = cluster(None, &["panic: address already in use"], None);
     assert_says(&cluster, "already in use");
