@@ -1,4 +1,6 @@
-//! Human-readable sizes, as go-humanize formats them.
+//! Human-readable counts and sizes. Sizes are formatted as by go-humanize.
+
+use std::fmt::Display;
 
 const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
 
@@ -14,8 +16,23 @@ pub fn bytes(count: u64) -> String {
     if value < 10.0 { format!("{value:.1} {unit}") } else { format!("{value:.0} {unit}") }
 }
 
+/// As [`bytes`], for the signed sizes of the API. A negative size counts as 0.
+pub fn size(count: i64) -> String {
+    bytes(u64::try_from(count).unwrap_or(0))
+}
+
+/// `1 key`, `2 keys`.
+pub fn count<N: Copy + Display + PartialEq + From<u8>>(number: N, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == N::from(1) { "" } else { "s" })
+}
+
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn only_one_is_singular() {
+        assert_eq!([0, 1, 21].map(|number| super::count(number, "key")), ["0 keys", "1 key", "21 keys"]);
+    }
+
     #[test]
     fn sizes() {
         let cases = [

@@ -2,6 +2,7 @@
 //! indented, text as it is, and size and hash of everything else. The caller escapes the result for the terminal.
 
 use dolmen_cli::escape;
+use dolmen_cli::humanize;
 use dolmen_kubernetes::Decoded;
 use dolmen_types::hex;
 use serde_json::Value;
@@ -40,7 +41,7 @@ fn other(value: &[u8]) -> String {
 }
 
 fn sum(value: &[u8]) -> String {
-    format!("({} bytes, SHA-256 {}...)", value.len(), hex(&Sha256::digest(value)[..8]))
+    format!("({}, SHA-256 {}...)", humanize::count(value.len(), "byte"), hex(&Sha256::digest(value)[..8]))
 }
 
 #[cfg(test)]

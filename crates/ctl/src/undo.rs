@@ -16,7 +16,7 @@ use bytes::Bytes;
 use dolmen_admin::undo::request::UndoRequest;
 use dolmen_admin::undo::{Obstacle, UndoError};
 use dolmen_cli::shell::Suggestion;
-use dolmen_cli::{Failure, escape, words};
+use dolmen_cli::{Failure, escape, humanize, words};
 use dolmen_client::{Code, Error};
 
 use crate::{hints, past};
@@ -102,7 +102,7 @@ pub fn failure(error: UndoError) -> Failure {
 pub fn instead_of_revert(id: i64, obstacle: &Obstacle) -> String {
     let named = |keys: &[Bytes]| -> String {
         match keys {
-            [first, _, ..] => format!("{} and {}", escape::name(first), deletions::count(keys.len() - 1, "other key")),
+            [first, _, ..] => format!("{} and {}", escape::name(first), humanize::count(keys.len() - 1, "other key")),
             keys => keys.iter().map(escape::name).collect(),
         }
     };

@@ -5,9 +5,10 @@
 
 use std::time::Duration;
 
+use dolmen_cli::humanize::count;
 use dolmen_cli::shell::Suggestion;
 
-use super::checks::{check_members, count, member_passes};
+use super::checks::{check_members, member_passes};
 use super::observations::{Cluster, Member, Missing};
 use super::report::{Finding, Report, Status, Step, Verdict, line};
 use crate::shadow::membership::is_shadow;

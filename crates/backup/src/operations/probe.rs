@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use object_store::ObjectStore;
 
+use dolmen_cli::humanize;
+
 use crate::error::Error;
 use crate::repository::{RENEWAL_AGE_MS, Repository};
 use crate::storage::location;
@@ -54,8 +56,11 @@ impl Repository {
                 u64::from(safe) * 24
             )
         };
-        let when =
-            if days == 0 { "of any age, now or from a set date".to_owned() } else { format!("after {days} days") };
+        let when = if days == 0 {
+            "of any age, now or from a set date".to_owned()
+        } else {
+            format!("after {}", humanize::count(days, "day"))
+        };
         let why = format!("a lifecycle rule deletes objects {when}; {effect}");
         Ok(Some(Ability { name: "keep objects", works: false, needed, why, took: begin.elapsed() }))
     }

@@ -1,5 +1,6 @@
 //! What a restore contains, and which newer data it discards.
 
+use dolmen_cli::humanize;
 use dolmen_machine::Origin;
 use dolmen_mvcc::KeyValueRef;
 
@@ -43,8 +44,8 @@ impl Recovery<'_> {
             let Some((ahead, last)) = site.timeline_ahead_of(rescued) else { continue };
             let (count, id, advice) = (last.abs_diff(rescued.began_with()), &ahead.id, site.advice_on_loss(ahead, own));
             newer_revisions = newer_revisions.saturating_add(count);
-            lost_writes
-                .push(format!("this state lacks {count} revisions of timeline {id} that a rescue dropped. {advice}"));
+            let revisions = humanize::count(count, "revision");
+            lost_writes.push(format!("this state lacks {revisions} of timeline {id} that a rescue dropped. {advice}"));
         }
         let has_gone_on = own.last_revision > token.reached;
         let is_outdated = matches!(wanted, Wanted::Token(_)) && !token.is_practice && (has_gone_on || elsewhere > 0);

@@ -5,7 +5,7 @@ mod now;
 
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::shell::Suggestion;
-use dolmen_cli::{Args, Call, Command, Failure, Flag, escape, note};
+use dolmen_cli::{Args, Call, Command, Failure, Flag, escape, humanize, note};
 use dolmen_client::{Code, Error};
 use dolmen_proto::dolmen::NO_REPOSITORY;
 use dolmen_proto::dolmen::v1::{
@@ -297,7 +297,8 @@ fn verify(call: &Call) -> Result<(), Failure> {
         let answer = link.client.backup_verify(request).await.map_err(|error| refused(&error))?;
         let (objects, damaged) = (answer.objects, answer.damaged);
         if all {
-            let text = || format!("{objects} objects read, {} damaged or missing\n", damaged.len());
+            let text =
+                || format!("{} read, {} damaged or missing\n", humanize::count(objects, "object"), damaged.len());
             show(&link, text, || Object::new().int("objects", objects).raw("damaged", &texts(&damaged)))?;
             return outcome(&damaged);
         }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use dolmen_admin::authors::{self, FieldManagers};
 use dolmen_admin::undo::history::{self, Filter, each_key};
 use dolmen_cli::json::{self, Object};
-use dolmen_cli::{Call, Command, Failure, Flag, escape, note};
+use dolmen_cli::{Call, Command, Failure, Flag, escape, humanize, note};
 use dolmen_client::Client;
 use dolmen_client::history::{Change, ChangesRequest, Gap, Moment};
 use dolmen_kubernetes::Layout;
@@ -293,9 +293,9 @@ fn text(Row { change, is_author_hidden, field_manager, .. }: &Row, values: bool)
     let what = if change.deleted {
         "deleted".to_owned()
     } else if kv.create_revision == kv.mod_revision {
-        format!("created, {} bytes", change.value_size)
+        format!("created, {}", humanize::count(change.value_size, "byte"))
     } else {
-        format!("version {}, {} bytes", kv.version, change.value_size)
+        format!("version {}, {}", kv.version, humanize::count(change.value_size, "byte"))
     };
     let key = escape::name(&kv.key);
     let author = if *is_author_hidden { "hidden".to_owned() } else { authors::describe(change.author.as_ref()) };
@@ -350,7 +350,7 @@ mod tests {
         let change = Row { change: Change { kv: Some(kv), value_size: 1, ..Change::default() }, ..Row::default() };
         assert_eq!(
             text(&change, true),
-            "7                               version 3, 1 bytes       unknown                  k\nv\n"
+            "7                               version 3, 1 byte        unknown                  k\nv\n"
         );
         let gone = KeyValue { key: "k".into(), mod_revision: 9, ..KeyValue::default() };
         let gone = Change { kv: Some(gone), deleted: true, ..Change::default() };

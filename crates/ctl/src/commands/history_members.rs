@@ -5,6 +5,7 @@ use dolmen_admin::shadow::membership::is_at_shadow;
 use dolmen_admin::undo::history::beginning;
 use dolmen_admin::undo::purge::Superseded;
 use dolmen_admin::undo::sources::HistorySource;
+use dolmen_cli::humanize::size;
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::progress::Bar;
 use dolmen_cli::{Call, Command, Failure, Flag, escape, humanize, note, table};
@@ -12,7 +13,7 @@ use dolmen_client::history::CoverageResponse;
 use dolmen_client::{Code, Error, text};
 
 use super::get::range;
-use super::space::{columns, size};
+use super::space::columns;
 use crate::connect::{self, Limit, Link};
 use crate::output::{Format, write_stdout};
 use crate::past;

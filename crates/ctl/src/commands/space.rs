@@ -1,7 +1,8 @@
 //! `space`: shows the space used by the stores of members, and how full their quotas are.
 
+use dolmen_cli::humanize::{count, size};
 use dolmen_cli::json::Object;
-use dolmen_cli::{Call, Command, Failure, Flag, escape, humanize, json, note, table};
+use dolmen_cli::{Call, Command, Failure, Flag, escape, json, note, table};
 use dolmen_client::{Code, Error};
 use dolmen_proto::dolmen::v1::{Scrub, UsageRequest, UsageResponse};
 
@@ -89,11 +90,6 @@ pub(super) fn refused(error: &Error) -> Failure {
     }
 }
 
-/// Formats a size for people.
-pub(super) fn size(bytes: i64) -> String {
-    humanize::bytes(u64::try_from(bytes).unwrap_or(0))
-}
-
 fn rows(found: &[(String, UsageResponse)]) -> Vec<Vec<String>> {
     let row = |(endpoint, usage): &(String, UsageResponse)| {
         let quota = match usage.quota_bytes {
@@ -132,7 +128,7 @@ fn garbage(usage: &UsageResponse) -> i64 {
 fn full_in(seconds: i64) -> String {
     match seconds {
         i64::MIN..=0 => "-".to_owned(),
-        1..172_800 => format!("{} hours", seconds / 3600),
+        1..172_800 => count(seconds / 3600, "hour"),
         _ => format!("{} days", seconds / 86_400),
     }
 }

@@ -2,6 +2,7 @@
 
 use dolmen_admin::browse::members::Finder;
 use dolmen_admin::browse::watchers;
+use dolmen_cli::humanize::size;
 use dolmen_cli::json::Object;
 use dolmen_cli::{Call, Command, Failure, Flag, escape, json, note, table};
 use dolmen_client::{Client, Get};
@@ -9,7 +10,7 @@ use dolmen_kubernetes::Layout;
 use dolmen_proto::dolmen::v1::usage_request::Grouping;
 use dolmen_proto::dolmen::v1::{KeyGroup, UsageRequest, UsageResponse};
 
-use super::space::{columns, refused, size};
+use super::space::{columns, refused};
 use crate::connect::{self, Limit};
 use crate::hints;
 use crate::output::{Format, write_stdout};

@@ -20,13 +20,13 @@ use dolmen_backup::command_line::is_repository;
 use dolmen_cli::json::Object;
 use dolmen_cli::moment::Moment;
 use dolmen_cli::shell::Suggestion;
-use dolmen_cli::{Call, Command, Failure, Flag, ValueKind, escape, note, parse, shell, words};
+use dolmen_cli::{Call, Command, Failure, Flag, ValueKind, escape, humanize, note, parse, shell, words};
 use dolmen_client::Client;
 use dolmen_kubernetes::Layout;
 use jiff::{Timestamp, ZonedDateTime};
 
 use super::rewind;
-use crate::connect::{self, Limit, Link, Options};
+use crate::connect::{self, Limit, Link, Options, duration};
 use crate::output::{Format, write_stdout};
 use crate::process::{self, Stop};
 use crate::tool::KV;
@@ -156,10 +156,6 @@ pub(super) const WATCH: Flag = Flag::new(
     "10s",
     "Time to wait after writing Kubernetes objects, before checking that they were not deleted again",
 );
-
-fn duration(call: &Call, flag: &str) -> Duration {
-    Duration::from_nanos(u64::try_from(call.duration(flag)).unwrap_or(0))
-}
 
 fn run(call: &Call) -> Result<(), Failure> {
     let is_selecting = ["include", "exclude"].iter().any(|flag| call.changed(flag));
@@ -776,7 +772,7 @@ fn resume(call: &Call, id: i64) -> Result<(), Failure> {
             let Proposal { plan, .. } = &remainder.proposal;
             dropped = remainder.dropped;
             if dropped > 0 {
-                let (keys, list) = (deletions::count(dropped as usize, "key"), Suggestion::here("dolmen undo"));
+                let (keys, list) = (humanize::count(dropped as usize, "key"), Suggestion::here("dolmen undo"));
                 note(format!(
                     "warning: this plan lacks {keys} of the original plan; afterwards, `{list}` lists what is still missing"
                 ));

@@ -4,6 +4,7 @@ use dolmen_admin::authors::RevisionAuthors;
 use dolmen_admin::undo::deletion::{Deletion, Routine, Subject};
 use dolmen_admin::undo::finder::Listing;
 use dolmen_cli::escape;
+use dolmen_cli::humanize::count;
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::moment::shown;
 
@@ -11,11 +12,6 @@ use crate::past;
 
 /// Maximum number of deletions in the table. JSON has all.
 pub const ROWS: usize = 30;
-
-/// `1 key`, `2 keys`.
-pub fn count(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
-}
 
 fn subject(deletion: &Deletion) -> String {
     let subject = match &deletion.subject {

@@ -6,11 +6,11 @@ use bytes::Bytes;
 use dolmen_admin::undo::manifests::{Manifests, Objects, Remark, Unprintable};
 use dolmen_admin::undo::request::{Restore, Source, UndoRequest};
 use dolmen_admin::undo::rows::{self, Reason};
+use dolmen_cli::humanize::count;
 use dolmen_cli::shell::{self, Suggestion};
 use dolmen_cli::{Failure, escape, moment, note, words};
 use jiff::ZonedDateTime;
 
-use super::deletions::count;
 use super::progress::RETAIN;
 use super::report::INCOMPLETE;
 use crate::numbers;

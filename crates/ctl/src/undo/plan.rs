@@ -7,13 +7,14 @@ use dolmen_admin::undo::plan::Plan;
 use dolmen_admin::undo::proposal::Proposal;
 use dolmen_admin::undo::request::{Restore, Selection, Source, UndoRequest};
 use dolmen_admin::undo::warning::{Unreadable, Warning};
+use dolmen_cli::humanize::count;
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::shell::Suggestion;
 use dolmen_cli::{escape, moment, words};
 use jiff::ZonedDateTime;
 
 use super::command::{repeat_command, undo_command};
-use super::deletions::{count, describe};
+use super::deletions::describe;
 use super::rows;
 
 /// Maximum number of keys in one list of the text. JSON has all exceptions.

@@ -6,7 +6,7 @@ use dolmen_admin::undo::cancel::VolumeAtRisk;
 use dolmen_admin::undo::driver::Event;
 use dolmen_cli::progress::Bar;
 use dolmen_cli::shell::Suggestion;
-use dolmen_cli::{escape, note, words};
+use dolmen_cli::{escape, humanize, note, words};
 
 use super::command::continue_command;
 
@@ -48,7 +48,10 @@ pub fn update_hint(hint: &mut Option<String>, event: Event) {
     match event {
         Event::Started { run, .. } => *hint = Some(format!("`{}` continues the run", continue_command(run))),
         Event::Verifying { run, written } => {
-            *hint = Some(format!("run {run} wrote {written} keys, but did not check that Kubernetes keeps them"))
+            *hint = Some(format!(
+                "run {run} wrote {}, but did not check that Kubernetes keeps them",
+                humanize::count(written, "key")
+            ))
         }
         Event::Ended => *hint = None,
         _ => {}

@@ -3,10 +3,9 @@
 use dolmen_admin::undo::history::folder;
 use dolmen_admin::undo::removals::{Cause, Removal};
 use dolmen_cli::escape;
+use dolmen_cli::humanize::count;
 use dolmen_cli::json::{self, Object};
 use dolmen_kubernetes::Layout;
-
-use super::deletions::count;
 
 /// With more removals, requests that follow each other in one folder share a row, and only the last rows are shown.
 const ROWS: usize = 40;

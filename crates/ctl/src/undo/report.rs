@@ -10,12 +10,12 @@ use dolmen_admin::undo::request::{Restore, Target, UndoRequest};
 use dolmen_admin::undo::rows::Reason;
 use dolmen_admin::undo::verify::Reversed;
 use dolmen_admin::undo::warning::Warning;
+use dolmen_cli::humanize::count;
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::shell::Suggestion;
 use dolmen_cli::{Failure, escape, note};
 
 use super::command::{continue_command, repeat_command, undo_command};
-use super::deletions::count;
 use super::plan::{explain, manifest_command};
 use crate::output::{Format, write_stdout};
 

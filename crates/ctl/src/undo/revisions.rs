@@ -8,12 +8,12 @@ use dolmen_admin::undo::removals::{Cause, Choice, Removal, Removals};
 use dolmen_admin::undo::request::{Point, Release, Restore, Source, Target, UndoRequest};
 use dolmen_admin::undo::snapshot::Snapshot;
 use dolmen_admin::undo::{UndoError, cancel, history, revisions, sources};
+use dolmen_cli::humanize::count;
 use dolmen_cli::shell::Suggestion;
 use dolmen_cli::{Failure, escape, note};
 use jiff::Timestamp;
 
 use super::command::{repeat_command, suggest, undo_command};
-use super::deletions::count;
 use super::progress::Progress;
 use super::removals;
 use crate::connect::{Limit, Link};

@@ -8,10 +8,11 @@ use dolmen_admin::undo::plan::{Action, Plan};
 use dolmen_admin::undo::proposal::Proposal;
 use dolmen_admin::undo::rows::{self, Reason, Row};
 use dolmen_cli::escape;
+use dolmen_cli::humanize::count;
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::moment::shown;
 
-use super::deletions::{ROWS, count};
+use super::deletions::ROWS;
 use crate::console::values;
 
 /// Maximum number of names in a row, unless its objects grant access. JSON has all.

@@ -7,11 +7,11 @@ use dolmen_admin::undo::SnapshotError;
 use dolmen_admin::undo::missing::{self, Listing, Loss, Mismatch};
 use dolmen_admin::undo::request::{Point, Restore, Source, UndoRequest};
 use dolmen_admin::undo::snapshot::Snapshot;
+use dolmen_cli::humanize::count;
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::moment::Moment;
 use dolmen_cli::{Failure, escape, note, shell, words};
 
-use super::deletions::count;
 use crate::archived;
 use crate::connect::Link;
 use crate::output::{Format, write_stdout};

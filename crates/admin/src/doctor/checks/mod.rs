@@ -18,6 +18,7 @@ mod space;
 #[cfg(test)]
 mod tests;
 
+use dolmen_cli::humanize::{count, size};
 use dolmen_types::conditions::Condition;
 
 use super::observations::{Cluster, Member, Missing, Observed};
@@ -193,17 +194,8 @@ fn quote(cluster: &Cluster, member: &Member, condition: &Condition) -> String {
     }
 }
 
-fn size(bytes: i64) -> String {
-    dolmen_cli::humanize::bytes(u64::try_from(bytes).unwrap_or(0))
-}
-
 fn percent(share: f64) -> String {
     format!("{:.0} %", (share * 100.0).floor())
-}
-
-/// `1 member`, `2 members`.
-pub fn count(number: usize, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 /// Formats a duration in the largest unit that gives a value of at least 2.

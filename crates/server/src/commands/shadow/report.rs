@@ -51,7 +51,10 @@ fn text(report: &ShadowReport) -> String {
     }
     let hashes = if report.is_client { String::new() } else { format!("{hashes} hashes, ") };
     let bytes = humanize::bytes(report.bytes.unsigned_abs());
-    lines.push(format!("Compared:    {hashes}{keys} keys and {events} watch events ({bytes}) in {rounds} rounds"));
+    let keys = humanize::count(keys, "key");
+    let events = humanize::count(events, "watch event");
+    let rounds = humanize::count(rounds, "round");
+    lines.push(format!("Compared:    {hashes}{keys} and {events} ({bytes}) in {rounds}"));
     lines.push(format!("Differences: {}", report.differences.len()));
     for ShadowDifference { kind, endpoint, key, revision, time, etcd, shadow } in &report.differences {
         let key = if key.is_empty() { String::new() } else { format!(" {}", escape::name(key)) };
