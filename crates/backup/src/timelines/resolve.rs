@@ -1,5 +1,6 @@
 //! The resolver: turns a request into a timeline and a state in it, or refuses. Every command that reads a state uses it.
 
+use dolmen_cli::humanize;
 use dolmen_cli::moment::Moment;
 use dolmen_cli::shell::Suggestion;
 
@@ -230,8 +231,9 @@ impl Site {
             line += &timeline.fork().map(|fork| format!(" at revision {fork}")).unwrap_or_default();
         }
         if *standing != Standing::Removed {
-            let keys = self.keys_of(timeline).map_or("unknown number of".into(), |keys| keys.to_string());
-            line += &format!(", last write {} at revision {last_revision}, {keys} keys", rfc3339(*last_ms));
+            let keys =
+                self.keys_of(timeline).map_or("unknown number of keys".into(), |keys| humanize::count(keys, "key"));
+            line += &format!(", last write {} at revision {last_revision}, {keys}", rfc3339(*last_ms));
         }
         line
     }

@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use dolmen_api::ExtraMetrics;
 use dolmen_api::prometheus::Type;
+use dolmen_cli::humanize;
 use dolmen_env::RealClock;
 pub use dolmen_fence::timeline::report;
 use dolmen_fence::timeline::{Action, Reports, leading_term, may_found};
@@ -57,7 +58,7 @@ fn summary(report: &TimelineReport) -> String {
         let time = jiff::Timestamp::from_second((time / 1000) as i64).unwrap_or_default();
         format!("timeline {id} ({event} {time}, from revision {revision})")
     });
-    format!("{timeline} at revision {} with {} keys", report.revision, report.keys)
+    format!("{timeline} at revision {} with {}", report.revision, humanize::count(report.keys, "key"))
 }
 
 /// Runs until the member stops. `founded`: the revision at which the cluster begins, at the first start of a founder.

@@ -144,7 +144,7 @@ fn an_empty_member_replaces_and_prunes_nothing() {
     // With keys of its own, it could be the one that is wanted.
     save(&empty, "other");
     let (code, said) = lab.backup("restore latest --plan");
-    assert!(code == 13 && said.contains(&lab.id(0)) && said.contains(&lab.id(1)) && said.contains("1 keys"), "{said}");
+    assert!(code == 13 && said.contains(&lab.id(0)) && said.contains(&lab.id(1)) && said.contains("1 key"), "{said}");
     assert_eq!(lab.backup("restore --to-rev 2 --plan").0, 13);
     assert_eq!(value(&lab.restored(&format!("--timeline {}", lab.id(0)))), "precious");
     let verified = |flags: &str| lab.backup(&format!("verify --all{flags}")).1.matches("is good").count();
@@ -527,11 +527,11 @@ fn the_rescue_of_a_member_that_is_behind_the_backups_is_reported_until_the_loss_
     save(&servers[1], "new");
     drop(servers);
     let (code, said) = run(&["utl", "rescue", &lab.at("data0"), "--apply"]);
-    assert!(code == 0 && said.contains("1 keys at revision 2") && said.contains("holds 1 revisions more"), "{said}");
+    assert!(code == 0 && said.contains("1 key at revision 2") && said.contains("holds 1 revision more"), "{said}");
     let rescued = start_cluster(lab.scratch.path(), &ports[..1], |_| lab.flags(&[])).remove(0);
     ctl(&rescued, "backup now");
     wait_for_status(&rescued, 3, "started behind its backups");
-    assert!(said.contains("1 revisions of the backup") && !said.contains("(most recent)"), "{said}");
+    assert!(said.contains("1 revision of the backup") && !said.contains("(most recent)"), "{said}");
     let (_, plan) = lab.backup("restore latest --plan");
     assert!(plan.contains("gives up 1 newer") && plan.contains("a rescue dropped"), "{plan}");
     assert_eq!(lab.backup(&format!("timeline choose {}", lab.id(1))).0, 0);
@@ -557,7 +557,7 @@ fn a_second_try_prints_the_command_that_makes_it_the_latest() {
         lab.lose(server, "data");
         said
     });
-    assert!(too_early.contains("1 keys, and gives up 1 newer") && !too_early.contains("choose"), "{too_early}");
+    assert!(too_early.contains("1 key, and gives up 1 newer") && !too_early.contains("choose"), "{too_early}");
     let id = second.split_whitespace().skip_while(|word| *word != "choose").nth(1).expect("a command");
     assert_eq!(lab.backup(&format!("timeline choose {id}")).0, 0);
     assert_eq!(lab.states(), ["set aside", "set aside", "latest"]);

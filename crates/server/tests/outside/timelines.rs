@@ -118,7 +118,7 @@ fn a_member_never_joins_a_cluster_that_was_founded_again_without_it() {
         server.wait_until_it_says("timeline conflict");
         let log = server.log();
         let line = log.lines().find(|line| line.contains("timeline conflict")).expect("logged");
-        for part in [&old, &new, "(founded 2", "at revision 3 with 2 keys", "at revision 2 with 1 keys"] {
+        for part in [&old, &new, "(founded 2", "at revision 3 with 2 keys", "at revision 2 with 1 key"] {
             assert!(line.contains(part), "{part} is not in {line}");
         }
     }

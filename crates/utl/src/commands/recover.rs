@@ -287,18 +287,18 @@ fn describe(recovery: &Recovery<'_>, summary: &Summary) -> String {
     let Recovery { state: Resolved { point, .. }, token, newest_revision, .. } = recovery;
     let time = |ms: u64| moment::shown(ms as i64);
     let of = moment::describe(summary.time_ms as i64, &ZonedDateTime::now());
-    let keys = summary.keys.map_or("an unknown number of".into(), |keys| keys.to_string());
+    let keys = summary.keys.map_or("an unknown number of keys".into(), |keys| humanize::count(keys, "key"));
     let archived: u64 = point.segments.iter().map(|segment| segment.bytes).sum();
     let behind = match point.segments.len() {
         0 => String::new(),
-        count => format!(", and {} of the archive in {count} segments", humanize::bytes(archived)),
+        count => format!(", and {} of the archive in {}", humanize::bytes(archived), humanize::count(count, "segment")),
     };
     let purpose = if token.is_practice { ", for practice" } else { "" };
     escape::lines([
         format!("restores revision {} of {of}{purpose}", point.revision),
         format!(
-            "  it has {keys} keys, and gives up {} newer revisions that the repository holds",
-            summary.newer_revisions
+            "  it has {keys}, and gives up {} that the repository holds",
+            humanize::count(summary.newer_revisions, "newer revision")
         ),
         format!("  from base {} of {}{behind}", point.base.id, time(point.base.time_ms)),
         format!(

@@ -9,7 +9,7 @@ use dolmen_backup::command_line::refused;
 use dolmen_backup::{Site, Wanted, known_repositories};
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::shell::Suggestion;
-use dolmen_cli::{Args, Call, Command, Failure, Flag, escape, moment, print, table};
+use dolmen_cli::{Args, Call, Command, Failure, Flag, escape, humanize, moment, print, table};
 use dolmen_datadir::{Counters, Survivor, survivor};
 use dolmen_env::RealDisk;
 use dolmen_types::hex_id;
@@ -126,7 +126,12 @@ fn check_one_timeline(survivors: &[Survivor]) -> Result<(), Failure> {
         let timeline = one.timeline.as_ref().map_or("no timeline".to_owned(), |timeline| {
             format!("timeline {} ({}, {})", timeline.id, timeline.origin.name(), moment::shown(timeline.time as i64))
         });
-        format!("{} has {timeline} at revision {} with {} keys", one.data_dir.display(), one.revision, one.keys)
+        format!(
+            "{} has {timeline} at revision {} with {}",
+            one.data_dir.display(),
+            one.revision,
+            humanize::count(one.keys, "key")
+        )
     };
     let choices: Vec<String> = survivors.iter().map(describe).collect();
     let failure = Failure::new(4, format!("these directories hold different histories: {}", choices.join("; ")));
@@ -181,12 +186,11 @@ fn rows(best: &Survivor, survivors: &[Survivor], archives: &[Archive]) -> Vec<Ve
     let member = |one: &Survivor| {
         let lacks = match one.lacks(best) {
             _ if archived > best.revision.max(one.revision) => {
-                format!("{} revisions of the backup", archived - one.revision)
+                format!("{} of the backup", humanize::count(archived - one.revision, "revision"))
             }
             0 if std::ptr::eq(one, best) => "nothing (most recent)".to_owned(),
             0 => "nothing".to_owned(),
-            1 => "1 change".to_owned(),
-            count => format!("{count} changes"),
+            count => humanize::count(count, "change"),
         };
         let (term, index) = (one.last.term.to_string(), one.last.index.to_string());
         vec![one.data_dir.display().to_string(), one.name(), term, index, one.revision.to_string(), lacks]
@@ -194,7 +198,7 @@ fn rows(best: &Survivor, survivors: &[Survivor], archives: &[Archive]) -> Vec<Ve
     let archive = |one: &Archive| {
         let lacks = match best.revision - one.revision {
             ..=0 => "nothing".to_owned(),
-            count => format!("{count} revisions"),
+            count => humanize::count(count, "revision"),
         };
         let of = format!("backup of {}", moment::shown(one.time_ms as i64));
         vec![one.url.clone(), of, "-".to_owned(), "-".to_owned(), one.revision.to_string(), lacks]
@@ -209,7 +213,8 @@ fn next_steps(call: &Call, best: &Survivor, archives: &[Archive], first: i64, ap
         0 => "an unknown time".to_owned(),
         time_ms => moment::describe(time_ms as i64, &ZonedDateTime::now()),
     };
-    let mut lines = vec![format!("{name} has {} keys at revision {}, of {time}.", best.keys, best.revision)];
+    let mut lines =
+        vec![format!("{name} has {} at revision {}, of {time}.", humanize::count(best.keys, "key"), best.revision)];
     lines.push(format!(
         "A rescue continues at revision {first}, and compacts there, so that watchers and caches reload."
     ));
@@ -219,11 +224,11 @@ fn next_steps(call: &Call, best: &Survivor, archives: &[Archive], first: i64, ap
         );
     }
     for archive in archives.iter().filter(|archive| archive.revision > best.revision) {
-        let (url, more) = (&archive.url, archive.revision - best.revision);
+        let (url, more) = (&archive.url, humanize::count(archive.revision - best.revision, "revision"));
         let restore = Suggestion::here("dolmen restore").flag("repo", url);
         let restore = call.texts("identity").iter().fold(restore, |restore, file| restore.flag("identity", file));
         lines.push(format!(
-            "{url} holds {more} revisions more than any of these members. To keep them, restore a new cluster instead: `{restore} ...`, with the flags of each member"
+            "{url} holds {more} more than any of these members. To keep them, restore a new cluster instead: `{restore} ...`, with the flags of each member"
         ));
     }
     let (own, mut others): (Vec<_>, Vec<_>) = best.members.iter().partition(|member| member.id == best.member_id);
