@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dolmen_cli::humanize;
 use dolmen_types::Revision;
 use dolmen_types::marks::Mark;
 
@@ -146,8 +147,9 @@ impl Catalog {
         let what = match lost.count() {
             0 => "cannot be restored: no base leads to it, because an earlier segment or base backup is missing".into(),
             more => format!(
-                "and {more} segments after it cannot be restored: no base leads to them, because an earlier \
-                 segment or base backup is missing"
+                "and {} after it cannot be restored: no base leads to them, because an earlier \
+                 segment or base backup is missing",
+                humanize::count(more, "segment")
             ),
         };
         Some(Finding { object: first.object(), what })
@@ -361,8 +363,8 @@ impl Catalog {
         let describe = |(revision, time): (i64, u64)| format!("revision {revision} of {}", rfc3339(time));
         let known = match (before.into_iter().max(), after.into_iter().min()) {
             (None, None) => "the repository has no base".into(),
-            (Some(before), None) => format!("the last that can is {}", describe(before)),
-            (None, Some(after)) => format!("the first that can is {}", describe(after)),
+            (Some(before), None) => format!("the latest restorable point is {}", describe(before)),
+            (None, Some(after)) => format!("the earliest restorable point is {}", describe(after)),
             (Some(before), Some(after)) => {
                 format!(
                     "there is a gap between {} and {}, and both of these can be restored",
@@ -485,13 +487,16 @@ mod tests {
         assert_eq!(reach(&filled, 0), 30);
 
         let error = catalog.at_revision(25).expect_err("in no segment").to_string();
-        assert!(error.contains("revision 25 cannot be restored: the last that can is revision 24 of 1970"), "{error}");
+        assert!(
+            error.contains("revision 25 cannot be restored: the latest restorable point is revision 24 of 1970"),
+            "{error}"
+        );
         let later = Catalog::new(vec![base(10, 2, 20), base(28, 3, 48)], segments.to_vec());
         let error = later.at_revision(25).expect_err("in no segment").to_string();
         assert!(error.contains("between revision 24 of") && error.contains("and revision 28 of"), "{error}");
         assert_eq!(later.latest().expect("there is a base").revision, 30);
         let error = later.at_revision(9).expect_err("before all").to_string();
-        assert!(error.contains("the first that can is revision 10"), "{error}");
+        assert!(error.contains("the earliest restorable point is revision 10"), "{error}");
         assert!(Catalog::default().latest().expect_err("empty").to_string().contains("has no base"));
     }
 
@@ -512,7 +517,7 @@ mod tests {
         let torn =
             Catalog::new(bases.to_vec(), vec![segment(26, 30, 2, 40), segment(32, 33, 2, 45), segment(34, 40, 2, 50)]);
         let gap = torn.gap().expect("revision 31 is missing");
-        assert!(gap.what.starts_with("and 1 segments after it"), "{gap}");
+        assert!(gap.what.starts_with("and 1 segment after it"), "{gap}");
     }
 
     #[test]
@@ -537,7 +542,7 @@ mod tests {
         let runs: Vec<_> = catalog.covered().iter().map(|run| (run.first, run.last)).collect();
         assert_eq!(runs, [(10, 20), (2, 6)]);
         let error = catalog.at_revision(99).expect_err("never reached").to_string();
-        assert!(error.contains("the last that can is revision 20"), "{error}");
+        assert!(error.contains("the latest restorable point is revision 20"), "{error}");
         assert_eq!(catalog.of_generation(1).latest().expect("a base").revision, 6);
     }
 

@@ -743,7 +743,10 @@ fn a_member_that_stops_without_a_quorum_does_not_call_its_backup_fresh() {
     servers[0].stop();
     assert_eq!(json(&["utl", "restore", "latest", "--repo", &repo, "--plan", "-w", "json"])["revision"], 2);
     let refused = tool(&["utl", "restore", "--repo", &repo, "--plan", "--to-time", &format!("@{later}")]);
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("the last that can is revision 2"), "{refused:?}");
+    assert!(
+        String::from_utf8_lossy(&refused.stderr).contains("the latest restorable point is revision 2"),
+        "{refused:?}"
+    );
 }
 
 #[test]

@@ -947,7 +947,7 @@ fn a_member_that_reads_the_time_differently_does_not_get_the_state_of_another() 
     let (done, errors) = restore("b", "UTC0");
     assert!(done, "{errors}");
     let (done, errors) = restore("c", "IST-5:30");
-    assert!(!done && errors.contains("the first that can is revision 1"), "{errors}");
+    assert!(!done && errors.contains("the earliest restorable point is revision 1"), "{errors}");
 }
 
 #[test]
