@@ -13,6 +13,7 @@ use super::{Scenario, World};
 use crate::go::GoBinary;
 use crate::member::{self, Cluster};
 use crate::run::{self, Result};
+use crate::wait;
 
 /// Very large requests alongside ordinary ones.
 pub const SCENARIO: Scenario = Scenario {
@@ -33,6 +34,9 @@ const MEMORY_MIB: f64 = 256.0;
 const OTHERS: u64 = 1_000_000_000;
 /// How long the effects of a request are still measured after its end.
 const AFTERMATH: Duration = Duration::from_secs(3);
+
+/// How long a server may go on with an act after it has abandoned the client.
+const EFFECT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The factor by which other clients must wait less behind a deletion than with etcd.
 const TIMES_ETCD: f64 = 4.0;
@@ -176,16 +180,30 @@ fn run(world: &World) -> Result<String> {
 type Act = Box<dyn FnOnce(&mut Stage) -> Result>;
 type Prepare = fn(&mut Stage) -> Result<Prepared>;
 
+/// What shows that an act has happened. Its outcome does not, because etcd abandons its client.
+#[derive(Clone, Copy, Debug)]
+enum Effect {
+    /// The key `giant` exists.
+    Written,
+    /// The first so many keys are gone.
+    Deleted(u64),
+    /// The revisions before this one are gone.
+    Compacted(u64),
+    /// This member has got a snapshot.
+    Snapshot(usize),
+}
+
 /// An act that is ready to run.
 struct Prepared {
     act: Act,
+    effect: Effect,
     /// Programs to stop after the act.
     beside: Vec<Child>,
 }
 
 impl Prepared {
-    fn new(act: impl FnOnce(&mut Stage) -> Result + 'static) -> Self {
-        Self { act: Box::new(act), beside: Vec::new() }
+    fn new(effect: Effect, act: impl FnOnce(&mut Stage) -> Result + 'static) -> Self {
+        Self { act: Box::new(act), effect, beside: Vec::new() }
     }
 }
 
@@ -232,12 +250,13 @@ impl Stage {
             std::thread::sleep(Duration::from_millis(100));
             most = most.max(self.cluster.anonymous_mib());
         }
+        let effect = prepared.effect;
         drop(prepared);
         // Closing its stdin ends the load generator.
         let others = others.wait_with_output().map_err(|error| error.to_string())?;
         let (Figures { p99, max, .. }, failed) = reads::figures_and_failures(&others.stdout)?;
         let (max, failed) = (max.max(failed.unwrap_or_default()), failed.is_some());
-        Ok(Impact {
+        let impact = Impact {
             took,
             p99,
             max,
@@ -246,7 +265,29 @@ impl Stage {
             elections: self.term()? - term,
             grown_mib: most - before,
             disk: probe.slowest()?,
-        })
+        };
+        wait::until(EFFECT_TIMEOUT, || self.check(effect))?;
+        Ok(impact)
+    }
+
+    fn check(&self, effect: Effect) -> Result {
+        let has_happened = match effect {
+            Effect::Written => self.ctl(&["get", "giant"])?.contains("giant"),
+            Effect::Deleted(keys) => self.ctl(&["get", &key(0), &key(keys), "--limit=1"])?.is_empty(),
+            Effect::Compacted(revision) => {
+                let read = self.ctl(&["get", &key(0), &format!("--rev={}", revision - 1)]);
+                read.is_err_and(|why| why.contains("has been compacted"))
+            }
+            Effect::Snapshot(at) => {
+                let page = member::get(self.cluster.client(at), "/metrics").unwrap_or_default();
+                if page.contains("\ndolmen_") {
+                    page.contains("dolmen_snapshots_installed_total 1")
+                } else {
+                    page.contains("etcd_network_snapshot_receive_success{")
+                }
+            }
+        };
+        if has_happened { Ok(()) } else { Err(format!("the act had no effect: expected {effect:?}")) }
     }
 
     fn load(&self, workload: &str, flags: &[&str]) -> Command {
@@ -288,7 +329,7 @@ impl Stage {
         self.fill(keys, &[])?;
         let read = format!("get {} {} --sort-by=VALUE --order=DESCEND --limit=1\n", key(0), key(keys));
         let asked = format!("\nput giant 1\n{}\n\n", read.repeat(100));
-        Ok(Prepared::new(move |stage| {
+        Ok(Prepared::new(Effect::Written, move |stage| {
             let mut command = Command::new(&stage.etcdctl);
             command.arg(format!("--endpoints={}", stage.cluster.client(0))).args(["--command-timeout=120s", "txn"]);
             let mut child = run::spawn(command.stdin(Stdio::piped()).stdout(Stdio::null()))?;
@@ -310,16 +351,16 @@ impl Stage {
 
     fn delete_of(&mut self, keys: u64) -> Result<Prepared> {
         self.fill(keys, &[])?;
-        Ok(Prepared::new(move |stage| stage.ctl(&["del", &key(0), &key(keys)]).map(drop)))
+        Ok(Prepared::new(Effect::Deleted(keys), move |stage| stage.ctl(&["del", &key(0), &key(keys)]).map(drop)))
     }
 
     /// For etcd, which abandons the client after a few seconds but continues the deletion.
     fn patient_delete(&mut self) -> Result<Prepared> {
         let keys = self.keys;
         self.fill(keys, &[])?;
-        Ok(Prepared::new(move |stage| {
+        Ok(Prepared::new(Effect::Deleted(keys), move |stage| {
             let _gave_up = stage.ctl(&["del", &key(0), &key(keys)]);
-            let end = Instant::now() + Duration::from_secs(300);
+            let end = Instant::now() + EFFECT_TIMEOUT;
             while Instant::now() < end {
                 let left = stage.ctl(&["get", &key(0), &key(keys), "--count-only", "--write-out=fields"]);
                 if left.is_ok_and(|left| left.contains("\"Count\" : 0")) {
@@ -348,21 +389,22 @@ impl Stage {
         let id = granted.split(' ').nth(1).ok_or_else(|| format!("granted {granted:?}"))?.to_owned();
         self.fill(self.keys / 5, &["--lease", &id])?;
         // An expiry proposes the same log entry as a revocation.
-        Ok(Prepared::new(move |stage| stage.ctl(&["lease", "revoke", &id]).map(drop)))
+        Ok(Prepared::new(Effect::Deleted(self.keys / 5), move |stage| stage.ctl(&["lease", "revoke", &id]).map(drop)))
     }
 
     fn compaction(&mut self) -> Result<Prepared> {
         let total = format!("--total={}", self.keys);
         let put = run::output(&mut self.load("put", &["--clients=200", "--keys=1", "--value-size=16", &total]))?;
         reads::figures(&put.stdout)?;
-        let revision = self.field("Revision")?.to_string();
-        Ok(Prepared::new(move |stage| stage.ctl(&["compact", "--physical", &revision]).map(drop)))
+        let revision = self.field("Revision")?;
+        Ok(Prepared::new(Effect::Compacted(revision), move |stage| {
+            stage.ctl(&["compact", "--physical", &revision.to_string()]).map(drop)
+        }))
     }
 
     /// Restarts a member that is too far behind for the log of any other.
     fn snapshot(&mut self) -> Result<Prepared> {
         let away = 2;
-        let there = self.cluster.client(away).to_owned();
         let kept = 256 << 20;
         self.fill(self.keys, &["--value-size=256"])?;
         self.cluster.stop_one(away);
@@ -371,15 +413,10 @@ impl Stage {
         let total = format!("--total={}", bytes / 100_000);
         let mut put = self.load("put", &["--clients=16", "--keys=100", "--value-size=100000", &total]);
         reads::figures(&run::output(&mut put)?.stdout)?;
-        Ok(Prepared::new(move |stage| {
+        Ok(Prepared::new(Effect::Snapshot(away), move |stage| {
             stage.cluster.spawn_one(away)?;
             stage.cluster.wait_one(away)?;
-            let installed = "dolmen_snapshots_installed_total 1";
-            if member::get(&there, "/metrics").is_some_and(|page| page.contains(installed)) {
-                Ok(())
-            } else {
-                Err("none was".to_owned())
-            }
+            stage.check(Effect::Snapshot(away))
         }))
     }
 }
