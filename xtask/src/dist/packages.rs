@@ -111,9 +111,10 @@ fn pack(folder: &Path, name: &str, to: &Path) -> Result {
 /// Writes a Debian package: an `ar` archive of the format version, the metadata, and the files to install.
 fn debian(scratch: &Scratch, data: &Path, to: &Path) -> Result {
     let control = scratch.dir.join("control");
+    let address = tree::committer_address();
     let text = format!(
         "Package: dolmen\nVersion: {VERSION}\nArchitecture: {}\nSection: database\nPriority: optional\n\
-         Maintainer: The Dolmen authors <dolmen@localhost>\nSuggests: etcd-client\nDescription: etcd v3 in one binary\n \
+         Maintainer: The Dolmen authors <{address}>\nSuggests: etcd-client\nDescription: etcd v3 in one binary\n \
          A replicated key-value store that etcd's clients, tools and members take\n for one of their own, with its client and tools.\n",
         MACHINE.1
     );

@@ -52,6 +52,12 @@ pub fn commit_time() -> u64 {
     time.ok().and_then(|time| time.trim().parse().ok()).unwrap_or(0)
 }
 
+/// The mail address of the commit's committer; an invalid one outside a repository.
+pub fn committer_address() -> String {
+    let address = run::text(Command::new("git").args(["log", "-1", "--format=%ce"]).current_dir(run::root()));
+    address.as_deref().unwrap_or("unknown@dolmen.invalid").trim().to_owned()
+}
+
 /// Writes `names` in `folder` as an uncompressed tarball.
 pub fn tar(folder: &Path, names: &[&str], to: &Path) -> Result {
     let mut tar = Command::new("tar");
