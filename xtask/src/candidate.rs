@@ -1,4 +1,4 @@
-//! The server that `nightly` tests, and where the results of its stages are kept.
+//! The server that `nightly` and `gate` test, and where the results of the nightly stages are kept.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -37,6 +37,13 @@ fn pin(binary: &Path) -> Result<PathBuf> {
     copied.map_err(|error| format!("cannot copy {}: {error}", binary.display()))?;
     println!("testing {}", copy.display());
     Ok(copy)
+}
+
+/// The commit of the sources, with `-dirty` if they have changes.
+pub fn commit() -> String {
+    let mut git = Command::new("git");
+    git.args(["describe", "--always", "--dirty", "--exclude=*"]).current_dir(run::root());
+    run::text(&mut git).map_or_else(|_| "unknown".to_owned(), |name| name.trim().to_owned())
 }
 
 /// The file with the result of a stage: beside the server if it starts that, and otherwise by the commit. There is none

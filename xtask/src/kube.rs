@@ -47,7 +47,7 @@ fn given_image() -> Option<String> {
     std::env::var("DOLMEN_KUBE_IMAGE").ok().filter(|image| !image.is_empty())
 }
 
-fn check_lab() -> Result {
+pub fn check_lab() -> Result {
     let mut script = Command::new(run::root().join("testing/labs/kubeadm.sh"));
     run::text(script.arg(run::target().join("labs")).arg("check")).map(drop)
 }

@@ -10,7 +10,8 @@ use crate::{plan, tidy};
 const UNLINTED: &str = include_str!("../unlinted.txt");
 
 /// `go vet` takes minutes to compile the dependencies of these modules, which only `nightly` runs.
-pub const KUBERNETES_MODULES: [&str; 2] = ["testing/interop/kubernetes", "tools/kubernetes-types"];
+pub const KUBERNETES_MODULES: [&str; 3] =
+    ["testing/interop/kubernetes", "testing/interop/storage", "tools/kubernetes-types"];
 
 fn is_exempt(path: &Path) -> bool {
     UNLINTED.lines().any(|line| path == Path::new(line))

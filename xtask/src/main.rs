@@ -8,6 +8,7 @@
 #![allow(clippy::disallowed_methods)]
 
 mod asan;
+mod attempts;
 mod candidate;
 mod chart;
 mod ci;
@@ -17,6 +18,7 @@ mod console;
 mod crash;
 mod dist;
 mod fuzz;
+mod gate;
 mod imports;
 mod kube;
 mod lint;
@@ -45,6 +47,9 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                             what takes too long for CI; without names, only stages that this binary has not passed;
                             each of these three prints its stages with --list,
                             and leaves out the stage `build` with --no-build
+  gate --server PATH [--no-build] [--list] [STAGE...]
+                            what the static binary of a release must pass, in 100 minutes after its builds; resumes like
+                            `nightly`, and writes the release files with a report; needs root
   tidy                      crate arrows, leftovers, line width, links in documents
   codegen [--check]         generate code from the .proto files and Kubernetes' types, or compare
   reference [--check] [--server PATH]
@@ -57,7 +62,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   chart [--check]           test the Helm chart, and write deploy/kubernetes/dolmen.yaml from it, or compare; needs helm
   interop [--quick] [--suite client|files|import|differential|gateway|kill9|common|mixed|e2e|tools|scripts|
                              operations|metrics|encodings|certificates|old-clients|shadow|undo|buckets|kubernetes|
-                             kubernetes-tests|robustness]
+                             kubernetes-tests|kubernetes-storage|robustness]
           [--run FUNCTION] [--server PATH] [--bolt PATH] [--load PATH] [--control]
                             etcd's own programs, client and tests against this server (or another), and against these tools
                             (--control: etcd's own tools); needs Go
@@ -72,6 +77,8 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                             three members on ext4 and XFS lose power under writes; needs root and xfsprogs
   soak [--minutes N] [--nodes N] [--server PATH] [--load PATH]
                             90 minutes of the traffic of 1,000 Kubernetes nodes, with faults; needs root and strace
+  leak [--server PATH] [--load PATH]
+                            the live heap of three members stays level, and a planted leak is found; needs Go
   hostile [--only SCENARIO] [--quick] [--list] [--server PATH] [--load PATH]
                             scenarios by real processes: members that lose what they held, peers that mean harm
   twin [--only CELL,...] [--draw N --seed S] [--jobs N] [--list] [--page] [--server PATH] [--etcd PATH]
@@ -122,6 +129,9 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   bench compare --baseline PATH
                             the parts of `bench` but the replay, with another build of Dolmen in etcd's place;
                             prints a table, and leaves the page alone
+
+--draw N --seed S runs only N tests of `controllers`, `systemd`, the groups of `kube`, and the suites common, mixed, e2e
+and robustness; of kubernetes-tests, N in each package.
 ";
 
 /// Runs a command of `testing/e2e`.
@@ -154,6 +164,10 @@ fn main() -> ExitCode {
             Ok(rest) => return plan::run(command, nightly::STAGES, &[], candidate::record, &rest),
             Err(why) => Err(why),
         },
+        "gate" => match gate::run(rest) {
+            Ok(code) => return code,
+            Err(why) => Err(why),
+        },
         "previous" => return run::conclude(command, previous::run(rest)),
         "tidy" => tidy::run(rest),
         "codegen" => codegen::run(rest),
@@ -172,7 +186,7 @@ fn main() -> ExitCode {
         "kube" => kube::run(rest),
         "fuzz" => fuzz::run(rest),
         "asan" => asan::run(rest),
-        "interop" | "controllers" | "doctor" | "hostile" | "power-loss" | "recovery" | "soak" | "systemd"
+        "interop" | "controllers" | "doctor" | "hostile" | "leak" | "power-loss" | "recovery" | "soak" | "systemd"
         | "tools-diff" | "twin" | "upgrade" => builds::delegate("dolmen-e2e", &arguments),
         "bench" => builds::delegate("dolmen-bench", rest),
         "-h" | "--help" | "help" => {

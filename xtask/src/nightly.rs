@@ -141,6 +141,7 @@ pub const STAGES: &[Stage] = &[
         needs: &[Need::Server],
         run: || under_load("soak"),
     },
+    Stage { name: "leak", what: "the live heap stays level", needs: SERVER_AND_GO, run: || under_load("leak") },
     Stage { name: "robustness", what: "etcd's tests/robustness", needs: SERVER_AND_GO, run: || suite("robustness") },
     Stage {
         name: "shadow",
@@ -172,6 +173,12 @@ pub const STAGES: &[Stage] = &[
         what: "Kubernetes' integration tests of the API server, storage, encryption and garbage collection",
         needs: SERVER_AND_GO,
         run: || suite("kubernetes-tests"),
+    },
+    Stage {
+        name: "kubernetes-storage",
+        what: "Kubernetes' model of storage correctness, on its etcd store and its watch cache",
+        needs: SERVER_AND_GO,
+        run: || suite("kubernetes-storage"),
     },
     Stage {
         name: "undo-model",
@@ -243,7 +250,7 @@ fn model(package: &str, target: &str, tests: &str) -> Result {
 }
 
 /// Runs a command of `testing/e2e` on the server under test.
-fn e2e(arguments: &[&str]) -> Result {
+pub fn e2e(arguments: &[&str]) -> Result {
     crate::e2e(&[arguments, &["--server", &candidate::server()?.to_string_lossy()]].concat())
 }
 
@@ -264,11 +271,11 @@ pub fn take_server(arguments: &[String]) -> Result<Vec<String>> {
     Ok(rest)
 }
 
-fn has_commit(commit: &str) -> Result {
+pub fn has_commit(commit: &str) -> Result {
     let found = run::text(Command::new("git").args(["cat-file", "-e", commit]).current_dir(run::root()));
     found.map(drop).map_err(|_| format!("commit {commit} is missing: use a Git clone with its history"))
 }
 
-fn upgrade_from_etcd() -> Result {
+pub fn upgrade_from_etcd() -> Result {
     e2e(&["upgrade", "--from", &GoBinary::Etcd36.build()?.to_string_lossy()])
 }

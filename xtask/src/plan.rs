@@ -1,4 +1,4 @@
-//! A list of named stages and how it is run: `test`, `ci` and `nightly` are such lists.
+//! A list of named stages and how it is run: `test`, `ci`, `nightly` and `gate` are such lists.
 //!
 //! A failed stage does not end the run, so that one run shows all failures. A stage that cannot run here is reported as
 //! skipped, with the reason.
@@ -7,19 +7,20 @@ use std::path::PathBuf;
 use std::process::{Command, ExitCode, Output};
 use std::time::Instant;
 
-use crate::go;
+use crate::attempts::{self, End};
 use crate::run::{self, Result, Tally};
+use crate::{candidate, go};
 
 /// The name of the stage that [`Need::Build`] refers to.
 pub const BUILD: &str = "build";
 
 /// Uses what an earlier run has built.
-const NO_BUILD: &str = "--no-build";
+pub const NO_BUILD: &str = "--no-build";
 
 /// The line between the output of the stages and their results. `.ci/run` looks for it too.
 const SUMMARY: &str = "\n=== summary\n";
 
-/// Where the result of a stage is kept, if anywhere.
+/// Where the attempts of a stage are kept, if anywhere.
 pub type Records = fn(&Stage) -> Option<PathBuf>;
 
 /// One step of a plan.
@@ -52,7 +53,7 @@ pub enum Need {
 }
 
 impl Need {
-    fn check(&self, built: bool) -> Result {
+    pub fn check(&self, built: bool) -> Result {
         match self {
             Need::Build if built => Ok(()),
             Need::Build => Err("the build failed".into()),
@@ -137,27 +138,35 @@ struct Progress {
 impl Progress {
     fn run(&mut self, stages: &[&Stage]) {
         for stage in stages {
-            let record = (self.records)(stage);
-            let earlier = record.as_ref().filter(|_| self.resumes).and_then(|record| run::read(record).ok());
-            if let Some((line, skips)) = earlier.as_ref().and_then(|it| it.strip_prefix("passed\n")?.split_once('\n')) {
-                // `.ci/run` judges them again.
-                print!("{skips}");
-                Tally { passed: 1, failed: 0, skipped: skips.lines().count() as u64 }.record();
-                self.summary.push_str(&format!("{line}  (in an earlier run)\n"));
-                continue;
+            if let Err(why) = self.run_or_resume(stage) {
+                run::count(0, 1);
+                self.summary.push_str(&format!("{:14} FAILED: {why}\n", stage.name));
             }
-            let (before, begin) = (Tally::now(), Instant::now());
-            let (succeeded, note) = run_stage(stage, self.built);
-            self.built |= succeeded && stage.name == BUILD;
-            let (seconds, tally) = (begin.elapsed().as_secs_f64(), Tally::now().since(before));
-            let line = format!("{:14} {seconds:6.0} s  {tally}{note}\n", stage.name);
-            let verdict = if succeeded && tally.passed > 0 && tally.failed == 0 { "passed" } else { "not passed" };
-            let skips: String = run::take_skips().into_iter().map(|skip| skip + "\n").collect();
-            if let Some(Err(why)) = record.map(|record| run::write(&record, &format!("{verdict}\n{line}{skips}"))) {
-                println!("{why}");
-            }
-            self.summary.push_str(&line);
         }
+    }
+
+    /// Fails only if the stage's record cannot be read or written.
+    fn run_or_resume(&mut self, stage: &Stage) -> Result {
+        let line = |end: &End| format!("{:14} {:6} s  {}{}", stage.name, end.seconds, end.tally, end.reason);
+        let record = (self.records)(stage);
+        if let Some(record) = &record {
+            let last = attempts::read(record)?.pop().unwrap_or_default();
+            if let Some(end) = last.passed().filter(|_| self.resumes) {
+                // `.ci/run` judges the skips again.
+                last.notes.iter().for_each(|note| println!("{note}"));
+                end.tally.record();
+                self.summary.push_str(&format!("{}  (in an earlier run)\n", line(end)));
+                return Ok(());
+            }
+            attempts::begin(record, &candidate::commit())?;
+        }
+        let (before, begin) = (Tally::now(), Instant::now());
+        let (succeeded, reason) = run_stage(stage, self.built);
+        self.built |= succeeded && stage.name == BUILD;
+        let end = End { seconds: begin.elapsed().as_secs(), tally: Tally::now().since(before), reason };
+        self.summary.push_str(&format!("{}\n", line(&end)));
+        let notes = run::take_notes();
+        record.map_or(Ok(()), |record| attempts::end(&record, &notes, &end))
     }
 
     /// Prints and counts the result of [`run_in_child`].
@@ -188,7 +197,7 @@ fn split_output(text: &str) -> Option<(&str, &str, Tally)> {
 }
 
 /// The named stages in the order of the plan, with the build if one of them needs it; all stages if none is named.
-fn select<'a>(stages: &'a [Stage], names: &[String]) -> Result<Vec<&'a Stage>> {
+pub fn select<'a>(stages: &'a [Stage], names: &[String]) -> Result<Vec<&'a Stage>> {
     if let Some(unknown) = names.iter().find(|name| !stages.iter().any(|stage| stage.name == *name)) {
         let known: Vec<&str> = stages.iter().map(|stage| stage.name).collect();
         return Err(format!("unknown stage {unknown:?}: expected {}", known.join(", ")));
@@ -286,5 +295,12 @@ mod tests {
         progress.run(&[&stage, &stage]);
         assert!(progress.summary.contains("earlier run"));
         assert_eq!(Tally::now().since(before), Tally { passed: 2, failed: 0, skipped: 2 });
+
+        // An interrupted attempt voids the pass before it.
+        let record = records(&stage).expect("a path");
+        attempts::begin(&record, "a commit").expect("a record");
+        progress.run(&[&stage]);
+        let all = attempts::read(&record).expect("a record");
+        assert_eq!(all.iter().map(|attempt| attempt.passed().is_some()).collect::<Vec<_>>(), [true, false, true]);
     }
 }

@@ -22,6 +22,7 @@ use self::mistakes::MISTAKES;
 use self::plane::{ControlPlane, PATIENCE};
 use self::runaway::RUNAWAYS;
 use crate::builds;
+use crate::draw::Draw;
 use crate::run::{self, Arguments, Result, Scratch};
 use crate::wait;
 
@@ -78,11 +79,12 @@ type Test = Box<dyn Fn(&Path, &Path) -> Result>;
 
 /// Runs `cargo xtask controllers` with the given arguments.
 pub fn run(arguments: &[String]) -> Result {
-    let (mut only, mut server, mut seed) = (None, None, 1);
+    let (mut only, mut server, mut count, mut seed) = (None, None, None, 1);
     let mut arguments = Arguments::new(arguments);
     while let Some(name) = arguments.next_name() {
         match name {
             "--only" => only = Some(arguments.value(name)?),
+            "--draw" => count = Some(arguments.parsed(name)?),
             "--seed" => seed = arguments.parsed(name)?,
             "--server" => server = Some(PathBuf::from(arguments.value(name)?)),
             other => return Err(format!("unknown argument {other}")),
@@ -108,6 +110,7 @@ pub fn run(arguments: &[String]) -> Result {
         let names: Vec<_> = all.iter().map(|(name, _)| *name).collect();
         return Err(format!("--only takes one of {}", names.join(", ")));
     }
+    let chosen = Draw { count, seed }.pick(chosen, |scenario| scenario.0);
     if let Some(why) = plane::missing_program() {
         chosen.iter().for_each(|(name, _)| run::skip(name, &why));
         return Ok(());

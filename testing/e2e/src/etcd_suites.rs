@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use crate::draw::Draw;
 use crate::go::{self, GoBinary};
 use crate::run::{self, Result, Scratch, Tally};
 
@@ -89,12 +90,13 @@ struct Suite<'a> {
     /// Only test a single member without TLS.
     minimal: bool,
     wanted: &'a dyn Fn(&str) -> bool,
+    draw: Draw,
     /// Whether everything in the list is part of the run.
     whole: bool,
 }
 
 /// Runs `tests/common` against `server`, with Go's tools.
-pub fn run(server: &Path, forms: Forms, quick: bool, only: Option<&str>) -> Result {
+pub fn run(server: &Path, forms: Forms, quick: bool, only: Option<&str>, draw: Draw) -> Result {
     let mut binaries = vec![
         ("etcd", server.to_owned()),
         ("etcdctl", GoBinary::Etcdctl.build()?),
@@ -114,13 +116,14 @@ pub fn run(server: &Path, forms: Forms, quick: bool, only: Option<&str>) -> Resu
             Some(part) => function.contains(part),
             None => !quick || QUICK.contains(&function),
         },
-        whole: !quick && only.is_none(),
+        draw,
+        whole: !quick && only.is_none() && draw.count.is_none(),
     }
     .run()
 }
 
 /// Runs `tests/e2e` with `dolmen` as server and tools, and Go etcd 3.6.18 as the last release.
-pub fn run_e2e(dolmen: &Path, only: Option<&str>) -> Result {
+pub fn run_e2e(dolmen: &Path, only: Option<&str>, draw: Draw) -> Result {
     let mut binaries: Vec<_> = ["etcd", "etcdctl", "etcdutl"].map(|name| (name, dolmen.to_owned())).into();
     binaries.push(("etcd-last-release", GoBinary::Etcd36.build()?));
     Suite {
@@ -131,7 +134,8 @@ pub fn run_e2e(dolmen: &Path, only: Option<&str>) -> Result {
         forms: Forms::OneRelease,
         minimal: false,
         wanted: &|function| only.is_none_or(|part| function.contains(part)),
-        whole: only.is_none(),
+        draw,
+        whole: only.is_none() && draw.count.is_none(),
     }
     .run()
 }
@@ -163,6 +167,7 @@ pub fn run_tools(tools: Option<&Path>, quick: bool, only: Option<&str>) -> Resul
                 None if package == "e2e" => TOOL_FUNCTIONS.iter().any(|prefix| function.starts_with(prefix)),
                 None => !quick || QUICK.contains(&function),
             },
+            draw: Draw::default(),
             whole: false,
         };
         match suite.run() {
@@ -213,7 +218,8 @@ impl Suite<'_> {
             return Err(format!("testing/interop/{} names {}, which is no function", self.list, wrong.path[0]));
         }
         let mut results = Results::default();
-        for function in functions.into_iter().filter(|function| (self.wanted)(function)) {
+        let wanted: Vec<&str> = functions.into_iter().filter(|function| (self.wanted)(function)).collect();
+        for function in self.draw.pick(wanted, |function| function) {
             let found = self.one(function, &scratch, &bin, &tests, &expected)?;
             results.0.extend(found.0);
         }
@@ -245,7 +251,7 @@ impl Suite<'_> {
             // recorded.
             let stacks = log.with_extension("hung.log");
             run::write(&stacks, &said.join("\n"))?;
-            println!("{function}: HUNG, where: {}; once more", stacks.display());
+            run::repeat(function, &format!("it hung; see {}", stacks.display()));
             (ended, _) = once(&mut said)?;
         }
         let mut found = Results::default();

@@ -5,10 +5,12 @@ use std::process::Command;
 
 use crate::buckets;
 use crate::builds;
+use crate::draw::Draw;
 use crate::etcd_suites::{self, Forms};
 use crate::formats;
 use crate::go::{self, GoBinary};
 use crate::import;
+use crate::kubernetes_storage;
 use crate::kubernetes_tests;
 use crate::metrics;
 use crate::old_clients;
@@ -46,6 +48,7 @@ enum Suite {
     Buckets,
     Kubernetes,
     KubernetesTests,
+    KubernetesStorage,
     Robustness,
 }
 
@@ -71,6 +74,7 @@ const SUITES: &[(&str, Suite)] = &[
     ("buckets", Suite::Buckets),
     ("kubernetes", Suite::Kubernetes),
     ("kubernetes-tests", Suite::KubernetesTests),
+    ("kubernetes-storage", Suite::KubernetesStorage),
     ("robustness", Suite::Robustness),
 ];
 
@@ -95,6 +99,7 @@ pub fn run(arguments: &[String]) -> Result {
     let mut server = None;
     let (mut functions, mut bolt, mut load) = (None, None, None);
     let mut control = false;
+    let mut draw = Draw::default();
     let mut arguments = Arguments::new(arguments);
     while let Some(name) = arguments.next_name() {
         match name {
@@ -109,8 +114,15 @@ pub fn run(arguments: &[String]) -> Result {
                 let found = SUITES.iter().find(|(known, _)| *known == wanted);
                 only = Some(found.ok_or_else(|| format!("no suite {wanted:?}"))?.1);
             }
+            "--draw" => draw.count = Some(arguments.parsed(name)?),
+            "--seed" => draw.seed = arguments.parsed(name)?,
             other => return Err(format!("unknown argument {other}")),
         }
+    }
+    let can_draw =
+        matches!(only, Some(Suite::Common | Suite::Mixed | Suite::E2e | Suite::Robustness | Suite::KubernetesTests));
+    if draw.count.is_some() && !can_draw {
+        return Err("--draw needs --suite common, mixed, e2e, robustness or kubernetes-tests".into());
     }
     go::check()?;
     let server = match server {
@@ -120,8 +132,8 @@ pub fn run(arguments: &[String]) -> Result {
     let mut failures = Vec::new();
     for (name, suite) in SUITES {
         // Kubernetes takes a quarter of an hour to build.
-        let left_out =
-            matches!(suite, Suite::Kubernetes | Suite::KubernetesTests) || quick && NOT_QUICK.contains(suite);
+        let left_out = matches!(suite, Suite::Kubernetes | Suite::KubernetesTests | Suite::KubernetesStorage)
+            || quick && NOT_QUICK.contains(suite);
         if only.map_or(left_out, |only| only != *suite) {
             continue;
         }
@@ -137,17 +149,18 @@ pub fn run(arguments: &[String]) -> Result {
             Suite::Encodings => encodings(&server, quick),
             Suite::Certificates => certificates(&server),
             Suite::Kill9 => kill9(&server, quick),
-            Suite::Common => etcd_suites::run(&server, Forms::OneRelease, quick, functions.as_deref()),
-            Suite::Mixed => etcd_suites::run(&server, Forms::Mixed, quick, functions.as_deref()),
-            Suite::E2e => etcd_suites::run_e2e(&server, functions.as_deref()),
+            Suite::Common => etcd_suites::run(&server, Forms::OneRelease, quick, functions.as_deref(), draw),
+            Suite::Mixed => etcd_suites::run(&server, Forms::Mixed, quick, functions.as_deref(), draw),
+            Suite::E2e => etcd_suites::run_e2e(&server, functions.as_deref(), draw),
             Suite::Tools => etcd_suites::run_tools((!control).then_some(&server), quick, functions.as_deref()),
             Suite::Scripts => scripts::run(&server, quick, functions.as_deref()),
             Suite::Operations => operations::run(&server, quick),
             Suite::Metrics => metrics::run(&server),
             Suite::Buckets => buckets::run(&server),
-            Suite::Robustness => robustness::run(&server, functions.as_deref()),
+            Suite::Robustness => robustness::run(&server, functions.as_deref(), draw),
+            Suite::KubernetesStorage => kubernetes_storage::run(&server),
             Suite::Kubernetes => kubernetes(&server),
-            Suite::KubernetesTests => kubernetes_tests::run(&server, functions.as_deref()),
+            Suite::KubernetesTests => kubernetes_tests::run(&server, functions.as_deref(), draw),
         });
         failures.extend(outcome.err());
     }

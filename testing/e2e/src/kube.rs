@@ -44,6 +44,7 @@ use self::cluster::{Access, Cluster};
 use self::kubeadm::{ControlPlane, Server};
 use self::lab::{Lab, Product};
 use self::release::Release;
+use crate::draw::Draw;
 use crate::go::GoBinary;
 use crate::run::{self, Arguments, Result};
 
@@ -107,6 +108,8 @@ struct Options<'a> {
     dist: Option<PathBuf>,
     etcd: Option<PathBuf>,
     nodes: usize,
+    /// Applies to the scenarios that `only` does not name one by one.
+    draw: Draw,
 }
 
 impl<'a> Options<'a> {
@@ -123,6 +126,8 @@ impl<'a> Options<'a> {
                 "--dist" => options.dist = Some(arguments.parsed(name)?),
                 "--etcd" => options.etcd = Some(arguments.parsed(name)?),
                 "--nodes" => options.nodes = arguments.parsed(name)?,
+                "--draw" => options.draw.count = Some(arguments.parsed(name)?),
+                "--seed" => options.draw.seed = arguments.parsed(name)?,
                 other => return Err(format!("unknown argument {other}")),
             }
         }
@@ -143,7 +148,11 @@ impl<'a> Options<'a> {
             return Err(format!("--only takes some of {}", names.join(",")));
         }
         let is_wanted = |words: &[&str; 2]| self.only.is_empty() || words.iter().any(|word| self.only.contains(word));
-        Ok(offered.into_iter().filter(is_wanted).map(|[_, name]| name).collect())
+        let wanted = offered.into_iter().filter(is_wanted).map(|[_, name]| name);
+        let (mut names, others): (Vec<&'static str>, Vec<&'static str>) =
+            wanted.partition(|name| self.only.contains(name));
+        names.extend(self.draw.pick(others, |name| name));
+        Ok(names)
     }
 }
 

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use crate::draw::Draw;
 use crate::go::{self, GoBinary};
 use crate::member::free_ports;
 use crate::run::{self, Result, Scratch};
@@ -46,9 +47,9 @@ struct Package<'a> {
 }
 
 /// Runs all test functions, or those whose names, such as `etcd/TestEtcdStoragePath`, begin with one of the
-/// comma-separated texts in `only`.
-pub fn run(server: &Path, only: Option<&str>) -> Result {
-    let (only, pins) = (Vec::from_iter(only.unwrap_or_default().split(',')), run::root().join(PINS));
+/// comma-separated texts in `only`. `draw` applies to each package.
+pub fn run(server: &Path, only: Option<&str>, draw: Draw) -> Result {
+    let only = Vec::from_iter(only.unwrap_or_default().split(','));
     let scratch = Scratch::new("kubernetes-tests")?;
     for (folder, program) in [("dolmen", server), ("control", &GoBinary::Etcd37.build()?)] {
         run::make_dir(&scratch.dir.join(folder))?;
@@ -61,23 +62,31 @@ pub fn run(server: &Path, only: Option<&str>) -> Result {
         |name: &&str| only.iter().any(|start| name.starts_with(start) || start.starts_with(&format!("{name}/")));
     for name in PACKAGES.into_iter().filter(is_wanted) {
         let (program, path) = (scratch.dir.join("tests"), format!("test/integration/{name}"));
-        let mut build = go::command(&pins);
-        run::run(
-            build.args(["test", "-c", "-vet=off", "-ldflags=-w", "-o"]).arg(&program).arg(format!("{MODULE}/{path}")),
-        )?;
+        run::place(&build(name)?, &program)?;
         let package = Package { scratch: &scratch, program, sources: tree.join(path) };
         let listed = run::text(package.command("dolmen")?.arg("-test.list=^Test"))?;
-        for function in listed.lines().filter(|line| line.starts_with("Test")) {
+        let mut functions: Vec<&str> = listed.lines().filter(|line| line.starts_with("Test")).collect();
+        functions.retain(|function| only.iter().any(|start| format!("{name}/{function}").starts_with(start)));
+        for function in draw.pick(functions, |function| function) {
             let name = format!("{name}/{function}");
-            if only.iter().any(|start| name.starts_with(start)) {
-                failures.extend(run::stage(&name, || package.judge(&name, function)).err());
-            }
+            failures.extend(run::stage(&name, || package.judge(&name, function)).err());
         }
     }
     if run::Tally::now() == before {
         return Err(format!("no test begins with {only:?}: a name looks like etcd/TestEtcdStoragePath"));
     }
     if failures.is_empty() { Ok(()) } else { Err(failures.join("\n")) }
+}
+
+/// Builds the tests of one of [`PACKAGES`], and returns their path.
+pub fn build(package: &str) -> Result<PathBuf> {
+    let folder = run::target().join("judges");
+    run::make_dir(&folder)?;
+    let program = folder.join(format!("kubernetes-{}.test", package.replace('/', "-")));
+    let mut command = go::command(&run::root().join(PINS));
+    command.args(["test", "-c", "-vet=off", "-ldflags=-w", "-o"]).arg(&program);
+    run::run(command.arg(format!("{MODULE}/test/integration/{package}")))?;
+    Ok(program)
 }
 
 fn copy_fixtures(tree: &Path) -> Result {

@@ -3,12 +3,14 @@
 //!
 //! | command | module |
 //! |---|---|
-//! | `interop` | [`interop`] has its suites, most of them a module: [`buckets`], [`etcd_suites`], [`formats`], [`import`], [`kubernetes_tests`], [`metrics`], [`operations`], [`robustness`], [`scripts`], [`shadow`] |
+//! | `interop` | [`interop`] has its suites, most of them a module: [`buckets`], [`etcd_suites`], [`formats`], [`import`], [`kubernetes_storage`], [`kubernetes_tests`], [`metrics`], [`operations`], [`robustness`], [`scripts`], [`shadow`] |
 //! | `controllers` | [`controllers`] |
 //! | `doctor` | [`doctor`], one module below it a group of faults |
 //! | `hostile` | [`hostile`], one module below it a scenario |
 //! | `kube` | [`kube`] |
+//! | `leak` | [`leak`] |
 //! | `power-loss` | [`power_loss`] |
+//! | `prepare` | [`prepare`] |
 //! | `recovery` | [`recovery`] |
 //! | `soak` | [`soak`] |
 //! | `systemd` | [`systemd`], which reads its commands from the manual with [`pages`] |
@@ -30,13 +32,16 @@ mod hostile;
 mod import;
 mod interop;
 mod kube;
+mod kubernetes_storage;
 mod kubernetes_tests;
+mod leak;
 mod ledger;
 mod metrics;
 mod old_clients;
 mod operations;
 mod pages;
 mod power_loss;
+mod prepare;
 mod recovery;
 mod robustness;
 mod scripts;
@@ -50,7 +55,7 @@ mod upgrade;
 
 use std::process::ExitCode;
 
-use dolmen_harness::{builds, go, member, run, wait};
+use dolmen_harness::{builds, draw, go, member, run, wait};
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -61,7 +66,9 @@ fn main() -> ExitCode {
         "doctor" => doctor::run(rest),
         "hostile" => hostile::run(rest),
         "kube" => kube::run(rest),
+        "leak" => leak::run(rest),
         "power-loss" => power_loss::run(rest),
+        "prepare" => prepare::run(rest),
         "recovery" => recovery::run(rest),
         "soak" => soak::run(rest),
         "systemd" => systemd::run(rest),
@@ -69,7 +76,7 @@ fn main() -> ExitCode {
         "twin" => twin::run(rest),
         "upgrade" => upgrade::run(rest),
         other => Err(format!(
-            "no command {other:?}: interop, controllers, doctor, hostile, kube, power-loss, recovery, soak, \
+            "no command {other:?}: interop, controllers, doctor, hostile, kube, leak, power-loss, prepare, recovery, soak, \
              systemd, tools-diff, twin, upgrade"
         )),
     };

@@ -9,12 +9,16 @@ use std::time::Duration;
 
 use dolmen_harness::netns;
 
+use crate::draw::Draw;
 use crate::go::{self, GoBinary};
 use crate::run::{self, Result, Scratch};
 
 const MODULE: &str = "go.etcd.io/etcd/tests/v3";
 
 const LIMIT: Duration = Duration::from_secs(300);
+
+/// A round without a verdict is repeated with its rate of requests divided by each of these in turn.
+const DIVISORS: [u32; 2] = [3, 9];
 
 const LOG: &str = "suite.log";
 
@@ -83,7 +87,7 @@ impl Setup {
 /// A file of the suite, a text in it, and its replacement.
 const PATCHES: [(&str, &str, &str); 11] = [
     ("scenarios/scenarios.go", "WithGoFailEnabled(true)", "WithGoFailEnabled(false)"),
-    ("main_test.go", "s.Cluster.Logger = lg", "s.Cluster.Logger = lg; failpoint.Configure(&s.Cluster)"),
+    ("main_test.go", "s.Cluster.Logger = lg", "s.Cluster.Logger = lg; failpoint.Configure(&s.Cluster, &s.Profile)"),
     ("failpoint/failpoint.go", "range allFailpoints", "range selected()"),
     (
         "failpoint/network.go",
@@ -141,6 +145,8 @@ struct Round {
     /// Empty if the test has its own.
     fault: &'static str,
     setup: Setup,
+    /// The rate of requests is divided by this.
+    divisor: u32,
 }
 
 /// Why a round has not passed.
@@ -163,7 +169,7 @@ fn rounds() -> Vec<Round> {
     let mut rounds = Vec::new();
     for (size, name, test, fault) in exploratory.chain(regressions) {
         for (suffix, setup) in Setup::ALL.into_iter().take(if size == 1 { 1 } else { Setup::ALL.len() }) {
-            rounds.push(Round { name: format!("{name}/{suffix}"), test: test.clone(), fault, setup });
+            rounds.push(Round { name: format!("{name}/{suffix}"), test: test.clone(), fault, setup, divisor: 1 });
         }
     }
     rounds
@@ -171,8 +177,8 @@ fn rounds() -> Vec<Round> {
 
 /// Runs every kind of traffic with every fault and setup, or the rounds whose names contain `only`.
 ///
-/// A round is skipped if the checker reaches no verdict, or if it has too little traffic and etcd has too.
-pub fn run(server: &Path, only: Option<&str>) -> Result {
+/// A round is skipped if it has too little traffic and etcd has too.
+pub fn run(server: &Path, only: Option<&str>, draw: Draw) -> Result {
     let mut rounds = rounds();
     rounds.retain(|round| only.is_none_or(|part| round.name.contains(part)));
     if rounds.is_empty() {
@@ -187,20 +193,17 @@ pub fn run(server: &Path, only: Option<&str>) -> Result {
     run::place(server, &scratch.dir.join("etcd-dolmen"))?;
     run::place(&GoBinary::Etcd37.build()?, &scratch.dir.join("etcd-go"))?;
     run::place(&GoBinary::Etcdctl.build()?, &scratch.dir.join("etcdctl"))?;
-    let (mut errors, mut undecided, total) = (Vec::new(), 0, rounds.len());
-    for round in rounds {
-        let outcome = run::stage(&round.name, || {
-            let why = match round.run(&suite, &scratch, "dolmen")? {
+    let mut errors = Vec::new();
+    for mut round in draw.pick(rounds, |round| round.name.as_str()) {
+        let name = round.name.clone();
+        let outcome = run::stage(&name, || {
+            let why = match round.run_to_verdict(&suite, &scratch)? {
                 None => {
                     run::count(1, 0);
                     return Ok(());
                 }
-                Some(Failure::NoVerdict) => {
-                    undecided += 1;
-                    let why = format!("no verdict; the history is in {}", round.reports("dolmen").display());
-                    run::skip(&format!("robustness undecided {}", round.name), &why);
-                    return Ok(());
-                }
+                // An illegal history takes longest to check, so it can look like this.
+                Some(Failure::NoVerdict) => "no verdict, even on a short history".to_owned(),
                 Some(Failure::LowTraffic) if round.has_low_traffic_on_etcd(&suite, &scratch)? => {
                     run::skip(&format!("robustness {}", round.name), "too little traffic, also with etcd");
                     return Ok(());
@@ -213,15 +216,11 @@ pub fn run(server: &Path, only: Option<&str>) -> Result {
         run::count(0, u64::from(outcome.is_err()));
         errors.extend(outcome.err());
     }
-    // An illegal history takes longest to check, so it can look like this.
-    if undecided * 10 > total {
-        errors.push(format!("{undecided} of {total} rounds have no verdict"));
-    }
     if errors.is_empty() { Ok(()) } else { Err(errors.join("\n")) }
 }
 
 /// Builds the patched suite in `dir`, with the versions that `testing/interop` pins, and returns its path.
-fn build(dir: &Path) -> Result<PathBuf> {
+pub fn build(dir: &Path) -> Result<PathBuf> {
     run::copy_tree(&go::module_dir(MODULE)?, &dir.join("tests"))?;
     let sources = dir.join("tests/robustness");
     for (file, old, new) in PATCHES {
@@ -244,7 +243,21 @@ fn build(dir: &Path) -> Result<PathBuf> {
 
 impl Round {
     fn reports(&self, server: &str) -> PathBuf {
-        run::target().join("xtask/robustness-reports").join(format!("{}-{server}", self.name.replace('/', "-")))
+        let folder = format!("{}-{server}-{}", self.name.replace('/', "-"), self.divisor);
+        run::target().join("xtask/robustness-reports").join(folder)
+    }
+
+    /// Shortens the history until the checker reaches a verdict.
+    fn run_to_verdict(&mut self, suite: &Path, scratch: &Scratch) -> Result<Option<Failure>> {
+        for divisor in DIVISORS {
+            let failure = self.run(suite, scratch, "dolmen")?;
+            if failure != Some(Failure::NoVerdict) {
+                return Ok(failure);
+            }
+            run::repeat(&self.name, &format!("no verdict on the history in {}", self.reports("dolmen").display()));
+            self.divisor = divisor;
+        }
+        self.run(suite, scratch, "dolmen")
     }
 
     /// The log decides, because the round may also have no verdict there.
@@ -263,6 +276,7 @@ impl Round {
         let mut command = netns::command(suite);
         command.current_dir(scratch.dir.join("tests/robustness")).env("FAULT", self.fault).env("RESULTS_DIR", &reports);
         command.envs(matches!(self.setup, Setup::SlowFollower).then_some(("FIRST_FOLLOWS", "1")));
+        command.env("RATE_DIVISOR", self.divisor.to_string());
         // Includes the members' logs in the output.
         command.env("EXPECT_DEBUG", "1").env("PERSIST_RESULTS", "1");
         command.args(["-test.v", &format!("-test.run={}", self.test), "--bin-dir"]).arg(&scratch.dir);

@@ -12,6 +12,7 @@ mod shadow;
 use std::path::PathBuf;
 
 use self::lab::Lab;
+use crate::draw::Draw;
 use crate::run::{self, Arguments, Result, Scratch};
 
 /// Name, number of machines, and steps.
@@ -37,11 +38,14 @@ const SCENARIOS: &[Scenario] = &[
 /// Runs `cargo xtask systemd`.
 pub fn run(arguments: &[String]) -> Result {
     let (mut only, mut packages) = (None, run::target().join("dist"));
+    let mut draw = Draw::default();
     let mut arguments = Arguments::new(arguments);
     while let Some(name) = arguments.next_name() {
         match name {
             "--only" => only = Some(arguments.value(name)?),
             "--packages" => packages = PathBuf::from(arguments.value(name)?),
+            "--draw" => draw.count = Some(arguments.parsed(name)?),
+            "--seed" => draw.seed = arguments.parsed(name)?,
             other => return Err(format!("unknown argument {other}")),
         }
     }
@@ -55,7 +59,7 @@ pub fn run(arguments: &[String]) -> Result {
     }
     let scratch = Scratch::new("systemd")?;
     let mut errors = Vec::new();
-    for (name, machines, steps) in chosen {
+    for (name, machines, steps) in draw.pick(chosen, |scenario| scenario.0) {
         let outcome = run::stage(name, || {
             let lab = Lab::start(scratch.dir.join(name), *machines, &packages)?;
             steps(&lab).inspect_err(|_| lab.print_logs())

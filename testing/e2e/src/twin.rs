@@ -143,7 +143,7 @@ fn decide(cell: &Cell, programs: &[PathBuf; 2]) -> Result<Outcome> {
         if retries::is_decided(&runs) {
             return outcome;
         }
-        println!("repeating {}", describe(&outcome));
+        run::repeat(&cell.name, &describe(&outcome));
     }
 }
 

@@ -7,6 +7,7 @@
 //! | [`ports`] | free ports |
 //! | [`netns`] | runs a program in its own network namespace |
 //! | [`wait`] | polling with a timeout |
+//! | [`draw`] | selects some of a suite's tests by a seed |
 //! | [`go`] | builds etcd, its tools and the Go test programs |
 //! | [`run`] | runs programs to their end, counts results, and provides temporary folders |
 
@@ -15,6 +16,7 @@
 #![allow(clippy::disallowed_methods)]
 
 pub mod builds;
+pub mod draw;
 pub mod go;
 pub mod member;
 pub mod netns;

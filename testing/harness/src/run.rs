@@ -102,26 +102,32 @@ pub fn count(passed: u64, failed: u64) {
 }
 
 /// Stands between a skipped check and the reason.
-const SKIPPED: &str = ": SKIPPED: ";
+pub const SKIPPED: &str = ": SKIPPED: ";
+const REPEATED: &str = ": REPEATED: ";
 
-static SKIPS: Mutex<Vec<String>> = Mutex::new(Vec::new());
+static NOTES: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-/// The lines of [`skip`] since the last call, from this process and the programs of [`run_to_total`].
-pub fn take_skips() -> Vec<String> {
-    std::mem::take(&mut SKIPS.lock().unwrap_or_else(PoisonError::into_inner))
+/// The lines of [`skip`] and [`repeat`] since the last call, from this process and the programs of [`run_to_total`].
+pub fn take_notes() -> Vec<String> {
+    std::mem::take(&mut NOTES.lock().unwrap_or_else(PoisonError::into_inner))
 }
 
-fn print_and_note_skip(line: &str) {
+fn print_and_note(line: &str) {
     println!("{line}");
-    if line.contains(SKIPPED) {
-        SKIPS.lock().unwrap_or_else(PoisonError::into_inner).extend(line.lines().next().map(str::to_owned));
+    if line.contains(SKIPPED) || line.contains(REPEATED) {
+        NOTES.lock().unwrap_or_else(PoisonError::into_inner).extend(line.lines().next().map(str::to_owned));
     }
 }
 
 /// Reports and counts a check that could not run. `.ci/run` looks up `what` in `.ci/skips.txt`.
 pub fn skip(what: &str, why: &str) {
-    print_and_note_skip(&format!("{what}{SKIPPED}{why}"));
+    print_and_note(&format!("{what}{SKIPPED}{why}"));
     Tally { skipped: 1, ..Tally::default() }.record();
+}
+
+/// Reports that a check runs again. The gate's report lists these.
+pub fn repeat(what: &str, why: &str) {
+    print_and_note(&format!("{what}{REPEATED}{why}"));
 }
 
 /// Runs a program that ends with [`conclude`], prints its output, and counts its tests.
@@ -131,7 +137,7 @@ pub fn skip(what: &str, why: &str) {
 pub fn run_to_total(command: &mut Command) -> Result {
     let mut total = Tally::default();
     let ended = watch(command, None, &mut |line| {
-        print_and_note_skip(line);
+        print_and_note(line);
         // The last such line has the total.
         total = test_result(line).unwrap_or(total);
     })?;

@@ -19,13 +19,14 @@ mod tree;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+pub use self::binary::check_static;
 use crate::manual;
 use crate::run::{self, Arguments, Result, Scratch, stage};
 
 /// Rust's and Debian's names of the target architecture, which is that of the build machine.
 pub const MACHINE: (&str, &str) =
     if cfg!(target_arch = "aarch64") { ("aarch64", "arm64") } else { ("x86_64", "amd64") };
-const VERSION: &str = env!("CARGO_PKG_VERSION");
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// What is made of the binary.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -133,6 +134,15 @@ fn staged<T: Default>(name: &str, work: impl FnOnce() -> Result<T>) -> Result<T>
     let mut result = T::default();
     stage(name, || work().map(|made| result = made))?;
     Ok(result)
+}
+
+/// Adds a file in `out` to the checksums there, or renews its line.
+pub fn add_checksum(out: &Path, file: &str) -> Result {
+    let list = out.join("SHA256SUMS");
+    let known = if list.exists() { run::read(&list)? } else { String::new() };
+    let mut sums: String = known.split_inclusive('\n').filter(|line| !line.trim_end().ends_with(file)).collect();
+    sums.push_str(&run::text(Command::new("sha256sum").arg(file).current_dir(out))?);
+    run::write(&list, &sums)
 }
 
 fn checksums(out: &Path, files: &[String]) -> Result {

@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use dolmen_harness::draw::Draw;
+
 use self::build::Release;
 use self::differences::Difference;
 use self::results::Results;
@@ -81,6 +83,18 @@ pub fn run(arguments: &[String]) -> Result {
     plan::all(selections.iter().map(|selection| {
         run::stage(&format!("previous {}", selection.part.name), || selection.check(&release, &server, &listed))
     }))
+}
+
+/// Builds the release's tests.
+pub fn prepare() -> Result {
+    Release::build(RELEASE).map(drop)
+}
+
+/// The names of the Rust tests' part, and of some of the others.
+pub fn draw_parts(draw: Draw) -> Vec<String> {
+    let (mut parts, others): (Vec<&Part>, Vec<&Part>) = PARTS.iter().partition(|part| part.e2e.is_none());
+    parts.extend(draw.pick(others, |part| part.name));
+    parts.iter().map(|part| part.name.to_owned()).collect()
 }
 
 impl<'a> Selection<'a> {

@@ -1,7 +1,5 @@
 //! The matrix: each cell is a lasting fault, on the leader, a follower or all members, and then an event.
 
-use std::hash::{DefaultHasher, Hash, Hasher};
-
 use crate::run::Result;
 
 /// The member that has the fault, unless all have it.
@@ -174,11 +172,7 @@ pub fn select(patterns: &str) -> Result<Vec<Cell>> {
 }
 
 pub fn draw(mut cells: Vec<Cell>, count: usize, seed: u64) -> Vec<Cell> {
-    cells.sort_by_cached_key(|cell| {
-        let mut hasher = DefaultHasher::new();
-        (seed, &cell.name).hash(&mut hasher);
-        hasher.finish()
-    });
+    cells.sort_by_cached_key(|cell| crate::draw::rank(seed, &cell.name));
     cells.truncate(count);
     cells
 }

@@ -1,0 +1,7 @@
+// Package storage pins the tests that `cargo xtask interop --suite kubernetes-storage` builds.
+package storage
+
+import (
+	_ "k8s.io/apiserver/pkg/storage/cacher/delegator"
+	_ "k8s.io/apiserver/pkg/storage/etcd3"
+)

@@ -1,0 +1,99 @@
+//! The record of a stage: a file with all its attempts, to which a run only appends.
+//!
+//! An attempt is a line `begin COMMIT`, the lines of its skips and repeats, and a line `end` with its result. Without
+//! that line, it was interrupted.
+
+use std::fs::File;
+use std::io::Write;
+use std::path::Path;
+
+use crate::run::{self, Result, Tally};
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Attempt {
+    /// The commit of the tests.
+    pub commit: String,
+    /// The lines of [`run::skip`] and [`run::repeat`].
+    pub notes: Vec<String>,
+    pub end: Option<End>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub struct End {
+    pub seconds: u64,
+    pub tally: Tally,
+    /// Why the stage has failed or could not run, in one line.
+    pub reason: String,
+}
+
+impl Attempt {
+    /// Its end, if it has passed. A stage whose checks were all skipped has not.
+    pub fn passed(&self) -> Option<&End> {
+        self.end.as_ref().filter(|end| end.tally.passed > 0 && end.tally.failed == 0)
+    }
+}
+
+pub fn begin(record: &Path, commit: &str) -> Result {
+    // The last line may be incomplete.
+    append(record, &format!("\nbegin {commit}\n"))
+}
+
+pub fn end(record: &Path, notes: &[String], end: &End) -> Result {
+    let End { seconds, tally: Tally { passed, failed, skipped }, reason } = end;
+    let mut lines: Vec<String> = notes.iter().map(|note| format!("note {note}\n")).collect();
+    lines.push(format!("end {seconds} {passed} {failed} {skipped};{reason}\n"));
+    append(record, &lines.concat())
+}
+
+fn append(record: &Path, text: &str) -> Result {
+    let file = File::options().create(true).append(true).open(record);
+    let written = file.and_then(|mut file| file.write_all(text.as_bytes()));
+    written.map_err(|error| format!("cannot write {}: {error}", record.display()))
+}
+
+/// All attempts, the oldest first.
+pub fn read(record: &Path) -> Result<Vec<Attempt>> {
+    if record.exists() { run::read(record).map(|text| parse(&text)) } else { Ok(Vec::new()) }
+}
+
+pub fn parse(text: &str) -> Vec<Attempt> {
+    let mut attempts: Vec<Attempt> = Vec::new();
+    for (word, rest) in text.lines().filter_map(|line| line.split_once(' ')) {
+        if word == "begin" {
+            attempts.push(Attempt { commit: rest.to_owned(), ..Attempt::default() });
+        }
+        match (word, attempts.last_mut()) {
+            ("note", Some(attempt)) => attempt.notes.push(rest.to_owned()),
+            ("end", Some(attempt)) => attempt.end = parse_end(rest),
+            _ => {}
+        }
+    }
+    attempts
+}
+
+fn parse_end(text: &str) -> Option<End> {
+    let (numbers, reason) = text.split_once(';')?;
+    let numbers: Vec<u64> = numbers.split(' ').filter_map(|word| word.parse().ok()).collect();
+    let [seconds, passed, failed, skipped] = numbers.try_into().ok()?;
+    Some(End { seconds, tally: Tally { passed, failed, skipped }, reason: reason.to_owned() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_attempt_that_is_cut_short_stays_in_the_record() -> Result {
+        let scratch = run::Scratch::new("attempts")?;
+        let record = scratch.dir.join("stage");
+        begin(&record, "old")?;
+        append(&record, "end 5 1 0 0")?;
+        begin(&record, "new")?;
+        let notes = vec!["a: SKIPPED: b".to_owned()];
+        let result = End { seconds: 7, tally: Tally { passed: 3, failed: 2, skipped: 1 }, reason: "x; y".into() };
+        end(&record, &notes, &result)?;
+        let interrupted = Attempt { commit: "old".into(), ..Attempt::default() };
+        assert_eq!(read(&record)?, [interrupted, Attempt { commit: "new".into(), notes, end: Some(result) }]);
+        Ok(())
+    }
+}

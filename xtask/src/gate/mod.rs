@@ -1,0 +1,108 @@
+//! `cargo xtask gate`: what the binary of a release must pass. It has a share of each kind of check that starts a server.
+//!
+//! The binary's hash is the seed of all draws, so a second run cannot replace a failed test by another.
+
+mod prepare;
+mod report;
+mod stages;
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use self::report::{Check, Report};
+use self::stages::STAGES;
+use crate::plan::{self, Stage};
+use crate::run::{self, Result};
+use crate::{attempts, candidate, dist, nightly};
+
+/// Runs `cargo xtask gate`. Without names of stages, it succeeds only if the whole gate has passed.
+pub fn run(arguments: &[String]) -> Result<ExitCode> {
+    let arguments = nightly::take_server(arguments)?;
+    let run_plan = || plan::run("gate", STAGES, &[], |stage| record(stage).ok(), &arguments);
+    if arguments == ["--list"] {
+        return Ok(run_plan());
+    }
+    let names: Vec<String> = arguments.iter().filter(|argument| *argument != plan::NO_BUILD).cloned().collect();
+    plan::select(STAGES, &names)?;
+    dist::check_static(server()?)?;
+    run::make_dir(&release_files()?)?;
+    let _lock = lock()?;
+    if names.len() == arguments.len() {
+        run::stage("prepare", prepare::run)?;
+    }
+    // If this run is interrupted, the verdict of an earlier one must not stand.
+    publish("# Release gate\n\n**Not passed.** The last run has not ended.\n")?;
+    let code = run_plan();
+    let report = collect()?;
+    // The last line of stdout is the plan's total.
+    eprintln!("the report is {}", publish(&report.to_string())?.display());
+    let problems = report.problems();
+    if names.is_empty() && !problems.is_empty() {
+        return Err(format!("the binary has not passed:\n{}", problems.join("\n")));
+    }
+    Ok(code)
+}
+
+fn server() -> Result<&'static Path> {
+    candidate::chosen().ok_or_else(|| "give --server with the static binary that `cargo xtask dist` builds".into())
+}
+
+/// The binary's SHA-256, which is the name of its folder.
+fn hash() -> Result<String> {
+    Ok(server()?.parent().and_then(Path::file_name).unwrap_or_default().to_string_lossy().into_owned())
+}
+
+fn seed_of(hash: &str) -> Result<u64> {
+    let seed = hash.get(..8).and_then(|digits| u64::from_str_radix(digits, 16).ok());
+    seed.ok_or_else(|| format!("invalid hash {hash:?}"))
+}
+
+/// Apart from the records of `nightly`, whose stages of the same names do more.
+fn folder() -> Result<PathBuf> {
+    Ok(server()?.with_file_name("gate"))
+}
+
+fn release_files() -> Result<PathBuf> {
+    Ok(folder()?.join("dist"))
+}
+
+fn record(stage: &Stage) -> Result<PathBuf> {
+    Ok(folder()?.join(stage.name).with_extension("txt"))
+}
+
+fn lock() -> Result<File> {
+    let path = folder()?.join("lock");
+    let file = File::create(&path).map_err(|error| format!("cannot create {}: {error}", path.display()))?;
+    file.try_lock().map_err(|error| format!("another gate seems to be testing this binary: {error}"))?;
+    Ok(file)
+}
+
+fn collect() -> Result<Report> {
+    let mut checks = Vec::new();
+    for stage in STAGES {
+        checks.push(Check { name: stage.name, what: stage.what, attempts: attempts::read(&record(stage)?)? });
+    }
+    let allowed_skips = run::read(&run::root().join(".ci/skips.txt"))?;
+    Ok(Report { hash: hash()?, seed: seed_of(&hash()?)?, checks, allowed_skips })
+}
+
+/// Makes the report one of the release files.
+fn publish(report: &str) -> Result<PathBuf> {
+    let name = format!("dolmen-{}-{}-gate.md", dist::VERSION, dist::MACHINE.0);
+    let folder = release_files()?;
+    run::write(&folder.join(&name), report)?;
+    dist::add_checksum(&folder, &name)?;
+    Ok(folder.join(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_seed_is_the_beginning_of_the_hash() {
+        assert_eq!(seed_of("000001ffabcdef"), Ok(511));
+        assert!(seed_of("nightly").is_err());
+    }
+}

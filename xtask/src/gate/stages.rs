@@ -1,0 +1,187 @@
+//! The gate's stages. They run one at a time, because many judge timing. Those that `ci` also has come last.
+
+use std::num::NonZeroUsize;
+use std::process::Command;
+
+use dolmen_harness::draw::Draw;
+
+use super::{hash, release_files, seed_of, server};
+use crate::nightly::{self, e2e};
+use crate::plan::{Need, Stage};
+use crate::run::{self, Result};
+use crate::{console, dist, kube, previous};
+
+/// The one package of Kubernetes' integration tests that the gate builds.
+pub const KUBERNETES_PACKAGE: &str = "apiserver";
+
+/// All needs are checked before the first stage, so each is named only once.
+pub const STAGES: &[Stage] = &[
+    Stage {
+        name: "dist",
+        what: "the release files, and the binary in a bare chroot",
+        needs: &[Need::Other(dist::check_tools)],
+        run: package,
+    },
+    Stage {
+        name: "leak",
+        what: "the live heap stays level, and a planted leak is found",
+        needs: &[],
+        run: || e2e(&["leak"]),
+    },
+    Stage {
+        name: "upgrade",
+        what: "a rolling upgrade under load from the last release, and back",
+        needs: &[],
+        run: || e2e(&["upgrade", "--from", previous::RELEASE]),
+    },
+    Stage {
+        name: "upgrade-etcd",
+        what: "a rolling upgrade from etcd 3.6",
+        needs: &[],
+        run: nightly::upgrade_from_etcd,
+    },
+    Stage {
+        name: "power-loss",
+        what: "six power losses each on ext4 and XFS",
+        needs: &[Need::Other(check_xfs)],
+        run: || e2e(&["power-loss", "--rounds=6"]),
+    },
+    Stage {
+        name: "robustness",
+        what: "8 rounds of etcd's tests/robustness",
+        needs: &[Need::Program("strace", "install the package strace")],
+        run: || drawn(8, &["interop", "--suite=robustness"]),
+    },
+    Stage {
+        name: "twin",
+        what: "6 pairs of a fault and an event, beside etcd",
+        needs: &[],
+        run: || drawn(6, &["twin"]),
+    },
+    Stage {
+        name: "common",
+        what: "5 functions of etcd's tests/common, also on mixed clusters",
+        needs: &[],
+        run: || drawn(5, &["interop", "--suite=mixed"]),
+    },
+    Stage {
+        name: "e2e",
+        what: "12 functions of etcd's tests/e2e",
+        needs: &[],
+        run: || drawn(12, &["interop", "--suite=e2e"]),
+    },
+    Stage {
+        name: "kubernetes-tests",
+        what: "10 of Kubernetes' integration tests of the API server",
+        needs: &[],
+        run: || drawn(10, &["interop", "--suite=kubernetes-tests", &format!("--run={KUBERNETES_PACKAGE}/")]),
+    },
+    Stage { name: "systemd", what: "4 scenarios of the manual, with the packages on Debian", needs: &[], run: systemd },
+    Stage {
+        name: "chart",
+        what: "3 scenarios of the Helm chart, with the images",
+        needs: &[Need::Other(kube::check_lab)],
+        run: || in_kubeadm_lab(3, "chart"),
+    },
+    Stage {
+        name: "kubeadm",
+        what: "from etcd to the image and back under kubeadm, and one more guide",
+        needs: &[],
+        run: || in_kubeadm_lab(1, "kubeadm,kubeadm-swap,kubeadm-return"),
+    },
+    Stage {
+        name: "previous",
+        what: "the last release's Rust tests, and one of its other suites",
+        needs: &[Need::Other(|| nightly::has_commit(previous::RELEASE))],
+        run: previous_release,
+    },
+    Stage {
+        name: "import",
+        what: "migration from and to etcd's files, in its quick form",
+        needs: &[],
+        run: || e2e(&["interop", "--quick", "--suite=import"]),
+    },
+    Stage {
+        name: "soak",
+        what: "three minutes of Kubernetes' traffic with TLS, users, backups and faults",
+        needs: &[],
+        run: || e2e(&["soak", "--minutes=3"]),
+    },
+    Stage {
+        name: "interop",
+        what: "etcd's clients and files, the same requests to both servers, shadows, undo and the manual",
+        needs: &[Need::Go],
+        run: || e2e(&["interop", "--quick"]),
+    },
+    Stage {
+        name: "kill9",
+        what: "kill -9 under load",
+        needs: &[],
+        run: || e2e(&["interop", "--quick", "--suite=kill9"]),
+    },
+    Stage { name: "hostile", what: "the quick process scenarios", needs: &[], run: || e2e(&["hostile", "--quick"]) },
+    Stage {
+        name: "doctor",
+        what: "doctor names the cause of each staged fault first",
+        needs: &[],
+        run: || e2e(&["doctor"]),
+    },
+    Stage {
+        name: "disasters",
+        what: "three disasters in a row, with backups on SeaweedFS",
+        needs: &[],
+        run: || e2e(&["recovery", "--only=disasters"]),
+    },
+    Stage {
+        name: "controllers",
+        what: "one scenario under Kubernetes' controllers",
+        needs: &[Need::Program("kube-controller-manager", "conda-forge's package kubernetes-server has it")],
+        run: || drawn(1, &["controllers"]),
+    },
+    Stage {
+        name: "tools-diff",
+        what: "the same command lines given to etcd's tools and to Dolmen's",
+        needs: &[],
+        run: || crate::e2e(&["tools-diff", "--tools", &server()?.to_string_lossy()]),
+    },
+    Stage {
+        name: "console",
+        what: "the console in Chromium",
+        needs: &[console::NPM, console::CHROMIUM],
+        run: || console::test(server()?),
+    },
+];
+
+fn seed() -> Result<u64> {
+    seed_of(&hash()?)
+}
+
+/// Runs `count` of the tests of a command of `testing/e2e`.
+fn drawn(count: usize, arguments: &[&str]) -> Result {
+    let (count, seed) = (count.to_string(), seed()?.to_string());
+    e2e(&[arguments, &["--draw", count.as_str(), "--seed", seed.as_str()]].concat())
+}
+
+fn package() -> Result {
+    dist::run(&[format!("--binary={}", server()?.display()), format!("--out={}", release_files()?.display())])
+}
+
+fn check_xfs() -> Result {
+    let found = run::text(Command::new("xfs_io").arg("-V"));
+    found.map(drop).map_err(|_| "xfs_io is missing: install the package xfsprogs".into())
+}
+
+fn systemd() -> Result {
+    let (seed, packages) = (seed()?.to_string(), release_files()?);
+    crate::e2e(&["systemd", "--draw=4", "--seed", &seed, "--packages", &packages.to_string_lossy()])
+}
+
+fn in_kubeadm_lab(count: usize, only: &str) -> Result {
+    drawn(count, &["kube", "--only", only, "--dist", &release_files()?.to_string_lossy()])
+}
+
+fn previous_release() -> Result {
+    let mut arguments = previous::draw_parts(Draw { count: NonZeroUsize::new(1), seed: seed()? });
+    arguments.push(format!("--server={}", server()?.display()));
+    previous::run(&arguments)
+}
