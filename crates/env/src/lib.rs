@@ -25,6 +25,7 @@ mod rng;
 mod shortage;
 mod sim_disk;
 mod sim_image;
+mod write_behind;
 
 pub use ballast::{BallastDisk, BallastLevel, ShortageHandler};
 pub use clock::RealClock;
@@ -37,6 +38,7 @@ pub use real::{PacedWriter, RealDisk};
 pub use rng::Rng;
 pub use shortage::is_shortage;
 pub use sim_disk::{Fault, PowerLoss, SimDisk};
+pub use write_behind::write_behind;
 
 /// A monotonic instant: nanoseconds since an arbitrary start of the process. Never wall time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -97,7 +97,7 @@ impl Builder {
         }
         self.last = Some(record.rev);
         if self.writer.is_none() {
-            let writer = SegmentWriter::create(&self.store, self.need)?;
+            let writer = SegmentWriter::create_with(&self.store, self.need, dolmen_env::write_behind)?;
             self.writer.insert(writer).is_paced = self.is_paced;
         }
         let writer = self.writer.as_mut().expect("made above");
