@@ -48,6 +48,11 @@ impl<R: ReadAt> BoltReader<R> {
         Ok(Self { file, meta, metas })
     }
 
+    /// The file that is read.
+    pub fn file(&self) -> &R {
+        &self.file
+    }
+
     /// Page size in bytes.
     pub fn page_size(&self) -> u32 {
         self.meta.page_size
@@ -335,6 +340,16 @@ impl<'r, R: ReadAt> Bucket<'r, R> {
             }
         }
         Ok(())
+    }
+
+    /// The key that divides the root page in half, and so roughly the pairs; empty if there are none.
+    ///
+    /// # Errors
+    /// A fault in the root page.
+    pub fn middle_key(&self) -> Result<Bytes, Error> {
+        let walk = Walk::start(self.reader, self.root.clone(), None, None)?;
+        let root = walk.stack.first().map(|frame| &frame.page).filter(|page| page.len() > 0);
+        Ok(root.map(|page| page.key_bytes(page.len() / 2)).unwrap_or_default())
     }
 
     fn walk(&self, from: Option<&[u8]>) -> Result<Pairs<'r, R>, Error> {

@@ -5,7 +5,6 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use dolmen_bolt::Source;
 use dolmen_env::Disk;
 use dolmen_node::Layout;
 use dolmen_revlog::{Log, Options, Table};
@@ -57,11 +56,28 @@ pub(crate) fn verify(disk: &Arc<dyn Disk>, dir: &Path, options: &Options, found:
         }
     }
     let records = log.reader().view();
-    source.for_each(b"key", &mut |key, value| {
-        let (revision, _) = Revision::from_bolt_key(key).ok_or(io::ErrorKind::InvalidData)?;
-        match records.get(revision).map_err(io::Error::other)? {
-            Some(stored) if stored == value => Ok(()),
-            _ => Err(io::Error::other(format!("revision {} differs", revision.main))),
+    let Some(pairs) = found.reader.bucket(b"key")? else { return Ok(()) };
+    // Compares the records from one key of the database up to another.
+    let compare = |from: &[u8], end: Option<&[u8]>| -> io::Result<()> {
+        for pair in pairs.pairs_from(from)? {
+            let (key, value) = pair?;
+            if end.is_some_and(|end| *key >= *end) {
+                break;
+            }
+            let (revision, _) = Revision::from_bolt_key(&key).ok_or(io::ErrorKind::InvalidData)?;
+            if records.get(revision).map_err(io::Error::other)? != Some(value) {
+                return Err(io::Error::other(format!("revision {} differs", revision.main)));
+            }
         }
+        Ok(())
+    };
+    // A simulated disk counts its calls, so they must be sequential.
+    if found.reader.file().0.descriptor().is_none() {
+        return compare(b"", None);
+    }
+    let middle = pairs.middle_key()?;
+    std::thread::scope(|scope| {
+        let second_half = scope.spawn(|| compare(&middle, None));
+        compare(b"", Some(&middle)).and(second_half.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     })
 }
