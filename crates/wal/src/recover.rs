@@ -329,13 +329,15 @@ static ZEROES: [u8; 4096] = [0; 4096];
 
 /// Bytes that are read at a time.
 const BLOCK: usize = 256 << 10;
+/// About twice the length of a segment.
+const USUAL_BYTES: usize = 128 << 20;
 
 /// Reads a segment. The memory for its preallocated zeroes is never written, so it causes no page faults.
 fn load(file: &dyn DiskFile, path: &Path, bytes: &mut Vec<u8>) -> Result<(), WalError> {
     let len = file.len().context("read", path)?;
-    // `vec!` would abort on a damaged length.
+    // `vec!` would abort on a damaged length. A usual one is not tried first: the allocator would zero the freed block.
     *bytes = Vec::new();
-    let len = usize::try_from(len).ok().filter(|len| bytes.try_reserve_exact(*len).is_ok());
+    let len = usize::try_from(len).ok().filter(|len| *len <= USUAL_BYTES || bytes.try_reserve_exact(*len).is_ok());
     let len = len.ok_or_else(|| std::io::Error::from(std::io::ErrorKind::OutOfMemory)).context("read", path)?;
     *bytes = vec![0; len];
     let mut block = vec![0; BLOCK.min(len)];
