@@ -7,8 +7,8 @@ use crate::{Failure, Tool, words};
 
 /// A parsed command line.
 ///
-/// Getters by name return the zero value for a flag that was never declared or has another type. The test
-/// `flag_names` of `dolmen-ctl` compares the names in the sources with the tables.
+/// Getters return the zero value for a flag of another type, or an undeclared one (debug builds panic on that). The
+/// test `flag_names` of `dolmen-ctl` compares the names in the sources with the tables.
 #[derive(Clone)]
 pub struct Call {
     pub(crate) tool: Tool,
@@ -150,7 +150,7 @@ impl Call {
     }
 
     /// Returns this call with the environment applied to the flags declared above the command, as etcdctl does before
-    /// it connects: a variable sets a flag that was not given; values that do not parse are ignored.
+    /// it connects: a variable sets a flag that was not given; a value that does not parse is an error.
     ///
     /// Warns on stderr about variables that have the tool's prefix but match no flag. `silent` names variables that are
     /// known although no such flag exists (`watch-key`).
@@ -166,7 +166,7 @@ impl Call {
     }
 }
 
-/// The names from the root down.
+/// The names of the commands in `path`, joined by spaces: `etcdctl lease grant`.
 pub(crate) fn path_name(path: &[&'static Command]) -> String {
     path.iter().map(|one| one.name()).collect::<Vec<_>>().join(" ")
 }

@@ -31,7 +31,8 @@ pub(crate) fn apply(
         if changed {
             given.insert(key);
         } else if let Some((_, value)) = environment.iter().find(|(other, value)| *other == key && !value.is_empty()) {
-            // etcdctl creates this error and drops it: the flag is then zero, and every call times out.
+            // Go's etcdctl ignores an invalid value, so a timeout becomes zero and every call fails. We report it
+            // instead.
             set.set_by_name(name, value)
                 .map_err(|why| Failure::bad_args(format!("invalid value {} for {key}: {why}", golang::quote(value))))?;
             used.insert(key);

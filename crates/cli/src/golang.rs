@@ -89,8 +89,8 @@ pub fn printable(c: char) -> bool {
     if c.is_ascii() {
         return (' '..='~').contains(&c);
     }
-    // The standard library escapes the same classes in a `str`, except that it also escapes a mark at the start; hence
-    // the preceding letter.
+    // The standard library escapes the same classes in a `str`, except that it also escapes a combining mark at the
+    // start; hence the preceding letter.
     let mut space = [0; 8];
     space[0] = b'a';
     let length = 1 + c.encode_utf8(&mut space[1..]).len();

@@ -35,7 +35,7 @@ impl Tool {
         let mut own: Vec<_> = command.commands.iter().filter(|child| child.hidden).collect();
         own.sort_by_key(|child| child.name());
         if !own.is_empty() {
-            // Below one of Dolmen's own commands the distinction is unnecessary.
+            // All subcommands of Dolmen's own commands are only in Dolmen, so their heading need not say so.
             let title = if self.is_own(path) { "Commands:" } else { OWN_COMMANDS };
             text.push_str(&format!("\n{title}\n"));
             let lines = own.iter().map(|child| format!("  {:MIN_NAME_WIDTH$} {}\n", child.name(), child.short));

@@ -25,7 +25,7 @@ pub enum Moment {
     Time(i64),
 }
 
-/// Why a text is not a moment. The message leaves it to the caller to name the text and the flag.
+/// Why a text is not a valid time or revision. The message leaves it to the caller to name the text and the flag.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MomentError {
     /// None of the known forms, or no such date.
@@ -129,7 +129,7 @@ impl Moment {
 
 /// Refuses a time that the shell has split, so that its zone or its time of day would be taken for a key.
 fn check_quoted(flag: &str, text: &str, now: &ZonedDateTime) -> Result<(), Failure> {
-    // The argument after `--diff` is a second moment.
+    // The argument after `--diff` is a second time or revision, not a key.
     let Some(call) = crate::running::call().filter(|_| flag != "diff") else { return Ok(()) };
     let words = &call.args()[..call.args_before_dash().unwrap_or(call.args().len())];
     // Skip single letters: `z` is a common range end, but would parse as the zone UTC.

@@ -150,7 +150,7 @@ impl Suggestion {
         self
     }
 
-    /// Gives a carried flag another value, whether it came as a flag, as a variable or not at all.
+    /// Overrides a connection flag of the running command, whether it came as a flag, as a variable or not at all.
     pub fn instead(mut self, name: &'static str, value: &str) -> Self {
         // A command that is given one connection flag may not discover the others.
         self.carried.append(&mut self.discovered);

@@ -1,4 +1,4 @@
-//! Reads a state of a backup repository.
+//! Reads the keys that a backup repository holds for a given time or revision.
 
 use std::path::Path;
 

@@ -62,7 +62,7 @@ pub type Search = fn() -> Vec<Result<Cluster, String>>;
 
 static SEARCH: OnceLock<Search> = OnceLock::new();
 
-/// Lets discovery use the server's parsers, which are in a crate above this one.
+/// Lets discovery use the server's parsers, which are in a crate that depends on this one.
 pub fn search_with(search: Search) {
     SEARCH.get_or_init(|| search);
 }
@@ -92,7 +92,7 @@ pub(crate) async fn choose(call: &Call, endpoints: &[String]) -> Result<Option<C
         // A shadow's report needs none of the cluster's files.
         only(&search()).or_else(|failure| if call.command().name() == "report" { Ok(None) } else { Err(failure) })?
     } else if call.changed("listen") {
-        // A console for a team must not get this machine's certificate.
+        // A console that is shared through `--listen` must not get this machine's certificate.
         None
     } else {
         complete(call, endpoints, search()).await

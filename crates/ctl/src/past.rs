@@ -1,4 +1,5 @@
-//! Access to the history of a cluster's keys: parses moments as users write them, and reads `dolmen.v1.History`.
+//! Access to the history of a cluster's keys: parses times and revisions as users write them, and reads
+//! `dolmen.v1.History`.
 
 use dolmen_admin::authors::{self, RevisionAuthors};
 use dolmen_admin::undo::sources;

@@ -117,7 +117,7 @@ fn on_member_or_repository(call: &Call, on_member: &Command, on_repository: &Com
     command.run.expect("both commands can run")(call)
 }
 
-/// Whether a command was started as one of these, and not through etcdctl.
+/// Whether a command was started as a top-level command of `dolmen`, and not through etcdctl.
 pub(crate) fn is_top_level(call: &Call) -> bool {
     std::ptr::eq(call.root(), &raw const ROOT)
 }

@@ -98,7 +98,7 @@ pub fn failure(error: UndoError) -> Failure {
     }
 }
 
-/// What to do about a run that cannot be reverted as a whole.
+/// Advice for an undo run that cannot be reverted as a whole.
 pub fn instead_of_revert(id: i64, obstacle: &Obstacle) -> String {
     let named = |keys: &[Bytes]| -> String {
         match keys {
@@ -133,12 +133,13 @@ fn revert_by_key(id: i64) -> String {
     )
 }
 
-/// The hint for finding a run.
+/// The hint that says how to list the undo runs.
 pub fn list_hint() -> String {
     format!("`{}` shows all runs and their progress", Suggestion::here("dolmen undo list"))
 }
 
-/// The error for a failed access to the journal. Writing it needs read permission too, because each write compares.
+/// The error for a failed access to the undo journal. Writing needs read permission too, because each write is a
+/// transaction with a comparison.
 fn refused(error: &Error) -> Failure {
     let failure = hints::failure(error);
     if error.code() != Code::PermissionDenied {

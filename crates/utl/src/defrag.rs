@@ -65,7 +65,7 @@ impl<R: ReadAt> Rewrite<'_, R> {
     pub(crate) fn run(&self, temporary: &Path, target: &Path, progress: &dyn Fn(u64, u64)) -> io::Result<u64> {
         let outcome = self.write_and_rename(temporary, target, progress);
         if outcome.is_err() {
-            // Report the first error.
+            // A failure to remove the file is ignored, so that the original error is reported.
             let _ = std::fs::remove_file(temporary);
         }
         outcome

@@ -100,7 +100,7 @@ impl ReadAt for Body<'_> {
     }
 }
 
-/// A body with read-ahead for sequential access: the pages of a tree are mostly consecutive.
+/// A [`Body`] with read-ahead for sequential access: the pages of a tree are mostly consecutive.
 pub(crate) struct ReadAhead<'f> {
     body: Body<'f>,
     /// The last bytes read, with their offset.

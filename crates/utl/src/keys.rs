@@ -97,7 +97,7 @@ impl<V: Copy + Default> Default for KeyTable<V> {
 }
 
 impl<V: Copy + Default> Table<V> {
-    /// The preferred slot of a word: the hash is scaled to the number of slots, which is not a power of two.
+    /// The preferred slot of a 64-bit hash: the hash is scaled to the number of slots, which is not a power of two.
     fn home(&self, word: u64) -> usize {
         ((u128::from(word) * self.slots.len() as u128) >> 64) as usize
     }
@@ -106,7 +106,7 @@ impl<V: Copy + Default> Table<V> {
         if slot + 1 == self.slots.len() { 0 } else { slot + 1 }
     }
 
-    /// The slot that contains a word, or the empty one where it would be inserted.
+    /// The slot that contains the hash `word`, or the empty one where it would be inserted.
     fn find(&self, word: u64) -> usize {
         let mut slot = self.home(word);
         while self.slots[slot].0 != EMPTY && self.slots[slot].0 != word {

@@ -6,7 +6,7 @@ use dolmen_cli::{Call, Failure, humanize, print, table};
 use crate::hashkv::HashKv;
 use crate::status::Status;
 
-/// A supported format. `protobuf` is rejected before, because there are no messages for these results.
+/// A value of `--write-out`. `protobuf` is rejected when printing, because these results have no protobuf messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
     Simple,

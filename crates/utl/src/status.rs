@@ -1,4 +1,4 @@
-//! Verifies a snapshot and determines its key figures.
+//! Verifies a snapshot and computes its hash, revision, number of keys and size.
 //!
 //! One pass over the file verifies and counts, while a second thread reads it sequentially for the SHA-256:
 //!

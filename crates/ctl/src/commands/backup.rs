@@ -123,7 +123,7 @@ fn show(link: &Link, text: impl FnOnce() -> String, object: impl FnOnce() -> Obj
     write_stdout(shown.as_bytes())
 }
 
-/// Prints damage on stderr and returns the corresponding exit code.
+/// Prints each damaged backup object on stderr, and fails with exit code 3 if there is any.
 fn outcome(damaged: &[String]) -> Result<(), Failure> {
     for what in damaged {
         note(format!("damaged: {what}"));

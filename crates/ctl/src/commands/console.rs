@@ -110,7 +110,7 @@ fn cluster_name<'a>(call: &'a Call, config: &'a Config) -> &'a str {
     }
 }
 
-/// The address to listen on, and for a team its TLS files.
+/// The address to listen on, and the TLS files if the console is shared through `--listen`.
 fn listening(call: &Call) -> Result<(SocketAddr, Option<TlsInfo>), Failure> {
     let (listen, cert, key) = (call.text("listen"), call.text("listen-cert"), call.text("listen-key"));
     let given = [!cert.is_empty(), !key.is_empty(), !call.list("host").is_empty()];

@@ -46,7 +46,7 @@ pub type Reviewer = fn(&str) -> Result<FlagReview, String>;
 
 static REVIEWER: OnceLock<Reviewer> = OnceLock::new();
 
-/// Lets `--flags-from` use the server's own parser, which is in a crate above this one.
+/// Lets `--flags-from` use the server's own parser, which is in a crate that depends on this one.
 pub fn review_flags_with(reviewer: Reviewer) {
     REVIEWER.get_or_init(|| reviewer);
 }

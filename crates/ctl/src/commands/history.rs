@@ -26,7 +26,7 @@ use crate::{past, readable};
 /// After this time, `--diff` settles for a diff that is correct but may be longer than necessary.
 const DIFF_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Maximum number of gaps that are named.
+/// Maximum number of gaps in the history (ranges of discarded versions) that are listed individually.
 const MAX_LISTED_GAPS: usize = 10;
 
 /// The command `history`.
@@ -119,7 +119,7 @@ fn may_have_objects(layout: &Layout, prefix: &[u8]) -> bool {
     layout.ranges().iter().any(|(root, _)| root.starts_with(prefix) || prefix.starts_with(root))
 }
 
-/// What to show.
+/// Which changes `history` prints, and which details of each.
 #[derive(Clone, Copy)]
 struct View<'a> {
     values: bool,

@@ -1,8 +1,8 @@
 //! `make-mirror`: copies a prefix to another cluster, and then every change, until an error occurs.
 //!
-//! The base comes first: all keys at one revision, with a put for each. Then come the changes from that revision on,
-//! with one transaction per revision. Leases are not copied. With `--rev` above 1 there is no base, only the changes
-//! from that revision.
+//! The initial copy comes first: all keys at one revision, with a put for each. Then come the changes from that
+//! revision on, with one transaction per revision. Leases are not copied. With `--rev` above 1 there is no initial
+//! copy, only the changes from that revision.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -43,7 +43,7 @@ pub static COMMAND: Command = Command {
     ..Command::NEW
 };
 
-/// Number of keys of the base that are read at a time.
+/// Number of keys per read during the initial copy.
 const PAGE: i64 = 1000;
 /// Interval for printing the number of mirrored changes.
 const REPORT_EVERY: Duration = Duration::from_secs(30);

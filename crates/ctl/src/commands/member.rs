@@ -181,7 +181,7 @@ pub(crate) struct MemberArg<'a> {
     pub(crate) id: Result<u64, Failure>,
 }
 
-/// Time limit for a member that may hang.
+/// Time limit for listing the members to resolve a name. It is short, because the endpoint may hang.
 pub(crate) const MEMBER_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl<'a> MemberArg<'a> {

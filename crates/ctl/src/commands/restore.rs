@@ -178,7 +178,7 @@ fn of_repository(call: &Call, layout: &Layout, mut from: i64, mut to: i64) -> Re
     Ok(())
 }
 
-/// The points of one timeline, and notes on how to restore them.
+/// The restore points of one backup timeline, and notes on how to restore them.
 fn of_timeline(
     site: &Site,
     timeline: &Timeline,

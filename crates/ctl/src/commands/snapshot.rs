@@ -157,7 +157,7 @@ async fn save_via_part_file(client: &Client, endpoint: &str, file: &str, part_na
             ("etcd-version", Field::text(&version)),
         ],
     );
-    // Like Go, checks for a folder first, which has its own error message.
+    // Like Go, first checks whether the target is a directory, which has its own error message.
     let renamed =
         if path.is_dir() { Err(EXISTS.to_owned()) } else { fs::rename(&part_path, &path).map_err(|e| io_text(&e)) };
     renamed.map_err(|why| {

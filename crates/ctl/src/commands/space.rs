@@ -119,12 +119,12 @@ fn rows(found: &[(String, UsageResponse)]) -> Vec<Vec<String>> {
     found.iter().map(row).collect()
 }
 
-/// Bytes that a reclaim can still remove from the disk.
+/// Bytes on disk that are neither live data nor history, and so can be freed.
 fn garbage(usage: &UsageResponse) -> i64 {
     (usage.disk_bytes - usage.live_bytes - usage.history_bytes).max(0)
 }
 
-/// Formats seconds in the largest unit that fits.
+/// Formats the time until the quota is full: in hours below two days, otherwise in days; `-` without an estimate.
 fn full_in(seconds: i64) -> String {
     match seconds {
         i64::MIN..=0 => "-".to_owned(),

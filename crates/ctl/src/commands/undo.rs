@@ -123,33 +123,33 @@ static LIST: Command = Command {
     ..Command::NEW
 };
 
-/// Read by [`source`].
+/// The flag `--from` of `undo` and `rewind`; read by [`source`].
 pub(super) const FROM: Flag = Flag::text(
     "from",
     "",
     "Read the values from this `source`: a snapshot (also gzip, zip or member/snap/db), or a backup repository (directory or URL)",
 );
-/// Read by [`source`].
+/// The flag `--identity`, for decrypting the repository in `--from`; read by [`source`].
 pub(super) const IDENTITY: Flag =
     Flag::text("identity", "", "File with the age secret key of an encrypted repository; may be repeated").repeatable();
 
-/// For `undo` and `rewind`.
+/// A flag that the commands `undo` and `rewind` both have.
 pub(super) const EXCLUDE: Flag =
     Flag::text("exclude", "", "Drop a `row` of the plan, a key, or PREFIX*; may be repeated").repeatable();
-/// For `restore points`.
+/// The flag `--author` of the command `restore points`.
 pub(super) const AUTHOR: Flag =
     Flag::text("author", "", "List only deletions by this user, certificate name, address or cause");
-/// For `undo`, `rewind` and `restore points`.
+/// The flag `--etcd-prefix` of `undo`, `rewind`, `restore points`, `history` and `console`.
 pub(super) const ETCD_PREFIX: Flag =
     Flag::text("etcd-prefix", "", "The API server's --etcd-prefix, if it is neither /registry nor /kubernetes.io");
-/// For `undo` and `rewind`.
+/// A flag that the commands `undo` and `rewind` both have.
 pub(super) const WAIT: Flag = Flag::new(
     "wait",
     ValueKind::OwnDuration,
     "5m",
     "Longest time to wait for Kubernetes to stop deleting these objects, before making the plan; 0s: do not check",
 );
-/// For `undo` and `rewind`.
+/// A flag that the commands `undo` and `rewind` both have.
 pub(super) const WATCH: Flag = Flag::new(
     "watch",
     ValueKind::OwnDuration,
@@ -406,7 +406,7 @@ async fn connect(call: &Call) -> Result<Link, Failure> {
     check_format(&link).map(|()| link)
 }
 
-/// A driver that prints its progress.
+/// An undo driver (which makes and applies plans) that prints its progress.
 type PrintingDriver<'a> = Driver<&'a mut dyn FnMut(Event<'_>)>;
 
 /// Runs `work` with a driver, and prints the result if `work` has applied a plan.
@@ -741,7 +741,7 @@ fn parse_request(words: &[String]) -> Result<UndoRequest, Failure> {
     }
 }
 
-/// Carries out the remaining steps of a run's plan.
+/// Carries out the remaining steps of an interrupted undo run.
 fn resume(call: &Call, id: i64) -> Result<(), Failure> {
     let (options, run) = connect::block_on(async {
         let link = connect(call).await?;

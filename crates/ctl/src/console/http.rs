@@ -1,4 +1,4 @@
-//! Accepts connections, and turns requests into files and calls.
+//! Accepts connections, and answers each HTTP request with a static file or the result of an API call.
 
 use std::convert::Infallible;
 use std::pin::Pin;

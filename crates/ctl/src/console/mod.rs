@@ -26,7 +26,7 @@ pub use self::sessions::{Entry, Sessions};
 pub struct Settings {
     /// What the pages call the cluster.
     pub name: String,
-    /// Changes are allowed.
+    /// Whether users of the console may change the cluster (`--write`).
     pub write: bool,
     pub layout: Layout,
     /// The value of `--etcd-prefix`; if empty, any well-known prefix is recognized.

@@ -30,7 +30,7 @@ pub struct Session {
     readable: RefCell<(Option<Instant>, Readable)>,
     /// By member ID: the last metrics read from members that keep no samples themselves, and when they were read.
     pub metrics: RefCell<BTreeMap<u64, (i64, Metrics)>>,
-    /// The members' own versions, with the times of reading, by member id.
+    /// By member ID: when the member's Dolmen version was read, and that version.
     pub versions: RefCell<BTreeMap<u64, (Instant, Option<String>)>>,
 }
 

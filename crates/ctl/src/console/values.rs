@@ -27,7 +27,7 @@ pub fn is_secret(key: &[u8], value: &[u8]) -> bool {
     SECRET_WORDS.iter().any(|word| name.contains(word)) || text().contains("PRIVATE KEY-----")
 }
 
-/// The forms in which a value can be shown. A masked one has no bytes.
+/// A value as raw bytes, JSON and YAML, for the page to choose from. The bytes of a masked secret are omitted.
 pub fn forms(key: &[u8], value: &[u8], reveal: bool) -> Value {
     let is_masked = !reveal && is_secret(key, value);
     let (format, mut object) = match dolmen_kubernetes::decode(value) {

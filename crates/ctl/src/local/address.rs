@@ -4,12 +4,12 @@ use std::net::IpAddr;
 
 use dolmen_types::url::{Parts, split_host_port};
 
-/// `None` for an endpoint without a scheme.
+/// Whether the endpoint's scheme means TLS; `None` if it has no scheme.
 pub fn is_tls(endpoint: &str) -> Option<bool> {
     Parts::split(endpoint).map(|parts| parts.scheme.is_tls())
 }
 
-/// For a path, the port is empty.
+/// Splits an endpoint, with `localhost` and wildcard hosts as `127.0.0.1`. A socket path has an empty port.
 fn host_and_port(endpoint: &str) -> (&str, &str) {
     let address = Parts::split(endpoint).map_or(endpoint, |parts| parts.address);
     match split_host_port(address).unwrap_or((address, "")) {
@@ -23,7 +23,7 @@ pub fn is_same(one: &str, other: &str) -> bool {
     host_and_port(one) == host_and_port(other) && is_tls(one).zip(is_tls(other)).is_none_or(|(a, b)| a == b)
 }
 
-/// Whether its host is a name other than `localhost`.
+/// Whether the endpoint's host is a name other than `localhost`.
 pub fn has_domain(endpoint: &str) -> bool {
     host_and_port(endpoint).0.parse::<IpAddr>().is_err()
 }

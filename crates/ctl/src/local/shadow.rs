@@ -82,7 +82,8 @@ pub(crate) async fn choose(call: &Call, options: Options) -> Result<Options, Fai
     }
     let Some((record, at_shadow)) = usable.pop() else { return Ok(options) };
     if target.is_absent && ["apply", "continue"].iter().any(|flag| call.changed(flag)) {
-        // A script may mean a server on the default port that is just restarting.
+        // Do not write through the shadow unasked: the intended target may be a server on the default port that is
+        // restarting.
         let failure = Failure::bad_connection("no cluster was found on this machine, and none was named");
         return Err(failure.hint(format!("to write through {}, add {}", describe(record), flag(record))));
     }
@@ -127,7 +128,7 @@ struct Target {
     is_absent: bool,
     /// The cluster runs Dolmen, and so has its own history and backups.
     is_dolmen: bool,
-    /// `None` if it does not answer.
+    /// `None` if the cluster does not answer.
     cluster_id: Option<u64>,
     urls: Vec<String>,
 }
@@ -197,7 +198,8 @@ async fn options_for(shadow: &Found, need: Need, options: &Options) -> Result<Op
 async fn check_history(record: &Record, options: &Options) -> Result<(), String> {
     let shadow = client(options).map_err(|failure| failure.text().unwrap_or_default().to_owned())?;
     let advice = format!("See `dolmen shadow report`, or add {} to use it anyway", flag(record));
-    // Permissions are checked after the read is confirmed. The command itself reports a failed login.
+    // A denied read still shows that the shadow is up to date, because permissions are checked last. The command itself
+    // reports a failed login.
     let is_refusal = |error: &Error| matches!(error.code(), Code::PermissionDenied | Code::InvalidArgument);
     if let Some(error) = shadow.get("\0").await.err().filter(|error| !is_refusal(error)) {
         let cause = error.connection().map_or("it is behind etcd, or does not answer", |cause| &cause.text);

@@ -75,7 +75,7 @@ pub fn command_line(request: &UndoRequest) -> Vec<String> {
     std::iter::once(name.to_owned()).chain(flags.into_iter().map(flag)).chain(argument).collect()
 }
 
-/// The words of the command that started a run.
+/// The words of the command that started an undo run.
 pub fn command_of(run: &Run) -> Vec<String> {
     match &run.request {
         StoredRequest::Typed(request) => command_line(request),
@@ -89,7 +89,7 @@ pub fn repeat_command(request: &UndoRequest, revision: i64) -> Suggestion {
     suggest(&request.clone().pinned(revision))
 }
 
-/// The command with only the scope of a request.
+/// The `undo` command that selects the request's key, prefix, namespaces or CRD, without its source or options.
 pub fn scope_command(Restore { target, etcd_prefix, selection, .. }: &Restore) -> Suggestion {
     let mut bare = Restore::new(target.clone(), Source::Deletion);
     bare.selection.namespaces.clone_from(&selection.namespaces);
@@ -121,7 +121,7 @@ pub fn undo_command(request: &UndoRequest, revision: i64, key: &[u8], exact: boo
     repeat_command(&UndoRequest::Restore(restore), revision)
 }
 
-/// The command that resumes a run.
+/// The command that resumes an interrupted undo run.
 pub fn continue_command(id: i64) -> Suggestion {
     Suggestion::here(&format!("dolmen undo --continue {id}"))
 }

@@ -17,7 +17,7 @@ use super::command::{repeat_command, undo_command};
 use super::deletions::describe;
 use super::rows;
 
-/// Maximum number of keys in one list of the text. JSON has all exceptions.
+/// Maximum number of keys in each list of skipped keys or warnings in the text output. The JSON lists are complete.
 const MAX_LISTED: usize = 20;
 /// Maximum number of earlier deletions to show.
 const EARLIER: usize = 3;
@@ -137,7 +137,7 @@ fn found(proposal: &Proposal) -> Vec<String> {
     lines
 }
 
-/// The earlier deletions that still lack keys in the scope, each with its command.
+/// A line for each earlier deletion whose selected keys are still missing, with the command that restores them.
 pub fn earlier(Proposal { request, others, .. }: &Proposal) -> Vec<String> {
     let UndoRequest::Restore(restore) = request else { return Vec::new() };
     let mut lines = Vec::new();

@@ -10,7 +10,7 @@ use dolmen_cli::{escape, humanize, note, words};
 
 use super::command::continue_command;
 
-/// The time between two lines while waiting.
+/// The time between two progress messages while waiting for Kubernetes to stop deleting.
 const INTERVAL: Duration = Duration::from_secs(15);
 
 /// The patch that keeps the disk of a volume.

@@ -7,9 +7,10 @@ use dolmen_cli::humanize::count;
 use dolmen_cli::json::{self, Object};
 use dolmen_kubernetes::Layout;
 
-/// With more removals, requests that follow each other in one folder share a row, and only the last rows are shown.
+/// With more removals than this, consecutive deletions under one key prefix are merged into one table row, and all but
+/// this many last rows are summarized in one line.
 const ROWS: usize = 40;
-/// The most revisions between two requests that share a row.
+/// Maximum number of revisions between two delete requests that are merged into one table row.
 const MAX_GAP: i64 = 20;
 
 /// What was deleted, in a few words.

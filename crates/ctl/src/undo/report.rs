@@ -22,11 +22,11 @@ use crate::output::{Format, write_stdout};
 /// The exit code if some keys are neither restored nor deliberately left out.
 pub const INCOMPLETE: u8 = 3;
 
-/// Describes a finished run.
+/// Describes a finished undo run.
 pub struct Report(pub Finished);
 
 impl Report {
-    /// Prints the result on stdout, and the exceptions on stderr.
+    /// Prints the result on stdout, and the notes on individual keys on stderr.
     pub fn print(&self, format: Format) -> Result<(), Failure> {
         write_stdout((if format == Format::Json { self.json() } else { self.text() } + "\n").as_bytes())?;
         self.notes().into_iter().for_each(note);

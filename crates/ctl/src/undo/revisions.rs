@@ -270,7 +270,7 @@ fn nothing_found(restore: &Restore, found: &Removals) -> Failure {
     unsearched(found).into_iter().chain([other_sources_hint()]).fold(failure, Failure::hint)
 }
 
-/// How to revert the last update in scope.
+/// A hint with the command that reverts the last overwrite among the selected keys.
 fn overwritten(restore: &Restore, found: &Removals) -> Option<String> {
     let (key, before) = found.overwritten.as_ref()?;
     let command = undo_command(&UndoRequest::Restore(restore.clone()), *before, key, true);

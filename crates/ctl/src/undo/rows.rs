@@ -24,12 +24,12 @@ const DIFF_LINES: usize = 12;
 /// Lists of names are wrapped, and lines of differences are cut, at this column.
 const WIDTH: usize = 120;
 
-/// The keys of a row that are shown.
+/// The keys to print for a row of the plan: all if they grant access, otherwise at most `NAMES`.
 pub fn named<T>(row: &Row<T>) -> &[Bytes] {
     &row.keys[..if row.grants_access { row.keys.len() } else { row.keys.len().min(NAMES) }]
 }
 
-/// A reason's code for programs, and its text.
+/// Why keys are left out of a plan: the code for JSON output, and the text for people.
 pub fn explain(reason: &Reason) -> (&'static str, String) {
     match reason {
         Reason::Excluded(_) => ("excluded", "excluded".to_owned()),

@@ -1,4 +1,4 @@
-//! Opens the snapshot of `undo --from`, and prints what the cluster lacks of it.
+//! Opens the snapshot of `undo --from`, and lists its keys that are missing in the cluster.
 
 use std::path::Path;
 
@@ -19,7 +19,7 @@ use crate::output::{Format, write_stdout};
 /// Maximum number of names in a line of the list.
 const NAMES: usize = 5;
 
-/// The warning for a database file.
+/// The warning for a `--from` file without a checksum, such as a copy of etcd's database.
 pub const NO_CHECKSUM: &str =
     "warning: the file has no checksum, like any copy of member/snap/db, so a damaged value would go unnoticed";
 
@@ -62,7 +62,7 @@ fn failure(path: &Path, error: &SnapshotError) -> Failure {
     }
 }
 
-/// Warns of a file that may be damaged, or another cluster's.
+/// Warns if the snapshot has a higher revision than the cluster, has no checksum, or seems to be from another cluster.
 pub async fn warn(link: &Link, request: &UndoRequest, snapshot: Option<&Snapshot>) {
     let snapshot = snapshot.filter(|it| !it.is_own_revision());
     if let Some(saved) = snapshot
@@ -104,7 +104,7 @@ pub async fn list(link: &Link, request: &UndoRequest, snapshot: &Snapshot) -> Re
     Ok(())
 }
 
-/// The kind and name of a loss, and the arguments of `undo` that restore it.
+/// The kind and name of a group of missing keys (such as a namespace), and the arguments of `undo` that restore it.
 fn describe(loss: &Loss, keys: &[Bytes]) -> (&'static str, String, Vec<String>) {
     let word = |bytes: &Bytes| words::from_bytes(bytes.to_vec());
     let (kind, name) = match loss {

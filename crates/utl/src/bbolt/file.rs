@@ -52,7 +52,7 @@ pub(super) fn read_error(error: &io::Error) -> String {
     if error.kind() == io::ErrorKind::UnexpectedEof { "EOF".into() } else { io_text(error) }
 }
 
-/// Reads the meta at `offset`; `None` when the file is too short.
+/// Reads the meta page at `offset`; `None` if it is invalid or cannot be read.
 fn meta_at(file: &File, offset: u64) -> Option<RawMeta> {
     RawPage::parse(file.bytes_at(offset, 80).ok()?)?.meta().filter(RawMeta::is_valid)
 }

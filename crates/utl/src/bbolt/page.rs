@@ -102,7 +102,7 @@ fn print_all(unchecked: &UncheckedDb, format: &str, output: &mut Output) {
     }
 }
 
-/// Prints one page and returns its overflow.
+/// Prints one page and returns its number of overflow pages.
 fn print_page(unchecked: &UncheckedDb, id: u64, format: &str, output: &mut Output) -> Result<u32, String> {
     let page = unchecked.page(id)?;
     output.line(format!("Page ID:    {id}").as_bytes());

@@ -98,7 +98,7 @@ pub static PRUNE: Command = Command {
     ..Command::NEW
 };
 
-/// Opens everything at the URL that the flags specify.
+/// Opens the repository at `--repo`, and the repositories of other clusters in its subdirectories.
 pub(super) fn open_site(call: &Call) -> Result<Site, Failure> {
     open_at(call, call.text("repo"))
 }
@@ -112,13 +112,13 @@ pub(super) fn open_selected(call: &Call) -> Result<Site, Failure> {
     Ok(site)
 }
 
-/// Opens a directory or URL, as it was typed, with the keys that the flags specify.
+/// Opens a directory or URL, as it was typed, with the decryption keys in `--identity`.
 pub(super) fn open_at(call: &Call, word: &str) -> Result<Site, Failure> {
     let (url, identity) = command_line::with_identities(word, call.texts("identity"))?;
     command_line::open(&url, &identity)
 }
 
-/// Finds the wanted state, and prints the warnings about it.
+/// Finds the backup for the requested time, revision or ID, and prints the warnings about it.
 pub(super) fn resolve<'s>(site: &'s Site, wanted: &Wanted) -> Result<Resolved<'s>, Failure> {
     let state = site.resolve(wanted).map_err(|error| refused(&error))?;
     print_state_notes(site, &state);
@@ -248,7 +248,7 @@ fn run_object(run: &Run) -> String {
     object.text("firstTime", &time(run.first_ms)).text("lastTime", &time(run.last_ms)).end()
 }
 
-/// The line of `backup list` for a base. `time`: in milliseconds since 1970.
+/// The line of `backup list` for a base backup. `time`: in milliseconds since 1970.
 pub fn base_line(id: &str, time: i64, revision: i64, bytes: u64, member: &str, label: &str) -> String {
     let (time, bytes) = (moment::shown(time), humanize::bytes(bytes));
     // Without the key, the name of the member cannot be read.

@@ -1,4 +1,5 @@
-//! `backup copy` and `backup check-repo`: further locations for backups.
+//! `backup copy` and `backup check-repo`: copy backups to another location, and test whether a location can hold
+//! backups.
 
 use dolmen_backup::command_line::{absolute, refused, require_utf8};
 use dolmen_backup::{Ability, Repository, Retention, Site};

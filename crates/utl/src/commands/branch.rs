@@ -44,7 +44,7 @@ pub static COMMAND: Command = Command {
     ..Command::NEW
 };
 
-/// How long to wait for a revision, in nanoseconds.
+/// How long to wait for a running member to write the requested revision to disk, in nanoseconds.
 const REVISION_TIMEOUT_NANOS: u64 = 3_000_000_000;
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -131,7 +131,7 @@ fn export(call: &Call) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Writes a state as a database.
+/// Writes the selected state of a backup repository to a bbolt database file.
 pub(super) fn write_database(state: &Resolved<'_>, path: &Path) -> Result<(), Failure> {
     reading(&state.point, path, |progress| state.write(path, &[], progress, &warn)).map(drop)
 }

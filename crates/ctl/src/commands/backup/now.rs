@@ -98,7 +98,7 @@ async fn repositories(link: &Link) -> Result<(Client, Vec<String>), Failure> {
     Err(failure.unwrap_or_else(|| Failure::bad_connection("no endpoint is given")))
 }
 
-/// Fails if the first repository has no new base, or with `needs_all` if any has none.
+/// Fails if the first repository has no new base backup, or with `needs_all` if any has none.
 fn report(link: &Link, outcomes: &[Outcome], needs_all: bool) -> Result<(), Failure> {
     let first = match outcomes {
         [] => return Err(Failure::error("the member reports no backup repository")),

@@ -19,7 +19,7 @@ use crate::local::shadow;
 
 /// Time limit for making, verifying or restoring a backup.
 const WORK_TIMEOUT: Duration = Duration::from_secs(30 * 60);
-/// Maximum number of bases to send, the newest first.
+/// Maximum number of base backups to send, the newest first.
 const MAX_BASES: usize = 100;
 
 #[derive(Default, Deserialize)]

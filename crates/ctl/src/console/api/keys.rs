@@ -1,4 +1,4 @@
-//! Reads folders, keys, their versions, and leases.
+//! Reads the children of a key prefix, keys, their versions, and leases.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ pub struct KeyParams {
     revision: Revision,
     /// For a diff, the revision to compare with.
     since: Revision,
-    /// Secrets are not masked.
+    /// Whether to show secret values instead of masking them.
     reveal: bool,
 }
 

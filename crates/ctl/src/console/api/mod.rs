@@ -1,4 +1,5 @@
-//! The calls of the pages. Each parses its arguments, asks `dolmen_admin`, and writes the JSON of `web/api.d.ts`.
+//! The API calls that the console's web pages make. Each parses its arguments, asks `dolmen_admin`, and writes the JSON
+//! of `web/api.d.ts`.
 
 mod access;
 mod backups;

@@ -1,4 +1,4 @@
-//! The report of a shadow.
+//! The API call for the report of a shadow: a Dolmen server that follows an etcd cluster and compares its data.
 
 use dolmen_admin::shadow::{membership, report};
 use serde_json::Value;

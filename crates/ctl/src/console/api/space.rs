@@ -28,7 +28,8 @@ pub async fn members(session: &Session) -> Outcome {
         asked.spawn(async move {
             let fetched = tokio::time::timeout(TIMEOUT, metrics::fetch(&endpoint, &config));
             let (usage, fetched) = tokio::join!(client.space_usage(UsageRequest::default()), fetched);
-            // Asked second, so that a user without the role root is refused only once.
+            // `inspect_describe` is only called if `space_usage` succeeded, so that a user without the role root is
+            // refused only once.
             let described = if usage.is_ok() { client.inspect_describe().await.ok() } else { None };
             let free = described.filter(|it| it.disk_bytes > 0).map(|it| it.disk_free_bytes);
             (id, usage, free, fetched.ok().and_then(Result::ok))

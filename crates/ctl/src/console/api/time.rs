@@ -1,4 +1,4 @@
-//! Moments, the heat map of changes, and the deletions of a period.
+//! API calls that convert between times and revisions, count changes for the heat map, and list deletions.
 
 use bytes::Bytes;
 use dolmen_admin::authors::RevisionAuthors;
@@ -24,13 +24,13 @@ const MAX_DELETIONS: usize = 100;
 
 #[derive(Deserialize)]
 pub struct MomentParams {
-    /// As for `--at`.
+    /// A time or revision, in the syntax of `--at`.
     text: String,
     /// The browser's time zone.
     zone: String,
 }
 
-/// Finds the revision and time of a moment.
+/// Resolves the time or revision that the user typed, and returns both the revision and its time.
 pub async fn moment(session: &Session, MomentParams { text, zone }: MomentParams) -> Outcome {
     // With an unknown zone, a time of day cannot be read.
     let (zone, is_relative) = (TimeZone::get(&zone), text.starts_with('-') || text.starts_with("rev:"));

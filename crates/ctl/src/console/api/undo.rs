@@ -30,7 +30,7 @@ const WAIT: Duration = Duration::from_secs(10);
 const WATCH: Duration = Duration::from_secs(10);
 /// Maximum number of keys in one list.
 const MAX_LISTED: usize = 200;
-/// Maximum number of runs to send, the newest first.
+/// Maximum number of undo runs to send, the newest first.
 const RUNS: usize = 20;
 
 #[derive(Deserialize)]
@@ -87,7 +87,7 @@ impl UndoParams {
         let [include, exclude] = [&self.include, &self.exclude].map(|all| all.iter().map(|it| it.0.clone()).collect());
         let edits = self.period.map(|(from, to)| {
             source = Source::History(Point::Time(from));
-            // Commands give times in whole seconds.
+            // Rounded down, because the equivalent command line shown with the plan has times in whole seconds.
             EditFilter { until: Some(Point::Time(to / 1000 * 1000)), author: String::new() }
         });
         Ok(UndoRequest::Restore(Restore {
