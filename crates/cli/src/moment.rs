@@ -70,7 +70,7 @@ impl fmt::Display for MomentError {
                     Ambiguity::DayAndMonth => "the order of day and month is ambiguous",
                     Ambiguity::Gap => "the clocks skipped this time when they were set forward",
                     Ambiguity::Fold => "this time occurred twice because the clocks were set back",
-                    Ambiguity::Zones => "its time zones disagree",
+                    Ambiguity::Zones => "the given time zones disagree",
                 };
                 write!(f, "{why}: write {}", choices.join(" or "))
             }
@@ -136,7 +136,7 @@ fn check_quoted(flag: &str, text: &str, now: &ZonedDateTime) -> Result<(), Failu
     let mut joined = words.iter().filter(|word| word.len() > 1).map(|word| format!("{text} {word}"));
     let Some(whole) = joined.find(|whole| time(whole, now).is_ok()) else { return Ok(()) };
     let failure = Failure::bad_args(format!("put the whole time in quotes: --{flag} {}", golang::quote(&whole)));
-    Err(failure.hint("if its last word is a key, put the keys last, after --"))
+    Err(failure.hint("if the last word in those quotes is a key and not part of the time, put the keys after --"))
 }
 
 fn time(text: &str, now: &ZonedDateTime) -> Result<Timestamp, MomentError> {

@@ -55,28 +55,41 @@ pub fn failure(error: UndoError) -> Failure {
             Failure::error(&error).hint(format!("`{}` lists the deletions", Suggestion::here("dolmen undo")))
         }
         UndoError::NoSuchRow(_) => Failure::error(&error).hint(
-            "the command without that flag shows the rows; give a row's name, a whole key, or a prefix followed by *",
+            "without --include or --exclude, the command shows the plan's rows; give a row's name, a whole \
+             key, or a prefix followed by *",
         ),
         UndoError::NotInSnapshot => Failure::error(&error)
-            .hint("the same command without a scope lists what the cluster lacks. A folder needs --prefix")
+            .hint(
+                "the same command with only --from lists the keys that the cluster lacks. A key prefix \
+                   needs --prefix",
+            )
             .hint("if the deletion was compacted before the snapshot was taken, try an older one"),
         UndoError::NotAtRevision(_) => Failure::error(&error)
-            .hint("without --at, the command looks for the revision before the deletion. A folder needs --prefix"),
+            .hint("without --at, the command looks for the revision before the deletion. A key prefix needs --prefix"),
         UndoError::Compacted { oldest, .. } => Failure::error(&error)
-            .hint("a snapshot from before that compaction still has it: give that with --from, and the same --at")
+            .hint(
+                "a snapshot from before that compaction has the revision: give the file with --from, and \
+                   the same --at",
+            )
             .hint(revisions::other_sources_hint())
             .hint(format!("--at rev:{oldest} restores what was deleted after that revision")),
         UndoError::StateTooLarge { .. } => Failure::error(&error).hint(revisions::save_now()),
         UndoError::NoNamespace(_) => {
-            Failure::error(&error).hint("first restore it with --namespace alone, or create it")
+            Failure::error(&error).hint("first restore the namespace with --namespace alone, or create it")
         }
         UndoError::SeveralReleases(_) => Failure::bad_args(&error).hint("choose one with --namespace"),
         UndoError::OnlyCreates => {
             Failure::error(&error).hint("without --exact, the plan names the changed keys; give those with --exact")
         }
         UndoError::Terminating(_) => Failure::error(&error)
-            .hint("nothing was changed. Repeat the command when it is gone; `kubectl describe` shows what it waits for")
-            .hint("if it is stuck, add -w yaml: that prints the objects now, to edit or to create with kubectl later"),
+            .hint(
+                "nothing was changed. Repeat the command when the deletion ends; `kubectl describe` shows \
+                   what it waits for",
+            )
+            .hint(
+                "if the deletion is stuck, add -w yaml to print the objects now; edit or create them with \
+                   kubectl later",
+            ),
         UndoError::ConcurrentStart => Failure::error(&error).hint("this command has changed nothing").hint(list_hint()),
         UndoError::Ambiguous(_)
         | UndoError::NeedsMoment

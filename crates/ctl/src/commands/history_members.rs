@@ -204,7 +204,7 @@ fn unconfirmed(error: &Error) -> String {
             "it is etcd and keeps no history; run `etcdctl defrag` on it to remove compacted values from its file"
                 .to_owned()
         }
-        Code::Unavailable | Code::DeadlineExceeded => format!("{error}; it purges when it is back"),
+        Code::Unavailable | Code::DeadlineExceeded => format!("{error}; the member purges these keys when it is back"),
         _ => error.to_string(),
     }
 }

@@ -42,7 +42,7 @@ static LIST: Command = Command { usage: "list", short: "Show the id of every lea
 static KEEP_ALIVE: Command = Command {
     usage: "keep-alive [options] <leaseID>",
     short: "Renew a lease until interrupted",
-    flags: &[Flag::boolean("once", "Renew it once, and exit")],
+    flags: &[Flag::boolean("once", "Renew the lease once, and exit")],
     run: Some(keep_alive),
     ..Command::NEW
 };

@@ -26,7 +26,7 @@ static ADD: Command = Command {
     short: "Register a new member, before you start it",
     flags: &[
         Flag::text("peer-urls", "", "URLs at which the other members reach the new one, separated by commas"),
-        Flag::boolean("learner", "Add it as a learner, which has no vote until it is promoted"),
+        Flag::boolean("learner", "Add the member as a learner, which has no vote until it is promoted"),
     ],
     run: Some(add),
     ..Command::NEW
@@ -42,7 +42,7 @@ static REMOVE: Command = Command {
 static UPDATE: Command = Command {
     usage: "update <memberID> [options]",
     short: "Change a member's peer URLs",
-    flags: &[Flag::text("peer-urls", "", "Its new peer URLs, separated by commas")],
+    flags: &[Flag::text("peer-urls", "", "The member's new peer URLs, separated by commas")],
     run: Some(update),
     ..Command::NEW
 };

@@ -43,7 +43,7 @@ static POINTS: Command = Command {
             "Time to show (14:03, 14:03:11, -20m, a date and time); default: now, or the end of the repository",
         )
         .alias("around"),
-        Flag::new("within", ValueKind::OwnDuration, "10m", "Period to show before and after that time"),
+        Flag::new("within", ValueKind::OwnDuration, "10m", "Period to show before and after the time in --at"),
         Flag::text("from", "", "Read the changes from this backup `repository` (directory or URL) instead of a member"),
         Flag::text("timeline", "", "With --from, read the timeline with this `id` and its ancestors"),
         AUTHOR,

@@ -75,7 +75,7 @@ pub static COMMAND: Command = Command {
             "Restore the uninstalled Helm release with this `name`; --namespace chooses among several",
         ),
         Flag::text("since", "", "List the keys that were changed since this time or revision, to revert some"),
-        Flag::text("until", "", "With --since: only those that were changed up to this time or revision"),
+        Flag::text("until", "", "With --since: only keys that were changed up to this time or revision"),
         Flag::text(
             "author",
             "",
@@ -520,8 +520,11 @@ fn agrees_to_cancel(early: &Proposal) -> Result<bool, Failure> {
         return Ok(false);
     }
     write_stdout(undo::plan::text(early).as_bytes())?;
-    write_stdout(b"A second plan follows for stopping pods, and for what Kubernetes deletes meanwhile.\n")?;
-    process::confirm("Cancel the deletion now with this plan, to save the volumes? Otherwise undo waits.")
+    write_stdout(b"A second plan follows for pods that are stopping, and for objects deleted meanwhile.\n")?;
+    process::confirm(
+        "Cancel the deletion now with this plan, to save the volumes? Otherwise undo waits for Kubernetes to finish \
+         deleting, which may erase them.",
+    )
 }
 
 /// Cancels a deletion in progress by applying a first plan at once, then offers a second plan for the remaining keys.
@@ -557,7 +560,7 @@ async fn cancel_deletion(
     until_signal(both_runs)
         .await
         .and_then(|outcome| outcome)
-        .map_err(|failure| failure.hint(format!("`{again}` plans the rest")))
+        .map_err(|failure| failure.hint(format!("`{again}` plans the rest of the undo")))
 }
 
 /// Warns of deletions that happened while the shadow was disconnected: it knows that the keys are gone, but not their
@@ -691,7 +694,8 @@ fn show(link: &Link, proposal: &Proposal, may_ask: bool) -> Result<bool, Failure
         let end = match edits.len() {
             0 => "Found no key in this scope that differs from before the interval.".to_owned(),
             _ => format!(
-                "`{command}` plans to revert one. --include may be repeated, and takes a folder, PREFIX* or '*'."
+                "`{command}` plans to revert one. --include may be repeated, and takes a prefix ending in \
+                 /, PREFIX* or '*'."
             ),
         };
         let leased = (!restore.with_leased).then(|| "Keys with a lease are only listed with --with-leased.".to_owned());

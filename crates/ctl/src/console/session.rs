@@ -112,5 +112,5 @@ impl Session {
 }
 
 fn no_quorum() -> Problem {
-    Problem::new(Kind::Unavailable, "this needs a quorum, and the cluster has no leader")
+    Problem::new(Kind::Unavailable, "this request needs a quorum, and the cluster has no leader")
 }

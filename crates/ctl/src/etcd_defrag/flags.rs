@@ -59,7 +59,7 @@ const ROWS: [Row; 28] = [
         None,
         ValueKind::Float64,
         "0.9",
-        "Share of the quota that every database must be under for --auto-disalarm",
+        "Fraction of the quota that every database must be under for --auto-disalarm",
     ),
     ("version", None, ValueKind::Bool, "false", "Only show the version"),
 ];

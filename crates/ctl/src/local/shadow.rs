@@ -76,7 +76,7 @@ pub(crate) async fn choose(call: &Call, options: Options) -> Result<Options, Fai
         }
     }
     if usable.len() > 1 {
-        let failure = Failure::bad_connection("this machine has several shadows; add the flag of one");
+        let failure = Failure::bad_connection("this machine has several shadows; choose one with --endpoints");
         let choices = usable.iter().map(|(record, _)| format!("for {}: {}", describe(record), flag(record)));
         return Err(choices.fold(failure, Failure::hint));
     }
@@ -158,7 +158,7 @@ impl Target {
         } else if self.is_absent || follows_any(record, &self.urls) {
             Ok(())
         } else {
-            Err(format!("that is not known to be this cluster. If it is, add {}", flag(record)))
+            Err(format!("the cluster that it follows is not known to be this cluster. If it is, add {}", flag(record)))
         }
     }
 }
@@ -180,7 +180,7 @@ async fn options_for(shadow: &Found, need: Need, options: &Options) -> Result<Op
         return Err(format!("a learner with TLS needs {}, --cacert, --cert and --key", flag(record)));
     }
     let endpoint = shadow.verified_endpoint().await.map_err(|error| match error.kind() {
-        ErrorKind::PermissionDenied => "only root and its own user can verify it; try as root".to_owned(),
+        ErrorKind::PermissionDenied => "only root and the shadow's user can verify its socket; try as root".to_owned(),
         _ => format!("cannot connect to its socket: {error}"),
     })?;
     let mut secure = Secure { insecure_transport: true, ..Secure::default() };
@@ -202,11 +202,13 @@ async fn check_history(record: &Record, options: &Options) -> Result<(), String>
     // reports a failed login.
     let is_refusal = |error: &Error| matches!(error.code(), Code::PermissionDenied | Code::InvalidArgument);
     if let Some(error) = shadow.get("\0").await.err().filter(|error| !is_refusal(error)) {
-        let cause = error.connection().map_or("it is behind etcd, or does not answer", |cause| &cause.text);
+        let cause = error.connection().map_or("the shadow does not answer, or it is behind etcd", |cause| &cause.text);
         return Err(format!("{cause}. {advice}"));
     }
     match shadow.inspect_describe().await.ok().and_then(|it| it.shadow) {
-        Some(report) if !report.differences.is_empty() => Err(format!("it has differed from etcd. {advice}")),
+        Some(report) if !report.differences.is_empty() => {
+            Err(format!("the shadow's data has differed from etcd. {advice}"))
+        }
         _ => Ok(()),
     }
 }

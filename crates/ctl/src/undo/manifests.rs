@@ -49,7 +49,7 @@ pub fn print(restore: &Restore, objects: &Objects) -> Result<(), Failure> {
     }
     if result.manifests.is_empty() {
         return Err(
-            Failure::error("no object is left to print").hint("to print one that exists or is left out, give its key")
+            Failure::error("no object is left to print").hint("to print an existing or omitted object, give its key")
         );
     }
     Ok(())
@@ -79,7 +79,7 @@ fn note_left_out(restore: &Restore, result: &Manifests) {
     if !result.generated.is_empty() {
         let counts: Vec<String> =
             result.generated.iter().map(|(resource, count)| format!("{count} {resource}")).collect();
-        note(format!("left to Kubernetes (--with-volatile includes them): {}", counts.join(", ")));
+        note(format!("left for Kubernetes to recreate (--with-volatile includes them): {}", counts.join(", ")));
     }
     let layout = UndoRequest::Restore(restore.clone()).scope().layout;
     for row in rows::left_out(&layout, &result.left_out) {
@@ -196,7 +196,7 @@ fn unprintable(why: Unprintable) -> (&'static str, &'static str) {
         ),
         Unprintable::NoValue => (
             "not printed, because the history does not have its value",
-            "a snapshot or backup may have it: give that with --from",
+            "a snapshot or backup may have the value: name it with --from",
         ),
     }
 }

@@ -111,7 +111,7 @@ pub fn text(proposal: &Proposal) -> String {
     }
     let not_back = plan.not_back();
     if !not_back.is_empty() && !plan.steps.is_empty() {
-        lines.push("Not back after this plan, for the reasons above:".to_owned());
+        lines.push("Not restored by this plan, for the reasons above:".to_owned());
         list(&mut lines, not_back.into_iter());
     }
     escape::lines(lines)
@@ -286,7 +286,8 @@ pub fn explain(request: &UndoRequest, plan: &Plan, warning: &Warning) -> (&'stat
         Warning::MaybeReplaced => (
             "replaced",
             format!(
-                "new encrypted objects have these names, perhaps with new passwords. If one belongs to the others, delete \
+                "new encrypted objects have these names, perhaps with new passwords. If the restored \
+                 objects need an old one, find the new one, delete \
                  it with kubectl, and run `{undo_any}`. If not, add --exclude and its key."
             ),
         ),
@@ -442,7 +443,7 @@ pub fn explain(request: &UndoRequest, plan: &Plan, warning: &Warning) -> (&'stat
         Warning::Rewritten => {
             let text = format!(
                 "these objects were written after the deletion began, and come back without that change. It may be only a \
-                 status or a deletion mark; `{}` lists the versions.",
+                 status or a deletionTimestamp; `{}` lists the versions.",
                 Suggestion::here("dolmen history KEY")
             );
             ("rewritten", text)

@@ -18,7 +18,7 @@ pub const RETAIN: &str = r#"{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}"
 
 /// What to do while a namespace is being deleted.
 pub const RETAIN_HINT: &str =
-    "unless a volume's reclaim policy is Retain, its disk is erased with its claim: set that now";
+    "unless a volume's reclaim policy is Retain, its disk is erased with its claim: set the policy to Retain now";
 
 /// The lines for [`Event::AtRisk`]: the volumes, and the command that retains them.
 pub fn volume_warnings(volumes: &[VolumeAtRisk]) -> Vec<String> {

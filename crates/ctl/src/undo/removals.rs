@@ -23,7 +23,7 @@ pub fn describe(layout: &Layout, removal: &Removal) -> String {
     match &removal.cause {
         Cause::Request => keys,
         Cause::Routine => format!("{keys} (with a lease, or generated)"),
-        Cause::EncryptedWrite => format!("{keys} (an encrypted write, perhaps its deletion mark)"),
+        Cause::EncryptedWrite => format!("{keys} (an encrypted write, which may have set deletionTimestamp)"),
         Cause::Mark(key) => layout.name(key).map_or(keys, |name| match name.helm_record() {
             Some((release, _)) => format!("Helm release {}", escape::name(release)),
             None if name.namespace.is_some() => format!("namespace {}", escape::name(name.name)),
@@ -56,7 +56,7 @@ pub fn table(layout: &Layout, removals: &[Removal]) -> Vec<String> {
     if hidden > 0 {
         add(&removals[..hidden], "that a narrower scope shows");
     }
-    rows[rows.len().saturating_sub(ROWS)..].iter().for_each(|row| add(row, "in that folder"));
+    rows[rows.len().saturating_sub(ROWS)..].iter().for_each(|row| add(row, "under that prefix"));
     lines
 }
 

@@ -121,7 +121,7 @@ impl Report {
         let Finished { request, plan, applied: Applied { replaced, changed, .. }, reversed, .. } = &self.0;
         notes.list("restored in place of a new one that its controller had just created", replaced);
         if !replaced.is_empty() {
-            notes.add("hint: restart pods that may have started with the new ones");
+            notes.add("hint: restart pods that may have started with the objects that undo has now replaced");
         }
         notes.list(
             "restored although it was changed after the plan was made; `history` shows how",
@@ -140,7 +140,7 @@ impl Report {
         notes.list_with_hint(
             "bound to a volume that was due for deletion",
             released.flat_map(|(_, keys)| keys).filter(|key| !not_back.contains(key)).collect(),
-            "its provisioner may have begun to delete the disk: check the data",
+            "the volume's provisioner may have begun to delete the disk: check the data",
         );
         let routine = changed.iter().chain(&reversed.routine).filter(|key| !not_back.contains(key));
         notes.list("replaced or cleaned up by Kubernetes itself", routine);
@@ -215,7 +215,7 @@ impl Report {
 pub fn without_steps(request: &UndoRequest, plan: &Plan, is_of_last_deletion: bool) -> Result<(), Failure> {
     if let Some(key) = plan.warnings.get(&Warning::MaybeDeleting).and_then(BTreeSet::first) {
         let text = format!("cannot tell whether {} is being deleted, because it is encrypted", escape::name(key));
-        let hint = "ask kubectl: unless it shows Terminating, there is nothing to do";
+        let hint = "ask kubectl for the object's status: unless it shows Terminating, there is nothing to do";
         if is_of_last_deletion
             && matches!(request, UndoRequest::Restore(Restore { target: Target::Namespace(_) | Target::Crd(_), .. }))
         {
@@ -254,7 +254,8 @@ fn explain_not_reverted(request: &UndoRequest, plan: &Plan, notes: &mut Notes) {
     notes.list_with_hint(
         "not reverted, because its earlier value is purged or marked for deletion",
         others.iter().collect(),
-        "an older snapshot or backup may have it: give that with --from. -w yaml prints a marked object for kubectl",
+        "an older snapshot or backup may have it: give that with --from. -w yaml prints an object marked \
+         for deletion, for kubectl",
     );
 }
 

@@ -193,7 +193,7 @@ fn remarks(restore: &Restore, found: &Removals, choice: &Choice) -> Vec<String> 
         lines.extend(overwritten(restore, found).map(|text| format!("hint: {text}")));
     }
     if !earlier.is_empty() {
-        lines.push("Deleted earlier, and left out. If that was part of the mistake, add its --at:".to_owned());
+        lines.push("Deleted earlier, and left out. To restore these keys too, add their row's --at:".to_owned());
         lines.extend(removals::table(&layout, &earlier));
     }
     if let Some(last) = found.elsewhere.last() {
@@ -217,16 +217,19 @@ fn how_to_choose(restore: &Restore, found: &Removals) -> Vec<String> {
         open.target = Target::Key("SCOPE".into());
     }
     let command = suggest(&UndoRequest::Restore(open)).flag("at", "rev:N");
-    let mut lines =
-        vec![format!("`{command}` plans to restore that row and all later ones; --exclude drops keys from the plan")];
+    let mut lines = vec![format!(
+        "`{command}` plans to restore the deletion at rev:N and all later ones; --exclude drops keys from the plan"
+    )];
     if is_unscoped {
         lines.push(
             "SCOPE is a key, --namespace NAME, --crd NAME or --prefix PREFIX; --prefix '' is all keys".to_owned(),
         );
     }
     if found.list.iter().any(|it| it.cause == Cause::EncryptedWrite) {
-        lines
-            .push("an encrypted object must return without its deletion mark: choose the row of that write".to_owned());
+        lines.push(
+            "to restore an encrypted object without its deletionTimestamp, choose the row of its encrypted write"
+                .to_owned(),
+        );
     }
     if !restore.with_leased && found.list.iter().any(|it| it.cause == Cause::Routine) {
         lines.push("keys that had a lease need --with-leased".to_owned());

@@ -35,7 +35,7 @@ pub fn explain(reason: &Reason) -> (&'static str, String) {
         Reason::Excluded(_) => ("excluded", "excluded".to_owned()),
         Reason::OutsideScope(_) => ("outside_scope", "the same deletion, outside the scope".to_owned()),
         Reason::MayHaveRun => ("may_have_run", "may have run since".to_owned()),
-        Reason::MaybeOwned => ("maybe_owned", "encrypted, and may belong to it".to_owned()),
+        Reason::MaybeOwned => ("maybe_owned", "encrypted, and may belong to a restored object".to_owned()),
         Reason::Nearby { seconds, .. } => ("nearby", format!("another deletion, {seconds}s apart")),
         Reason::Routine => ("routine", "classified as a routine removal".to_owned()),
         Reason::Edited => ("edited", "not chosen".to_owned()),

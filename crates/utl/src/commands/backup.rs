@@ -324,7 +324,7 @@ fn verify_base(call: &Call, site: &Site, wanted: &Wanted) -> Result<(Vec<Base>, 
     let timeline = site.timeline_for(wanted).map_err(|error| {
         let ls = Suggestion::here("dolmen backup ls").flag("repo", call.text("repo"));
         let is_unknown = matches!(error, Error::NoBase { .. });
-        if is_unknown { refused(&error).hint(format!("`{ls}` lists the bases")) } else { refused(&error) }
+        if is_unknown { refused(&error).hint(format!("`{ls}` lists the base backups")) } else { refused(&error) }
     })?;
     let (repository, catalog) = (site.repository_of(timeline), &timeline.catalog);
     if site.timelines().len() > 1 {
@@ -364,7 +364,7 @@ fn prune(call: &Call) -> Result<(), Failure> {
     for repository in skipped {
         warn(&format!("the backups of another cluster, in {}, are not pruned: add --all", repository.url()));
     }
-    let bar = Bar::bytes("verifying the newest base", None);
+    let bar = Bar::bytes("verifying the newest base backup", None);
     let done = repositories.iter().try_fold(Pruning::default(), |done, repository| {
         let more = if apply {
             repository.prune(&keep, RealClock::unix_millis(), None, &|bytes| bar.add(bytes))

@@ -56,7 +56,8 @@ fn copy(call: &Call) -> Result<(), Failure> {
     }
     if let Some(error) = &copied.renewal_error {
         note(format!(
-            "warning: cannot renew the records of timelines: {error}; copy again if the target deletes by age"
+            "warning: cannot renew the records of timelines: {error}; copy again if the target's lifecycle \
+             rules delete old objects"
         ));
     }
     let there = Site::open(&to, None).map_err(|error| refused(&error))?;

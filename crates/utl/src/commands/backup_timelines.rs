@@ -153,5 +153,5 @@ fn release(call: &Call) -> Result<(), Failure> {
     }
     let ls = Suggestion::here("dolmen backup ls").flag("repo", call.text("repo"));
     let failure = Failure::error(format!("no labelled base backup has the id or label {word:?}"));
-    Err(failure.hint(format!("`{ls}` lists the bases; the labels of encrypted ones need --identity")))
+    Err(failure.hint(format!("`{ls}` lists the base backups; the labels of encrypted ones need --identity")))
 }

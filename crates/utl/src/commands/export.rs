@@ -16,7 +16,7 @@ pub(super) static COMMAND: Command = Command {
     own: true,
     flags: &[
         Flag::text("data-dir", "", "Path to the data directory of a stopped Dolmen member").required().dir(),
-        Flag::text("wal-dir", "", "Its WAL directory, if that is outside the data directory").dir(),
+        Flag::text("wal-dir", "", "The member's WAL directory, if it is outside the data directory").dir(),
         Flag::text("to", "", "Path to the etcd data directory to create").required().dir(),
         Flag::text(
             "target-version",

@@ -171,7 +171,7 @@ fn own_archives(member: &Survivor, known: &mut Vec<Counters>) -> Vec<Archive> {
         let why = match opened.recv_timeout(REPOSITORY_TIMEOUT).map(|site| site.and_then(newest)) {
             Ok(Ok(point)) => return Some(Archive { url, revision: point.revision, time_ms: point.time_ms() }),
             Ok(Err(error)) => with_causes(&error),
-            Err(_) => "timed out; name it as an argument to wait longer".to_owned(),
+            Err(_) => "timed out; name the repository as an argument to wait longer".to_owned(),
         };
         warn(&format!("the backup repository {url} may hold newer writes, but cannot be read: {why}"));
         None
@@ -244,7 +244,8 @@ fn next_steps(call: &Call, best: &Survivor, archives: &[Archive], first: i64, ap
         "{name} ({dir}) becomes a single-member cluster at its next start. Start it with its usual flags."
     ));
     lines.push(
-        "Check its revision then: a server of 0.2.0 or earlier keeps the old one, and its clients need a restart."
+        "After the start, check its revision: a server of 0.2.0 or earlier does not raise it, so its \
+         clients need a restart."
             .to_owned(),
     );
     if !others.is_empty() {

@@ -95,6 +95,7 @@ fn describe(snapshot: &SnapshotFile) -> String {
         format!("restores revision {} from {}", snapshot.revision, snapshot.options.snapshot.display()),
         format!("  the new cluster begins at revision {}", snapshot.first_revision),
         "  restore every member from this file with `dolmen restore`, under its own name and URL".to_owned(),
-        "  if an earlier restore has served clients, begin above it with --bump-revision N --mark-compacted".to_owned(),
+        "  if an earlier restore has served clients, begin above its revisions with --bump-revision N --mark-compacted"
+            .to_owned(),
     ])
 }

@@ -45,7 +45,8 @@ fn status(call: &Call) -> Result<(), Failure> {
     let status = outcome.map_err(failed)?;
     if !status.has_sha {
         complain(
-            "note: no SHA-256 at the end, as in a file copied from a data directory: keys, values and free pages are not covered\n",
+            "note: no SHA-256 at the end, as in a file copied from a data directory: keys, values and free \
+             pages are not covered by a checksum\n",
         );
     }
     printer::status(format, &status)

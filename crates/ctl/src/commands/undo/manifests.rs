@@ -57,7 +57,8 @@ fn read_saved(request: &mut UndoRequest) -> Result<Objects, Failure> {
             return read_saved(request);
         }
         Err(error @ UndoError::NotInSnapshot) if earlier_states.is_empty() => {
-            let hint = "check the name, or try an older snapshot. A folder needs --prefix, and an API server with a custom prefix needs --etcd-prefix";
+            let hint = "check the name, or try an older snapshot. A key prefix needs --prefix, and an API \
+                        server with a custom prefix needs --etcd-prefix";
             return Err(Failure::error(error).hint(hint));
         }
         Err(UndoError::NotInSnapshot) => {
