@@ -275,7 +275,7 @@ impl Auth {
             return Err(AuthError::AuthFailed);
         }
         let token = format!("{}.{index}", request.simple_token);
-        // A member with signed tokens sends no prefix.
+        // If the proposing member uses signed tokens, `simple_token` is empty, and there is no token to store.
         if !request.simple_token.is_empty() {
             tokens.assign(&request.name, &token, now);
         }

@@ -33,7 +33,7 @@ struct State {
     tokens: HashMap<String, Token>,
     /// Time of the next search for expired tokens.
     sweep_at: Mono,
-    /// Members that refuse Go's form, as far as this process has heard from them.
+    /// Members that refuse tokens in Go etcd's format, as far as this process has heard from them.
     legacy_members: BTreeSet<MemberId>,
 }
 
@@ -64,7 +64,7 @@ impl Tokens {
         Some(found.user.clone())
     }
 
-    /// Records whether a member runs a release of Dolmen that refuses Go's form.
+    /// Records whether a member runs a release of Dolmen that refuses tokens in Go etcd's format.
     pub fn set_legacy(&self, member: MemberId, is_legacy: bool) {
         let members = &mut self.state.lock().legacy_members;
         if is_legacy {

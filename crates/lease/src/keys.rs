@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-/// Maximum number of keys per run. A change after a clone copies one run.
+/// Maximum number of keys in one sorted chunk ("run") of the set. A change after a clone copies only one chunk.
 const MAX_RUN_KEYS: usize = 256;
 
-/// A sorted set of keys. Clones share the keys; cloning takes one step per run of a hundred or two.
+/// A sorted set of keys. Clones share the keys; cloning takes one step per chunk of up to 256 keys.
 #[derive(Clone, Debug, Default)]
 pub struct Keys {
-    /// Runs of ascending keys, in ascending order; none is empty.
+    /// Chunks of ascending keys, in ascending order; none is empty.
     runs: Vec<Arc<Vec<Bytes>>>,
     len: usize,
 }
@@ -38,7 +38,7 @@ impl Keys {
     }
 
     pub(crate) fn insert(&mut self, key: Bytes) {
-        // A key after all others is added to the last run.
+        // A key after all others is added to the last chunk.
         let at = self.run_of(&key).min(self.runs.len().saturating_sub(1));
         let Some(run) = self.runs.get_mut(at) else {
             self.runs.push(Arc::new(vec![key]));
@@ -87,7 +87,7 @@ impl Keys {
         taken
     }
 
-    /// Index of the run that would contain `key`; the number of runs if all of them end before it.
+    /// Index of the chunk in `runs` that would contain `key`; `runs.len()` if all of them end before it.
     fn run_of(&self, key: &[u8]) -> usize {
         self.runs.partition_point(|run| run.last().is_some_and(|last| last[..] < *key))
     }

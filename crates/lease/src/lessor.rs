@@ -28,7 +28,7 @@ pub struct Config {
     pub checkpoints: bool,
     /// Interval between checkpoints of a lease; leases with no more than this left get none.
     pub checkpoint_interval: Duration,
-    /// An expired lease that still exists this long after it was returned is returned again.
+    /// [`Lessor::expired`] reports a lease again if it still exists this long after it was last reported.
     pub retry_interval: Duration,
     /// Number of revokes per second that the cluster should handle; promotion spreads bursts of deadlines to 3/4 of it.
     pub revoke_rate: usize,
@@ -118,7 +118,8 @@ struct Times {
     /// Number of checkpoints returned but not applied yet: a renewal must not succeed before them, or they would
     /// outlive it.
     proposed: u32,
-    /// A renewal waits for checkpoint 0: no other is returned before that is applied.
+    /// A renewal waits for the entry that clears the lease's checkpoint. No new checkpoint is proposed until that is
+    /// applied.
     clearing: bool,
 }
 
@@ -241,7 +242,8 @@ impl Lessor {
         Some(lease.keys.take(usize::MAX))
     }
 
-    /// Detaches and returns the first keys of a lease, ascending, at most `max`: for a revoke in slices.
+    /// Detaches and returns the first keys of a lease, ascending, at most `max`: for a revoke that is applied in
+    /// several steps.
     pub fn take_keys(&mut self, id: LeaseId, max: usize) -> Vec<Bytes> {
         self.leases.get_mut(&id).map(|lease| lease.keys.take(max)).unwrap_or_default()
     }
@@ -269,7 +271,8 @@ impl Lessor {
         let Some(lease) = self.leases.get_mut(&id) else { return };
         lease.remaining_ttl = remaining_ttl.clamp(0, MAX_TTL_SECONDS);
         if let Some(times) = &mut lease.times {
-            // A leader's proposals are applied in order: checkpoints returned before a 0 are applied by now, or lost.
+            // A leader's proposals are applied in order: checkpoints proposed before one that clears the remaining TTL
+            // are applied by now, or lost.
             times.proposed = if remaining_ttl > 0 { times.proposed.saturating_sub(1) } else { 0 };
             times.clearing &= remaining_ttl > 0;
         }
@@ -468,7 +471,7 @@ impl Lessor {
             let lease = self.leases.get_mut(&id).expect("the queue names only leases that exist");
             let times = lease.times.as_mut().expect("the queue names only leases with a deadline");
             times.checkpoint = None;
-            // Hold it first: a renewal in between would make the checkpoint wrong.
+            // Block renewals of the lease first: a renewal in between would make the checkpoint wrong.
             self.renewals.hold(id, true);
             let left = self.renewals.deadline(id).map_or(0, |deadline| deadline.since(now));
             let remaining_ttl = left.div_ceil(SECOND) as i64;
@@ -520,7 +523,7 @@ impl Lessor {
             if expires <= target {
                 continue;
             }
-            // Leases that are n seconds after the start of the window need n seconds less.
+            // Leases that are n seconds after the start of the window need n seconds less delay.
             let share = (u128::from(SECOND) * u128::from(expires) / u128::from(target)) as u64;
             let delay = share.saturating_sub(remaining - base);
             window = base.saturating_add(delay);

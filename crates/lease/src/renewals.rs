@@ -35,7 +35,7 @@ pub struct Renewals(Arc<Mutex<Table>>);
 
 #[derive(Debug, Default)]
 struct Table {
-    /// From this time on, only the owner renews; 0 while closed.
+    /// From this time on, only the thread that owns the lessor renews; 0 while closed.
     open_until: Mono,
     /// The latest time passed by any caller.
     latest: Mono,

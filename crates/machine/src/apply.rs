@@ -133,7 +133,7 @@ enum Phase {
     Slices { id: u64, request: Slices, suspended: bool },
 }
 
-/// Requests that may take more than one slice.
+/// Requests whose work is unbounded, so that applying them may take several calls of [`Machine::step`].
 enum Slices {
     KeySpace(txn::Run),
     Revoke(LeaseRevokeRequest),
@@ -142,8 +142,8 @@ enum Slices {
 /// The progress of an entry.
 #[derive(Debug)]
 pub enum Progress {
-    /// The budget is spent; call [`Machine::step`] to continue. Contains the changes of this slice, which readers do not see
-    /// yet.
+    /// The budget is spent; call [`Machine::step`] to continue. Contains the changes of this step, which readers do not
+    /// see yet.
     More {
         changes: Vec<Change>,
     },
@@ -153,7 +153,7 @@ pub enum Progress {
     Done(Applied),
 }
 
-/// The progress of a request that may take several slices.
+/// The progress of a request that may take several calls of [`Machine::step`].
 pub(crate) enum Slice {
     More(Vec<Change>),
     Waits(Revision),
@@ -203,9 +203,9 @@ impl Machine {
         self.work.is_some()
     }
 
-    /// Continues the current entry until it is complete or the budget is spent. Its revision is atomic for readers and on
-    /// disk, however many slices it takes. `wanted`: whether a caller on this member waits for the response to the request
-    /// with this id; if not, data that only the response needs is not read.
+    /// Continues the current entry until it is complete or the budget is spent. Its revision is atomic for readers and
+    /// on disk, however many calls it takes. `wanted`: whether a caller on this member waits for the response to the
+    /// request with this id; if not, data that only the response needs is not read.
     ///
     /// # Errors
     /// As for [`Machine::apply`].
@@ -276,7 +276,8 @@ impl Machine {
         Progress::Done(Applied { index: work.index, op: work.op, outcome })
     }
 
-    /// Decodes, admits and authorises an entry, and executes it if it is short. The inner `Err` means that it takes slices.
+    /// Decodes, admits and authorises an entry, and executes it if it is short. The inner `Err` means that it is a long
+    /// request, which is executed in steps.
     fn start_entry(
         &mut self,
         work: &mut Work,
@@ -353,7 +354,8 @@ impl Machine {
         Ok(self.authorise(who, command)?)
     }
 
-    /// Runs one slice of a long request. `waited_for`: the last record that it had to wait for.
+    /// Continues a long request until it is done or the budget is spent. `waited_for`: the last record that it had to
+    /// wait for.
     fn slice(
         &mut self,
         request: &mut Slices,

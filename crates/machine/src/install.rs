@@ -86,8 +86,8 @@ pub struct Installed {
 }
 
 impl Machine {
-    /// The whole state as the source of a bbolt file, pinned at the applied index. Call it between runs, after
-    /// [`Machine::commit`].
+    /// The whole state as the source of a bbolt file, pinned at the applied index. Call it between batches of entries,
+    /// after [`Machine::commit`].
     ///
     /// # Errors
     /// The store cannot be read.

@@ -147,9 +147,9 @@ pub struct Applied {
 pub enum Outcome {
     /// The empty entry of a new leader.
     Empty,
-    /// A request. `id`: the id under which its proposer waits. `changes`: the changes for watchers. `sliced`: `changes` only
-    /// has those of the last slice; earlier ones were returned with [`Progress::More`], and all of them can now be read from
-    /// the store at the current revision.
+    /// A request. `id`: the id under which its proposer waits. `changes`: the changes for watchers. `sliced`: `changes`
+    /// only has those of the last step; earlier ones were returned with [`Progress::More`], and all of them can now be
+    /// read from the store at the current revision.
     Request { id: u64, result: Result<Response, ApplyError>, changes: Vec<Change>, sliced: bool },
     /// A membership change, executed or rejected. In both cases raft must be given [`Machine::conf_state`]. `id`: the id
     /// under which its proposer waits.
@@ -203,17 +203,17 @@ pub struct Machine {
     applied_term: Term,
     chain: Chain,
     timeline: Option<Timeline>,
-    /// Table changes of the current run.
+    /// Table changes since the last [`Machine::commit`].
     ops: Vec<TableOp>,
     /// The last applied compaction, until its hash is requested.
     compaction: Option<Compaction>,
     /// See [`Machine::take_ranges`].
     ranges: u64,
-    /// Leases that the entries of this run revoked or checkpointed.
+    /// Leases that were revoked or checkpointed since the last [`Machine::commit`].
     touched_leases: Vec<LeaseId>,
     /// The entry that is being applied.
     work: Option<apply::Work>,
-    /// Whether this run has entries that are not committed to the store yet.
+    /// Whether entries have been applied that are not committed to the store yet.
     dirty: bool,
 }
 
@@ -312,7 +312,7 @@ impl Machine {
         }
     }
 
-    /// Ends a run: writes everything applied since the last call as one atomic batch.
+    /// Writes everything applied since the last call as one atomic batch.
     pub fn commit(&mut self) {
         if !self.dirty {
             return;
@@ -453,7 +453,7 @@ impl Machine {
         &self.quotas
     }
 
-    /// Recent changes of the small tables.
+    /// Recent changes of leases, users, roles and the other tables besides the keys.
     pub fn table_changes(&self) -> &Arc<TableChanges> {
         &self.table_changes
     }

@@ -15,9 +15,9 @@ use crate::{ApplyError, Machine, Response, users};
 pub(crate) const MISSED: &str = "dolmenMissed1";
 /// Limit for the number of ranges of missed revisions. Above it, the two oldest are merged.
 const MAX_MISSED: usize = 1000;
-/// The TTL of a lease that is only known from a key.
+/// The TTL assumed for a lease that a mirrored key refers to, until etcd reports the real one.
 const ASSUMED_TTL_SECONDS: i64 = 3600;
-/// The encoded author of a change among missed revisions: only a cause.
+/// The encoded `Author` of the revisions that the shadow has missed. Only its `cause` is set.
 const MISSED_AUTHOR: &[u8] = b"\x22\x14missed by the shadow";
 
 pub(crate) fn load(tables: &Tables) -> Vec<Missed> {
@@ -31,8 +31,8 @@ fn revision(event: &Event) -> i64 {
 }
 
 impl Machine {
-    /// Revisions that the store already has are skipped, so a request may be repeated. A part of a copy adds nothing to
-    /// `changes`, and is answered like a compaction.
+    /// Revisions that the store already has are skipped, so a request may be repeated. A request that belongs to a full
+    /// copy of etcd's keys adds nothing to `changes`, and is answered like a compaction.
     pub(crate) fn mirror(
         &mut self,
         request: InternalMirrorRequest,
@@ -104,7 +104,7 @@ impl Machine {
         match all.last_mut() {
             None => all.push(Missed { after: 0, before }),
             Some(last) if before <= last.before => return,
-            // The last copy was interrupted.
+            // The last full copy of etcd's keys was interrupted, so its range of missed revisions is extended.
             Some(last) if current < last.before => last.before = before,
             Some(_) => all.push(Missed { after: current, before }),
         }

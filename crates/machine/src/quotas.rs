@@ -18,7 +18,7 @@ const ROW: &[u8] = b"dolmenQuota1/";
 #[derive(Debug, Default)]
 pub struct Quotas {
     by_prefix: RwLock<BTreeMap<Bytes, Quota>>,
-    /// Lets writes skip the lock.
+    /// Whether any quota exists. If none does, writes need not lock `by_prefix`.
     has_any: AtomicBool,
 }
 

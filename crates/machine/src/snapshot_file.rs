@@ -23,7 +23,7 @@ const MAX_MOVE: usize = 64;
 /// In both tables of [`Blocks`]: the block has been released.
 const RELEASED: u32 = u32::MAX;
 
-/// The free space that the conversion of a file of `len` bytes is given, beside that file.
+/// The free disk space, in bytes, that is required to convert a received bbolt file of `len` bytes into a store.
 pub fn conversion_bytes(len: u64) -> u64 {
     len / 4
 }
@@ -35,7 +35,7 @@ pub(crate) struct SnapshotFile {
     blocks: RefCell<Blocks>,
 }
 
-/// Takes 2 MB for a gigabyte.
+/// Maps the file's original blocks to their current places. Takes 2 MB of memory for each gigabyte of the file.
 struct Blocks {
     /// For each block of the original file, its place now.
     places: Vec<u32>,
@@ -75,7 +75,7 @@ impl SnapshotFile {
         let old_end = blocks.contents.len() as u32;
         let new_end = old_end - blocks.free.len() as u32;
         if offset_of(old_end) > self.len {
-            // The last block is moved as a whole.
+            // Pad the file to a whole number of blocks, so that the last block can be moved like the others.
             self.file.set_len(offset_of(old_end))?;
         }
         blocks.free.sort_unstable();

@@ -24,7 +24,7 @@ use crate::{Machine, decode_request};
 /// The key in table `Meta` that contains the [`Timeline`] as JSON; never exported.
 pub(crate) const TIMELINE: &str = "dolmenTimeline";
 
-/// Older ancestors are forgotten.
+/// Maximum number of ancestors that a timeline lists; older ones are forgotten.
 const MAX_ANCESTORS: usize = 64;
 
 /// The random id of a timeline. Its text form is 16 hexadecimal digits.
@@ -142,7 +142,8 @@ impl Timeline {
         InternalRaftRequest {
             // etcd panics on a request without a header.
             header: Some(RequestHeader::default()),
-            // Members that do not know the field read the alarms instead.
+            // Members that do not know the `timeline` field apply the entry as a request to list alarms, which has no
+            // effect.
             alarm: Some(AlarmRequest::default()),
             timeline: Some(InternalTimelineRequest { timeline: self.to_json(), term: term.get() }),
             ..InternalRaftRequest::default()

@@ -23,7 +23,8 @@ use parking_lot::{Mutex, RwLock};
 use prost::encoding::{decode_varint, encode_varint};
 
 const MARKS_IN_ROW: usize = 64;
-/// Number of marks after a backward jump of the time within which timestamps from the previous clock may appear again.
+/// Number of recorded times (one per second) after a backward jump of the time within which timestamps from the
+/// previous clock may appear again.
 const INTERLEAVED_MARKS: usize = 8;
 /// An entry without a timestamp gets the time of its arrival if it was committed at most this long before.
 const MAX_DELAY_MILLIS: u64 = 2_000;
@@ -43,7 +44,7 @@ pub struct Times {
 struct Confirmed {
     at: Mono,
     unix_millis: u64,
-    /// The newest revision, and when it was first seen. It becomes a mark if it has no time.
+    /// The newest revision, and when it was first seen. This pair is recorded if the revision has no timestamp.
     newest: Mark,
 }
 
@@ -66,7 +67,8 @@ impl Times {
         if delay <= MAX_DELAY_MILLIS { confirmed.unix_millis + delay } else { 0 }
     }
 
-    /// The mark that ends the last revisions without a time. It is stored with the next revision.
+    /// If the newest revisions have no time: the last of them, and the time by which it had arrived. This pair is
+    /// stored with the next revision.
     fn pending(&self, rows: &BTreeMap<i64, Vec<Mark>>) -> Option<Mark> {
         let row = rows.values().next_back().map_or(&[][..], Vec::as_slice);
         if row.last().is_some_and(|last| last.1 != 0) {
@@ -97,7 +99,8 @@ impl Times {
     pub fn time_of(&self, revision: i64) -> u64 {
         let rows = self.rows.read();
         let Some((_, row)) = rows.range(..=revision).next_back() else { return 0 };
-        // If a revision has a mark without a time, its second mark only records by when it had arrived.
+        // A revision that is recorded with time 0 has an unknown time. A second pair for it only says by when it had
+        // arrived.
         if row.binary_search(&(revision, 0)).is_ok() {
             return 0;
         }
@@ -105,7 +108,7 @@ impl Times {
         at.checked_sub(1).map_or(0, |at| row[at].1)
     }
 
-    /// Whether the marks begin at or before a revision.
+    /// Whether the recorded times begin at or before a revision.
     pub fn reach(&self, revision: i64) -> bool {
         let first = self.rows.read().values().flatten().next().copied();
         first.is_some_and(|(first, time)| first < revision || first == revision && time != 0)
@@ -145,8 +148,8 @@ impl Times {
         let first = rows.values().flatten().find(|mark| mark.1 != 0).copied().unwrap_or((i64::MAX, u64::MAX));
         let (mut earlier, mut before) = (BTreeMap::new(), Mark::default());
         for mark in moments.iter().map(|moment| (moment.revision, moment.time.max(0) as u64)) {
-            // Keep a mark that is too late, but without its time. If it were dropped, its revisions would get the time
-            // of the previous mark, however old that is.
+            // If a copied time is not before this member's first one, keep its revision with time 0 (unknown). If the
+            // pair were dropped, its revisions would get the previous pair's time, however old that is.
             let mark = if mark.1 < first.1 { mark } else { (mark.0, 0) };
             let goes_on = mark.1 > before.1 || mark.1 == 0 && !earlier.is_empty();
             if mark.0 > before.0 && goes_on && mark.0 < first.0 {
@@ -164,7 +167,7 @@ impl Times {
     }
 }
 
-/// Follows the log's timestamps, and adds marks.
+/// Follows the log's timestamps, and records the first revision of each second in [`Times`].
 #[derive(Debug, Default)]
 pub(crate) struct LogClock {
     last: u64,
@@ -182,8 +185,8 @@ impl LogClock {
         if let Some(pending) = pending.filter(|pending| pending.0 == revision - 1) {
             let mut rows = times.rows.write();
             if rows.is_empty() {
-                // The revision may be much older than its mark, which matters once earlier marks are copied from
-                // another member.
+                // The revision may be much older than the time at which it was first seen, so it is also recorded with
+                // time 0 (unknown). That matters once earlier times are copied from another member.
                 add(&mut rows, (pending.0, 0));
             }
             ops.push(add(&mut rows, pending));
@@ -203,8 +206,8 @@ impl LogClock {
             times.rows.write().insert(revision, row);
         } else if time >= self.last.saturating_add(MARK_MILLIS) {
             let (mut rows, mut first) = (times.rows.write(), revision);
-            // Timestamps from members with different clocks alternate. The marks follow the clock that is ahead;
-            // otherwise each switch would add a row.
+            // Timestamps from members with different clocks alternate. The recorded times follow the clock that is
+            // ahead; otherwise each switch would add a row.
             if let Some(reversal) = interleaved(&rows, time).filter(|_| is_reversal(time, self.last)) {
                 (first, self.last) = reversal;
                 ops.extend(rows.split_off(&first).into_keys().map(|first| write(first, None)));
@@ -216,7 +219,7 @@ impl LogClock {
         }
     }
 
-    /// The time of the last mark, in milliseconds since 1970.
+    /// The last recorded time, in milliseconds since 1970.
     pub fn last(&self) -> u64 {
         self.last
     }
@@ -233,7 +236,8 @@ impl Times {
     }
 }
 
-/// Adds a mark after all others. A mark without a time starts a new row only if there is none yet.
+/// Appends a (revision, time) pair, and returns the write of its row. A pair with time 0 starts a new row only if there
+/// is none yet.
 fn add(rows: &mut BTreeMap<i64, Vec<Mark>>, mark: Mark) -> TableOp {
     let has_room = |row: &Vec<Mark>| row.len() < MARKS_IN_ROW || mark.1 == 0 || row.last() == Some(&(mark.0, 0));
     let first = rows.last_key_value().filter(|(_, row)| has_room(row)).map_or(mark.0, |(first, _)| *first);
@@ -264,7 +268,8 @@ fn interleaved(rows: &BTreeMap<i64, Vec<Mark>>, time: u64) -> Option<Mark> {
     repeated.filter_map(reversal_at).find(|(_, high)| high.abs_diff(time) <= TOLERANCE_MILLIS)
 }
 
-/// All marks, with time 0 where a clock may have been wrong. They are only copied if there is a reversal.
+/// All (revision, time) pairs, with time 0 where a clock may have been wrong. They are only copied if the times go
+/// backwards somewhere.
 fn trusted(rows: &BTreeMap<i64, Vec<Mark>>) -> Box<dyn Iterator<Item = Mark> + '_> {
     let marks = rows.values().flatten().copied();
     if rows.values().zip(rows.values().skip(1)).all(|(before, row)| reversal(before, row).is_none()) {
@@ -296,8 +301,8 @@ fn write(first: i64, row: Option<&Vec<Mark>>) -> TableOp {
     TableOp { table: Table::Meta, key, value: row.map(|row| encode(row)) }
 }
 
-/// Encodes each mark as two varints: the differences from the previous revision and time. A difference of 0 means that there
-/// is no time, because no two times are the same.
+/// Encodes each (revision, time) pair as two varints: the differences from the previous revision and time. A difference
+/// of 0 means that there is no time, because no two times are the same.
 fn encode(row: &[Mark]) -> Bytes {
     let (mut out, mut before) = (Vec::with_capacity(row.len() * 5), (0, 0));
     for mark in row {

@@ -226,7 +226,7 @@ enum Step {
 /// The steps of a transaction, which are determined and checked before any write.
 struct Plan {
     steps: Vec<Step>,
-    /// The undecided parts, in reverse order.
+    /// The transactions and operations that have not been turned into `steps` yet; the next one is last.
     undecided: Vec<Undecided>,
     /// Number of steps that have been checked.
     checked: usize,
@@ -546,8 +546,9 @@ fn write_put(
     Ok((PutResponse { header: header(txn.revision()), prev_kv: before.filter(|_| request.prev_kv) }, later))
 }
 
-/// A request that is executed in slices: it is decided, checked and executed. All values on which its result depends are
-/// read before anything is written; after that, it can only fail if one of them has become unreadable since.
+/// A request that is executed in bounded steps: its compares are evaluated, then its operations are checked and
+/// executed. All values on which its result depends are read before anything is written; after that, it can only fail
+/// if one of them has become unreadable since.
 pub(crate) struct Run {
     plan: Plan,
     stage: Stage,
@@ -564,7 +565,8 @@ enum Stage {
     Execute(std::vec::IntoIter<Step>, Option<Deletion>),
 }
 
-/// A deletion that takes more than one slice: its response so far, its range, and the key at which to continue.
+/// A deletion that takes more than one call of [`Run::step`]: its response so far, its range, and the key at which to
+/// continue.
 type Deletion = (DeleteRangeResponse, KeyRange, Option<Bytes>);
 
 impl Run {

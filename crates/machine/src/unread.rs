@@ -27,7 +27,7 @@ pub(crate) struct DeferredRead {
 pub struct Unread {
     view: ReadTxn,
     response: Response,
-    /// In reverse order.
+    /// The ranges that still have to be read; the next one is last.
     later: Vec<DeferredRead>,
     /// Number of bytes read so far.
     held: usize,

@@ -32,7 +32,7 @@ use prost::Message;
 use crate::start::{Layout, StartError, lock};
 
 const MARKER: &str = "force-new-cluster";
-/// Exists if the last start had the flag.
+/// The name of a marker file that exists if the last start had `--force-new-cluster`.
 const FLAG_USED: &str = "force-new-cluster.used";
 /// Exists next to the marker if the loss of the log's last entries was accepted.
 const INCOMPLETE: &str = "force-new-cluster.incomplete";
@@ -62,7 +62,7 @@ impl Jump {
     }
 }
 
-/// As [`force_at_next_start`], with a jump.
+/// As [`force_at_next_start`], and that start also raises the revision and the term as `jump` says.
 ///
 /// # Errors
 /// The member is running, or the disk fails.
@@ -72,7 +72,7 @@ pub fn jump_at_next_start(disk: &dyn Disk, layout: &Layout, jump: Jump) -> Resul
     disk.write_atomic(&marker.dir.join(MARKER), jump.text().as_bytes()).map_err(|source| marker.failed(source))
 }
 
-/// The jump that no start has completed yet.
+/// The revision jump that a rescue has requested and no start has completed yet.
 ///
 /// # Errors
 /// The marker cannot be read.
@@ -105,7 +105,7 @@ pub fn is_forced_at_next_start(disk: &dyn Disk, layout: &Layout) -> Result<bool,
 pub fn accept_incomplete_log(disk: &dyn Disk, layout: &Layout) -> Result<bool, StartError> {
     let _lock = lock(disk, layout)?;
     let marker = Marker::new(disk, layout);
-    // A flag left over from an earlier start does not mean that the operator accepts losing writes.
+    // A `--force-new-cluster` left over from an earlier start does not mean that the operator accepts losing writes.
     let is_left_in_place = marker.flag_used().is_set()? && !marker.is_set()?;
     if is_left_in_place || !Wal::is_incomplete(disk, &layout.wal)? {
         return Ok(false);
@@ -201,7 +201,7 @@ impl<'a> Marker<'a> {
 
 /// Makes this member the only one. `state`: raft's configuration as `machine` has applied it. `timeline` begins if
 /// there are other members to remove, entries were lost, or the revision jumps. Otherwise, this only commits the whole
-/// log. After a jump, returns the mark at which the log now begins.
+/// log. After a jump, returns the WAL snapshot record at which the log now begins.
 ///
 /// # Errors
 /// The member is no longer part of the cluster, the flag was left in place, or the disk fails.

@@ -15,14 +15,15 @@ pub struct ChainPoint {
     pub revision: i64,
 }
 
-/// Points are kept at multiples of these intervals. Members compare every few seconds: the fine ones serve when few
-/// entries are written, and the coarse ones reach back over a quarter of a million entries.
+/// Samples of the hash are kept at log indexes that are multiples of these intervals. Members compare every few
+/// seconds: the fine ones serve when few entries are written, and the coarse ones reach back over a quarter of a
+/// million entries.
 const FINE: u64 = 64;
 const COARSE: u64 = 4096;
-/// Number of points kept of each kind.
+/// Number of samples kept for each of the two intervals.
 const KEPT: usize = 64;
 
-/// The recent points of this member.
+/// This member's recent samples of the running hash.
 #[derive(Debug, Default)]
 pub(crate) struct ChainPoints {
     fine: VecDeque<ChainPoint>,

@@ -44,7 +44,7 @@ impl DiskSpace {
     }
 }
 
-/// The result of the latest check.
+/// The result of the latest check of free disk space and of the quota.
 pub(crate) struct Disk {
     space: AtomicU8,
     pub(crate) ballast: Mutex<BallastLevel>,

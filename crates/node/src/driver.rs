@@ -154,7 +154,7 @@ pub fn spawn(
     let close_thread = spawn_named("close").spawn(move || free_files(&closing, &*disk, || has_free_space(&state)))?;
     let (to_close, removed) = (released.clone(), released.clone());
     let (to_peers, logger) = (peers.clone(), node.logger());
-    // One waiting request covers all later ones.
+    // The channel holds one request: a flush that has not begun yet also serves all later requests.
     let (flush_slots, flushes) = sync_channel(1);
     let (slots, slots_failed, state) = (wal.slot_writer(), failed.clone(), shared.clone());
     let preallocator = wal.preallocator();
@@ -206,9 +206,10 @@ pub fn spawn(
     spawn_named("node").spawn(move || {
         IS_URGENT.set(true);
         let reason = driver.run();
-        // These threads end when the loop has dropped its ends of their queues; the last two after the first two.
+        // These threads end when the loop has dropped its ends of their queues; `slots_thread` and `close_thread` end
+        // after the WAL's and the store's threads.
         let threads = [wal_thread, store_thread, hash_thread, history_thread, log_thread, slots_thread, close_thread];
-        // After a fatal error nothing is left to save, and the cause may be a disk on which they hang.
+        // After a fatal error nothing is left to save, and the cause may be a disk on which these threads hang.
         let is_fatal = matches!(reason, StopReason::Fatal(_));
         let outcome = if is_fatal || threads.into_iter().all(|thread| thread.join().is_ok()) {
             Ok(reason)
@@ -245,8 +246,8 @@ struct Driver {
 }
 
 impl Driver {
-    /// Records a slow apply. The time counts from the start of the entry, which may have taken several turns, to the
-    /// end of this turn.
+    /// Records a slow apply. The time counts from the start of the entry, which may have taken several iterations of
+    /// the node's loop, to the end of this iteration.
     fn record_if_slow(&self, nanos: u64, Done { entry, answer, .. }: Done) {
         if nanos <= self.node.config().slow_apply_nanos {
             return;
@@ -456,7 +457,7 @@ fn run_wal_jobs(
         }
         defer(schedule.after_jobs(&mut wal, release, RealClock::mono())?);
     }
-    // Another member's files may have the same names by now.
+    // If the data directory was removed, do not close the WAL: its paths may now name another member's files.
     if shared.has_lost_files() { Ok(()) } else { wal.close() }
 }
 

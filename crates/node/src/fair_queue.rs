@@ -11,7 +11,7 @@ pub(crate) struct Item {
 }
 
 pub(crate) trait Queue: Default {
-    /// Names the flow of an item, at each level.
+    /// Identifies the flow that an item belongs to, with one key for each level of nested queues.
     type Flow;
 
     fn push(&mut self, flow: Self::Flow, item: Item);

@@ -236,7 +236,8 @@ fn rosters(answers: &[Answer]) -> impl Iterator<Item = &Roster> {
     })
 }
 
-/// Whether running members, none of which lists `id` as published, represent their cluster.
+/// Whether the member lists in `rosters`, none of which has `id` as published, can be trusted as the cluster's current
+/// one: a quorum has confirmed one of them, or every quorum includes a member that sent one.
 fn is_cluster(id: MemberId, rosters: &[&Roster]) -> bool {
     if rosters.iter().any(|roster| roster.confirmed && roster.find(id).is_some()) {
         return true;
@@ -310,9 +311,9 @@ pub fn may_join(configured: &Configured<'_>, answers: &[Answer]) -> Verdict<Join
         return Verdict::Refuse(Refusal::Published { id });
     }
     match (configured.mismatch(roster), id) {
-        // Since all members are named and the count matches, this one is among them.
+        // The member list was confirmed by a quorum, so a mismatch means that the flags are wrong.
         (Some(refusal), _) if confirmed.is_some() => Verdict::Refuse(refusal),
-        // All other members agree, and wait for this one.
+        // No quorum has confirmed the list, as it may need this member, but enough members agree on it.
         (Some(refusal), Some(id)) if is_cluster(id, &running) => Verdict::Refuse(refusal),
         (None, Some(id)) if is_cluster(id, &running) => {
             Verdict::Start(Joining { id, cluster_id: roster.cluster_id, members: roster.members.clone() })

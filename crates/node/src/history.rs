@@ -6,7 +6,8 @@ use bytes::Bytes;
 use dolmen_mvcc::RangeError;
 use dolmen_watch::{Event, HistoryError, Scan, Scanned};
 
-/// A slice of history to read for watchers that are far behind, outside the node's thread, because it may only be on disk.
+/// A range of revisions to read for watchers that are far behind, outside the node's thread, because it may only be on
+/// disk.
 pub struct HistoryJob {
     scan: Scan,
     history: History,
@@ -17,7 +18,7 @@ impl HistoryJob {
         Self { scan, history: History { may_wait: true, ..history } }
     }
 
-    /// Reads the slice; pass the result to the node as [`crate::Input::Scanned`].
+    /// Reads the revisions; pass the result to the node as [`crate::Input::Scanned`].
     pub fn run(self) -> Scanned {
         self.scan.run(&self.history)
     }

@@ -34,7 +34,8 @@ struct State {
 }
 
 impl State {
-    /// Counts an item, and returns what to queue for it.
+    /// Adds an item's size to `bytes` and returns the item. Above [`MAX_BYTES`], returns `Input::Overflow` for a
+    /// caller's proposal, and `None` for a peer's message.
     fn admit(&mut self, item: Input) -> Option<Input> {
         let (bytes, caller) = match &item {
             Input::Submit(Submission { request: Request::Propose { data, .. }, completion, .. }) => {

@@ -117,7 +117,7 @@ impl Histogram {
     }
 }
 
-/// How many requests of each kind a turn has applied, and whether they succeeded.
+/// How many requests of each kind one iteration of the node's loop has applied, and whether they succeeded.
 #[derive(Clone, Debug, Default)]
 pub struct Applied(Vec<(Op, bool, u64)>);
 
@@ -142,8 +142,8 @@ impl Default for ApplyTimes {
 }
 
 impl ApplyTimes {
-    /// Records the requests of one turn. Its duration is divided equally among them, because timing each request would
-    /// cost more than applying most of them.
+    /// Records the requests of one iteration of the node's loop. Its duration is divided equally among them, because
+    /// timing each request would cost more than applying most of them.
     pub fn observe(&self, nanos: u64, applied: &Applied) {
         let all: u64 = applied.0.iter().map(|(.., count)| count).sum();
         for (op, success, count) in &applied.0 {

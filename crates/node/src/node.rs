@@ -134,14 +134,14 @@ pub struct Config {
     pub shadow: bool,
     /// A leader hands over to a healthy voter with a higher priority.
     pub leader_priority: i32,
-    /// Number of applied entries between raft snapshots (marks at which the WAL can be truncated).
+    /// Number of applied entries between raft snapshots (positions at which the WAL can be truncated).
     pub snapshot_count: u64,
     /// Number of entries kept in memory behind a snapshot, for followers that are slightly behind.
     pub catch_up_entries: u64,
     /// Whether a follower that is further behind than `catch_up_entries` gets a snapshot, even if the log on disk has
     /// the entries it needs.
     pub snapshot_beyond: bool,
-    /// Limit for the bytes of entries that raft's log holds in memory, and that are written between two snapshot marks,
+    /// Limit for the bytes of entries that raft's log holds in memory, and that are written between two raft snapshots,
     /// regardless of their number. Entries that are not yet applied or not yet durable in the store are kept in
     /// addition. A follower that is further behind gets entries from the log on disk.
     pub log_bytes: u64,
@@ -149,8 +149,8 @@ pub struct Config {
     /// away for a while needs no snapshot. Segments that are still needed are kept in any case. With 0, only those are kept.
     pub log_disk_bytes: u64,
     pub max_request_bytes: usize,
-    /// Bytes of entries, keys and values that are applied in one turn before other work gets its chance, even in the middle
-    /// of an entry.
+    /// Bytes of entries, keys and values that are applied in one iteration of the node's loop before other work gets
+    /// its chance, even in the middle of an entry.
     pub apply_bytes_per_turn: usize,
     /// When this many bytes wait to be written by the store, proposals wait and the leader's entries are not
     /// accepted, so that memory use stays bounded.
@@ -247,7 +247,7 @@ pub enum Input {
     StoreDone(JobDone),
     /// The hash of a compaction is stored; a caller may be waiting for it under this id.
     Hashed(u64),
-    /// A slice of history for watchers has been read.
+    /// A range of past revisions for watchers has been read.
     Scanned(Scanned),
     /// A chunk of the log has been read, or could not be.
     LogRead(LogRead),
@@ -268,9 +268,9 @@ pub enum Input {
 pub struct WalJob {
     pub hard_state: Option<HardState>,
     pub entries: Vec<Entry>,
-    /// A snapshot mark, written before the entries and the hard state.
+    /// A WAL snapshot record, written before the entries and the hard state.
     pub snapshot: Option<walpb::Snapshot>,
-    /// Whether the mark is of a snapshot received from the leader, rather than of our own progress.
+    /// The leader's snapshot, if `snapshot` records its installation rather than this member's own progress.
     received: Option<Snapshot>,
     /// The store durably holds the entries up to this index, so their segments may be removed, except for the newest ones
     /// that fit in this many bytes.
@@ -293,13 +293,14 @@ pub struct Effects {
     pub wal: Vec<WalJob>,
     pub store: Vec<Job>,
     pub install: Option<InstallJob>,
-    /// The first entry that was completed in this turn.
+    /// The first entry that was completed in this iteration of the node's loop.
     pub applied: Option<Done>,
-    /// The requests that were applied in this turn.
+    /// The requests that were applied in this iteration of the node's loop.
     pub requests: Applied,
     /// The hash of a compaction, to be computed on any thread and reported as [`Input::Hashed`] with the id.
     pub hashes: Vec<(u64, CompactionHash)>,
-    /// A slice of history to read on any thread and report as [`Input::Scanned`]. There is only one at a time.
+    /// A range of past revisions for watchers, to read on any thread and report as [`Input::Scanned`]. There is only
+    /// one at a time.
     pub history: Option<HistoryJob>,
     /// Chunks of the log to read for members that are behind, on any thread; report each as [`Input::LogRead`].
     pub log_reads: Vec<LogJob>,
@@ -308,15 +309,15 @@ pub struct Effects {
     pub record: Option<RecordJob>,
     /// Received snapshots that are not needed any more.
     pub remove: Vec<ReceivedSnapshot>,
-    /// Replies by runtime.
+    /// Replies to callers, grouped by the index of the runtime (thread) on which they wait.
     pub replies: BTreeMap<u16, Vec<(u64, Reply)>>,
     /// The new configuration, if it changed: the other members, and the removed ones.
     pub peers: Option<(Vec<PeerAddress>, Vec<MemberId>)>,
-    /// There is more to do: start the next turn without waiting.
+    /// There is more to do: call [`Node::advance`] again without waiting.
     pub busy: bool,
-    /// Start a turn at this time, even if no input arrives.
+    /// Call [`Node::advance`] at this time, even if no input arrives.
     pub wake_at: Option<Mono>,
-    /// The inputs that need not start a turn.
+    /// The kinds of input for which the sleeping node need not be woken.
     pub deferrable: DeferrableInputs,
     pub stopped: Option<StopReason>,
 }

@@ -121,8 +121,8 @@ impl<T> Reads<T> {
         };
         sweep(&mut self.waiting);
         self.asked.iter_mut().for_each(|request| sweep(&mut request.readers));
-        // Of the read index requests without readers, only the newest may still be useful, and not even that if there
-        // are no readers at all.
+        // Drop the oldest requests that have no readers left. A later request without readers is kept, because its
+        // answer also confirms the readers of earlier ones.
         while self.asked.front().is_some_and(|request| request.readers.is_empty()) {
             self.asked.pop_front();
         }

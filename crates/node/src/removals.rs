@@ -6,7 +6,7 @@ use dolmen_env::{Disk, DiskFile, OpenMode};
 use dolmen_machine::ReceivedSnapshot;
 use dolmen_wal::Released;
 
-/// Number of files that may wait to be freed in parts: those of one job of the store, and two others. Beyond it the
+/// Number of files that may wait to be freed gradually: those of one job of the store, and two others. Beyond it the
 /// smallest are freed at once, since each takes a descriptor and its space.
 const MAX_WAITING: usize = 34;
 
@@ -35,7 +35,8 @@ impl ObsoleteFile {
     }
 }
 
-/// Frees files, the smallest first, until the queue is closed. While the disk `has_free_space`, it frees them in parts.
+/// Frees files, the smallest first, until the queue is closed. While the disk `has_free_space`, each file is truncated
+/// in small steps.
 pub(crate) fn free_files(queue: &Receiver<ObsoleteFile>, disk: &dyn Disk, has_free_space: impl Fn() -> bool) {
     let mut waiting: Vec<Box<dyn DiskFile>> = Vec::new();
     loop {

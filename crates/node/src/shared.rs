@@ -238,9 +238,10 @@ impl Shared {
         Some(ttl)
     }
 
-    /// Whether reads of this member are linearizable without a confirmation: it is the only member, it leads, and it has
-    /// applied an entry of its own term, and so everything that was ever acknowledged. Another member can only lead after
-    /// this one has applied a change of the members and told them. This is false from that turn on.
+    /// Whether reads of this member are linearizable without a confirmation: it is the only member, it leads, and it
+    /// has applied an entry of its own term, and so everything that was ever acknowledged. Another member can only lead
+    /// after this one has applied a change of the members and told them. This is false from the moment at which it
+    /// applies that change.
     pub fn leads_alone(&self) -> bool {
         self.alone.load(Ordering::Acquire)
     }
@@ -318,7 +319,7 @@ impl Shared {
         *self.disk.ballast.lock()
     }
 
-    /// Records how much of the ballast has been released.
+    /// Records how much of the ballast (disk space reserved for when the disk is full) has been released.
     pub fn set_ballast_level(&self, level: BallastLevel) {
         *self.disk.ballast.lock() = level;
     }
@@ -574,12 +575,14 @@ impl Handle {
         self.shared.agreement()
     }
 
-    /// Records the result of a comparison. A fence is permanent, because a wrong state does not correct itself.
+    /// Records the result of comparing this member's state with the others'. `Outvoted` and `Superseded` are permanent,
+    /// because a wrong state does not correct itself.
     pub fn set_agreement(&self, agreement: Agreement) {
         self.shared.agreement.fetch_max(agreement as u8, Ordering::Relaxed);
         if agreement == Agreement::Agrees {
             let (split, agrees) = (Agreement::Split as u8, agreement as u8);
-            // If this fails, the value is already the new one, or a fence.
+            // If this fails, the value is already the new one, or one of the permanent ones, `Outvoted` and
+            // `Superseded`.
             let _other = self.shared.agreement.compare_exchange(split, agrees, Ordering::Relaxed, Ordering::Relaxed);
         }
     }
@@ -659,7 +662,7 @@ impl Handle {
         self.shared.set_ballast_level(level);
     }
 
-    /// How much of the ballast had been released at the last check.
+    /// How much of the ballast (disk space reserved for when the disk is full) had been released at the last check.
     pub fn ballast_level(&self) -> BallastLevel {
         self.shared.ballast_level()
     }

@@ -21,7 +21,8 @@ use crate::shared::Shared;
 /// The term of a new cluster's first entries, in which no votes are cast.
 const FOUNDING_TERM: Term = Term::new(1);
 
-/// The size of a ballast file: as much as etcd holds in its next log segment.
+/// The size of a ballast file, which reserves space for when the disk is full: as much as etcd preallocates for its
+/// next WAL segment.
 pub const BALLAST_BYTES: u64 = 64_000_000;
 
 /// The location of a member's files. Nothing else may use these directories.
@@ -236,7 +237,7 @@ fn open_log(
     let layout = &options.layout;
     let applied = machine.position();
     Wal::reload_if_low_on_space(&**disk, &layout.wal)?;
-    // The newest mark that the store has reached. A log without one starts at zero.
+    // The newest WAL snapshot record that the store has reached. A log without one starts at zero.
     let from = Wal::newest_mark(&**disk, &layout.wal, applied.index)?
         .ok_or_else(|| StartError::MissingLog { applied: applied.index, dir: layout.wal.clone() })?;
     let (mut wal, recovered) = Wal::open(disk.clone(), &layout.wal, from.position(), options.wal)?;
@@ -273,9 +274,9 @@ fn open_log(
         return Err(StartError::Disagree { applied, in_log, dir: layout.wal.clone() });
     }
     let mut base = if in_log != Some(applied.term) {
-        // The process stopped between installing a snapshot and recording it in the log, whose entries it replaces. The mark
-        // is valid only with a hard state that commits it, and the log continues after both, so they are written first. This
-        // member has not voted in the snapshot's term, or the log would contain that term.
+        // The process stopped between installing a snapshot and recording it in the log, whose entries it replaces. The
+        // snapshot record is valid only with a hard state that commits it, and the log continues after both, so they
+        // are written first. This member has not voted in the snapshot's term, or the log would contain that term.
         entries.clear();
         let base = walpb::Snapshot {
             index: applied.index.get(),

@@ -15,9 +15,9 @@ use crate::node::WalJob;
 
 /// How long the thread must be idle before it marks the end of the log, and removes a released segment.
 const IDLE: Duration = Duration::from_millis(100);
-/// How often the acknowledged position is written to a slot, which needs a sync.
+/// How often the WAL's last acknowledged position is recorded on disk (in a "slot"), which needs an extra sync.
 const SLOT_INTERVAL: Duration = Duration::from_secs(1);
-/// While more than this number of released segments are left, a busy thread removes one in each turn.
+/// While more than this number of released segments are left, a busy thread removes one after each batch of jobs.
 const RELEASED_SEGMENTS: usize = 1;
 
 /// Appends jobs in order, with one write.
@@ -106,7 +106,7 @@ impl Schedule {
         }
         let removed = wal.remove_released()?;
         if removed.is_none() {
-            // Delay the write of the slot: a few writes a second would otherwise cost two syncs each.
+            // Delay recording the acknowledged position: a few writes a second would otherwise cost two syncs each.
             self.timeout = Some(SLOT_INTERVAL);
         }
         Ok(Deferred { removed, writes_slot: false })

@@ -9,7 +9,7 @@
 
 use std::fmt;
 
-/// With up to this many voters, the count uses the stack.
+/// With up to this many voters, computing the commit index needs no heap allocation.
 const STACK_VOTERS: usize = 7;
 
 /// State of an election.

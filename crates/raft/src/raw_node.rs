@@ -75,7 +75,7 @@ struct Outstanding {
     applied: Option<(Index, u64, u64)>,
 }
 
-/// Whether a Ready keeps what its storage messages carry.
+/// Whether entries and snapshots are copied into a Ready's storage messages, or moved there out of its fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Copies {
     Keep,
@@ -351,7 +351,8 @@ impl<S: Storage> RawNode<S> {
             || ready.snapshot.is_some()
             || !responses.is_empty();
         if append {
-            // The storage response comes last: the promises before it can still look up entries without asking storage.
+            // The storage response comes last: the votes and acknowledgements before it can still look up entries
+            // without asking storage.
             responses.extend(self.storage_append_response(ready));
             let state = ready.hard_state.unwrap_or_default();
             ready.messages.push(Message {

@@ -34,7 +34,7 @@ pub(crate) struct ReadOnly {
     confirmed: u64,
 }
 
-/// Why an echo was rejected.
+/// Why the context in a heartbeat response was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct InvalidContext(pub &'static str);
 

@@ -219,7 +219,7 @@ pub struct Report {
     pub time: i64,
     /// Whether it serves clients.
     pub serving: bool,
-    /// The caller lacks the role root, so nothing identifies clients.
+    /// The caller lacks the role root, so details that identify clients were removed.
     #[serde(default)]
     pub redacted: bool,
     #[serde(with = "hex")]

@@ -332,7 +332,7 @@ impl KeyRange {
 /// The prefix of an error in `Status` that reports a member on another timeline. Tools match it.
 pub const TIMELINE_CONFLICT: &str = "timeline conflict";
 
-/// The number of bytes with which both begin.
+/// The length of the longest common prefix of `a` and `b`, in bytes.
 #[inline]
 pub fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
     let words = a.as_chunks::<8>().0.iter().zip(b.as_chunks::<8>().0);

@@ -4,7 +4,7 @@
 /// here on were created at an unknown time before the next mark.
 pub type Mark = (i64, u64);
 
-/// Interval between two marks, in milliseconds.
+/// Interval between two recorded revision times, in milliseconds.
 pub const MARK_MILLIS: u64 = 1000;
 
 /// How far times may go back before a clock counts as wrong, in milliseconds.
@@ -16,7 +16,8 @@ pub const SKEW_MILLIS: u64 = 60_000;
 /// How far from a backward jump of the clock to search for the matching forward jump, in milliseconds.
 const SEARCHED_MILLIS: u64 = 86_400_000;
 
-/// A clock that is contradicted within this time of its first mark may have been ahead from the start.
+/// If the times jump backwards within this many milliseconds of the first recorded one, the clock may have been ahead
+/// from the start.
 const SETTLED_MILLIS: u64 = 3_600_000;
 
 /// The last revision that was certainly created by `time`: `i64::MAX` when that holds for all, `None` when there is no
@@ -135,7 +136,7 @@ pub fn trusted_at(marks: &[Mark], time: u64, now: u64) -> Result<Vec<Mark>, Unti
     let last_before = |end: usize| trusted[..end].iter().rposition(|mark| mark.1 != 0);
     let next = trusted.iter().position(|mark| mark.1 > time).unwrap_or(marks.len());
     let cleared = (last_before(next).unwrap_or(0)..next).find(|at| trusted[*at] != marks[*at]);
-    // If the caller and a mark are both ahead of `now`, it is the present clock that may be wrong.
+    // If the requested time and a recorded time are both ahead of `now`, it is the present clock that may be wrong.
     let ahead = marks.iter().position(|mark| is_reversal(mark.1.min(time), now));
     let Some(first) = ahead.or(cleared) else { return Ok(trusted) };
     let (before, after) = (marks[last_before(first).unwrap_or(0)].0, marks.get(next).map(|mark| mark.0));

@@ -44,12 +44,12 @@ impl Budget {
         self.used() > self.total / 2
     }
 
-    /// The free part without the reserve.
+    /// Free bytes, not counting the quarter of the total that is reserved for streams with nothing queued.
     pub(crate) fn spare(&self) -> usize {
         self.free().saturating_sub(self.total / 4)
     }
 
-    /// Whether only the reserve is left: history is then read in small slices.
+    /// Whether at most a quarter of the memory is free: history is then read in smaller amounts.
     pub(crate) fn is_short(&self) -> bool {
         self.spare() == 0
     }

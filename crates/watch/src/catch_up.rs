@@ -21,40 +21,42 @@ use crate::event::{Encoded, History, HistoryError};
 use crate::hub::{Hub, State};
 use crate::scan::{Bounds, Member, Scan, Scanned, Share, Slice};
 
-/// Maximum number of watchers served by one slice.
+/// Maximum number of watchers served by one scan of the history.
 const MAX_GROUP: usize = 4096;
-/// Estimated number of revisions in a slice before the first one was read. Watchers further ahead join a later slice.
+/// Initial and minimum estimate of the revisions that one scan of the history covers. Watchers further ahead join a
+/// later scan.
 const REACH: i64 = 1 << 14;
-/// Bounds of a slice read on another thread. Its encoded form may be much larger than the data read.
+/// Byte limits of a history scan on another thread. The encoded responses may be much larger than the data read.
 const FAR: Bounds = Bounds { read: 1 << 20, encoded: 16 << 20, give_up: false };
-/// Bounds of such a slice when memory is short.
+/// Byte limits of a history scan on another thread when memory is short.
 const SHORT: Bounds = Bounds { encoded: 1 << 20, ..FAR };
 
-/// Maximum number of watchers in the near lane; the bounds of its slices follow.
+/// Maximum number of watchers served by one scan of recent revisions on the node's thread. `NEAR` has the byte limits
+/// of such a scan.
 const MAX_NEAR: usize = 1024;
 const NEAR: Bounds = Bounds { read: 256 << 10, encoded: 1 << 20, give_up: true };
-/// Cost of a near slice for the turn's budget, in watchers.
+/// One scan on the node's thread counts as this many watchers against the work limit of [`Hub::work`].
 const NEAR_COST: usize = 512;
 
 #[derive(Default)]
 pub(crate) struct Lanes {
-    /// Whether a slice is being read on another thread.
+    /// Whether a history scan is running on another thread.
     in_flight: bool,
     sweep: Sweep,
-    /// A slice that was read, its members, and how many of them have been served.
+    /// The result of a finished scan, the watchers that it was read for, and how many of them have been served.
     serving: Option<(Slice, Vec<Member>, usize)>,
-    /// The highest revision known to be too large for the near lane, or to require reading from a disk.
+    /// The highest revision known to be too large to read on the node's thread, or to require reading from a disk.
     heavy: i64,
 }
 
 /// One pass over the history.
 struct Sweep {
-    /// Start of the last slice, and the earliest start of the next one.
+    /// The first revision of the last scan, and the lowest revision at which the next scan may start.
     from: i64,
     at: i64,
     /// The last revision of the pass.
     end: i64,
-    /// Estimated number of revisions in the next slice.
+    /// Estimated number of revisions in the next scan.
     reach: i64,
 }
 
@@ -64,12 +66,12 @@ impl Default for Sweep {
     }
 }
 
-/// Key of watchers that can be served by a single push.
+/// Groups the watchers that one outbox entry can serve: stream, fragment option, audience index, and next revision.
 type Run = (u32, bool, u32, i64);
 
 impl Hub {
-    /// Returns the next slice of history to read, if any: run it on any thread and pass the result to [`Hub::scanned`].
-    /// There is only one at a time.
+    /// Returns the next range of past revisions to read, if any: run it on any thread and pass the result to
+    /// [`Hub::scanned`]. There is only one at a time.
     pub fn next_scan(&mut self) -> Option<Scan> {
         if self.lanes.in_flight || self.lanes.serving.is_some() || self.budget.is_spent() {
             return None;
@@ -101,7 +103,7 @@ impl Hub {
         self.lanes.in_flight = false;
         let slice = scanned.result?;
         let sweep = &mut self.lanes.sweep;
-        // Watchers that did not fit into this slice come first in the next one.
+        // Watchers that did not fit into this scan come first in the next one.
         let leaves_some = slice.shares.iter().any(|share| matches!(share, Share::Later));
         sweep.at = if leaves_some { sweep.from } else { slice.through + 1 };
         sweep.reach = (4 * (slice.through - sweep.from)).max(REACH);
@@ -114,7 +116,8 @@ impl Hub {
         !self.unsynced.is_empty()
     }
 
-    /// Serves both lanes; `true` when there is more to do at once.
+    /// Serves watchers that are behind, from a finished scan or from recent revisions in memory; `true` when there is
+    /// more to do at once.
     pub(crate) fn work_lanes(&mut self, source: &dyn History, left: &mut usize) -> Result<bool, HistoryError> {
         if self.unsynced.is_empty() && self.lanes.serving.is_none() {
             return Ok(false);
@@ -155,7 +158,7 @@ impl Hub {
         Ok(near || self.lanes.serving.is_some())
     }
 
-    /// The lowest next revision that belongs to the near lane.
+    /// Watchers whose next revision is at least this one are served on the node's thread (the near lane).
     fn near(&self) -> i64 {
         (self.revision - self.config.near_revisions).max(self.lanes.heavy) + 1
     }
@@ -166,13 +169,13 @@ impl Hub {
         scan.add(slot, ticket, watcher.next, watcher.audience());
     }
 
-    /// Gives members their share of a slice, and advances them past it.
+    /// Sends each watcher in `members` its events from a scan, and advances it past the scanned revisions.
     fn serve(&mut self, slice: &Slice, members: &[Member]) {
         let mut runs: Vec<(Run, u32)> = Vec::with_capacity(members.len());
         for member in members {
             let Some(watcher) = self.watchers.get(member.slot as usize).and_then(Option::as_ref) else { continue };
-            // Skip a watcher that was closed, was served by the other lane in the meantime, or is already past the
-            // slice.
+            // Skip a watcher that was closed, was served by another scan in the meantime, or is already past the
+            // scanned revisions.
             if watcher.state != (State::Unsynced { ticket: member.ticket }) || member.next > slice.through {
                 continue;
             }
@@ -190,8 +193,8 @@ impl Hub {
     fn serve_run(&mut self, slice: &Slice, run: Run, slots: &[u32]) {
         let (stream, _, audience, next) = run;
         let (responses, damaged) = match &slice.shares[audience as usize] {
-            // The responses end before this run's next revision: they are for watchers of this audience that are
-            // further behind.
+            // The responses end before the next revision of these watchers: they are for watchers with the same range
+            // and filters that are further behind.
             Share::Responses { damaged: Some(damaged), .. } if *damaged < next => return,
             Share::Responses { responses, damaged } => (responses, *damaged),
             Share::Later => return,

@@ -113,7 +113,7 @@ pub(crate) struct Encoded {
 pub(crate) struct Batch {
     plain: Vec<Option<Bytes>>,
     with_previous: Vec<Option<Bytes>>,
-    /// The results.
+    /// The encoded combinations of events, indexed by the numbers that [`Batch::make`] returns.
     encoded: Vec<Encoded>,
     /// Index in `encoded` for a set of event positions, with or without previous key-values.
     sets: BTreeMap<(bool, Vec<u32>), u32>,
@@ -135,7 +135,7 @@ impl Batch {
         source: &dyn History,
         budget: &Arc<Budget>,
     ) -> Result<u32, HistoryError> {
-        // With only creations there are no previous key-values, and the other form can be shared.
+        // With only creations there are no previous key-values, and the encoding without them can be shared.
         let previous = previous && positions.iter().any(|at| !events[*at as usize].is_create());
         let key = (previous, positions.to_vec());
         if let Some(made) = self.sets.get(&key) {

@@ -85,7 +85,7 @@ impl HeadFields {
     pub(crate) fn encode(&self) -> Head {
         let mut head = Head::EMPTY;
         head.push(1 << 3 | 2);
-        // The length of the header, which is known after it.
+        // A placeholder for the length of the header, which is filled in below.
         head.push(0);
         head.field(1, self.cluster_id);
         head.field(2, self.member_id);

@@ -106,7 +106,7 @@ pub struct Stats {
     pub streams: u64,
     /// Number of watchers that are not cancelled.
     pub watchers: u64,
-    /// Number of these that are unsynced or victims.
+    /// Number of watchers that are behind or paused, for example because their outbox is full.
     pub slow_watchers: u64,
     /// Number of events in outboxes.
     pub pending_events: u64,
@@ -118,9 +118,9 @@ pub struct Stats {
 pub(crate) enum State {
     /// In the index. All notified events at or after `next` were put into the outbox.
     Synced(Place),
-    /// In `unsynced`, as long as it has this ticket.
+    /// Behind, and listed in `unsynced`. A scan's result is used only if the watcher still has the same `ticket`.
     Unsynced { ticket: u64 },
-    /// In its stream's `victims`.
+    /// Paused because its outbox is full, and listed in its stream's `victims`.
     Victim,
     /// In `held`: it waits for a revision that readers do not see yet, or for the repair of a damaged record.
     Held,
@@ -160,14 +160,14 @@ impl Watcher {
 struct Stream {
     id: StreamId,
     outbox: Arc<Outbox>,
-    /// By watch id.
+    /// Each watcher's position in `Hub::watchers`, by watch id.
     watchers: BTreeMap<i64, u32>,
     next_id: i64,
     victims: BTreeSet<u32>,
     /// Number of watchers that are not synced.
     behind: usize,
-    /// Watchers by start revision whose start had not been notified when they were added; they delay progress. The
-    /// start of some may have been notified since.
+    /// Watchers that were created with a future start revision, ordered by it. Progress requests are not answered until
+    /// it is reached. Entries whose revision has been reached are removed lazily.
     early: BTreeSet<(i64, u32)>,
     progress_at: Mono,
     /// Number of watchers that asked for progress responses.
@@ -196,9 +196,9 @@ pub struct Hub {
     pub(crate) watchers: Vec<Option<Watcher>>,
     free: Vec<u32>,
     pub(crate) index: Index,
-    /// Source of the seeds for the index of each slice of history.
+    /// Source of the seeds for the index of each history scan.
     pub(crate) seeds: Rng,
-    /// Unsynced watchers by next revision, to find those that can share a slice of history.
+    /// Unsynced watchers by next revision, to find those that can share a history scan.
     pub(crate) unsynced: BTreeSet<(i64, u32)>,
     next_ticket: u64,
     pub(crate) held: BTreeSet<u32>,
@@ -208,7 +208,7 @@ pub struct Hub {
     pub(crate) lanes: Lanes,
     /// Watchers of closed streams, with the stream's position.
     closing: VecDeque<(u32, IntoIter<i64, u32>)>,
-    /// Streams whose victims may continue.
+    /// Streams whose outbox has space again, so that their paused watchers may continue.
     resumable: VecDeque<StreamId>,
     /// Streams with watchers that asked for progress, by the time when it is due.
     progress: BTreeSet<(Mono, StreamId)>,
@@ -541,7 +541,8 @@ impl Hub {
         }
     }
 
-    /// Cancels a watcher whose next revision is compacted, and which is in no structure. Its id stays in use.
+    /// Cancels a watcher whose next revision is compacted. The caller has removed it from the collection for its state.
+    /// Its id stays in use.
     pub(crate) fn cancel_compacted(&mut self, slot: u32, compact_revision: i64) {
         let watcher = self.watcher_mut(slot);
         watcher.state = State::Compacted;
@@ -567,7 +568,7 @@ impl Hub {
         true
     }
 
-    /// Lets some victims continue. `false` when none can.
+    /// Resumes some watchers that were paused by a full outbox. `false` when none can continue.
     fn resume_some(&mut self, left: &mut usize) -> bool {
         let Some(stream) = self.resumable.pop_front() else { return false };
         let Some(&at) = self.ids.get(&stream) else { return true };
@@ -711,9 +712,9 @@ impl Hub {
         watcher
     }
 
-    /// Puts a watcher that is in no structure into the one for its next revision. Either readers see that revision, so
-    /// there is history to catch up with; or the revision is being notified in parts, some of which this watcher may
-    /// have missed; or it is still to come.
+    /// Puts a watcher that is not in `unsynced`, `held` or the index into one of them, depending on its next revision.
+    /// Either readers see that revision, so there is history to catch up with; or the revision is being notified in
+    /// parts, some of which this watcher may have missed; or it is still to come.
     pub(crate) fn place(&mut self, slot: u32) {
         let next = self.watcher(slot).next;
         if next <= self.revision {
@@ -731,7 +732,7 @@ impl Hub {
         self.slow += 1;
     }
 
-    /// Pauses a watcher that is in no structure and needs a damaged record next.
+    /// Pauses a watcher whose next record is damaged. The caller has removed it from the collection for its state.
     pub(crate) fn await_repair(&mut self, slot: u32) {
         self.hold(slot);
         self.repair_retry_at.get_or_insert(Mono(self.now.0 + REPAIR_RETRY_NANOS));
@@ -786,7 +787,7 @@ impl Hub {
         self.slow -= 1;
     }
 
-    /// Pauses a watcher that is in no structure until its outbox has room.
+    /// Pauses a watcher until its outbox has space. The caller has removed it from the collection for its state.
     pub(crate) fn make_victim(&mut self, slot: u32) {
         let watcher = self.watcher_mut(slot);
         watcher.state = State::Victim;

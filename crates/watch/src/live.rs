@@ -17,11 +17,13 @@ use crate::index::SetId;
 const MAX_EVENTS: usize = 512;
 /// Maximum number of pairs of event and range in a revision with more than one event that is sent directly.
 const MAX_PAIRS: usize = 1 << 16;
-/// Maximum number of bytes encoded for one revision; watchers that need a further form fall behind.
+/// Maximum number of bytes encoded for one revision; watchers that need yet another encoding read the revision from the
+/// store later.
 const MAX_ENCODED: usize = 4 << 20;
-/// Maximum number of queued events. Beyond it, the oldest are sent before the turn ends.
+/// Maximum number of queued events. Beyond it, the oldest are sent even if that exceeds the work limit of
+/// [`Hub::work`].
 const MAX_WAITING: usize = 1 << 16;
-/// Number of watchers that a step processes when the turn's budget is used up.
+/// Number of watchers that a step processes when the work limit of [`Hub::work`] is used up.
 const STEP: usize = 1024;
 /// Number of encoded bytes that cost as much as processing a watcher.
 const ENCODE_UNIT: usize = 1024;
@@ -74,11 +76,11 @@ struct FanOut {
 enum Form {
     Nothing,
     FallBehind,
-    /// Number in the batch.
+    /// The number under which [`Batch::get`] returns the encoded events.
     Made(u32),
 }
 
-/// Number of variants per audience: no puts, no deletions, previous values.
+/// Number of combinations of a watcher's three options: `no_put`, `no_delete` and `prev_kv`.
 const FORMS: usize = 8;
 
 struct Part {
@@ -90,7 +92,7 @@ struct Part {
 
 struct Restore {
     revision: i64,
-    /// The last revision notified before.
+    /// The last revision that was passed to watchers before the snapshot was installed.
     missed: Option<i64>,
     slot: usize,
 }
@@ -343,7 +345,7 @@ impl Hub {
         }
     }
 
-    /// Makes the watchers of a revision fall behind.
+    /// Makes the synced watchers that match these events read their revision from the store instead.
     fn mark(&mut self, mut part: Part, left: &mut usize) -> Option<Work> {
         let main = part.events[0].rev.main;
         if self.live.parts_of != main {
@@ -427,7 +429,7 @@ impl Hub {
     }
 }
 
-/// Number of watchers for a step, given the rest of the turn's budget.
+/// Number of watchers for a step, given what is left of the work limit of [`Hub::work`].
 fn step(left: usize) -> usize {
     if left == 0 { STEP } else { left }
 }

@@ -20,10 +20,10 @@ use crate::budget::{Budget, Charge};
 use crate::head::{Head, HeadFields};
 use crate::hub::StreamId;
 
-/// One stream may fill this fraction of the hub's spare memory, so that many slow streams leave some of it to the next.
+/// One stream may fill at most `1 / SHARE` of the hub's spare memory, so that slow streams leave some of it to others.
 const SHARE: usize = 8;
-/// The corresponding fraction for all streams of a connection together. Responses that they share are counted for each,
-/// so the fraction is larger.
+/// Like [`SHARE`], the divisor for all streams of a connection together. Responses that they share are counted for
+/// each, so the fraction is larger.
 const CONNECTION_SHARE: usize = 4;
 
 /// Bytes of events after which a drain takes no more responses.
@@ -141,7 +141,7 @@ pub(crate) struct FragmentEnd {
 /// A response for several watchers of the stream: events or, without any, progress.
 #[derive(Debug)]
 pub(crate) struct Shared {
-    /// Without a watch id.
+    /// The response's fields other than the events. The watch id is filled in for each watcher.
     pub head: HeadFields,
     pub tail: Bytes,
     pub events: u32,
@@ -158,7 +158,8 @@ impl Shared {
             + self.fragment_ends.len() * size_of::<FragmentEnd>()
     }
 
-    /// Whether it is the same response for more watchers: a very large group is served over several turns.
+    /// Whether it is the same response for more watchers: a very large group is served over several calls of
+    /// `Hub::work`.
     fn joins(&self, last: &Self) -> bool {
         let same = self.tail.as_ptr() == last.tail.as_ptr() && self.tail.len() == last.tail.len();
         same && self.events > 0 && self.head == last.head && self.fragment_ends == last.fragment_ends
@@ -222,7 +223,7 @@ struct Queue {
     events: i64,
     /// The reader was notified and has not found the queue empty since.
     woken: bool,
-    /// The hub was refused and waits for room.
+    /// Events were refused because the queue was full, and the hub waits to be told that there is space.
     starved: bool,
     closed: Option<CloseReason>,
     hub: Option<Attached>,

@@ -18,12 +18,12 @@ use crate::index::Index;
 
 /// Maximum number of revisions in one response of a replay, as in etcd.
 const MAX_REVISIONS: usize = 1000;
-/// Minimum cost of an event.
+/// Bytes that each event counts against [`Bounds::read`], in addition to its key and payload.
 const EVENT_COST: usize = 64;
 /// The largest message that gRPC can carry, minus the length of a head.
 pub(crate) const MAX_RESPONSE: usize = i32::MAX as usize - 128;
 
-/// Limits of one slice; up to twice as much is allowed to finish its last revision.
+/// Byte limits of one history scan; up to twice as much is allowed to finish its last revision.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Bounds {
     /// Keys and payloads read, plus the cost of previous values.
@@ -54,13 +54,14 @@ impl Audience {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Member {
     pub slot: u32,
-    /// The member is valid only while the watcher has this ticket; another one means that it was served or replaced.
+    /// The watcher's ticket when the scan was created. If it has changed since, the watcher was served or replaced, and
+    /// is skipped.
     pub ticket: u64,
     pub next: i64,
     pub audience: u32,
 }
 
-/// A slice of history to read outside the node's thread: see [`Scan::run`].
+/// A range of past revisions to read outside the node's thread: see [`Scan::run`].
 #[derive(Debug)]
 pub struct Scan {
     from: i64,
@@ -73,7 +74,7 @@ pub struct Scan {
     seed: u64,
 }
 
-/// One response for an audience.
+/// One response for all watchers with the same range and filters (an [`Audience`]).
 #[derive(Debug)]
 pub(crate) struct Response {
     bytes: Bytes,
@@ -98,12 +99,12 @@ impl Response {
     }
 }
 
-/// The result for an audience.
+/// A scan's result for all watchers with the same range and filters (an [`Audience`]).
 #[derive(Debug)]
 pub(crate) enum Share {
     /// `damaged`: the revision after them that needs a damaged record, if any. Nothing after that is included.
     Responses { responses: Vec<Response>, damaged: Option<i64> },
-    /// The audience did not fit into this slice. Its watchers do not advance.
+    /// These watchers' events did not fit into the scan's limits. The watchers do not advance.
     Later,
     /// A single revision exceeds the maximum size of a message.
     TooLarge(usize),
@@ -142,7 +143,7 @@ impl Scan {
         self.members.push(Member { slot, ticket, next, audience });
     }
 
-    /// Reads the slice. May take as long as reading a few MiB from the disk.
+    /// Reads and encodes the revisions. May take as long as reading a few MiB from the disk.
     pub fn run(self, source: &dyn History) -> Scanned {
         let Self { from, audiences, members, bounds, budget, seed, .. } = self;
         let mut work = Work::new(&audiences, bounds, source, seed);
@@ -172,7 +173,7 @@ struct EventBuffer {
     marks: Vec<Mark>,
     /// The revision that needs a damaged record: nothing is added from there on.
     damaged: Option<i64>,
-    /// Set when the audience was removed from the slice.
+    /// The result, if these watchers were dropped from the scan because of its size limits.
     out: Option<Share>,
 }
 
@@ -278,7 +279,7 @@ impl<'a> Work<'a> {
                 return ControlFlow::Continue(());
             }
             if through >= from {
-                // The next slice starts with this revision.
+                // The next scan starts with this revision.
                 cut = true;
                 return ControlFlow::Break(());
             }

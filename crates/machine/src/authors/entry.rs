@@ -9,12 +9,13 @@ use dolmen_proto::etcdserverpb::{InternalRaftRequest, TxnRequest};
 use dolmen_proto::fields::Value;
 use prost::Message;
 
-/// `InternalRaftRequest.author` for the revocation of an expired lease: only a cause.
+/// `InternalRaftRequest.author` for the revocation of an expired lease: an encoded `Author` in which only `cause` is
+/// set.
 pub const LEASE_EXPIRY: &[u8] = b"\x22\x0clease expiry";
 
-/// Longer names are truncated, in bytes.
+/// Maximum length of a user or certificate name, in bytes; longer names are truncated.
 const MAX_NAME: usize = 128;
-/// A longer `InternalRaftRequest.author` is ignored, in bytes.
+/// Maximum length of `InternalRaftRequest.author`, in bytes; a longer one is ignored.
 const MAX_FIELD: usize = 512;
 /// Each transaction of an undo run writes this key, followed by the run's id: `docs/internals/formats/undo-journal.md`.
 const UNDO_JOURNAL: &[u8] = b"dolmen/undo/";

@@ -57,8 +57,9 @@ impl Authors {
         let value = |key: &[u8]| {
             tables.get(Table::Meta, key).filter(|row| row.starts_with(MAGIC)).map(|row| row.slice(MAGIC.len()..))
         };
-        // A branch reuses the revisions after its end, and begins a new chain. If an older release has continued one, it is
-        // not known where that end was.
+        // A branch (a copy of the store that continues from an earlier revision) reuses the later revision numbers, and
+        // restarts the running hash. If an older release has run on the branch, the branch point is unknown, so no
+        // stored author can be trusted.
         let chain = chain_from.get().to_be_bytes();
         let is_same_chain = value(CHAIN_ROW).is_some_and(|stored| stored[..] == chain);
         let last = if is_same_chain || tables.get(Table::Meta, CHAIN.as_bytes()).is_none() { revision } else { 0 };

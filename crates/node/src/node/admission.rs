@@ -13,9 +13,9 @@ use dolmen_env::Mono;
 use crate::fair_queue::{Fair, Item, Queue};
 use crate::request::Sender;
 
-/// The cost of a proposal besides its bytes.
+/// The fixed cost of a proposal, in bytes, which is added to its size.
 const BASE_COST: u64 = 4096;
-/// Bounds of the window.
+/// Minimum and maximum of the window: the total cost of the proposals that may be in flight, in bytes.
 const WINDOW: (u64, u64) = (2 << 20, 16 << 20);
 /// Limit for the total cost of the proposals in flight that have bypassed the window.
 const BYPASS: u64 = WINDOW.0 / 16;
@@ -36,13 +36,14 @@ pub(super) struct Ticket {
 #[derive(Default)]
 pub(super) struct Admission {
     queue: Fair<Fair<VecDeque<Item>>>,
-    /// The cost of this epoch's proposals that have no outcome yet.
+    /// The cost of the proposals that were admitted since the window was last reset, and have no outcome yet.
     in_flight: u64,
     /// The cost of the proposals that have bypassed a full window. It does not count against the window, so the queue
     /// cannot starve.
     bypassing: u64,
     epoch: u64,
-    /// The lowest latency of a proposal since the last one that ended while none was queued.
+    /// The lowest time from admission to apply, in nanoseconds. The measurement starts anew whenever a proposal is
+    /// applied while the queue is empty.
     latency: u64,
     /// The cost of the proposals that ended in this tick, and in the one before.
     ended: u64,

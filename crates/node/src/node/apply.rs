@@ -57,7 +57,7 @@ impl Applying {
         std::mem::take(&mut self.held)
     }
 
-    /// About how many entries the next turn applies.
+    /// About how many entries the next call of `Node::apply` applies.
     fn expected(&self) -> usize {
         self.queue.front().map_or(0, |message| (message.entries.len() - self.done).min(512))
     }
@@ -83,7 +83,7 @@ impl Applying {
     }
 }
 
-/// The effects of the entries applied in one turn.
+/// The effects of the entries applied in one call of `Node::apply`.
 #[derive(Default)]
 struct Outcomes {
     answers: Vec<(u64, Result<Response, RequestError>)>,
@@ -165,8 +165,8 @@ impl Node {
         self.machine.store().log_ref().backlog_bytes()
     }
 
-    /// Handles a part of a revision that takes several slices. Watchers of these keys read it from the store later, like
-    /// watchers that are behind.
+    /// Handles some of the changes of a large revision that is applied in several steps. Watchers of these keys read it
+    /// from the store later, like watchers that are behind.
     fn notify_part(&mut self, changes: Vec<Change>, outcomes: &mut Outcomes) {
         self.hub.notify(std::mem::take(&mut outcomes.events));
         self.hub.notify_part(changes.into_iter().map(event).collect());

@@ -47,12 +47,12 @@ pub(super) struct Rounds {
     forwarded: Vec<Message>,
     /// When the last round began.
     began: Mono,
-    /// The latest time for the next round, if anything waits for it.
+    /// The latest time for the next round of heartbeats, if anything waits for it.
     due: Option<Mono>,
 }
 
 impl Rounds {
-    /// When the next round is due, even if no input arrives.
+    /// When the next round of heartbeats is due, even if no input arrives.
     pub(super) fn wake_at(&self) -> Option<Mono> {
         self.due
     }

@@ -1,4 +1,4 @@
-//! The context that all parts of the node share: the time of this turn, the settings, the published state, and the effects.
+//! The context that all parts of the node share: the current time, the settings, the published state, and the effects.
 
 use std::sync::Arc;
 

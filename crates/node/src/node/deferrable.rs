@@ -15,7 +15,7 @@ pub struct DeferrableInputs {
     log: bool,
     /// Nothing waits for followers: all entries are committed and sent to all of them, and no read is unconfirmed.
     answers: bool,
-    /// New proposals are being collected into a batch, and a turn is already scheduled for it.
+    /// New proposals are being collected into a batch, and a wake-up of the node is already scheduled for it.
     proposals: bool,
     /// Readers have to wait for the answer to the last read index request.
     reads: bool,

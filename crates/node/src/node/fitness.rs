@@ -97,7 +97,7 @@ impl Node {
     /// Whether this member's log has finished no write for a request timeout. A disk that takes less time only counts
     /// as slow.
     pub(super) fn log_hangs(&self) -> bool {
-        // Rounded up to the next tick, by which stalls are counted.
+        // One tick is added, because stalls are counted in whole ticks.
         self.log.sync_time(self.cx.now) + self.cx.config.tick_nanos >= self.cx.config.request_timeout_nanos()
     }
 

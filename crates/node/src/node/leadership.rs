@@ -17,7 +17,7 @@ const MISSED_TICKS: u64 = 3;
 const HINT_STAGGER_NANOS: u64 = 50_000_000;
 /// How long a candidate waits before it asks for pre-votes again. Late votes still count.
 const HINT_RETRY_NANOS: u64 = 100_000_000;
-/// Number of attempts before it is left to raft's own timeout.
+/// Number of early campaigns after the leader seems to have died. After these, raft's election timeout applies.
 const HINT_ATTEMPTS: u32 = 8;
 
 /// The reason for a transfer, as it is logged.
@@ -132,7 +132,8 @@ impl Leadership {
             // The messages of this tick should have left with the previous one.
             cx.shared.metrics.late_heartbeats.add(1);
         }
-        // Only a quorum's confirmation removes the doubt (see `Confirm::LeadershipCheck`). A sole voter has no doubt.
+        // `was_paused` stays set at a leader until a quorum confirms its leadership (see `Confirm::LeadershipCheck`). A
+        // sole voter confirms itself.
         self.was_paused = late || (self.was_paused && leads);
         self.last_tick = cx.now;
     }
@@ -220,7 +221,7 @@ impl Node {
         }
     }
 
-    /// Campaigns when a hint says so.
+    /// Campaigns before the election timeout, if the leader's process seems to have died and an attempt is due.
     pub(super) fn follow_hint(&mut self) {
         let is_syncing = self.is_syncing();
         let Some(hint) = &mut self.leadership.hint else { return };
@@ -232,7 +233,7 @@ impl Node {
         if self.cx.now < hint.at {
             return;
         }
-        // The other members may get the hint slightly later, and do not respond until then.
+        // The other members may notice the leader's death slightly later, and do not respond until then.
         if !is_syncing {
             let _leads_already = self.raft.campaign();
             hint.attempts -= 1;

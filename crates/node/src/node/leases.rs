@@ -26,7 +26,7 @@ use super::proposals::Origin;
 use crate::request::{Reply, ReplyAddress, RequestError};
 
 const LEASE_REVOKES_PER_TICK: usize = 100;
-/// How outdated the order of a list may be. The set of leases in it is always current.
+/// How outdated the order of the cached list of leases may be. The set of leases in it is always current.
 const LIST_CACHE_NANOS: u64 = 100_000_000;
 
 /// The leader's state for leases, besides the lessor itself.
@@ -119,8 +119,8 @@ impl Node {
         }
     }
 
-    /// Whether this leader knows without a read round that a lease exists. A new leader has to apply the entries of earlier
-    /// ones first, and any leader may apply a grant or a revoke later than its followers.
+    /// Whether this leader knows without asking a quorum that a lease exists. A new leader has to apply the entries of
+    /// earlier ones first, and any leader may apply a grant or a revoke later than its followers.
     fn is_sure_of(&self, id: LeaseId) -> bool {
         let lessor = self.machine.lessor();
         !self.leadership.in_doubt()
@@ -129,8 +129,8 @@ impl Node {
             && !self.leases.revoking.contains_key(&id)
     }
 
-    /// Notes the revokes that are committed and not applied, before followers hear of the commit. Usually a turn applies
-    /// all that is committed, and nothing has to be searched.
+    /// Notes the revokes that are committed and not applied, before followers hear of the commit. Usually one iteration
+    /// of the node's loop applies all that is committed, and nothing has to be searched.
     fn find_revokes(&mut self) {
         let (applied, commit) = (self.machine.applied(), self.raft.committed());
         let leases = &mut self.leases;
@@ -266,8 +266,9 @@ impl Node {
         let leads = self.leads() && self.machine.applied_term() == self.raft_status().term;
         // At a shadow, only etcd expires leases.
         if leads && !self.machine.lessor().is_primary() && !self.cx.config.shadow {
-            // The previous leader may continue to renew leases until it notices that it has lost its quorum, which takes up
-            // to two election timeouts; and after a transfer or a hint, this member may have been elected immediately.
+            // The previous leader may continue to renew leases until it notices that it has lost its quorum, which
+            // takes up to two election timeouts; and after a transfer or the detected death of the leader, this member
+            // may have been elected immediately.
             let extend = Duration::from_nanos(2 * self.cx.config.election_nanos());
             self.machine.lessor_mut().promote(self.cx.now, extend);
         }

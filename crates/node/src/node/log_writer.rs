@@ -49,7 +49,7 @@ pub(super) struct LogWriter {
     in_flight: VecDeque<InFlight>,
     /// Total bytes of these jobs.
     bytes: usize,
-    /// The newest entry handed out.
+    /// The index of the last entry that was queued for the WAL.
     last: Index,
 }
 
@@ -64,8 +64,8 @@ impl LogWriter {
     pub(super) fn new(hard_state: HardState, progress: Arc<AtomicU64>) -> Self {
         Self {
             hard_state,
-            // The store may contain more than the log on disk has recorded as committed, and a mark is only valid up to that
-            // index.
+            // The store may contain more than the log on disk has recorded as committed, and a WAL snapshot record is
+            // only valid up to that index.
             is_unwritten: true,
             acknowledged: None,
             durable_state: hard_state,
@@ -113,7 +113,7 @@ impl LogWriter {
         cx.shared.metrics.unsynced_age.set(age / 1_000_000_000);
     }
 
-    /// Whether any job waits for those that the driver has.
+    /// Whether any WAL or store job is held back until the WAL's thread has finished earlier jobs.
     pub(super) fn holds_jobs(&self) -> bool {
         !self.waiting.is_empty() || self.in_flight.iter().any(|job| !job.store.is_empty())
     }
@@ -149,7 +149,8 @@ impl LogWriter {
         self.is_unwritten
     }
 
-    /// Whether the leader may send more than its window. The other half of the limit is for that window.
+    /// Whether at most half of [`MAX_UNWRITTEN_BYTES`] is in use, so that the leader may send beyond its window of
+    /// unacknowledged appends. The other half is reserved for the appends in that window.
     pub(super) fn has_capacity(&self) -> bool {
         self.bytes <= MAX_UNWRITTEN_BYTES / 2
     }
@@ -159,7 +160,7 @@ impl LogWriter {
         self.bytes > MAX_UNWRITTEN_BYTES
     }
 
-    /// The newest entry handed out.
+    /// The index of the last entry that was queued for the WAL.
     pub(super) fn newest(&self) -> Index {
         self.last
     }

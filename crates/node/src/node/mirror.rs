@@ -10,7 +10,7 @@ pub(super) struct MirrorReads {
     next: Vec<ReplyAddress>,
     /// The reads that are being confirmed.
     round: Vec<ReplyAddress>,
-    /// The task, while it waits for a round.
+    /// The task that confirms reads with etcd, while it waits for reads to confirm.
     idle: Option<ReplyAddress>,
 }
 

@@ -36,9 +36,10 @@ const MAX_APPLY_GAP_PRIORITY: u64 = 10_000;
 /// their callers.
 const MAX_PENDING_BYTES: usize = 512 << 20;
 const MAX_PENDING: usize = 200_000;
-/// The cost of forwarded proposals that a leader keeps while its disk is behind: the windows of four followers.
+/// Limit for the forwarded proposals that a leader keeps while its disk is behind, in bytes of [`cost`]: as much as
+/// four followers may have in flight.
 const MAX_FORWARDED_COST: u64 = 64 << 20;
-/// Entries forwarded or proposed in one message.
+/// Maximum bytes of entries that are forwarded or proposed in one message.
 const MAX_PROPOSAL_BYTES: usize = 1 << 20;
 /// After a batch with at least this many entries is committed, the next batch waits for as long as that commit took,
 /// within [`MAX_BATCH_DELAY_NANOS`] in total. Otherwise busy callers split into two groups that wait for each other's
@@ -95,7 +96,7 @@ pub(super) enum Origin {
 
 /// A proposal on its way to raft.
 enum Queued {
-    /// A caller's, by id. Its data is kept as long as the caller waits.
+    /// A caller's proposal, by id. Its data is kept as long as the caller waits.
     Caller(u64),
     Own(Proposal, Origin),
 }
@@ -321,7 +322,7 @@ impl Proposals {
         None
     }
 
-    /// Records that raft has accepted that change.
+    /// Records that raft has accepted the membership change returned by [`Proposals::next_change`].
     pub(super) fn change_sent(&mut self, sent: Sent) {
         if let Some(waiting) = self.changes.pop_front().and_then(|id| self.waiting.get_mut(&id)) {
             waiting.sent = sent;
@@ -386,7 +387,8 @@ impl Proposals {
     /// long that takes, such as a physical compaction after pruning.
     pub(super) fn expired(&mut self, deadline: Mono) -> Option<Expired> {
         loop {
-            // Drop answered ones immediately: at full speed there would be a quarter of a million of them by their deadline.
+            // Drop the deadlines of answered proposals immediately: at full speed there would be a quarter of a million
+            // of them by their deadline.
             while self.deadlines.pop_front_if(|(_, id)| !self.waiting.contains_key(id)).is_some() {}
             // Drop queued proposals without a caller, so that the queue stays bounded while there is no leader.
             let is_over = |next: &mut Queued| matches!(next, Queued::Caller(id) if !self.waiting.contains_key(id));

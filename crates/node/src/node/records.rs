@@ -17,7 +17,7 @@ use super::Node;
 
 /// How long a damaged record may take to be repaired. Other members may have to come back first.
 const REPAIR_TIMEOUT_NANOS: u64 = 300_000_000_000;
-/// Interval for checking whether it has been repaired.
+/// Interval for checking whether a damaged record has been repaired.
 const RETRY_NANOS: u64 = 500_000_000;
 
 /// A record to read on any thread; pass the result to the node as [`super::Input::RecordRead`].
@@ -38,8 +38,8 @@ impl RecordJob {
     pub fn run(self) -> RecordRead {
         let damage = self.reader.payload(self.record).err().map(|error| {
             self.reader.note_damaged(&error);
-            // A record in the active segment cannot be repaired: it is only described once the segment is sealed, which
-            // takes further entries.
+            // A record in the active segment cannot be repaired: the metadata that a repair needs exists only once the
+            // segment is sealed, which takes further entries.
             (error, self.reader.lost(self.record).is_some())
         });
         RecordRead { record: self.record, damage }

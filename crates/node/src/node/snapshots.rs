@@ -1,5 +1,5 @@
-//! Snapshots: creating them for followers and backups, installing those sent by the leader, and the marks at which the
-//! log is truncated.
+//! Snapshots: creating them for followers and backups, installing those sent by the leader, and the positions ("marks")
+//! at which the log is truncated.
 //!
 //! The state itself does not pass through here: a source is pinned and read elsewhere, and a received database is on disk.
 
@@ -29,11 +29,11 @@ pub(super) struct SnapshotExchange {
     installing: Option<(Message, Option<PathBuf>)>,
     /// Appends that wait until the installation is complete.
     held: VecDeque<Message>,
-    /// A mark that becomes a WAL snapshot once the store durably holds the state at that position.
+    /// A log position that is written as a WAL snapshot record once the store durably holds the state at that position.
     mark: Option<Position>,
-    /// The newest mark that was written.
+    /// The index of the newest WAL snapshot record.
     marked: Index,
-    /// Bytes of the entries applied since the newest mark, whether it is pending or not.
+    /// Bytes of the entries applied since a position was last chosen for a WAL snapshot record.
     unmarked_bytes: u64,
     retention: Retention,
 }
@@ -185,8 +185,8 @@ impl Node {
         }
     }
 
-    /// Counts `bytes` of newly applied entries. When a mark is due, records the position: the log may be truncated
-    /// there once the store holds it durably.
+    /// Counts `bytes` of newly applied entries. When a WAL snapshot record is due, records the position: the log may be
+    /// truncated there once the store holds it durably.
     pub(super) fn remember_mark(&mut self, bytes: u64) {
         let (snapshots, config) = (&mut self.snapshots, &self.cx.config);
         snapshots.unmarked_bytes += bytes;
@@ -222,9 +222,9 @@ impl Node {
         storage.compact_to_bytes(bytes, gone);
     }
 
-    /// The last applied entry that raft's storage has. After a snapshot is installed, storage may still end with a tail that
-    /// was never committed, until the log on disk has the snapshot. A mark made from that would block the snapshot
-    /// permanently.
+    /// The last applied entry that raft's storage has. After a snapshot is installed, storage may still end with a tail
+    /// that was never committed, until the log on disk has the snapshot. A local raft snapshot taken in that tail would
+    /// block the installed one permanently.
     pub(super) fn applied_in_storage(&self) -> Option<Index> {
         Some(self.raft.raft().stable_index()?.min(self.log.committed()).min(self.machine.applied()))
     }
@@ -239,7 +239,7 @@ impl Node {
     }
 
     /// The last entry that is not kept for followers: one that lacks it is more than `catch_up_entries` behind the
-    /// newest snapshot mark.
+    /// newest WAL snapshot record.
     pub(super) fn last_unretained_index(&self) -> Index {
         self.snapshots.marked.back(self.cx.config.catch_up_entries)
     }
@@ -260,7 +260,8 @@ impl Node {
         };
         let before = std::mem::replace(&mut self.snapshots.retention, retention);
         if retention > before && self.snapshots.mark.is_none() && self.machine.applied() > Index::ZERO {
-            // Segments kept for other members are removed immediately, without waiting for the next regular mark.
+            // Segments kept for other members are removed immediately, without waiting for the next regular raft
+            // snapshot.
             self.snapshots.mark = Some(self.machine.position());
         }
         let durable = self.machine.store().log_ref().durable_index();

@@ -15,13 +15,13 @@ use super::proposals::Origin;
 use crate::disk_space::DiskSpace;
 use crate::stall::Stall;
 
-/// Number of own proposals whose outcome is recognized; older ones are forgotten.
+/// Number of recent no-op proposals whose ids are kept to recognize their outcome; older ones are forgotten.
 const PROBES: usize = 8;
 
 /// Counts ticks instead of time, so that a pause of this process does not count as a stall.
 #[derive(Default)]
 pub(super) struct Stalls {
-    /// Ticks since the first proposal after the last one that had an outcome.
+    /// For how many ticks this member's proposals have waited without any of them getting an outcome.
     unanswered: u64,
     /// Ticks in which there were entries to apply or to accept, and `applied` did not move.
     unapplied: u64,

@@ -58,7 +58,7 @@ impl Shutdown {
         self.reason.is_some()
     }
 
-    /// Stops the node at the end of this turn.
+    /// Stops the node at the end of this iteration of its loop.
     pub(super) fn now(&mut self, reason: StopReason) {
         self.reason = Some(reason);
     }

@@ -24,7 +24,7 @@ const DECLINE_TIMEOUTS: u64 = 300;
 pub(super) struct Succession {
     /// For how many ticks this leader could not make progress.
     blocked_ticks: usize,
-    /// In how many of the last comparisons each follower was preferred.
+    /// For each follower, in how many consecutive comparisons it was preferred as the leader.
     streaks: BTreeMap<u64, u32>,
     next_comparison: Mono,
     /// The commit index at the last comparison, which a successor must have acknowledged.
@@ -85,7 +85,7 @@ impl Node {
     }
 
     /// Whether a stuck leader keeps waiting for this transferee. Giving up would only append more for it to catch up
-    /// on, so a stall of the transferee ends the transfer only if there is another candidate.
+    /// on, so a stall of the transferee ends the transfer only if there is another voter to transfer to.
     pub(super) fn is_last_resort(&self, id: u64) -> bool {
         self.is_stuck()
             && self.reports.of(id).is_some()

@@ -36,7 +36,7 @@ pub(super) struct Upkeep {
     reclaim: bool,
     /// When pruning continues; `None` if there is nothing to prune.
     prune_at: Option<Mono>,
-    /// When the store's budget allows the next slice of a rewrite.
+    /// When the store's rate limit allows the next step of rewriting a segment.
     slice_at: Option<Mono>,
     /// Since when the log has been writing without a pause.
     log_busy_since: Option<Mono>,
@@ -153,7 +153,8 @@ impl Node {
         self.upkeep.slice_at = self.machine.store_mut().log().next_slice().filter(|at| *at > self.cx.now);
     }
 
-    /// Does a bounded part of the watchers' work, and requests the next slice of history for those that are far behind.
+    /// Does a bounded part of the watchers' work, and requests the next range of past revisions for those that are far
+    /// behind.
     fn serve_watchers(&mut self) {
         match self.hub.work(&self.history) {
             Ok(more) => self.cx.effects.busy |= more,

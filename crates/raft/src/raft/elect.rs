@@ -23,7 +23,7 @@ pub(super) enum Campaign {
 }
 
 impl<S: Storage> Raft<S> {
-    /// True when it may campaign: it is a voter and has no snapshot to restore.
+    /// True when this member may campaign: it is a voter and has no snapshot to restore.
     pub(crate) fn promotable(&self) -> bool {
         !self.never_campaigns
             && self.tracker.progress.get(self.id).is_some_and(|own| !own.is_learner)
@@ -89,7 +89,7 @@ impl<S: Storage> Raft<S> {
         let last = self.log.last_id();
         for id in self.tracker.config.voters.ids().iter() {
             if id == self.id {
-                // Its own vote counts once it is durable, like any other.
+                // This member's own vote counts once it is durable, like any other.
                 self.send(Message { term: term.get(), ..message(response_to_vote(request), id) });
                 continue;
             }

@@ -20,7 +20,8 @@ impl<S: Storage> Raft<S> {
         let leader = append.from;
         let known = self.log.committed.saturating_sub(previous.index) as usize;
         if self.apply_ahead && (1..=append.entries.len()).contains(&known) {
-            // The leader would repeat the rest only after an acknowledgement, which waits for storage.
+            // Skip the entries that are already committed, and accept the rest. If the whole append were ignored as
+            // stale, the leader would resend the rest only after an acknowledgement, which waits for storage.
             previous = append.entries[known - 1].position();
             append.entries.drain(..known);
         }

@@ -121,7 +121,7 @@ impl<S: Storage> Raft<S> {
         let Some(progress) = self.tracker.progress.get_mut(to) else {
             return;
         };
-        // Not beyond its last matching entry: its log may differ from there on.
+        // Send no commit index beyond the follower's last matching entry: its log may differ from there on.
         let commit = progress.matched.min(committed);
         progress.sent_commit = commit;
         self.send(Message { commit: commit.get(), context, ..message(MessageType::MsgHeartbeat, to) });

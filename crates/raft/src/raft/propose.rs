@@ -60,7 +60,8 @@ impl<S: Storage> Raft<S> {
                         describe::conf_change(&change),
                         self.tracker.config
                     );
-                    // Replaced by an empty entry, so that the proposer still gets a result.
+                    // The refused change is replaced by an empty entry, so the other entries of the proposal keep their
+                    // indexes.
                     proposal.entries[at] = Entry::default();
                 }
                 _ => self.pending_conf_index = self.log.last_index().next() + at as u64,
@@ -127,7 +128,7 @@ impl<S: Storage> Raft<S> {
             entry.index = index;
         }
         let index = self.log.append(entries).get();
-        // Its own acknowledgement, which counts once the entries are durable here.
+        // The leader's own acknowledgement, which counts once the entries are durable here.
         self.send(Message { index, ..message(MessageType::MsgAppResp, self.id) });
         true
     }
@@ -210,7 +211,8 @@ impl<S: Storage> Raft<S> {
             return conf_state;
         }
         if own != Some(false) {
-            // Removed, or a learner now. Without the option it leads until another member is elected.
+            // This leader was removed, or is a learner now. Without `step_down_on_removal` it leads until another
+            // member is elected.
             if self.step_down_on_removal {
                 self.become_follower(self.term, NONE);
             }
