@@ -126,7 +126,7 @@ pub enum TlsError {
     CipherSuite(String),
     #[error("none of the TLS cipher suites {} is supported", .0.join(", "))]
     NoCipherSuite(Vec<String>),
-    #[error("min version is above max version")]
+    #[error("the minimum TLS version is above the maximum TLS version")]
     Versions,
     #[error("selfSignedCertValidity is invalid,it should be greater than 0")]
     Validity,

@@ -83,15 +83,15 @@ impl SignedTokens {
 pub enum TokenError {
     #[error("not a signed token")]
     Malformed,
-    #[error("signed with a method other than the one in --auth-token")]
+    #[error("the token is signed with a method other than the one in --auth-token")]
     WrongMethod,
     #[error("the signature does not match the key in --auth-token")]
     WrongKey,
-    #[error("the claim {0} is missing or has the wrong type")]
+    #[error("the token's claim {0} is missing or has the wrong type")]
     Claim(&'static str),
-    #[error("expired")]
+    #[error("the token has expired")]
     Expired,
-    #[error("not valid yet")]
+    #[error("the token is not valid yet")]
     NotValidYet,
 }
 

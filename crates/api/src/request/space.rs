@@ -192,8 +192,8 @@ async fn admit_over_quota(call: &Call, quota: Quota, cost: u64, write: &Write<'_
             Err(Refusal::Restricted(scope)) => {
                 write.check_permission(call).await?;
                 return Err(no_space(format_args!(
-                    "{scope} has used its share of the reserve above the full quota: stop its writer and delete what \
-                     is not needed, or raise --quota-backend-bytes"
+                    "{scope} has used its share of the reserve above the full quota: stop the client that writes \
+                     there and delete what is not needed, or raise --quota-backend-bytes"
                 )));
             }
             Err(Refusal::Reserved) => {

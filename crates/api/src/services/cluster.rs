@@ -323,7 +323,8 @@ fn check_disks(local: &Local, what: &str, voters: impl Iterator<Item = MemberId>
     {
         tracing::warn!(
             stalled_member_id = stalled.to_string(),
-            "rejecting member {what} request; the quorum would need a member whose disk hangs: repair or remove that one first"
+            "rejecting member {what} request; the quorum would need a member whose disk hangs: repair or remove \
+             the stalled member first"
         );
         return Err(status::UNHEALTHY);
     }
