@@ -60,7 +60,7 @@ fn ambiguous(wanted: &str, choices: &[String], url: &str) -> Failure {
 pub fn unreadable(error: &Error) -> Failure {
     match error {
         Error::Missing { .. } | Error::Damaged { .. } => {
-            refused(error).hint("`backup verify --all` lists the bases that are good; give the id of one instead")
+            refused(error).hint("`backup verify --all` lists the intact base backups; give the id of one instead")
         }
         error => refused(error),
     }

@@ -31,7 +31,7 @@ pub enum Error {
     /// `choices` describes the timelines; `url` is that of the site, without secrets.
     #[error("choose a timeline for {wanted}: {}", choices.join("; "))]
     Ambiguous { wanted: String, choices: Vec<String>, url: String },
-    #[error("several bases have the label {label:?}; give the id of one: {}", bases.join(", "))]
+    #[error("several base backups have the label {label:?}; give the id of one: {}", bases.join(", "))]
     SeveralBases { label: String, bases: Vec<String> },
     #[error("there is no timeline {id} in the repository; it has: {}", known.join(", "))]
     NoTimeline { id: String, known: Vec<String> },
@@ -51,7 +51,7 @@ pub enum Error {
     Format { object: String, found: u32, known: u32 },
     #[error("the repository is in use: {by} holds the lock until {until}; try again then")]
     Busy { by: &'static str, until: String },
-    #[error("the repository lock expired ({seconds} seconds between two writes); nothing is lost, try again")]
+    #[error("the repository lock expired (not renewed for {seconds} seconds); nothing is lost, try again")]
     Lapsed { seconds: u64 },
     #[error(
         "the keys read back from the repository differ from the store at revision {revision}: HashKV {found}, not \
@@ -89,7 +89,7 @@ pub enum Error {
     /// Some stores count freed space only later.
     #[error(
         "the repository has no space for the lock and marker files that pruning needs, even after {deleted} old \
-         segments were deleted. No base was removed. Free a few files or raise the quota, and prune again: {why}"
+         segments were deleted. No base backup was removed. Free a few files or raise the quota, and prune again: {why}"
     )]
     TooFullToPrune { deleted: usize, why: String },
     #[error("cannot read the store that is to be backed up")]

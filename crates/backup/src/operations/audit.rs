@@ -204,7 +204,7 @@ fn lost(catalog: &Catalog) -> Option<Finding> {
     let (first, last) = gaps.first()?;
     let more = match gaps.len() {
         1 => String::new(),
-        many => format!(", and others in {} places", many - 1),
+        many => format!(", and has further gaps ({} more)", many - 1),
     };
     let what = format!("lacks revisions {first} to {last}{more}: they cannot be restored");
     Some(Finding { object: "log".into(), what })

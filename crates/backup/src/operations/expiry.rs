@@ -93,7 +93,7 @@ impl Repository {
                 Some(_) if pruned.contains(&base.id) => {}
                 Some(lost) => findings.push(Finding {
                     object: lost.object(),
-                    what: format!("is missing, and base {} needs it", base.id),
+                    what: format!("is missing, and base backup {} needs it", base.id),
                 }),
             }
         }

@@ -125,7 +125,7 @@ impl Source for Rows<'_> {
             self.last_record.set(Revision::from_bolt_key(key).map_or(0, |(revision, _)| revision.main));
             visit(key, value).map_err(|error| {
                 refused = Some(error);
-                Error::Export(io::Error::other("stopped by the visitor"))
+                Error::Export(io::Error::other("the export stopped because a row could not be written"))
             })
         });
         match (refused, walked) {

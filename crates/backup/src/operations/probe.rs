@@ -51,7 +51,7 @@ impl Repository {
         } else {
             let safe = days - RENEWAL_DAYS;
             format!(
-                "backups older than {safe} days can be lost, whatever --backup-keep and labels say, so bases must be \
+                "backups older than {safe} days can be lost, whatever --backup-keep and labels say, so backups must be \
                  less than {} hours apart",
                 u64::from(safe) * 24
             )

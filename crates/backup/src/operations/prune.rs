@@ -140,7 +140,7 @@ impl Repository {
             if proven != Some(newest.id.as_str())
                 && let Some(finding) = self.verify(newest, progress)?.into_iter().next()
             {
-                let what = format!("{}; the newest base needs it, so nothing older was removed", finding.what);
+                let what = format!("{}; the newest base backup needs it, so nothing older was removed", finding.what);
                 return Err(Error::Damaged { object: finding.object, what });
             }
         }
@@ -243,7 +243,7 @@ impl Repository {
                     damaged.push(object);
                 }
                 _ => {
-                    let what = format!("{what}; nothing can be removed while it is not known what that base needs");
+                    let what = format!("{what}; nothing can be removed while the chunks of that backup are unknown");
                     return Err(Error::Damaged { object, what });
                 }
             }
@@ -350,7 +350,7 @@ impl Site {
         let repository = self.repository_of(timeline);
         let labelled = repository.labelled(timeline.catalog.bases())?;
         if let Some(base) = labelled.first() {
-            return Err(needed(format!("its base {base} has a label: release the label first")));
+            return Err(needed(format!("its base backup {base} has a label: release the label first")));
         }
         repository.remove_generation(timeline.generation, apply)
     }

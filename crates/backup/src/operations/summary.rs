@@ -72,7 +72,7 @@ impl Recovery<'_> {
         format!(
             "THIS TOKEN DROPS NEWER DATA: the repository holds {newer} later revisions. A new cluster loses them{backwards}. \
              Use the token only if you want that, or for a late member of a running cluster that was restored with it. \
-             Otherwise get a new one with `restore latest --plan`"
+             Otherwise get a new token with `restore latest --plan`"
         )
     }
 }

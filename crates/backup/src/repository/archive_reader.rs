@@ -276,5 +276,5 @@ pub(crate) fn segments_from(objects: &Objects, revision: i64, enough: usize) -> 
 }
 
 fn lacks_tables(next: &Base) -> String {
-    format!("the archive lacks the changes of users, roles or leases before base {}", next.id)
+    format!("the archive lacks the changes of users, roles or leases before base backup {}", next.id)
 }

@@ -293,7 +293,7 @@ impl Repository {
             if may_follow_expired(base, &bases) {
                 continue;
             }
-            let what = format!("is missing: base {} was written after it, and it was not pruned", base.id);
+            let what = format!("is missing: base backup {} was written after it, and it was not pruned", base.id);
             findings.push((base.previous.clone(), Finding { object: manifest::object(&base.previous), what }));
         }
         let head = self.head_damage.clone().filter(|_| self.head().is_err());

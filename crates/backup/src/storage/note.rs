@@ -49,7 +49,9 @@ impl Objects {
 
 fn parse<T: DeserializeOwned>(name: &str, stored: &[u8]) -> Result<T, Error> {
     let rows = chunk::unseal(stored, LIMIT).map_err(|what| Error::damaged(name, what))?;
-    let Some(Ok((_, json))) = chunk::rows(&rows).next() else { return Err(Error::damaged(name, "holds nothing")) };
+    let Some(Ok((_, json))) = chunk::rows(&rows).next() else {
+        return Err(Error::damaged(name, "contains no valid JSON record"));
+    };
     manifest::format_of(name, json)?;
     let note: Note<T> = serde_json::from_slice(json).map_err(|error| Error::damaged(name, error.to_string()))?;
     if note.name == name { Ok(note.content) } else { Err(Error::damaged(name, format!("is a copy of {}", note.name))) }

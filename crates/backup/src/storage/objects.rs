@@ -153,7 +153,7 @@ impl Objects {
         };
         self.found.store(true, Ordering::Relaxed);
         if found.meta.size > limit {
-            return Err(Error::damaged(name, format!("has {} bytes, at most {limit} are possible", found.meta.size)));
+            return Err(Error::damaged(name, format!("has {} bytes, above the limit of {limit}", found.meta.size)));
         }
         found.bytes().await.map_err(|error| self.not_read(name, error))
     }

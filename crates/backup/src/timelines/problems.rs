@@ -62,7 +62,7 @@ impl Site {
             .flag("timeline", &ahead.id)
             .flag("repo", &without_keys(self.url()));
         let choose = self.choose_command(&own.id);
-        format!("To get them back, begin with `{restore}`. To accept their loss, run `{choose}`")
+        format!("To recover the missing writes, begin with `{restore}`. To accept their loss, run `{choose}`")
     }
 
     /// Whether the URL names no recipients, although a cluster or its ancestors have encrypted bases here.

@@ -92,7 +92,7 @@ pub(super) async fn age_limit(client: &HttpClient, request: &HttpRequest, path: 
     match status {
         StatusCode::OK if body.contains("<LifecycleConfiguration") => parse(&body, path),
         StatusCode::NOT_FOUND if body.contains("NoSuchLifecycleConfiguration") => Ok(None),
-        _ => Err(format!("the store answered {status}, without rules").into()),
+        _ => Err(format!("the object store answered {status}, without lifecycle rules").into()),
     }
 }
 
