@@ -114,7 +114,7 @@ pub struct Options {
     pub memory: Memory,
 }
 
-/// A running edge.
+/// The running client-facing server: the threads that accept connections and serve requests.
 pub struct Edge {
     stop: watch::Sender<bool>,
     threads: Vec<JoinHandle<()>>,
@@ -136,7 +136,7 @@ impl Edge {
         self.peer.clone()
     }
 
-    /// The reserve above the quota, for the quota service.
+    /// The state of the reserve (extra space above the storage quota), for the quota service.
     pub fn reserve(&self) -> Arc<Reserve> {
         self.reserve.clone()
     }
@@ -265,7 +265,7 @@ pub fn serve(runtimes: Runtimes, listeners: Vec<Listener>, options: Options) -> 
             });
             run(outside, arrivals, None).await;
         });
-        // A page may still be in progress; the process does not wait for it.
+        // Rendering of a metrics page may still be in progress; the process does not wait for it.
         runtime.shutdown_background();
     })?);
     let edge = Edge { stop, threads, listeners: listener_sender, peer, damage, reserve };

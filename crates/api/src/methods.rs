@@ -201,7 +201,7 @@ impl Method {
         &METHODS[self as usize]
     }
 
-    /// Whether it is part of the work of applications, rather than of administration.
+    /// Whether the method is one that applications use, rather than administrators.
     pub fn is_for_applications(self) -> bool {
         use Method as M;
         matches!(self, M::Range | M::RangeStream | M::Put | M::Txn | M::DeleteRange | M::Watch)
@@ -218,7 +218,8 @@ impl Method {
             )
     }
 
-    /// Whether it reports or changes the state of the member or cluster without returning anything from the key space.
+    /// Whether the method reports or changes the state of the member or cluster without returning anything from the key
+    /// space.
     pub fn is_for_inspection(self) -> bool {
         !matches!(
             self.info().service,
@@ -245,13 +246,14 @@ impl Method {
         )
     }
 
-    /// Whether every learner serves it. A read replica serves all methods as a follower does, because a client has one list
-    /// of endpoints for everything, and no method depends on the vote of the member that takes it.
+    /// Whether every learner serves the method. A read replica serves all methods as a follower does, because a client
+    /// has one list of endpoints for everything, and no method depends on the vote of the member that takes it.
     pub fn is_for_learners(self) -> bool {
         matches!(self, Method::Status | Method::Range | Method::Snapshot) || self.info().service == INSPECT
     }
 
-    /// Whether it waits for other clients, or does long work on request, so that its duration is no sign of trouble.
+    /// Whether the method waits for other clients, or does long work on request, so that its duration is no sign of
+    /// trouble.
     pub fn is_long_by_nature(self) -> bool {
         matches!(self, Method::Lock | Method::Campaign | Method::Defragment | Method::Hash | Method::HashKv)
             || self.info().service.starts_with("dolmen.")

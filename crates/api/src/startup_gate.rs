@@ -30,10 +30,11 @@ use crate::telemetry::recent;
 pub struct Startup {
     /// What the start waits for.
     pub conditions: Arc<Conditions>,
-    /// The member will enable authentication. Until it has, callers get no evidence and no member list.
+    /// The member will enable authentication. Until it has, callers get conditions without their descriptive texts, and
+    /// no member list.
     pub expects_users: bool,
-    /// Whether requests are restricted to certain host names. Until the edge exists to check them, callers get no
-    /// evidence and no member list.
+    /// Whether requests are restricted to certain host names. Until the [`Edge`] exists to check them, callers get
+    /// conditions without their descriptive texts, and no member list.
     pub checks_hosts: bool,
 }
 

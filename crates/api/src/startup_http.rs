@@ -1,4 +1,4 @@
-//! Answers one HTTP/1 request on a connection, for the servers that run before the edge.
+//! Answers one HTTP/1 request on a connection, for the servers that run during startup, before the main server.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -46,7 +46,7 @@ pub(crate) async fn serve<F: Future<Output = Response<Body>>>(
     Ok(())
 }
 
-/// The connection is not kept open, so that the next request can reach the edge.
+/// The connection is not kept open, so that the next request can reach the main server once that runs.
 async fn answer<F: Future<Output = Response<Body>>>(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     client: Peer,

@@ -131,12 +131,12 @@ table! {
 /// "too many requests" with the code that etcd sends; see the module documentation.
 pub const TOO_MANY_REQUESTS: Status =
     Status::new(Code::Unknown, "etcdserver: too many requests").because(Reason::Backlog);
-/// As [`TOO_MANY_REQUESTS`].
+/// Like [`TOO_MANY_REQUESTS`], this has the code that etcd really sends (`Unknown`), not the one in its list.
 pub const MEMBER_NOT_ENOUGH_STARTED: Status =
     Status::new(Code::Unknown, "etcdserver: re-configuration failed due to not enough started members");
-/// etcd sends this without mapping it.
+/// etcd sends this error without mapping it to a gRPC code, so its code is `Unknown`.
 pub const VERIFY_ONLY: Status = Status::new(Code::Unknown, "auth: token signing attempted with verify-only key");
-/// etcd sends this without mapping it.
+/// etcd sends this error without mapping it to a gRPC code, so its code is `Unknown`.
 pub const TIMEOUT_LEADER_TRANSFER: Status =
     Status::new(Code::Unknown, "etcdserver: request timed out, leader transfer took too long");
 /// The caller's own deadline, in gRPC's words (etcd's list has a prefix that no server sends).

@@ -100,7 +100,7 @@ impl Decoder<'_> {
             return Ok(());
         }
         let token = self.reader.next()?;
-        // For other fields, the default value is encoded as absence.
+        // A default value is only encoded in a list or a `oneof`; other fields omit it.
         let explicit = field.list || field.one_of.is_some();
         match scalar(field.kind, &token) {
             Some(Scalar::Number(value)) if value != 0 || explicit => self.encoded.number(field.number, value),
@@ -186,7 +186,7 @@ fn integer(text: &[u8]) -> Option<i128> {
         return Some(0);
     }
     let exponent: i32 = exponent.parse().ok()?;
-    // The digits of both parts, to which zeros are added or removed according to the exponent.
+    // The digits before and after the decimal point, to which zeros are added or removed according to the exponent.
     let places = exponent.checked_sub(i32::try_from(fraction.len()).ok()?)?;
     if places > 20 {
         return None;

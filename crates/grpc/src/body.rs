@@ -273,7 +273,7 @@ impl StreamBody {
     }
 }
 
-/// Used for HTTP/1, which only carries pages.
+/// Used for HTTP/1, which carries only plain HTTP responses, and no gRPC.
 impl http_body::Body for Body {
     type Data = Bytes;
     type Error = Infallible;

@@ -26,7 +26,7 @@ pub const IN_FLIGHT_EXHAUSTED: Status = Status::new(
      (if this was a write, it may have been applied)",
 )
 .because(dolmen_net::Reason::Memory);
-/// Smaller messages are not counted.
+/// Messages with fewer bytes do not count against the memory budget.
 const SMALL: usize = 16 * 1024;
 /// Assumed when neither the system nor the control group reports the memory size.
 const UNKNOWN_MEMORY: u64 = 4 << 30;
@@ -41,7 +41,7 @@ pub struct Budget {
     last_pressure: Mutex<Option<Instant>>,
 }
 
-/// A share of the budget, released when dropped.
+/// A reservation of bytes in the memory budget, released when dropped.
 pub struct Hold {
     budget: Arc<Budget>,
     bytes: u64,
@@ -94,7 +94,7 @@ impl Budget {
         }
     }
 
-    /// An empty share, to be grown with [`Hold::set`].
+    /// An empty memory reservation, to be grown with [`Hold::set`].
     #[inline]
     pub fn hold(self: &Arc<Self>) -> Hold {
         Hold { budget: self.clone(), bytes: 0 }
@@ -128,10 +128,10 @@ impl Budget {
 }
 
 impl Hold {
-    /// Changes the size of this share to `bytes`.
+    /// Changes the size of this memory reservation to `bytes`.
     ///
     /// # Errors
-    /// The share would grow and the budget is exhausted; it keeps its old size.
+    /// The reservation would grow and the budget is exhausted; it keeps its old size.
     #[inline]
     pub fn set(&mut self, bytes: usize) -> Result<(), Status> {
         let bytes = if bytes < SMALL { 0 } else { bytes as u64 };

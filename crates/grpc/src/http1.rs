@@ -1,4 +1,4 @@
-//! One HTTP/1 connection, which carries pages or becomes a WebSocket.
+//! One HTTP/1 connection, which carries plain HTTP requests or becomes a WebSocket.
 
 use std::convert::Infallible;
 use std::sync::Arc;

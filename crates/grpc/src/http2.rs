@@ -56,7 +56,7 @@ const MAX_UNSENT: usize = 32 * 1024;
 const READ_SIZE: usize = 64 * 1024;
 /// Maximum number of buffers in one write.
 const SLICES: usize = 16;
-/// How long a connection may work before the others get their turn.
+/// How long a connection may work before it yields to the other connections of its thread.
 const TIME_SLICE: Duration = Duration::from_micros(500);
 /// gRPC's defaults for the interval between pings and the time to wait for a response.
 const KEEPALIVE: (Duration, Duration) = (Duration::from_secs(2 * 3600), Duration::from_secs(20));
@@ -134,7 +134,7 @@ enum Work {
     Answering(Pin<Box<dyn Future<Output = Response<Body>> + Send>>),
     Streaming {
         body: Box<StreamBody>,
-        /// Enough output is waiting to be sent.
+        /// The body is not polled, because its unsent output has reached [`MAX_UNSENT`] bytes.
         paused: bool,
         /// The response ends with a gRPC status.
         is_grpc: bool,
@@ -377,7 +377,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin, H: Service> Connection<'a, S, H> {
                     if let Some(Call { stream, inbox: Some(inbox), .. }) = self.calls.try_remove(slot) {
                         self.large.release(&mut self.session, stream);
                         self.session.consume(stream, inbox.abandon());
-                        // Another round sends the window updates.
+                        // Forces another iteration of the loop in `drive`, which sends the window updates.
                         self.turn.push_back(slot);
                     }
                 }

@@ -16,17 +16,17 @@ use tokio::time::Sleep;
 pub(crate) const INITIAL_WINDOW: u32 = 64 << 10;
 /// The window of an admitted large request, in bytes.
 const WIDE_WINDOW: u32 = 1 << 20;
-/// Maximum number of unanswered requests with a wide window.
+/// Maximum number of unanswered requests with an enlarged flow-control window ([`WIDE_WINDOW`]).
 const MAX_CONCURRENT: usize = 32;
-/// If no slot is released for this long, all slots are. This prevents a deadlock: admitted requests, such as a
-/// `Campaign`, may be waiting for a request that has no slot.
+/// If none of the [`MAX_CONCURRENT`] slots for large requests is released for this long, all of them are released. This
+/// prevents a deadlock: admitted requests, such as a `Campaign`, may be waiting for a request that has no slot.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The state of one stream's window.
 pub(crate) enum Window {
     /// The number of bytes of the initial window that are used.
     Initial(usize),
-    /// The stream waits for a wide window, or has one.
+    /// The stream waits for its flow-control window to be raised to [`WIDE_WINDOW`], or already has that window.
     Large,
 }
 
@@ -98,7 +98,8 @@ impl LargeRequests {
         }
     }
 
-    /// Lets the client send `len` more bytes, which a call has taken: on the connection, and on the stream unless it waits.
+    /// Lets the client send `len` more bytes, which a call has taken: on the connection, and on the stream unless that
+    /// waits for a larger window.
     pub(crate) fn consume(&self, session: &mut Session, stream: StreamId, len: usize) {
         if self.waiting.contains(&stream) { session.consume_connection(len) } else { session.consume(stream, len) }
     }

@@ -1,6 +1,6 @@
 //! From listening sockets to connections: accepting, TLS, protocol detection, draining.
 //!
-//! [`accept`] hands connections to runtimes in turn, each of which runs [`serve`].
+//! [`accept`] hands connections to runtimes round-robin, each of which runs [`serve`].
 
 use std::io;
 use std::sync::Arc;
@@ -75,7 +75,7 @@ pub async fn serve<H: Service>(
     let _cut_off = tokio::time::timeout(service.settings().drain_timeout, drained).await;
 }
 
-/// Accepts connections until the server stops and distributes them in turn.
+/// Accepts connections until the server stops and distributes them round-robin among the runtimes.
 pub async fn accept(
     listener: Listener,
     runtimes: Vec<mpsc::UnboundedSender<Arrival>>,
@@ -144,7 +144,7 @@ async fn connection<H: Service>(service: Arc<H>, arrival: Arrival, probes: Optio
             (Protocol::Http1, _) if served.plain && probes.is_some() && !H::is_call(stream.beginning()) => {
                 let (socket, ahead) = stream.into_parts();
                 if let (Some(probes), Ok(accepted)) = (probes, socket.leave(peer)) {
-                    // That runtime counts the end of the connection; it is only gone when the server stops.
+                    // The runtime for probes counts the end of the connection; it is only gone when the server stops.
                     let _stopped = probes.send(Arrival { accepted, ahead, served, permit });
                     return;
                 }
@@ -195,7 +195,7 @@ fn refuses_http2(admission: Option<&watch::Receiver<Admission>>) -> bool {
     admission.is_some_and(|admission| *admission.borrow() == Admission::Http1)
 }
 
-/// Asks a connection to close after an update of the admission, and returns when its time is up.
+/// Asks a connection to close when the [`Admission`] changes, and returns [`CLOSE_TIMEOUT`] later.
 async fn close_on_update(admission: Option<watch::Receiver<Admission>>, permit: &Permit) {
     if let Some(mut admission) = admission
         && admission.changed().await.is_ok()

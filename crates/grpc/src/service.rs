@@ -21,11 +21,12 @@ pub trait Service: Send + Sync + 'static {
 
     fn budget(&self) -> &Arc<Budget>;
 
-    /// Becomes true when the server stops, and changes at no other time. Never marked as seen.
+    /// Becomes true when the server stops, and changes at no other time. The receiver's value must never be marked as
+    /// seen, because connections check `has_changed`.
     fn stopping(&self) -> &watch::Receiver<bool>;
 
-    /// Which new connections are served. Each update closes the existing ones, except on listeners for metrics. `None`: always
-    /// all.
+    /// Which new connections are served. Each update closes the existing ones, except on listeners for metrics. `None`:
+    /// all connections are always served.
     fn admission(&self) -> Option<watch::Receiver<Admission>> {
         None
     }

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 pub(crate) struct WriteStall(Arc<Mutex<Option<Instant>>>);
 
 impl WriteStall {
-    /// Whether that time is at least `timeout` ago.
+    /// Whether the connection has accepted no waiting output for at least `timeout`.
     pub(crate) fn exceeds(&self, timeout: Duration) -> bool {
         self.0.lock().is_some_and(|since| since.elapsed() >= timeout)
     }

@@ -6,7 +6,7 @@ use std::time::Instant;
 /// call. Resetting a call is free: the call is dropped, so it costs no more than one that completes.
 pub const FRAME_BUDGET: (u32, u32) = (10_000, 1_000);
 
-/// The remaining allowance of a connection.
+/// A token bucket: how many more empty frames and early stream resets a connection may send.
 #[derive(Debug)]
 pub struct FrameBudget {
     left: u32,

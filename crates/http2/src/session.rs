@@ -29,8 +29,9 @@ const UNSENT_ACKS: usize = 20_000;
 const SETTINGS: usize = 64;
 /// A request whose fields exceed the limit by this factor is treated as an attack.
 const HEADER_FLOOD_FACTOR: usize = 4;
-/// nghttp2's own limits for such frames, effectively disabled: [`crate::FRAME_BUDGET`] is stricter where it matters, and
-/// lenient with frames that only cost the time to skip them (priorities, extensions).
+/// nghttp2's own limits on the rate of stream resets and suspicious frames, effectively disabled:
+/// [`crate::FRAME_BUDGET`] is stricter where it matters, and lenient with frames that only cost the time to skip them
+/// (priorities, extensions).
 const UNCOUNTED: (u64, u64) = (1 << 30, 1 << 30);
 /// The default urgency of a stream in RFC 9218.
 const DEFAULT_URGENCY: u32 = 3;
@@ -97,7 +98,7 @@ pub enum ProtocolError {
 /// A result of a call to the session. [Accepted](Session::accept) streams are identified by their tags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The fields of a request have arrived: [`Session::take_head`].
+    /// The fields of a request have arrived: [`Session::take_request`].
     Request(StreamId),
     /// More of a request's body, or its end, has arrived: [`Session::take_body`].
     Data(usize),
@@ -560,7 +561,8 @@ unsafe extern "C" fn on_frame(
                 state.events.push(Event::Data(tag));
             }
         }
-        // `on_close` counts the other codes. It cannot tell this one from a stream that we have completed.
+        // `on_close` counts resets with other error codes. It cannot tell a reset with `NO_ERROR` from a stream that we
+        // have completed.
         // SAFETY: a RST_STREAM frame, according to its header.
         sys::NGHTTP2_RST_STREAM if unsafe { (*frame).rst_stream.error_code } == sys::NGHTTP2_NO_ERROR => {
             let is_wasted = state.streams.get(&id).is_some_and(|stream| stream.tag.is_none());

@@ -16,7 +16,7 @@ const MAX_TEXT_BYTES: usize = 1024;
 pub struct Conditions(Mutex<Vec<Condition>>);
 
 impl Conditions {
-    /// Counts an occurrence. It stays listed for the lifetime of its kind.
+    /// Counts an occurrence. The condition stays listed for a time that depends on its kind.
     pub fn record(&self, condition: Condition) {
         merge(&mut self.0.lock(), shortened(condition), now());
     }

@@ -30,7 +30,7 @@ pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug)]
 pub struct ServerTls {
     config: Arc<Live<ConfigWithExpiry<ServerConfig>>>,
-    /// Other files it depends on.
+    /// The port's certificate and revocation list, kept to report when they expire.
     files: Arc<[Arc<dyn Expires>]>,
     port: Port,
     /// Whether to check that a client's certificate matches its address.

@@ -25,8 +25,8 @@ const MAX_CLIENTS: u64 = 100_000;
 const MAX_PEERS: u64 = 4096;
 /// Maximum number of descriptors reserved for files and for the member's own outgoing connections.
 const MAX_RESERVED: u64 = 4096;
-/// At the limit, one in this many connections is asked to close at once, so that the search costs little per
-/// connection.
+/// At the limit, one in this many connections is asked to close at once, so that the search for idle connections costs
+/// little per connection.
 const EVICTION_DIVISOR: usize = 16;
 /// A connection that was asked to close is dropped when it has had no stream for this long.
 pub const CLOSE_GRACE: Duration = Duration::from_secs(1);
@@ -220,7 +220,7 @@ impl ConnectionState {
     }
 }
 
-/// A connection's share of the connection limit, which is released on drop.
+/// One connection's slot under the connection limit, which is released on drop.
 pub struct Permit {
     limit: Arc<ConnectionLimit>,
     id: u64,

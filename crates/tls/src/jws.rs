@@ -112,7 +112,8 @@ impl TokenKeys {
         let algorithms = mapping.find(|(known, _)| *known == scheme).map_or(&[][..], |(_, algorithms)| *algorithms);
         let algorithm = *algorithms.iter().find(|algorithm| public.fits(**algorithm)).ok_or(KeyError::WrongType)?;
         let public = public.bytes;
-        // TLS combines any curve with any hash; a token's method specifies both. A point is one byte and two halves.
+        // TLS combines any curve with any hash; a token's method specifies both. So check the curve by the length of
+        // the public key: a format byte, and two coordinates of `half` bytes each.
         if half.is_some_and(|half| public.len() != 1 + 2 * half) {
             return Err(KeyError::WrongType);
         }
@@ -172,7 +173,7 @@ fn public_key(pem: &[u8]) -> Result<PublicKey, KeyError> {
     found.ok_or(KeyError::WrongType)
 }
 
-/// Converts a DER signature to both halves in full length.
+/// Converts a DER signature to the form that tokens use: its numbers r and s, each padded to `half` bytes.
 fn to_fixed_width(signature: &[u8], half: usize) -> Option<Vec<u8>> {
     let halves = Vec::<UintRef<'_>>::from_der(signature).ok().filter(|halves| halves.len() == 2)?;
     let mut all = vec![0; 2 * half];

@@ -1,5 +1,5 @@
-//! Certificate policies (RFC 5280, section 6.1). etcd asks for no particular policy, so they only matter if an authority
-//! requires that the chain below it has one in common.
+//! Certificate policies (RFC 5280, section 6.1). etcd asks for no particular policy, so they only matter if an
+//! authority requires that the chain below it has a policy in common.
 
 use std::collections::BTreeSet;
 
@@ -61,7 +61,8 @@ impl Policies {
     }
 }
 
-/// Whether a chain, from the end entity to the root, has a policy wherever one is required. The root's own do not count.
+/// Whether a chain, from the end entity to the root, has a policy wherever one is required. The root's own policies do
+/// not count.
 pub(crate) fn are_valid(chain: &[&Certificate]) -> bool {
     let (mut require, mut inhibit_mapping, mut inhibit_any) = (usize::MAX, usize::MAX, usize::MAX);
     let mut expected = BTreeSet::from([ANY]);

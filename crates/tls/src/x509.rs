@@ -38,11 +38,11 @@ pub struct Certificate {
     pub not_before: i64,
     /// Seconds since 1970; 0 for earlier dates.
     pub not_after: i64,
-    /// The last one, if there are several.
+    /// The subject's common name; the last one, if there are several.
     pub common_name: Option<String>,
     pub dns_names: Vec<String>,
     pub ip_names: Vec<IpAddr>,
-    /// Whether it is marked as an authority's.
+    /// Whether it is a CA certificate, according to its basic constraints.
     pub is_authority: bool,
     /// Whether there is a list of alternative names, even if it has other types than the two above.
     pub has_alternative_names: bool,
@@ -206,7 +206,8 @@ impl Certificate {
         usages.is_empty() || usages.iter().any(|listed| listed == usage || listed == ANY_USAGE)
     }
 
-    /// Whether its key may sign other certificates. Before version 3 there was no mark for that, and all may.
+    /// Whether its key may sign other certificates. Certificates before X.509 version 3 have no CA flag, so all of them
+    /// may.
     pub(crate) fn may_sign(&self) -> bool {
         (self.is_authority || !self.details.is_version_3) && !self.details.forbids_signing
     }

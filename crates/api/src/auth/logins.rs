@@ -60,9 +60,10 @@ pub struct Logins {
     pub failed: dolmen_node::metrics::Counter,
 }
 
-/// The callers waiting for their turn. Turns rotate among the addresses, and among the users at each address, so that
-/// many logins from one of them do not delay the others. For the same user, the newest caller is next and the oldest is
-/// refused first: when the queue is long enough to matter, the old ones have given up or will do so before their turn.
+/// The callers waiting for their turn to hash a password. Turns rotate among the addresses, and among the users at each
+/// address, so that many logins from one of them do not delay the others. For the same user, the newest caller is next
+/// and the oldest is refused first: when the queue is long enough to matter, the old ones have given up or will do so
+/// before their turn.
 #[derive(Default)]
 struct FairQueue {
     running: usize,
@@ -72,10 +73,11 @@ struct FairQueue {
 }
 
 struct Waiting {
-    /// When the address last had a turn, or joined the queue: leaving and joining again gives no advantage over other
-    /// addresses.
+    /// The value of `FairQueue::turns` when the address last got a hashing permit, or joined the queue: leaving and
+    /// joining again gives no advantage over other addresses.
     address_turn: u64,
-    /// When this user at this address last had a turn; 0: not since joining the queue.
+    /// The value of `FairQueue::turns` when this user at this address last got a hashing permit; 0: not since joining
+    /// the queue.
     turn: u64,
     newest: u64,
     callers: VecDeque<oneshot::Sender<HashPermit>>,

@@ -34,7 +34,7 @@ impl Answer {
         Self { head, rest: Vec::new(), count: 0 }
     }
 
-    /// Like [`Answer::new`], but checks a large message against the budget before encoding it.
+    /// Like [`Answer::new`], but checks a large message against the memory budget before encoding it.
     ///
     /// # Errors
     /// The budget for requests and responses in flight is exhausted, or the message exceeds gRPC's limit.
@@ -76,7 +76,7 @@ impl Answer {
         }
     }
 
-    /// The message as gRPC sends it: the first piece, with the prefix, and the others.
+    /// The message as gRPC sends it: the first piece, with the length prefix, and the remaining pieces.
     ///
     /// # Errors
     /// The message exceeds gRPC's limit.

@@ -61,7 +61,7 @@ impl RangeBody<'_> {
         pieces.finish()
     }
 
-    /// Encodes one message of `RangeStream`: the same inside a `RangeStreamResponse`.
+    /// Encodes one message of `RangeStream`: this response, wrapped in a `RangeStreamResponse`.
     pub fn stream_answer(&self) -> Answer {
         let len = self.encoded_len();
         let mut pieces = Pieces::new(field_len(len) - self.shared_len());
@@ -94,7 +94,7 @@ impl RangeBody<'_> {
 
 /// A message assembled from copied small parts and shared large ones.
 struct Pieces {
-    /// The first piece, which has room for a prefix, once it is complete.
+    /// The first piece, which has room for the gRPC length prefix, once it is complete.
     head: Option<Vec<u8>>,
     done: Vec<Bytes>,
     buf: Vec<u8>,

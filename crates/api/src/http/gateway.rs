@@ -109,7 +109,7 @@ async fn unary_text(local: &Local, gives: &'static Message, pieces: Vec<Bytes>) 
     let budget = local.server.budget.clone();
     let len = pieces.iter().map(Bytes::len).sum::<usize>();
     let mut hold = budget.hold();
-    // The joined pieces, and their base64 form.
+    // Reserve memory for the response joined into one buffer, and for its base64 form.
     hold.set(len + len / 3 * 4)?;
     let write = move || {
         let whole = match <[Bytes; 1]>::try_from(pieces) {

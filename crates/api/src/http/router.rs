@@ -99,7 +99,8 @@ pub async fn serve(
             },
         }
     };
-    // The paths of all of etcd's APIs begin with a version. The rest may be a key.
+    // The paths of all of etcd's APIs begin with a version. Only two path segments are recorded, because the rest may
+    // be a key.
     if response.status() == StatusCode::NOT_FOUND
         && !is_routed
         && ["/v2", "/v3"].iter().any(|api| head.uri.path().starts_with(api))
@@ -341,7 +342,8 @@ fn check_host(local: &Local, head: &Parts) -> Option<Response<Body>> {
     Some(error(StatusCode::MISDIRECTED_REQUEST, &text))
 }
 
-/// With an empty `--cors`, refuses requests of web pages. Without CORS headers alone, a page could still write.
+/// With an empty `--cors`, refuses requests of web pages. Omitting the CORS headers is not enough: a page could still
+/// send writes.
 fn check_origin(local: &Local, headers: &HeaderMap) -> Option<Response<Body>> {
     let origin = headers.get(ORIGIN).filter(|_| local.config().cors.is_empty())?;
     // Some WebSocket libraries send the server's own address as the origin.

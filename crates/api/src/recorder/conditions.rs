@@ -84,7 +84,8 @@ struct Growth {
 }
 
 impl Growth {
-    /// Takes a sample, and returns the growth if it looks like a leak. Losing a tenth of the growth ends the rise.
+    /// Takes a sample, and returns the growth if it looks like a leak. Tracking starts over if the gauge falls by more
+    /// than a tenth of its growth.
     fn observe(&mut self, value: i64) -> Option<i64> {
         if value > self.peak {
             (self.peak, self.rises, self.flat) = (value, self.rises.saturating_add(1), 0);

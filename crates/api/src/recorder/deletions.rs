@@ -14,8 +14,8 @@ use crate::telemetry::recent::{self, SAMPLE_INTERVAL};
 
 /// Minimum number of keys that one revision must delete to be recorded as an event.
 const MIN_KEYS_PER_REVISION: u64 = 20;
-/// In each interval of a burst, small deletions must delete at least this many keys, and the store must shrink by as
-/// many.
+/// Small deletions are recorded together as one event if they delete at least this many keys in each sampling interval.
+/// In addition, the store must shrink by as many.
 const MIN_KEYS_PER_INTERVAL: u64 = 50;
 /// Maximum number of revisions that become events in one interval.
 const MAX_REVISIONS: usize = 16;

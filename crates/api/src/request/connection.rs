@@ -18,7 +18,7 @@ static NEXT_ID: AtomicU64 = AtomicU64::new(1);
 pub struct Connection {
     /// Never reused while the process runs.
     id: u64,
-    /// `InternalRaftRequest.author`.
+    /// The client's address and certificate name, encoded for the field `InternalRaftRequest.author`.
     pub author: Bytes,
     /// The user name of the connection's last write, and its hash. It can change: a proxy's connection has many users.
     last_user: Mutex<(String, u64)>,

@@ -57,7 +57,7 @@ impl Call {
         Ok(Some(Identity { user: user.as_ref().to_owned(), revision: self.local.node().auth().revision() }))
     }
 
-    /// The user of the call's token, if this member knows it now. Only for reports.
+    /// The user of the call's token, if this member knows it now. Only for diagnostics, not for permission checks.
     pub fn token_user(&self) -> Option<String> {
         let token = self.caller.bare_token().ok().flatten().filter(|_| self.local.node().is_auth_enabled())?;
         match &self.local.config().signed_tokens {

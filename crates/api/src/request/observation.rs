@@ -24,7 +24,7 @@ pub struct Observation {
 }
 
 impl Observation {
-    /// `None` if there is neither a log nor a counter to report to.
+    /// Starts to collect data about a call; `None` if there is neither an audit log nor a sample counter to report to.
     pub fn begin(
         method: Method,
         connection: &Arc<Connection>,

@@ -37,7 +37,8 @@ pub trait Logged: Message + Default {
     const TYPE: RequestType;
     type Response: Message;
 
-    /// The response in the outcome of applying; `None` if the outcome belongs to another kind of request.
+    /// Extracts this request's response from the outcome of applying its log entry; `None` if the outcome belongs to
+    /// another kind of request.
     fn response(applied: Response) -> Option<Self::Response>;
     fn header(response: &mut Self::Response) -> &mut Option<ResponseHeader>;
 
@@ -52,7 +53,7 @@ pub trait Logged: Message + Default {
         0
     }
 
-    /// The puts that it may execute.
+    /// The puts that the request may execute.
     fn puts(&self) -> Vec<&PutRequest> {
         Vec::new()
     }
@@ -213,8 +214,8 @@ pub async fn replicate<R: Logged>(call: &Call, request: R) -> Result<Answer, Sta
     result
 }
 
-/// Converts the outcome of applying to a response. `header` makes its header from the revision, where 0 means the
-/// current one.
+/// Converts the outcome of applying a log entry to a response. `header` makes its header from the revision, where 0
+/// means the current one.
 ///
 /// # Errors
 /// No memory for the response; an outcome for another kind of request, which would be a bug.

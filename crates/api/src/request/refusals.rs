@@ -24,7 +24,7 @@ pub struct Pending<'c> {
 }
 
 impl Pending<'_> {
-    /// The call has a result, which the caller counts.
+    /// Marks the call as completed, so that it is not recorded as cancelled. The caller records its result.
     pub fn finish(self) {
         std::mem::forget(self);
     }

@@ -21,8 +21,9 @@ pub fn applies(call: &Call) -> bool {
 /// A write by a user other than root; etcd's errors.
 pub async fn send(call: &Call, request: Bytes) -> Result<Answer, Status> {
     if call.method != Method::Authenticate {
-        // etcd sees the shadow's credentials, so the caller must currently have every permission. A client shadow polls
-        // the users, so waiting for its copy of the previous write would not update its users.
+        // etcd sees the shadow's credentials, so the caller must currently have every permission. A read index normally
+        // brings the local users and roles up to date. An up-to-date client shadow skips it: it polls etcd for users
+        // and roles, so waiting for the latest write would not refresh them.
         if !call.local.server.host.as_ref().is_some_and(|host| host.follows_closely()) {
             call.local.read_index(call.deadline).await?;
         }

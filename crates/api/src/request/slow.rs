@@ -99,7 +99,8 @@ struct LogFields {
 }
 
 impl LogFields {
-    /// Used for all other methods, whose requests are not logged because some contain secrets.
+    /// Used for methods other than range, put, delete and transaction. Their requests are not logged because some
+    /// contain secrets.
     const NOTHING: Self =
         Self { requests: -1, request_size: -1, responses: -1, response_size: -1, content: String::new() };
 

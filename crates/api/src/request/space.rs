@@ -24,7 +24,7 @@ use crate::status::{self, Status};
 
 /// An upper bound of the bytes that a key takes besides its name and value.
 const METADATA_BYTES: usize = 48;
-/// The quota if the flag is 0.
+/// The quota if `--quota-backend-bytes` is 0.
 const DEFAULT_QUOTA_BYTES: i64 = 2 * 1024 * 1024 * 1024;
 
 /// The quota in bytes for a value of `--quota-backend-bytes`; negative: none.
@@ -35,7 +35,7 @@ pub fn quota(flag: i64) -> i64 {
 /// The reason why a member refuses writes that grow its store. The text also says what helps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shortage {
-    /// The member has raised the alarm NOSPACE, or the reserve has no room for new keys.
+    /// The member has raised the alarm NOSPACE, or the reserve (extra space above the quota) has no room for new keys.
     Quota {
         live_bytes: u64,
         quota_bytes: i64,
@@ -122,7 +122,7 @@ pub async fn admit<'r>(call: &Call, cost: u64, puts: impl FnOnce() -> Vec<&'r Pu
 }
 
 struct Write<'r> {
-    /// The puts that it may execute, each with the length of the value that it replaces.
+    /// The puts that the write may execute, each with the length of the value that it replaces.
     puts: Vec<(&'r PutRequest, Option<usize>)>,
     kind: Kind,
 }

@@ -1,5 +1,6 @@
-//! Runs long reads in turns: first on the thread of the caller's runtime, for a time too short to delay other requests,
-//! then on a helper. Reads of data that is not in memory go to helpers that only wait for disks.
+//! Runs long reads in *turns*, steps with a bounded amount of work: first on the thread of the caller's runtime, for a
+//! time too short to delay other requests, then on a helper. Reads of data that is not in memory go to helpers that
+//! only wait for disks.
 
 use std::ops::ControlFlow;
 
@@ -11,16 +12,16 @@ use dolmen_mvcc::{Budget, RangeError, RangeRead, RangeResult};
 use crate::state::server::Local;
 use crate::status::Status;
 
-/// Number of turns on the caller's thread: about two milliseconds of work. Turns are counted rather than timed, because
-/// a clock would include time in which other threads ran, and a busy machine would then move reads that are almost
-/// finished.
+/// Number of turns (calls of [`Turns::turn`]) before a read moves from the caller's thread to a helper thread: about
+/// two milliseconds of work. Turns are counted rather than timed, because a clock would include time in which other
+/// threads ran, and a busy machine would then move reads that are almost finished.
 const TURNS: u32 = 8;
 
 /// A read that can be interrupted.
 pub trait Turns: Send + 'static {
     type Output;
 
-    /// Continues the read until the budget is spent; returns the result if it is complete.
+    /// Continues the read until the work allowed by `budget` is done; returns the result if it is complete.
     ///
     /// # Errors
     /// The store is damaged; or the read needs the disk and the budget does not allow to wait for it
@@ -74,8 +75,8 @@ impl Turns for ReadOnly {
 
 /// Runs a read to its end. `then` processes the result on the thread that has read it.
 ///
-/// The first turns run before the future is created. That keeps the read's state out of the future, which would
-/// otherwise be larger for every call.
+/// The first steps of the read run before the future is created. That keeps the read's state out of the future, which
+/// would otherwise be larger for every call.
 ///
 /// # Errors
 /// A damaged store, too many long reads or disk reads, or no memory left for results in flight.

@@ -158,7 +158,8 @@ fn txn_ops(request: &TxnRequest, max_ops: usize, depth: usize) -> Result<(), Sta
 #[derive(Default)]
 struct Deletes<'a> {
     points: BTreeSet<&'a Bytes>,
-    /// From start to end. Ranges do not overlap, so a single lookup tells whether a key is covered.
+    /// Maps the start key of each deleted range to its end key. Ranges do not overlap, so a single lookup tells whether
+    /// a key is covered.
     ranges: BTreeMap<&'a Bytes, &'a Bytes>,
 }
 
@@ -253,7 +254,7 @@ pub fn is_serializable(request: &TxnRequest) -> bool {
     ops.peek().is_some() && ops.all(|op| matches!(&op.request, Some(Op::RequestRange(range)) if range.serializable))
 }
 
-/// Number of bytes that a put may add to the store: key, value and etcd's allowance for the rest.
+/// Number of bytes that a put may add to the store: key, value and etcd's allowance for metadata.
 pub fn put_cost(request: &PutRequest) -> u64 {
     256 + request.key.len() as u64 + request.value.len() as u64
 }

@@ -2,12 +2,12 @@
 
 use super::{Kind, Quota, Restriction, Scope};
 
-/// Why a write may not use the reserve.
+/// Why a write may not use the reserve, the extra space above the quota.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// It writes to these restricted keys.
     Restricted(Scope),
-    /// The rest of the reserve is for more important writes.
+    /// The remaining space above the quota is for more important writes.
     Reserved,
     /// Nothing is left, so NOSPACE must be raised.
     Exhausted,
@@ -29,8 +29,8 @@ pub fn admit(quota: Quota, after: u64, kind: Kind, restriction: Option<&Restrict
             _ => Ok(()),
         };
     };
-    // Each compaction renews this allowance, so restricted keys remain deletable however much was written to other
-    // keys.
+    // The allowance is the number of bytes that may be rewritten in restricted keys. Each compaction renews it, so
+    // restricted keys remain deletable however much was written to other keys.
     let allowance = match kind {
         Kind::Growth => 0,
         Kind::Update | Kind::Heartbeat => left(Kind::Update) / 4,

@@ -12,8 +12,8 @@ const STEPS: u64 = 1024;
 
 /// The revisions that this member had in the last minute, at most one a second.
 ///
-/// Times count from its start. Unlike the timestamps in the log, they exist for revisions that etcd made, and a wrong clock
-/// cannot make a revision look older.
+/// Times count from the member's start. Unlike the timestamps in the log, they exist for revisions that etcd made, and
+/// a wrong clock cannot make a revision look older.
 #[derive(Default)]
 pub struct Revisions(VecDeque<(Duration, i64)>);
 

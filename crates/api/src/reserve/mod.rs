@@ -1,7 +1,7 @@
 //! The decisions about a full quota, without clock, locks or I/O. ADR 0017 gives the reasons.
 //!
-//! The *reserve* is extra space above the quota, a tenth of its size. A set of keys is *restricted* if its share of the
-//! newest data is larger than the remaining reserve. Restricted keys may not grow; all others may.
+//! The *reserve* is extra space above the quota, a tenth of its size. A set of keys is *restricted* if it has more
+//! bytes among the newest records than are left in the reserve. Restricted keys may not grow; all others may.
 //!
 //! | module | decides |
 //! |---|---|
@@ -25,7 +25,7 @@ pub(crate) use write::Kind;
 pub struct Quota(pub u64);
 
 impl Quota {
-    /// A share of the quota, in bytes.
+    /// The given percentage of the quota, in bytes.
     pub fn percent(self, percent: u64) -> u64 {
         u64::try_from(u128::from(self.0) * u128::from(percent) / 100).unwrap_or(u64::MAX)
     }
@@ -45,7 +45,8 @@ impl Quota {
         self.0 / 400
     }
 
-    /// How far into the reserve a kind of write may go. Less important kinds cannot take the space of the others.
+    /// The store size, in bytes, up to which a kind of write is accepted above the quota. Less important kinds cannot
+    /// take the space of the others.
     fn limit(self, kind: Kind) -> u64 {
         match kind {
             Kind::Growth => self.percent(108),

@@ -1,9 +1,9 @@
 //! Which keys are restricted, as a function of the store's records.
 //!
-//! A *tenant* is the prefix of a Kubernetes cluster, or else a top-level folder. A *group* is a resource or folder in
-//! it. Both are measured by their bytes in a sliding window of the newest records, which is as large as the part of the
-//! reserve for new data. Each byte written into the reserve pushes an older byte out of the window, so keys that were
-//! written below the quota never reach a limit.
+//! A *folder* is a key prefix that ends with `/`. A *tenant* is the prefix of a Kubernetes cluster, or else a top-level
+//! folder. A *group* is a resource or folder in it. Both are measured by their bytes in a sliding window of the newest
+//! records, which is as large as the part of the reserve for new data. Each byte written into the reserve pushes an
+//! older byte out of the window, so keys that were written below the quota never reach a limit.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -14,9 +14,10 @@ use dolmen_kubernetes::ObjectKey;
 
 use super::Quota;
 
-/// The limit of a tenant is this many times the limit of a group.
+/// A tenant (a Kubernetes cluster or top-level key prefix) may have this many times as many recently written bytes as
+/// one group (a resource or sub-prefix) in it.
 const GROUPS_IN_TENANT: u64 = 4;
-/// Maximum number of Kubernetes clusters that are recognised. Further ones count as plain folders.
+/// Maximum number of Kubernetes clusters that are recognised. Further ones count as ordinary key prefixes.
 const MAX_CLUSTERS: usize = 4096;
 /// Maximum length of the prefix or key to which a restriction is narrowed.
 const MAX_NAME_BYTES: usize = 512;
@@ -36,7 +37,7 @@ pub struct Record<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Scope {
     Prefix(Bytes),
-    /// The keys directly in a folder, without those in its subfolders.
+    /// The keys directly under a prefix, that is, without a further `/` after it.
     Folder(Bytes),
     Key(Bytes),
 }
@@ -69,7 +70,7 @@ impl fmt::Display for Scope {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restriction {
     pub scope: Scope,
-    /// Their size among the newest records.
+    /// The bytes that these keys take among the store's most recently written records.
     pub bytes: u64,
     /// The part of `bytes` that has replaced other versions since the last compaction.
     pub rewritten: u64,
@@ -77,7 +78,7 @@ pub struct Restriction {
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Entry {
-    /// The revision at which it made the store larger.
+    /// The revision at which the record made the store larger.
     added: i64,
     key: Box<[u8]>,
     bytes: u64,
@@ -118,7 +119,8 @@ impl Newest {
         }
     }
 
-    /// The groups and tenants that are over their limits. If several contain a key, the first one applies.
+    /// The sets of keys whose recently written bytes exceed their limit. If several contain a key, the first one
+    /// applies.
     pub fn restrictions(self, live_bytes: u64) -> Vec<Restriction> {
         let limit = self.quota.left(live_bytes).max(self.quota.negligible());
         let mut rows: Vec<_> = self.entries.iter().map(|Reverse(entry)| self.row(entry)).collect();
@@ -152,12 +154,12 @@ impl Newest {
 
 struct Row<'e> {
     tenant: &'e [u8],
-    /// Equal to `tenant` for keys directly in the tenant's folder.
+    /// Equal to `tenant` for keys directly under the tenant's key prefix.
     group: &'e [u8],
     entry: &'e Entry,
 }
 
-/// The folders of `key` below its first `len` bytes, the outermost first.
+/// The prefixes of `key` that end with a `/` after position `len`, the shortest first.
 fn folders(key: &[u8], len: usize) -> impl Iterator<Item = &[u8]> {
     (len + 1..key.len().min(MAX_NAME_BYTES)).filter(|at| key[*at] == b'/').map(|at| &key[..=at])
 }
@@ -171,8 +173,8 @@ fn restrict(scope: fn(Bytes) -> Scope, name: &[u8], rows: &[Row<'_>]) -> Restric
     Restriction { scope: scope(Bytes::copy_from_slice(name)), bytes: size(rows), rewritten }
 }
 
-/// Restricts the innermost folder that holds over three quarters of a group's bytes, or a single key if its versions
-/// do.
+/// Restricts the longest key prefix (ending with `/`) that holds over three quarters of a group's bytes, or a single
+/// key if its versions do.
 fn narrow<'e>(mut rows: &[Row<'e>]) -> Restriction {
     let (mut name, most) = (rows[0].group, size(rows) / 4 * 3);
     loop {

@@ -4,7 +4,7 @@ use dolmen_kubernetes::{COMPACTION_KEY, is_api_server_key, is_encrypted, is_leas
 
 /// By how many bytes an update may grow an object: enough for a condition or a finalizer, with its `managedFields`.
 const MAX_UPDATE_GROWTH: usize = 1024;
-/// Size limit of a heartbeat. A Kubernetes Lease has about 500 bytes.
+/// Maximum size of a value whose write counts as [`Kind::Heartbeat`]. A Kubernetes Lease has about 500 bytes.
 const MAX_HEARTBEAT_BYTES: usize = 4096;
 
 /// What a write is for, from the least important to the most.

@@ -35,7 +35,7 @@ pub struct Mailbox {
 #[derive(Default)]
 struct Inbox {
     batches: Vec<Vec<(u64, Reply)>>,
-    /// The waker of the pump while it sleeps.
+    /// The waker of the [`Pump`] task, which distributes the replies, while it sleeps.
     pump: Option<Waker>,
 }
 
@@ -44,9 +44,10 @@ struct Slots {
     slots: Slab<Slot>,
     /// Incremented for each slot taken; the high half of a slot's number.
     generation: u32,
-    /// Slots waiting for the next read round.
+    /// The slots of linearizable reads that will share the next `ReadIndex` request.
     next_round: Vec<u64>,
-    /// Requests for the next run of the pump: no more than each connection reads in one turn.
+    /// Requests that the [`Pump`] task submits to the node when it is next polled. Their number is bounded by what each
+    /// connection reads in one time slice.
     posted: Vec<(Request, ReplyAddress)>,
 }
 
@@ -58,7 +59,7 @@ struct Slot {
 enum State {
     Waiting(Option<Waker>),
     Answered(Reply),
-    /// A read round, with the slots that share it.
+    /// A pending `ReadIndex` request, with the slots of the reads that wait for it.
     Round(Vec<u64>),
     /// Can be notified any number of times ([`Notifier`]).
     Notifier {
@@ -141,7 +142,7 @@ impl Mailbox {
         self.for_pump(|slots, slot| slots.posted.push((request, ReplyAddress { runtime: self.runtime, slot })))
     }
 
-    /// Takes a slot, calls `register` to record what the slot waits for, and wakes the pump.
+    /// Takes a slot, calls `register` to record what the slot waits for, and wakes the [`Pump`] task.
     fn for_pump(self: &Arc<Self>, register: impl FnOnce(&mut Slots, u64)) -> Answer {
         let mut slots = self.slots.lock();
         let is_first = slots.posted.is_empty() && slots.next_round.is_empty();
@@ -206,7 +207,7 @@ impl Sink for ReplySink {
 pub struct Pump {
     mailbox: Arc<Mailbox>,
     node: Handle,
-    /// Kept to reuse their memory.
+    /// Scratch buffers, kept between polls to reuse their memory.
     wake: Vec<Waker>,
     posted: Vec<(Request, ReplyAddress)>,
 }

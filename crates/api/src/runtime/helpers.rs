@@ -1,11 +1,11 @@
 //! Threads for slow work that would delay other requests on the runtimes: long reads, and computations over the whole
 //! store.
 //!
-//! A time-sliced job ([`Helpers::in_turns`]) yields its thread after a few milliseconds and queues for its next slice,
-//! so that many of them share the threads evenly. A job that cannot be interrupted ([`Helpers::whole`]) keeps its
-//! thread; such jobs never take the last one. Hashes take time proportional to the store's size and run one after
-//! another on a separate thread ([`Helpers::hash`]). No job waits for a client or the log, so threads always become
-//! free again. A job whose caller is gone is dropped at its next turn.
+//! A time-sliced job ([`Helpers::in_turns`]) yields its thread after a few milliseconds and queues for its next time
+//! slice, so that many of them share the threads evenly. A job that cannot be interrupted ([`Helpers::whole`]) keeps
+//! its thread; such jobs never take the last free thread. Hashes take time proportional to the store's size and run one
+//! after another on a separate thread ([`Helpers::hash`]). No job waits for a client or the log, so threads always
+//! become free again. A job whose caller is gone is dropped when it would run next.
 //!
 //! Disk reads can be slow or hang, so they have separate threads as well ([`Helpers::on_disk`]) and only delay each
 //! other.
@@ -34,7 +34,7 @@ const NICE: i32 = 5;
 /// response that it has built is only freed when the client has read it.
 const IDLE: (Duration, Duration) = (Duration::from_nanos(Memory::INTERVAL), Duration::from_secs(30));
 
-/// Runs one slice; returns true when the job is finished.
+/// Runs a job for one time slice; returns true when the job is finished.
 type Job = Box<dyn FnMut() -> bool + Send>;
 
 #[derive(Default)]
@@ -52,8 +52,8 @@ struct Queue {
     threads: usize,
 }
 
-/// The pools of helper threads. See the module documentation. After a drop, the threads end after their current turn;
-/// the drop does not wait for them.
+/// The pools of helper threads. See the module documentation. After a drop, the threads end after their current job or
+/// time slice; the drop does not wait for them.
 pub struct Helpers {
     queue: Arc<Queue>,
     hashes: Arc<Queue>,
@@ -61,7 +61,7 @@ pub struct Helpers {
 }
 
 impl Helpers {
-    /// Starts `threads` threads, at least two; one for hashes, and some for disks.
+    /// Starts `threads` general helper threads (at least two), plus one thread for hashes and several for disk reads.
     ///
     /// # Errors
     /// A thread cannot be created.
@@ -90,7 +90,8 @@ impl Helpers {
         Ok(helpers)
     }
 
-    /// Calls `turn` until it breaks with a result. A turn should take at most a few milliseconds.
+    /// Calls `turn` until it breaks with a result. Calls run on a helper thread, and each should take at most a few
+    /// milliseconds.
     ///
     /// # Errors
     /// Too many jobs are waiting, or the server is stopping.
@@ -121,7 +122,7 @@ impl Helpers {
         self.queue.whole(work).await
     }
 
-    /// Like [`Helpers::whole`], after all hashes requested earlier.
+    /// Like [`Helpers::whole`], but runs on the hash thread, after all hashes requested earlier.
     ///
     /// # Errors
     /// Too many jobs are waiting, or the server is stopping.

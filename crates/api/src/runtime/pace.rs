@@ -1,7 +1,7 @@
 //! Limits the scans of consoles and of the recorder to a fifth of one core, all of them together.
 //!
-//! They take turns, a slice of half a millisecond each, and each slice is followed by a pause four times as long. A
-//! busy machine or a slow disk makes slices longer, and therefore the pauses too.
+//! One scan runs at a time, for a time slice of half a millisecond. Each time slice is followed by a pause four times
+//! as long. A busy machine or a slow disk makes slices longer, and therefore the pauses too.
 
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -13,15 +13,15 @@ use crate::runtime::helpers::Helpers;
 use crate::status::{self, Status};
 
 const SLICE: Duration = Duration::from_micros(500);
-/// The pause after a slice, as a multiple of the slice's duration, and its upper limit.
+/// The pause after a scan's time slice, as a multiple of the slice's duration, and its upper limit.
 const PAUSE: u32 = 4;
 const MAX_PAUSE: Duration = Duration::from_millis(100);
 /// Maximum number of scans for clients. Each keeps superseded revisions from being removed while it waits.
 const MAX_SCANS: usize = 64;
 
-/// See the module documentation.
+/// Throttles scans of the store, so that together they use at most a fifth of one core.
 pub struct Pace {
-    /// When the next slice may begin. The lock is held during a slice, and is fair.
+    /// When the next time slice of any scan may begin. The lock is held during a slice, and is fair.
     next: Mutex<Instant>,
     scans: Semaphore,
 }
@@ -36,13 +36,13 @@ impl Pace {
     /// Admits a client's scan until the permit is dropped.
     ///
     /// # Errors
-    /// Too many are in progress.
+    /// Too many scans are in progress.
     pub fn admit(&self) -> Result<SemaphorePermit<'_>, Status> {
         self.scans.try_acquire().map_err(|_| status::TOO_MANY_REQUESTS)
     }
 
-    /// Calls `turn` on threads that may wait for a disk, until it returns true or fails, or a slice ends after `until`.
-    /// Returns `work`.
+    /// Calls `turn` on threads that may wait for a disk, until it returns true or fails, or a time slice ends after
+    /// `until`. Returns `work`.
     ///
     /// # Errors
     /// Too many jobs are waiting for a disk, or the server is stopping.
@@ -58,7 +58,7 @@ impl Pace {
             if *next > Instant::now() {
                 tokio::time::sleep_until(*next).await;
             }
-            // Set in advance, so that a caller that cancels during its slice does not shorten the pause.
+            // Set in advance, so that a caller that cancels during its time slice does not shorten the pause.
             *next = Instant::now() + SLICE * (1 + PAUSE);
             let mut held = Some(work);
             let slice = move || {

@@ -37,7 +37,7 @@ pub async fn status(call: &Call, message: Bytes) -> Result<Answer, Status> {
     Ok(Answer::new(&BackupStatusResponse { header, ..backups(call)?.status() }))
 }
 
-/// Lists the bases of a repository.
+/// Lists the base (full) backups in a repository.
 ///
 /// # Errors
 /// The repository cannot be read.
@@ -49,22 +49,23 @@ pub async fn list(call: &Call, message: Bytes) -> Result<Answer, Status> {
 /// Makes a base backup and responds once it is verified.
 ///
 /// # Errors
-/// No base was made.
+/// No base backup was made.
 pub async fn now(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let answer = answer(call, backups(call)?.now(decode(message)?)).await?;
     Ok(Answer::new(&BackupNowResponse { header: Some(call.local.header(0)), ..answer }))
 }
 
-/// Reads a base completely and reports damage.
+/// Reads a base (full) backup completely and reports damage.
 ///
 /// # Errors
-/// The repository cannot be read, or does not contain the base.
+/// The repository cannot be read, or does not contain that backup.
 pub async fn verify(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let answer = answer(call, backups(call)?.verify(decode(message)?)).await?;
     Ok(Answer::new(&BackupVerifyResponse { header: Some(call.local.header(0)), ..answer }))
 }
 
-/// Restores a state, starts a private member from it, and compares.
+/// Tests a backup: restores it, starts a private member from it, and compares that member's state with the expected
+/// one.
 ///
 /// # Errors
 /// The state could not be restored, or was not equal.

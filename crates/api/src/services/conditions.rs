@@ -11,7 +11,7 @@ use crate::status;
 const LAGS: &str =
     "dolmen: this read replica does not keep up with the leader; check its connection to the leader, and its disk";
 
-/// The conditions of [`Kind::IN_STATUS`] that hold now, in that order and without times.
+/// The conditions of [`Kind::IN_STATUS`] that hold now, in that order and without timestamps.
 pub fn current(server: &Server) -> Vec<Condition> {
     let node = &server.node;
     let mut all = Vec::new();
@@ -32,12 +32,12 @@ pub fn current(server: &Server) -> Vec<Condition> {
     all
 }
 
-/// The evidence of one of the [`current`] conditions.
+/// The descriptive text of one of the [`current`] conditions.
 pub fn evidence(server: &Server, kind: Kind) -> Option<String> {
     current(server).into_iter().find(|condition| condition.kind == kind).map(|condition| condition.evidence)
 }
 
-/// Why this member is unhealthy although it may answer reads. Rolling restarts rely on that to keep a quorum.
+/// Why this member is unhealthy although it may answer reads. Rolling restarts rely on this report to keep a quorum.
 pub fn stall(server: &Server) -> Option<String> {
     let disk = (server.node.disk_space() == DiskSpace::Out).then_some(Kind::DiskFull);
     let suspended = server.suspension.cause().map(|cause| cause.condition().kind);

@@ -253,7 +253,7 @@ async fn first_failure(local: &Local, excluded: &BTreeSet<String>, serializable:
     if let Some(shortage) = shortage.filter(|_| !serializable && !excluded.contains("NOSPACE")) {
         return Some(HealthFailure { reason: "NOSPACE".into(), detail: Some(shortage.to_string()) });
     }
-    // Liveness probes ask with `serializable`, and a restart would not help.
+    // Liveness probes ask with `serializable`, and must pass: a restart would not end the suspension.
     if let Some(cause) = local.server.suspension.cause().filter(|_| !serializable) {
         return Some(cause.to_string().into());
     }

@@ -1,7 +1,7 @@
 //! `dolmen.v1.History`: earlier states of the store, compacted or not, as far back as this member has them.
 //!
-//! Reads walk the record headers of the log, which takes long in a large store: they run on helpers, in turns, and
-//! their results count as memory in flight. The user's current permissions apply to the past as well.
+//! Reads walk the record headers of the log, which takes long in a large store: they run on helper threads, in short
+//! steps, and their results count as memory in flight. The user's current permissions apply to the past as well.
 
 use std::ops::ControlFlow;
 
@@ -42,7 +42,7 @@ const MAX_CONTAINS: usize = 256;
 /// Maximum number of bytes of a key in an error.
 const MAX_KEY_IN_ERROR: usize = 256;
 
-/// Maximum number of characters of a command in the log.
+/// Maximum number of characters of a client's announced command that are logged.
 const MAX_COMMAND: usize = 1000;
 
 /// Returns how far back the history reaches, and its gaps for the keys that the caller may read.
@@ -104,7 +104,7 @@ pub async fn query_changes(call: &Call, message: Bytes, answers: &Answers) -> Re
     stream_changes(call, decode(message)?, Gaps::Report, answers).await
 }
 
-/// What a call does about versions that were thinned out.
+/// What a call does about versions of keys that were thinned out (dropped from the history to save space).
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Gaps {
     /// Fail the call: its clients may not know about gaps, and would mistake a partial result for a complete one.
@@ -193,7 +193,8 @@ async fn stream_changes(
     let mut header = Some(local.header(0));
     let authors_hidden = call.is_root().await.is_err();
     let known = (!authors_hidden).then(|| local.node().authors().clone());
-    // A turn may find nothing if changes are rare in a large store. Send a page as soon as a turn finds something.
+    // One step of the scan may find nothing if changes are rare in a large store. Send a page as soon as a step finds
+    // something.
     let turn = move |changes: &mut PastChanges| {
         let page = changes.turn(PAGE, !request.keys_only)?;
         let mut reader = known.clone().map(AuthorReader::new);
@@ -342,7 +343,7 @@ fn refused(local: &Local, error: RangeError) -> Status {
     }
 }
 
-/// Runs `turn` on `work` on a helper until it has a result; returns both.
+/// Runs `turn` on `work` on a disk thread until it has a result; returns `work` and the result.
 async fn on_helper<W: Held + Send + 'static, T: Send + 'static>(
     local: &Local,
     work: W,

@@ -89,7 +89,7 @@ async fn observed<T: Send + 'static>(
     result
 }
 
-/// Reads a single key immediately if it is in memory, everything else in turns.
+/// Reads a single key immediately if it is in memory, and everything else in interruptible steps ([`in_turns`]).
 async fn read<T: Send + 'static>(
     local: &Local,
     keys: &KeyRange,

@@ -31,7 +31,7 @@ use crate::status::{self, Status};
 const RETRY: Duration = Duration::from_millis(50);
 /// Number of a lease's keys that are listed on the caller's thread, which takes a millisecond; a helper lists more.
 pub const MAX_INLINE_KEYS: usize = 8 * 1024;
-/// Bytes of another member's response that are decoded on the caller's thread: about the same number of keys.
+/// Bytes of another member's response that are decoded on the caller's thread: about [`MAX_INLINE_KEYS`] keys.
 const MAX_INLINE_RESPONSE: usize = 128 * 1024;
 /// Interval for checking whether the member that was asked still leads.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -78,7 +78,8 @@ pub async fn status(call: &Call, message: Bytes) -> Result<Answer, Status> {
 /// Lists, raises or clears alarms.
 ///
 /// # Errors
-/// A failure to commit or apply the entry, when raising or clearing an alarm; a stall, when there is none to list.
+/// A failure to commit or apply the entry, when raising or clearing an alarm; a stalled member, when there is no alarm
+/// to list.
 pub async fn alarm(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let request: AlarmRequest = decode(message)?;
     if request.action != AlarmAction::Get as i32 {

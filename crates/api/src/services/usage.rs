@@ -1,6 +1,7 @@
 //! `dolmen.v1.Space`: the space used by this member's store, and the keys that use it.
 //!
-//! The keys are walked on request, on helpers and in turns ([`dolmen_mvcc::Usage`]), so that writes have no extra cost.
+//! The keys are walked on request, on helper threads and in short steps ([`dolmen_mvcc::Usage`]), so that writes have
+//! no extra cost.
 
 use std::collections::HashMap;
 use std::ops::ControlFlow;
@@ -33,7 +34,7 @@ const KEPT_GROUPS: usize = 8192;
 const MAX_NAME: usize = 256;
 /// Approximate memory for a full table of groups, in bytes.
 const TABLE_BYTES: usize = 2 * KEPT_GROUPS * (2 * MAX_NAME + 160);
-/// The name for keys without the requested part.
+/// The group name for keys that lack the prefix, resource or namespace by which keys are grouped.
 const NONE: &[u8] = b"(none)";
 
 /// Reports what uses the space of this store.
@@ -85,7 +86,7 @@ fn scrub(local: &Local) -> Scrub {
     Scrub { percent: metrics.scrub_percent.get() as i64, finished: metrics.scrub_finished.get() as i64 * 1000 }
 }
 
-/// Counts the watchers. The node returns them in parts, so that a million of them do not delay other requests.
+/// Counts the watchers. The node returns them in batches, so that a million of them do not delay other requests.
 async fn count_watchers(call: &Call, tally: &mut Tally) -> Result<(), Status> {
     let mut next = Some(0);
     while let Some(from) = next {
@@ -102,7 +103,8 @@ async fn count_watchers(call: &Call, tally: &mut Tally) -> Result<(), Status> {
     Ok(())
 }
 
-/// The last revision before the window; `None` when it is not known, or when some later changes may have been removed.
+/// The last revision before the period in which changes are counted ([`WINDOW`]); `None` when it is not known, or when
+/// some later changes may have been removed.
 fn revision_before_window(local: &Local) -> Option<i64> {
     let reader = local.node().reader();
     let revision = local.node().times().revision_at(RealClock::unix_millis().saturating_sub(WINDOW))?;
@@ -150,7 +152,7 @@ impl Counts {
     }
 }
 
-/// The counts so far.
+/// The key counts and sizes collected so far by a scan of the store, in total and by group.
 #[derive(Default)]
 struct Tally {
     by: Grouping,
@@ -161,7 +163,7 @@ struct Tally {
     current: u64,
     superseded: u64,
     groups: HashMap<Box<[u8]>, Counts>,
-    /// The sum of merged groups.
+    /// The sum of the small groups that were removed from `groups`.
     others: Counts,
 }
 
@@ -232,7 +234,8 @@ impl Tally {
         reported
     }
 
-    /// The superseded share of the live bytes: the overhead of records is divided in proportion to payloads.
+    /// How many of `live_bytes` belong to superseded versions of keys: the overhead of records is divided in proportion
+    /// to payloads.
     fn superseded_part(&self, live_bytes: u64) -> u64 {
         let all = u128::from(self.current + self.superseded).max(1);
         (u128::from(live_bytes) * u128::from(self.superseded) / all) as u64
@@ -246,7 +249,7 @@ fn folder(key: &[u8]) -> &[u8] {
 
 /// The part of a key that determines its group.
 fn group(by: Grouping, depth: usize, key: &[u8]) -> &[u8] {
-    // The position after a number of parts between slashes; a leading slash belongs to the first part.
+    // The position of the slash after the first `count` path segments; a leading slash belongs to the first segment.
     let end = |count: usize| {
         key.iter().enumerate().skip(1).filter(|(_, byte)| **byte == b'/').map(|(at, _)| at).nth(count - 1)
     };

@@ -151,11 +151,12 @@ pub async fn authenticate(call: &Call, message: Bytes) -> Result<Answer, Status>
     }
     let signed = call.local.config().signed_tokens.clone();
     loop {
-        // A client shadow lacks passwords, so etcd checks them while it can.
+        // A client shadow has no password hashes from etcd, so it asks etcd to check the password while etcd is
+        // reachable.
         let before = call.local.node().auth().revision();
         let is_accepted = relay::ask(call, message.clone()).await?.is_some();
         let checked = if is_accepted { before } else { login(call, &request).await? };
-        // Without a prefix the log assigns no token.
+        // With signed tokens, the random token prefix stays empty, so that applying the entry assigns no simple token.
         let simple_token = if signed.is_some() { String::new() } else { token_prefix()? };
         let name = request.name.clone();
         let logged = InternalAuthenticateRequest { name, simple_token, ..Default::default() };

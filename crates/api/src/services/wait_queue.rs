@@ -5,7 +5,7 @@
 //! library maintains the same queues by itself, and both kinds of participants can share one.
 //!
 //! The server keeps no state for a queue except the waiting calls, which have a watcher each. A call that ends before
-//! its turn deletes its key.
+//! its key reaches the front deletes its key.
 
 use bytes::Bytes;
 use dolmen_auth::Identity;
@@ -35,7 +35,7 @@ use crate::status::{self, Code, Status};
 /// TTL in seconds of a lease that is created because the caller gave none.
 const TTL: i64 = 60;
 
-/// A key in a queue. Dropping it deletes the key, unless it was kept.
+/// A key in a queue. Dropping it deletes the key, unless [`QueueEntry::keep`] was called.
 pub struct QueueEntry<'a> {
     call: &'a Call,
     who: Option<Identity>,
@@ -95,7 +95,7 @@ impl Drop for QueueEntry<'_> {
         let local = &self.call.local;
         let who = self.who.take().map(|who| Identity { revision: local.node().auth().revision(), ..who });
         let txn = if_created(&self.key, self.created, delete(&self.key));
-        // If this is lost, the key is deleted with its lease.
+        // If this proposal is lost, the key is deleted with its lease.
         local.propose_detached(Command::Txn, &txn, who.as_ref());
     }
 }

@@ -34,7 +34,7 @@ use crate::telemetry::stats::Stats;
 
 /// Number of responses taken from the outbox at a time.
 const DRAIN: usize = 256;
-/// Size in bytes at which another response starts a new piece.
+/// Size in bytes up to which responses are combined into one output buffer.
 const PIECE: usize = 64 * 1024;
 /// Requests are no longer read while this many are unanswered: a client that creates thousands of watchers at once is
 /// served in portions.
@@ -92,7 +92,8 @@ impl<'a> Stream<'a> {
                 let permitted = if create.start_revision < 0 { Ok(()) } else { may_watch(call, &create.range).await };
                 match permitted {
                     Ok(()) => {
-                        // The hub cancels such a watcher, but does not know its client.
+                        // The watch hub cancels a watcher that starts at a compacted revision, but does not know its
+                        // client, so the refusal is recorded here.
                         let start = create.start_revision;
                         if start > 0 && Some(start) < self.local.node().reader().compact_revision() {
                             refusals::record_in_stream(call, create.range.start(), &status::COMPACTED);

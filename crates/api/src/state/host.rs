@@ -1,4 +1,4 @@
-//! The interface through which the edge gets information that only the server process has.
+//! The interface through which this crate gets information that only the server process has.
 
 use bytes::Bytes;
 use dolmen_proto::dolmen::v1::{DescribeResponse, PeerLink};
@@ -10,7 +10,7 @@ use crate::status::Status;
 
 /// The member's settings, machine and connections.
 pub trait Host: Send + Sync {
-    /// May wait for a disk. The header and the times are left to the caller.
+    /// Describes the member's settings and machine; may wait for a disk. The caller fills in the header and timestamps.
     fn describe(&self) -> DescribeResponse;
 
     /// Makes a unary call at the cluster that this member shadows, with the shadow's credentials. `None`: this member

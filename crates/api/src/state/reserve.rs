@@ -13,9 +13,11 @@ use tokio::sync::Notify;
 
 use crate::reserve::{self, Kind, Quota, Refusal, Restriction};
 
-/// How long a write waits for a scan. After that, the previous restrictions decide.
+/// How long a write over the quota waits for the scan that finds the fastest-growing keys. After that, the result of
+/// the previous scan applies.
 const MAX_WAIT: Duration = Duration::from_secs(2);
-/// Number of top-level folders besides the well-known ones in which Kubernetes is looked for.
+/// Maximum number of top-level key prefixes (`/name/`) that are searched for Kubernetes data, in addition to the
+/// well-known prefixes such as `/registry`.
 const MAX_FOLDERS: usize = 16;
 
 /// The value of `--quota-protection`.
@@ -41,7 +43,7 @@ impl std::str::FromStr for QuotaProtection {
     }
 }
 
-/// The reserve of one member.
+/// One member's state of the reserve: extra space above the storage quota, which writes may use when the quota is full.
 #[derive(Default)]
 pub struct Reserve {
     protection: QuotaProtection,
@@ -67,7 +69,7 @@ impl Reserve {
         Self { protection, ..Self::default() }
     }
 
-    /// This member's setting.
+    /// This member's value of `--quota-protection`.
     pub fn protection(&self) -> QuotaProtection {
         self.protection
     }
@@ -80,7 +82,7 @@ impl Reserve {
         self.is_kubernetes.load(Relaxed)
     }
 
-    /// Whether quota protection is on. That is enough for early compaction.
+    /// Whether quota protection is on. Early compaction needs only this, and no support from other members.
     pub fn is_enabled(&self, node: &Handle) -> bool {
         match self.protection {
             QuotaProtection::Auto => self.is_kubernetes(node),
@@ -88,12 +90,12 @@ impl Reserve {
         }
     }
 
-    /// Whether writes may use the reserve: protection is on, and all members support it.
+    /// Whether writes may use the reserve above the quota: protection is on, and all members support it.
     pub fn is_available(&self, node: &Handle) -> bool {
         !self.is_unsupported.load(Relaxed) && self.is_enabled(node)
     }
 
-    /// Records whether all other members support the reserve.
+    /// Records whether all other members support the reserve above the quota.
     pub fn set_supported(&self, is_supported: bool) {
         self.is_unsupported.store(!is_supported, Relaxed);
     }
@@ -103,7 +105,8 @@ impl Reserve {
         self.scan_wanted.notified().await;
     }
 
-    /// Sets the result of a scan that ended at `live_bytes`, and returns the previous one.
+    /// Sets the keys that may not grow, as found by a scan of the store, and returns the previous list. `live_bytes`:
+    /// the store's size at the end of the scan.
     pub fn publish(&self, restrictions: Vec<Restriction>, live_bytes: u64) -> Vec<Restriction> {
         let state = State { restrictions, scanned_at: live_bytes, admitted: 0 };
         let previous = std::mem::replace(&mut *self.state.lock(), state);
@@ -163,7 +166,7 @@ fn holds_kubernetes(reader: &Reader) -> bool {
     let folders = std::iter::from_fn(|| {
         let mut key = first(KeyRange::Range(std::mem::take(&mut from).into(), "0".into()))?;
         key.truncate(key.iter().skip(1).position(|byte| *byte == b'/').map_or(key.len(), |at| at + 1));
-        // `0` is the byte after `/`, so this skips to the next folder.
+        // `0` is the byte after `/`, so this skips to the next top-level key prefix.
         from = [&key[..], b"0"].concat();
         Some(key)
     });

@@ -43,7 +43,7 @@ const SHADOW_BEHIND: Status = Status::new(
     "dolmen: the shadow is not up to date with etcd; `dolmen shadow report` says why",
 );
 
-/// The configuration of the edge. The defaults are etcd's.
+/// The configuration of the client-facing server. The defaults are etcd's.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The version reported to clients and members.
@@ -371,7 +371,7 @@ impl Local {
     /// Sends a request whose reply is [`Reply::Done`].
     ///
     /// # Errors
-    /// The node's error, or `late`.
+    /// The node's error, or `late` if the deadline passes.
     pub async fn done(&self, request: Request, deadline: Deadline, late: Status) -> Result<(), Status> {
         match within(deadline, late, self.mailbox.call(self.node(), request)).await? {
             Reply::Done(result) => result.map_err(status::of),
@@ -391,8 +391,8 @@ impl Local {
         if long { self.server.helpers.whole(work).await } else { Ok(work()) }
     }
 
-    /// Runs a computation of tens of milliseconds on one of the runtime's blocking threads. Used for passwords, which
-    /// should not wait behind reads of the whole store ([`Helpers`]).
+    /// Runs a computation of tens of milliseconds on one of the runtime's blocking threads. Used for signing tokens,
+    /// which should not wait behind reads of the whole store ([`Helpers`]).
     ///
     /// # Errors
     /// The server is stopping.

@@ -17,7 +17,7 @@ pub type Address = Option<IpAddr>;
 /// One of this many calls is sampled. A prime, so that it does not line up with a client's repeating pattern of
 /// requests.
 const SAMPLE_EVERY: u64 = 31;
-/// Maximum number of workloads that are counted for an address.
+/// Maximum number of workloads (pairs of user name and key prefix) that are counted for an address.
 const MAX_WORKLOADS: usize = 4;
 /// Maximum length of a prefix in bytes.
 const MAX_PREFIX: usize = 128;
@@ -33,7 +33,7 @@ pub fn prefix_of(key: &[u8]) -> &[u8] {
     &key[..slashes.take(2).last().map_or(0, |(at, _)| at + 1)]
 }
 
-/// The calls of each address since they were last taken. Each open connection shares the counter of its address.
+/// The calls of each address since the last [`Callers::take`]. Each open connection shares the counter of its address.
 #[derive(Default)]
 pub struct Callers(Mutex<HashMap<Address, Arc<Counter>>>);
 
@@ -65,7 +65,7 @@ impl Workloads {
         other.0.into_iter().for_each(|(workload, count)| self.add(workload, count));
     }
 
-    /// Both parts are empty if there was no sample.
+    /// The most frequent pair of user name and key prefix. Both are empty if there was no sample.
     pub fn most_frequent(self) -> Workload {
         self.0.into_iter().max_by_key(|known| known.1).unwrap_or_default().0
     }
@@ -100,7 +100,8 @@ impl Callers {
         CallCounter(has_room.then(|| Arc::new(Connection(table.entry(address).or_default().clone()))))
     }
 
-    /// Visits each address with its calls since the last time, and its open connections. Forgets those without any.
+    /// Visits each address with its calls since the previous visit, and its open connections. Forgets addresses without
+    /// an open connection.
     pub fn take(&self, mut visit: impl FnMut(Address, u64, Workloads, usize)) {
         self.0.lock().retain(|address, counter| {
             let (connections, workloads) =

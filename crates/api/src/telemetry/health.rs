@@ -7,7 +7,7 @@ use dolmen_node::metrics::Counter;
 pub struct HealthStats {
     pub success: Counter,
     pub failures: Counter,
-    /// By probe and position in `Probe::checks`.
+    /// The results of each check, indexed by probe and by position in `Probe::checks`.
     pub checks: [[CheckStats; 4]; 2],
 }
 

@@ -51,7 +51,7 @@ pub fn now() -> i64 {
     RealClock::unix_millis() as i64
 }
 
-/// See the module documentation.
+/// Bounded in-memory lists of the member's recent metric samples, events, busiest clients and slow requests.
 pub struct Recent {
     /// When the member started, in milliseconds since 1970.
     pub started: i64,
@@ -76,7 +76,7 @@ impl Default for Recent {
 }
 
 impl Recent {
-    /// Adds a sample, and replaces the callers.
+    /// Adds a sample of the metrics, and replaces the list of the busiest clients.
     pub fn add_sample(&self, sample: Sample, callers: Vec<Caller>) {
         *self.callers.lock() = callers;
         push(&mut self.samples.lock(), sample, MAX_SAMPLES);

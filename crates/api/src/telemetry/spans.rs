@@ -1,7 +1,7 @@
 //! Spans of calls for a collector of traces (`--enable-distributed-tracing`).
 //!
 //! If a caller sends the header `traceparent` (W3C), its sampling decision applies. Of all other calls, a configured
-//! share is traced. Calls never wait for the collector: if the queue is full, the span is dropped and counted.
+//! fraction is traced. Calls never wait for the collector: if the queue is full, the span is dropped and counted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -44,7 +44,7 @@ pub struct Tracer {
 }
 
 impl Tracer {
-    /// `per_million`: the share of calls to trace if the caller does not decide. The receiver gets the spans.
+    /// `per_million`: how many of a million calls to trace if the caller does not decide. The receiver gets the spans.
     pub fn new(per_million: u32) -> (Arc<Self>, mpsc::Receiver<Span>) {
         let (queue, spans) = mpsc::channel(QUEUE);
         let share = u64::from(per_million).min(MILLION);
@@ -117,7 +117,8 @@ struct Parent {
 }
 
 impl Parent {
-    /// `None` also if the header is invalid according to W3C, in which case the caller does not decide.
+    /// Parses the `traceparent` header. `None` if it is missing or invalid according to W3C; the server then makes the
+    /// sampling decision.
     fn read(headers: &HeaderMap) -> Option<Self> {
         let text = headers.get("traceparent")?.as_bytes();
         // 00-<trace: 32 digits>-<span: 16 digits>-<flags: 2 digits>; later versions may have more after that.

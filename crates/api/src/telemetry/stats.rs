@@ -1,5 +1,5 @@
-//! Counters of the edge. Each runtime has its own set, so that counting a request never moves a cache line between
-//! cores; they are summed for the metrics page.
+//! Counters of client requests and connections. Each runtime has its own set, so that counting a request never moves a
+//! cache line between cores; they are summed for the metrics page.
 
 use std::time::Duration;
 
@@ -150,7 +150,7 @@ pub struct Stats {
     pub methods: Vec<MethodStats>,
     pub received_bytes: Counter,
     pub sent_bytes: Counter,
-    /// By [`RequestType`], then failed and succeeded.
+    /// Request durations, indexed by [`RequestType`] and then by outcome (0: failed, 1: succeeded).
     pub requests: [[Histogram; 2]; RequestType::ALL.len()],
     /// Durations of ranges: first the failed ones, then the successful ones.
     pub ranges: [Histogram; 2],

@@ -20,12 +20,12 @@ use crate::telemetry::recent;
 const MAX_INTERVALS: usize = 240;
 /// Maximum number of changes that are examined, of any key.
 const MAX_CHANGES: usize = 1_000_000;
-/// Maximum number of rows in a response, including the one for all others.
+/// Maximum number of rows in a response, including the row that sums up all remaining keys.
 const MAX_ROWS: usize = 40;
-/// Number of rows to keep while counting. At twice this number, the quieter half is merged, so the first changes of a
-/// child that gets busy late may be counted with the others.
+/// Number of rows to keep while counting. At twice this number, the half with fewer changes is merged into the row
+/// `others`, so the first changes of a child that gets busy late may be counted in that row.
 const KEPT_ROWS: usize = 1024;
-/// A child with a longer name, in bytes, is counted with the others.
+/// A key or sub-prefix with a longer name, in bytes, gets no row of its own and is counted in the row `others`.
 const MAX_NAME: usize = 1024;
 /// Approximate memory for a full table, in bytes.
 const TABLE_BYTES: usize = 2 * KEPT_ROWS * (MAX_NAME + MAX_INTERVALS * size_of::<Cell>());
@@ -118,7 +118,8 @@ impl RevisionTimes {
         self.marks[..self.marks.partition_point(|mark| mark.revision <= revision)].last().map_or(0, |mark| mark.time)
     }
 
-    /// Divides a period, whose end is rounded up. Revisions before `first` or after the period are in no interval.
+    /// Divides a period into `count` intervals of equal length, rounding its end up. Revisions before `first` or after
+    /// the period are in no interval.
     fn intervals(&self, from: i64, to: i64, count: usize, first: i64) -> Vec<ActivityInterval> {
         let length = (to - from).max(1).unsigned_abs().div_ceil(count as u64) as i64;
         let start = |at: usize| from.saturating_add(length.saturating_mul(at as i64));
@@ -132,7 +133,7 @@ impl RevisionTimes {
     }
 }
 
-/// The changes of one child in one interval.
+/// The changes of one key or sub-prefix in one time interval.
 #[derive(Clone, Copy, Default)]
 struct Cell {
     interval: u32,
@@ -165,7 +166,7 @@ fn add_cells(row: &mut ActivityRow, cells: &[Cell]) {
     }
 }
 
-/// The counts so far.
+/// The changes counted so far, with a row for each key or sub-prefix and a column for each time interval.
 struct Table {
     keys: KeySet,
     prefix_len: usize,

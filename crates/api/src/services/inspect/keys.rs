@@ -17,21 +17,21 @@ use crate::status::Status;
 
 /// Maximum number of children in a page, and of matches in a search.
 const MAX_LIMIT: usize = 1000;
-/// Limits of the work for one page of children, which keep it within tens of milliseconds: the number of turns, and the
-/// number of keys visited for counting.
+/// Limits of the work for one page of children, which keep it within tens of milliseconds: the number of scan steps,
+/// and the number of keys visited for counting.
 const PAGE_TURNS: usize = 128;
 const COUNT_KEYS: usize = 1 << 18;
 /// Approximate memory for the names in a page, in bytes.
 const PAGE_BYTES: usize = 1 << 20;
 /// Maximum length of the text to search for, in bytes.
 const MAX_TEXT: usize = 4096;
-/// The work budget for one turn of a search: about 200 keys. A write may have to wait for one turn.
+/// The work budget for one step of a search: about 200 keys. A write may have to wait for one step.
 const SEARCH_TURN: usize = 16 << 10;
 /// Interval between the messages of a search, and the time after which it ends.
 const PROGRESS: Duration = Duration::from_millis(200);
 const MAX_SEARCH: Duration = Duration::from_secs(10);
 
-/// Returns a page of the keys and folders directly under a prefix.
+/// Returns a page of the keys and folders (longer prefixes that end with the delimiter) directly under a prefix.
 ///
 /// # Errors
 /// An invalid request; a revision out of bounds; a damaged store; too much memory in flight.
