@@ -74,7 +74,8 @@ pub fn not_written(path: &Path, error: &Error) -> Failure {
     }
 }
 
-/// Refuses paths that would be read as other ones. etcdctl passes on any bytes as keys.
+/// Refuses paths that are not UTF-8, which would name a different file after conversion. etcdctl's argument parser
+/// accepts any bytes, because keys may contain them.
 ///
 /// # Errors
 /// A path is not UTF-8.

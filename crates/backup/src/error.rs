@@ -86,7 +86,7 @@ pub enum Error {
     Store { object: String, why: String },
     #[error("cannot write {object}, because the repository is full: {why}")]
     Full { object: String, why: String },
-    /// Some stores count freed space only later.
+    /// Deleting segments did not free enough space for pruning. Some object stores count freed space only later.
     #[error(
         "the repository has no space for the lock and marker files that pruning needs, even after {deleted} old \
          segments were deleted. No base backup was removed. Free a few files or raise the quota, and prune again: {why}"

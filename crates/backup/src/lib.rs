@@ -37,7 +37,7 @@
 //! * [`Site::copy`] brings a second site up to date.
 //! * [`Repository::probe`] tests whether an object store is suitable for a repository.
 //!
-//! Each folder imports only those before it: `format`, `storage`, `repository`, `timelines`, `policy`, `operations`.
+//! Each module imports only those before it: `format`, `storage`, `repository`, `timelines`, `policy`, `operations`.
 
 #![forbid(unsafe_code)]
 // This crate does real I/O, so it may use the system clock, files and the network.

@@ -117,7 +117,7 @@ impl Core {
         &self.endpoints
     }
 
-    /// The configured limit of the login; zero for none.
+    /// The configured time limit of the login; zero for none.
     pub fn dial_timeout(&self) -> Duration {
         self.shared.config.dial_timeout
     }

@@ -178,7 +178,7 @@ calls! {
     /// The quotas of prefixes, with their use. Only in Dolmen.
     list_quotas() -> v1::ListQuotasResponse = "/dolmen.v1.Space/ListQuotas", Repeatable, v1::ListQuotasRequest {};
 
-    /// The keys and folders directly under a prefix. Only in Dolmen, like the next three.
+    /// The keys and sub-prefixes directly under a prefix. Only in Dolmen, like the next three.
     inspect_children(request: v1::ChildrenRequest) -> v1::ChildrenResponse
         = "/dolmen.v1.Inspect/Children", Repeatable, request;
     /// How often the children of a prefix changed, by interval of time.
@@ -204,7 +204,7 @@ calls! {
     /// Reads and verifies a whole base backup.
     backup_verify(request: v1::BackupVerifyRequest) -> v1::BackupVerifyResponse
         = "/dolmen.v1.Backup/Verify", Repeatable, request;
-    /// Restores a state, starts an isolated member from it, and compares.
+    /// Restores a state, starts an isolated member from it, and checks that member's `HashKV`.
     backup_drill(request: v1::BackupDrillRequest) -> v1::BackupDrillResponse
         = "/dolmen.v1.Backup/Drill", Once, request;
 }

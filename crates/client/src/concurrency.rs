@@ -193,7 +193,7 @@ impl<'a> Mutex<'a> {
     /// Releases the lock, or leaves the queue for it.
     ///
     /// # Errors
-    /// `mutex: lock has already been released` when there is neither.
+    /// `mutex: lock has already been released` when this session neither holds the lock nor waits for it.
     pub async fn unlock(&mut self) -> Result<(), Error> {
         let Some(claim) = &self.claim else { return Err(Error::client(LOCK_RELEASED)) };
         self.session.client().delete(claim.key.clone()).await?;

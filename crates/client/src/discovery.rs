@@ -19,7 +19,7 @@ pub struct Record {
     pub port: u16,
     /// Records with lower values come first.
     pub priority: u16,
-    /// Relative share among records of the same priority.
+    /// Relative probability of being chosen among records of the same priority.
     pub weight: u16,
 }
 

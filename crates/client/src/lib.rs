@@ -15,7 +15,7 @@
 //! Failed attempts that are retried are reported as `tracing` events at level `DEBUG`.
 
 #![forbid(unsafe_code)]
-// This crate is at the edge: it reads TLS files.
+// This crate does real I/O: it reads TLS files.
 #![allow(clippy::disallowed_methods)]
 
 mod call;

@@ -9,7 +9,7 @@
 //! The caller is responsible for TLS and timeouts.
 
 #![forbid(unsafe_code)]
-// This crate is at the edge: it uses the real clock.
+// This crate does real I/O, so it may use the system clock.
 #![allow(clippy::disallowed_methods)]
 
 mod dialer;

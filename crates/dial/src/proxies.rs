@@ -67,7 +67,7 @@ pub(crate) fn for_member(
     get: impl Fn(&str) -> Option<String>,
 ) -> Result<Option<Intercept>, String> {
     let Ok(uri) = Uri::builder().scheme(scheme).authority(address).path_and_query("/").build() else { return Ok(None) };
-    // A zone names an interface of this machine.
+    // An IPv6 zone (`%eth0`) names an interface of this machine.
     let is_local = is_loopback(&uri) || matches!(uri.host(), Some("" | "0.0.0.0" | "[::]")) || address.contains('%');
     if is_local || uri.port().is_none() {
         return Ok(None);

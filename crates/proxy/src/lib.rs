@@ -15,7 +15,7 @@
 //! of it runs on the caller's runtime.
 
 #![forbid(unsafe_code)]
-// This crate is at the edge, where the clock is real.
+// This crate does real I/O, so it may use the system clock.
 #![allow(clippy::disallowed_methods)]
 
 mod config;

@@ -37,7 +37,7 @@ pub enum Keys {
         request: Rewrite,
         response: Rewrite,
     },
-    /// It is refused.
+    /// The call cannot be limited to a namespace, so a proxy with a namespace refuses it.
     Unconfined,
 }
 

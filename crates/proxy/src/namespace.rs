@@ -25,7 +25,7 @@ impl Namespace {
         Self(prefix)
     }
 
-    /// Whether there are keys outside it.
+    /// Whether the namespace restricts clients, that is, its prefix is not empty.
     pub fn confines(&self) -> bool {
         !self.0.is_empty()
     }

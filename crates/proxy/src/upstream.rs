@@ -45,7 +45,7 @@ pub async fn next_held<T: Message + Default>(
     responses.next_encoded().await.map_err(status)
 }
 
-/// The endpoints, and the part of their keys that clients see.
+/// The cluster's endpoints, and the namespace of keys that the proxy's clients see.
 pub struct Upstream {
     pub namespace: Namespace,
     /// The memory for requests and responses in flight.

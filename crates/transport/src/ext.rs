@@ -22,7 +22,7 @@ pub const CHAIN_PATH: &str = "/dolmen/v1/chain";
 pub const RECORD_PATH: &str = "/dolmen/v1/record";
 /// Records superseded by compactions: a `PastPage` in protobuf for a [`HistoryQuery`]. For members only.
 pub const PAST_PATH: &str = "/dolmen/v1/past";
-/// The authors of revisions: `AuthorBlocks` in protobuf for an [`AuthorsQuery`]. For members only.
+/// The records of who wrote each revision: `AuthorBlocks` in protobuf for an [`AuthorsQuery`]. For members only.
 pub const AUTHORS_PATH: &str = "/dolmen/v1/authors";
 /// Confirms with [`CONFIRMED`] that a request to a path for members came from this member.
 pub const CONFIRM_PATH: &str = "/dolmen/v1/confirm";
@@ -79,7 +79,7 @@ pub struct MemberReport {
     /// A random id of the process that waits for its first start.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub start: Option<String>,
-    /// The `start` of the process for which `members` and `confirmed` are meant.
+    /// The id (field `start`) of the waiting process for which `members` and `confirmed` are meant.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
     /// The members of a running member's cluster.
@@ -138,7 +138,7 @@ pub struct ArchiveReport {
 pub struct SpaceReport {
     /// Whether its disk has space for writes that grow the store.
     pub room: bool,
-    /// Whether it lets the store grow into the reserve above the quota without raising NOSPACE.
+    /// Whether it lets the store grow into the extra space allowed above the storage quota without raising NOSPACE.
     #[serde(default)]
     pub reserve: bool,
     /// Whether it enforces the quotas of prefixes.
@@ -209,7 +209,7 @@ impl HistoryQuery {
 /// A request to [`AUTHORS_PATH`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AuthorsQuery {
-    /// The revision at which the asking member's own authors begin.
+    /// The revision at which the asking member's own records of who wrote each revision begin.
     pub before: i64,
 }
 

@@ -80,7 +80,7 @@ where
                 Parsed::Whole(renewal) => {
                     answers.push(match api.renew_lease(renewal.body) {
                         Some(body) => Answer::Now(body),
-                        // These take longer, and run concurrently.
+                        // Renewals that cannot be answered at once run concurrently, each in its own task.
                         None => Answer::Later(tokio::spawn(api.handle(renewal.request()))),
                     });
                     at += renewal.len;

@@ -39,7 +39,7 @@
 //! themselves, in order to reply to them.
 
 #![forbid(unsafe_code)]
-// This is the edge, where the real clock and file system are used.
+// This crate does real I/O, so it may use the system clock and the file system.
 #![allow(clippy::disallowed_methods)]
 
 mod api;

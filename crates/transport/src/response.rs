@@ -116,7 +116,7 @@ pub(crate) struct Body {
     unread: Range<usize>,
     /// Bytes until the end of the current chunk. A body without chunks ends with its connection.
     left: u64,
-    /// What comes before the size of the next chunk: the end of the last one.
+    /// The bytes expected before the size of the next HTTP chunk: the line break that ends the previous chunk.
     separator: &'static [u8],
     /// What remains of [`READ_AT_ONCE`].
     allowance: usize,

@@ -18,7 +18,7 @@ pub(crate) use file::remove_leftovers;
 pub(crate) use receive::{Format, ReceiveError, SizeError, admit, receive};
 pub(crate) use send::send;
 
-/// Number of parts between the disk and the connection.
+/// Maximum number of snapshot buffers queued between the disk and the connection.
 const IN_FLIGHT: usize = 8;
 /// How long a receiver delays its refusal to a Dolmen leader, which then immediately walks its index for another snapshot.
 /// etcd is refused at once, because it does not compact its log while it waits.

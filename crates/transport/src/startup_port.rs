@@ -93,7 +93,7 @@ impl StartupPort {
                         }
                     });
                 }
-                // If the startup port is dropped, this ends here.
+                // If the startup port is dropped before the transport starts, the thread ends here.
                 if let Ok(work) = begun.await {
                     work.await;
                 }

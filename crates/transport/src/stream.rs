@@ -31,7 +31,7 @@ pub(crate) const STREAM_BUFFER: usize = 4096;
 /// entry, or 4 MiB for a member that is served from the log on disk: so a sender spends a few milliseconds on a stream at
 /// most, or waits as long for another.
 const WRITE_AT_ONCE: usize = 256 << 10;
-/// Maximum number of parts in one write.
+/// Maximum number of buffers in one vectored write.
 const SLICES: usize = 64;
 
 /// The two kinds of streams.

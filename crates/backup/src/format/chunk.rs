@@ -1,4 +1,4 @@
-//! Chunks: runs of rows of a bucket, split at points determined by the rows, and their stored form.
+//! Chunks: consecutive rows of a bbolt bucket, split at points determined by the rows, and their stored form.
 //!
 //! ```text
 //! row      length of the key, length of the value (4 bytes each, little-endian), key, value

@@ -217,7 +217,7 @@ impl Identities {
         text.parse().map_err(|why| format!("{}: {why}", file.display()))
     }
 
-    /// The keys of both.
+    /// Combines two sets of secret keys.
     pub(crate) fn join(mut self, other: Self) -> Self {
         self.0.extend(other.0);
         self

@@ -40,7 +40,8 @@ pub struct Base {
     pub compact_revision: i64,
     /// The result of `HashKV` at that revision.
     pub hash_kv: u32,
-    /// Tells apart the timelines of clusters with the same id. Raft's terms and indexes only order states within one.
+    /// Tells apart the timelines of clusters with the same id. Raft's terms and indexes only order states within one
+    /// generation.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub generation: u64,
     /// Raft term and index of the last applied entry.
@@ -70,10 +71,12 @@ pub struct Base {
     /// The number of keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keys: Option<u64>,
-    /// Whether the tables are known to be as they were when the revision was committed.
+    /// Whether the tables (leases, users, roles and so on) are known to be as they were when the revision was
+    /// committed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) tables_unchanged: bool,
-    /// The shadow that wrote it has missed changes up to this revision.
+    /// If a shadow (a member that follows an etcd cluster) wrote this backup: the revision up to which it missed
+    /// changes.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) missed_until: i64,
     /// The chunk with the [`List`].

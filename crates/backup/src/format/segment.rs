@@ -1,4 +1,4 @@
-//! Segments of the archive: consecutive runs of revisions, each stored as a separate object.
+//! Segments of the archive: consecutive ranges of revisions, each stored as a separate object.
 //!
 //! ```text
 //! log/<first>-<last>-<term>-<index>-<time>-<hash>        followed by .age if encrypted; <term> as in the name of a base
@@ -30,7 +30,7 @@ const FOLDER: &str = "log/";
 const HEAD: &[u8] = b"head";
 const HASH_DIGITS: usize = 16;
 
-/// A run of revisions in the archive, as described by its name.
+/// A range of revisions in the archive, as described by the name of its object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Segment {
     /// The positions of its first record, and after its last one. If they are equal, it has no records, only changed tables.
@@ -74,7 +74,7 @@ pub(crate) struct Head {
     pub(crate) since: Option<u64>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) changes: Vec<Change>,
-    /// The number of keys at its end.
+    /// The number of keys in the store at the end of this segment.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) keys: Option<u64>,
 }
@@ -124,9 +124,9 @@ pub(crate) struct Links {
     index: u64,
     /// The last revision that has been reached.
     revision: i64,
-    /// For each loss, the finding and the last revision before it.
+    /// For each lost segment, the finding and the last revision before it.
     pub(crate) broken: Vec<(Finding, i64)>,
-    /// How many of these losses were followed by a segment with all tables.
+    /// How many entries of `broken` no longer matter, because a later segment contains all tables.
     healed: usize,
 }
 
@@ -140,7 +140,8 @@ impl Links {
         self.index
     }
 
-    /// `is_whole`: the segment has tables, and all of it is used.
+    /// Advances to the next segment, and records whether its predecessor is missing. `is_whole`: the segment has
+    /// tables, and all of it is used.
     pub(crate) fn follow(&mut self, segment: &Segment, after: Option<u64>, is_whole: bool) {
         match after {
             Some(after) if after > self.index => {
@@ -316,7 +317,7 @@ impl Content {
     }
 }
 
-/// The key within a table.
+/// Strips the prefix `<table>/` from a row's key; `None` if the row belongs to another table.
 fn of<'k>(table: &str, key: &'k [u8]) -> Option<&'k [u8]> {
     key.strip_prefix(table.as_bytes())?.strip_prefix(b"/")
 }

@@ -30,7 +30,7 @@ pub struct Token {
 pub struct InvalidToken;
 
 impl Token {
-    /// Whether a word is meant as a token, valid or not.
+    /// Whether an argument has the prefix of a restore token. The rest may be invalid.
     pub fn is_meant(word: &str) -> bool {
         word.starts_with(PREFIX)
     }

@@ -46,9 +46,9 @@ pub struct Archive {
     full: usize,
     /// The last segments written by this writer.
     own: VecDeque<Segment>,
-    /// The end of the repository before these segments.
+    /// The raft position at which the archive ended before the segments in `own`.
     mark: Position,
-    /// The newest state when this writer began.
+    /// The revision and time of the repository's newest state when this writer began.
     found: Mark,
 }
 
@@ -329,11 +329,11 @@ impl Archive {
 
 /// The content of a segment besides its records: the tables to write, and their rows.
 struct Changed {
-    /// [`NEVER_COMPACTED`] if there is none, or it is not included.
+    /// [`NEVER_COMPACTED`] if the store was never compacted, or the segment does not record the compact revision.
     compact_revision: i64,
     names: Vec<String>,
     rows: Vec<u8>,
-    /// Whether a segment should be written for them even without records.
+    /// Whether a segment should be written for these tables even without key records.
     any: bool,
 }
 

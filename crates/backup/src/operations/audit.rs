@@ -41,7 +41,7 @@ impl Repository {
             for base in self.bases()?.0.iter().filter(|base| only.contains(&base.generation)) {
                 match self.needed_by(base) {
                     Ok(chunks) => needed.extend(chunks.iter().map(ChunkRef::object)),
-                    // The audit reads the list again, and reports it.
+                    // The audit reads this base backup's chunk list again, and reports the damage then.
                     Err(error) if error.is_damage() => {}
                     Err(error) => return Err(error),
                 }
@@ -157,7 +157,7 @@ impl Repository {
         Ok(audit)
     }
 
-    /// For a segment that can be decrypted, returns the index of the one on which it builds.
+    /// Verifies a chunk or segment. For a segment that can be decrypted, returns the raft index of its predecessor.
     fn check_object(&self, object: &Listed, stored: Bytes) -> Result<Option<u64>, Error> {
         let name = &object.name;
         if let Some(chunk) = manifest::chunk_of(name) {
@@ -168,7 +168,8 @@ impl Repository {
     }
 }
 
-/// Segments that build on a missing one. `afters`: for those that were read, the index of the one on which they build.
+/// Segments that build on a missing one. `afters`: maps the name of each segment that was read to the raft index of its
+/// predecessor.
 pub(crate) fn broken_links(catalog: &Catalog, afters: &HashMap<String, u64>) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (at, base) in catalog.bases().iter().enumerate() {
@@ -222,7 +223,7 @@ fn check_chunk(object: &str, name: Name, stored: &[u8]) -> Result<(), Error> {
     }
 }
 
-/// A repository, and which of its generations are meant; `None`: all.
+/// A repository, and which of its generations are audited; `None`: all.
 type Audited<'s> = (&'s Repository, Option<BTreeSet<u64>>);
 
 impl Site {

@@ -100,7 +100,7 @@ impl Repository {
         let mut copied = Copied { findings, ..Copied::default() };
         let catalog = Catalog::new(bases.clone(), segments.clone());
         let (wanted, with_archive) = self.selection(&bases, keep, now_ms)?;
-        // With the same rules, a base that was pruned there would be pruned again.
+        // With the same rules, a base backup that was pruned in the target would be pruned again, so it is not copied.
         let pruned_there = if keep.is_some() { to.pruned()? } else { BTreeSet::new() };
         let is_wanted = |base: &Base| wanted.contains(&base.id) && !pruned_there.contains(&base.id);
         let (wanted, omitted): (Vec<Base>, Vec<Base>) = bases.into_iter().partition(is_wanted);
@@ -113,7 +113,8 @@ impl Repository {
         Ok(copied)
     }
 
-    /// Copies the small objects that say what the backups are: records of timelines, labels, and marks of earlier releases.
+    /// Copies the small objects that say what the backups are: records of timelines, labels, and the `outlived/`
+    /// markers of earlier releases.
     fn copy_records(&self, to: &Self) -> Result<(), Error> {
         let (claims, there) = (self.claims()?, to.claims()?);
         for claim in &claims {
@@ -206,7 +207,8 @@ impl Repository {
         let omitted = omitted.into_iter().map(|base| base.id).chain(self.pruned()?);
         let marks = omitted.filter(|id| !there.contains(id) && !marked.contains(id));
         to.objects.put_all(marks.map(|id| (mark(&id), Bytes::new())).collect())?;
-        // Where these marks cannot be deleted, they only make later damage look like a pruning.
+        // Deletes the `pruned/` markers of base backups that the target now has. If deletion is refused, the only
+        // effect is that later damage to such a backup looks like pruning.
         to.objects.delete_all(marked.iter().filter(|id| there.contains(*id)).map(mark).collect()).map(drop)
     }
 

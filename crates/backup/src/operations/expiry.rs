@@ -26,7 +26,8 @@ impl OldChunks {
         Self(listed.iter().filter(|(_, object)| is_old(object, now_ms)).map(|(name, _)| *name).collect())
     }
 
-    /// Renews the old ones among `needed`. Damage is left to the verification that must follow.
+    /// Rewrites the old chunks among `needed`, which resets their age. Damage is left to the verification that must
+    /// follow.
     pub(super) fn renew<'c>(
         &mut self,
         needed: impl Iterator<Item = &'c ChunkRef>,

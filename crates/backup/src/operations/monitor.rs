@@ -17,7 +17,8 @@ use crate::storage::objects::Objects;
 use crate::timelines::site::{CHOICES, Site, cluster_folders, number_of};
 use crate::timelines::standing::{Standing, Timeline};
 
-/// The listings of one round in a bucket. In a directory, every round checks everything.
+/// The number of list requests that one monitoring round sends to a bucket. In a directory, every round checks
+/// everything.
 const LISTINGS: usize = 2;
 /// The number of names that a listing reads: less than one page of any object store.
 const NAMES: usize = 500;
@@ -25,20 +26,20 @@ const NAMES: usize = 500;
 /// What a site held when it was last read. It keeps no connection.
 pub struct Monitor {
     url: String,
-    /// The folder of the cluster's repository; empty for the first one.
+    /// The subdirectory of `url` that holds this cluster's repository; empty if the repository is at `url` itself.
     own: String,
     newest: Base,
-    /// The first revision of the segments after it.
+    /// The first revision of the archive segments that follow the base backup `newest`.
     archive_from: i64,
     oldest: String,
     needed: VecDeque<String>,
-    /// Each with the folder of its repository.
+    /// The list requests to rotate through, each with the subdirectory of the repository that it lists.
     listings: VecDeque<(String, Listing)>,
     /// Objects that the newest state needs and the repository lacked. A new base backup replaces them.
     pub missing: Vec<Finding>,
 }
 
-/// One request, and what is known of its result.
+/// One list request, with the result to expect while the repository is unchanged.
 enum Listing {
     Folders(BTreeSet<String>),
     Choices { last: u64 },
@@ -177,7 +178,7 @@ impl Monitor {
                 return Ok(true);
             }
         }
-        // Frees its connection for the listings.
+        // Releases the object store's connection, so that the listings below can reuse it.
         drop(own);
         for (folder, listing) in self.listings.iter().take(listings) {
             if listing.has_changed(&self.open(folder)?)? {

@@ -75,7 +75,7 @@ impl Repository {
 }
 
 const RENEWAL_DAYS: u32 = (RENEWAL_AGE_MS / 86_400_000) as u32;
-/// This leaves a day for the next base.
+/// The lowest safe age limit of a lifecycle rule. It leaves one day for the next base backup to rewrite old objects.
 const MIN_AGE_LIMIT_DAYS: u32 = RENEWAL_DAYS + 1;
 const OVERWRITE: &str = "overwrite";
 const CONTENT: Bytes = Bytes::from_static(b"dolmen was here");
@@ -114,7 +114,7 @@ impl Probe {
             let (works, why) = (outcome.is_ok(), outcome.err().unwrap_or_default());
             abilities.push(Ability { name, works, needed, why, took: begin.elapsed() });
             if !works && abilities.len() == 1 {
-                // Without this, the other tests are impossible.
+                // The other tests need the object that the first test writes.
                 break;
             }
         }

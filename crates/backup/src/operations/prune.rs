@@ -69,7 +69,7 @@ struct Plan {
     pruning: Pruning,
     /// Segments, and then chunks.
     objects: Vec<Listed>,
-    /// Small objects that nothing refers to any more.
+    /// Obsolete label and pruning markers, and the damaged manifests of a generation that is removed.
     marks: Vec<String>,
 }
 
@@ -269,7 +269,7 @@ impl Repository {
             let (mut own_bytes, mut is_full) = (0, false);
             // Begin with the newest one, so that the oldest ones are dropped if there is not enough space.
             for (at, base) in own.iter().enumerate().rev() {
-                // By raft's order: a clock may have been set back.
+                // The newest backup is chosen by raft position and not by time, because a clock may have been set back.
                 let is_newest = base.id == newest.id;
                 let must_stay = is_newest || labelled.contains(&base.id);
                 if !(must_stay || chosen[at] || has_archive && leading.contains(&at)) {
@@ -316,7 +316,8 @@ impl Repository {
         (pruning.kept, pruning.removed) = bases.into_iter().partition(|base| kept.contains(&base.id));
         let mut pruned = self.pruned()?;
         pruned.retain(|id| !pruning.kept.iter().any(|base| base.previous == *id));
-        // Only the marks of bases that an earlier pruning has removed: another mark may belong to one that is being written.
+        // Deletes label markers only for base backups that an earlier pruning has removed: any other marker may belong
+        // to a backup that is still being written.
         let is_gone =
             |mark: &String| mark.split_once('/').is_some_and(|(_, id)| pruned.contains(id) && !kept.contains(id));
         let mut marks: Vec<String> = self.label_marks()?.into_iter().filter(is_gone).chain(damaged).collect();
@@ -332,7 +333,7 @@ pub(crate) fn newest_of_each(bases: &[Base]) -> BTreeMap<u64, &Base> {
     sorted.into_iter().map(|base| (base.generation, base)).collect()
 }
 
-/// Number of objects that are deleted before the time is checked again.
+/// Number of objects that are deleted between two checks whether the repository lock must be renewed.
 const DELETE_BATCH: usize = 256;
 
 impl Site {

@@ -64,7 +64,7 @@ impl<'s> Recovery<'s> {
     /// Restoring again would drop what it has written.
     pub fn restored_before(&self, site: &'s Site, request: &str) -> Option<&'s Timeline> {
         let is_same = |timeline: &&Timeline| {
-            // Earlier releases did not record the fork.
+            // Earlier releases did not record the revision at which a timeline left its parent.
             let fork = timeline.fork().unwrap_or(self.token.revision);
             timeline.request == request || timeline.is_child_of(self.state.timeline) && fork == self.token.revision
         };

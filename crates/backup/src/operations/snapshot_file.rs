@@ -19,7 +19,7 @@ use crate::timelines::resolve::Resolved;
 /// The path for [`Resolved::write`] when restoring into a directory: on the same disk, even if that is a mount point.
 pub fn snapshot_for(data_dir: &Path) -> PathBuf {
     if data_dir.is_dir() {
-        // A name that does not count as data.
+        // A file with this name does not make the data directory count as holding a member's data.
         data_dir.join("snapshot.restoring")
     } else {
         // Whatever has this name is overwritten, so it must be one that no user would choose.
@@ -60,7 +60,7 @@ impl TemporarySnapshot {
         self.folder.join("snapshot.db")
     }
 
-    /// As a drop, but reports if the keys stay on the disk.
+    /// Removes the directory as dropping does, but reports a failure, which leaves the exported keys on disk.
     ///
     /// # Errors
     /// `Temporary`.
@@ -260,7 +260,7 @@ impl Write for SyncingWriter<'_, '_> {
         if bytes.len() as u64 > self.remaining_bytes {
             return Err(io::Error::new(io::ErrorKind::StorageFull, "not enough free disk space for the snapshot"));
         }
-        // If the other thread is busy, the next one syncs this part.
+        // While a background sync is running, no second one is started; a later sync covers these bytes.
         if self.unsynced >= SYNC_INTERVAL_BYTES && self.syncing.as_ref().is_none_or(ScopedJoinHandle::is_finished) {
             self.flush()?;
             let file = self.file;

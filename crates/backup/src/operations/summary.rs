@@ -16,7 +16,8 @@ pub struct Summary {
     pub time_ms: u64,
     /// `None` if it was not recorded, or cannot be read.
     pub keys: Option<u64>,
-    /// The revisions after this state, in its timeline and in those that continue that, and those of `lost_writes`.
+    /// The number of revisions that the restore discards: the later ones in the restored timeline and its descendants,
+    /// plus those reported in `lost_writes`.
     pub newer_revisions: u64,
     /// A warning for each earlier rescue that dropped archived revisions, unless that loss was accepted.
     pub lost_writes: Vec<String>,

@@ -32,7 +32,7 @@ pub struct TestMember<'s> {
 }
 
 impl<'s> TestMember<'s> {
-    /// Its name.
+    /// The name of the temporary member.
     pub const NAME: &'static str = NAME;
     /// Its peer URL.
     pub const PEER_URL: &'static str = PEER;
@@ -87,7 +87,7 @@ impl<'s> TestMember<'s> {
 
 impl Drop for TestMember<'_> {
     fn drop(&mut self) {
-        // Its data is no longer needed.
+        // No clean shutdown is needed, because the temporary member's data is discarded.
         let _gone = self.child.kill().and_then(|()| self.child.wait());
     }
 }

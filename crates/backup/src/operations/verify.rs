@@ -94,7 +94,7 @@ struct KvHash {
     /// record above.
     below: u32,
     below_kept: u32,
-    /// The chunk that contains the compact revision. Its first part is processed last.
+    /// The chunk that contains the compact revision. Its records up to that revision are processed last.
     boundary: Option<(ChunkRef, Vec<u8>)>,
 }
 

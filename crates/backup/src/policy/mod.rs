@@ -10,7 +10,7 @@ use crate::format::manifest::Base;
 use crate::policy::retention::Retention;
 use crate::policy::schedule::Schedule;
 
-/// The longest pause between two checks whether something is due.
+/// The longest pause between two checks whether a backup or a restore drill is due.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The longest pause between two checks of a bucket.
 const BUCKET_INTERVAL: Duration = Duration::from_secs(40);
@@ -47,7 +47,8 @@ impl Policy {
         newest_ms.is_none_or(|newest_ms| self.bases.is_due(newest_ms, now_ms, is_leader))
     }
 
-    /// How long a base has been due, if that is longer than a follower needs to take its turn and make it.
+    /// How long a base backup has been due; `None` until even a follower, which waits for the leader first, should have
+    /// finished it.
     pub fn overdue(&self, due_ms: u64, now_ms: u64) -> Option<Duration> {
         let (late, interval) = (Duration::from_millis(now_ms.saturating_sub(due_ms)), self.bases.interval(due_ms));
         (late > interval / 10 + interval.min(BASE_TIME) + GRACE).then_some(late)

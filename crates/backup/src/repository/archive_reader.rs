@@ -78,7 +78,8 @@ impl Repository {
         let mut spanning = None;
         let (known_index, mut last) = (links.index(), before.0);
         self.check_made_by(catalog, before.0, time_ms)?;
-        // A large change takes several segments. What follows them came after the time, whatever its clock says.
+        // A large change takes several segments. Any later segment was written after the requested time, whatever its
+        // timestamp says.
         for &segment in segments.iter().take_while(|segment| segment.position() == segments[0].position()) {
             let incomplete = |what: String| Error::incomplete(&what, base, before.0);
             let content = self.segment(segment);

@@ -82,7 +82,7 @@ impl Catalog {
         bases.map(|base| base.generation).chain(segments.map(|segment| segment.generation)).chain(lost).collect()
     }
 
-    /// The part that belongs to one generation.
+    /// A catalog with only the base backups, segments and findings of one generation.
     #[must_use]
     pub fn of_generation(&self, generation: u64) -> Self {
         let concerns = |finding: &&Finding| generation_and_revision(finding).is_none_or(|(of, _)| of == generation);
@@ -233,7 +233,8 @@ impl Catalog {
         let ends: Vec<_> = self.bases.iter().map(|base| (base, self.chain(base).end)).collect();
         self.segments.iter().filter(move |segment| {
             let mut before = ends.iter().filter(|(base, _)| segment.is_newer_than(base)).peekable();
-            // A new writer begins with the tables, even if a base has exactly that state.
+            // A new archive writer first writes a segment with all tables, even if a base backup has exactly that
+            // state. Such a segment does not indicate a gap.
             let repeats_base =
                 segment.from == segment.end && self.bases.iter().any(|base| base.position() == segment.position());
             !repeats_base && before.peek().is_some() && before.all(|(_, end)| segment.end > *end)

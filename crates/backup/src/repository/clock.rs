@@ -37,7 +37,8 @@ pub(crate) fn wrong_times(catalog: &Catalog, time_ms: u64) -> Result<BTreeSet<u6
     Ok(marks.iter().zip(&trusted).filter(|(mark, trusted)| mark != trusted).map(|(mark, _)| mark.1).collect())
 }
 
-/// Checks that what a segment adds to the state `before`, of raft index `index`, was proposed between the two.
+/// Checks the timestamps of the changes that a segment adds to the state `before`, whose raft index is `index`. They
+/// must lie between the time of that state and the time of the segment.
 pub(crate) fn check_span(before: Mark, index: u64, segment: &Segment, head: &Head, time_ms: u64) -> Result<(), Error> {
     let revisions = head.times.iter().filter(|mark| mark.0 > before.0).map(|mark| mark.1);
     let tables = head.changes.iter().filter(|change| change.index > index).map(|change| change.time_ms);

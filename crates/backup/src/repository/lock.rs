@@ -40,11 +40,12 @@ impl Repository {
     }
 }
 
-/// How long an announcement is valid. If a process is killed, pruners on other machines have to wait for this long.
+/// How long an announcement (a lock object in `busy/`) is valid. If a process is killed, pruners on other machines have
+/// to wait for this long.
 const LOCK_TTL_MS: u64 = 3_600_000;
 /// Maximum difference between the clocks of two machines.
 pub(crate) const SKEW_MS: u64 = 300_000;
-/// How often an announcement is renewed.
+/// How often a process renews its lock object in `busy/`.
 const RENEW_MS: u64 = 600_000;
 
 /// The activity of a process. Writers can work concurrently; a pruner needs exclusive access.

@@ -248,12 +248,12 @@ impl Repository {
         Err(Error::OtherCluster { found: self.cluster_id, ours: cluster_id.into() })
     }
 
-    /// Sets the keys for decryption, instead of those that the URL names.
+    /// Adds keys for decryption to those that the URL names.
     pub fn unlock(&mut self, identities: Identities) {
         self.keys.identities = Some(self.keys.identities.take().into_iter().fold(identities, Identities::join));
     }
 
-    /// Makes writes fail with `Full` rather than take this space.
+    /// Makes writes fail with `Full` rather than use the disk space that `headroom` keeps free.
     pub fn leave_free(&mut self, headroom: Headroom) {
         self.objects.headroom = Some(Arc::new(headroom));
     }
@@ -286,7 +286,7 @@ impl Repository {
         }
         bases.sort_by(|a, b| (a.time_ms, &a.id).cmp(&(b.time_ms, &b.id)));
         let pruned = self.pruned()?;
-        // These were pruned after they were listed.
+        // Ignores problems with manifests that were pruned after they were listed.
         findings.retain(|(id, _)| !pruned.contains(id));
         let known: BTreeSet<&String> = ids.iter().chain(&pruned).collect();
         for base in bases.iter().filter(|base| !base.previous.is_empty() && !known.contains(&base.previous)) {

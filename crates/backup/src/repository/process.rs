@@ -29,7 +29,7 @@ impl Process {
         format!("{:016x}.{}.{}", self.host, self.id, self.started)
     }
 
-    /// Parses the process in the name of an announcement.
+    /// Parses the process in the name of a lock object in `busy/`.
     pub(super) fn parse(name: &str) -> Option<Self> {
         let mut parts = name.split('-').nth(2)?.split('.');
         let host = u64::from_str_radix(parts.next()?, 16).ok()?;

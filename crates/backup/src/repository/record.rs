@@ -36,7 +36,8 @@ pub struct Parent {
     pub reached: i64,
 }
 
-/// A record with the data in its name, which is still known when the content is damaged.
+/// A timeline record, by which a timeline claims a generation. Includes the data in its object name, which is still
+/// known when the content is damaged.
 #[derive(Clone, Debug)]
 pub(crate) struct Claim {
     pub(crate) generation: u64,

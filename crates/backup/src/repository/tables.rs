@@ -31,7 +31,7 @@ pub(crate) struct Tables {
 }
 
 impl Tables {
-    /// A hash over everything in them that a restored cluster keeps.
+    /// A hash over the leases, users, roles and alarms, which are the tables that a restored cluster keeps.
     pub(crate) fn hash(&self) -> String {
         let mut sum = Sha256::new();
         for table in AUTH.into_iter().chain(["alarm", "lease"]) {
@@ -134,7 +134,8 @@ impl Repository {
                 Uncertain::All if tables.keeps_auth(&content) => Uncertain::Leases,
                 within => within,
             });
-            // Without a complete list of changes, the end of a segment is the nearest that is known of its last revision.
+            // Without a complete list of changes, the tables at the end of a segment are the best approximation for its
+            // last revision.
             if is_whole || !is_exact && content.has_tables() && segment.last() == point.revision {
                 compact = compact.max(content.head.compact_revision);
                 tables.take(segment, &content);

@@ -78,7 +78,7 @@ impl Access {
         }
         match File::open(parent) {
             Ok(parent) => sync_directory(&parent),
-            // A drop box (mode 733) cannot be opened, and so not synced.
+            // A parent directory without read permission (mode 733) cannot be opened, and so not synced.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
             Err(error) => Err(error),
         }

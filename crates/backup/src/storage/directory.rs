@@ -20,7 +20,7 @@ use rustix::io::Errno;
 
 use crate::storage::access::{Access, is_unsupported, sync_directory};
 
-/// How many folders deep a listing goes: more than a site has. This ends a loop of symbolic links.
+/// How many directory levels a listing descends: more than any repository has. This ends a loop of symbolic links.
 const MAX_DEPTH: usize = 3;
 
 /// An extension of a put: the caller syncs the object's folder later. Until then, a power loss may undo the put as a whole.

@@ -16,7 +16,7 @@ use crate::storage::access::SUBDIRECTORIES;
 
 /// The size of a log segment. Every member and every etcd has allocated at least one.
 const SEGMENT_BYTES: u64 = 64_000_000;
-/// The bytes that a member writes before a reclaim frees any space.
+/// The bytes that a member must write while it reclaims disk space, before any space becomes free.
 const RECLAIM_BYTES: u64 = 32 << 20;
 /// Room for growth: this fraction of the file system, up to a limit.
 const GROWTH_DIVISOR: u64 = 20;

@@ -78,7 +78,7 @@ pub(crate) struct Objects {
     bucket: String,
     /// The directory with the objects, if they are files.
     directory: Option<PathBuf>,
-    /// What writes must leave free there.
+    /// The disk space that writes must leave free in `directory`.
     pub(crate) headroom: Option<Arc<Headroom>>,
     /// Whether the bucket is known to exist.
     found: Arc<AtomicBool>,

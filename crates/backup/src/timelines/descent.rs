@@ -18,7 +18,8 @@ use crate::repository::Repository;
 use crate::repository::catalog::Catalog;
 use crate::timelines::live::Live;
 
-/// Each comparison reads a whole backup, so older generations are left to the operator's choice.
+/// The number of newest generations that are compared with the cluster. Each comparison reads a whole backup, so older
+/// generations are left to the operator's choice.
 const MAX_COMPARED: usize = 3;
 
 /// The cluster that a shadow follows.
@@ -36,7 +37,8 @@ impl Upstream for Live<'_> {
     }
 }
 
-/// A later variant outweighs an earlier one.
+/// Whether a comparison shows that a backup belongs to this cluster's history. When results are combined, a later
+/// variant overrides an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Evidence {
     None,
@@ -52,11 +54,12 @@ struct KeyState {
     checksum: u32,
 }
 
-/// By the hash of the key, so that long keys cost no more memory.
+/// The state of each key, indexed by the hash of the key, so that long keys cost no more memory.
 type Keys = BTreeMap<[u8; 32], KeyState>;
 
 impl Repository {
-    /// The generation whose last state the cluster has been in, if a shadow wrote it or `live` is one.
+    /// The generation whose last state the cluster has been in, if a shadow wrote that generation or `live` is a
+    /// shadow's store.
     pub(crate) fn shadowed_generation(&self, catalog: &Catalog, live: &Live<'_>) -> Option<u64> {
         let is_shadow = live.first_copy.is_some();
         let upstream = if is_shadow { live.upstream? } else { live };
@@ -70,7 +73,8 @@ impl Repository {
         })
     }
 
-    /// Needs only the segment's name.
+    /// Compares the last archived segment with the cluster's records. Uses the hash in the segment's name, so the
+    /// segment is not read.
     fn compare_last_segment(&self, catalog: &Catalog, upstream: &dyn Upstream) -> Evidence {
         let mut hash = RecordsHash::new(self.keys.recipients.as_ref());
         let last = catalog.segments().iter().rev().find(|segment| segment.from < segment.end);

@@ -10,7 +10,7 @@ use crate::repository::catalog::Catalog;
 use crate::repository::record::{self, Claim, Parent, Record, alias, claim_of, is_unclaimed};
 use crate::timelines::live::Live;
 
-/// Number of times that a generation is claimed while other clusters claim the same.
+/// Number of attempts to claim a generation number, which other clusters may be claiming at the same time.
 const ATTEMPTS: u32 = 4;
 
 impl Repository {

@@ -27,14 +27,14 @@ pub struct Live<'m> {
     pub keys: Option<u64>,
     /// Whether values have been purged from its history, which then differs from the archive.
     pub has_purged: bool,
-    /// For a client shadow, the revision of its first copy.
+    /// For a shadow that follows etcd as a client: the revision at which it first copied etcd's keys.
     pub first_copy: Option<i64>,
-    /// For a shadow that may continue the backups of an earlier one.
+    /// The cluster that this shadow follows, used to check whether it continues the backups of an earlier shadow.
     pub upstream: Option<&'m dyn Upstream>,
 }
 
 impl<'m> Live<'m> {
-    /// A store of which nothing else is known.
+    /// Wraps a store without any of its member's metadata.
     pub fn of(source: &'m SnapshotSource) -> Self {
         Self {
             source,

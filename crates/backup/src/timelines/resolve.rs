@@ -35,7 +35,7 @@ impl Wanted {
     /// Reads `latest`, a restore token, or else the id of a base.
     ///
     /// # Errors
-    /// The word begins like a token, but is none.
+    /// The argument has the prefix of a restore token, but is not a valid token.
     pub fn of_word(word: &str) -> Result<Self, InvalidToken> {
         match word {
             LATEST => Ok(Self::Latest),
@@ -67,7 +67,7 @@ impl std::fmt::Display for Wanted {
     }
 }
 
-/// A state, and where it is.
+/// A restorable state, with the timeline and the repository that hold it.
 pub struct Resolved<'s> {
     pub timeline: &'s Timeline,
     pub repository: &'s Repository,
@@ -105,7 +105,7 @@ impl Site {
     pub fn resolve_keys(&self, wanted: &Wanted) -> Result<Resolved<'_>, Error> {
         let exact = self.resolve_exactly(wanted);
         let (Err(Error::NoPoint { .. }), Wanted::Time(time_ms)) = (&exact, wanted) else { return exact };
-        // Lists show whole seconds, so the first time that they show is just before its base.
+        // Backup listings round times down to seconds, so a time copied from there is just before the base backup.
         let times = self.timelines().iter().flat_map(|timeline| timeline.catalog.bases()).map(|base| base.time_ms);
         let mut times = times.filter(|base_ms| base_ms - base_ms % 1000 == *time_ms);
         let Some(mut state) = times.find_map(|base_ms| self.resolve_exactly(&Wanted::Time(base_ms)).ok()) else {
@@ -255,9 +255,11 @@ fn search<'t>(head: &'t Timeline, all: &'t [Timeline], wanted: &Wanted) -> Vec<&
         _ => head.lineage(all).find(|one| has_begun(one, wanted)),
     };
     match (nearest, head.lineage(all).last()) {
-        // The head may still run, so it was in some state at any time after its beginning.
+        // The cluster of the timeline `head` may still be running, so it was in some state at any time after its
+        // beginning.
         (Some(one), _) if one.id == head.id || spans(one, wanted) => vec![one],
-        // It may have begun long before its oldest backup, and may descend from any other timeline.
+        // The oldest known ancestor may have begun long before its oldest backup, and may descend from any other
+        // timeline.
         (None, Some(root)) if root.has_lost_record() || root.parent.is_some() => {
             all.iter().filter(|one| one.id == root.id || spans(one, wanted)).collect()
         }

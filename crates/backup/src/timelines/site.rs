@@ -25,9 +25,9 @@ pub struct Site {
     url: String,
     /// The objects at the URL itself. Timeline choices are stored here even if there is no repository at this level.
     root: Objects,
-    /// The folders that may hold a repository, unless it was opened without them.
+    /// The subdirectories that may hold other clusters' repositories; `None` after [`Site::open_alone`].
     pub(crate) folders: Option<BTreeSet<String>>,
-    /// The first one is at the URL itself, unless that holds only folders.
+    /// The first repository is at the URL itself, unless all repositories are in subdirectories.
     repositories: Vec<Repository>,
     /// Oldest first.
     timelines: Vec<Timeline>,
@@ -48,7 +48,7 @@ struct StoredChoice {
 
 impl Site {
     /// Reads the names of all backups, their manifests, and the records of timelines. The URL may select a timeline with
-    /// the option `timeline`. `identity`: a file with secret keys, instead of the one that the URL names.
+    /// the option `timeline`. `identity`: a file with secret keys, used in addition to those that the URL names.
     ///
     /// # Errors
     /// As for [`Repository::open`]; `Identity`. Damage is not an error here: see [`Site::findings`].
@@ -124,7 +124,7 @@ impl Site {
         let last = names.into_iter().filter(|name| last.is_some() && number_of(name) == last);
         self.choices =
             last.map(|name| Ok((name.clone(), self.root.read_note(&name)?))).collect::<Result<_, Error>>()?;
-        // The id of a timeline is gone with its record.
+        // If a timeline's record is lost, its id is unknown, so a stored choice of that id cannot be applied.
         let is_lost =
             |id: &str| timelines.iter().all(|one| !one.is_named(id)) && timelines.iter().any(Timeline::has_lost_record);
         let choice = match &self.choices[..] {
@@ -150,7 +150,7 @@ impl Site {
             .then(|| Self::open(&url, None).ok())?
     }
 
-    /// The id of the base that a word means: its id, or its label.
+    /// Resolves an argument, which is an id or a label, to the id of a base backup.
     ///
     /// # Errors
     /// `SeveralBases`.
@@ -267,7 +267,7 @@ impl Site {
         self.choices.first().and_then(|(name, _)| number_of(name)).unwrap_or(0)
     }
 
-    /// Gives another site this one's choice, unless it has a later one.
+    /// Copies the operator's choice of a timeline to the site `to`, unless `to` has a later choice.
     pub(crate) fn copy_choice(&self, to: &Self) -> Result<(), Error> {
         let is_there = |name: &String| to.choices.iter().any(|(other, choice)| other == name && choice.is_ok());
         for (name, choice) in self.choices.iter().filter(|(name, _)| !is_there(name)) {

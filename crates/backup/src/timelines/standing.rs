@@ -33,7 +33,7 @@ pub struct Timeline {
     pub standing: Standing,
     pub catalog: Catalog,
     pub(crate) damaged_record: Option<Finding>,
-    /// Its position among the site's repositories.
+    /// The index of this timeline's repository in the site's list of repositories.
     pub(crate) repository: usize,
 }
 
@@ -163,7 +163,7 @@ pub(crate) fn relate(all: &mut [Timeline], choice: &Choice<'_>) {
     }
     let mut replaced = Vec::new();
     for candidate in all.iter().filter(|timeline| timeline.standing == Standing::Disputed) {
-        // An ancestor that kept writing after the fork stays a candidate, and replaces its own ancestors.
+        // An ancestor that kept writing after the fork stays a candidate for `latest`, and replaces its own ancestors.
         for (child, parent) in candidate.lineage(all).zip(candidate.lineage(all).skip(1)) {
             if child.parent.as_ref().is_some_and(|recorded| parent.last_revision <= recorded.reached) {
                 replaced.push(parent.id.clone());

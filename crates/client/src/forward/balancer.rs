@@ -307,7 +307,7 @@ impl Backend {
 }
 
 impl Channel {
-    /// One stream is reserved for the health check.
+    /// Whether the connection has no stream left for a call. One stream is reserved for the health check.
     fn is_full(&self) -> bool {
         self.calls.load(Ordering::Relaxed) >= self.connection.max_streams().saturating_sub(1).max(1)
     }

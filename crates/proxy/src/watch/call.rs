@@ -60,7 +60,7 @@ struct Watcher {
 pub struct Call {
     pub identity: Identity,
     pub role: Role,
-    /// The number of feeds that it has ever had.
+    /// The number of feeds (upstream watchers) that were ever added to this call.
     pub added: u64,
     unsent: BTreeMap<FeedId, WatchCreateRequest>,
     /// Feeds whose create requests are unanswered, in request order; `None` if the feed was removed meanwhile.
@@ -108,7 +108,7 @@ impl Call {
         }
     }
 
-    /// Whether it takes no further feeds.
+    /// Whether this call accepts no further feeds (upstream watchers).
     pub fn is_sealed(&self) -> bool {
         self.is_sealed
     }
@@ -149,7 +149,8 @@ impl Call {
         self.asking.remove(&feed);
     }
 
-    /// Has no effect before the feed's watcher is confirmed: etcd may then answer ahead of its first events.
+    /// Schedules a progress request for a feed. Has no effect before the feed's watcher is confirmed: etcd may then
+    /// answer ahead of its first events.
     pub fn want_progress(&mut self, feed: FeedId) {
         if self.is_confirmed(feed) {
             self.wanting.insert(feed);
@@ -204,7 +205,7 @@ impl Call {
         true
     }
 
-    /// `None` if the response is incomplete, or its feed has left.
+    /// `None` if the response is incomplete, or its feed was removed from this call.
     pub fn receive(&mut self, response: WatchResponse) -> Option<Received> {
         let (id, header) = (response.watch_id, response.header.unwrap_or_default());
         if self.progress == Progress::Unknown {

@@ -74,7 +74,7 @@ struct Stream {
     next_id: i64,
     /// The feed of a watcher that is being created.
     creating: Option<FeedId>,
-    /// Feeds to open when the queue has room.
+    /// Feeds (upstream watchers) that were paused because `queue` was full, to be opened when it has drained.
     paused: Vec<FeedId>,
     round: Option<Round>,
     /// The latest header from upstream, for responses that the proxy makes itself.
@@ -102,7 +102,7 @@ struct Feed {
     creator: Option<(StreamId, i64)>,
     /// The header of the response that created the upstream watcher, while that exists.
     origin: Option<ResponseHeader>,
-    /// It is in [`Hub::shared`].
+    /// Whether this feed is in [`Hub::shared`], so that other watchers may join it.
     is_shared: bool,
 }
 
@@ -235,7 +235,7 @@ impl Hub {
 
     // ---- feeds ----
 
-    /// The upstream watcher of a feed exists.
+    /// Handles the cluster's confirmation that a feed's upstream watcher was created.
     pub fn created(&mut self, id: FeedId, header: ResponseHeader) {
         let Some(feed) = self.feeds.get_mut(&id) else { return };
         let head = header.revision.saturating_add(1);

@@ -31,7 +31,8 @@ use crate::retry::{Backoff, is_transient};
 
 /// A lack of memory ends a feed after this time. By then, clients that read nothing have been disconnected.
 const MEMORY_RETRY_PERIOD: Duration = Duration::from_secs(15);
-/// etcd's Go client reopens a watch after every other `Unavailable`, and does not tell its caller.
+/// The error for watches that require a leader. After any other `Unavailable`, etcd's Go client reopens the watch and
+/// does not tell its caller.
 const NO_LEADER: Status = Status::new(Code::Unavailable, text::NO_LEADER);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -55,7 +56,7 @@ pub enum End {
     Status(Status),
 }
 
-/// The calls of an open feed.
+/// The upstream `Watch` calls that deliver the events of an open feed.
 struct Route {
     query: Arc<Query>,
     start_revision: i64,
@@ -175,7 +176,7 @@ impl Mux {
         }
     }
 
-    /// The live watcher of a feed exists.
+    /// Handles the creation of a feed's watcher on the live call. Starts a replay if the feed needs earlier revisions.
     fn created(&mut self, feed: FeedId, header: ResponseHeader) {
         let mut route = self.routes.remove(&feed).expect("a feed leaves its calls when it is closed");
         if route.start_revision == 0 || route.start_revision > header.revision {

@@ -149,7 +149,7 @@ impl Queue {
         self.bytes >= self.limit()
     }
 
-    /// Whether it is worth resuming watchers that found it full.
+    /// Whether the queue is at most half full, so that watchers that were paused can resume.
     pub fn has_room(&self) -> bool {
         self.bytes <= self.limit() / 2
     }

@@ -19,7 +19,7 @@ use crate::namespace::{RemoveNamespace as _, decode};
 use crate::retry::CLOSED;
 use crate::upstream::{next_held, status};
 
-/// Responses that are distributed before the clients' connections get their turn.
+/// The number of responses after which the task yields, so that the tasks of client connections can run.
 const TURN: u64 = 16;
 
 /// Dropping it cancels the call.

@@ -23,7 +23,8 @@ pub(super) fn save(
     let number = COUNTER.fetch_add(1, Relaxed);
     let unfinished = dir.join(format!("{UNFINISHED}{index:016x}-{number}"));
     let path = dir.join(format!("{index:016x}-{number}.snap.db"));
-    // The name need not be durable, because a member removes both kinds when it starts.
+    // The name need not be durable, because a member removes both unfinished and finished snapshot files when it
+    // starts.
     let result = fill(disk, &unfinished, body, is_paced).and_then(|()| fs::rename(&unfinished, &path));
     if result.is_err() {
         // Report the original error instead of this one.

@@ -28,8 +28,8 @@ use crate::shared::Shared;
 
 /// How long an upload may be slower than [`MIN_BYTES_PER_SECOND`].
 const GRACE: Duration = Duration::from_secs(30);
-/// Minimum number of bytes per second after that. An upload without any data ends earlier, because of the timeout for each
-/// read.
+/// Minimum number of bytes per second once [`GRACE`] has passed. An upload without any data ends earlier, because of
+/// the timeout for each read.
 const MIN_BYTES_PER_SECOND: u64 = 16 << 10;
 
 /// Bytes that hold both meta pages of a bbolt file, at any usual page size.
@@ -67,8 +67,8 @@ pub(crate) enum SizeError {
     NoRoom { needed: u64 },
 }
 
-/// Decides on a snapshot of `len` bytes that takes `needed` on disk. The leader keeps offering one, so only the first of
-/// consecutive refusals is logged.
+/// Accepts or refuses a snapshot of `len` bytes that takes `needed` bytes on disk. The leader keeps offering one, so
+/// only the first of consecutive refusals is logged.
 pub(crate) fn admit(shared: &Shared, len: u64, needed: u64) -> Result<(), SizeError> {
     let result = match shared.config.max_snapshot_bytes {
         max_bytes if len > max_bytes => Err(SizeError::TooLarge { max_bytes }),

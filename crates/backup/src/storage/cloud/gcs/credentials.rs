@@ -16,7 +16,7 @@ pub(super) struct CredentialsFile {
 pub(super) enum Credentials {
     /// A key in JSON, with which the library signs its own tokens.
     ServiceAccount(String),
-    /// Something that a server exchanges for a token.
+    /// Credentials that a server exchanges for a token.
     Exchanged(Source),
 }
 

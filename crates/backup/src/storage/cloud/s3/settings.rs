@@ -125,7 +125,8 @@ impl<'s> Sources<'s> {
     fn with_credentials(&self, builder: AmazonS3Builder) -> Result<AmazonS3Builder, String> {
         if let Some(path) = option(self.options, "credentials-file") {
             let section = self.in_named_file().map_err(|problem| format!("{path} {problem}"))?;
-            // A token without keys beside it can only be meant for those in the file. The file's own overrides it.
+            // A session token in an environment without access keys can only be meant for the keys in the file. A
+            // session token in the file overrides it.
             let builder = match (self.environment.get("AWS_ACCESS_KEY_ID"), self.environment.get("AWS_SESSION_TOKEN")) {
                 (None, Some(token)) => builder.with_token(token),
                 _ => builder,

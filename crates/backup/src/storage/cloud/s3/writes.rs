@@ -23,7 +23,8 @@ const CONTENT_SHA256: &str = "x-amz-content-sha256";
 pub(super) struct Writes {
     pub(super) credentials: AwsCredentialProvider,
     pub(super) region: String,
-    /// The kind of encryption that the store must confirm for each object. Some clones ignore the request.
+    /// The kind of encryption that the store must confirm for each object. Some S3-compatible stores ignore the
+    /// request.
     pub(super) required_encryption: Option<String>,
 }
 
