@@ -213,10 +213,12 @@ impl Finder {
         let mut reached = order.filter_map(|endpoint| answers.get(endpoint)?.as_ref().ok()).map(|(it, _)| it);
         reached.find(is_it).cloned().ok_or_else(|| match member.client_ur_ls.iter().find_map(|url| answers.get(url)) {
             Some(Err(error)) => error.clone(),
-            Some(Ok(_)) => Error::client("another member answers at its advertised URL"),
+            Some(Ok(_)) => Error::client("another member answers at this member's advertised URL"),
             None if crate::shadow::membership::is_shadow(member) => Error::client("a shadow advertises no client URL"),
-            None if member.client_ur_ls.is_empty() => Error::client("it has been added, and has not started yet"),
-            None => Error::client("it advertises no URL with TLS"),
+            None if member.client_ur_ls.is_empty() => {
+                Error::client("the member has been added, and has not started yet")
+            }
+            None => Error::client("the member advertises no client URL with TLS"),
         })
     }
 }

@@ -74,7 +74,7 @@ fn again(cluster: &Cluster, hash_timeout: Option<Duration>) -> Suggestion {
 }
 
 fn members(cluster: &Cluster) -> Option<Verdict> {
-    const FIX: &str = "Start or remove it, or name it in --endpoints, with a user that has the role root.";
+    const FIX: &str = "Start or remove the member, or name it in --endpoints, with a user that has the role root.";
     cluster.main()?;
     let listed = match cluster.list() {
         Ok(listed) => listed,
@@ -102,7 +102,7 @@ fn versions(cluster: &Cluster) -> Option<Verdict> {
         }
         if member.status.as_ref()?.downgrade_info.as_ref().is_some_and(|downgrade| downgrade.enabled) {
             return Ok(Verdict::fail("A downgrade is in progress.")
-                .fix("Finish or cancel it.")
+                .fix("Finish or cancel the downgrade.")
                 .command(cluster.ctl("downgrade cancel")));
         }
         member_passes(member, version)

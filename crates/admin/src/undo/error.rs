@@ -49,7 +49,7 @@ pub enum UndoError {
     NoSuchRelease,
     #[error("more than one deletion matches the request: nothing was changed")]
     Ambiguous(Vec<Deletion>),
-    #[error("the newest state in the repository has nothing to restore: give --at for an earlier one")]
+    #[error("the newest state in the repository has nothing to restore: give --at for an earlier state")]
     NeedsMoment,
     /// The key of the namespace or CRD.
     #[error("Kubernetes is still deleting")]
@@ -111,16 +111,19 @@ pub enum SnapshotError {
     #[error("a running etcd is using this file")]
     InUse,
     /// With the folder for temporary files.
-    #[error("cannot unpack it into {folder}: {1}", folder = .0.display())]
+    #[error("cannot unpack the archive into {folder}: {1}", folder = .0.display())]
     Unpack(std::path::PathBuf, std::io::Error),
     /// With the number of snapshots that were found.
-    #[error("the archive has {}", if *.0 == 0 { "no snapshot, or has it in a tar file" } else { "several snapshots" })]
+    #[error(
+        "the archive has {}",
+        if *.0 == 0 { "no snapshot (tar files are not searched)" } else { "several snapshots" }
+    )]
     Archive(usize),
     #[error(transparent)]
     Pages(#[from] dolmen_bolt::Error),
     #[error("it is not a snapshot of etcd: it has no key bucket")]
     NoKeys,
-    #[error("it has revisions {oldest} to {newest}, and not {revision}")]
+    #[error("the file has revisions {oldest} to {newest}, and not {revision}")]
     NoRevision { revision: i64, oldest: i64, newest: i64 },
     #[error("the record {0:02x?} is damaged")]
     Record(Vec<u8>),
@@ -130,7 +133,7 @@ pub enum SnapshotError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Obstacle {
     /// The kinds, as `kubectl` spells them, and the names.
-    #[error("it brought back a namespace or CRD that only Kubernetes can delete completely")]
+    #[error("the undo run brought back a namespace or CRD that only Kubernetes can delete completely")]
     Containers(Vec<(&'static str, Bytes)>),
     /// Holds the keys of the encrypted objects.
     #[error("encrypted objects have changed since, perhaps only in their status")]

@@ -84,7 +84,7 @@ pub fn leader(cluster: &Cluster) -> Option<Verdict> {
     check_members(serving, "whether the members have a leader", "The members have one leader.", |member| {
         if !member.has_leader()? {
             let summary = format!("{} has no leader.", member.name);
-            return Ok(Verdict::fail(summary).fix("Check its connections to the other members."));
+            return Ok(Verdict::fail(summary).fix("Check this member's connections to the other members."));
         }
         let (Ok(own), Some(newest)) = (&member.status, newest) else { return member_passes(member, "has a leader") };
         let leader = cluster.name(own.leader);
@@ -178,7 +178,9 @@ pub fn elections(cluster: &Cluster) -> Option<Verdict> {
                 return member_passes(member, format_args!("{total} since its start"));
             }
             (Ok(total), _) => {
-                return Err(Missing::Failed(format!("{total} changes since its start, at unknown times")));
+                return Err(Missing::Failed(format!(
+                    "{total} leader changes since the member started, at unknown times"
+                )));
             }
             (Err(missing), _) => return Err(missing),
         };

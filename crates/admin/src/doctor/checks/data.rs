@@ -155,7 +155,7 @@ pub fn scrub(cluster: &Cluster) -> Option<Verdict> {
                 _ if last > 0.0 && since < DAY => member_passes(member, format_args!("{} ago", duration(since))),
                 Ok(interval) if since <= 2.0 * interval.max(60.0) => member_passes(member, "on schedule"),
                 Ok(_) => Ok(Verdict::warn(format!("{} has not finished a scan for {}.", member.name, duration(since)))
-                    .fix("Read its log, and check its disk.")),
+                    .fix("Read the member's log, and check its disk.")),
                 Err(missing) => Err(missing),
             }
         },

@@ -81,7 +81,7 @@ pub fn user_files(cluster: &Cluster) -> Option<Verdict> {
     let warns = |member: &&Member| member.metric("dolmen_initial_users_file_warnings").is_ok_and(|count| count > 0.0);
     let name = &cluster.members.iter().find(warns)?.name;
     let summary = format!("Files in --initial-users of {name} are ignored, or have invisible characters.");
-    Some(Verdict::warn(summary).fix("Its log names them. Delete or correct them."))
+    Some(Verdict::warn(summary).fix("The member's log names the files. Delete or correct them."))
 }
 
 pub fn leftover_users(cluster: &Cluster) -> Option<Verdict> {

@@ -199,10 +199,17 @@ pub fn cpu(cluster: &Cluster) -> Option<Verdict> {
                         "Look for a lack of CPU, for swapping, and for snapshots or migrations of its virtual machine.",
                     ));
                 }
-                return member_passes(member, format_args!("throttled in {} of the periods", percent(throttled)));
+                return member_passes(
+                    member,
+                    format_args!("throttled in {} of the scheduling periods", percent(throttled)),
+                );
             }
-            Ok(Verdict::warn(format!("{} hits its CPU limit in {} of the periods.", member.name, percent(throttled)))
-                .fix("Raise or remove its CPU limit (CPUQuota= of a unit, resources.limits.cpu of a pod)."))
+            Ok(Verdict::warn(format!(
+                "{} hits its CPU limit in {} of the scheduling periods.",
+                member.name,
+                percent(throttled)
+            ))
+            .fix("Raise or remove its CPU limit (CPUQuota= of a unit, resources.limits.cpu of a pod)."))
         },
     )
 }

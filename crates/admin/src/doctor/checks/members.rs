@@ -282,7 +282,7 @@ pub fn serving(cluster: &Cluster) -> Option<Verdict> {
     let waiting = cluster.members.iter().filter(|member| member.read == Err(Missing::NotServing));
     let verdicts = waiting.filter(|member| !is_suspended(member)).map(|member| {
         Verdict::fail(format!("{} has served no clients since its start.", member.name))
-            .fix("It serves once it has a leader and has caught up.")
+            .fix("The member serves clients once it has a leader and has caught up.")
     });
     Verdict::worst(verdicts, "")
 }
@@ -386,7 +386,7 @@ pub fn learners(cluster: &Cluster) -> Option<Verdict> {
             named.filter(|member| !is_intended && !cluster.discovered.contains(&member.url))
         {
             return Verdict::fail(format!("{name} is still a learner, so the endpoint {url} refuses writes."))
-                .fix("Promote it once it has caught up, or take it out of the clients' endpoints.")
+                .fix("Promote the learner once it has caught up, or take it out of the clients' endpoints.")
                 .command(cluster.ctl(&format!("member promote {:x}", learner.id)));
         }
         match member.and_then(|member| lag_of(cluster, member).ok()) {
@@ -400,7 +400,7 @@ pub fn learners(cluster: &Cluster) -> Option<Verdict> {
                 Verdict::pass(format!("{name} is a read replica."))
             }
             _ => Verdict::warn(format!("{name} is still a learner, and does not vote."))
-                .fix("Promote it, unless it is meant to stay a learner.")
+                .fix("Promote the learner, unless it is meant to stay a learner.")
                 .command(cluster.ctl(&format!("member promote {:x}", learner.id))),
         }
     });

@@ -12,7 +12,8 @@ const LATE_READ_SECONDS: f64 = 0.05;
 /// Doctor warns if this many reads are late, or if their delays add up to this many seconds.
 const MIN_LATE_READS: usize = 3;
 const MIN_LATE_SECONDS: f64 = 1.0;
-const CHECK_LINK: &str = "Check its link for packet loss and saturation (ping, ss -ti, ip -s link), and then its CPU.";
+const CHECK_LINK: &str =
+    "Check the member's network link for packet loss and saturation (ping, ss -ti, ip -s link), and then its CPU.";
 
 pub fn round_trip(cluster: &Cluster) -> Option<Verdict> {
     let pass_summary = "Round trips between members are well below the heartbeat interval.";

@@ -50,10 +50,10 @@ fn explain(cluster: &Cluster, contact: &Contact) -> Option<(Stage, Verdict)> {
     }
     let (stage, summary, fix) = match (step, reason) {
         (Step::Resolve, Reason::Configuration) => {
-            (Stage::Dns, format!("{url} is not a valid endpoint."), "Write it as HOST:PORT or as a URL.")
+            (Stage::Dns, format!("{url} is not a valid endpoint."), "Write the endpoint as HOST:PORT or as a URL.")
         }
         (Step::Resolve, _) => {
-            (Stage::Dns, format!("The host of {url} does not resolve."), "Check its spelling and this machine's DNS.")
+            (Stage::Dns, format!("The host of {url} does not resolve."), "Check the host name and this machine's DNS.")
         }
         (Step::Connect, Reason::Refused) => (
             Stage::Tcp,

@@ -146,9 +146,10 @@ fn explain(status: Status, member: &Member, reason: Reason, error: &str) -> Verd
             "has refused requests that are too large",
             "Shrink the values, or raise --max-request-bytes on all members.",
         ),
-        Reason::TxnOps => {
-            ("has refused transactions with too many operations", "Split them, or raise --max-txn-ops on all members.")
-        }
+        Reason::TxnOps => (
+            "has refused transactions with too many operations",
+            "Split the transactions, or raise --max-txn-ops on all members.",
+        ),
         Reason::Backlog => (
             "has refused requests because too many are waiting",
             "Slow down that client, and check the member's disk and CPU.",
@@ -195,9 +196,10 @@ fn explain(status: Status, member: &Member, reason: Reason, error: &str) -> Verd
             "keeps failing requests for lack of a stable leader",
             "Check the network between the members and its MTU, and their disks and CPU.",
         ),
-        Reason::Learner => {
-            ("is a learner, and keeps refusing clients", "Promote it, or take it out of that client's endpoints.")
-        }
+        Reason::Learner => (
+            "is a learner, and keeps refusing clients",
+            "Promote the learner, or take it out of that client's endpoints.",
+        ),
         Reason::Compacted => (
             "is asked for compacted revisions again and again",
             "Make that client read the current state and continue from there, or compact less often.",

@@ -57,7 +57,7 @@ pub fn quota(cluster: &Cluster) -> Option<Verdict> {
             Status::Fail
                 if member.metric(RESERVE_AVAILABLE) == Ok(1.0) && member.metric("dolmen_no_space") == Ok(0.0) =>
             {
-                Verdict::fail(format!("{name} has reached its quota, and uses the reserve above it."))
+                Verdict::fail(format!("{name} has reached its quota, and uses the extra space allowed above it."))
             }
             Status::Fail => Verdict::fail(format!("{name} has reached its quota, so writes are refused.")),
             Status::Warn => Verdict::warn(format!("{name} uses {} of its quota.", percent(fill(member)?))),
@@ -132,7 +132,7 @@ pub fn reserve(cluster: &Cluster) -> Option<Verdict> {
             return member_passes(member, "has a reserve");
         }
         let lacking = cluster.members.iter().filter(|other| protected(cluster).all(|it| it.id != other.id));
-        Ok(Verdict::warn("A full quota would stop all writes, because not every member supports the reserve.")
+        Ok(Verdict::warn("A full quota would stop all writes, because not every member supports the reserve above it.")
             .evidence(lacking.map(|other| format!("{} reports no quota protection", other.name)))
             .fix("Run this version of Dolmen on all members, without --quota-protection=never."))
     })
@@ -293,7 +293,9 @@ pub fn large_values(cluster: &Cluster) -> Option<Verdict> {
         }
         let verdict = Verdict::warn(format!("Values are near the request limit of {}.", size(limit as i64)))
             .evidence(large.iter().map(|(bytes, key)| format!("{}: {}", escape::name(key), size(*bytes))));
-        Ok(Some(verdict.fix("Split or shrink them before writes fail, or raise --max-request-bytes on all members.")))
+        Ok(Some(
+            verdict.fix("Split or shrink the values before writes fail, or raise --max-request-bytes on all members."),
+        ))
     })
 }
 

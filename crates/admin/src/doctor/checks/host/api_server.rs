@@ -28,7 +28,7 @@ fn explain(host: &Host, server: &ApiServer, contact: &Contact) -> Option<Verdict
     let mut command = None;
     let (problem, fix) = match (failure.step, failure.error.reason, contact.cause, &server.tls.cert_file) {
         (Step::Resolve | Step::Connect, ..) | (_, ConnectionReason::Timeout, ..) => {
-            ("nothing answers there".to_owned(), use_working)
+            ("nothing answers at that URL".to_owned(), use_working)
         }
         (_, ConnectionReason::Configuration, ..) => (
             format!("its TLS files cannot be loaded: {}", failure.error.text),
@@ -45,7 +45,9 @@ fn explain(host: &Host, server: &ApiServer, contact: &Contact) -> Option<Verdict
         (_, _, Some(Cause::Certificate(_)), _) => {
             ("etcd's certificate is not valid for that endpoint".to_owned(), use_working)
         }
-        _ if contact.probe.tls != is_tls(working) => ("that is the wrong scheme".to_owned(), use_working),
+        _ if contact.probe.tls != is_tls(working) => {
+            ("the URL has the wrong scheme (http or https)".to_owned(), use_working)
+        }
         _ if !host.setup.serves(url) && failure.error.reason != ConnectionReason::ClientCertificate => {
             ("that is not a client port of etcd".to_owned(), use_working)
         }

@@ -182,7 +182,7 @@ pub fn setup(cluster: &Cluster) -> Option<Verdict> {
     }
     if state.get("NeedDaemonReload") == "yes" {
         let verdict = host.warn("has a changed unit, which systemd has not loaded");
-        verdicts.push(verdict.fix(host.then_start("Check the change")));
+        verdicts.push(verdict.fix(host.then_start("Check the change to the unit file")));
     }
     if host.state == State::Working {
         verdicts.extend(ports::outdated(&host).map(as_warning));
