@@ -25,7 +25,8 @@ pub struct Past {
     pub floor: Option<i64>,
     /// The revision up to which that history is thinned out; 0 if it is not.
     pub thinned_to: i64,
-    /// The revision up to which that history lacks the frequently rewritten ("routine") objects; 0 if it has them all.
+    /// The revision up to which that history lacks routine objects (deleted Events, and deleted pods of
+    /// built-in controllers); 0 if it has them all.
     pub routine_to: i64,
     /// When revisions were made, in order.
     pub times: Vec<Moment>,
