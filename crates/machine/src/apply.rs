@@ -474,7 +474,7 @@ impl Machine {
             }
             Command::Nothing | Command::Users(_) => Response::Empty,
             Command::DeleteRange(_) | Command::Txn(_) | Command::LeaseRevoke(_) => {
-                unreachable!("long requests are applied in slices")
+                unreachable!("long requests are executed by Machine::slice")
             }
             Command::Unknown => return Err(ApplyError::NotSupported.into()),
         })

@@ -92,7 +92,7 @@ impl Machine {
     /// # Errors
     /// The store cannot be read.
     pub fn snapshot_source(&self) -> Result<SnapshotSource, RangeError> {
-        assert!(!self.dirty, "a snapshot is taken between runs");
+        assert!(!self.dirty, "applied entries must be committed to the store before a snapshot");
         let mut tables = self.store.log_ref().tables().clone();
         let own = [CHAIN, TIMELINE, crate::mirror::MISSED].map(|key| Bytes::from_static(key.as_bytes()));
         for key in times::rows(&tables).into_iter().chain(purges::rows(&tables)).chain(own) {

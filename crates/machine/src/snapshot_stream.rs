@@ -122,13 +122,13 @@ impl<R: Read> Source for Reader<R> {
         if bucket != KEY {
             return self.tables.for_each(bucket, visit);
         }
-        let mut input = self.rest.take().ok_or_else(|| io::Error::other("the records have been read already"))?;
+        let mut input = self.rest.take().ok_or_else(|| io::Error::other("the snapshot stream was already read"))?;
         let (mut key, mut value) = (Vec::new(), Vec::new());
         while !read_field(&mut input, &mut key)?.is_empty() {
             visit(&key, read_field(&mut input, &mut value)?)?;
         }
         if input.crc32c() != read_word(&mut input)? || input.read(&mut [0])? != 0 {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "the stream does not end with its checksum"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot stream has a bad checksum or end"));
         }
         Ok(())
     }

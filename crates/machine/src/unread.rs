@@ -101,9 +101,9 @@ fn fill(response: &mut Response, place: &[usize], result: &RangeResult) {
             }
             Some(OpResponse::ResponsePut(put)) => put.prev_kv = result.kvs.first().map(decode),
             Some(OpResponse::ResponseDeleteRange(delete)) => delete.prev_kvs = decode_all(&result.kvs),
-            other => unreachable!("{other:?} reads no range"),
+            other => unreachable!("{other:?} has no field for the result of a range read"),
         },
-        other => unreachable!("{other:?} reads no range"),
+        other => unreachable!("{other:?} has no field for the result of a range read"),
     }
 }
 

@@ -440,7 +440,7 @@ impl<S: Storage> RawNode<S> {
     pub fn read_index(&mut self, context: Bytes) {
         let entries = vec![Entry { data: context, ..Entry::default() }];
         let request = Message { entries, ..message(MessageType::MsgReadIndex, NONE) };
-        self.raft.step(request).expect("a read with one context is taken or dropped");
+        self.raft.step(request).expect("MsgReadIndex with one context never fails");
     }
 
     /// Whether this member leads, and reads wait for a quorum to confirm that.
@@ -451,7 +451,7 @@ impl<S: Storage> RawNode<S> {
     /// Requests a leadership transfer to `transferee`. Followers forward the request. The outcome shows in the soft
     /// state.
     pub fn transfer_leader(&mut self, transferee: u64) {
-        self.command(MessageType::MsgTransferLeader, transferee).expect("a transfer is taken or ignored");
+        self.command(MessageType::MsgTransferLeader, transferee).expect("MsgTransferLeader never fails");
     }
 
     /// Makes a follower forget its leader, so that it may vote for another at once. Ignored by a leader, and with
@@ -462,13 +462,13 @@ impl<S: Storage> RawNode<S> {
 
     /// Reports that the last message to `id` was not delivered.
     pub fn report_unreachable(&mut self, id: u64) {
-        self.command(MessageType::MsgUnreachable, id).expect("a report is taken or ignored");
+        self.command(MessageType::MsgUnreachable, id).expect("MsgUnreachable never fails");
     }
 
     /// Reports whether the snapshot sent to `id` arrived.
     pub fn report_snapshot(&mut self, id: u64, ok: bool) {
         let report = Message { from: id, reject: !ok, ..message(MessageType::MsgSnapStatus, NONE) };
-        self.raft.step(report).expect("a report is taken or ignored");
+        self.raft.step(report).expect("MsgSnapStatus never fails");
     }
 
     /// Returns role, term and indexes without allocating.

@@ -171,7 +171,7 @@ impl<S: Storage> Raft<S> {
             return Ok(());
         };
         if last.index > self.log.applying() {
-            return Err(self.invalid(response, "entries that were never handed out"));
+            return Err(self.invalid(response, "reports entries as applied that raft never handed out"));
         }
         self.applied(last.index, encoded_sizes(&response.entries), payload_sizes(&response.entries));
         Ok(())
