@@ -22,7 +22,7 @@ pub fn describe(author: Option<&Author>) -> String {
     escape::name(whole)
 }
 
-/// The description of an author, and its parts: the client, that client's name, and the cause.
+/// Four texts for an author: the full description, `name@address`, the name alone, and the cause (such as `undo 42`).
 fn parts(author: Option<&Author>) -> [String; 4] {
     let Author { user, certificate, address, cause, undo_run } = author.cloned().unwrap_or_default();
     let name = if user.is_empty() && !certificate.is_empty() { format!("CN={certificate}") } else { user };
@@ -116,7 +116,7 @@ impl RevisionAuthors {
 /// Finds the field manager of each update by comparing `metadata.managedFields` with the previous version.
 #[derive(Default)]
 pub struct FieldManagers {
-    /// The creation revision, version and entries of each key.
+    /// The creation revision, version and `managedFields` entries of each key.
     previous: HashMap<Vec<u8>, (i64, i64, Vec<Entry>)>,
     bytes: usize,
 }
@@ -125,7 +125,8 @@ pub struct FieldManagers {
 type Entry = [String; 4];
 
 impl FieldManagers {
-    /// Takes the next change, with its value. Returns a manager only if exactly one entry is new or has a new time.
+    /// Takes the next change, with its value. Returns a manager only if exactly one `managedFields` entry is new or has
+    /// a new time.
     pub fn observe(&mut self, change: &Change) -> Option<String> {
         let kv = change.kv.as_ref()?;
         let previous = self.previous.remove(&kv.key[..]);
@@ -153,7 +154,7 @@ impl FieldManagers {
     }
 }
 
-/// The sorted entries of a stored object.
+/// The sorted `managedFields` entries of a stored object.
 fn managed_fields(value: &[u8]) -> Option<Vec<Entry>> {
     let Decoded::Object(object) = dolmen_kubernetes::decode(value) else { return None };
     let entry = |it: &Value| {
@@ -177,8 +178,8 @@ pub fn audit_filter_of(layout: &Layout, change: &Change) -> Option<String> {
     audit_filter(layout, &change.kv.as_ref().filter(|_| change.deleted && !has_cause(change))?.key)
 }
 
-/// A `jq` filter that selects the requests to delete an object from Kubernetes' audit log; `None` for other keys. It
-/// has no time, because finalizers may delay a deletion for any time after its request.
+/// A `jq` filter that selects the requests to delete an object from Kubernetes' audit log; `None` for other keys. The
+/// filter has no time condition, because finalizers may delay a deletion for any time after its request.
 pub fn audit_filter(layout: &Layout, key: &[u8]) -> Option<String> {
     let object = layout.name(key).filter(|_| !layout.is_internal(key))?;
     let (group, resource) = match object.resource {

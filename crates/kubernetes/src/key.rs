@@ -37,8 +37,8 @@ impl<'a> ObjectKey<'a> {
         Some(Self { resource, namespace })
     }
 
-    /// Parses a whole key whose first part is the API server's prefix, whatever its name. Also returns that prefix, with
-    /// both slashes.
+    /// Parses a whole key whose first path segment is the API server's prefix, whatever its name. Also returns that
+    /// prefix, with both slashes.
     pub fn parse_prefixed(key: &'a [u8]) -> Option<(&'a [u8], Self)> {
         let (name, rest) = split(key.strip_prefix(b"/")?)?;
         Some((&key[..name.len() + 2], Self::parse(rest)?))
@@ -55,7 +55,7 @@ pub fn is_api_server_key(key: &[u8]) -> bool {
     key.ends_with(COMPACTION_KEY) || matches!(part_from_end(key, 1), Some(b"masterleases" | b"peerserverleases"))
 }
 
-/// Counts from the end, because the API server's prefix may have any number of parts.
+/// Counts from the end, because the API server's prefix may have any number of path segments.
 fn part_from_end(key: &[u8], at: usize) -> Option<&[u8]> {
     key.rsplit(|byte| *byte == b'/').nth(at)
 }

@@ -81,7 +81,7 @@ impl<'a> Name<'a> {
         match self.resource {
             "roles" | "rolebindings" | "clusterroles" | BINDINGS => true,
             "serviceaccounts" => !self.is_default_account(),
-            // Bootstrap tokens, and by convention those of ServiceAccounts.
+            // Bootstrap tokens have `-token` in their names, and by convention so do the tokens of service accounts.
             "secrets" => memchr::memmem::find(self.name, b"-token").is_some(),
             "configmaps" => self.namespace == Some(b"kube-system") && self.name == b"aws-auth",
             // OpenShift resources.
@@ -163,7 +163,7 @@ impl<'a> Name<'a> {
         }
     }
 
-    /// Whether the object is routine or has a name that a controller might have chosen.
+    /// Whether [`Name::is_routine`] holds, or the object has a name that a controller might have chosen.
     pub fn may_be_routine(&self) -> bool {
         self.is_routine() || self.possible_controller().is_some()
     }

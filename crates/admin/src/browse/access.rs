@@ -52,7 +52,7 @@ pub async fn is_enabled_by_login(client: &Client, user: Option<(String, String)>
 /// Users and roles, as far as the caller may see them.
 #[derive(Debug, Default)]
 pub struct Directory {
-    /// Names with their roles.
+    /// User names, each with the user's roles.
     pub users: Vec<(String, Vec<String>)>,
     pub roles: Vec<(String, Vec<Permission>)>,
     /// Only the caller and the caller's roles are listed.
@@ -142,7 +142,8 @@ impl Readable {
         Self { ranges }
     }
 
-    /// The readable parts of a range, in order. As in requests, an end of one zero byte means none.
+    /// The readable parts of a range, in order. As in requests, an end of one zero byte means that the range is
+    /// unbounded.
     pub fn clip(&self, (start, end): &(Bytes, Bytes)) -> Vec<(Bytes, Bytes)> {
         let wanted = Some(end).filter(|end| end[..] != [0]);
         let part = |(from, to): &(Bytes, Option<Bytes>)| {

@@ -9,8 +9,8 @@ use super::access::Readable;
 use super::{is_unimplemented, revision_of};
 use crate::undo::history::after;
 
-/// The history reads its whole log for each call, so its pages are long: at most this many keys, and about this many
-/// bytes.
+/// For a compacted revision, the member scans its whole history on each call, so these pages are large: at most this
+/// many keys, and about this many bytes.
 const PAST_PAGE: (usize, usize) = (50_000, 16 << 20);
 
 /// Some keys in order.

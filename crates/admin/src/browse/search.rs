@@ -10,9 +10,9 @@ use dolmen_client::{Error, pb, text};
 use super::pages::Pages;
 use super::{is_unimplemented, prefix_range, tree};
 
-/// A search that reads keys ends with the first page after this many matches, or after this time.
+/// A search ends at this many matches. A client-side search also ends with the first page after this time.
 const LIMITS: (usize, Duration) = (100, Duration::from_secs(20));
-/// Keys in a page with values, and in one without.
+/// The number of keys per range request: when values are read, and when only key names are.
 const PAGE: (i64, i64) = (100, 5_000);
 
 /// Runs a search, and passes on its responses until `report` returns false. The last has `next` unless every key was

@@ -1,4 +1,4 @@
-//! Lists the keys and folders directly under a prefix. Folders end with a slash.
+//! Lists the keys and folders directly under a prefix. A folder is a longer key prefix that ends with a slash.
 
 use std::time::{Duration, Instant};
 

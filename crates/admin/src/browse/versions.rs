@@ -43,7 +43,7 @@ pub async fn of_key(client: &Client, key: &Bytes) -> Result<Versions, Error> {
         for change in message.changes {
             newest.push_front(change);
         }
-        // The list ends where versions were thinned out.
+        // The list ends at a gap, where the history has dropped intermediate versions to save space.
         if let Some(gap) = message.gaps.last() {
             newest.retain(|change: &Change| change.kv.as_ref().is_some_and(|kv| kv.mod_revision >= gap.before));
             has_older = true;

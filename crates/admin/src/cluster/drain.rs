@@ -66,7 +66,7 @@ fn find<'m>(members: &'m [pb::Member], name: &str, id: Option<u64>) -> Option<&'
 pub enum UnsafeToStop {
     #[error("it is the only voting member")]
     OnlyVoter,
-    /// `missing`: the voters that do not answer, have a log that hangs, or lag behind.
+    /// `missing`: the voters that do not answer, have a stalled WAL sync, or lag behind.
     #[error("writes need {majority} voting members, and {ready} would be left{}", describe(.missing))]
     NoQuorum { majority: usize, ready: usize, missing: Vec<pb::Member> },
 }

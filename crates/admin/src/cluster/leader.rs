@@ -68,7 +68,7 @@ pub async fn most_caught_up(config: &Config, members: &[pb::Member], leader: u64
 }
 
 /// The voting members other than `except` that respond within `limit`. Learners cannot lead, and unresponsive members
-/// should not, nor those whose log hangs or whose full disk has stopped replication.
+/// should not, nor those whose WAL sync is stalled or whose full disk has stopped replication.
 pub async fn voter_progress(config: &Config, members: &[pb::Member], except: u64, limit: Duration) -> Vec<Progress> {
     let mut found = Vec::new();
     for member in members.iter().filter(|member| member.id != except && !member.is_learner) {

@@ -120,7 +120,7 @@ async fn log_in_and_list(config: Config, timeout: Duration) -> Result<(Client, p
     Ok((client, listed?))
 }
 
-/// What the answers mean.
+/// Whether the cluster needs a rescue, and from which member, according to the members' responses.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Verdict<'a> {
     /// The id of the leader: no rescue is needed.

@@ -24,7 +24,7 @@ const LONG_HASH: Duration = Duration::from_secs(300);
 #[derive(Clone, Debug, Default)]
 pub struct Migration {
     pub flags: Option<FlagReview>,
-    /// Lengthens the wait for hashes.
+    /// How long to wait for the members' `HashKV` responses, if that is longer than doctor's usual limit.
     pub hash_timeout: Option<Duration>,
 }
 

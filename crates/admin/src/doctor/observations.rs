@@ -96,7 +96,7 @@ pub struct Cluster {
     pub own_certificates: Vec<(String, Certificate)>,
     /// Whether this client accepts any certificate.
     pub skips_verification: bool,
-    /// `None` without a password.
+    /// The result of logging in; `None` without a password.
     pub login: Option<Observed<()>>,
     /// The endpoints that the user named.
     pub named: Vec<Contact>,
@@ -123,7 +123,7 @@ pub struct Cluster {
     pub leftover_users: Vec<String>,
     /// Whether authentication is known to be on. Only asked before a migration.
     pub has_users: bool,
-    /// By member id, for those that run etcd 3.5. Only asked before a migration.
+    /// The state of the v2 API by member id, for members that run etcd 3.5. Only asked before a migration.
     pub v2: BTreeMap<u64, Observed<V2Api>>,
 }
 
@@ -284,7 +284,7 @@ pub struct Identity {
 /// A member that answered.
 pub struct Member {
     pub id: u64,
-    /// Escaped; the id if the name is not known.
+    /// The member's name, escaped for printing; its id if the name is not known.
     pub name: String,
     pub url: String,
     pub probe: Probe,

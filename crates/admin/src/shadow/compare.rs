@@ -25,14 +25,14 @@ const HASH_TIMEOUT: Duration = Duration::from_secs(300);
 /// The lowest key. As a range end, it means that the range is unbounded.
 const ZERO: Bytes = Bytes::from_static(b"\0");
 
-/// The side whose call has ended a round.
+/// Which server's failed request has ended a round of comparisons.
 #[derive(Debug)]
 pub enum Failed {
     Etcd(Error),
     Shadow(Error),
 }
 
-/// What one round has compared, and found. Its differences have no endpoint and time.
+/// What one round has compared, and found. The `endpoint` and `time` fields of its differences are not filled in yet.
 #[derive(Debug, Default)]
 pub struct Round {
     pub revision: i64,

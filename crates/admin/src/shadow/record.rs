@@ -184,7 +184,7 @@ impl Found {
     }
 }
 
-/// The shadows of root, of units, and of the caller.
+/// The shadows on this machine that run as root, as a systemd service, or as the calling user.
 pub fn find() -> Vec<Found> {
     // Only root can give a user a directory in /run, as systemd does for a unit's user, so its owner is trusted.
     let is_run_closed = sole_writer(&run_dir(), Metadata::is_dir) == Some(0);

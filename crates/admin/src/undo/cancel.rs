@@ -1,8 +1,8 @@
 //! Saves the volumes of a namespace by cancelling its deletion while that is still in progress.
 //!
-//! Recent Kubernetes releases delete claims only after their pods have stopped. A first undo run removes the deletion
-//! mark from the namespace. The namespace controller still finishes its current pass: it may delete more objects, and
-//! remove the namespace's finalizer. So a second plan is made after that pass.
+//! Recent Kubernetes releases delete claims only after their pods have stopped. A first undo run removes the
+//! `deletionTimestamp` from the namespace. The namespace controller still finishes its current pass: it may delete more
+//! objects, and remove the namespace's finalizer. So a second plan is made after that pass.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -69,8 +69,8 @@ pub(super) async fn volumes_at_risk(
     Ok(found)
 }
 
-/// Waits until the objects of the first run have stopped disappearing, and the pods that it skipped are gone, for at most
-/// `limit`. Returns the keys of the objects that were lost since its plan.
+/// Waits until the objects of the first undo run have stopped disappearing, and the pods that it skipped are gone, for
+/// at most `limit`. Returns the keys of the objects that were lost since its plan.
 pub(super) async fn await_last_pass(
     past: &impl HistoryReader,
     first: &Plan,
@@ -102,7 +102,7 @@ pub(super) async fn await_last_pass(
     }
 }
 
-/// Merges the first run's unresolved keys into the second plan, so that its result covers both runs. `lost`: from
+/// Merges the first undo run's unresolved keys into the second plan, so that its result covers both runs. `lost`: from
 /// [`await_last_pass`].
 pub(super) fn carry_over(first: Plan, lost: &BTreeSet<Bytes>, second: &mut Plan) {
     let planned: BTreeSet<Bytes> = second.steps.iter().map(|(key, ..)| key.clone()).collect();

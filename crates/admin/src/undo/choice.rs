@@ -191,8 +191,9 @@ fn last_of_release(all: &[&Deletion], scope: &Scope, namespace: &str, name: &str
     if found.len() > 1 { Err(UndoError::Ambiguous(found)) } else { found.pop().ok_or(UndoError::NoSuchRelease) }
 }
 
-/// The parts of the chosen deletions outside the scope, the deletions near them in time, and the routine removals near
-/// them in time and place.
+/// The keys that the user may add to the plan: keys of the chosen deletions that are outside the scope, keys of other
+/// deletions at about the same time, and keys deleted in normal operation at about that time in the same namespace or
+/// key prefix.
 pub(super) fn offers(all: &[Deletion], chosen: &[Deletion], scope: &Scope) -> Offers {
     let (layout, own, mut offers) = (&scope.layout, members(chosen), Offers::new());
     let locations: BTreeSet<_> = own.keys().map(|key| finder::location(layout, key)).collect();

@@ -1,7 +1,7 @@
 //! Makes a plan by comparing a past state with the current one.
 //!
-//! The comparison yields candidates. [`super::review`] checks them against the rest of a Kubernetes cluster, and
-//! [`super::order`] puts them in an order that its controllers accept.
+//! The comparison yields candidates: proposed writes and deletions of keys. [`super::review`] checks them against the
+//! rest of a Kubernetes cluster, and [`super::order`] puts them in an order that its controllers accept.
 
 mod identity;
 mod missing;
@@ -85,11 +85,12 @@ pub(super) struct Comparison<'a> {
     /// The namespaces whose default ServiceAccount was deleted. For an encrypted namespace, this shows that it is being
     /// deleted.
     emptied: BTreeSet<Vec<u8>>,
-    /// The keys of the encrypted namespaces that the history shows as marked, with the revisions of the marks.
+    /// The keys of the encrypted namespaces that the history shows as terminating, each with the revision that set its
+    /// `deletionTimestamp`.
     marks: BTreeMap<Bytes, i64>,
-    /// The keys of the encrypted objects that an earlier run has restored.
+    /// The keys of the encrypted objects that an earlier undo run has restored.
     restored: BTreeSet<Bytes>,
-    /// Set only when a run is reverted.
+    /// Set only when an undo run is reverted.
     since_run: Option<ChangesSinceRun>,
     /// The keys of the namespaces and CRDs that existed then and are being deleted now.
     deleting: BTreeSet<Bytes>,
@@ -127,7 +128,8 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// Infers from the history what encrypted values hide: which namespaces are marked, and which objects are the same.
+    /// Infers from the history what encrypted values hide: which namespaces are terminating, and which objects are
+    /// restored copies of the old ones.
     async fn infer_encrypted_state(
         &mut self,
         past: &impl HistoryReader,
@@ -139,7 +141,8 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
-    /// Replaces encrypted namespaces that were already marked by their last version before that.
+    /// Replaces encrypted namespaces that were already terminating at the restore point by their last version without a
+    /// `deletionTimestamp`.
     async fn use_unmarked_namespaces(&mut self, past: &impl HistoryReader, then: &mut Keys) -> Result<(), UndoError> {
         for (key, mark) in &self.marks {
             if *mark <= self.plan.at.revision {
@@ -200,7 +203,7 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// Warns about claims that an earlier run restored without their volumes. They still count as not restored.
+    /// Warns about claims that an earlier undo run restored without their volumes. They still count as not restored.
     fn find_lost_claims(&mut self, then: &Keys, now: &Keys) {
         let layout = &self.scope.layout;
         for (key, kv) in now.iter().filter(|(key, _)| self.scope.exclusion(key).is_none()) {
@@ -268,8 +271,8 @@ impl<'a> Comparison<'a> {
         undecided
     }
 
-    /// Handles a key whose earlier value was thinned out. It has changed since, and is left as it is. That makes the
-    /// run incomplete, unless the plan would have left the key anyway.
+    /// Handles a key whose earlier value the history has dropped to save space. The key has changed since, and is left
+    /// as it is. That makes the undo run incomplete, unless the plan would have left the key anyway.
     fn judge_thinned(&mut self, key: Bytes, now: Option<KeyValue>) {
         let (scope, name) = (self.scope, self.scope.layout.name(&key));
         let is_in_deleted_container = name.is_some_and(|name| self.is_being_emptied(&name));
@@ -309,7 +312,7 @@ impl<'a> Comparison<'a> {
         let is_stalled = name.is_some_and(|name| {
             (name.expects_pods() || name.resource == "statefulsets") && self.is_being_emptied(&name)
         });
-        // Skip an object that an earlier run has restored, and that only its controller has written since.
+        // Skip an object that an earlier undo run has restored, and that only its controller has written since.
         let is_settled = scope.member(&key).is_some() && !marked && !is_stalled;
         if is_settled && then.as_ref().zip(now.as_ref()).is_some_and(|(a, b)| is_equivalent(&scope.layout, a, b)) {
             return;
@@ -428,7 +431,7 @@ impl<'a> Comparison<'a> {
             })
             .await?;
         }
-        // The version before the mark may be older than the first change in the history.
+        // The last version without a `deletionTimestamp` may be older than the first change in the history.
         for (key, mark) in marks {
             match past.look_up(&key, mark - 1).await? {
                 Lookup::Found(then) if !Object::is_terminating(layout, &then) => {
@@ -445,7 +448,8 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
-    /// Checks the candidates against what has happened after revision `since`, if the history has it, and the cluster.
+    /// Checks the proposed changes against what has happened after revision `since`, if the history has it, and the
+    /// cluster.
     async fn check(mut self, past: &impl HistoryReader, since: Option<i64>) -> Result<Plan, UndoError> {
         if let Some(selector) = self.unmatched {
             return Err(UndoError::NoSuchRow(selector));

@@ -1,4 +1,5 @@
-//! The lists of the keys that a run has created. They take the place of the history when it is continued or reverted.
+//! The lists of the keys that an undo run has created. They take the place of the history when it is continued or
+//! reverted.
 //!
 //! Each transaction writes the list of its own keys, so no key exists without its entry, and the list has their revision.
 //! The format is in `docs/internals/formats/undo-journal.md`.
@@ -24,7 +25,8 @@ use super::plan::{Planned, Step};
 /// Keys in base64, with their [`digest`]s.
 type List = BTreeMap<String, Option<String>>;
 
-/// The list for a transaction of the run `id`, whose record was last written at `revision`; `None` if it creates nothing.
+/// The list for a transaction of the undo run `id`, whose record was last written at `revision`; `None` if it creates
+/// nothing.
 pub(super) fn list(id: i64, revision: i64, steps: &[Planned]) -> Option<Put> {
     let entry = |(key, _, step): &Planned| match step {
         Step::Put(value) => Some((STANDARD.encode(key), digest(value))),
@@ -42,8 +44,8 @@ fn digest(value: &[u8]) -> Option<String> {
     Some(hex(&Sha256::digest(object.to_string())[..16]))
 }
 
-/// A substitute for the history of a run's keys: they did not exist before the run, and had the recorded digests after
-/// it.
+/// A substitute for the history of an undo run's keys: they did not exist before the run, and had the recorded digests
+/// after it.
 pub(super) struct Created<'a> {
     now: Live<'a>,
     id: i64,
@@ -51,7 +53,7 @@ pub(super) struct Created<'a> {
 }
 
 impl<'a> Created<'a> {
-    /// Reads the lists of the run `id`, which has written at least `done` keys.
+    /// Reads the lists of the undo run `id`, which has written at least `done` keys.
     pub async fn read(client: &'a Client, id: i64, done: u64) -> Result<Self, UndoError> {
         let mut keys = BTreeMap::new();
         live::read(client, history::prefix_range(format!("{CREATED}{id}/").as_bytes()), 0, false, |kv| {
@@ -66,7 +68,7 @@ impl<'a> Created<'a> {
         Ok(Self { now: Live::new(client), id, keys })
     }
 
-    /// Limits later reads to the run's namespaces, unless one of the run's keys may have dependents elsewhere.
+    /// Limits later reads to the undo run's namespaces, unless one of the run's keys may have dependents elsewhere.
     pub async fn narrow(&mut self, client: &'a Client, layout: &Layout) {
         if self.keys.keys().all(|key| layout.name(key).is_some_and(|name| name.namespace.is_some()))
             && let Ok(resources) = Resources::read(client, layout, 0).await
@@ -105,7 +107,7 @@ impl HistoryReader for Created<'_> {
         Ok(false)
     }
 
-    /// A current object stands in for the version that the run wrote, if only controllers have changed it since.
+    /// A current object stands in for the version that the undo run wrote, if only controllers have changed it since.
     async fn look_up(&self, key: &Bytes, revision: i64) -> Result<Lookup, UndoError> {
         let Some((_, written @ Some(_))) = self.keys.get(key).filter(|(created, _)| *created == revision) else {
             return self.now.look_up(key, revision).await;

@@ -10,9 +10,10 @@ pub const MANY: usize = 20;
 /// Keys that were deleted together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Deletion {
-    /// The revision of the deletion's first mark or removal.
+    /// The first revision at which the deletion set a `deletionTimestamp` or removed a key.
     pub id: i64,
-    /// The times of the first and the last mark or removal, in milliseconds since 1970; 0 if unknown.
+    /// When the deletion first and last set a `deletionTimestamp` or removed a key, in milliseconds since 1970; 0 if
+    /// unknown.
     pub time: i64,
     pub ended: i64,
     pub subject: Subject,
@@ -21,7 +22,7 @@ pub struct Deletion {
     pub members: Members,
 }
 
-/// Keys, each with the restore point it from.
+/// Keys, each with the revision to restore it from.
 pub type Members = BTreeMap<Bytes, Member>;
 
 /// What was deleted.
@@ -64,9 +65,9 @@ pub struct Member {
     pub before: i64,
     /// The revision of the key's creation; 0 if that was not read.
     pub created: i64,
-    /// The revision of the key's last write that is not known to be a mark; 0 if that was not read.
+    /// The revision of the key's last write that is not known to have a `deletionTimestamp`; 0 if that was not read.
     pub written: i64,
-    /// The revision of the key's mark, or else of its removal.
+    /// The revision that set the object's `deletionTimestamp`, or else the one that removed the key.
     pub first: i64,
     /// The revision of the removal; `None` if the object is marked for deletion and still exists.
     pub removed: Option<i64>,
@@ -77,7 +78,8 @@ pub struct Member {
     /// The key was recreated by something other than an undo, so it may have a different value.
     pub is_replaced: bool,
     pub is_encrypted: bool,
-    /// The object is encrypted, and was written after `before`: perhaps to mark it, perhaps to edit it.
+    /// The object is encrypted, and was written after `before`: perhaps to set its `deletionTimestamp`, perhaps to edit
+    /// it.
     pub is_rewritten: bool,
 }
 
@@ -93,7 +95,7 @@ impl Deletion {
         matches!(self.subject, Subject::Routine(_))
     }
 
-    /// Number of keys, without the generated ones.
+    /// Number of deleted keys, except those that expire anyway or that a controller recreates.
     pub fn keys(&self) -> usize {
         self.members.values().filter(|member| !member.is_generated).count()
     }
@@ -108,13 +110,13 @@ impl Deletion {
         self.missing() >= if matches!(self.subject, Subject::Container(_) | Subject::Release(_)) { 1 } else { MANY }
     }
 
-    /// Whether the deletion marked or removed a key at this revision. So an id stays valid when more of the history is
-    /// read.
+    /// Whether the deletion set a `deletionTimestamp` or removed a key at this revision. So an id stays valid when more
+    /// of the history is read.
     pub fn has_id(&self, id: i64) -> bool {
         self.members.values().any(|member| member.first == id || member.removed == Some(id))
     }
 
-    /// Number of objects that are marked, and still exist.
+    /// Number of objects that have a `deletionTimestamp`, and still exist.
     pub fn terminating(&self) -> usize {
         self.members.values().filter(|member| member.removed.is_none()).count()
     }

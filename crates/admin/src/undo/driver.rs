@@ -28,7 +28,7 @@ use super::warning::Warning;
 use super::{choice, history, missing};
 
 const POLL: Duration = Duration::from_millis(500);
-/// How long to wait for deletions outside a marked namespace or CRD. In a busy scope they never end.
+/// How long to wait for deletions outside a terminating namespace or CRD. In a busy scope they never end.
 const CHURN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum number of selectors that [`Driver::propose_again`] drops, because each requires a new plan. Further
@@ -44,17 +44,17 @@ pub enum Event<'a> {
     AtRisk(&'a [VolumeAtRisk]),
     /// Objects such as this one keep being deleted, and the plan is made anyway.
     Churning(&'a Bytes),
-    /// From now on, the run can be continued after an interruption.
+    /// From now on, the undo run can be continued after an interruption.
     Started { run: i64, steps: u64 },
     /// This many more steps are done.
     Progress(u64),
     /// All keys are written.
     Verifying { run: i64, written: u64 },
-    /// The run is written and checked.
+    /// The undo run is written and checked.
     Ended,
 }
 
-/// A run that has made its last step.
+/// An undo run that has made its last step.
 pub struct Finished {
     pub request: UndoRequest,
     pub plan: Plan,
@@ -65,7 +65,8 @@ pub struct Finished {
 }
 
 impl Finished {
-    /// The keys in scope that were neither restored nor deliberately left out. The run has succeeded if there are none.
+    /// The keys in scope that were neither restored nor deliberately left out. The undo run has succeeded if there are
+    /// none.
     pub fn not_back(&self) -> BTreeSet<&Bytes> {
         let Self { plan, applied, reversed, .. } = self;
         let absent: BTreeSet<&Bytes> = plan.steps.iter().filter(|step| step.1 == 0).map(|step| &step.0).collect();
@@ -80,12 +81,12 @@ impl Finished {
     }
 }
 
-/// What is left of an interrupted run.
+/// What is left of an interrupted undo run.
 pub struct Remainder {
     /// The proposal, without the steps that were already applied.
     pub proposal: Proposal,
-    /// The run began with a different plan, which can happen if an older release started it. The user has not approved
-    /// the new plan.
+    /// The undo run began with a different plan, which can happen if an older release started it. The user has not
+    /// approved the new plan.
     pub is_new: bool,
     /// How many fewer keys the new plan has than the original plan.
     pub dropped: u64,
@@ -99,7 +100,7 @@ enum Waited {
     /// No deletion was in progress, or deletions did not stop within the time limit.
     NoChange,
     Settled,
-    /// Volumes are at risk.
+    /// The wait was cut short, because Kubernetes would otherwise erase volumes.
     EndedEarly,
 }
 
@@ -149,7 +150,7 @@ impl<F: FnMut(Event<'_>)> Driver<F> {
         Ok(Proposal { is_early: waited == Waited::EndedEarly, ..plan(&self.history, request, saved, 0).await? })
     }
 
-    /// Whether a deletion that an early plan cancels has still not finished.
+    /// Whether a namespace or CRD whose deletion the plan cancels still exists, so that cancelling is still possible.
     ///
     /// # Errors
     /// The history cannot be read.
@@ -162,7 +163,8 @@ impl<F: FnMut(Event<'_>)> Driver<F> {
         Ok(false)
     }
 
-    /// After the run of an early plan: waits for the controller's last pass, and plans what is missing then.
+    /// After an undo run has cancelled a namespace's deletion: waits until the namespace controller has stopped
+    /// deleting, and plans what is missing then.
     ///
     /// # Errors
     /// As for [`Driver::propose`].
@@ -275,17 +277,17 @@ impl<F: FnMut(Event<'_>)> Driver<F> {
     /// Applies a plan through `writer`, and checks the result. `command`: for the member's log.
     ///
     /// # Errors
-    /// The journal or a key cannot be written; another process has taken over the run.
+    /// The journal or a key cannot be written; another process has taken over the undo run.
     pub async fn apply(&mut self, writer: &Client, proposal: Proposal, command: String) -> Result<Finished, UndoError> {
         let user = announce(&self.history, command).await?;
         let run = Run::begin(writer, user, proposal.request.clone(), &proposal.plan, proposal.plan.hash()).await?;
         self.finish(writer, run, proposal, BTreeMap::new()).await
     }
 
-    /// Plans an interrupted run with this request again, as of the revision at which it began. Changes nothing.
+    /// Plans an interrupted undo run with this request again, as of the revision at which it began. Changes nothing.
     ///
     /// # Errors
-    /// The history cannot be read, or no longer has the run.
+    /// The history cannot be read, or no longer has the undo run.
     pub async fn remainder(&self, mut run: Run, request: UndoRequest, saved: Saved) -> Result<Remainder, UndoError> {
         let saved = self.check_origin(&request, saved).await;
         if run.lists_created {
@@ -300,7 +302,7 @@ impl<F: FnMut(Event<'_>)> Driver<F> {
         Ok(Remainder { proposal, is_new, dropped, run, written })
     }
 
-    /// Plans as of now, because the revision at which the run began may be compacted.
+    /// Plans as of now, because the revision at which the undo run began may be compacted.
     async fn remainder_without_history(
         &self,
         mut run: Run,
@@ -314,7 +316,7 @@ impl<F: FnMut(Event<'_>)> Driver<F> {
             ),
             UndoRequest::Revert(id) => (plan_revert(&self.history, *id, 0).await?, BTreeMap::new()),
         };
-        // Somebody has deleted these since the run wrote them.
+        // Somebody has deleted these since the undo run wrote them.
         plan.needs.deleted =
             plan.steps.extract_if(.., |step| written.contains_key(&step.0)).map(|step| step.0).collect();
         let is_new = plan.hash() != run.plan_hash;
@@ -323,7 +325,7 @@ impl<F: FnMut(Event<'_>)> Driver<F> {
         Ok(Remainder { proposal: Proposal::new(request, plan), dropped: 0, is_new, run, written })
     }
 
-    /// Like [`Driver::apply`], for the rest of a run.
+    /// Like [`Driver::apply`], for the rest of an undo run.
     ///
     /// # Errors
     /// As for [`Driver::apply`].

@@ -28,7 +28,7 @@ pub struct Edit {
     /// `created`, `modified`, `deleted` or `terminating`.
     pub change: &'static str,
     pub authors: BTreeSet<String>,
-    /// `None`: the key did not exist, or its value was thinned out.
+    /// `None`: the key did not exist, or the history has dropped its value to save space.
     pub before: Option<KeyValue>,
     pub now: Option<KeyValue>,
     /// The key is in the same state as before the first change.

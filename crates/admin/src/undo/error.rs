@@ -23,7 +23,7 @@ pub enum UndoError {
     Write(dolmen_client::Error),
     #[error("run {id} has journal version {version}, which this release cannot read: use a newer etcdctl")]
     UnknownVersion { id: i64, version: u64 },
-    /// `first`: the gap of the first of these keys.
+    /// Values were dropped from the history to save space. `first`: the missing revisions of the first affected key.
     #[error("the history no longer has the value of {keys} of these keys at revision {revision}")]
     Thinned { revision: i64, keys: usize, first: dolmen_client::history::Gap },
     #[error(
@@ -54,7 +54,7 @@ pub enum UndoError {
     /// The key of the namespace or CRD.
     #[error("Kubernetes is still deleting")]
     StillDeleting(Bytes),
-    /// The selector.
+    /// Holds the selector that matches nothing.
     #[error("no row or key of the plan matches {}", dolmen_cli::escape::name(.0))]
     NoSuchRow(Bytes),
     #[error("the history has no deletion of {}", dolmen_cli::escape::name(.0))]
@@ -110,7 +110,7 @@ pub enum SnapshotError {
     Open(#[from] std::io::Error),
     #[error("a running etcd is using this file")]
     InUse,
-    /// With the folder for temporary files.
+    /// Holds the directory for temporary files.
     #[error("cannot unpack the archive into {folder}: {1}", folder = .0.display())]
     Unpack(std::path::PathBuf, std::io::Error),
     /// With the number of snapshots that were found.

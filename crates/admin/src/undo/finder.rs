@@ -1,6 +1,6 @@
 //! Finds the deletions in a history, for `undo`, `restore points` and the console alike.
 //!
-//! The finder reads the tombstones, and then only the folders of the keys that they name. The rules are in
+//! The finder reads the tombstones, and then only the key prefixes under which keys were deleted. The rules are in
 //! `docs/internals/undo.md`.
 
 mod containers;
@@ -40,7 +40,7 @@ pub(super) async fn find(past: &impl HistoryReader, query: &Query<'_>) -> Result
 /// The deletions of a period.
 #[derive(Debug, Default)]
 pub struct Listing {
-    /// The significant ones first, and otherwise the newest.
+    /// Sorted with the significant deletions first (see [`Deletion::is_significant`]), and then by newest first.
     pub deletions: Vec<Deletion>,
     /// Number of keys that were removed routinely, without Events.
     pub routine: BTreeMap<Routine, usize>,

@@ -17,7 +17,7 @@ pub type Keys = BTreeMap<Bytes, KeyValue>;
 /// The start and end of a range of keys, as in requests.
 pub type Range = (Bytes, Bytes);
 
-/// The most requests that read a set of keys. Beyond that, neighboring folders share one.
+/// The most requests that read a set of keys. Beyond that, one request covers several neighboring key prefixes.
 const MAX_RANGES: usize = 256;
 /// The most current keys that one request reads.
 const PAGE: i64 = 500;
@@ -36,7 +36,8 @@ pub struct Filter {
     pub deletions_only: bool,
 }
 
-/// The moment at which a member's history begins, including its thinned part.
+/// The moment at which a member's history begins, including the older period in which intermediate versions were
+/// dropped.
 pub fn beginning(coverage: &history::CoverageResponse) -> history::Moment {
     coverage.thinned_from.or(coverage.first).unwrap_or_default()
 }
@@ -175,7 +176,7 @@ pub(super) trait HistoryReader {
 #[derive(Debug, PartialEq)]
 pub(super) enum Lookup {
     Absent,
-    /// The key existed, but its value was thinned out.
+    /// The key existed, but the history has dropped its value to save space.
     Thinned,
     Found(KeyValue),
 }
@@ -189,7 +190,7 @@ pub(super) fn ignore_unreadable(read: Result<(), UndoError>) -> Result<(), UndoE
     }
 }
 
-/// Refuses a state that lacks values.
+/// Fails if the history has dropped the value that any of the keys had at `at`.
 pub(super) fn require_no_gaps(at: history::Moment, mut gaps: Vec<history::Gap>) -> Result<(), UndoError> {
     if gaps.is_empty() {
         return Ok(());
@@ -262,7 +263,8 @@ pub fn folder(key: &[u8]) -> Bytes {
     Bytes::copy_from_slice(&key[..end])
 }
 
-/// Disjoint ranges (start, end) that cover each folder, from the first to the last of the sorted `keys` in it.
+/// Disjoint ranges (start, end) that cover the sorted `keys`. Keys with the same prefix up to their last slash get one
+/// range, from the first to the last of them.
 pub(super) fn ranges_by_folder<'a>(keys: impl IntoIterator<Item = &'a Bytes>) -> Vec<(Bytes, Bytes)> {
     let mut ranges = BTreeMap::<Bytes, (Bytes, Bytes)>::new();
     for key in keys {
@@ -270,7 +272,7 @@ pub(super) fn ranges_by_folder<'a>(keys: impl IntoIterator<Item = &'a Bytes>) ->
     }
     let mut ranges: Vec<Range> = ranges.into_values().collect();
     ranges.sort();
-    // The range of a folder may span its subfolders.
+    // The range for `a/` may overlap the ranges for longer prefixes such as `a/b/`.
     ranges.dedup_by(|inner, outer| {
         let overlaps = inner.0 < outer.1;
         if overlaps && inner.1 > outer.1 {

@@ -2,8 +2,8 @@
 //!
 //! A step and its record are therefore atomic: if the tool, the member or the connection fails, either both exist or
 //! neither. The journal does not list the changed keys: the store's history has them, as the changes at the revisions
-//! of the run's own key. Because a plan is determined by two revisions, the stored request suffices to
-//! reconstruct it ([`super::plan`]), on any machine. A run without a history does list them ([`super::created`]).
+//! of the undo run's own key. Because a plan is determined by two revisions, the stored request suffices to reconstruct
+//! it ([`super::plan`]), on any machine. A run without a history does list them ([`super::created`]).
 //!
 //! A user without read and write permission below [`RUNS`] cannot undo anything. The keys are never removed: they
 //! document who did what, and when.
@@ -43,10 +43,10 @@ pub async fn note_purge(client: &Client, key: &[u8], range_end: &[u8]) -> Result
 /// below the usual limits of servers. Other clients' requests wait behind a transaction, so it is kept short.
 const BATCH: (usize, usize) = (80, 512 * 1024);
 
-/// How often a run tries to replace an object that a controller keeps creating. After that, the key is reported.
+/// How often an undo run tries to replace an object that a controller keeps creating. After that, the key is reported.
 const REPLACE_ATTEMPTS: usize = 5;
 
-/// How many ids a run tries, when others start at the same revision.
+/// How many ids an undo run tries, when others start at the same revision.
 const START_ATTEMPTS: usize = 64;
 
 /// The longest pause between two transactions.
@@ -61,14 +61,15 @@ fn version_for(request: &UndoRequest) -> u64 {
     }
 }
 
-/// Readers of version 1 list this as the run's command, and quote it when they refuse to continue the run.
+/// Readers of version 1 list this as the undo run's command, and quote it when they refuse to continue the run.
 const NEEDS_NEWER: &str = "(continuing this run needs a newer etcdctl)";
 
-/// What a run was asked to do.
+/// What an undo run was asked to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StoredRequest {
     Typed(UndoRequest),
-    /// Version 1: a command line of etcdctl. Such a run keeps its format, so that older tools can still continue it.
+    /// Version 1: a command line of etcdctl. Such an undo run keeps its format, so that older tools can still continue
+    /// it.
     Command(Vec<String>),
 }
 
@@ -92,7 +93,7 @@ pub struct Run {
     pub user: String,
     /// The users who continued it after an interruption, in order.
     pub continued_by: Vec<String>,
-    /// Keys that are to be written.
+    /// Number of keys that the plan writes or deletes.
     pub keys: u64,
     pub done: u64,
     /// Number of keys that were skipped because they had been changed in the meantime.
@@ -100,9 +101,9 @@ pub struct Run {
     /// Number of keys that are not in the requested state, but have no step in the plan. See [`Plan::not_reverted`].
     pub not_reverted: u64,
     pub ended: bool,
-    /// The run relies on no history, and lists the keys that it creates.
+    /// The undo run relies on no history, and lists the keys that it creates.
     pub lists_created: bool,
-    /// The revision at which this process last saw or wrote the run's key, to detect concurrent writes.
+    /// The revision at which this process last saw or wrote the undo run's key, to detect concurrent writes.
     pub revision: i64,
 }
 
@@ -148,7 +149,7 @@ impl Run {
         Ok(readable)
     }
 
-    /// Finds the run with this id.
+    /// Finds the undo run with this id.
     ///
     /// # Errors
     /// There is no such run, or it has an unknown version.
@@ -230,7 +231,7 @@ impl Run {
         value.to_string().into()
     }
 
-    /// `None`: the key is not the record of a run.
+    /// `None`: the key is not the record of an undo run.
     fn parse(key: &[u8], value: &[u8]) -> Option<Result<Run, UndoError>> {
         let id = std::str::from_utf8(key.strip_prefix(RUNS)?).ok()?.parse().ok()?;
         let value: serde_json::Value = serde_json::from_slice(value).ok()?;
@@ -260,7 +261,7 @@ impl Run {
         }))
     }
 
-    /// The keys written by the run, with their revisions afterwards; 0: deleted.
+    /// The keys written by the undo run, with their revisions afterwards; 0: deleted.
     ///
     /// # Errors
     /// The history does not reach back far enough, or may have lost one of the writes; no permission to read all keys.
@@ -285,8 +286,8 @@ impl Run {
                 }
             })
             .await?;
-        // A run writes only the keys of its plan. If all of those were found, any gaps belong to other writers. This
-        // does not hold for a version 1 run, which may have had two plans.
+        // An undo run writes only the keys of its plan. If all of those were found, any gaps belong to other writers.
+        // This does not hold for a version 1 run, which may have had two plans.
         let has_all_keys = matches!(self.request, StoredRequest::Typed(_)) && written.len() as u64 == self.keys;
         if has_all_revisions && (has_all_changes || has_all_keys) {
             Ok(written)
@@ -295,13 +296,13 @@ impl Run {
         }
     }
 
-    /// Takes the steps that the run has already made out of its plan, and returns [`Run::written`].
+    /// Takes the steps that the undo run has already made out of its plan, and returns [`Run::written`].
     ///
     /// # Errors
     /// As for [`Run::written`].
     pub async fn skip_done(&mut self, client: &Client, plan: &mut Plan) -> Result<BTreeMap<Bytes, i64>, UndoError> {
         let mut written = self.written(client).await?;
-        // A key that the run deleted in order to recreate the old object still has to be written.
+        // A key that the undo run deleted in order to recreate the old object still has to be written.
         for (key, _, step) in &plan.steps {
             if *step != Step::Delete && written.get(key) == Some(&0) {
                 written.remove(key);
@@ -317,7 +318,7 @@ impl Run {
     /// number of steps just handled.
     ///
     /// # Errors
-    /// Another process continues the same run; a write fails. The run can then be resumed.
+    /// Another process continues the same run; a write fails. The undo run can then be resumed.
     pub async fn apply(
         &mut self,
         client: &Client,
@@ -325,8 +326,8 @@ impl Run {
         mut progress: impl FnMut(u64),
     ) -> Result<Applied, UndoError> {
         let mut applied = Applied::default();
-        // `first_write` covers only this call: objects that controllers created while the run was interrupted may hold
-        // data by now.
+        // `first_write` covers only this call: objects that controllers created while the undo run was interrupted may
+        // hold data by now.
         let (steps, mut first_write) = self.delete_recreated(client, plan, &mut applied).await?;
         progress(applied.changed.len() as u64);
         // Reversed, so that the next batch is the last element.
@@ -437,7 +438,7 @@ impl Run {
         Ok((steps, first))
     }
 
-    /// Deletes a key that the run is going to write, and returns whether `condition` held.
+    /// Deletes a key that the undo run is going to write, and returns whether `condition` held.
     async fn delete_before_write(
         &mut self,
         client: &Client,
@@ -505,7 +506,7 @@ impl Run {
     }
 
     /// Writes one transaction, conditional on all keys being as the plan expects. Fails if another process has
-    /// continued the run, because that one will do the remaining steps.
+    /// continued the undo run, because that one will do the remaining steps.
     async fn write(&mut self, client: &Client, batch: &[Planned], entry: Entry) -> Result<Outcome, UndoError> {
         let after = Run { done: self.done + batch.len() as u64, ..self.clone() };
         let operation = |(key, _, step): &Planned| match step {
@@ -536,8 +537,8 @@ impl Run {
     }
 }
 
-/// The objects that other clients have deleted since the plan was made, or since the run wrote them. They matter only
-/// to steps that depend on another object.
+/// The objects that other clients have deleted since the plan was made, or since the undo run wrote them. They matter
+/// only to steps that depend on another object.
 pub(super) async fn deleted_meanwhile(
     past: &impl HistoryReader,
     plan: &Plan,
@@ -557,7 +558,7 @@ pub(super) async fn deleted_meanwhile(
             }
         });
         match read.await {
-            // The plan has warned that nothing is checked.
+            // The user may not read the other objects, and the plan already has a warning about that.
             Err(UndoError::History(error)) if error.code() == Code::PermissionDenied => {}
             Err(error) => return Err(error),
             Ok(_) => {}
@@ -593,7 +594,7 @@ async fn is_absent(client: &Client, key: &Bytes) -> Result<bool, UndoError> {
 pub struct Applied {
     /// The keys that were written, with the revisions; 0: deleted.
     pub written: BTreeMap<Bytes, i64>,
-    /// Keys that were written in place of what a controller had created during the run.
+    /// Keys that were written in place of what a controller had created during the undo run.
     pub replaced: Vec<Bytes>,
     /// Keys of a cancelled deletion that were written although they had changed since the plan was made.
     pub overwritten: Vec<Bytes>,
@@ -614,9 +615,10 @@ impl Applied {
 /// What a transaction writes to the journal.
 #[derive(Clone, Copy)]
 enum Entry {
-    /// The progress of the run.
+    /// The progress of the undo run.
     Full,
-    /// An unchanged entry, which takes the fewest bytes; the next full entry catches up.
+    /// A put that keeps the journal record's value, which takes the fewest bytes. The next `Full` entry updates the
+    /// progress.
     Mark,
 }
 

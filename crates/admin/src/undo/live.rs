@@ -23,10 +23,10 @@ const PAGE_BYTES: usize = 8 << 20;
 /// Resource discovery gives up after this many requests, because each one makes etcd scan the rest of its index.
 const MAX_RESOURCE_STEPS: usize = 2000;
 
-/// With more namespaces, a resource is read as a whole.
+/// Up to this many namespaces are read one by one. With more, each resource is read across all namespaces.
 const MAX_NAMESPACES: usize = 32;
 
-/// The resources of a cluster, by their folders.
+/// The resources of a cluster, by key prefix, such as `/registry/pods/`.
 #[derive(Default)]
 pub(super) struct Resources(BTreeMap<Vec<u8>, Resource>);
 
@@ -100,7 +100,7 @@ impl Resources {
 /// An object's key up to its namespace or name, such as `/registry/pods/`; empty for other keys.
 pub(super) fn resource_folder<'a>(layout: &Layout, key: &'a [u8]) -> &'a [u8] {
     let Some(name) = layout.name(key) else { return &[] };
-    // OpenShift's own objects are not below `root`, but as deep.
+    // OpenShift's own objects are not below `root`, but their prefix has the same number of path segments.
     let depth = name.root.iter().filter(|byte| **byte == b'/').count();
     let prefix: usize = key.split_inclusive(|byte| *byte == b'/').take(depth).map(<[u8]>::len).sum();
     &key[..=prefix + name.resource.len()]

@@ -130,7 +130,8 @@ pub struct Manifests {
     /// In the order in which to create them.
     pub manifests: Vec<Manifest>,
     pub unprintable: BTreeMap<Unprintable, BTreeSet<Bytes>>,
-    /// The keys that the user may add, or has dropped.
+    /// The keys that are left out, with the reasons: related keys that the user may include, and keys that the user has
+    /// excluded.
     pub left_out: BTreeMap<Bytes, Reason>,
     /// Number of objects that Kubernetes makes by itself, by resource.
     pub generated: BTreeMap<String, usize>,

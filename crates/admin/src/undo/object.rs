@@ -208,7 +208,7 @@ impl Object {
             ..Object::default()
         };
         match resource {
-            // Helm's first step of an uninstall is to write this status, so it counts as a deletion mark.
+            // Helm's first step of an uninstall is to write this status, so it is treated like a `deletionTimestamp`.
             _ if name.helm_record().is_some() => {
                 let status = &metadata["labels"]["status"];
                 object.terminating |= status == "uninstalling" && !Bug::IgnoresHelmStatus.is_planted();

@@ -2,8 +2,9 @@
 //! is applied.
 //!
 //! A deletion counts as finished or stalled after a quiet period without a step. Each removal of an object is a step.
-//! In a namespace or CRD that is marked for deletion, so is the first write of each key, which may mark it. Later
-//! writes are not steps, so that a controller which keeps reporting a stuck finalizer does not block the undo.
+//! In a namespace or CRD that is marked for deletion, so is the first write of each key, which may set its
+//! `deletionTimestamp`. Later writes are not steps, so that a controller which keeps reporting a stuck finalizer does
+//! not block the undo.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -58,7 +59,7 @@ impl Ongoing {
         }
     }
 
-    /// The keys of the namespaces and CRDs that are or may be marked.
+    /// The keys of the namespaces and CRDs that are or may be terminating.
     pub fn containers(&self) -> BTreeSet<Bytes> {
         self.containers.keys().cloned().collect()
     }

@@ -43,7 +43,7 @@ const ENCRYPTED_PAUSE: (Duration, Duration) = (Duration::from_millis(200), Durat
 /// Resources that workloads use, in the order of restoring.
 const USED: &[&str] =
     &["storageclasses", CLAIMS, "serviceaccounts", "secrets", "configmaps", "limitranges", "resourcequotas"];
-/// The parts of a run, in their order.
+/// The phases in which an undo writes its keys, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
     /// Keys that are not objects.
@@ -119,7 +119,7 @@ impl Node<'_> {
     }
 }
 
-/// The keys of the candidates that wait until their controller has seen the revert of their owner.
+/// The keys of the proposed changes that wait until their controller has seen the revert of their owner.
 pub(super) fn deferred(layout: &Layout, candidates: &Candidates) -> BTreeSet<Bytes> {
     let is_update = |it: &Candidate| !it.delete && it.revision != 0 && !it.displaces;
     let reverted = candidates.iter().filter(|(_, it)| is_update(it));
@@ -195,7 +195,7 @@ fn by_phase(nodes: &[Node], candidates: &Candidates) -> Vec<usize> {
             Phase::Plain => 0,
             // Dependents first, or the garbage collector would begin a deletion that nobody can finish.
             Phase::Delete if namespace.is_some_and(|namespace| namespace.delete) => -kv.create_revision,
-            // If the garbage collector got to these first, a revert of the run would not bring their data back.
+            // If the garbage collector got to these first, a revert of the undo run would not bring their data back.
             Phase::Delete if matches!(node.resource(), CLAIMS | "secrets" | "configmaps") => 0,
             // Otherwise owners first, or they would replace their dependents.
             Phase::Delete => kv.create_revision,

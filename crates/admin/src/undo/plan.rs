@@ -1,7 +1,7 @@
 //! What an undo changes, and what it leaves alone and why.
 //!
 //! A plan is determined by two revisions, the one to restore and the one at which it was made, so it can be
-//! reconstructed from them: that is how an interrupted run is resumed ([`super::journal`]).
+//! reconstructed from them: that is how an interrupted undo run is resumed ([`super::journal`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -47,7 +47,7 @@ impl Action {
     }
 }
 
-/// A key that differs from its past state.
+/// A proposed write or deletion of a key that differs from its past state. It becomes a step unless a check drops it.
 #[derive(Debug)]
 pub(super) struct Candidate {
     /// What to write; for a deletion, what to delete.
@@ -59,7 +59,7 @@ pub(super) struct Candidate {
     pub object: Option<Object>,
     /// The object that has the key now.
     pub current: Option<Object>,
-    /// The step deletes that object, or writes another one in its place.
+    /// The step deletes the `current` object, or writes another one in its place.
     pub displaces: bool,
     /// The current object is marked for deletion.
     pub marked: bool,
@@ -80,10 +80,10 @@ impl Candidate {
     }
 }
 
-/// Candidates by key.
+/// The proposed changes of a plan, by key.
 pub(super) type Candidates = BTreeMap<Bytes, Candidate>;
 
-/// Removes the candidates whose owners are all among the uids `dropped`, directly or not, and returns their keys.
+/// Removes the proposed changes whose owners are all among the uids `dropped`, directly or not, and returns their keys.
 pub(super) fn drop_dependents(candidates: &mut Candidates, mut dropped: BTreeSet<String>) -> Vec<Bytes> {
     let mut keys = Vec::new();
     while !dropped.is_empty() {
@@ -125,16 +125,18 @@ pub struct Plan {
     pub survivors: BTreeSet<Bytes>,
     /// The owners and claims that must exist before steps may be applied.
     pub needs: Needs,
-    /// The keys that the user may add, or has dropped.
+    /// The keys that are left out, with the reasons: related keys that the user may include, and keys that the user has
+    /// excluded.
     pub left_out: BTreeMap<Bytes, Reason>,
     /// Keys that will not be in the requested state: those that cannot be restored, those whose steps could make
-    /// Kubernetes delete something, and for a revert all keys that the run wrote and no step reverts.
+    /// Kubernetes delete something, and for a revert all keys that the undo run wrote and no step reverts.
     pub not_reverted: BTreeSet<Bytes>,
     /// Objects that are written or exist, but that cannot work or stay, such as a claim without its volume.
     pub unusable: BTreeMap<Bytes, Warning>,
     /// For a revert: why it must not be started.
     pub obstacle: Option<Obstacle>,
-    /// The plan was made without the history: it only creates keys or overwrites named ones, or reverts such a run.
+    /// The plan was made without the history: it only creates keys or overwrites named ones, or reverts such an undo
+    /// run.
     pub is_without_history: bool,
     /// Neither the past nor the current state has a key in the scope, or in one of the scope's namespaces.
     pub is_scope_empty: bool,
@@ -158,7 +160,7 @@ pub struct Plan {
 
 impl Plan {
     /// A hash over all changes and the revisions that they replace. In a cancelled deletion, controllers may keep
-    /// updating objects, and the run replaces any revision.
+    /// updating objects, and the undo run replaces any revision.
     pub fn hash(&self) -> String {
         let mut hash = Sha256::new();
         for (key, revision, step) in &self.steps {
@@ -181,7 +183,7 @@ impl Plan {
         (restored, self.steps.len() - restored - deleted, deleted)
     }
 
-    /// All steps, by folder.
+    /// All steps, grouped by action and key prefix for display.
     pub fn rows(&self) -> Vec<Row<Action>> {
         rows::group(&self.layout, self.steps.iter().map(|step| (Action::of(step), &step.0)))
     }
@@ -247,7 +249,7 @@ impl Plan {
         self.warnings.entry(warning).or_default().insert(key.clone());
     }
 
-    /// Warns of a key that is not restored, which makes the run incomplete.
+    /// Warns of a key that is not restored, which makes the undo run incomplete.
     pub(super) fn skip(&mut self, warning: Warning, key: &Bytes) {
         self.warn(warning, key);
         self.not_reverted.insert(key.clone());
@@ -280,7 +282,7 @@ pub struct Needs {
     pub(super) by_key: BTreeMap<Bytes, Need>,
     /// The keys whose old objects exist only once their steps are made.
     pub(super) returning: BTreeSet<Bytes>,
-    /// The objects that were deleted while the run was interrupted.
+    /// The objects that were deleted while the undo run was interrupted.
     pub(super) deleted: BTreeSet<Bytes>,
 }
 

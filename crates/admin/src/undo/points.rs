@@ -26,7 +26,7 @@ pub struct Point {
     /// For a deletion, the last revision before it began.
     pub before: Option<i64>,
     pub subject: Option<Subject>,
-    /// Number of changes by namespace or folder.
+    /// Number of changes by namespace or key prefix.
     groups: BTreeMap<Bytes, usize>,
 }
 
@@ -35,7 +35,7 @@ impl Point {
         self.before.is_some() && self.deletes >= MANY
     }
 
-    /// The namespace or folder with the most changes.
+    /// The namespace or key prefix with the most changes.
     pub fn most_changed(&self) -> &[u8] {
         self.groups.iter().max_by_key(|(_, count)| **count).map_or(&[], |(group, _)| group)
     }

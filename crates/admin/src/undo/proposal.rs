@@ -155,7 +155,8 @@ impl Proposal {
     }
 }
 
-/// Takes the offers that the selectors match, with what was generated for them, such as a Deployment's ReplicaSets.
+/// Moves the keys that the user's selectors match out of `offers`, with what was generated for them, such as a
+/// Deployment's ReplicaSets.
 fn take_included(offers: &mut Offers, selectors: &[Bytes], scope: &Scope) -> Result<Members, UndoError> {
     let mut keys = BTreeSet::new();
     for selector in selectors {

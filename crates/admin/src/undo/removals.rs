@@ -1,7 +1,7 @@
 //! The deletions that etcd's own revisions show, in a running cluster or in a snapshot.
 //!
-//! etcd records no times or authors, so only a single request or a readable deletion mark decides which revision to
-//! restore. Otherwise the user chooses from the [`Removals`].
+//! etcd records no times or authors, so only a single request or a readable deletion timestamp decides which revision
+//! to restore. Otherwise the user chooses from the [`Removals`].
 
 mod choice;
 mod log;
@@ -18,7 +18,7 @@ pub enum Cause {
     Request,
     /// The namespace, CRD or Helm record with this key was marked for deletion, and the others followed.
     Mark(Bytes),
-    /// An encrypted object was written, and deleted later. That write may have been its mark.
+    /// An encrypted object was written, and deleted later. That write may have set its `deletionTimestamp`.
     EncryptedWrite,
     /// The keys had a lease, or a controller had generated them.
     Routine,

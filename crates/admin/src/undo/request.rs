@@ -9,7 +9,7 @@ use super::history::prefix_range;
 use super::layout::{DEFAULT_PREFIX, Layout, detect_prefix};
 use super::scope::Scope;
 
-/// A request to restore keys, or to revert the run with an id.
+/// A request to restore keys, or to revert the undo run with an id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum UndoRequest {

@@ -1,4 +1,4 @@
-//! Checks the candidates of a plan against the Kubernetes cluster that they are written into.
+//! Checks the proposed changes of a plan against the Kubernetes cluster that they are written into.
 //!
 //! Undo writes to the store directly, which bypasses all validation by the API server. An object is left out only if a
 //! controller recreates it or if writing it would break something else. Any other risk to its restoration becomes a
@@ -33,7 +33,7 @@ use super::warning::Warning;
 /// The longest chain of owners that is followed. References may form a cycle.
 const MAX_OWNERS: usize = 8;
 
-/// The cluster as it will be when the candidates are written.
+/// The cluster as it will be when the proposed changes are written.
 struct Outcome<'a> {
     layout: &'a Layout,
     objects: BTreeMap<&'a [u8], Option<&'a Object>>,
@@ -97,14 +97,14 @@ impl<'a> Outcome<'a> {
 
 type Entry<'a> = (&'a Bytes, Name<'a>, &'a Candidate, &'a Object);
 
-/// The candidates that are objects.
+/// The proposed changes whose values are Kubernetes objects.
 fn objects<'a>(layout: &'a Layout, candidates: &'a Candidates) -> impl Iterator<Item = Entry<'a>> {
     candidates
         .iter()
         .filter_map(|(key, candidate)| Some((key, layout.name(key)?, candidate, candidate.object.as_ref()?)))
 }
 
-/// Removes the candidates that must not be written, and adds the reasons and all warnings to the plan.
+/// Removes the proposed changes that must not be written, and adds the reasons and all warnings to the plan.
 pub(super) fn review(scope: &Scope, cluster: &Cluster, candidates: &mut Candidates, plan: &mut Plan) {
     let layout = &scope.layout;
     let differences = Differences::new(scope, candidates, plan);
@@ -118,8 +118,8 @@ pub(super) fn review(scope: &Scope, cluster: &Cluster, candidates: &mut Candidat
     }
     leave_out_stopping(layout, cluster, candidates, plan);
     check_releases(scope, cluster, candidates, plan);
-    // Repeat until nothing changes: a candidate that one check keeps may depend on a candidate that another check has
-    // removed.
+    // Repeat until nothing changes: a proposed change that one check keeps may depend on a proposed change that another
+    // check has removed.
     loop {
         let before = candidates.len();
         readable::check(scope, cluster, candidates, plan);
@@ -142,7 +142,7 @@ pub(super) fn review(scope: &Scope, cluster: &Cluster, candidates: &mut Candidat
     warn_of_hidden_volumes(scope, &outcome, cluster, candidates, plan);
 }
 
-/// Leaves out the steps that could make Kubernetes delete something. The run is incomplete without them.
+/// Leaves out the steps that could make Kubernetes delete something. The undo run is incomplete without them.
 fn protect(
     layout: &Layout,
     cluster: &Cluster,
@@ -218,7 +218,8 @@ fn leave_out_surplus(scope: &Scope, cluster: &Cluster, candidates: &mut Candidat
     candidates.retain(|key, _| !surplus.contains(key));
 }
 
-/// A kubelet that has begun to stop a pod never resumes it. Without its mark, the pod would stay, and never run.
+/// A kubelet that has begun to stop a pod never resumes it. If undo removed its `deletionTimestamp`, the pod would
+/// stay, and never run.
 fn leave_out_stopping(layout: &Layout, cluster: &Cluster, candidates: &mut Candidates, plan: &mut Plan) {
     let has_nodes = cluster.forbidden
         || cluster.objects.keys().filter_map(|key| layout.name(key)).any(|name| name.resource == NODES);
@@ -331,7 +332,7 @@ fn managed(outcome: &Outcome, candidates: &Candidates, plan: &mut Plan) -> BTree
     managed
 }
 
-/// The keys of the candidates that would break other objects.
+/// The keys of the proposed changes that would break other objects.
 fn harmful(outcome: &Outcome, cluster: &Cluster, candidates: &Candidates, plan: &mut Plan) -> BTreeSet<Bytes> {
     let mut holders = BTreeMap::new();
     for (key, object) in outcome.objects.iter().filter(|(key, _)| !candidates.contains_key(**key)) {
@@ -382,7 +383,7 @@ fn warn_of_dependencies(outcome: &Outcome, cluster: &Cluster, candidates: &Candi
         for owner in object.owners.iter().filter(|owner| outcome.owners.find(&name, owner).is_none()) {
             plan.warn(owner_gone(outcome, cluster, &deleted, &name, owner), key);
         }
-        // The loss of a generated object or a finished pod does not make the run incomplete.
+        // The loss of a generated object or a finished pod does not make the undo run incomplete.
         let is_needed = !object.is_generated(&name) && !object.progress.finished;
         if let Some(owner) = object.owners.first().filter(|_| is_needed)
             && object.owners.iter().all(|owner| outcome.owners.find(&name, owner).is_none())

@@ -1,6 +1,7 @@
 //! The rows in which a plan is shown, and the selectors that add and drop them.
 //!
-//! A row is a folder of keys. Kubernetes has one for each namespace and kind.
+//! A row has the keys of one folder: a key prefix that ends with a slash. Kubernetes has one such prefix for each
+//! namespace and kind.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +9,7 @@ use bytes::Bytes;
 
 use super::layout::Layout;
 
-/// If non-Kubernetes keys have more folders than this, subfolders are merged into their parent's row.
+/// If non-Kubernetes keys would need more rows than this, they are grouped by shorter key prefixes.
 const MAX_FOLDERS: usize = 30;
 
 /// The suffix of a selector that matches exactly one key.
@@ -36,7 +37,7 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// The suffix of a row's name that distinguishes it from other rows of the same folder.
+    /// The suffix of a row's name that distinguishes it from other rows with the same key prefix.
     fn suffix(&self) -> String {
         match self {
             Self::OutsideScope(id) | Self::Nearby { id, .. } => format!("@{id}"),
@@ -51,13 +52,13 @@ impl Reason {
     }
 }
 
-/// Keys of one folder that are treated alike.
+/// A line of the displayed plan: keys with a common prefix that are treated alike.
 #[derive(Debug)]
 pub struct Row<T> {
     pub kind: T,
     /// The row's name, which is also a selector for it.
     pub name: Bytes,
-    /// The length of the folder, with which all its keys begin.
+    /// The length of the key prefix that all keys of the row have.
     pub folder_len: usize,
     pub keys: Vec<Bytes>,
     pub grants_access: bool,
@@ -69,7 +70,7 @@ pub fn selector_of(key: &[u8]) -> Vec<u8> {
     [key, if is_like_row { ONLY_KEY } else { b"" }].concat()
 }
 
-/// Whether `selector` is the key, its folder, or a prefix of it followed by `*`.
+/// Whether `selector` is the key, the key up to its last slash, or a prefix of it followed by `*`.
 pub fn matches(selector: &[u8], key: &[u8]) -> bool {
     if let Some(only) = selector.strip_suffix(ONLY_KEY) {
         return only == key;
@@ -79,7 +80,7 @@ pub fn matches(selector: &[u8], key: &[u8]) -> bool {
         || selector.strip_suffix(b"*").is_some_and(|prefix| key.starts_with(prefix))
 }
 
-/// The name of a key's row and the length of its folder, if rows end at slash number `depth`, counted from 0.
+/// The name of a key's row and the length of the row's key prefix, if rows end at slash number `depth`, counted from 0.
 fn row_of(key: &[u8], depth: usize) -> (Vec<u8>, usize) {
     let ends = || (1..=key.len()).filter(|end| key[end - 1] == b'/');
     match (ends().filter(|end| *end > 1).nth(depth), ends().next_back()) {
@@ -109,7 +110,7 @@ pub fn group<'a, T: Ord>(layout: &Layout, keys: impl Iterator<Item = (T, &'a Byt
     rows.collect()
 }
 
-/// Like [`group`], with names that say which of a folder's rows is meant.
+/// Like [`group`], with names that say which row is meant if several have the same key prefix.
 pub fn left_out(layout: &Layout, keys: &BTreeMap<Bytes, Reason>) -> Vec<Row<Reason>> {
     let mut rows = group(layout, keys.iter().map(|(key, reason)| (reason.clone(), key)));
     rows.iter_mut().for_each(|row| row.name = [&row.name[..], row.kind.suffix().as_bytes()].concat().into());

@@ -29,8 +29,8 @@ pub struct Scope {
     pub members: Option<Members>,
     /// Also these keys, wherever they are.
     pub added: Members,
-    /// Missing encrypted objects that the objects in scope may have owned. They make the run incomplete unless the user
-    /// includes or excludes them.
+    /// Missing encrypted objects that the objects in scope may have owned. They make the undo run incomplete unless the
+    /// user includes or excludes them.
     pub undecided: BTreeSet<Bytes>,
     /// Selectors for the keys that the user has added.
     pub include: Vec<Bytes>,

@@ -126,7 +126,7 @@ impl Snapshot {
     fn index(&mut self, reader: BoltReader<File>, scope: &Scope, at: Option<i64>) -> Result<(), SnapshotError> {
         let (layout, mut newest_lease) = (&scope.layout, Bytes::new());
         let mut positions = BTreeMap::<Box<[u8]>, Position>::new();
-        // The keys that are deleted or marked after `at`, of settled objects and namespaces.
+        // The keys in `settled`, and those of namespaces and CRDs, that are deleted or become terminating after `at`.
         let mut ended = BTreeSet::new();
         records(&reader)?.visit(|record, value| {
             let damaged = || SnapshotError::Record(record.to_vec());

@@ -24,7 +24,8 @@ pub struct HistorySource {
 }
 
 impl HistorySource {
-    /// The first revisions of its history and of the complete part; `None` if it did not respond.
+    /// The first revisions of its history and of the period in which it has every version; `None` if it did not
+    /// respond.
     fn first(&self) -> Option<(i64, i64)> {
         let coverage = self.coverage.as_ref().ok()?;
         Some((beginning(coverage).revision, coverage.first.unwrap_or_default().revision))

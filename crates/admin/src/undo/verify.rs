@@ -1,4 +1,4 @@
-//! Checks that Kubernetes has not reversed the changes of a run.
+//! Checks that Kubernetes has not reversed the changes of an undo run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ use super::warning::Warning;
 pub struct Reversed {
     /// Objects that were written or had survived the deletion, and were then deleted, marked for deletion or replaced.
     pub deleted: Vec<Bytes>,
-    /// Objects that the run deleted, and that exist again.
+    /// Objects that the undo run deleted, and that exist again.
     pub created: Vec<Bytes>,
     /// The objects in `deleted` that were removed in normal operation: a controller replaced them, or their time to
     /// live expired.
@@ -30,7 +30,7 @@ pub fn is_needed(plan: &Plan) -> bool {
     !plan.objects.is_empty() || !plan.unwanted.is_empty()
 }
 
-/// Compares the plan with the current state. `written`: keys with the revisions at which the run wrote them.
+/// Compares the plan with the current state. `written`: keys with the revisions at which the undo run wrote them.
 pub(super) async fn reversed(
     past: &impl HistoryReader,
     plan: &Plan,
@@ -75,7 +75,7 @@ pub(super) fn is_regenerated(plan: &Plan, key: &[u8]) -> bool {
 }
 
 /// Updates the plan's predictions for claims with their actual state: a released volume may have been bound again in
-/// time, and another may have been deleted during the run.
+/// time, and another may have been deleted during the undo run.
 pub(super) async fn check_claims(past: &impl HistoryReader, plan: &mut Plan) -> Result<(), UndoError> {
     let is_claim = |key: &&Bytes| plan.layout.name(key).is_some_and(|name| name.resource == CLAIMS);
     let keys: BTreeSet<Bytes> = plan.objects.iter().chain(plan.unusable.keys()).filter(is_claim).cloned().collect();
@@ -103,7 +103,7 @@ pub(super) async fn check_claims(past: &impl HistoryReader, plan: &mut Plan) -> 
     Ok(())
 }
 
-/// Notes the namespaces that have lost their finalizer since the run wrote over them.
+/// Notes the namespaces that have lost their finalizer since the undo run wrote over them.
 pub(super) async fn check_finalizers(past: &impl HistoryReader, plan: &mut Plan) -> Result<(), UndoError> {
     let mut lost = Vec::new();
     for step in plan.steps.iter().filter(|(key, ..)| plan.layout.name(key).is_some_and(|it| it.resource == NAMESPACES))

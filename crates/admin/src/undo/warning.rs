@@ -47,7 +47,7 @@ pub enum Warning {
     NewerRecords,
     /// The deletion of this namespace or CRD had already begun at the chosen moment.
     InsideDeletion,
-    /// The deletion of this namespace or CRD has not finished, and the run cancels it.
+    /// The deletion of this namespace or CRD has not finished, and the undo run cancels it.
     StillDeleting,
     /// This encrypted namespace or CRD was written since, perhaps to mark it for deletion, and is kept.
     MaybeDeleting,

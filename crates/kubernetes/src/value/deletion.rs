@@ -5,10 +5,12 @@ use dolmen_proto::fields::{Fields, Value};
 use super::{decompress, protobuf, self_describing};
 
 const NAME: &str = "deletionTimestamp";
-/// The numbers of the fields that lead from the envelope to the mark: the object, its metadata, the time.
+/// The numbers of the fields that lead from the protobuf envelope to `deletionTimestamp`: the object, its metadata, the
+/// time.
 const PATH: [u64; 3] = [2, 1, 9];
 
-/// Whether a stored value is an object that is marked for deletion. The mark of an encrypted object cannot be seen.
+/// Whether a stored value is an object that is marked for deletion. The `deletionTimestamp` of an encrypted object
+/// cannot be seen.
 ///
 /// JSON and CBOR values are decoded only if they contain the text `deletionTimestamp`.
 pub fn is_terminating(value: &[u8]) -> bool {

@@ -11,7 +11,7 @@ use crate::doctor::report::Verdict;
 /// A member refuses requests when it is this many entries behind.
 pub const MAX_LAG: i64 = 5000;
 const MAX_ELECTIONS: usize = 4;
-/// Three interruptions of both streams in one direction.
+/// Doctor warns from this many broken raft streams: three interruptions of both streams in one direction.
 const MIN_BROKEN_STREAMS: u64 = 6;
 const MAX_CLOCK_DIFFERENCE_MILLIS: i64 = 1000;
 

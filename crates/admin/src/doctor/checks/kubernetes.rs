@@ -8,7 +8,7 @@ use crate::doctor::observations::{Cluster, Member, Missing, Observed, Secrets, S
 use crate::doctor::report::{Status, Verdict};
 
 const MANY_EVENTS: i64 = 10_000;
-/// The share of the quota that is too much for one resource.
+/// Doctor warns if one Kubernetes resource takes this fraction of the storage quota.
 const LARGE_RESOURCE: f64 = 0.25;
 
 /// The observations of the store and the main member, if the cluster may belong to Kubernetes.

@@ -9,7 +9,7 @@ use crate::doctor::host::files::Volume;
 use crate::doctor::observations::{Cluster, Member, Missing, Observed};
 use crate::doctor::report::{Status, Verdict};
 
-/// The 99th percentile of fsync in seconds.
+/// Thresholds for the 99th percentile of the fsync duration, in seconds.
 const SLOW_FSYNC: f64 = 0.010;
 const NOTICEABLE_FSYNC: f64 = 0.05;
 const UNUSABLE_FSYNC: f64 = 1.0;

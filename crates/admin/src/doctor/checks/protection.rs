@@ -8,7 +8,8 @@ use crate::doctor::observations::{Cluster, Member, Missing};
 use crate::doctor::report::Verdict;
 use crate::undo::history::beginning;
 
-/// All in seconds.
+/// Warning thresholds in seconds: how late a backup may be, how far the archive may lag, and how old the last test
+/// restore may be.
 const OVERDUE_AFTER: f64 = 3600.0;
 const MAX_ARCHIVE_LAG: i64 = 120;
 const MAX_DRILL_AGE: f64 = 14.0 * DAY;
@@ -20,7 +21,7 @@ fn repositories(cluster: &Cluster) -> impl Iterator<Item = (&Member, &BackupRepo
     })
 }
 
-/// One view of each repository: the greatest by `key`.
+/// For each backup repository, the member whose reported status of it is the greatest by `key`, and that status.
 fn best<K: Ord>(
     cluster: &Cluster,
     key: fn(&BackupRepository) -> K,
@@ -125,7 +126,7 @@ pub fn verification(cluster: &Cluster) -> Option<Verdict> {
     let verdicts = best(cluster, |repository| (!repository.damage.is_empty(), repository.newest.is_some())).filter_map(
         |(member, repository)| {
             if repository.damage.is_empty() {
-                // A member verifies each base that it makes.
+                // A member verifies each base backup that it makes.
                 return repository.newest.as_ref().map(|_| Verdict::pass(&repository.url));
             }
             Some(

@@ -1,4 +1,5 @@
-//! Whether clients get through to the members. A named endpoint must work. An advertised URL need not work from here.
+//! Whether clients get through to the members. An endpoint that the user gave must work. An advertised URL need not
+//! work from this machine.
 
 use dolmen_cli::escape;
 use dolmen_client::{Cause, Certificate, ConnectionReason as Reason, Step, pb};
@@ -106,7 +107,7 @@ fn explain(cluster: &Cluster, contact: &Contact) -> Option<(Stage, Verdict)> {
              connections also closes new ones.",
         ),
     };
-    // A member that does not serve yet answers only this request.
+    // A member that does not serve yet answers only the request for its conditions.
     let refusal = contact.conditions.as_ref().err().filter(|why| contact.is_silent() && **why != Missing::Timeout);
     let verdict =
         Verdict::fail(summary).evidence([detail]).evidence(refusal.map(|why| format!("its conditions: {why}")));

@@ -29,7 +29,7 @@ pub fn fill(member: &Member) -> Observed<f64> {
     Ok(if quota > 0 { member.counted_bytes()? as f64 / quota as f64 } else { 0.0 })
 }
 
-/// How serious a member's use of its quota is. A cause of that use has the same status.
+/// How serious a member's use of its quota is. Checks that find why the quota is filling up report the same status.
 pub fn pressure(member: &Member) -> Observed<Status> {
     let is_alarmed = member.alarms().is_ok_and(|alarms| alarms.iter().any(|(_, kind)| *kind == "NOSPACE"));
     Ok(match fill(member)? {

@@ -10,12 +10,12 @@ use crate::doctor::observations::{FailedCalls, Member, Missing, Observed, server
 use crate::metrics::{self, Metrics};
 
 const WINDOW: Duration = Duration::from_secs(3);
-/// The time that is kept for the second reading.
+/// The time before doctor's deadline that is set aside for reading the metrics a second time.
 const MARGIN: Duration = Duration::from_millis(500);
-/// Fewer failures since the start are not worth the wait.
+/// The counters are read a second time only if a method has failed this often with one code since etcd started.
 const MIN_FAILURES: f64 = 3.0;
 const METHODS: [&str; 6] = ["Range", "Put", "Txn", "DeleteRange", "LeaseGrant", "Authenticate"];
-/// Health checks without a login, and logins while authentication is off.
+/// Failures to ignore, as method and gRPC code: health checks without a login, and logins while authentication is off.
 const HARMLESS: [(&str, &str); 2] = [("Range", "InvalidArgument"), ("Authenticate", "FailedPrecondition")];
 
 /// Must run after doctor's own calls, so that their failures are not counted.

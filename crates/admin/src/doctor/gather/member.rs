@@ -17,7 +17,7 @@ use crate::doctor::observations::{
 const MAX_PAGE_BYTES: usize = 1 << 20;
 /// Time limit for a write: longer than a member takes to report a stalled sync.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(7500);
-/// The time that is kept to ask for the conditions after a write has failed.
+/// The time before doctor's deadline that is set aside for fetching the member's conditions after the test write.
 const AFTER_WRITE: Duration = Duration::from_millis(500);
 const SYNC_INTERVAL: Duration = Duration::from_millis(250);
 /// The most reads that are timed, and the time limit for all of them.

@@ -28,7 +28,8 @@ use super::report::without_credentials;
 use crate::cluster::conditions;
 use crate::metrics::{self, FetchError};
 
-/// Time limit for everything. The rest of the ten seconds is for starting and printing.
+/// Time limit for collecting all observations. Doctor must finish within ten seconds, and needs the remainder for
+/// starting and printing.
 const TOTAL_TIMEOUT: Duration = Duration::from_millis(8500);
 /// Time limit for a call that needs a quorum. It spans an election with the default timeouts.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
@@ -212,7 +213,7 @@ async fn ask_members(config: &Config, options: &Options) -> Cluster {
             .unwrap_or_default(),
         quick: options.quick,
         read_only: options.read_only,
-        // The last round keeps a share of the time, however slow the others are.
+        // Connecting must end early, so that `CALL_TIMEOUT` is always left for requesting the members' details.
         end: end - CALL_TIMEOUT,
         skipped: None,
     };

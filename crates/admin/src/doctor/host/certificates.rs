@@ -80,7 +80,7 @@ fn chain(file: &Path) -> Vec<CertificateDer<'static>> {
     Pem::parse(super::log::tail(file).unwrap_or_default().as_bytes()).certificates().unwrap_or_default()
 }
 
-/// None if the file cannot be read.
+/// The certificates in a PEM file; empty if the file cannot be read.
 pub fn certificates_in(file: &Path) -> Vec<Certificate> {
     chain(file).iter().filter_map(|der| Certificate::parse(der)).collect()
 }

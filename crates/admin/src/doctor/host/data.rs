@@ -12,7 +12,7 @@ use super::files::{entries, modified};
 use super::processes::{Holder, Process};
 use super::setup::{Local, host_root};
 
-/// Of a larger database, only the first pages and the members are read.
+/// A larger database is not fully checked for corruption: only its first pages and its membership are read.
 const MAX_CHECKED_BYTES: u64 = 128 << 20;
 const MAX_MEMBERS: usize = 32;
 const USUAL_DIRS: [&str; 2] = ["/var/lib/etcd", "/var/lib/dolmen"];

@@ -22,7 +22,7 @@ pub fn entries(dir: &Path) -> Vec<PathBuf> {
     paths
 }
 
-/// Milliseconds since 1970.
+/// The file's modification time, in milliseconds since 1970.
 pub fn modified(path: &Path) -> Option<i64> {
     Some(jiff::Timestamp::try_from(path.metadata().ok()?.modified().ok()?).ok()?.as_millisecond())
 }

@@ -79,7 +79,7 @@ impl Rule {
     }
 }
 
-/// The rules that block the port or the whole host of a URL. None if a rule that accepts it comes first.
+/// The rules that block the port or the whole host of a URL. Empty if a rule that accepts it comes first.
 pub fn blocking<'r>(rules: &'r [Rule], url: &str) -> Vec<&'r Rule> {
     let port = url.rsplit(':').next().unwrap_or_default();
     let ip = socket_address(url).map(|address| address.ip().to_string());

@@ -74,8 +74,8 @@ fn is_about_pod(line: &str, names: &[String]) -> bool {
         && has(&["Error syncing pod", "MountVolume.SetUp failed", "not process manifest", "t process config file"])
 }
 
-/// The last runs, the oldest first, and the number of restarts. Each version of the manifest has a folder, and each
-/// start a numbered file.
+/// The logs of the pod's last containers, the oldest first, and the number of restarts. Each version of the manifest
+/// has a log directory, and each start a numbered file.
 pub fn runs(setup: &Local) -> io::Result<(Vec<Run>, u64)> {
     let pods = fs::read_dir(host_root() + POD_LOGS)?.flatten();
     let is_own = |pod: &fs::DirEntry| {
@@ -104,7 +104,8 @@ pub fn runs(setup: &Local) -> io::Result<(Vec<Run>, u64)> {
     Ok((runs, restarts))
 }
 
-/// `folder`: namespace, name and id. Only the id of a static pod has no dashes.
+/// Whether a pod's log directory, named `NAMESPACE_NAME_ID`, is that of the static etcd pod. Only the id of a static
+/// pod has no dashes.
 fn is_static_etcd(folder: &str) -> bool {
     let rest = folder.strip_prefix(POD_PREFIX).and_then(|rest| rest.split_once('_'));
     rest.is_some_and(|(node, id)| !id.contains('-') && !node.starts_with("events-"))

@@ -10,10 +10,10 @@ use serde_json::Value;
 
 /// How much of the end of a file is read.
 const TAIL_BYTES: u64 = 1 << 20;
-/// The fields that complete a message.
+/// The fields of a structured log line whose values are appended to its message.
 const DETAILS: [&str; 6] =
     ["error", "panic", "environment-variable", "path", "current-server-version", "determined-cluster-version"];
-/// One of the first messages of each run.
+/// Messages that a member logs right after its process starts.
 const STARTED: [&str; 2] = ["Running: ", "etcd Version: "];
 const READY: &str = "ready to serve client requests";
 const SIGNALED: [&str; 2] = ["received signal; shutting down", " signal, shutting down"];

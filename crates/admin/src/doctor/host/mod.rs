@@ -77,7 +77,7 @@ pub struct Running {
     pub proxy_variable: Option<String>,
     /// The value of `NO_PROXY`.
     pub proxy_exceptions: String,
-    /// The share of periods in which the process has hit a CPU limit.
+    /// The fraction (0 to 1) of CPU scheduling periods in which the process has hit a CPU limit.
     pub throttling: Option<f64>,
 }
 

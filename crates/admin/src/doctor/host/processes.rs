@@ -20,7 +20,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// All that the caller can see.
+    /// All processes that the caller can see, except zombies.
     pub fn all() -> Vec<Process> {
         let uptime = fs::read_to_string("/proc/uptime").unwrap_or_default();
         let uptime = uptime.split(' ').next().and_then(|seconds| seconds.parse().ok()).unwrap_or(0.0);
@@ -51,7 +51,7 @@ impl Process {
         fs::read_link(format!("/proc/{}/{name}", self.pid)).ok()
     }
 
-    /// A cheap first test: tools have such names too.
+    /// Whether the program's name suggests a server. This is only a cheap filter: tools such as etcdctl match too.
     pub fn is_named_like_a_server(&self) -> bool {
         self.name.starts_with("etcd") || self.name == "dolmen"
     }
@@ -99,7 +99,7 @@ impl Process {
         !self.shares("mnt") && self.text("cgroup").split("pod").skip(1).any(begins_with_uuid)
     }
 
-    /// The share of periods in which the process's control group has hit a CPU limit.
+    /// The fraction (0 to 1) of CPU scheduling periods in which the process's control group has hit a CPU limit.
     pub(super) fn throttling(&self) -> Option<f64> {
         let statistics = self.text("cgroup").lines().find_map(|line| {
             let [_, controllers, group] = line.splitn(3, ':').collect::<Vec<_>>()[..] else { return None };
@@ -151,7 +151,7 @@ pub struct Holder {
 }
 
 impl Holder {
-    /// Searches until `deadline`.
+    /// Finds the process that has `file` open. Gives up at `deadline`.
     pub fn of(file: &Path, processes: &[Process], deadline: Instant) -> Option<Holder> {
         let mut processes = processes.iter().take_while(|_| Instant::now() < deadline);
         let process = processes.find(|process| process.open_files().any(|open| open == file))?;

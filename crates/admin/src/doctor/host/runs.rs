@@ -14,7 +14,7 @@ pub struct Logs {
     pub pod_restarts: u64,
     /// The member's log file, if it logs to a file.
     pub file: Option<PathBuf>,
-    /// Why there are no runs.
+    /// Why the log could not be read.
     pub error: Option<String>,
 }
 

@@ -33,8 +33,8 @@ impl Plan {
 }
 
 impl Comparison<'_> {
-    /// Drops candidates whose keys still exist, marked for deletion. Overwriting one cannot be reverted, so it requires
-    /// `exact`, and is never done to a different object with the same name.
+    /// Drops proposed changes whose keys still exist, marked for deletion. Overwriting one cannot be reverted, so it
+    /// requires `exact`, and is never done to a different object with the same name.
     fn leave_existing(&mut self) {
         self.plan.warnings.remove(&Warning::StillDeleting);
         let exact = self.scope.exact;

@@ -24,7 +24,7 @@ use crate::undo::warning::Warning;
 struct LaterState {
     /// The object's furthest progress, and the revision that first recorded it.
     progress: (Progress, i64),
-    /// The object's last version with that progress and without a deletion mark.
+    /// The object's last version with that progress and without a deletion timestamp.
     version: Option<(KeyValue, Object)>,
     /// The history has a later change of the object.
     is_seen: bool,

@@ -1,8 +1,9 @@
-//! Decides what the revert of a run does about Kubernetes objects, which controllers update as soon as they are restored.
+//! Decides what the revert of an undo run does about Kubernetes objects, which controllers update as soon as they are
+//! restored.
 //!
-//! Writes by controllers do not count as changes, provided that all objects of the run are reverted: a kept object may
-//! depend on any other. A revert is refused if that does not hold or cannot be determined, if it has to keep an owner,
-//! or if it could delete a namespace or CRD only in part. Each case would leave an incomplete application.
+//! Writes by controllers do not count as changes, provided that all objects of the undo run are reverted: a kept object
+//! may depend on any other. A revert is refused if that does not hold or cannot be determined, if it has to keep an
+//! owner, or if it could delete a namespace or CRD only in part. Each case would leave an incomplete application.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,21 +18,21 @@ use crate::undo::object::{Object, desired_state};
 use crate::undo::owners::Owners;
 use crate::undo::warning::Warning;
 
-/// What has become of the objects that a run wrote.
+/// What has become of the objects that an undo run wrote.
 #[derive(Default)]
 pub(super) struct ChangesSinceRun {
-    /// The objects that only controllers have written since the run.
+    /// The objects that only controllers have written since the undo run.
     pub maintained: BTreeSet<Bytes>,
-    /// The encrypted objects that were updated since the run.
+    /// The encrypted objects that were updated since the undo run.
     hidden: Vec<Bytes>,
-    /// The namespaces and CRDs that the run created.
+    /// The namespaces and CRDs that the undo run created.
     created: BTreeSet<Bytes>,
-    /// The namespaces and CRDs whose deletion the run cancelled.
+    /// The namespaces and CRDs whose deletion the undo run cancelled.
     cancelled: BTreeSet<Bytes>,
 }
 
 impl ChangesSinceRun {
-    /// `written`: the keys of the run with the id `run`, and their revisions. `then`: those keys before the run.
+    /// `written`: the keys of the undo run with the id `run`, and their revisions. `then`: those keys before the run.
     pub async fn read(
         past: &impl HistoryReader,
         layout: &Layout,
@@ -40,7 +41,8 @@ impl ChangesSinceRun {
         now: &Keys,
     ) -> Result<Self, UndoError> {
         let (mut found, marked) = (Self::default(), finder::unfinished(past, layout, then, run).await?);
-        // The run's objects that differ from their state before the run. Each is either reverted or listed as kept.
+        // The undo run's objects that differ from their state before the run. Each is either reverted or listed as
+        // kept.
         let differing = now.values().filter(|kv| then.get(&kv.key).is_none_or(|then| then.value != kv.value));
         let objects: BTreeMap<&Bytes, Object> =
             differing.filter_map(|kv| Some((&kv.key, Object::read(layout, kv)?))).collect();

@@ -67,7 +67,8 @@ pub(super) async fn states(
     let mut then = PastState { at, keys, thinned };
     then.advance(past, scope).await?;
     if scope.members.is_some() {
-        // A namespace that is not part of the deletion is read only to warn that its encryption may hide a mark.
+        // A namespace that is not part of the deletion is read only to warn that its encryption may hide a
+        // `deletionTimestamp`.
         let is_hidden = |kv: &KeyValue| {
             Encryption::of(&kv.value).is_some()
                 && then.keys.get(&kv.key).is_some_and(|it| it.create_revision == kv.create_revision)

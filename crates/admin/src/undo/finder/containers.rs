@@ -14,12 +14,13 @@ use crate::undo::layout::{Layout, NAMESPACES};
 
 /// The longest pause between two status updates of a namespace or CRD that is being deleted.
 const STATUS_PAUSE: i64 = 70_000;
-/// How long API servers may still create objects in a namespace that was marked.
+/// How long API servers may still create objects in a namespace after its `deletionTimestamp` is set, in milliseconds.
 const ADMISSION_LAG: i64 = 2_000;
 /// The minimum growth of a Namespace object when its controller first reports on the deletion, by adding five status
 /// conditions.
 const CONDITIONS_BYTES: usize = 400;
-/// How soon after the mark that report comes, unless the controller is busy.
+/// The namespace controller first updates the status within this many milliseconds after `deletionTimestamp` is set,
+/// unless it is busy.
 const FIRST_REPORT: i64 = 10_000;
 
 /// What can be inferred about a namespace or CRD from key changes alone, without values.
@@ -43,7 +44,7 @@ struct Container {
     /// The deletion of a namespace's default ServiceAccount, which the namespace controller does when no pod is left.
     emptied: Option<Stamp>,
     deleted: Option<Stamp>,
-    /// The namespace or CRD was written after its creation, perhaps to mark it.
+    /// The namespace or CRD was written after its creation, perhaps to set its `deletionTimestamp`.
     updated: bool,
 }
 
@@ -65,7 +66,7 @@ impl Container {
             return None;
         }
         for write in earlier.take_while(|write| *write > self.filled.max(self.pod_created)) {
-            // Other controllers react to the mark with writes of their own.
+            // Other controllers react to the `deletionTimestamp` with writes of their own.
             if mark.time - write.time > pause && !self.reports.contains(&mark.revision) {
                 break;
             }
@@ -74,9 +75,9 @@ impl Container {
         Some(mark)
     }
 
-    /// Finds the write that marked an encrypted namespace in which only pods have been deleted so far. Since Kubernetes
-    /// 1.33, other objects are deleted only after the pods. The mark is followed by a change to the pods and then a
-    /// status update, and nothing can be created after the mark.
+    /// Finds the write that set the `deletionTimestamp` of an encrypted namespace in which only pods have been deleted
+    /// so far. Since Kubernetes 1.33, other objects are deleted only after the pods. That write is followed by a change
+    /// to the pods and then a status update, and nothing can be created after it.
     fn mark_before_report(&self, versions: &[Version], sizes: &[usize]) -> Option<Stamp> {
         let created = self.filled.max(self.pod_created);
         let is_last_before_report = |at: &usize| {
@@ -88,7 +89,7 @@ impl Container {
                 && sizes[at + 1..].iter().all(|size| *size >= sizes[*at] + CONDITIONS_BYTES)
         };
         let mut at = (0..versions.len().checked_sub(1)?).find(is_last_before_report)?;
-        // Other controllers react to the mark with writes of their own.
+        // Other controllers react to the `deletionTimestamp` with writes of their own.
         while at > 0 && versions[at - 1].0 > created && versions[at].0.time - versions[at - 1].0.time <= PAUSE {
             at -= 1;
         }
@@ -206,7 +207,7 @@ impl Containers {
 }
 
 /// The encrypted namespaces among `keys`, a state at `revision`, that were being deleted then. Each comes with the
-/// revision that marked it.
+/// revision that set its `deletionTimestamp`.
 pub(in crate::undo) async fn unfinished(
     past: &impl HistoryReader,
     layout: &Layout,

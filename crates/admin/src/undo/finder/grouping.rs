@@ -30,7 +30,8 @@ impl Cause<'_> {
     }
 }
 
-/// An object's namespace, or else its kind; a plain key's top-level folder.
+/// What deleted keys are grouped by: a Kubernetes object's namespace, or else its resource; for any other key, its
+/// first path segment.
 pub fn location<'a>(layout: &Layout, key: &'a [u8]) -> Location<'a> {
     match layout.name(key) {
         Some(Name { root, namespace: Some(namespace), .. }) => (root, namespace),
@@ -222,7 +223,8 @@ impl<'a> Grouping<'a> {
         let mut open = self.open.remove(&key).unwrap_or_default();
         open.retain(|(at, last)| {
             let deletion = &self.deletions[*at];
-            // An encrypted object may have been marked then, and have waited for its finalizers since.
+            // An encrypted object may have got its `deletionTimestamp` during that deletion, and have waited for its
+            // finalizers since.
             let may_be_mark = |write: Stamp| write.revision > deletion.id && write.time - last.time <= 1000;
             let is_near = time - last.time <= PAUSE || removal.is_encrypted() && removal.updates().any(may_be_mark);
             is_near && time - deletion.time <= MAX_DELETION_MILLIS

@@ -15,7 +15,7 @@ use crate::undo::history::{self, Filter, HistoryReader, Range, within};
 use crate::undo::layout::{CLAIMS, Layout, Name, is_record};
 use crate::undo::object::Object;
 
-/// How many of a key's last writes are searched for its mark.
+/// How many of a key's last writes are searched for the one that set its `deletionTimestamp`.
 const KEPT_WRITES: usize = 16;
 /// The resources after which controllers name pods and Jobs.
 const CONTROLLERS: &[&str] = &["controllers", "cronjobs", "daemonsets", "jobs", "replicasets", "statefulsets"];
@@ -65,15 +65,15 @@ pub(super) struct Removal {
     /// The key's last few writes.
     pub writes: Vec<Version>,
     pub leased: bool,
-    /// Who removed a plain key, if that is known. Empty for objects: all API servers are one author.
+    /// Who removed the key, if that is known. Empty for Kubernetes objects: all API servers are one author.
     pub author: String,
     /// The object's last value.
     pub object: Option<Box<Object>>,
-    /// The object is a pod that had finished before it was marked, and that no controller replaces.
+    /// The object is a pod that had finished before its deletion began, and that no controller replaces.
     pub had_finished: bool,
     /// The object is named after a controller that exists or existed.
     pub has_controller_by_name: bool,
-    /// An undo run removed the deletion mark. `removed` is that write.
+    /// An undo run removed the deletion timestamp. `removed` is that write.
     pub is_cancelled: bool,
     pub is_back: bool,
     pub is_replaced: bool,
@@ -96,7 +96,7 @@ impl Removal {
 
     fn mark(&self, name: &Name) -> Option<Stamp> {
         match &self.object {
-            // A claim always has a finalizer, so its last write marked it.
+            // A claim always has a finalizer, so its last write set its `deletionTimestamp`.
             Some(object) if object.encrypted => self.updates().next_back().filter(|_| name.resource == CLAIMS),
             Some(object) if object.uninstalled => {
                 let ((last, _), earlier) = self.writes.split_last()?;
@@ -161,7 +161,7 @@ pub(super) async fn read(past: &impl HistoryReader, query: &Query<'_>) -> Result
     containers.extend(all.keys().map(|(key, _)| key.clone()).filter(is_container));
     for ((key, revision), removal) in all.iter_mut().filter(|(_, it)| it.first.revision == 0) {
         // The API server deletes one key at a time. Several keys in one revision were deleted directly in the store,
-        // without deletion marks.
+        // without deletion timestamps.
         let name = layout.name(key).filter(|_| removal.removed.is_none() || sizes[revision] == 1);
         removal.first = name.and_then(|name| removal.mark(&name)).or(removal.removed).unwrap_or_default();
     }
@@ -171,7 +171,7 @@ pub(super) async fn read(past: &impl HistoryReader, query: &Query<'_>) -> Result
         }
     }
     let mut all: Vec<Removal> = all.into_values().filter(|removal| removal.first.revision != 0).collect();
-    // A key that a run restored, and that the run's revert removed, counts as missing again.
+    // A key that an undo run restored, and that the run's revert removed, counts as missing again.
     for at in (1..all.len()).rev() {
         if all[at].routine == Some(Routine::Undo) && all[at - 1].key == all[at].key {
             (all[at - 1].is_back, all[at - 1].is_replaced) = (all[at].is_back, all[at].is_replaced);
@@ -268,7 +268,8 @@ async fn read_writes(
     .await
 }
 
-/// Reads the marks and last values of the objects in a range, and the keys that were last written before the history.
+/// Reads the deletion timestamps and last values of the objects in a range, and the keys that were last written before
+/// the history.
 async fn read_values(
     past: &impl HistoryReader,
     query: &Query<'_>,
@@ -292,8 +293,8 @@ async fn read_values(
         }
         if removal.writes.last().is_none_or(|(last, _)| last.revision == kv.mod_revision) {
             (removal.object, removal.leased) = (Object::read(layout, &kv).map(Box::new), kv.lease != 0);
-            // The API server marks even a pod that it removes immediately, so the last value does not show whether the
-            // pod had finished before.
+            // The API server sets a `deletionTimestamp` even on a pod that it removes immediately, so the last value
+            // does not show whether the pod had finished before.
             let is_replaced = removal.object.as_ref().is_some_and(|pod| pod.recreated_by.is_some());
             let value = unmarked.remove(&kv.key).filter(|_| !is_replaced);
             let pod = value.and_then(|value| Object::read(layout, &KeyValue { value, ..kv }));
@@ -328,7 +329,7 @@ async fn marked_containers(
         })
         .await?;
     }
-    // The deletion mark of an encrypted namespace or CRD can only be inferred from the changes to its objects.
+    // The deletion timestamp of an encrypted namespace or CRD can only be inferred from the changes to its objects.
     if is_hidden {
         containers = Containers::default();
         for range in within(&query.ranges, layout.ranges()) {
@@ -338,8 +339,8 @@ async fn marked_containers(
     containers.marked(past, layout, query.to).await
 }
 
-/// Finds the marks of Helm's encrypted records: an uninstall updates the newest record, at once deletes the release's
-/// objects, and then all records.
+/// Infers which write of an encrypted Helm release record began a `helm uninstall`: an uninstall updates the newest
+/// record, at once deletes the release's objects, and then all records.
 fn infer_uninstalls(layout: &Layout, all: &mut [Removal]) {
     let (mut records, mut others) = (BTreeMap::<String, Vec<_>>::new(), BTreeMap::new());
     for (at, removal) in all.iter().enumerate() {

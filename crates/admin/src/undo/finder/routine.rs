@@ -97,7 +97,8 @@ async fn find_pruned_records(
     Ok(())
 }
 
-/// A key's folder, and the word with which its name begins unless that may be part of a random id.
+/// The prefix that similar keys have in common: the key up to its last slash, and the word with which its name begins
+/// unless that may be part of a random id.
 fn series(key: &Bytes) -> Bytes {
     let folder = history::folder(key).len();
     let word = key[folder..].iter().take_while(|byte| byte.is_ascii_alphabetic()).count();

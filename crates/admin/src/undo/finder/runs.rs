@@ -47,7 +47,8 @@ impl Runs {
             || change.kv.as_ref().is_some_and(|kv| self.revisions.contains(&kv.mod_revision))
     }
 
-    /// If a revision marked an object and a run cancelled that: the key, the mark, and the run's write.
+    /// If `revision` set an object's `deletionTimestamp` and an undo run removed it again: the key, and those two
+    /// writes.
     pub(super) async fn cancelled(
         &self,
         past: &impl HistoryReader,

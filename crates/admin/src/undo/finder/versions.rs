@@ -23,14 +23,14 @@ pub struct Stamp {
     pub time: i64,
 }
 
-/// A write of a key, and whether it had a deletion mark; `None` if it is encrypted or was not read.
+/// A write of a key, and whether it had a deletion timestamp; `None` if it is encrypted or was not read.
 pub type Version = (Stamp, Option<bool>);
 
 pub fn is_marked(layout: &Layout, kv: &KeyValue) -> Option<bool> {
     Encryption::of(&kv.value).is_none().then(|| Object::is_terminating(layout, kv))
 }
 
-/// The first version in the trailing sequence of versions that have a deletion mark.
+/// The first version in the trailing sequence of versions that have a deletion timestamp.
 pub fn first_marked(versions: &[Version]) -> Option<Stamp> {
     versions.iter().rev().take_while(|(_, marked)| *marked == Some(true)).last().map(|(write, _)| *write)
 }

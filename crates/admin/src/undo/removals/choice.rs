@@ -49,15 +49,15 @@ impl Removals {
         })
     }
 
-    /// The last deletion mark on a matching key, unless several different objects were marked. The user does not want a
-    /// namespace that was recreated and then deleted again so that the old one can be restored.
+    /// The last deletion timestamp on a matching key, unless several different objects were marked. The user does not
+    /// want a namespace that was recreated and then deleted again so that the old one can be restored.
     fn last_mark(&self, fits: impl Fn(&[u8]) -> bool) -> Option<&Removal> {
         let mut marks = self.list.iter().filter(|it| matches!(&it.cause, Cause::Mark(key) if fits(key)));
         let last = marks.next_back()?;
         marks.all(|it| it.uid == last.uid).then_some(last)
     }
 
-    /// The deletion marks of all named namespaces or of the CRD, if nothing else in scope was deleted since.
+    /// The deletion timestamps of all named namespaces or of the CRD, if nothing else in scope was deleted since.
     fn marks(&self, scope: &Scope) -> Option<Vec<&Removal>> {
         let marks = scope.container_keys().into_iter().map(|own| self.last_mark(|key| key == own));
         let marks: Vec<&Removal> = marks.collect::<Option<_>>()?;

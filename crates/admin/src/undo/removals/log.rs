@@ -16,7 +16,7 @@ use crate::undo::scope::Scope;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Present,
-    /// The object is encrypted, and of a kind that is marked before it is deleted.
+    /// The object is encrypted, and of a kind that gets a `deletionTimestamp` before it is deleted.
     MaybeMarked,
     Marked,
     Deleted,
@@ -35,9 +35,9 @@ struct KeyDeletion<'a> {
     key: &'a Bytes,
     /// The key's versions from its creation, as far as they are known, to its deletion.
     generation: &'a [Version],
-    /// The revision of the key's mark, or else of its deletion.
+    /// The revision that set the object's `deletionTimestamp`, or else the one that deleted the key.
     begun: i64,
-    /// `i64::MAX`: the key is only marked so far.
+    /// `i64::MAX`: the object is terminating, and its key is not deleted yet.
     ended: i64,
     is_missing: bool,
 }
@@ -46,7 +46,7 @@ struct KeyDeletion<'a> {
 #[derive(Default)]
 pub(in crate::undo) struct Log {
     versions: BTreeMap<Bytes, Vec<Version>>,
-    /// The uids of the marked namespaces, CRDs and Helm records, by the revisions of these versions.
+    /// The uids of the terminating namespaces, CRDs and Helm records, by the revisions of these versions.
     uids: BTreeMap<i64, String>,
 }
 
@@ -83,8 +83,8 @@ impl Log {
         }
     }
 
-    /// The deleted or marked keys for which no certainly unmarked version is known, each with the revision of its first
-    /// known change.
+    /// The deleted or terminating keys that have no version known to be without a `deletionTimestamp`, each with the
+    /// revision of its first known change.
     pub fn incomplete(&self) -> BTreeMap<Bytes, i64> {
         let is_incomplete = |key: &Bytes, first: &Version| first.state != State::Present && self.has_removal(key);
         let firsts = self.versions.iter().map(|(key, versions)| (key, &versions[0]));
@@ -99,14 +99,15 @@ impl Log {
     pub fn removals(&self, scope: &Scope, oldest: i64) -> Removals {
         let mut found = Removals { oldest, searched_after: oldest, ..Removals::default() };
         let mut deletions = self.deletions();
-        // An object whose mark is compacted can still be read, with that mark, up to its removal.
+        // If the revision that set an object's `deletionTimestamp` is compacted, the terminating object can still be
+        // read up to its removal.
         for deletion in deletions.iter_mut().filter(|it| it.begun <= oldest && it.ended < i64::MAX) {
             if !scope.layout.name(deletion.key).is_some_and(|name| deletion_cascades(&name)) {
                 deletion.begun = deletion.ended;
             }
         }
         for ((begun, cause), members) in group(&scope.layout, &deletions) {
-            // Some objects of a namespace may still be recoverable although the revision of its deletion mark is
+            // Some objects of a namespace may still be recoverable although the revision of its deletion timestamp is
             // compacted.
             if begun <= oldest && !matches!(cause, Cause::Mark(_)) {
                 continue;
@@ -163,7 +164,8 @@ impl Log {
 
 /// Groups deletions by the revision at which their cause began.
 fn group<'a>(layout: &Layout, deletions: &'a [KeyDeletion<'a>]) -> BTreeMap<(i64, Cause), Vec<&'a KeyDeletion<'a>>> {
-    // The mark of a Helm record is indexed by the key of its namespace.
+    // The deletions that cause other deletions, by the key of the namespace or CRD. A Helm uninstall is listed under
+    // its namespace.
     let mut marks = BTreeMap::<Bytes, Vec<&KeyDeletion>>::new();
     let mut newest_records = BTreeMap::<String, u64>::new();
     for deletion in deletions {
@@ -189,7 +191,8 @@ fn group<'a>(layout: &Layout, deletions: &'a [KeyDeletion<'a>]) -> BTreeMap<(i64
             join(mark.begun, Cause::Mark(mark.key.clone()));
         } else {
             join(deletion.begun, Cause::Request);
-            // Helm marks only its newest record, and only namespaces and CRDs are often written after their marks.
+            // How many of the last encrypted writes may have begun the deletion. Helm sets `uninstalling` only on its
+            // newest release record, and only namespaces and CRDs are often written again while terminating.
             let possible_marks = match name.and_then(|name| name.helm_record()) {
                 Some((release, number)) => usize::from(newest_records[&release] == number),
                 None if name.is_some_and(|name| name.is_container()) => usize::MAX,

@@ -36,15 +36,15 @@ impl<'a> Deleted<'a> {
 /// The cluster when the plan is made.
 #[derive(Default)]
 pub(in crate::undo) struct Cluster {
-    /// The keys of all objects. Only those that the candidates concern are decoded.
+    /// The keys of all objects. Only those that the proposed changes concern are decoded.
     pub objects: BTreeMap<Bytes, Option<Object>>,
     /// The keys of the objects deleted since the restore point; `None` if that is not known.
     pub deleted: Option<BTreeSet<Bytes>>,
     /// The deleted cluster-scoped objects, as they were at the restore point.
     pub deleted_globals: BTreeMap<Bytes, Object>,
-    /// The deleted objects that directly or indirectly owned a candidate, as they were at the restore point.
+    /// The deleted objects that directly or indirectly owned an object to restore, as they were at the restore point.
     pub deleted_owners: BTreeMap<Bytes, Object>,
-    /// The deleted volumes among the candidates that Kubernetes had released for deletion.
+    /// The deleted volumes to restore that Kubernetes had released for deletion.
     pub erased: BTreeSet<Bytes>,
     pub(super) formats: Formats,
     /// The user lacks permission to read some of the cluster's objects.
@@ -55,10 +55,11 @@ pub(in crate::undo) struct Cluster {
     crds: BTreeSet<Bytes>,
     /// The Helm releases whose records are decoded.
     releases: BTreeSet<String>,
-    /// All claims and volumes are decoded, and the StatefulSets with their pods.
+    /// Whether to decode all claims and volumes, and the StatefulSets with their pods.
     wants_disks: bool,
     wants_nodes: bool,
-    /// A candidate may make Kubernetes delete other objects, so whatever has an owner, or may have one, is decoded too.
+    /// Whether to also decode all objects that have, or may have, an owner. Set if a proposed change could make
+    /// Kubernetes delete dependent objects.
     wants_owners: bool,
 }
 
@@ -155,7 +156,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// An empty cluster that will decode what the candidates refer to, and their namespaces and CRDs.
+    /// An empty cluster that will decode what the proposed changes refer to, and their namespaces and CRDs.
     pub fn around(layout: &Layout, candidates: &Candidates, deleted: Option<BTreeSet<Bytes>>) -> Cluster {
         let mut wanted = BTreeSet::new();
         let mut want = |path: &[u8]| wanted.extend(path.rsplit(|byte| *byte == b'/').next().map(Vec::from));

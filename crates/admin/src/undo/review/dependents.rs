@@ -26,7 +26,7 @@ impl Hidden<'_> {
     }
 }
 
-/// The objects as they are before the run.
+/// The objects as they are before the undo run.
 pub(super) struct Current<'a> {
     pub objects: BTreeMap<&'a [u8], (Name<'a>, &'a Object)>,
     candidates: &'a Candidates,
@@ -42,12 +42,12 @@ impl<'a> Current<'a> {
         Current { objects, candidates, owners }
     }
 
-    /// Whether the run deletes the object, or writes another one in its place.
+    /// Whether the undo run deletes the object, or writes another one in its place.
     pub fn is_removed(&self, key: &[u8]) -> bool {
         self.candidates.get(key).is_some_and(|candidate| candidate.displaces)
     }
 
-    /// Whether the object must still exist after the run, and no controller would recreate it.
+    /// Whether the object must still exist after the undo run, and no controller would recreate it.
     pub fn stays(&self, key: &[u8]) -> bool {
         self.objects.get(key).is_some_and(|(name, object)| {
             let is_generated = object.is_generated(name) || object.encrypted && name.may_be_routine();
@@ -55,7 +55,7 @@ impl<'a> Current<'a> {
         })
     }
 
-    /// The candidates that own one of these objects, directly or not, or may do so.
+    /// The keys to be changed whose objects own one of these objects, directly or not, or may do so.
     pub fn owners_of(&self, mut waiting: Vec<&'a [u8]>) -> impl Iterator<Item = &'a Bytes> {
         let (mut found, mut hidden) = (BTreeSet::new(), BTreeMap::<_, BTreeMap<&str, Hidden>>::new());
         while let Some(key) = waiting.pop() {
@@ -80,7 +80,7 @@ impl<'a> Current<'a> {
         self.candidates.keys().filter(move |key| is_owner(key))
     }
 
-    /// The candidates that remove an owner of an object that stays.
+    /// The proposed changes that remove an owner of an object that stays.
     pub fn owners_in_use(&self) -> Vec<Bytes> {
         let staying = self.objects.keys().copied().filter(|key| self.stays(key)).collect();
         self.owners_of(staying).filter(|key| self.is_removed(key)).cloned().collect()

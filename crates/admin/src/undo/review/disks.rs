@@ -13,8 +13,8 @@ use crate::undo::layout::{CLAIMS, Layout, Name, VOLUMES};
 use crate::undo::object::Object;
 use crate::undo::plan::{Candidate, Candidates};
 
-/// The candidates that endanger a claim whose volume may be erased: they remove the claim or one of its owners, change
-/// its volume, or make a controller delete it.
+/// The proposed changes that endanger a claim whose volume may be erased: they remove the claim or one of its owners,
+/// change its volume, or make a controller delete it.
 pub(super) fn bound_claims(
     layout: &Layout,
     cluster: &Cluster,
@@ -93,7 +93,7 @@ impl Replica {
     }
 }
 
-/// The candidates that delete a volume although a claim remains that is, or may be, bound to it.
+/// The proposed changes that delete a volume although a claim remains that is, or may be, bound to it.
 pub(super) fn claimed_volumes(layout: &Layout, cluster: &Cluster, candidates: &Candidates) -> Vec<Bytes> {
     let kept = cluster.objects.iter().filter(|(key, _)| !candidates.contains_key(*key));
     let written = candidates.iter().filter(|(_, it)| !it.delete).map(|(key, it)| (key, &it.object));

@@ -45,13 +45,14 @@ impl Format {
 /// What is known of a resource to which the plan writes.
 #[derive(Default)]
 pub(super) struct Resource {
-    /// The formats of the candidates.
+    /// The storage formats of the objects to restore.
     wanted: BTreeSet<Format>,
     /// The formats of existing objects. The search stops once it has found all formats in `wanted`.
     pub stored: BTreeSet<Format>,
-    /// If it has no objects: the format of its newest write in the history.
+    /// If the resource has no objects: the format of its newest write in the history.
     pub last_written: Option<Format>,
-    /// If it has no objects: the candidates that were deleted after that write, with the values to restore.
+    /// If the resource has no objects: the keys that were deleted after that write while they still had the values to
+    /// restore.
     pub deleted_last: BTreeSet<Bytes>,
 }
 
@@ -110,14 +111,14 @@ pub(super) struct Usage {
     pub has_namespace: bool,
 }
 
-/// The evidence for the candidates of a plan.
+/// The evidence of which storage formats the API server can read, for the objects that a plan would write.
 #[derive(Default)]
 pub(super) struct Formats {
-    /// By folder.
+    /// By the resource's key prefix, such as `/registry/pods/`.
     pub resources: BTreeMap<Vec<u8>, Resource>,
     pub encryptions: BTreeMap<Encryption, Usage>,
-    /// For the CRDs of encrypted candidates: whether they still define the versions that were stored at the restore
-    /// point, if the history shows this.
+    /// For the CRDs of encrypted objects to restore: whether they still define the versions that were stored at the
+    /// restore point, if the history shows this.
     pub keeps_versions: BTreeMap<Bytes, bool>,
 }
 

@@ -1,8 +1,8 @@
 //! Keeps a step from writing over a live object, or writing a volume, without the owner or claim that the old value names:
 //! Kubernetes would delete the object, or erase the disk.
 //!
-//! The plan leaves out such a step if it does not restore what the step needs. The run withholds it if that has been
-//! skipped or deleted since.
+//! The plan leaves out such a step if it does not restore what the step needs. The undo run withholds it if that has
+//! been skipped or deleted since.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,7 +43,7 @@ impl Need {
     }
 }
 
-/// What the comparison of the two states showed, before any candidate was left out.
+/// What the comparison of the two states showed, before any proposed change was left out.
 pub(super) struct Differences<'a> {
     scope: &'a Scope,
     /// The revision to restore.
@@ -63,7 +63,7 @@ impl<'a> Differences<'a> {
         Differences { scope, at: plan.at.revision, lost, new: keys(|it| it.displaces).collect() }
     }
 
-    /// Whether any difference of the key has become a candidate.
+    /// Whether any difference of the key has become a proposed change.
     fn covers(&self, key: &[u8]) -> bool {
         self.scope.exact
             && self.scope.untouched.is_none()
@@ -98,7 +98,7 @@ impl<'a> Absent<'a> {
     }
 }
 
-/// The candidates whose needs the plan does not meet.
+/// The keys of the objects to write whose owner or claim would, or might, be missing after the undo.
 pub(super) fn unmet(
     outcome: &Outcome,
     cluster: &Cluster,

@@ -14,14 +14,14 @@ use crate::undo::plan::{Candidate, Candidates, Plan};
 use crate::undo::scope::Scope;
 use crate::undo::warning::{Unreadable, Warning};
 
-/// Why a value may be written.
+/// How certain it is that the API server can read a value.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Evidence {
     Uncontradicted,
     Confirmed,
 }
 
-/// Leaves out the candidates that the API server cannot read, and the CRDs that would make other objects unreadable.
+/// Leaves out the values that the API server cannot read, and the CRDs that would make other objects unreadable.
 pub(super) fn check(scope: &Scope, cluster: &Cluster, candidates: &mut Candidates, plan: &mut Plan) {
     if scope.force && scope.untouched.is_none() {
         return;
@@ -66,7 +66,7 @@ struct Check<'a> {
 }
 
 impl Check<'_> {
-    /// The CRDs among the candidates that lack the version of an object which stays.
+    /// The CRDs to restore that lack the version of an object which stays.
     fn crds_without_stored_versions(&self) -> BTreeSet<Bytes> {
         let staying = self.cluster.objects.iter().filter(|(key, _)| !self.candidates.contains_key(*key));
         let lacking = staying.filter_map(|(key, object)| {
@@ -89,7 +89,7 @@ impl Check<'_> {
         if by_crd.is_some() || matches!(name.resource, CRDS | API_SERVICES) {
             format.api_version.clear();
         }
-        // For a revert, the newest writes are those of the run, which show nothing about the API server.
+        // For a revert, the newest writes are those of the undo run, which show nothing about the API server.
         let by_resource = if self.scope.force { Evidence::Confirmed } else { self.by_resource(entry, &format)? };
         Ok(by_crd.map_or(by_resource, |it| it.min(by_resource)))
     }

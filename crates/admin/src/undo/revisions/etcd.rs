@@ -64,10 +64,11 @@ impl<'a> Etcd<'a> {
         self.bisect(kv, self.newest + 1, |later| later.create_revision == created).await
     }
 
-    /// The last revision before an object got its deletion mark, and its version then; `None` if that is compacted.
+    /// The last revision before an object got its deletion timestamp, and its version then; `None` if that is
+    /// compacted.
     pub async fn before_mark(&self, layout: &Layout, marked: &KeyValue) -> Result<Option<(i64, KeyValue)>, UndoError> {
         let is_unmarked = |kv: &KeyValue| !Object::is_terminating(layout, kv);
-        // Most objects are not written again after their mark.
+        // Most objects are not written again after their `deletionTimestamp` is set.
         for revision in [marked.mod_revision - 1, marked.create_revision.max(self.oldest)] {
             match self.get(&marked.key, revision).await?.filter(is_unmarked) {
                 Some(kv) if revision == marked.mod_revision - 1 => return Ok(Some((revision, kv))),

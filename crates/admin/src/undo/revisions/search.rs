@@ -24,8 +24,8 @@ use crate::undo::scope::Scope;
 /// The watch covers at most about this many bytes, and this many revisions.
 const WATCHED_BYTES: i64 = 128 << 20;
 const MAX_WATCHED: i64 = 10_000;
-/// In a larger database, the first watch covers this many revisions, and each further watch at most [`GROWTH`] times as
-/// many.
+/// In a database larger than [`WATCHED_BYTES`], the first watch covers this many revisions, and each further watch at
+/// most [`GROWTH`] times as many.
 const FIRST_WATCHED: i64 = 100;
 const GROWTH: i64 = 4;
 /// The number of revisions to watch if the user may not watch all keys, so that their size cannot be measured.
@@ -36,7 +36,8 @@ const ROUND: Duration = Duration::from_millis(150);
 const QUIET_ROUNDS: usize = 3;
 /// The search fails if the watch takes longer.
 const WATCH_LIMIT: Duration = Duration::from_secs(60);
-/// The most versions of an encrypted object that are offered as its mark.
+/// At most this many earlier writes of an encrypted object are offered to the user as the possible start of its
+/// deletion.
 const MAX_ENCRYPTED_WRITES: usize = 16;
 
 /// Lists the removals in a scope.
@@ -184,7 +185,8 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// Adds the versions around the mark of an object that had it, or may have had it, at `revision`.
+    /// For an object that was, or may have been, terminating at `revision`: records its versions just before and after
+    /// its `deletionTimestamp` was set.
     async fn add_mark(&mut self, key: &Bytes, revision: i64) -> Result<(), UndoError> {
         let Some(mut kv) = self.etcd.get(key, revision).await? else { return Ok(()) };
         if Object::is_terminating(&self.scope.layout, &kv) {

@@ -43,9 +43,9 @@ pub struct Host<'c> {
     /// The member that responds at the local member's endpoint.
     pub member: Option<&'c Member>,
     pub state: State,
-    /// The last finished run if the member is down, and otherwise the current run.
+    /// The log of the member's current process or, if the member is down, of the last process that exited.
     pub run: &'c Run,
-    /// The fatal error of that run; may be empty.
+    /// The fatal error in `run`; may be empty.
     pub error: String,
 }
 
@@ -191,7 +191,8 @@ fn is_cut_off(cluster: &Cluster, member: &Member) -> bool {
             .any(|other| [member.link(other.id), other.link(member.id)].iter().flatten().any(|link| *link != Link::Up))
 }
 
-/// The run whose log explains why the member is down; `None` if the member is running and is not expected to exit.
+/// The log of the exited process that explains why the member is down; `None` if the member is running and is not
+/// expected to exit.
 fn ended_run(local: &LocalMember, now: i64) -> Option<&Run> {
     let mut runs = local.logs.runs.iter().rev().filter(|run| !run.records.is_empty() || !run.ending.is_empty());
     let last = runs.next().unwrap_or(&NO_RUN);

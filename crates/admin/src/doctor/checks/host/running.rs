@@ -16,7 +16,8 @@ const MIN_RESTARTS: u64 = 2;
 /// For this many seconds after a start, doctor warns about an unused data directory.
 const NEW_SECONDS: f64 = 3600.0;
 
-/// Files that no process uses may be left over from an earlier installation.
+/// The local member, only if its process is running. Configuration files that no process uses may be left over from an
+/// earlier installation.
 fn running(cluster: &Cluster) -> Option<Host<'_>> {
     Host::of(cluster).filter(|host| host.state != State::Down && host.local.process.is_some())
 }
@@ -26,7 +27,7 @@ fn as_warning(mut verdict: Verdict) -> Verdict {
     verdict
 }
 
-/// A probe that cannot succeed.
+/// Detects a kubelet health probe whose URL or path the member does not serve.
 fn wrong_probe(host: &Host) -> Option<Verdict> {
     let flags = ["listen-metrics-urls", "listen-client-http-urls", "listen-client-urls"];
     let served: Vec<&str> = flags.iter().flat_map(|flag| host.setup.urls(flag)).collect();
@@ -67,8 +68,8 @@ pub(super) fn stopped_by_kubelet(host: &Host) -> Option<Verdict> {
     })
 }
 
-/// Reports runs that served clients and were then terminated. Earlier failures to start no longer matter once the
-/// member is running.
+/// Reports earlier member processes that served clients and were then terminated. Earlier failures to start no longer
+/// matter once the member is running.
 pub fn restarts(cluster: &Cluster) -> Option<Verdict> {
     let host = running(cluster)?;
     if let Some(probe) = wrong_probe(&host).filter(|_| host.state == State::Working) {

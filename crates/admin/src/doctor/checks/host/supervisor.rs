@@ -162,7 +162,7 @@ pub fn was_killed(run: &Run) -> bool {
         && !run.ended_with(&["timed out"])
 }
 
-/// Detects a run that ended because it ran out of memory. With cgroup v1, systemd sees only the signal.
+/// Detects a member process that ended because it ran out of memory. With cgroup v1, systemd sees only the signal.
 pub fn out_of_memory(host: &Host, run: &Run) -> Option<Verdict> {
     let is_certain = run.ended_with(&["OOM", "oom-kill"]) || host.exited_with(&["out of memory", "allocate memory"]);
     let of_unit = ["MemoryMax", "MemoryLimit"].into_iter().find_map(|name| {
@@ -188,7 +188,7 @@ pub fn out_of_memory(host: &Host, run: &Run) -> Option<Verdict> {
     )
 }
 
-/// Detects a run that was ended by a limit of the unit or pod.
+/// Detects a member process that was ended by a limit of the unit or pod.
 pub fn limit_of(host: &Host, run: &Run) -> Option<Verdict> {
     let (problem, step) = if run.ended_with(&["Watchdog timeout"]) {
         ("is killed by systemd's watchdog, which it never notifies", "Remove WatchdogSec= from its unit")
