@@ -165,8 +165,8 @@ fn find(log: &Log, times: &Times, moment: Moment) -> Result<i64, BranchError> {
     Ok(at)
 }
 
-/// Revisions that have been compacted but were current at `at`. Loads the whole index, which takes some seconds for ten
-/// million keys.
+/// The revisions of the values that were current at `at`, which is below the compact revision. Loads the whole index,
+/// which takes some seconds for ten million keys.
 fn alive_at(log: Log, recovered: Recovered, at: i64) -> Result<(Store, Vec<Revision>), BranchError> {
     let (store, _) = Store::open(log, recovered)?;
     let mut state = store.reader().past_state(KeyRange::From(Default::default()).into(), at)?;

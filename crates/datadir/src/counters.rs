@@ -1,10 +1,10 @@
-//! Where a restored or rescued cluster continues. Caches rely on revisions never being used twice, and some clients refuse a
-//! lower term than they have seen.
+//! The revision and term at which a restored or rescued cluster continues. Caches rely on revisions never being used
+//! twice, and some clients refuse a lower term than they have seen.
 
 /// The margins cover revisions and terms that clients have seen, but that are in no backup and on no surviving member.
 const REVISION_MARGIN: i64 = 1_000_000_000;
 const TERM_MARGIN: u64 = 1_000;
-/// The first revision is a multiple of this, so that it seldom depends on how far a running cluster has got.
+/// The first revision is a multiple of this, so that slightly different known revisions usually give the same result.
 const REVISION_STEP: i64 = 1_000_000;
 
 /// The numbers in a response header that must never decrease.

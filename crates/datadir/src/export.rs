@@ -142,7 +142,7 @@ pub fn export_on(
     Ok(())
 }
 
-/// Number of entries that are applied before the machine forms a batch.
+/// Number of entries that are applied before the state machine commits them as one batch.
 const APPLY_BATCH: usize = 1000;
 
 /// Reads a member's log from a snapshot record at or before the store's position. Also returns whether the end of the
@@ -154,7 +154,7 @@ pub(crate) fn read_log(disk: &dyn Disk, member: &OfflineMember) -> Result<(Recov
     if log.entries.last().is_some_and(|last| last.position().index < applied) {
         log.entries.clear();
     }
-    // An interrupted rescue has already removed the slots that show the loss.
+    // An interrupted rescue has already removed the WAL's slot files, which are the evidence that its end is missing.
     let is_accepted = alone::has_accepted_incomplete_log(disk, &member.layout);
     let is_accepted = is_accepted.map_err(|error| ExportError::Marker(Box::new(error)))?;
     Ok((log, is_accepted || Wal::is_incomplete(disk, dir)?))

@@ -55,8 +55,8 @@ pub enum ForkError {
     Restore(#[from] RestoreError),
 }
 
-/// Writes the state of the member in `data_dir` to the new file `to.snapshot`, and restores that. The whole log counts,
-/// because clients may have got responses for entries that this member does not know to be committed.
+/// Writes the state of the member in `data_dir` to the new file `to.snapshot`, and restores that. The whole log is
+/// applied, because clients may have got responses for entries that this member does not know to be committed.
 ///
 /// # Errors
 /// See [`ForkError`]. The file may be left behind.

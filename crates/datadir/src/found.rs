@@ -94,7 +94,7 @@ pub(crate) fn inspect(disk: &dyn Disk, layout: &Layout) -> Result<EtcdMember, Im
     drop(source);
     // Later releases cannot serve v2 keys, and start with them only when told to drop them.
     let v2_keys = if is_3_5 { v2_keys(&snapshot.data, &log.entries) } else { Vec::new() };
-    // The records of etcd 3.4 have no configuration.
+    // Snapshot records written by etcd 3.4 have no raft configuration, so take it from the `.snap` file.
     let base = walpb::Snapshot { conf_state: snapshot.metadata.and_then(|metadata| metadata.conf_state), ..last_mark };
     let mut found =
         EtcdMember { reader, version, applied, base, log, replaced: members.buckets, stale: members.stale, v2_keys };
@@ -147,7 +147,7 @@ fn term_at(log: &Recovered, base: &walpb::Snapshot, index: Index) -> Term {
     found.unwrap_or_default().term
 }
 
-/// Rejects a log with entries that this release would not apply as etcd does, and names all of them.
+/// Rejects a log with entries that this release would not apply as etcd does, and names the first such entry.
 fn refuse_unsupported(found: &EtcdMember) -> Result<(), ImportError> {
     for entry in found.log.entries.iter().filter(|entry| entry.position().index > found.applied) {
         let index = entry.position().index;

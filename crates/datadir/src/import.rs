@@ -222,7 +222,7 @@ pub fn import(
         if !paths.has_etcd_files(&**disk)? {
             return Err(ImportError::Both { ready: paths.ready, member: paths.member });
         }
-        // An etcd may have run in the meantime.
+        // Discard the earlier import: etcd may have run and changed its files since then.
         remove_dir(&**disk, &paths.ready)?;
     }
     remove_dir(&**disk, &paths.importing)?;
@@ -447,11 +447,12 @@ fn is_etcd_log_file(file: &str) -> bool {
     [".wal", ".tmp", ".broken"].iter().any(|end| file.ends_with(end))
 }
 
-/// Moves etcd's log aside within its directory, and Dolmen's into it. Every step may already have been done.
+/// Moves etcd's log into a subdirectory of the WAL directory, and Dolmen's log into its place. Every step may already
+/// have been done.
 fn move_log(disk: &dyn Disk, paths: &ImportPaths, dir: &Path, name: &str) -> Result<(), ImportError> {
     disk.create_dir_all(dir).doing("create", dir)?;
-    // Slots beside the directory belong to a log that Dolmen kept there earlier, and that was moved away when etcd took
-    // over.
+    // The WAL slot files beside the directory belong to a log that Dolmen kept there earlier, and that was moved away
+    // when etcd took over.
     Wal::remove_slots(disk, dir)?;
     let marker = paths.ready.join(LOG_MOVED);
     if !disk.exists(&marker).doing("stat", &marker)? {

@@ -27,7 +27,7 @@ pub struct Survivor {
     pub keys: u64,
     /// When its last revision was made, in milliseconds since 1970; 0 if unknown.
     pub time_ms: u64,
-    /// Logs of different timelines cannot be compared.
+    /// Identifies the line of history that the member belongs to. Logs of different timelines cannot be compared.
     pub timeline: Option<Timeline>,
     /// All members, as this one knows them.
     pub members: Vec<Member>,

@@ -43,7 +43,7 @@ pub struct RestoreOptions {
     pub takes_snapshot: bool,
     /// Name of this member in `initial_cluster`.
     pub name: String,
-    /// The default, `<name>.etcd`, has already been applied.
+    /// The data directory to create. The caller fills in the default, `<name>.etcd`.
     pub data_dir: PathBuf,
     /// `None`: `<data-dir>/member/wal`.
     pub wal_dir: Option<PathBuf>,
@@ -54,9 +54,9 @@ pub struct RestoreOptions {
     pub initial_cluster_token: String,
     /// Accept a file without a hash, or with a wrong one.
     pub skip_hash_check: bool,
-    /// Only logged: no memory is mapped.
+    /// Accepted for compatibility with etcd. The value is only logged: no memory is mapped.
     pub initial_memory_map_size: u64,
-    /// 0: none. Other values require `mark_compacted`, which the caller checks.
+    /// The amount to add to the revision; 0 for none. Other values require `mark_compacted`, which the caller checks.
     pub bump_revision: u64,
     /// Mark all revisions up to the bumped one as compacted.
     pub mark_compacted: bool,
@@ -274,7 +274,7 @@ impl Build<'_> {
                 let syncer = scope.spawn(|| receiver.into_iter().try_for_each(|()| to.sync_data()));
                 let hasher = scope.spawn(|| (!self.options.skip_hash_check).then(|| hash(&*from, body)).transpose());
                 let copied = copy(&*from, &*to, db, body, report, &mut || {
-                    // A thread that is still busy needs no further signal.
+                    // If the channel is full, the sync thread already has a request waiting.
                     let _busy = sender.try_send(());
                 });
                 drop(sender);
@@ -284,7 +284,7 @@ impl Build<'_> {
                 digest.unwrap_or_else(|_| Err(panicked())).doing("read", source)
             })?
         } else {
-            // A simulated disk counts its calls, so they must be sequential.
+            // A simulated disk injects faults by call number, so use one thread to keep the order fixed.
             copy(&*from, &*to, db, body, report, &mut || {})?;
             (!self.options.skip_hash_check).then(|| hash(&*from, body)).transpose().doing("read", source)?
         };
@@ -304,7 +304,7 @@ impl Build<'_> {
         let file = self.disk.open(db, OpenMode::Read).doing("open", db)?;
         let reader = BoltReader::open(FileReader(file)).map_err(invalid_database)?;
         if self.options.skip_hash_check {
-            // There is no hash to verify the bytes.
+            // The hash was not verified, so check the structure of the database instead.
             reader.check().map_err(invalid_database)?;
         }
         let mut edit = reader.edit().map_err(invalid_database)?;
@@ -400,7 +400,7 @@ pub(crate) fn conf_state(bootstrap: &Bootstrap) -> ConfState {
 fn make_log(disk: &Arc<dyn Disk>, bootstrap: &Bootstrap, dir: &Path, options: WalOptions) -> Result<(), RestoreError> {
     let parent = parent_of(dir);
     disk.create_dir_all(parent).doing("create", parent)?;
-    // Slots left over from an earlier log do not apply to this one.
+    // WAL slot files left over from an earlier log do not apply to this one.
     Wal::remove_slots(&**disk, dir)?;
     let (metadata, base, state) = log_start(bootstrap);
     let mut wal = Wal::create(disk.clone(), dir, metadata, options)?;

@@ -71,7 +71,7 @@ pub(crate) fn verify(disk: &Arc<dyn Disk>, dir: &Path, options: &Options, found:
         }
         Ok(())
     };
-    // A simulated disk counts its calls, so they must be sequential.
+    // A simulated disk injects faults by call number, so use one thread to keep the order fixed.
     if found.reader.file().0.descriptor().is_none() {
         return compare(b"", None);
     }

@@ -127,7 +127,7 @@ impl SnapshotFile {
                 (build(), verifier.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
             })
         } else {
-            // A simulated disk counts its calls, so they must be sequential.
+            // A simulated disk injects faults by call number, so use one thread to keep the order fixed.
             (build(), self.verify())
         };
         // Report a damaged file first, because it also explains a failed build.

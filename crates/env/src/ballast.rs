@@ -19,33 +19,36 @@ use crate::disk::{Disk, DiskFile, DiskLock, Need, OpenMode, is_full};
 const STEPS: u64 = 256;
 
 // The following thresholds are in sixteenths of the ballast.
-/// The share that is spent at [`BallastLevel::Full`]. It covers the time in which history and log shrink.
+/// [`BallastLevel::Full`] begins when this many sixteenths of the ballast file were released for required writes. That
+/// space lasts while the history and the raft log shrink.
 const FULL: u64 = 2;
-/// The share that is spent at [`BallastLevel::Critical`]. The rest is still enough to rewrite a segment that is half
-/// garbage.
+/// [`BallastLevel::Critical`] begins when this many sixteenths of the ballast file were released for required writes.
+/// The rest is still enough to rewrite a segment that is half garbage.
 const CRITICAL: u64 = 10;
-/// The share that deferrable work must leave for the log and the store.
+/// Sixteenths of the ballast file that deferrable work must leave for the raft log and the store.
 const FLOOR: u64 = 1;
 
 /// How much of a ballast has been released, from the least to the most.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BallastLevel {
-    /// Nothing. A ballast that could never be created is intact too.
+    /// No space was released. A ballast that could never be created is intact too.
     #[default]
     Intact,
-    /// A little, or only to deferrable work, which gives it back.
+    /// Less than an eighth of the ballast was released for required writes. Deferrable work may have more, but gives it
+    /// back.
     InUse,
-    /// An eighth or more. This lasts until less than a sixteenth is spent.
+    /// At least an eighth of the ballast was released for required writes. This level lasts until that falls below a
+    /// sixteenth.
     Full,
-    /// Five eighths or more.
+    /// At least five eighths of the ballast were released for required writes, or less than a sixteenth is left.
     Critical,
-    /// All of it, and a required allocation still fails.
+    /// The whole ballast was released, and a required allocation still fails.
     Exhausted,
 }
 
 /// What the owner of a [`BallastDisk`] does about a shortage. It is called on the thread that allocates.
 pub trait ShortageHandler: Send + Sync {
-    /// The level may have risen.
+    /// Called when the [`BallastLevel`] may have risen.
     fn notify(&self);
     /// Pauses before a required allocation is repeated. Returns false to let it fail.
     fn wait(&self) -> bool;
@@ -74,7 +77,7 @@ struct Ballast {
     path: PathBuf,
     /// Locked while space is being released or taken back. `None` until the file is first used.
     released: Mutex<Option<Released>>,
-    /// Has its own lock, which is never held during a call to the disk.
+    /// The level has its own lock, which is never held during a call to the disk.
     level: Mutex<BallastLevel>,
 }
 
@@ -82,7 +85,7 @@ struct Ballast {
 #[derive(Clone, Copy)]
 struct Released {
     total: u64,
-    /// The part that went to [`Need::Required`].
+    /// The bytes of `total` that were released for [`Need::Required`].
     spent: u64,
 }
 
@@ -115,8 +118,8 @@ impl Ballast {
 }
 
 impl BallastDisk {
-    /// Each of `files` serves the files in its directory, and the first one also all others. [`BallastDisk::refill`] creates
-    /// them, with up to `max_bytes` each.
+    /// `files` are the ballast files. Each releases space for the files in its directory, and the first one also for
+    /// files elsewhere. [`BallastDisk::refill`] creates them, with up to `max_bytes` each.
     pub fn new(disk: Arc<dyn Disk>, files: Vec<PathBuf>, max_bytes: u64, handler: Arc<dyn ShortageHandler>) -> Self {
         assert!(!files.is_empty(), "there is a ballast for every path");
         let ballast = |path| Ballast { path, released: Mutex::default(), level: Mutex::default() };
@@ -168,7 +171,7 @@ impl BallastDisk {
         }
         let space = self.disk.free_bytes(ballast.dir())?.saturating_add(held);
         let target = self.sizes().find(|size| *size <= space / 2).unwrap_or(0);
-        // This also fills the holes of a sparse copy.
+        // This also fills the holes of a ballast that was copied as a sparse file.
         if target > 0 && target >= held { self.open_ballast(ballast)?.allocate(target) } else { Ok(()) }
     }
 

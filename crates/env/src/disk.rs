@@ -21,9 +21,11 @@ pub enum OpenMode {
 /// What depends on an allocation, which decides what a [`crate::BallastDisk`] does for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// The member cannot continue without it. It gets the whole ballast, and then waits for space.
+    /// The member cannot continue without it. The allocation may use all the space held in the ballast file, and then
+    /// waits for space.
     Required,
-    /// The caller can give up, and try again later. It leaves a sixteenth of the ballast, and never waits.
+    /// The caller can give up, and try again later. The allocation leaves a sixteenth of the space held in the ballast
+    /// file, and never waits.
     Deferrable,
 }
 

@@ -15,7 +15,8 @@ use std::time::{Duration, Instant};
 const PART: u64 = 2 << 20;
 const LONGEST_PAUSE: Duration = Duration::from_millis(20);
 
-/// The magic numbers of ext4 and XFS, where a lease proves that nobody maps a file. On overlayfs it does not.
+/// The magic numbers of ext4 and XFS, where a file lease (`F_SETLEASE`) proves that nobody maps a file. On overlayfs it
+/// does not.
 const FILE_SYSTEMS: [u32; 2] = [0xef53, 0x5846_5342];
 /// fcntl(2); `libc` lacks it.
 const F_SETSIG: libc::c_int = 10;

@@ -171,7 +171,8 @@ impl DiskFile for RealFile {
     }
 
     fn write_back(&self, offset: u64) -> io::Result<()> {
-        // Some file systems ignore the call below, and a device's cache is a backlog too.
+        // Do a full sync every 8 MiB: some file systems ignore `sync_file_range`, and data in the device's cache delays
+        // other syncs too.
         if offset > 0 && offset.is_multiple_of(8 << 20) {
             return self.sync_data();
         }

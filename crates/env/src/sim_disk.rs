@@ -45,7 +45,7 @@ pub enum PowerLoss {
 }
 
 impl PowerLoss {
-    /// All shapes, for tests that try each one.
+    /// All kinds of power loss, for tests that try each one.
     pub const ALL: [Self; 5] = [Self::LoseAll, Self::KeepAll, Self::TornPrefix, Self::SectorHoles, Self::GarbageTail];
 }
 

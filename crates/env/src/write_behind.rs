@@ -26,7 +26,7 @@ enum Step {
 /// Returns a file whose writes return before they are done. The first that fails makes all later calls fail, so a
 /// successful sync covers them all. Space must be allocated before it is written.
 ///
-/// A simulated file counts its calls, so it is returned as it is.
+/// A simulated file is returned as it is: its disk injects faults by call number, so the order must be fixed.
 ///
 /// # Errors
 /// The thread cannot be started.

@@ -1,4 +1,5 @@
-//! Supplies the history that a member which began with a snapshot lacks, and restores the order in which records died.
+//! Supplies the history that a member which began with a snapshot lacks, and restores the order in which records were
+//! superseded.
 
 use std::collections::BTreeMap;
 
@@ -49,7 +50,7 @@ impl Reader {
     /// # Errors
     /// The store is damaged.
     pub fn superseded(&self, from: Revision, to: i64, bytes: usize) -> Result<Superseded, RangeError> {
-        // The order matters: anything dropped after this is still in the view.
+        // Take the view before reading the history floor: records that are dropped later are still in the view.
         let read = self.read();
         let (compact_revision, floor) = (read.compact_revision().unwrap_or(0), self.history_floor());
         let routine_to = self.sizes().routine_to;

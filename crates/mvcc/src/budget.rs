@@ -1,14 +1,14 @@
 use dolmen_revlog::Take;
 
-/// Limits the work of one slice. It counts work instead of measuring time, so that the same work always ends at the same
-/// key.
+/// Limits the work that a long read or write does in one step, before other tasks may run. It counts work instead of
+/// measuring time, so that the same work always ends at the same key.
 #[derive(Clone, Copy, Debug)]
 pub struct Budget {
     left: usize,
     may_wait: bool,
 }
 
-/// The budget of a reader's turn: a fraction of a millisecond.
+/// The bytes that a read may process in one step: a fraction of a millisecond.
 const TURN: usize = 128 << 10;
 
 /// The cost of visiting a key, in addition to its bytes, as measured.
@@ -25,7 +25,7 @@ impl Budget {
         Self::new(usize::MAX)
     }
 
-    /// The budget of one turn of a read that lets other tasks run in between.
+    /// The budget of one step of a read that lets other tasks run in between.
     pub fn turn() -> Self {
         Self::new(TURN)
     }
@@ -47,7 +47,7 @@ impl Budget {
         self.may_wait
     }
 
-    /// The payloads that may be read now.
+    /// How many bytes of payloads may still be read, and whether the read may wait for a disk.
     pub(crate) fn take(&self) -> Take {
         Take::new(self.left, self.may_wait)
     }

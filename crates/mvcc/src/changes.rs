@@ -9,7 +9,7 @@ use crate::kv::KeyValueRef;
 use crate::range::RangeError;
 use crate::reader::{ReadTxn, Reader};
 
-/// Number of records per turn, which takes a fraction of a millisecond.
+/// Number of records that one call of `turn` reads, which takes a fraction of a millisecond.
 const TURN: usize = 1024;
 /// Number of revisions whose records are counted together.
 const WINDOW: i64 = 4096;
@@ -47,7 +47,7 @@ impl Reader {
     /// [`NewestChanges::find_first`] and then [`NewestChanges::turn`] until each is done. Revisions before the complete
     /// history are left out.
     pub fn newest_changes(&self, revisions: RangeInclusive<i64>, max_records: usize) -> NewestChanges {
-        // The order matters: anything dropped after this is still in the view.
+        // Take the view before reading the history floor: records that are dropped later are still in the view.
         let read = self.read();
         let asked = self.complete_floor().max(*revisions.start())..=read.revision().min(*revisions.end());
         let first = asked.end() + 1;

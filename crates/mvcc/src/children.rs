@@ -16,7 +16,7 @@ const NAME_BYTES: usize = 1 << 20;
 const VALUE_BYTES: usize = 16 << 20;
 /// The cost of counting one range with nothing changed in it, in visited keys.
 const COUNT_COST: usize = 32;
-/// Counting one folder may use [`ChildrenOptions::count_keys`] divided by this number.
+/// The keys visited to count one child prefix are limited to [`ChildrenOptions::count_keys`] divided by this number.
 const FOLDER_SHARE: usize = 32;
 
 /// What to list, and how much work a page may take.
@@ -31,13 +31,13 @@ pub struct ChildrenOptions {
     pub limit: usize,
     /// The revision to list; 0 for the current one.
     pub revision: i64,
-    /// The page ends after this many turns.
+    /// The page ends after this many calls of [`Children::turn`].
     pub turns: usize,
-    /// Approximate number of keys that may be visited for the counts of all folders.
+    /// Approximate number of keys that may be visited to count the keys under all child prefixes of a page.
     pub count_keys: usize,
 }
 
-/// A key or a folder.
+/// A key, or a folder: the common prefix of some keys, up to the next delimiter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Child {
     Key(KeyInfo),
@@ -50,7 +50,7 @@ pub enum Child {
     },
 }
 
-/// A part of a listing.
+/// One page of a listing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChildrenPage {
     /// In key order.
@@ -83,8 +83,8 @@ impl Reader {
     }
 }
 
-/// The folder directly under a prefix of `prefix_len` bytes that contains `key`; `None` if the key itself is a child.
-/// `delimiter` must not be empty.
+/// The prefix of `key` that ends with the first delimiter after `prefix_len` bytes; `None` if the key itself is a
+/// child. `delimiter` must not be empty.
 pub fn folder_of<'k>(key: &'k [u8], prefix_len: usize, delimiter: &[u8]) -> Option<&'k [u8]> {
     let is_delimiter = |bytes: &[u8]| bytes[0] == delimiter[0] && bytes == delimiter;
     let at = key.get(prefix_len..)?.windows(delimiter.len()).position(is_delimiter)?;
@@ -131,7 +131,7 @@ impl Children {
         ChildrenPage { children, next: self.cursor.position(), revision: self.cursor.read.revision() }
     }
 
-    /// Counts a folder that is known to have a key.
+    /// Counts the keys under a child prefix, which is known to have at least one.
     fn folder(&mut self, prefix: Bytes, budget: &mut Budget) -> Result<Child, RangeError> {
         let for_page = self.options.count_keys;
         let allowed = (for_page / FOLDER_SHARE).min(for_page.saturating_sub(self.counted)).max(1);

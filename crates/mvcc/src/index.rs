@@ -354,7 +354,8 @@ impl Node {
         flow
     }
 
-    /// Does the same for those of the given keys that exist. The keys must be in order, so that each leaf is looked up once.
+    /// Adds a tombstone to those of the given keys that exist. The keys must be in order, so that each leaf is looked
+    /// up once.
     fn tombstones_of(
         &mut self,
         totals: &mut Totals,

@@ -47,7 +47,6 @@ struct Mark {
 }
 
 /// The first four bytes as a number, padded with zeroes.
-/// more than the rest of a search.
 fn head(suffix: &[u8]) -> u32 {
     let byte = |at: usize| suffix.get(at).copied().unwrap_or(0);
     u32::from_be_bytes([byte(0), byte(1), byte(2), byte(3)])

@@ -9,7 +9,7 @@ use crate::store::Store;
 /// The states at these two revisions are known, and none between them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Missed {
-    /// 0 for the first copy.
+    /// The last known revision before the missed ones; 0 for the initial copy of the other store.
     pub after: i64,
     pub before: i64,
 }
@@ -38,7 +38,7 @@ impl Reader {
         self.shared.missed.lock().iter().copied().find(|it| it.after < revision && revision < it.before)
     }
 
-    /// Whether a copy was made, and none is in progress.
+    /// Whether the keys of another store were copied into this one, and no copying is in progress.
     pub fn is_complete_copy(&self) -> bool {
         let revision = self.revision();
         self.shared.missed.lock().last().is_some_and(|last| last.before <= revision)

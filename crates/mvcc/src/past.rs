@@ -4,7 +4,8 @@
 //! thousand per turn. The log knows the revision from which nothing is missing ([`Reader::history_floor`]). Records that
 //! were superseded before may be partly gone: an old put may still exist while the deletion that followed it does not. So a
 //! record below the floor only counts if a later one confirms it. Versions that were thinned out are reported as [`Gap`]s.
-//! The folders of [routine objects](crate::routine) have their own, higher floor, below which only confirmed records count.
+//! The key prefixes of [routine objects](crate::routine) have their own, higher floor, below which only confirmed
+//! records count.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -19,9 +20,9 @@ use crate::reader::{ReadTxn, Reader};
 use crate::routine::{folder_gaps, is_routine, may_be_routine};
 use crate::thinning::{FIRST_KEPT, Gap, Records, Version, gap};
 
-/// Number of record heads read per turn, which takes about a millisecond.
+/// Number of record headers that one call of `turn` reads, which takes about a millisecond.
 const TURN: usize = 8192;
-/// Reading a value costs as much as this number of heads.
+/// Reading a value costs as much as reading this many record headers.
 const VALUE_COST: usize = 128;
 /// Approximate memory used for a key in a map, in addition to its bytes.
 const KEY_OVERHEAD: usize = 128;
@@ -66,7 +67,7 @@ pub struct PastState {
     floor: i64,
     thinned_to: i64,
     routine_to: i64,
-    /// The work of this turn, in record heads.
+    /// The work done in the current call of `turn`, counted in record headers read.
     work: usize,
     records: Records,
     found: BTreeMap<Bytes, KeyState>,
@@ -79,12 +80,12 @@ pub struct PastChanges {
     read: ReadTxn,
     filter: PastFilter,
     revisions: RangeInclusive<i64>,
-    /// 0 if the revisions are complete.
+    /// The revision up to which versions may have been thinned out; 0 if the requested revisions lack none.
     thinned_to: i64,
     records: Records,
-    /// The last version of each key that a gap may follow.
+    /// The last version seen of each key whose later versions may have been thinned out.
     last: BTreeMap<Bytes, Version>,
-    /// Gaps for the first page.
+    /// The ranges of missing changes to report with the first page.
     gaps: Vec<Gap>,
     held: usize,
 }
@@ -107,7 +108,7 @@ impl PastChange {
     }
 }
 
-/// The result of a turn of [`PastChanges`].
+/// The result of one call of [`PastChanges::turn`].
 #[derive(Debug, Default)]
 pub struct PastPage {
     pub changes: Vec<PastChange>,
@@ -190,7 +191,7 @@ impl Reader {
     /// Returns a view, the history floor, and the revision up to which versions are thinned out (0 if none are missing
     /// from `at` on).
     fn past(&self, at: i64) -> Result<(ReadTxn, i64, i64), RangeError> {
-        // The order matters: anything dropped after this is still in the view.
+        // Take the view before reading the history floor: records that are dropped later are still in the view.
         let read = self.read();
         let Sizes { history_floor, thinned_to, .. } = self.sizes();
         let floor = self.known_from(history_floor.max(1));
@@ -260,7 +261,8 @@ impl PastState {
             self.insert(next.key, KeyState { version, alive: false, is_certain: true, is_followed: true });
         } else if let Some(key_state) = key_state {
             if !key_state.is_certain && self.at < floor {
-                // Records between the two may have been dropped as part of a routine object.
+                // Records between the key's last known version and `next` may have been dropped from the history, as
+                // those of a deleted Event or disposable Pod.
                 key_state.alive = if next.tombstone && next.rev.main <= floor {
                     self.work += VALUE_COST;
                     !is_routine(&self.read.payload(key_state.version.rev)?)
@@ -313,12 +315,12 @@ impl PastState {
         Some(gap)
     }
 
-    /// Number of remaining gaps.
+    /// Number of gaps in the history that [`PastState::next_gap`] has yet to return.
     pub fn gaps(&self) -> usize {
         self.gaps.len()
     }
 
-    /// The revisions of the remaining keys' values, in key order.
+    /// The revisions of the remaining keys' values, in revision order.
     pub fn revisions(&self) -> Vec<Revision> {
         let mut revisions: Vec<_> = self.found.values().map(|key_state| key_state.version.rev).collect();
         revisions.sort_unstable();

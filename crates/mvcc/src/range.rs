@@ -67,8 +67,8 @@ pub struct RangeOptions {
     pub max_mod_revision: i64,
     pub min_create_revision: i64,
     pub max_create_revision: i64,
-    /// Do not wait for a disk: the read fails if a value is not in memory ([`RangeError::is_cold`]). For a read in slices,
-    /// the budget determines this.
+    /// Do not wait for a disk: the read fails if a value is not in memory ([`RangeError::is_cold`]). For a read in
+    /// several steps, the budget determines this.
     pub nonblocking: bool,
 }
 
@@ -249,7 +249,7 @@ fn load(items: &mut [Item], read: ReadFirst<'_>, budget: &mut Budget) -> Result<
 /// Number of items that are sorted at a time, before the sorted runs are merged; takes about a millisecond.
 const RUN: usize = 4096;
 
-/// A range that is read in slices; see [`crate::Txn::read_later`].
+/// A range that is read in several bounded steps; see [`crate::Txn::read_later`].
 pub struct RangeSlices {
     low: Bytes,
     high: Option<Bytes>,

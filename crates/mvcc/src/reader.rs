@@ -117,7 +117,7 @@ impl Reader {
         Ok(log.get(rev)?)
     }
 
-    /// Damaged records that readers could not report themselves; see [`dolmen_revlog::Reader::damaged`].
+    /// The known damaged records; see [`dolmen_revlog::Reader::damaged`].
     pub fn damaged(&self) -> Vec<Arc<dolmen_revlog::Error>> {
         self.log().damaged()
     }
@@ -204,7 +204,7 @@ impl Reader {
         let dolmen_revlog::Error::Record { revision: rev, .. } = error else { return Err(error.into()) };
         let log = self.log();
         log.note_damaged(&error);
-        // The growing file has no footer.
+        // Take the key from the segment's footer, or else from the index: the growing file has no footer.
         let key = log.described(rev).map(|(meta, _)| meta.key).or_else(|| self.key_of(rev));
         // Compaction has removed the key, so its revision can no longer be read either.
         let key = key.ok_or(RangeError::Compacted)?;

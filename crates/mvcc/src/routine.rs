@@ -2,8 +2,9 @@
 //! They are dropped first when the history is too large.
 //!
 //! All records of such an object are dropped, including its tombstone, so no record reveals that it is missing. The log
-//! stores the revision before which objects may be missing, and a read of their folders at an earlier revision gets one
-//! [`Gap`] for each folder. Reclaim rewrites one segment at a time, so any of the object's records may still exist.
+//! stores the revision before which objects may be missing, and a read of their key prefixes at an earlier revision
+//! gets one [`Gap`] for each prefix. Reclaim rewrites one segment at a time, so any of the object's records may still
+//! exist.
 
 use std::collections::BTreeMap;
 
@@ -17,22 +18,24 @@ use crate::range::RangeError;
 use crate::reader::Reader;
 use crate::thinning::{Gap, MAX_CHOSEN, Records, TURN};
 
-/// Maximum number of keys in a pass, in some 60 MB. Further ones wait for the next pass.
+/// Maximum number of deleted keys that one pass over the log tracks, in about 60 MB. Further ones wait for the next
+/// pass.
 const MAX_KEYS: usize = 1 << 18;
 /// Maximum number of versions that a pass tracks, in 32 MB. Objects with versions beyond this limit are kept.
 const MAX_VERSIONS: usize = 1 << 21;
 
-/// Whether a key is in one of the folders of routine objects.
+/// Whether a key is under the prefix of Kubernetes Events or Pods.
 pub(crate) fn may_be_routine(key: &[u8]) -> bool {
     key.starts_with(EVENTS) || key.starts_with(PODS)
 }
 
-/// Whether an encoded `KeyValue` is a version of a routine object.
+/// Whether an encoded `KeyValue` is a version of a disposable Kubernetes object, whose history is dropped first.
 pub(crate) fn is_routine(payload: &[u8]) -> bool {
     KeyValueRef::decode(payload).is_some_and(|kv| is_disposable(kv.key, kv.value))
 }
 
-/// The gaps of a read of `range` before revision `routine_to`: one in each folder, at its first possible unknown key.
+/// The gaps of a read of `range` before revision `routine_to`: one under the prefix of Events and one under that of
+/// Pods, each at the first key that may be missing.
 pub(crate) fn folder_gaps(range: &KeyRange, routine_to: i64, is_known: impl Fn(&Bytes) -> bool) -> Vec<Gap> {
     let gap = |folder: &'static [u8]| {
         let mut key = range.start().clone().max(Bytes::from_static(folder));
@@ -44,8 +47,8 @@ pub(crate) fn folder_gaps(range: &KeyRange, routine_to: i64, is_known: impl Fn(&
     [EVENTS, PODS].into_iter().filter_map(gap).collect()
 }
 
-/// A search for routine objects, in the order of their deletions; see [`crate::Thinning::routine`]. Each pass collects the
-/// next deleted keys, and then their versions, so living objects cost no memory.
+/// A search for deleted Events and disposable Pods, in the order of their deletions; see [`crate::Thinning::routine`].
+/// Each pass collects the next deleted keys, and then their versions, so living objects cost no memory.
 pub struct Routine {
     reader: Reader,
     deletions: Records,
@@ -55,7 +58,7 @@ pub struct Routine {
     versions: usize,
     /// The revision of the last deletion in this pass.
     last: i64,
-    /// `None` while keys are collected.
+    /// The scan for the versions of `keys`; `None` while the keys are still being collected.
     records: Option<Records>,
 }
 

@@ -68,7 +68,7 @@ pub(crate) struct Writer {
     pub(crate) open: Option<SuspendedTxn>,
 }
 
-/// A request that is suspended between two slices.
+/// A request that is suspended between two steps of its work.
 pub(crate) struct SuspendedTxn {
     pub(crate) main: i64,
     /// Number of changes so far.
@@ -139,8 +139,9 @@ impl Capture {
         }
     }
 
-    /// The revision from which records are taken from the tail. The view may have those too, because a commit appends them to
-    /// the log before it takes the lock; and it may have the first records of the same request, if that was written in parts.
+    /// The revision from which records are taken from `tail`, the list of uncommitted records. The view may have those
+    /// too, because a commit appends them to the log before it takes the lock; and it may have the first records of the
+    /// same request, if that was written in parts.
     fn tail_begins(&self) -> Revision {
         self.tail.first().map_or(Revision::end_of(i64::MAX), |first| first.rev)
     }
@@ -186,8 +187,8 @@ impl Capture {
     }
 
     /// Like [`Capture::records`], for a range of keys, at a cost proportional to the number of its records. Callers
-    /// count items to end a turn, so work that finds nothing yields placeholder records outside the range, which they
-    /// must skip.
+    /// count items to limit their work per step, so work that finds nothing yields placeholder records outside the
+    /// range, which they must skip.
     pub(crate) fn records_of(
         &self,
         keys: &KeyRange,
@@ -619,8 +620,9 @@ impl Store {
     /// Removes superseded revisions from the index, visiting about `budget_keys` keys and revisions, and reports them as
     /// dead to the log. Returns whether there is more to do now.
     ///
-    /// If there is nothing to do, this is cheap and does not need the lock held by readers, so it may be called on every
-    /// turn of a loop. There is nothing to do until the compaction is committed, and while a reader pins an older revision.
+    /// If there is nothing to do, this is cheap and does not need the lock held by readers, so it may be called on
+    /// every iteration of a loop. There is nothing to do until the compaction is committed, and while a reader pins an
+    /// older revision.
     pub fn compact_step(&mut self, budget_keys: usize) -> bool {
         // The log drops nothing before the batch that moves the compact revision is durable. But it does not know of a
         // compaction that is not committed yet, so it would drop records that are still needed after a crash.
@@ -667,8 +669,8 @@ impl Store {
         if self.prune.done >= self.floor { self.floor } else { self.floor.min(self.shared.lowest_pin(self.epoch)) }
     }
 
-    /// Ends an apply run: writes everything since the last commit, with the table changes and the raft position, to the log
-    /// as one atomic batch.
+    /// Ends a group of applied raft entries: writes everything since the last commit, with the table changes and the
+    /// raft position, to the log as one atomic batch.
     pub fn commit(&mut self, index: RaftIndex, term: Term, tables: Vec<TableOp>) {
         // Under load, the next batch has about the same size as this one.
         let next = Vec::with_capacity(self.writer.records.len().next_power_of_two().min(512));

@@ -30,11 +30,12 @@ const LAST_KEPT: i64 = 1000;
 const MIN_CHANGES: i64 = 16;
 /// Maximum number of keys that are tracked, in some 60 MB. Further ones are not thinned.
 const MAX_KEYS: usize = 1 << 18;
-/// Maximum number of periods.
+/// Maximum number of periods into which the history is divided. Each keeps the first and last version of a key.
 const PERIODS: u64 = 8;
-/// Number of records that one turn reads, which takes some ten milliseconds.
+/// Number of records that one call of `count` or `choose` reads, which takes some ten milliseconds.
 pub(crate) const TURN: usize = 1 << 15;
-/// Maximum number of records that one turn chooses, which the log marks in about a millisecond.
+/// Maximum number of records that one call of `choose` selects. The log marks that many as droppable in about a
+/// millisecond.
 pub(crate) const MAX_CHOSEN: usize = 2048;
 
 pub(crate) type Records = Box<dyn Iterator<Item = Result<RecordMeta, dolmen_revlog::Error>> + Send>;
@@ -43,10 +44,10 @@ pub(crate) type Records = Box<dyn Iterator<Item = Result<RecordMeta, dolmen_revl
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Gap {
     pub key: Bytes,
-    /// The revision of the last version before them; if that is gone too, of the key's creation. 0 if routine objects
-    /// may be missing altogether, from this key to the end of its resource's folder.
+    /// The revision of the last version before the missing ones; if that is gone too, of the key's creation. 0 if
+    /// routine objects may be missing altogether, from this key to the end of its resource's key prefix.
     pub after: i64,
-    /// The revision of the first version after them.
+    /// The revision of the first version after the missing ones.
     pub before: i64,
 }
 
@@ -151,7 +152,7 @@ impl Reader {
 }
 
 impl Thinning {
-    /// Begins to search the same revisions for routine objects.
+    /// Begins to search the same revisions for deleted Events and disposable Pods.
     pub fn routine(&self) -> Routine {
         Routine::new(self.reader.clone(), self.to)
     }

@@ -1,4 +1,5 @@
-//! Range reads in turns, between which the caller can check the time, let other tasks run, or move to another thread.
+//! Range reads in bounded steps, called turns, between which the caller can check the time, let other tasks run, or
+//! move to another thread.
 //!
 //! All turns see the same revision, which a pin keeps readable. The index lock is held while keys are counted and collected,
 //! for a limited number per turn, but not while payloads are read.
@@ -13,19 +14,20 @@ use crate::range::{RangeError, RangeOptions, RangeResult, RangeSlices, Source};
 use crate::reader::Reader;
 use crate::store::{Capture, Pin, Shared};
 
-/// See the module documentation. Superseded revisions are kept while this value exists, so complete or drop it soon.
+/// A range read that runs in bounded steps. Superseded revisions are kept while this value exists, so complete or drop
+/// it soon.
 pub struct RangeRead {
     shared: Arc<Shared>,
     capture: Capture,
-    /// `None` if the first turn collected everything.
+    /// Keeps the revision in the index; `None` if the first step collected all keys.
     _pin: Option<Pin>,
     slices: RangeSlices,
-    /// The result, if the first turn completed it.
+    /// The result, if the first step completed it.
     result: Option<RangeResult>,
 }
 
 impl Reader {
-    /// Begins to read a range in turns.
+    /// Begins to read a range in bounded steps: call [`RangeRead::turn`] until it returns the result.
     ///
     /// # Errors
     /// As for [`Reader::range`].
@@ -62,7 +64,8 @@ impl Reader {
 }
 
 impl RangeRead {
-    /// Runs the next turn. Returns the result once it is complete, and must not be called again after that.
+    /// Continues the read until the budget is spent. Returns the result once it is complete, and must not be called
+    /// again after that.
     ///
     /// # Errors
     /// The store is damaged, or the read would have to wait for a disk and the budget does not allow it.
@@ -92,7 +95,7 @@ impl RangeRead {
     }
 }
 
-/// Runs one turn of a read from `capture`. Its index is pinned as long as it is needed.
+/// Runs one step of a read from `capture`. Its index is pinned as long as it is needed.
 pub(crate) fn turn(
     shared: &Shared,
     capture: &Capture,

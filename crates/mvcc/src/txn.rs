@@ -73,7 +73,8 @@ pub struct Change {
 /// become visible to readers together when it is finished or dropped. Changes are never rolled back, but see
 /// [`Txn::abandon`].
 ///
-/// Its own reads see its changes. It holds the store's lock; a long request releases it between slices ([`Txn::suspend`]).
+/// Its own reads see its changes. It holds the store's lock; a long request releases it between steps
+/// ([`Txn::suspend`]).
 pub struct Txn<'s> {
     inner: RwLockWriteGuard<'s, Inner>,
     writer: &'s mut Writer,
@@ -116,7 +117,7 @@ impl<'s> Txn<'s> {
         self.inner.compact
     }
 
-    /// The changes made so far in this slice.
+    /// The changes made since the request began or was last resumed.
     pub fn changes(&self) -> &[Change] {
         &self.changes
     }
@@ -332,8 +333,8 @@ impl<'s> Txn<'s> {
         });
     }
 
-    /// Ends a slice: releases the lock, and keeps the changes, which readers do not see yet. Returns the changes of this
-    /// slice. Continue with [`crate::Store::resume`].
+    /// Pauses the request: releases the lock, and keeps the changes, which readers do not see yet. Returns the changes
+    /// made since it began or was last resumed. Continue with [`crate::Store::resume`].
     pub fn suspend(mut self) -> Vec<Change> {
         let records = self.writer.records.split_off(self.first_record);
         self.writer.open = Some(SuspendedTxn { main: self.main, subs: self.subs, records });
@@ -341,8 +342,8 @@ impl<'s> Txn<'s> {
         std::mem::take(&mut self.changes)
     }
 
-    /// Ends the request, and makes its changes visible. Returns those of the last slice, in order, one per event. If a
-    /// request without slices made no change, its revision is not used up.
+    /// Ends the request, and makes its changes visible. Returns those made since it began or was last resumed, in
+    /// order, one per event. If a request that was never suspended made no change, its revision is not used up.
     pub fn finish(mut self) -> Vec<Change> {
         std::mem::take(&mut self.changes)
     }

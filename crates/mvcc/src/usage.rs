@@ -1,7 +1,7 @@
 //! Determines which keys use the space of a store.
 //!
 //! Like [`crate::past`], this scans the heads of the log's records, a few thousand per turn, without reading payloads. The
-//! index determines the standing of each record.
+//! index determines whether each record is current, superseded or compacted.
 
 use dolmen_revlog::RecordMeta;
 use dolmen_types::Revision;
@@ -9,7 +9,7 @@ use dolmen_types::Revision;
 use crate::range::RangeError;
 use crate::reader::{ReadTxn, Reader};
 
-/// Number of record heads read per turn, which takes about a millisecond.
+/// Number of record headers that one call of `turn` reads, which takes about a millisecond.
 const TURN: usize = 4096;
 /// Number of records that are looked up while the index lock is held.
 const LOOKUPS_PER_LOCK: usize = 256;

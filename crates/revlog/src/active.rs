@@ -33,12 +33,12 @@ pub(crate) struct Active {
 #[derive(Default)]
 struct Inner {
     chunks: Vec<Vec<Slot>>,
-    /// The keys of each chunk.
+    /// For each chunk, a Bloom filter of the prefixes of its keys.
     filters: Vec<PrefixFilter>,
     count: usize,
     /// The first bytes of the file, which are durable and never change again.
     mapped: Mapping,
-    /// The later frames.
+    /// The frames after the mapped bytes, which are read from memory.
     frames: VecDeque<Frame>,
 }
 
@@ -72,7 +72,8 @@ impl Active {
             let record = &frame[(slot.offset - offset) as usize..];
             match Head::parse(record) {
                 Some(head) => filter.insert(&record[head.key_range()]),
-                // Lookups must find the damage.
+                // The record is damaged and its key unknown. Match all keys, so that lookups read it and report the
+                // damage.
                 None => filter.insert_all(),
             }
         }

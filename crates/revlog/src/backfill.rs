@@ -17,7 +17,7 @@ use crate::log::Log;
 use crate::reclaim::Task;
 use crate::record::NewRecord;
 
-/// The progress of copying.
+/// The progress of a backfill, which copies older history from another member.
 pub(crate) struct Backfill {
     /// The history floor at the beginning. If it has moved since, records that existed then are gone.
     floor: i64,
@@ -28,8 +28,8 @@ pub(crate) struct Backfill {
 }
 
 impl Log {
-    /// Sets the order in which dead records died. After a start, all of them seem to have died at once, and would be dropped
-    /// at once.
+    /// Sets the order in which the records of the history were superseded. After a restart, all of them seem to have
+    /// been superseded at once, and would be dropped at once.
     pub fn order_history(&mut self, deaths: Deaths) {
         self.history.remember(deaths, None);
     }
@@ -85,7 +85,7 @@ impl Log {
         newest.is_some_and(|newest| self.published.state().growing_at(newest.rev).is_some())
     }
 
-    /// Whether there are records to write, or a floor to lower.
+    /// Whether there are records to write, or a lowered history floor to write to the MANIFEST.
     pub(crate) fn wants_backfill(&self) -> bool {
         let waits = self.backfill.as_ref().is_some_and(|backfill| !backfill.waiting.is_empty());
         let lowers_floor = self.reclaim.lowers_floor.is_some_and(|frame| self.durability.has(frame));
@@ -122,7 +122,7 @@ impl Log {
         }
     }
 
-    /// Keeps a running backfill from lowering the floor.
+    /// Keeps a running backfill from lowering the history floor.
     pub(crate) fn abandon_backfill(&mut self) {
         if let Some(backfill) = &mut self.backfill {
             (backfill.lost, backfill.waiting) = (true, Vec::new());

@@ -15,7 +15,7 @@ use crate::reader::State;
 use crate::reclaim::{Progress, Source, Task};
 use crate::segment::Segment;
 
-/// A segment with a lower percentage of garbage than this is only rewritten if a pass was requested.
+/// A segment with a lower percentage of garbage than this is only rewritten if a defragmentation was requested.
 const FLOOR_PERCENT: u64 = 10;
 /// A segment with a higher percentage of garbage than this is always rewritten.
 const ALWAYS_PERCENT: u64 = 50;
@@ -60,7 +60,7 @@ impl Log {
         self.reclaim.parked.as_ref().map(|_| self.reclaim.not_before)
     }
 
-    /// Whether a segment should be rewritten.
+    /// Whether any segment should be rewritten now.
     pub(crate) fn has_candidate(&self) -> bool {
         let state = self.published.state();
         let over = self.over_garbage_limit();
@@ -116,7 +116,7 @@ impl Log {
             if self.reclaim.was_disk_full { kept } else { kept * 1000 / segment.len().max(1) }
         };
         let Some((at, _)) = candidates.min_by_key(|(at, segment)| (rank(segment), *at)) else {
-            // A pass ends when the growing file has no garbage left either.
+            // A requested defragmentation ends when the growing file has no garbage left either.
             self.reclaim.pass &= self.sealing.is_some() || self.garbage_of(self.active.active.id) > 0;
             return None;
         };

@@ -15,8 +15,8 @@ use crate::segment::Segment;
 
 /// A history smaller than its limit divided by this number is not compressed.
 const SMALL_SHARE: u64 = 8;
-/// The same divisor while a reader, such as a snapshot, keeps replaced segments. Until the reader ends, a rewrite frees
-/// nothing, and only costs space and CPU.
+/// Replaces [`SMALL_SHARE`] while a reader, such as a snapshot, keeps replaced segments. Until the reader ends, a
+/// rewrite frees nothing, and only costs space and CPU.
 const SMALL_SHARE_WHILE_READ: u64 = 2;
 /// A segment is only rewritten if that saves at least its records' bytes divided by this number.
 const GAIN_SHARE: u64 = 5;
@@ -34,7 +34,7 @@ const FREE_SPACE_FACTOR: u64 = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Compression {
     Off,
-    /// Compresses them, because a source is compressed.
+    /// Compresses the dead records, because a source segment is compressed.
     Keep,
     /// Compression is the only purpose of the rewrite, which ends without a change if it would save too little.
     Try,
@@ -55,8 +55,8 @@ impl Log {
         })
     }
 
-    /// Whether records that died since the last attempt make up half of a segment. So the live ones must halve between two
-    /// attempts, and a segment that does not shrink is not tried again.
+    /// Whether records that became history since the last attempt to compress a segment make up half of it. So its live
+    /// records must halve between two attempts, and a segment that does not shrink is not tried again.
     fn is_mostly_plain_history(&self, segment: &Segment) -> bool {
         let Some(sum) = self.garbage.of(segment.id).map(|marks| marks.sum()) else { return false };
         let untried = (sum.dead - sum.gone).saturating_sub(segment.tried());
@@ -160,7 +160,7 @@ fn bytes<'t>(candidates: impl Iterator<Item = Candidate<'t>>) -> u64 {
     candidates.map(|candidate| candidate.len).sum()
 }
 
-/// Chooses candidates at even distances, so that their first `piece` bytes add up to about `wanted`.
+/// Chooses evenly spaced sample records, so that their first `piece` bytes add up to about `wanted`.
 fn spread<'t, I: Iterator<Item = Candidate<'t>>>(all: impl Fn() -> I, wanted: u64, piece: u64) -> Vec<Candidate<'t>> {
     let total = bytes(all());
     let (mut passed, mut taken) = (0, 0);

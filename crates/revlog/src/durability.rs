@@ -14,9 +14,10 @@ pub(crate) struct Durability {
     /// The last durable frame, and the raft index that it reaches.
     durable: u64,
     durable_index: Index,
-    /// The last durable frame that ended a batch. Later parts are dropped if the end of their batch is never written.
+    /// The last durable frame that ended a batch. Recovery drops later frames if the last frame of their batch was
+    /// never written.
     claimed: u64,
-    /// Later frames that end a batch.
+    /// The numbers of the frames that end a batch and are not durable yet.
     ends: VecDeque<u64>,
     /// The last frame that moved the compact revision.
     compacted: u64,

@@ -33,8 +33,8 @@ pub(crate) struct Stamp {
     pub kind: Kind,
     /// Sequence number of the frame; consecutive within a file.
     pub seq: u64,
-    /// Number of times the store has been opened, so that bytes from an earlier run cannot be taken for a continuation of a
-    /// later one.
+    /// Number of times the store has been opened, so that bytes from an earlier process cannot be taken for a
+    /// continuation of a later one.
     pub epoch: u64,
     pub index: Index,
     pub term: Term,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::bits::Bits;
 
-/// The marks of one segment's records, by position.
+/// Which records of one segment are dead, and which of those may be dropped, by position.
 ///
 /// Invariants: every record in `gone` is in `dead`; the sums are those of the marked records' weights (sizes in bytes).
 #[derive(Default)]
@@ -16,7 +16,7 @@ pub(crate) struct Marks {
     sum: Sum,
 }
 
-/// Sums of record weights, in bytes.
+/// Total sizes in bytes: of all records, of the dead ones, and of those that may be dropped (`gone`).
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Sum {
     pub records: u64,
@@ -40,7 +40,7 @@ impl Marks {
         &self.gone
     }
 
-    /// The sums of weights.
+    /// The total sizes in bytes of all records, of the dead ones, and of those that may be dropped.
     pub fn sum(&self) -> Sum {
         self.sum
     }
@@ -51,7 +51,7 @@ impl Marks {
     }
 }
 
-/// The marks of all segments, and their totals.
+/// The dead and droppable records of all segments, and their total sizes.
 #[derive(Default)]
 pub(crate) struct Garbage {
     segments: BTreeMap<u64, Marks>,
@@ -59,14 +59,14 @@ pub(crate) struct Garbage {
 }
 
 impl Garbage {
-    /// The marks of the given segments, by id.
+    /// Starts with the dead and droppable records of the given segments, by id.
     pub fn new(segments: impl IntoIterator<Item = (u64, Marks)>) -> Self {
         let mut garbage = Self::default();
         segments.into_iter().for_each(|(id, marks)| garbage.insert(id, marks));
         garbage
     }
 
-    /// Adds the marks of a segment, which must not be known yet.
+    /// Adds the dead and droppable records of a segment, which must not be known yet.
     pub fn insert(&mut self, id: u64, marks: Marks) {
         self.total.records += marks.sum.records;
         self.total.dead += marks.sum.dead;
@@ -84,7 +84,7 @@ impl Garbage {
         }
     }
 
-    /// The marks of a segment.
+    /// The dead and droppable records of a segment.
     pub fn of(&self, id: u64) -> Option<&Marks> {
         self.segments.get(&id)
     }

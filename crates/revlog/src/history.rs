@@ -35,7 +35,7 @@ pub(crate) struct History {
     may_sweep: bool,
 }
 
-/// Records that died while the compact revision was the same, in two to four bytes each.
+/// Records that were marked as dead while the compact revision was the same, in two to four bytes each.
 struct Group {
     compact: i64,
     /// For each record: its main revision minus that of the previous one, and its sub revision.
@@ -75,7 +75,7 @@ impl Group {
 /// The dead records of a store in the order in which they died, as found by scanning it: see [`crate::Log::order_history`].
 pub struct Deaths {
     groups: VecDeque<Group>,
-    /// Records whose time of death is unknown.
+    /// Records that were superseded at an unknown revision, or shortly before the compact revision.
     last: Group,
     from: i64,
 }
@@ -153,7 +153,7 @@ impl History {
         self.dropped
     }
 
-    /// Adds a record that has just died; `compact` is the compact revision.
+    /// Adds a record that was just marked as dead; `compact` is the compact revision.
     pub fn push(&mut self, compact: i64, rev: Revision) {
         if self.groups.back().is_none_or(|group| group.compact != compact) {
             // Nothing will be added to the previous group.
@@ -163,12 +163,14 @@ impl History {
         self.groups.back_mut().into_iter().for_each(|group| group.push(rev));
     }
 
-    /// Stops dropping records that died up to the floor. They must be added again with [`Self::remember`].
+    /// Stops dropping the records that have already expired, by removing them from the queue. They must be added again
+    /// with [`Self::remember`].
     pub fn hold(&mut self) {
         self.remove_groups_up_to(self.forgotten);
     }
 
-    /// Replaces all records that died up to a compaction. `floor`: the revision from which all records exist again.
+    /// Replaces the queued records that were superseded up to the compact revision of `deaths` by those in `deaths`.
+    /// `floor`: the revision from which all records exist again.
     pub fn remember(&mut self, deaths: Deaths, floor: Option<i64>) {
         self.remove_groups_up_to(deaths.last.compact);
         let groups = [deaths.last].into_iter().chain(deaths.groups.into_iter().rev());

@@ -124,7 +124,7 @@ impl Builder {
         term: Term,
         compact_revision: Option<i64>,
     ) -> Result<Replacement, Error> {
-        // Raft has accepted the snapshot by now.
+        // Raft has accepted the snapshot by now, so writes must wait for disk space instead of failing.
         if let Some(writer) = &mut self.writer {
             writer.need = Need::Required;
         }

@@ -18,7 +18,7 @@ use crate::store::{Store, unlink};
 /// Number of removed files that a job keeps open for [`Job::run_with`]. Further ones are freed as they are removed.
 ///
 /// When a snapshot ends, it releases all segments that were rewritten while it ran. This many segments hold at least
-/// half the default quota.
+/// half the default database size quota.
 const MAX_HANDLES: usize = 32;
 /// Each removal needs a sync, and the writes of the store wait behind the job.
 const FILES_PER_JOB: usize = 8;
@@ -33,7 +33,7 @@ pub enum JobKind {
     Write,
     /// End the active file with a footer, and begin the next one.
     Seal,
-    /// Rewrite one slice of a segment with garbage, or drop a segment that contains nothing else.
+    /// Do one bounded step of rewriting a segment without its garbage, or drop a segment that is all garbage.
     Reclaim,
     /// Remove files that are no longer needed.
     Unlink,
@@ -98,8 +98,8 @@ impl Job {
                 for (path, left) in std::iter::from_fn(|| store.trash.pop()).take(FILES_PER_JOB) {
                     let file = (left < MAX_HANDLES).then(|| store.disk.open(&path, OpenMode::ReadWrite));
                     unlink(&*store.disk, &[path])?;
-                    // The disk may reclaim freed space within the next sync. The log must not have to wait for all of it at
-                    // once.
+                    // The disk may reclaim freed space within the next sync. Sync after each file, so that a sync of
+                    // the raft log does not wait for all of them at once.
                     store.sync_dir()?;
                     if let Some(Ok(file)) = file {
                         free(file);

@@ -80,7 +80,7 @@ pub struct Log {
     /// The backfill in progress, and the number of records that backfills have supplied since the log was opened.
     pub(crate) backfill: Option<Backfill>,
     pub(crate) backfilled: u64,
-    /// Caches for the last records marked as dead, and as gone.
+    /// Cache the file positions around the last record marked as dead, and the last one marked as droppable.
     dead_slot_cache: SlotCache,
     pub(crate) gone_slot_cache: SlotCache,
     /// Whether records died, or segments were added, since [`Log::pack_slots`] last found nothing to do.
@@ -131,8 +131,8 @@ pub(crate) struct SlotCache {
 }
 
 impl SlotCache {
-    /// Like [`locate`], for revisions that are mostly in order: slots decoded from a thin segment are reused for their
-    /// neighbours.
+    /// Like [`locate`], for revisions that are mostly in order: slots decoded from their packed form are reused for
+    /// their neighbours.
     pub fn locate(&mut self, published: &Published, rev: Revision) -> Option<(u64, usize, Slot)> {
         if let Some(found) = self.find(rev) {
             return Some(found);
@@ -172,15 +172,16 @@ struct Pending {
 
 #[derive(Default)]
 pub(crate) struct ReclaimState {
-    /// Whether a slice is being processed.
+    /// Whether a job is running one step of a segment rewrite.
     pub is_running: bool,
     pub parked: Option<Box<Task>>,
-    /// The segments being rewritten, and the records marked in them since: (revision, gone).
+    /// The segments being rewritten, and their records that were marked since the rewrite began: `true` as droppable,
+    /// `false` as dead.
     pub sources: Vec<u64>,
     pub late: Vec<(Revision, bool)>,
-    /// The earliest time for the next slice according to the budget.
+    /// The earliest time for the next step of a rewrite, according to the rate limit.
     pub not_before: Mono,
-    /// Whether a pass was requested, so that small amounts of garbage are reclaimed too.
+    /// Whether a defragmentation was requested, so that small amounts of garbage are reclaimed too.
     pub pass: bool,
     /// Whether the disk was full, so that the rewrite with the smallest result comes first.
     pub was_disk_full: bool,
@@ -408,7 +409,7 @@ impl Log {
             self.reclaim.late.push((rev, false));
         }
         self.history.push(self.superseded(), rev);
-        // Drop two records for each new one, so that any excess shrinks.
+        // Drop up to two old records for each new one, so that a history above its size limit shrinks.
         self.trim_history(2);
     }
 
@@ -594,7 +595,7 @@ impl Log {
                 if has_hole {
                     self.history.forget(self.superseded());
                 }
-                // Otherwise the task began before the floor was lowered.
+                // The MANIFEST now has the current history floor, unless the task began before the floor was lowered.
                 if history_floor <= self.history.floor() {
                     self.reclaim.lowers_floor = None;
                 }
@@ -773,7 +774,7 @@ impl Log {
         Builder::new(Arc::clone(&self.store), self.epoch)
     }
 
-    /// Lets other threads begin a new content.
+    /// Lets other threads begin to build the store of a received snapshot.
     pub fn builder_factory(&self) -> BuilderFactory {
         BuilderFactory { store: Arc::downgrade(&self.store), epoch: self.epoch }
     }
@@ -819,7 +820,7 @@ impl Log {
     }
 }
 
-/// The marks of a sealed segment without dead records.
+/// The id and garbage statistics of a sealed segment without dead records.
 fn unmarked(segment: &Arc<Segment>) -> (u64, Marks) {
     (segment.id, Marks::new(segment.parts.record_bytes, Bits::default(), 0))
 }
@@ -844,7 +845,7 @@ impl Growing {
 }
 
 impl ReclaimState {
-    /// Ends the task, and returns the marks that were made in the meantime.
+    /// Ends the task, and returns the records that were marked as dead or droppable while it ran.
     fn end(&mut self) -> Vec<(Revision, bool)> {
         self.is_running = false;
         self.adding = 0;

@@ -17,7 +17,7 @@ use crate::segment::{FooterEntries, Segment};
 
 /// Number of records that one step reads.
 const CHUNK: usize = 256;
-/// The cost of searching a directory, in record heads.
+/// The cost of searching a directory, as the number of record headers that can be read in the same time.
 const SEARCH_COST: usize = 64;
 /// Number of footer bytes that can be checksummed in the time that it takes to read one record head.
 const CHECKED_PER_HEAD: usize = 512;

@@ -2,12 +2,12 @@
 
 use dolmen_types::{KeyRange, common_prefix_len};
 
-/// The lengths of the prefixes that are recorded. A range is judged by the longest that all its keys share.
+/// The lengths of the prefixes that are recorded. A key range is tested with those prefixes that all its keys share.
 const LENGTHS: [usize; 8] = [1, 2, 4, 8, 12, 16, 24, 32];
 /// Bits for each length: four for each record of a chunk, so that long prefixes, which may all differ, crowd out no others.
 const BITS: usize = 4096;
 
-/// May claim keys that were never inserted, but never denies one.
+/// A Bloom filter of key prefixes: it may give false positives, but no false negatives.
 pub(crate) struct PrefixFilter(Box<[[u64; BITS / 64]; LENGTHS.len()]>);
 
 impl PrefixFilter {
@@ -21,7 +21,7 @@ impl PrefixFilter {
         }
     }
 
-    /// For a record whose key is unknown.
+    /// Makes the filter match every key, for a record whose key is unknown.
     pub fn insert_all(&mut self) {
         self.0.as_flattened_mut().fill(u64::MAX);
     }

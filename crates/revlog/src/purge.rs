@@ -51,7 +51,7 @@ impl Log {
         !purges.waiting.is_empty() || !purges.replaced.is_empty()
     }
 
-    /// Whether the growing file must be sealed first.
+    /// Whether the growing file must be sealed, because it may hold records to purge.
     pub(crate) fn purge_wants_roll(&self) -> bool {
         let Some(purge) = self.reclaim.purges.waiting.front() else { return false };
         self.sealing.is_none() && self.active.active.first().is_some_and(|first| first.main <= purge.to)
@@ -79,7 +79,7 @@ impl Log {
     pub(crate) fn advance_purge(&mut self, ended: PurgeOutcome) {
         let purges = &mut self.reclaim.purges;
         let Some(purge) = purges.waiting.front_mut() else { return };
-        // Otherwise the segment was processed by a reclaim.
+        // If no segment is in progress, the finished task was not part of a purge.
         let Some((id, last)) = purge.in_progress.take() else { return };
         if ended != PurgeOutcome::Abandoned {
             purge.next = Revision::new(last.main, last.sub + 1);

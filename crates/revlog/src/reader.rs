@@ -177,7 +177,7 @@ impl Published {
     /// Updates the number of backfilled records, and of those not written yet.
     pub fn set_backfill(&self, received: u64, waiting: u64) {
         self.backfilling.store(waiting, Ordering::Relaxed);
-        // A reader that sees this value also sees the other one.
+        // A reader that sees the new `backfilled` also sees the new `backfilling`.
         self.backfilled.store(received, Ordering::Release);
     }
 
@@ -205,7 +205,8 @@ pub struct Sizes {
     pub live_bytes: u64,
     /// Bytes of dead records that are kept as history, as they are stored: after compression.
     pub history_bytes: u64,
-    /// The history's share of footers, key directories and dictionaries, as of the last change to the set of files.
+    /// Bytes of footers, key directories and dictionaries that are attributed to history records, as of the last change
+    /// to the set of files.
     pub history_overhead: u64,
     /// See [`crate::Log::history_floor`].
     pub history_floor: i64,
@@ -415,7 +416,7 @@ struct Cursor {
     stage: usize,
     /// Position within the stage; `None` before the start has been determined.
     at: Option<usize>,
-    /// Read in chunks, because a growing segment has a lock, and the slots of a thin one must be decoded.
+    /// Read in chunks, because a growing segment has a lock, and the packed slots of a sealed one must be decoded.
     chunk: std::vec::IntoIter<(Slot, Option<Bytes>)>,
 }
 

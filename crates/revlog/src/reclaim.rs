@@ -1,4 +1,4 @@
-//! Space reclaim: rewrites a range of neighbouring sealed segments without their garbage, slice by slice.
+//! Space reclaim: rewrites a range of neighbouring sealed segments without their garbage, in bounded steps.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,8 @@ use crate::record::{Head, NewRecord, Slot, put_record};
 use crate::segment::{Segment, SegmentWriter};
 use crate::store::{Store, is_full};
 
-/// A segment to rewrite, with the marks of its records when the task began. Later marks are left for the next rewrite.
+/// A segment to rewrite, with its dead and droppable records as of the start of the task. Records marked later are left
+/// for the next rewrite.
 pub(crate) struct Source {
     pub segment: Arc<Segment>,
     /// Records that are not copied.
@@ -25,8 +26,8 @@ pub(crate) struct Source {
     pub dead: Bits,
 }
 
-/// A rewrite in progress. The writer hands it out as a job, gets it back after each slice, and hands it out again when the
-/// budget allows.
+/// A rewrite in progress. The writer hands it out as a job, gets it back after each step, and hands it out again when
+/// the rate limit allows.
 pub(crate) struct Task {
     pub store: Arc<Store>,
     pub generation: u64,
@@ -83,7 +84,7 @@ impl Drop for Progress {
     }
 }
 
-/// The result of a slice.
+/// The result of one step of a rewrite.
 pub(crate) enum Outcome {
     /// The task is not finished.
     Paused(Box<Task>),
@@ -98,13 +99,14 @@ pub(crate) enum Outcome {
     Abandoned { generation: u64, error: Error, source: Option<u64> },
 }
 
-/// The cost of skipping a dead record, relative to the bytes of copied ones, when a slice is measured.
+/// Skipping a dropped record counts as this many copied bytes towards the limit of one rewrite step.
 const SKIP_COST: u64 = 16;
-/// The additional cost of a byte that is compressed or decompressed.
+/// Each byte that is compressed or decompressed counts as this many more bytes towards the limit of one step.
 const ZSTD_COST: u64 = 2;
 
 impl Task {
-    /// Processes one slice. Errors are fatal, except for those in [`Outcome::Abandoned`].
+    /// Runs one step of the rewrite, of about `reclaim_slice_bytes` bytes. Errors are fatal, except for those in
+    /// [`Outcome::Abandoned`].
     pub fn run(mut self) -> Result<Outcome, Error> {
         if self.store.current.lock().generation != self.generation {
             return Ok(Outcome::Superseded);
@@ -135,7 +137,7 @@ impl Task {
             }
             let is_gone = source.gone.contains(at);
             if let Some(added) = self.added.pop_if(|added| added.rev <= slot.rev()) {
-                // The record exists and is kept, so it must not be added again.
+                // Add the record, unless the source segment already has it and keeps it.
                 if added.rev < slot.rev() || is_gone {
                     budget = budget.saturating_sub(added.payload.len() as u64 + SKIP_COST);
                     if let Err(error) = self.add(&added) {

@@ -34,7 +34,7 @@ pub struct RecordMeta {
     pub len: u32,
 }
 
-/// The result of one apply run, which is stored atomically.
+/// The result of applying a group of raft entries, which is stored atomically.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Batch {
     /// Raft index and term of the last applied entry.

@@ -41,7 +41,7 @@ pub(crate) struct Tip {
     pub compact: Option<i64>,
     pub last_compaction: Option<LastCompaction>,
     pub last: Option<Revision>,
-    /// Total weight of its records.
+    /// Total size of the active file's records, in bytes.
     pub record_bytes: u64,
 }
 

@@ -116,7 +116,7 @@ impl Log {
             let behind = Revision::new(segment.last().main, segment.last().sub + 1);
             let later = self.reclaim.repairs.split_off(&behind);
             let repairs = std::mem::replace(&mut self.reclaim.repairs, later);
-            // Otherwise, reclaim has dropped the records in the meantime.
+            // If all these records come before the segment, reclaim has dropped them, and there is nothing to repair.
             if repairs.keys().next_back().is_some_and(|last| *last >= segment.first()) {
                 return Some(self.rewrite(&state.sealed, at..at + 1, repairs));
             }

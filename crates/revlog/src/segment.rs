@@ -216,7 +216,7 @@ pub(crate) struct FooterParts {
     pub slots: Slots,
     /// The length of each record's plain payload; empty before version 3.
     pub lens: Arc<[u32]>,
-    /// The sum of the records' weights, and how much more it would be without compression.
+    /// The total size of the records in bytes, and how much more it would be without compression.
     pub record_bytes: u64,
     pub saved_bytes: u64,
     /// Bytes of the key directory, which ends where the footer begins; 0 if there is none.

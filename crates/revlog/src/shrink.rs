@@ -10,7 +10,7 @@ use crate::reader::Published;
 
 /// Maximum number of records that one call drops.
 const DROPPED_AT_ONCE: usize = 4096;
-/// Maximum number of records that one call sweeps.
+/// Maximum number of history entries that one call checks, to free the memory of those that were thinned out.
 const SWEPT_AT_ONCE: usize = 1024;
 
 /// A dead record to drop before it leaves the history window.
@@ -80,8 +80,8 @@ impl Log {
         self.store.thinned_to.load(Ordering::Relaxed)
     }
 
-    /// Routine objects that were deleted before this revision may be missing, with their deletions; 0 if none is. Never
-    /// above [`Log::thinned_to`].
+    /// Routine objects (Kubernetes Events and disposable Pods) that were deleted before this revision may be missing,
+    /// with their deletions; 0 if none is. Never above [`Log::thinned_to`].
     pub fn routine_to(&self) -> i64 {
         self.store.routine_to.load(Ordering::Relaxed)
     }
@@ -91,7 +91,7 @@ impl Log {
         self.history.is_over(self.counted_history()) || self.history.may_sweep()
     }
 
-    /// Drops and sweeps a bounded number of history records.
+    /// Drops the oldest history records that are due, and frees the memory of thinned ones. The work is bounded.
     pub(crate) fn shrink_history(&mut self) {
         self.trim_history(DROPPED_AT_ONCE);
         if self.history.may_sweep() {
@@ -112,8 +112,8 @@ impl Log {
             if !history.pop(bytes, |rev| mark_gone(gone_slot_cache, published, garbage, reclaim, rev)) {
                 break;
             }
-            // Dropping a record that died at the floor does not move the floor, so a backfill would not notice the
-            // loss.
+            // Dropping a record that was superseded at the history floor does not move the floor, so a backfill would
+            // not notice the loss.
             self.abandon_backfill();
         }
     }

@@ -19,7 +19,7 @@ pub(crate) enum Slots {
     Thin(Thin),
 }
 
-/// All slots of a segment, unpacked.
+/// All slots of a segment, in an array of fixed-size elements.
 pub(crate) enum Rows {
     /// The packed slots, and the main revision to which theirs are relative.
     Packed(i64, Box<[Packed]>),
@@ -90,7 +90,7 @@ impl Rows {
     }
 }
 
-/// All slots, packed.
+/// All slots of a segment, each stored as its difference from the previous one.
 pub(crate) struct Thin {
     /// The first of every [`STEP`] slots, and the offset in `packed` of the ones that follow it.
     marks: Box<[(Slot, u32)]>,

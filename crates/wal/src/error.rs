@@ -14,7 +14,8 @@ pub enum WalError {
     #[error("{context}")]
     Io { context: String, source: io::Error },
     /// Durable records are damaged or missing. `index` is the first log index that can no longer be trusted.
-    /// `is_incomplete`: only the slots show the loss, so no more than the end is missing; see [`crate::Wal::is_incomplete`].
+    /// `is_incomplete`: only the slot files beside the log show the loss, so no more than the end is missing; see
+    /// [`crate::Wal::is_incomplete`].
     #[error(
         "the log is damaged: {} at offset {offset}: {what}; entries from index {index} on were durable and may have been \
          acknowledged, so this member must not vote or serve from what is left; keep the file for inspection, then remove \
@@ -39,7 +40,7 @@ pub enum WalError {
     /// There is already a log.
     #[error("{} already holds a log", dir.display())]
     AlreadyExists { dir: PathBuf },
-    /// The slots describe a log that no longer exists.
+    /// The slot files (`acked-0`, `acked-1`) record the durable position of a log that no longer exists.
     #[error(
         "{} is gone, but this member had a durable log up to index {index}: a new log here would forget its votes and \
          acknowledged writes; bring the directory back, or remove the member from the cluster and start it again with \

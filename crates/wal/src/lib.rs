@@ -1,9 +1,9 @@
 //! The raft log on disk, in etcd's file format, extended so that lost data is detected.
 //!
 //! A log is a directory of segments, `<sequence>-<first index>.wal`. Each is a sequence of framed, checksummed records:
-//! entries, hard states (term, vote, commit), snapshot marks. Records are appended to the last segment. When it exceeds
-//! its size the next one is started, and whole segments at the front are removed when the store no longer needs them.
-//! etcd can read what this crate writes, and the reverse.
+//! entries, hard states (term, vote, commit), snapshot records. Records are appended to the last segment. When it
+//! exceeds its size the next one is started, and whole segments at the front are removed when the store no longer needs
+//! them. etcd can read what this crate writes, and the reverse.
 //!
 //! ```text
 //! member/
@@ -53,7 +53,7 @@ pub use wal::{Append, Released, Wal, WalOptions};
 /// The vote with which a restored member begins in a high term. No member has this id.
 pub const FOUNDING_VOTE: u64 = u64::MAX;
 
-/// Whether a member with this state has not been in any elected term yet.
+/// Whether a member with this state is still in the term of its first start or restore, before any election.
 pub fn is_founding(state: &HardState) -> bool {
     state.term <= 1 || state.vote == FOUNDING_VOTE
 }

@@ -114,8 +114,8 @@ impl LogReader {
         true
     }
 
-    /// Whether a snapshot mark matches the entries read. Otherwise it came with a leader's snapshot, which replaced the
-    /// log.
+    /// Whether a snapshot record matches the entries read. Otherwise it came with a leader's snapshot, which replaced
+    /// the log.
     fn agrees(&mut self, mark: LogPosition) -> bool {
         match mark.index.checked_sub(self.previous.index) {
             None => true,

@@ -120,7 +120,7 @@ impl Encoder {
         self.record(RecordKind::State, head.as_slice(), &[]);
     }
 
-    /// Appends a snapshot mark.
+    /// Appends a snapshot record.
     pub fn snapshot(&mut self, snapshot: &Snapshot) {
         let mut head = StackMessage::default();
         // etcd requires index and term to be present even when 0.

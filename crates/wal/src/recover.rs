@@ -30,7 +30,7 @@ use crate::slots::{self, Acked};
 #[derive(Clone, Debug, PartialEq)]
 pub struct Recovered {
     pub metadata: Metadata,
-    /// The last one recorded; all zero in a new log.
+    /// The last hard state in the log; all zero in a new log.
     pub hard_state: HardState,
     /// Consecutive, starting right after the snapshot from which the log was opened.
     pub entries: Vec<Entry>,
@@ -86,7 +86,7 @@ pub(crate) struct Replay<'a> {
     /// The snapshot to start from; without it, entries are checked but not kept.
     pub from: Option<LogPosition>,
     show: Option<&'a mut dyn FnMut(Inspected<'_>)>,
-    /// As read, because etcd compares the bytes between segments.
+    /// The encoded metadata, kept unchanged because etcd compares the bytes between segments.
     pub metadata_bytes: Option<Vec<u8>>,
     pub metadata: Option<Metadata>,
     pub hard_state: HardState,
@@ -241,7 +241,7 @@ pub(crate) struct Tail {
     pub end: u64,
     /// The chain of checksums at `end`.
     pub chain: u32,
-    /// Offset up to which a record or a slot proves it durable; at most `end`.
+    /// Offset up to which a record or a slot file proves the segment durable; at most `end`.
     pub synced: u64,
     /// Offset after the last record with new information: only repeated hard states may follow. `chain_meaningful` is
     /// the chain of checksums there.
@@ -335,7 +335,8 @@ const USUAL_BYTES: usize = 128 << 20;
 /// Reads a segment. The memory for its preallocated zeroes is never written, so it causes no page faults.
 fn load(file: &dyn DiskFile, path: &Path, bytes: &mut Vec<u8>) -> Result<(), WalError> {
     let len = file.len().context("read", path)?;
-    // `vec!` would abort on a damaged length. A usual one is not tried first: the allocator would zero the freed block.
+    // `vec!` would abort on a damaged length. So an unusually large length is tested with a fallible allocation first.
+    // Other lengths are not, because the allocator would then have to zero the freed block.
     *bytes = Vec::new();
     let len = usize::try_from(len).ok().filter(|len| *len <= USUAL_BYTES || bytes.try_reserve_exact(*len).is_ok());
     let len = len.ok_or_else(|| std::io::Error::from(std::io::ErrorKind::OutOfMemory)).context("read", path)?;
@@ -455,7 +456,8 @@ fn check_tail(
         let what = format!("{}, though the log was durable up to offset {synced}", scan.stopped.what());
         return Err(lost(what));
     }
-    // A slot that ends exactly here was written before our first record after etcd's.
+    // Decide whether etcd wrote the invalid record. If a slot file has exactly this offset, Dolmen opened the log here
+    // after etcd, so etcd's last record says nothing about who wrote the next.
     let seq = scan.name.seq;
     let etcd_wrote_here = record::is_etcd_record(bytes, seq, scan.end)
         || (record::looks_like_etcd_record(bytes, seq, scan.end)
@@ -519,7 +521,7 @@ fn corrupt(file: &Path, offset: u64, replay: &Replay<'_>, what: &str) -> WalErro
     }
 }
 
-/// The log ends before the position that a slot records.
+/// The log ends before the position that a slot file records as durable.
 fn incomplete(file: &Path, offset: u64, replay: &Replay<'_>, what: String) -> WalError {
     WalError::Corrupt { file: file.to_owned(), offset, index: replay.last.next(), what, is_incomplete: true }
 }

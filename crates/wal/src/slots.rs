@@ -21,7 +21,7 @@ use crate::names;
 const MAGIC: &[u8; 8] = b"dlmnack1";
 const LEN: usize = 68;
 
-/// The content of one slot.
+/// The content of one slot file: the position up to which the log was durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Acked {
     pub generation: u64,
@@ -111,7 +111,7 @@ pub(crate) fn newest(slots: &[Option<Acked>; 2], metadata: Metadata) -> Option<A
     slots.iter().flatten().filter(|acked| acked.metadata == metadata).max_by_key(|acked| acked.generation).copied()
 }
 
-/// Writes the slots in turn.
+/// Writes the log's durable position to the two slot files alternately.
 pub(crate) struct Slots {
     files: [Box<dyn DiskFile>; 2],
     paths: [PathBuf; 2],
@@ -159,11 +159,11 @@ impl Slots {
     }
 }
 
-/// Writes a log's slots, on any thread: see [`crate::Wal::stage_acked`].
+/// Writes a log's durable position to its slot files, on any thread: see [`crate::Wal::stage_acked`].
 #[derive(Clone)]
 pub struct SlotWriter {
     slots: Arc<Mutex<Slots>>,
-    /// Has its own lock, so that the log never waits for a sync.
+    /// The next position to write. It has its own lock, so that the log never waits for a sync.
     staged: Arc<Mutex<Option<Acked>>>,
 }
 

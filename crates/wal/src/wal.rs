@@ -27,7 +27,7 @@ const HEAD_BYTES: u64 = 4096;
 /// More than enough for the bootstrap entries: one for each initial member.
 const BOOTSTRAP_BYTES: u64 = 1 << 20;
 
-/// The snapshot mark to start from is nearly always in one of this many segments at the end.
+/// The snapshot record to start from is nearly always in one of this many segments at the end.
 const MARKED_SEGMENTS: usize = 3;
 /// When the next segment cannot be created, the last one grows by this fraction of its size before the next
 /// attempt.
@@ -102,9 +102,10 @@ pub struct Wal {
     /// Index of the last entry below `synced`, for the slots, which also record `durable_term`.
     durable_index: Index,
     durable_term: Term,
-    /// Whether anything but a mark was appended since the last sync.
+    /// Whether anything was appended since the last sync, apart from a hard state that is repeated only to record the
+    /// durable offset.
     dirty: bool,
-    /// Segment sequence and offset recorded in the slots.
+    /// Segment sequence and offset that were last recorded as durable in the slot files.
     noted: (u64, u64),
     failed: bool,
 }
@@ -140,8 +141,8 @@ impl Wal {
         Ok(!names::list(disk, dir)?.is_empty())
     }
 
-    /// Removes the slots beside a log that is not open. For logs that are created to be moved or copied elsewhere: they
-    /// are complete without slots. Durable on return.
+    /// Removes the slot files (`acked-0`, `acked-1`) beside a log that is not open. For logs that are created to be
+    /// moved or copied elsewhere: they are complete without slots. Durable on return.
     ///
     /// # Errors
     /// `Io` when a slot cannot be removed.
@@ -388,7 +389,7 @@ impl Wal {
         let names = names::list(disk, dir).context("list", dir)?;
         let slots = slots::read(disk, dir)?;
         let whole = names::unbroken_from(&names);
-        // Older segments are kept only for other members.
+        // Search the newest segments first: older ones are usually kept only for members that are behind.
         for from in [names.len().saturating_sub(MARKED_SEGMENTS).max(whole), whole] {
             let mut replay = Replay::new(None);
             recover::read(disk, dir, &names[from..], &slots, &mut replay, OpenMode::Read)?;
@@ -544,10 +545,10 @@ impl Wal {
         next.map_or(Ok(()), |next| self.cut(next))
     }
 
-    /// Records up to where the log is durable, in a slot, and when the log is idle also as a mark after the last
-    /// record. This distinguishes damage to the very last records from a torn tail. Costs a small synced write when
-    /// there is something new, nothing otherwise; call it about once a second and when the log becomes idle. Also
-    /// reserves the next segment's space once this one is half full.
+    /// Records up to where the log is durable, in a slot file, and when the log is idle also in a repeated hard state
+    /// after the last record. This distinguishes damage to the very last records from a torn tail. Costs a small synced
+    /// write when there is something new, nothing otherwise; call it about once a second and when the log becomes idle.
+    /// Also reserves the next segment's space once this one is half full.
     ///
     /// # Errors
     /// As [`Wal::append`].
@@ -840,7 +841,7 @@ pub(crate) fn lock(disk: &dyn Disk, path: &Path) -> Result<DiskLock, WalError> {
     }
 }
 
-/// A tail that is durable up to its end, and zero after it.
+/// A last segment that is durable up to its end, and zero after it.
 struct DurableTail {
     file: Box<dyn DiskFile>,
     /// Set when the file was replaced.
@@ -863,7 +864,7 @@ fn make_tail_durable(
     options: WalOptions,
 ) -> Result<DurableTail, WalError> {
     let path = tail.name.path(dir);
-    // After the last durable offset there may be just a mark, which can be lost without harm.
+    // After the last durable offset there may be just a repeated hard state, which can be lost without harm.
     let (end, chain) = if tail.synced == tail.meaningful_end && tail.synced > 0 {
         (tail.meaningful_end, tail.chain_meaningful)
     } else {
