@@ -99,7 +99,7 @@ impl Fault {
             Self::OutOfRange => "page number out of range",
             Self::WrongId => "header carries another page number",
             Self::WrongKind => "wrong kind of page",
-            Self::Count => "element table does not fit",
+            Self::Count => "element table does not fit in the page",
             Self::Bounds => "element lies outside the page or overlaps another",
             Self::KeyLen => "impossible key length",
             Self::Flags => "unknown element flags",
@@ -132,7 +132,7 @@ impl fmt::Display for Error {
             Self::NoMeta { first, second } => {
                 write!(f, "no usable meta page (page 0: {first}; page 1: {second})")
             }
-            Self::Truncated { len, needed } => write!(f, "file of {len} bytes should have {needed}"),
+            Self::Truncated { len, needed } => write!(f, "truncated file of {len} bytes should have {needed} bytes"),
             Self::Page { id, fault } => write!(f, "page {id}: {fault}"),
             Self::TrailerMismatch => f.write_str("the SHA-256 at the end does not match the file"),
             Self::NoTrailer => f.write_str("the file has no SHA-256 at its end"),

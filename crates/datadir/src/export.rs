@@ -54,8 +54,9 @@ pub enum ExportError {
     #[error("the store is at index {applied}, but no log begins at or below that index: WAL files are missing")]
     MissingLog { applied: Index },
     #[error(
-        "the end of the log of {dir:?} is missing, as in a copy of a running member, so it must not vote in its cluster: \
-         make it a single-member cluster with `dolmen rescue`, start and stop it once, and export it then"
+        "the end of the log of {dir:?} is missing, as in a copy of a running member, so this member must not vote \
+         in its cluster: make it a single-member cluster with `dolmen rescue`, start and stop it once, and then \
+         export it"
     )]
     Incomplete { dir: PathBuf },
     #[error("checking for an unfinished rescue")]

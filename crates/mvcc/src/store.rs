@@ -366,7 +366,7 @@ pub enum OpenError {
     #[error("cannot read the revision log")]
     Log(#[from] dolmen_revlog::Error),
     /// The log's checksums are valid, but its content is not: it was not written by this program.
-    #[error("the log's record of revision {}.{} does not follow the records before it", .0.main, .0.sub)]
+    #[error("the store's record of revision {}.{} is out of order", .0.main, .0.sub)]
     Order(Revision),
 }
 

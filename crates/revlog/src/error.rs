@@ -43,11 +43,15 @@ pub enum Error {
     Foreign { file: PathBuf, what: &'static str },
 
     /// A file named in the MANIFEST, or the MANIFEST itself, does not exist.
-    #[error("{}: missing; restore the directory from a backup, or add the member again with an empty one", file.display())]
+    #[error(
+        "{}: missing; restore the data directory from a backup, or remove the member from its cluster and add it \
+         again with an empty data directory",
+        file.display()
+    )]
     Missing { file: PathBuf },
 
     /// Another process holds the store.
-    #[error("{}: locked by another process; only one may serve a directory", dir.display())]
+    #[error("{}: locked by another process; only one process may use a data directory at a time", dir.display())]
     Locked { dir: PathBuf },
 
     /// The caller's records are not in revision order.
@@ -55,7 +59,10 @@ pub enum Error {
     Order { last: Revision, next: Revision },
 
     /// The key or value is longer than the format allows.
-    #[error("the record of revision {}.{} is {bytes} bytes long; the store holds at most {max}", revision.main, revision.sub)]
+    #[error(
+        "the record of revision {}.{} is {bytes} bytes long; the limit for a record is {max} bytes",
+        revision.main, revision.sub
+    )]
     TooLarge { revision: Revision, bytes: usize, max: usize },
 }
 

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use dolmen_types::{Index, Term};
 
 const RESCUE: &str = ". Only the end of the log is missing, as in a copy of a running member: `dolmen rescue DATA_DIR` \
-                      makes a single-member cluster of the data that is there";
+                      makes a single-member cluster from the remaining data";
 
 /// Why the log cannot be opened or written. After any of these, this process cannot use the log.
 #[derive(Debug, thiserror::Error)]

@@ -544,7 +544,7 @@ pub(crate) fn recover(
     let mut replay = Replay::new(Some(from));
     if start < unbroken {
         replay.last = segments[unbroken - 1].first.previous();
-        let what = format!("the segment before it, {:016x}, is missing", segments[unbroken].seq.wrapping_sub(1));
+        let what = format!("the previous segment, {:016x}, is missing", segments[unbroken].seq.wrapping_sub(1));
         return Err(corrupt(&segments[unbroken].path(dir), 0, &replay, &what));
     }
     let mut tail = read(disk, dir, &segments[start..], slots, &mut replay, mode)?;
