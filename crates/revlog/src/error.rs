@@ -44,7 +44,7 @@ pub enum Error {
 
     /// A file named in the MANIFEST, or the MANIFEST itself, does not exist.
     #[error(
-        "{}: missing; restore the data directory from a backup, or remove the member from its cluster and add it \
+        "{}: missing; restore the directory from a backup, or remove the member from its cluster and add it \
          again with an empty data directory",
         file.display()
     )]
