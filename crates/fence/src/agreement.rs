@@ -38,7 +38,7 @@ impl Outcome {
     }
 }
 
-/// What is compared, in the order of the findings.
+/// What is compared, in the order of the array in [`Findings`].
 #[derive(Clone, Copy, Debug)]
 pub enum Subject {
     Entries,
@@ -85,7 +85,8 @@ pub fn points(node: &Handle, last: Index) -> Vec<PeerPoint> {
     node.chain().into_iter().filter(|point| point.index <= last).map(point).collect()
 }
 
-/// Compares the running hashes, and the revisions. An outcome is `None` if no other member has a point in common.
+/// Compares the running hashes, and the revisions. An outcome is `None` if no other member has reported a comparable
+/// value at the same log index.
 pub fn compare_chains(node: &Handle, theirs: &[(MemberId, Vec<PeerPoint>)]) -> [(Subject, Option<Outcome>); 2] {
     let (own, voters) = (node.chain(), Voters::of(node));
     let hashes = |own: &ChainPoint, theirs: &PeerPoint| (theirs.from == own.from).then_some(theirs.value);
@@ -111,7 +112,8 @@ impl SnapshotGuard {
         node.withhold_snapshots(!Voters::of(node).others.is_empty());
     }
 
-    /// Compares with the points of the other voters. Unlike a fence, this is not final, so one comparison is enough.
+    /// Compares running hashes with the other voters. Unlike fencing a member, withholding snapshots can be undone, so
+    /// one comparison is enough.
     pub fn update(&mut self, node: &Handle, theirs: &[(MemberId, Vec<PeerPoint>)]) {
         let voters = Voters::of(node);
         let of_voters: Vec<_> = theirs.iter().filter(|(id, _)| voters.others.contains(id)).cloned().collect();

@@ -48,13 +48,13 @@ pub enum Action {
     Continue {
         /// The members of other timelines, to be reported.
         foreign: Vec<MemberId>,
-        /// To be committed by a leader whose term a quorum had confirmed before it asked.
+        /// The timeline to commit, if a quorum confirmed this member's leadership before the reports were requested.
         commit: Option<Timeline>,
     },
 }
 
 impl Reports {
-    /// `answers`: of all members that were asked. Those from another cluster do not count.
+    /// Collects the `answers` of all members that were asked. Answers from another cluster do not count.
     pub fn new(node: &Handle, answers: Vec<(MemberId, Option<TimelineReport>)>) -> Self {
         let (cluster, asked) = (node.status().cluster_id, answers.len());
         let reports = answers.into_iter().filter_map(|(id, report)| Some((id, report?)));
@@ -62,8 +62,8 @@ impl Reports {
         Self { complete: by_member.len() == asked, by_member }
     }
 
-    /// Whether the decision depends on a read index. After one, a member that shares its log with a rescued member has
-    /// applied every removal in that one's report.
+    /// Whether the decision depends on a read index. After a read index, a member that shares its log with a rescued
+    /// member has applied every removal in that one's report.
     pub fn need_confirmation(&self, node: &Handle) -> bool {
         self.rescued(node, &report(node)).is_some()
     }
@@ -120,7 +120,7 @@ pub fn report(node: &Handle) -> TimelineReport {
     }
 }
 
-/// Whether `theirs` is of a rescue of `own`'s history that has removed one of `members`.
+/// Whether `theirs` comes from a cluster that was rescued from `own`'s history, and has removed one of `members`.
 fn supersedes(theirs: &TimelineReport, own: &TimelineReport, members: &[MemberId]) -> bool {
     let Some(rescue) = theirs.timeline.as_ref().filter(|timeline| timeline.origin == Origin::Rescue) else {
         return false;

@@ -32,7 +32,7 @@ pub fn decide(own: Ordinal, is_forked: bool, seen: &Observation) -> Finding {
     let (mut copies, mut occupied) = (Vec::new(), Vec::new());
     for (ordinal, report) in &seen.reports {
         match report {
-            // Logs of different clusters cannot be compared: that of the record comes first.
+            // Logs of different clusters cannot be compared: a log of the cluster in the cluster record is preferred.
             Report::Copied { cluster, id, term, index } => {
                 copies.push((seen.other_cluster(*cluster).is_none(), *term, *index, Reverse(*ordinal), *id));
             }

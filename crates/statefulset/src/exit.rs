@@ -24,7 +24,8 @@ pub fn decide(view: &View, replicas: Option<Ordinal>, reports: &BTreeMap<Ordinal
     let needed = quorum::majority(voters().count());
     let is_surplus = |member: &Member| replicas.is_some_and(|replicas| member.ordinal >= Some(replicas));
     let Some(own) = view.own().filter(|_| replicas != Some(0)) else { return Exit::Now };
-    // Its pod does not return, so it waits even without a quorum, or as a learner whose promotion may be on its way.
+    // The pod was scaled away and will not return, so the member waits for its removal even without a quorum, or as a
+    // learner whose promotion may be on its way.
     if is_surplus(own) {
         return Exit::AfterRemoval;
     }

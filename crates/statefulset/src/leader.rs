@@ -43,7 +43,7 @@ impl Controller {
             return Some(Step::Refuse(other));
         }
         let state = State { view, seen };
-        // Before any promotion, so that the record covers every voter.
+        // The cluster record is written before any promotion, so that its pod count covers every voter.
         if let Some(record) = state.new_record() {
             return Some(Step::WriteRecord(record));
         }
@@ -104,8 +104,8 @@ impl State<'_> {
         }
     }
 
-    /// A member is never removed just because it does not answer. A member that is still connected runs in a second pod
-    /// with the same name.
+    /// A member is never removed just because it does not answer. If its pod reports an empty volume while the member
+    /// is still connected, the member runs in a second pod with the same name.
     fn remove_wiped(&self) -> Option<Step> {
         let is_gone = |member: &&Member| self.seen.is_wiped(member) && !self.view.connected.contains(&member.id);
         self.members().filter(is_gone).find(|member| self.may_remove(member)).map(|member| Step::Remove(member.id))

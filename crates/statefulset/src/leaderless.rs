@@ -41,7 +41,7 @@ pub fn decide(view: &View, seen: &Observation) -> Finding {
     if peers().any(|(_, status)| status.roster.as_ref().is_some_and(|roster| is_out(roster) || is_stranded(status))) {
         return Finding::Removed;
     }
-    // The record may be lost.
+    // The pod count of the member list is used too, because the cluster record may have been lost.
     let silent = seen.silent(view.roster.pods());
     if !silent.is_empty() {
         return Finding::Silent(silent);

@@ -44,7 +44,7 @@ pub struct Status {
     pub is_ready: bool,
     /// Whether it was asked to stop.
     pub is_stopping: bool,
-    /// Present if it leads.
+    /// The member list; present only if this member is the leader.
     pub roster: Option<Roster>,
 }
 
@@ -128,7 +128,8 @@ impl Observation {
         self.record.as_ref().is_some_and(|record| record.founders.contains(&nonce))
     }
 
-    /// The nonce of a pod that needs a new member. A founder that has not started yet does not.
+    /// The nonce of an empty pod that must be added as a new member. `None` for an initial member (founder) that has
+    /// not started yet.
     pub(crate) fn candidate(&self, ordinal: Ordinal) -> Option<Nonce> {
         match self.reports.get(&ordinal) {
             Some(Report::Empty { nonce }) if !self.is_founder(*nonce) => Some(*nonce),

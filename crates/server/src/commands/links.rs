@@ -12,7 +12,7 @@ pub const NAMES: [&str; 4] = ["etcd", "etcdctl", "etcdutl", "etcd-defrag"];
 /// Creates all links, or fails without changing anything. Existing links to this binary are kept.
 ///
 /// # Errors
-/// The folder does not exist and the user does not want to create it, or a file is in the way.
+/// The folder does not exist and the user does not want to create it, or another file already has the name of a link.
 pub fn run(call: &Call) -> Result<(), Failure> {
     let dir =
         call.args().first().map(Path::new).ok_or_else(|| Failure::bad_args("name the directory for the links"))?;

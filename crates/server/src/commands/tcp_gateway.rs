@@ -27,7 +27,7 @@ use crate::process::systemd;
 
 /// Time limit for connecting to a member.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Used when the delay is 0.
+/// The retry delay if `--retry-delay` is 0.
 const DEFAULT_DELAY: Duration = Duration::from_secs(5 * 60);
 
 /// The command line of `etcd gateway`, with etcd's flags.

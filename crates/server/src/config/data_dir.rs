@@ -43,7 +43,7 @@ pub fn parent(given: &str, default: Option<&Path>) -> Result<PathBuf, String> {
 }
 
 fn is_in_volume(given: &Path, volume: &Path, current: &Path) -> Result<bool, String> {
-    // A new folder in `/` would be lost with the container. One that exists may be a volume.
+    // A directory created in `/` would be lost with the container. An existing directory may be a mounted volume.
     let top = given.iter().find(|part| *part != ".").unwrap_or_default();
     let is_lost = current.parent().is_none() && !current.join(top).exists();
     Ok(find(given, &[current, volume])?.map_or(is_lost, |at| at != current))

@@ -85,7 +85,7 @@ impl Host {
             found.extend(self.existing(UNIT_ENVIRONMENT).filter(|_| self.is_enabled("dolmen")).map(unit));
         }
         if found.is_empty() {
-            // The packages of Debian and Red Hat leave these behind after a migration.
+            // The packages of Debian and Red Hat leave these environment files behind after a migration.
             let packaged = ["/etc/default/etcd", "/etc/etcd/etcd.conf"].into_iter().filter_map(|it| self.existing(it));
             found.extend(packaged.filter(is_edited).map(|file| self.of_environment_file(&file, "etcd")));
         }
@@ -96,7 +96,8 @@ impl Host {
         if path.starts_with('/') { format!("{}{path}", self.root) } else { path.to_owned() }
     }
 
-    /// A file in a directory that this user may not enter counts, so that the error is reported.
+    /// The path below the host's root, if the file exists. A file in an inaccessible directory counts as existing, so
+    /// that the permission error is reported later.
     fn existing(&self, path: &str) -> Option<String> {
         let path = self.path(path);
         let error = std::fs::symlink_metadata(&path).err().map(|error| error.kind());

@@ -123,7 +123,7 @@ pub struct Config {
     pub scrub_interval: Duration,
     /// How long superseded data is kept; 0: not at all. Longer than the flag says if the archive needs it.
     pub history_keep: Duration,
-    /// Size limit of the history in bytes; 0 means a share of the disk.
+    /// Size limit of the history in bytes; 0 means a tenth of the disk, up to 4 GiB.
     pub history_max_bytes: u64,
     /// `None`: no backups are made.
     pub backup: Option<backup::Settings>,
@@ -151,7 +151,7 @@ pub struct Tracing {
     pub service_name: String,
     /// Omitted if empty.
     pub instance_id: String,
-    /// The share of calls to trace if the caller does not decide, per million.
+    /// How many calls per million are traced when the client has made no sampling decision.
     pub per_million: u32,
 }
 

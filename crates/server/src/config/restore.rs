@@ -16,8 +16,9 @@ pub struct RestoreFrom {
     pub is_practice: bool,
     /// The requested state as written.
     pub words: String,
-    /// The error is only reported when there is something to restore: the flag may stay set, and a time of day must not
-    /// keep a member with data from starting on the day on which it occurs twice.
+    /// The parsed state to restore. An error is only reported when there is something to restore: the flag may stay
+    /// set, and a time of day must not keep a member with data from starting on the day on which a clock change makes
+    /// that time occur twice.
     pub wanted: Result<Wanted, String>,
 }
 

@@ -40,11 +40,11 @@ pub struct Settings {
     /// For calls to the cluster that it follows.
     pub etcd: dolmen_client::Config,
     pub call_timeout: Duration,
-    /// `None`: the shadow is a client.
+    /// The peer URL with which the shadow joins as a learner; `None`: it follows etcd as a client.
     pub peer_url: Option<Url>,
-    /// Whether a learner joins although a manager will promote it.
+    /// Whether to join as a learner although the cluster's manager, such as k3s, promotes every learner.
     pub allows_promotion: bool,
-    /// Whether a client reads the passwords from snapshots.
+    /// Whether a client shadow reads the users' password hashes from etcd's snapshots.
     pub copies_passwords: bool,
     pub compare_interval: Duration,
     /// A member whose store is larger than this is not asked for a hash.

@@ -15,8 +15,8 @@ pub const FOLDER: &str = "statefulset";
 
 const PLACEHOLDER: &str = "{ordinal}";
 
-/// Flags for settings that this mode determines itself. A WAL on a separate volume could be lost while the nonce
-/// survives.
+/// Flags for settings that this mode determines itself. A WAL on a separate volume could be lost while the nonce (the
+/// data volume's random id) survives.
 const CONFLICTING: [&str; 8] = [
     "initial-cluster",
     "initial-cluster-state",

@@ -51,7 +51,7 @@ pub fn read(dir: &str) -> Result<Folder, String> {
 /// Whether `--initial-users-sync` is set.
 ///
 /// # Errors
-/// It is, but there is no folder.
+/// It is set without `--initial-users`.
 pub fn is_synced(values: &Values) -> Result<bool, String> {
     match values.boolean("initial-users-sync") {
         true if values.text("initial-users").is_empty() => Err("--initial-users-sync needs --initial-users".into()),
@@ -66,10 +66,10 @@ fn read_folder(dir: &Path) -> Result<Folder, String> {
         names.push(name.into_string().map_err(|name| format!("the name {name:?} is not UTF-8"))?);
     }
     names.retain(|name| !name.starts_with('.'));
-    // Vim tests a folder with an empty file named 4913, or a higher number.
+    // Vim tests whether a directory is writable by creating an empty file named 4913, or a higher number.
     names.retain(|name| name.parse::<u32>().is_err() || dir.join(name).metadata().is_ok_and(|file| file.len() > 0));
     names.sort();
-    // If such a name has its own `.prefix` file, it really is a user.
+    // A name that looks like a backup or temporary file still counts as a user if it has a `.prefix` file.
     let is_ignored = |name: &String| {
         !name.ends_with(PREFIX) && is_leftover(name, &names) && !names.contains(&format!("{name}{PREFIX}"))
     };

@@ -193,7 +193,7 @@ pub fn parse(text: &str) -> Result<Values, String> {
 fn syntax(text: &str, SyntaxError { line, problem }: &SyntaxError) -> String {
     let place = if *line == 1 { String::new() } else { format!("line {line}: ") };
     let content = |line: usize| text.lines().nth(line - 1).unwrap_or_default().trim_start_matches(' ');
-    // The parser may only notice on the next line that this is not a blank.
+    // The parser may report a no-break space one line late, so the previous line is searched too.
     let no_break_space = (line.saturating_sub(1).max(1)..=*line).find(|line| content(*line).contains('\u{a0}'));
     let hint = match no_break_space {
         _ if content(*line).starts_with('\t') => " (indent with spaces, not tabs)".to_owned(),

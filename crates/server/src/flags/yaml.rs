@@ -66,7 +66,7 @@ pub struct Document {
 /// Decodes UTF-8, or UTF-16 with a byte order mark.
 ///
 /// # Errors
-/// What the file is instead.
+/// A description of the file's wrong encoding.
 pub fn decode(bytes: &[u8]) -> Result<String, String> {
     let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let (pairs, rest) = bytes.as_chunks();
@@ -128,7 +128,7 @@ struct Loader<'a> {
     /// `None` while the node is being read.
     anchors: BTreeMap<String, Option<Anchored>>,
     anchor_count: usize,
-    /// The size of the document so far if aliases were expanded, and their share of it.
+    /// The size of the document so far if aliases were expanded, and how many of those bytes come from aliases.
     bytes: usize,
     aliased_bytes: usize,
     /// The greatest depth reached in the current node.

@@ -92,7 +92,8 @@ impl AuditOutput {
 /// Like [`Sink::open`], but does not wait for the reader of a named pipe.
 fn open_sink(output: &str, rotation: Option<&Rotation>) -> Result<Sink, String> {
     let is_pipe = fs::metadata(output).is_ok_and(|file| file.file_type().is_fifo());
-    // The probe stays open until the sink is, or the reader would see the end of the file.
+    // This test descriptor stays open until the sink has opened the pipe. Otherwise the pipe's reader would see the end
+    // of the file.
     let probe = is_pipe.then(|| File::options().write(true).custom_flags(libc::O_NONBLOCK).open(output));
     if matches!(&probe, Some(Err(error)) if error.raw_os_error() == Some(libc::ENXIO)) {
         return Err(format!("the named pipe {output:?} has no reader; start the reader first"));

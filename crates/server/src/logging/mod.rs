@@ -76,7 +76,7 @@ pub fn init(config: &LogConfig) -> Result<(), String> {
 
 /// Waits for lines that are not written yet. Call it before the process ends.
 pub fn flush() {
-    // First, because it may log a warning.
+    // The audit log is flushed first, because flushing it may write a warning to the server log.
     if let Some(audit) = audit_output() {
         audit.flush(FLUSH_TIMEOUT);
     }

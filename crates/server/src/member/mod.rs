@@ -1,5 +1,5 @@
-//! The life of a member, from its configuration to its end: sockets, files, node, transport, edge, and the signal that
-//! stops it.
+//! The life of a member, from its configuration to its end: sockets, files, node, transport, API layer, and the signal
+//! that stops it.
 
 mod host;
 mod network_metrics;
@@ -68,7 +68,7 @@ fn serve_timelines(config: &Config) -> Result<ExitCode, Failure> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| format!("no runtime: {error}"))?;
         let shadow = Shadow::new(config).map_err(shadow::join::refused)?;
-        // Logged before the runtime waits for its blocking tasks.
+        // A failure is logged here, before dropping the runtime waits for its blocking tasks.
         let code = runtime.block_on(serve(config.clone(), shadow.clone())).unwrap_or_else(failed);
         if !shadow.map_or(Ok(false), |shadow| shadow.set_aside())? {
             return Ok(code);
@@ -107,7 +107,7 @@ async fn serve(config: Config, shadow: Option<Arc<Shadow>>) -> Result<ExitCode, 
     let startup_port =
         StartupPort::listen(peer, MEMORY).map_err(|error| format!("cannot start the peer port: {error}"))?;
     if let Some(shadow) = shadow {
-        // Signals wait until the shadow knows whether it was added.
+        // Signals wait until the shadow knows whether etcd has added it as a member.
         let ended = async {
             let Some(identity) = shadow.identify(&config, &layout, secrets.peer_client.clone()).await? else {
                 return Ok(None);

@@ -18,7 +18,7 @@ impl Periods {
         Some(Self { all: number(stat, "nr_periods ")?, throttled: number(stat, "nr_throttled ")? })
     }
 
-    /// The share of the periods since `before` in which the group was throttled, from 0 to 1.
+    /// The fraction of the scheduling periods since `before` in which the group was throttled, from 0 to 1.
     pub fn throttled_since(self, before: Self) -> f64 {
         let all = self.all.saturating_sub(before.all).max(1);
         (self.throttled.saturating_sub(before.throttled) as f64 / all as f64).min(1.0)

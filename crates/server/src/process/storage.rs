@@ -61,7 +61,7 @@ impl Storage {
         self.shortage.was_interrupted.load(Relaxed)
     }
 
-    /// Waits until the level of the ballast may have risen.
+    /// Waits until more of the ballast (reserved disk space) may have been used up.
     pub async fn changed(&self) {
         self.shortage.changed.notified().await;
     }

@@ -79,7 +79,7 @@ fn with_samples<T>(look: impl FnOnce(&mut Samples) -> T) -> Option<T> {
     })
 }
 
-/// The distance of a thread from its next sample.
+/// Counts the bytes that a thread may still allocate before its next sample.
 struct Countdown {
     left: Cell<i64>,
     /// The state of the random generator for distances; 0 before the first.

@@ -1,13 +1,13 @@
 //! The archive: writes all revisions committed since the last time to each repository of `--backup-repo`, so that
 //! losing the whole cluster loses at most `--backup-rpo`, and any revision can be restored.
 //!
-//! The leader does this, and also another member if a repository is a folder of its own, to which no other member
-//! writes. Each reads revisions from its store, including compacted ones, and continues where the repository ends,
-//! whichever member wrote that. Two members archiving at the same time do no harm: duplicates count once.
+//! The leader does this, and also another member if a repository is a local directory, to which no other member writes.
+//! Each reads revisions from its store, including compacted ones, and continues where the repository ends, whichever
+//! member wrote that. Two members archiving at the same time do no harm: duplicates count once.
 //!
 //! Clients are not affected. While a repository is unreachable the lag grows (`dolmen_archive_lag_seconds`), and what
-//! is missing is written later if the store still has it (`--history-keep`). Otherwise a new base is made and the
-//! archive continues from there: the revisions in between cannot be restored, which is reported as an error.
+//! is missing is written later if the store still has it (`--history-keep`). Otherwise a new base backup is made and
+//! the archive continues from there: the revisions in between cannot be restored, which is reported as an error.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -32,7 +32,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a member that does not archive waits to learn where the archive ends.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
-/// Minimum time between two bases that are made for the archive, unless the first one helped.
+/// Minimum time between two base backups that the archive requests, unless it could continue from the first one.
 const BASE_REQUEST_INTERVAL: Duration = Duration::from_secs(300);
 /// The longest pause after a failed attempt.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -51,7 +51,7 @@ struct State {
     /// The repository contains everything up to this time, or this member did not archive before. `None`: it does not
     /// archive.
     synced: Option<Instant>,
-    /// When a base was last requested.
+    /// When a base backup was last requested.
     asked: Option<Instant>,
     /// What the current writer has archived.
     checkpoint: Option<Checkpoint>,
@@ -153,7 +153,7 @@ async fn run_worker(worker: Arc<RepositoryWorker>, rpo: Duration) {
     // round.
     let wait = rpo * 2 / 3;
     let is_folder = dolmen_backup::folder(worker.url()).is_some();
-    // Whether the folder belongs to this member as far as known, and the revision at the last check.
+    // Whether only this member archives to the directory, as far as it knows, and the revision at the last check.
     let (mut own, mut seen, mut leads) = (false, None, false);
     for turn in 0u64.. {
         // A new leader archives immediately, because the previous leader's last round may have been long ago.
@@ -181,7 +181,7 @@ async fn run_worker(worker: Arc<RepositoryWorker>, rpo: Duration) {
     }
 }
 
-/// Writes new revisions, or makes a base if the archive cannot continue otherwise.
+/// Writes new revisions, or makes a base backup if the archive cannot continue otherwise.
 async fn archive_round(worker: &Arc<RepositoryWorker>) -> Result<(), WorkerError> {
     let begun = Instant::now();
     // Checked before the repository is read, so that a first base backup that finishes later is not reported as
@@ -212,7 +212,8 @@ impl RepositoryWorker {
         Some(archive)
     }
 
-    /// Records the result of an attempt. `is_early`: it began before the first base. Returns true if a new base is needed.
+    /// Records the result of an attempt. `is_early`: it began before the first base backup. Returns true if a new base
+    /// is needed.
     fn record_attempt(&self, outcome: Result<(), Error>, begun: Instant, is_early: bool) -> bool {
         let mut state = self.archiving.state.lock();
         let Err(error) = outcome else {
@@ -224,7 +225,7 @@ impl RepositoryWorker {
         if needs_base && (is_early || self.awaits_first_base()) {
             return false;
         }
-        // If the last base did not help, another one right away will not either.
+        // If the last base backup did not help, another one right away will not either.
         let ask = needs_base && state.asked.is_none_or(|asked| asked.elapsed() > BASE_REQUEST_INTERVAL);
         if ask {
             state.asked = Some(begun);
@@ -284,11 +285,11 @@ impl RepositoryWorker {
         self.archiving.reset_writer();
     }
 
-    /// Writes the revisions between the newest base and a new one that is about to be made from `pinned`. An archive
-    /// that starts later continues from the newest base and would omit them. `known`: the content of the repository
-    /// before the store was pinned.
+    /// Writes the revisions between the newest base backup and a new one that is about to be made from `pinned`. An
+    /// archive that starts later continues from the newest base and would omit them. `known`: the content of the
+    /// repository before the store was pinned.
     pub(super) fn archive_before_base(&self, pinned: &Pinned, known: &Catalog) {
-        // An error will be reported by the archive itself, or by the base written to the same repository.
+        // An error will be reported by the archive itself, or by the base backup written to the same repository.
         let _tried = self.archive(pinned, Some(known), false);
     }
 
@@ -316,8 +317,8 @@ impl RepositoryWorker {
         let written = archive.write(&repository, &live, &|revision| self.node.times().time_of(revision), time_ms);
         let mut state = self.archiving.state.lock();
         state.revision = archive.revision();
-        // If a base is needed, start again: another member may have written what is missing here. A member that does
-        // not archive keeps no state.
+        // If a base backup is needed, start again: another member may have written what is missing here. A member that
+        // does not archive keeps no state.
         if state.synced.is_some() && !matches!(written, Err(Error::NeedsBase { .. })) {
             *held = Some(archive);
         }

@@ -34,7 +34,8 @@ pub async fn run(services: Services) {
     }
 }
 
-/// Takes the blocks of the first member that has any. If another has older ones, the next round gets those.
+/// Copies the blocks of author records from the first member that has any. If another has older ones, the next round
+/// gets those.
 async fn copy(services: &Services, before: i64) {
     for (member, urls) in services.others() {
         match ask(services, &urls, &AuthorsQuery { before }.path()).await {

@@ -70,8 +70,8 @@ pub async fn run(services: Services, limit: u64, copying: Arc<Mutex<()>>) {
         if floor <= 1 || services.node.times().reach(floor) || services.node.history_share() == 0 {
             continue;
         }
-        // Objects were classified as routine from the versions in this store. Copying earlier versions could contradict
-        // that classification.
+        // Objects were classified as routine (dropped first, like Events) from the versions in this store. Copying
+        // earlier versions could contradict that classification.
         if services.node.reader().sizes().routine_to > floor {
             continue;
         }

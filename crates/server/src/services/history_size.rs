@@ -24,19 +24,20 @@ use super::backup::Backups;
 const INTERVAL: Duration = Duration::from_millis(500);
 /// How long compression may take to get the history within its limit.
 const COMPRESSING: Duration = Duration::from_secs(60);
-/// A history that has not shrunk for this long is not being compressed; a segment takes about half of it.
+/// A history that has not shrunk for this long is not being compressed; compressing one segment takes about half this
+/// time.
 const STALLED: Duration = Duration::from_secs(4);
-/// Time limit for the node to mark a batch of records.
+/// Time limit for the node to mark a batch of history records as dropped.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-// Shares of the limit, in eighths.
-/// The newest revisions, which stay complete.
+// The following sizes are in eighths of the history's size limit.
+/// The size of the newest history that is never thinned, in eighths of the limit.
 const SPARED: u64 = 1;
-/// Thinning stops at this size.
+/// Thinning (dropping old versions) stops at this history size, in eighths of the limit.
 const THINNED_TO: u64 = 4;
-/// Keys that change less often are only thinned above this size.
+/// Keys that change less often are only thinned above this history size, in eighths of the limit.
 const ENOUGH: u64 = 6;
-/// The oldest history is dropped down to this size.
+/// The oldest history is dropped down to this size, in eighths of the limit.
 const DROPPED_TO: u64 = 7;
 
 /// Enforces the limit until the member stops. `copying` is locked while history is copied from another member.
@@ -47,7 +48,7 @@ pub async fn run(node: Handle, limit: u64, backups: Option<Arc<Backups>>, copyin
         if fits_soon(&node, limit).await {
             continue;
         }
-        // The archive continues within its last revision.
+        // Thinning must stop before the last archived revision, because the backup archive resumes reading there.
         let to = match &backups {
             Some(backups) => archive::archived(backups).await - 1,
             None => i64::MAX,
@@ -127,7 +128,8 @@ impl Round {
             return Ok(true);
         }
         while !thinning.count()? {}
-        // Undo needs the version from before the mark, however often the object has changed since.
+        // Undo needs a Kubernetes object's version from before its `deletionTimestamp` was set, however often the
+        // object has changed since.
         thinning.spare(is_terminating);
         while self.size > ENOUGH * self.eighth && thinning.next_rank() {
             if !self.drop_chosen(|chosen| thinning.choose(chosen), Shrink::Thin)? {

@@ -9,7 +9,7 @@ use super::Services;
 /// Maximum delay of a message.
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// Logs new marks for as long as the member runs.
+/// Logs each new raft snapshot index for as long as the member runs.
 pub async fn run(Services { node, .. }: Services) {
     let mut logged = Index::ZERO;
     loop {

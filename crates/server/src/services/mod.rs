@@ -139,7 +139,7 @@ pub struct Services {
     pub node: Handle,
     /// For requests to the peer ports of other members.
     pub client: PeerClient,
-    /// For those that read keys and values.
+    /// Authenticates the peer requests that read keys and values.
     pub auth: Arc<PeerAuth>,
     /// Receives the node's replies.
     mailbox: Arc<Mailbox>,
@@ -162,7 +162,7 @@ impl Services {
     /// Replicates a request and returns the outcome of applying it here.
     ///
     /// # Errors
-    /// The outcome of the log, or why it is unknown.
+    /// The error from applying the request, or the reason why its outcome is unknown.
     pub async fn propose(&self, request: InternalRaftRequest) -> Result<Response, RequestError> {
         self.submit(InternalRaftRequest { time: RealClock::unix_millis(), ..request }, ProposeKind::Normal).await
     }
@@ -172,7 +172,7 @@ impl Services {
     /// # Errors
     /// As for [`Services::propose`].
     pub async fn mirror(&self, request: InternalRaftRequest) -> Result<(), RequestError> {
-        // In the entry, the time also survives a crash.
+        // The time is stored in the log entry, so that it survives a crash.
         let time = self.node.times().of_entry(0, RealClock::mono());
         self.submit(InternalRaftRequest { time, ..request }, ProposeKind::Mirror).await.map(drop)
     }

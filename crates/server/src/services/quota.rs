@@ -36,7 +36,8 @@ pub fn start(config: &Config, services: &Services, reserve: Arc<Reserve>) {
     tokio::spawn(Scanner { services: services.clone(), reserve, quota, revisions: Revisions::default() }.run());
 }
 
-/// Asks the other members whether they support the reserve. For one that does not respond, its last response holds.
+/// Asks the other members whether they support the quota reserve, which allows some writes above the quota. For one
+/// that does not respond, its last response holds.
 async fn follow_support(services: Services, reserve: Arc<Reserve>) {
     let mut lacking = BTreeSet::new();
     loop {

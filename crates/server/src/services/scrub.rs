@@ -78,7 +78,7 @@ async fn pass(services: &Services, damage: &Damage, interval: Duration, from: Re
     tokio::time::sleep(interval.saturating_sub(begin.elapsed()).max(MIN_PAUSE)).await;
 }
 
-/// The pause after a slice, chosen so that the pass takes the whole interval.
+/// The pause after reading `bytes` of the store's `total` bytes, chosen so that the pass takes the whole interval.
 fn pause(interval: Duration, bytes: u64, total: u64) -> Duration {
     let share = interval.mul_f64((bytes as f64 / total as f64).min(1.0));
     share.max(Duration::from_nanos(bytes * 1_000_000_000 / MAX_RATE))

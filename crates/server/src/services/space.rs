@@ -4,7 +4,8 @@
 //!   and below 95 % the member lifts it again (`--auto-disarm`). The leader does so for members that are
 //!   removed, and for those that are down once it has room itself. With the reserve of [`super::quota`], the two levels are
 //!   110 % and 109 %. A learner raises no alarm.
-//! * The **disk** is full, most of the ballast is spent, and the cluster needs this member ([`super::disk`]).
+//! * The **disk** is full, most of the ballast (reserved disk space) is used up, and the cluster needs this member
+//!   ([`super::disk`]).
 //!
 //! None of this affects how entries are applied; only the alarm does, in the same way on every member.
 

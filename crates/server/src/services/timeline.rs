@@ -33,7 +33,7 @@ use super::{ANSWER_TIMEOUT, Services};
 
 /// Pause between two rounds of reports.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// How often a founder checks whether it leads.
+/// How often an initial member of a new cluster checks whether it leads.
 const FOUNDING_POLL: Duration = Duration::from_millis(5);
 /// A conflict that lasts is logged again after this time.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);

@@ -47,7 +47,7 @@ impl Difference {
     }
 }
 
-/// Hashes the password, which is slow.
+/// Compares a user's files with the cluster's user. This is slow, because it hashes the password.
 fn differences(auth: &Auth, user: &User) -> Vec<Difference> {
     let Ok(roles) = auth.roles_of(&user.name) else { return vec![Difference::Missing] };
     let password = match auth.password_of(&user.name) {

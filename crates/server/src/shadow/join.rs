@@ -89,7 +89,7 @@ impl Shadow {
         }
         *self.report.lock() = Default::default();
         report::save(self)?;
-        // The call may take effect although it fails.
+        // Set before adding the member, because etcd may add it even if the call returns an error.
         self.is_joining.store(true, Relaxed);
         let id = match own.first() {
             Some(unstarted) => unstarted.id,

@@ -134,7 +134,7 @@ pub async fn run(shadow: Arc<Shadow>, node: Handle, own_url: String) {
     let mut sides: Vec<Side> = etcd.endpoints.iter().map(|url| Side::new(url.clone(), etcd.clone())).collect();
     let mut save_error = String::new();
     for at in (0..sides.len()).cycle() {
-        // Each round would be another refused login.
+        // Comparisons pause while etcd refuses the credentials, because each would cause another failed login.
         while shadow.is_refused.load(Relaxed) {
             tokio::time::sleep(shadow.settings.compare_interval).await;
         }

@@ -17,7 +17,7 @@ const ETCD_PORT: u16 = 2379;
 /// etcd's port while this machine has etcd's data, unless it was given a data directory.
 ///
 /// # Errors
-/// The place of that data, and the choices.
+/// A message that says where the existing data is, and what the operator can do.
 pub fn check_founding(config: &Config) -> Result<(), Failure> {
     let dir = &config.data_dir;
     if let Some(found) = usual_folders(dir, &config.name).find_map(|folder| data_in(&folder)) {

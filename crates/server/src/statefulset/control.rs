@@ -150,7 +150,7 @@ impl Control {
             Finding::Silent(_) | Finding::Electing if has_leader => Next::Pause,
             Finding::Refuse(other) => Next::Restart(refuse(other)),
             Finding::Removed => Next::Restart(Restart::Removed),
-            // Dropped first, so that one request never causes two rescues.
+            // The rescue request is removed first, so that one request never causes two rescues.
             Finding::Rescue => match self.pod.api.write_record(&round.map, round.seen.record.as_ref()).await {
                 Err(error) if error.is_conflict() => Next::Pause,
                 // The request may be gone although the answer was lost. If it is not, this member drops it as the leader.

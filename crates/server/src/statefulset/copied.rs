@@ -23,7 +23,7 @@ use crate::startup::restore;
 /// Pause between two rounds.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// A pod with such a volume.
+/// A pod whose volume was written at another peer URL.
 pub struct Copied<'a> {
     pod: &'a Pod,
     config: &'a Config,
@@ -64,7 +64,8 @@ impl<'a> Copied<'a> {
         Ok(other.map(|stored| Self { pod, config, own, stored_url: stored.clone(), last }))
     }
 
-    /// Waits for a fork. On return, the volume is empty, or holds the fork as an etcd directory.
+    /// Waits until a separate cluster (a fork) is created from the copied data. On return, the volume is empty, or
+    /// holds the fork as an etcd directory.
     ///
     /// # Errors
     /// The volume cannot be read or written.

@@ -100,7 +100,8 @@ fn resume(pod: &Pod, config: &Config, record: Option<&Record>) -> Result<Identit
         Past::Founding { members, revision, .. } => (members, Some(revision)),
         Past::None | Past::Member => (Vec::new(), None),
     };
-    // For a founder that was interrupted before its first entries were durable.
+    // The list of initial members is needed if this member's first start was interrupted before its first entries were
+    // durable.
     let founders = record.map(|record| bootstrap::founders(&founding(pod, config, &record.founders)));
     let founders = founders.filter(|members| members.iter().any(|member| member.id == own.member_id));
     Ok(Identity {

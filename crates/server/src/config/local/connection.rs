@@ -9,7 +9,7 @@ use dolmen_types::url::Url;
 
 use super::settings::Settings;
 
-/// The client certificates of etcdadm, kubeadm and k0s, relative to the folder of the authority.
+/// The client certificates of etcdadm, kubeadm and k0s, relative to the directory of the CA certificate.
 const INSTALLED_CLIENTS: [&str; 3] = ["etcdctl-etcd-client", "healthcheck-client", "../apiserver-etcd-client"];
 
 /// `client`: if an installer makes the certificates, the name of the one for clients, which lies beside the CA's.
@@ -32,7 +32,7 @@ fn beside(file: &str, name: &str) -> String {
     Path::new(file).with_file_name(name).display().to_string()
 }
 
-/// A certificate and its key. The server's own may be meant for servers only.
+/// Chooses a client certificate and its key. The server's own certificate may not allow client authentication.
 fn client_pair(settings: &Settings, authority: &str, client: Option<&str>) -> [String; 2] {
     let installed = |name: &str| ["crt", "key"].map(|suffix| beside(authority, &format!("{name}.{suffix}")));
     let own = |prefix: &str| {

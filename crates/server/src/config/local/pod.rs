@@ -39,7 +39,7 @@ pub fn runs_member(file: &str) -> bool {
 }
 
 impl Host {
-    /// The kubelet ignores only hidden files.
+    /// The static pod manifests: all files in the directory except hidden ones, as the kubelet reads them.
     pub(super) fn manifests(&self) -> impl Iterator<Item = String> {
         self.entries(MANIFESTS).into_iter().filter(|it| !file_name(it).starts_with('.') && Path::new(it).is_file())
     }

@@ -42,7 +42,7 @@ pub struct Start {
     pub variables: Vec<Variable>,
     /// The paths in its container that come from the host, each with its path there.
     pub mounts: Vec<(String, String)>,
-    /// `None` unless all of the above is known.
+    /// The member's working directory; `None` unless its arguments, variables and mounts are all known.
     pub working_dir: Option<String>,
 }
 

@@ -199,7 +199,8 @@ fn words(line: &str) -> Vec<String> {
     words
 }
 
-/// `joint` replaces the end of a line that a backslash continues. A stray flag counts as a name.
+/// Parses `NAME=VALUE` lines. Lines continued by a backslash are joined with `joint`. A `--flag` line without `=` gives
+/// a name with an empty value.
 fn assignments(text: &str, joint: &str) -> Vec<(String, String)> {
     let lines: Vec<&str> = text.lines().filter(|line| !line.trim_start().starts_with(['#', ';'])).collect();
     let assignment = |line: &str| {

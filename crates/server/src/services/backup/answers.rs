@@ -163,7 +163,7 @@ impl dolmen_api::Backups for Backups {
         let worker = self.worker(&request.repository);
         Box::pin(async move {
             let worker = worker?;
-            // One request at a time, and not while a base is being made.
+            // One request at a time, and not while a base backup is being made.
             let turn = worker.turn.clone().lock_owned().await;
             on_thread(move || {
                 let _turn = turn;
@@ -200,7 +200,7 @@ fn verify(
     let mut findings = catalog.findings().to_vec();
     let base = match catalog.base(id) {
         _ if id.is_empty() => catalog.newest().ok_or(WorkerError::NoBackup)?,
-        // The damaged manifest of this base is already in the findings.
+        // The damaged manifest of this base backup is already in the findings.
         Err(error) if error.is_damage() => {
             let base = Some(BackupBase { id: id.to_owned(), ..BackupBase::default() });
             return Ok((BackupVerifyResponse { header: None, base, damaged: texts(&findings), objects: 0 }, findings));

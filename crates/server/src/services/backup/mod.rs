@@ -1,10 +1,10 @@
 //! Backups: makes a base backup of the whole store in each repository of `--backup-repo`, every `--backup-interval` or
 //! by `--backup-schedule`.
 //!
-//! A base is due when the newest one in the repository is old enough, whichever member made it. The leader checks
-//! first; the others check a tenth of the interval later, and find it done if they share the repository. Thus a folder
-//! on a member's own disk gets that member's bases, and a bucket gets bases from a follower if the leader cannot reach
-//! it.
+//! A base backup is due when the newest one in the repository is old enough, whichever member made it. The leader
+//! checks first; the others check a tenth of the interval later, and find it done if they share the repository. Thus a
+//! folder on a member's own disk gets that member's bases, and a bucket gets bases from a follower if the leader cannot
+//! reach it.
 //!
 //! Drills, by `--backup-drill-schedule` or on demand, run in a separate process: `dolmen utl backup drill`.
 //!
@@ -58,7 +58,7 @@ impl Backups {
         Some(Arc::new(Self { schedule: settings.schedule, rpo: settings.rpo, workers }))
     }
 
-    /// The time between the next two bases.
+    /// The time between the next two base backups.
     fn interval(&self) -> Duration {
         self.schedule.interval(RealClock::unix_millis())
     }
@@ -73,7 +73,7 @@ impl Backups {
     }
 }
 
-/// Makes bases until the member stops, independently for each repository.
+/// Makes base backups until the member stops, independently for each repository.
 pub fn start(backups: &Arc<Backups>, services: &Services) {
     tokio::spawn(leader::follow(backups.clone(), services.clone()));
     for worker in &backups.workers {

@@ -59,7 +59,8 @@ impl Probe {
             && dolmen_node::is_initialized(&**disk, layout).unwrap_or(true)
     }
 
-    /// Refills the ballast, and measures what is left. `None` if the file system does not report its size.
+    /// Refills the ballast (the file that reserves disk space), and measures the remaining free space. `None` if the
+    /// file system does not report its size.
     pub fn measure(&self) -> Option<Measurement> {
         let Storage { disk: ballast, layout, .. } = &self.storage;
         if let Err(error) = ballast.refill() {
@@ -79,7 +80,8 @@ pub fn tightest(layout: &Layout) -> Option<(PathBuf, Disk)> {
 }
 
 impl Disk {
-    /// Spare segments and a margin, but at most a quarter of what the first log segment leaves of the disk.
+    /// The free bytes below which the member warns: space for spare segments and a margin, but at most a quarter of
+    /// what the first log segment leaves of the disk.
     pub(super) fn warning_level(self) -> u64 {
         (SPARE_SEGMENTS + (self.total / 100).min(MAX_MARGIN)).min(self.total.saturating_sub(LOG_SEGMENT) / 4)
     }
@@ -93,7 +95,7 @@ impl Disk {
         self.free < if was_low { self.recovery_level() } else { self.warning_level() }
     }
 
-    /// The share of its maximum size that history may use, in thousandths.
+    /// The fraction of its maximum size that history may use, in thousandths.
     pub(super) fn for_history(self) -> u64 {
         let none = self.recovery_level();
         let all = (self.total / 5).max(2 * self.warning_level());

@@ -34,7 +34,8 @@ const SHORT_CATCH_UP: i64 = 100;
 const MAX_CATCH_UP_BYTES: u64 = 128 << 20;
 /// The longest pause after failed reads of all keys, and how long a minority of endpoints must differ to end a timeline.
 const LONG_PAUSE: Duration = Duration::from_secs(300);
-/// Events wait for a copy or for the disk up to this size. Then the watch is not read.
+/// Maximum bytes of watch events that are queued during a full copy or a disk write. While the queue is full, the watch
+/// is not read.
 const QUEUE_BYTES: usize = 256 << 20;
 /// Approximate memory of a queued event besides its content.
 const EVENT_OVERHEAD: usize = 512;
@@ -46,12 +47,14 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The longest pause after etcd has refused the credentials. It hashes each password, and logs each refusal.
 const REFUSED_PAUSE: Duration = Duration::from_secs(60);
-/// Pages double after each copy that was too slow for etcd's compaction, up to this many times.
+/// The page size doubles after each further full copy whose revision etcd compacted before the copy finished, up to
+/// this many times.
 const MAX_DOUBLINGS: u32 = 2;
-/// A read may wait for two rounds, which together stay below etcdctl's default timeout.
+/// Time limit for confirming that the shadow is up to date. A read may wait for two such attempts, which together stay
+/// below etcdctl's default timeout.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The events of a revision, and their share of [`QUEUE_BYTES`].
+/// The events of a revision, and the permit for the bytes that they use of [`QUEUE_BYTES`].
 type Queued = (Vec<Event>, OwnedSemaphorePermit);
 
 /// The task that follows etcd.
@@ -72,7 +75,7 @@ struct Progress {
     needs_copy: bool,
     /// etcd's revision when the last catch-up began.
     target: i64,
-    /// When it began to read all keys.
+    /// When the shadow began to read all keys from etcd.
     reading_since: Option<Instant>,
     /// The copies in a row whose revision was compacted before they ended.
     overtaken: u32,
@@ -84,7 +87,7 @@ impl Follower {
         let (node, (source, mut changes)) = (services.node.clone(), watch::channel(None));
         let follower = Self { shadow, services, backups, source, awaited: Notify::new() };
         tokio::spawn(async move { tokio::join!(follower.run(), follower.confirm_reads()) });
-        // With history, it also serves while etcd is unreachable.
+        // A shadow that already has history also serves while etcd is unreachable.
         let has_history = node.reader().missed().first().is_some_and(|first| first.before <= node.revision());
         let _follows = timeout(if has_history { POLL_INTERVAL } else { Duration::MAX }, changes.changed()).await;
     }
@@ -181,7 +184,7 @@ impl Follower {
                 progress.overtaken += u32::from(matches!(&read, Err(Stop::Etcd(error)) if error.is(text::COMPACTED)));
                 (pending, progress.overtaken) = (Some(read?), 0);
             }
-            // Users come before the keys that they protect.
+            // Users and permissions are copied before the keys that they protect.
             progress.tables.poll(&etcd, shadow, services).await?;
             self.begin_timeline(theirs).await?;
             if let Some(pending) = pending {

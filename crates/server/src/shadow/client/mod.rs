@@ -34,7 +34,7 @@ use crate::startup::bootstrap::Identity;
 const FORMAT: &[u8] = b"1\n";
 /// The lowest key. As the end of a range, it means that the range is unbounded.
 const ZERO: Bytes = Bytes::from_static(b"\0");
-/// An entry ends with the revision that takes it beyond this size.
+/// Revisions are batched into one log entry until it exceeds this many bytes.
 const ENTRY_BYTES: usize = 1 << 20;
 
 /// Why the shadow cannot follow an endpoint.

@@ -12,9 +12,9 @@ use super::ZERO;
 
 /// With etcd's default limit of 1.5 MiB for a write, a page has at most 30 MiB.
 pub const PAGE_KEYS: usize = 20;
-/// After a larger page, the next has fewer keys.
+/// Target size of a response in bytes. After a larger response, the next request asks for fewer keys.
 const PAGE_BYTES: usize = 4 << 20;
-/// A range with more keys is narrowed.
+/// If etcd counts more keys than this in the requested range, the next request uses a narrower range.
 const RANGE_KEYS: i64 = 2000;
 
 /// The next request.

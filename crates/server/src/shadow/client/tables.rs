@@ -17,13 +17,13 @@ use super::{Stop, ZERO, apply, temporary_file};
 use crate::services::Services;
 use crate::shadow::Shadow;
 
-/// Further new leases wait for the next poll.
+/// Maximum number of leases whose TTL one poll reads. The rest wait for the next poll.
 const MAX_NEW_LEASES: usize = 1000;
 /// etcd spends at most 1/`LIST_SHARE` of its time listing leases for the shadow.
 const LIST_SHARE: u32 = 50;
 /// Users are polled less often, because etcd sends each request about users through its raft log.
 const USERS_INTERVAL: Duration = Duration::from_secs(10);
-/// Without `AuthStatus`, all users are read each time.
+/// The polling interval for an etcd without the `AuthStatus` call, where each poll must read all users.
 const OLD_USERS_INTERVAL: Duration = Duration::from_secs(60);
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 const SNAPSHOT_RETRY: Duration = Duration::from_secs(3600);
@@ -139,7 +139,8 @@ impl Tables {
             MirrorUsers { enabled, revision, ..read_users(etcd).await? }
         } else {
             let read = read_users(etcd).await?;
-            // Refused logins count as failed requests in etcd's alerts.
+            // A test login is only tried if root exists, because refused logins count as failed requests in etcd's
+            // alerts.
             let has_root = read.users.iter().any(|user| user.name == ROOT);
             MirrorUsers { enabled: has_root && is_enabled_by_login(etcd, settings.etcd.user.clone()).await?, ..read }
         };
@@ -147,7 +148,8 @@ impl Tables {
             return Ok(());
         }
         let mut new = read.clone();
-        // With this password, the operator can set the others after a restore.
+        // The hash of the shadow's own password is stored, so that the operator can log in and set the other passwords
+        // after a restore.
         if let Some((name, password)) = settings.etcd.user.as_ref().filter(|_| read.enabled)
             && let Some(user) = new.users.iter_mut().find(|user| user.name == name)
         {

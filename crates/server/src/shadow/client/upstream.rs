@@ -14,7 +14,7 @@ use prost::Message;
 use super::follow::catch_up_limit;
 use crate::shadow::Shadow;
 
-/// Larger changes count as unknown.
+/// Maximum bytes of past events to read from etcd. If there are more, the changes are treated as unknown.
 const MAX_BYTES: usize = 64 << 20;
 
 struct Etcd {

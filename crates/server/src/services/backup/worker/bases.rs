@@ -10,15 +10,15 @@ use dolmen_types::error_chain;
 use super::{Pinned, RepositoryWorker, WorkerError, is_on_disk_of, on_normal_thread, on_thread};
 use crate::version;
 
-/// How long a base waits for a pruning to end, and the pause between two attempts.
+/// How long a base backup waits for a pruning to end, and the pause between two attempts.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(60);
 const BUSY_PAUSE: Duration = Duration::from_millis(200);
 
-/// A base, and the number of bytes that were new to the repository.
+/// A base backup, and the number of bytes that were new to the repository.
 type Made = (Base, u64);
 
 impl RepositoryWorker {
-    /// Makes a base now. Once started, it continues even if the caller is cancelled.
+    /// Makes a base backup now. Once started, it continues even if the caller is cancelled.
     pub(in crate::services) async fn make(self: Arc<Self>, label: String) -> Result<Made, WorkerError> {
         let (turn, asked) = (self.turn.clone().lock_owned().await, self.clone());
         // The order matters: this way, the store is only behind its repository if the cluster went back to an earlier
@@ -75,13 +75,13 @@ impl RepositoryWorker {
         .await
     }
 
-    /// Like [`RepositoryWorker::make`], unless a base is already being made.
+    /// Like [`RepositoryWorker::make`], unless a base backup is already being made.
     pub(in crate::services) async fn make_if_idle(self: Arc<Self>) -> Result<(), WorkerError> {
         let idle = !self.state.lock().running;
         if idle { self.make(String::new()).await.map(drop) } else { Ok(()) }
     }
 
-    /// Makes a base of a store that may have been pinned without a quorum, unless it is behind the repository.
+    /// Makes a base backup of a store that may have been pinned without a quorum, unless it is behind the repository.
     pub(in crate::services) fn write_if_ahead(&self, pinned: &Pinned) -> Result<(), Error> {
         let repository = self.repository()?;
         let (known, _) = repository.catalog()?;
@@ -92,7 +92,7 @@ impl RepositoryWorker {
         }
     }
 
-    /// Writes a base. `known`: the content of the repository before the store was pinned.
+    /// Writes a base backup. `known`: the content of the repository before the store was pinned.
     fn write(&self, pinned: &Pinned, known: &Catalog, label: String) -> Result<Made, Error> {
         let (repository, live) = (self.repository()?, self.live(pinned));
         self.state.lock().same_disk = is_on_disk_of(&self.url, &self.data_dir);
@@ -114,7 +114,7 @@ impl RepositoryWorker {
         };
         let prune_if_full = |error: &Error| {
             if matches!(error, Error::Full { .. }) {
-                // Removes what this attempt has left, and old bases that are no longer kept.
+                // Removes what this attempt has left, and old base backups that are no longer kept.
                 self.prune(&repository, origin.generation, RealClock::unix_millis(), None);
             }
         };
@@ -137,7 +137,8 @@ impl RepositoryWorker {
         Ok((base, new_bytes))
     }
 
-    /// Removes old backups of this cluster's own timeline. `proven`: the newest base, if it has just been verified.
+    /// Removes old backups of this cluster's own timeline. `proven`: the newest base backup, if it has just been
+    /// verified.
     fn prune(&self, repository: &Repository, generation: u64, as_of_ms: u64, proven: Option<&str>) {
         match repository.prune_generation(generation, &self.policy.retention, as_of_ms, proven) {
             Ok(done) => {
@@ -155,7 +156,7 @@ impl RepositoryWorker {
                     );
                 }
             }
-            // Tried again after the next base.
+            // Tried again after the next base backup.
             Err(error @ Error::Busy { .. }) => {
                 tracing::info!(
                     repository = self.url,

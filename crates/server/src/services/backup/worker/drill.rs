@@ -18,7 +18,7 @@ impl RepositoryWorker {
         self.policy.is_drill_due(state.newest.as_ref(), last_ms, RealClock::unix_millis(), is_leader)
     }
 
-    /// Restores a state and starts a member from it: the newest state, a base, or a revision. Once started, it
+    /// Restores a state and starts a member from it: the newest state, a base backup, or a revision. Once started, it
     /// continues even if the caller is cancelled.
     pub(in crate::services) async fn drill(self: Arc<Self>, base: String, revision: i64) -> Result<Drill, WorkerError> {
         let turn = self.turn.clone().lock_owned().await;

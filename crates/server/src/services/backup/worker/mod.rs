@@ -44,7 +44,7 @@ const TIMELINE_POLL: Duration = Duration::from_millis(20);
 pub(in crate::services) struct RepositoryWorker {
     pub(super) url: String,
     policy: Policy,
-    /// How soon revisions between two bases are archived; zero: never.
+    /// How soon revisions between two base backups are archived; zero: never.
     pub(in crate::services) rpo: Duration,
     /// The name of this member.
     member: String,
@@ -61,7 +61,7 @@ pub(in crate::services) struct RepositoryWorker {
     seen: Arc<Seen>,
     /// Locked while the repository is read, so requests must not wait for it.
     polling: Mutex<Polling>,
-    /// `None` while this member leads.
+    /// The leader's last report on this repository; `None` while this member leads.
     pub(super) of_leader: Mutex<Option<BackupReport>>,
     pub(in crate::services) archiving: Archiving,
 }
@@ -70,13 +70,14 @@ pub(in crate::services) struct RepositoryWorker {
 pub(super) struct State {
     /// The URL of this cluster's own repository at the last check; may be empty.
     pub(super) own_url: String,
-    /// The generation that the store continues; `None` until that has been checked.
+    /// The number of the backup series (generation) in the repository that this member's store continues; `None` until
+    /// that has been checked.
     pub(super) generation: Option<u64>,
     /// The member's last timeline. It has none for a moment after it has installed a snapshot.
     timeline: Option<Timeline>,
     /// When the member was first seen without a timeline.
     without_timeline: Option<Instant>,
-    /// The last pinned state that a quorum confirmed.
+    /// The revision and time of the last store snapshot that a quorum confirmed as up to date.
     confirmed: Mark,
     /// Whether the repository has been read well enough to say which backups are this cluster's.
     pub(super) is_surveyed: bool,
@@ -89,17 +90,17 @@ pub(super) struct State {
     /// Not empty if this member would add plain backups to encrypted ones.
     pub(super) unencrypted: String,
     /// When the last survey (full listing of the repository) ended, in milliseconds since 1970; `None` unless it found
-    /// a base.
+    /// a base backup.
     pub(super) survey: Option<u64>,
-    /// Whether the newest base has lost objects, so that another one is due.
+    /// Whether the newest base backup has lost objects, so that another one is due.
     needs_repair: bool,
-    /// Why the last survey failed; empty if it did not.
+    /// Why the last full listing of the repository failed; empty if it did not.
     pub(super) survey_error: String,
-    /// What the last survey found wrong with manifests.
+    /// The damage to backup manifests that the last full listing of the repository found.
     manifest_damage: Vec<Finding>,
-    /// The newest base known to this member.
+    /// The newest base backup known to this member.
     pub(super) newest: Option<Base>,
-    /// The last base made by this member.
+    /// The last base backup made by this member.
     own: Option<Base>,
     pub(super) failures: u64,
     /// The error of the last attempt.
@@ -108,8 +109,8 @@ pub(super) struct State {
     failed_ms: u64,
     /// Whether no base backup was known when the last attempt failed.
     failed_without_base: bool,
-    /// When a directory was found without its backups, in milliseconds since 1970. New ones there may be on the wrong disk,
-    /// so this lasts until the old ones are back, or an operator asks for one.
+    /// When a directory was found without its backups, in milliseconds since 1970. New backups there may be on the
+    /// wrong disk, so this lasts until the old ones are back, or an operator runs `dolmen backup now`.
     pub(super) emptied_ms: Option<u64>,
     /// The time since which all of a shadow's attempts to confirm its state with etcd have failed.
     cut_off: Option<Instant>,
@@ -119,7 +120,7 @@ pub(super) struct State {
     pub(super) drill: Option<Drill>,
     /// When this member last tried a drill, or when it started, in milliseconds since 1970.
     drilled_ms: u64,
-    /// The error of that attempt.
+    /// The error of this member's last drill (test restore); empty if there is none.
     pub(super) drill_error: String,
     /// When the next partial verification of old backups is due, in milliseconds since 1970.
     sample_ms: u64,
@@ -206,7 +207,8 @@ impl RepositoryWorker {
         }
     }
 
-    /// Returns once a repository that seemed empty or could not be read turns out to have a base, as after a late mount.
+    /// Returns once a repository that seemed empty or could not be read turns out to have a base backup, as after a
+    /// late mount.
     async fn until_found(self: &Arc<Self>, pause: Duration) {
         let is_unknown = {
             let state = self.state.lock();
@@ -220,7 +222,7 @@ impl RepositoryWorker {
         }
     }
 
-    /// Makes a base and runs a drill if they are due.
+    /// Makes a base backup and runs a drill if they are due.
     async fn poll(self: Arc<Self>) -> Result<(), WorkerError> {
         let worker = self.clone();
         // Called for its side effect: it detects a change of the timeline.
@@ -231,7 +233,7 @@ impl RepositoryWorker {
             state.cut_off = is_cut_off.then(|| state.cut_off.unwrap_or_else(Instant::now));
         }
         let is_survey_due = on_thread(move || Ok(worker.is_survey_due())).await?;
-        // Another member may have made the base that is due.
+        // Another member may have made the base backup that is due.
         if (is_survey_due || self.is_due() || self.has_url_changed())
             && let Err(error) = self.clone().survey().await
             && self.is_due()
@@ -253,12 +255,12 @@ impl RepositoryWorker {
             // Another member may have been the leader when the drill was due, and may have run it.
             self.clone().survey().await?;
             if self.is_drill_due() {
-                // A failure is logged, and must not delay the next base.
+                // A failure is logged, and must not delay the next base backup.
                 let _logged = self.clone().drill(String::new(), 0).await;
             }
         }
         if self.is_sample_due() {
-            // A failure is logged, and must not delay the next base.
+            // A failure is logged, and must not delay the next base backup.
             let _logged = self.sample().await;
         }
         Ok(())
@@ -292,7 +294,7 @@ impl RepositoryWorker {
         })
     }
 
-    /// Without an archive: says how late the next base is, if the repository lacks revisions because of that.
+    /// Without an archive: says how late the next base backup is, if the repository lacks revisions because of that.
     pub(super) fn overdue(&self) -> Option<String> {
         let newest = self.state.lock().newest.as_ref().map(|base| (base.revision, base.time_ms));
         if !self.rpo.is_zero() || newest.is_some_and(|(revision, _)| revision >= self.node.revision()) {
@@ -308,13 +310,13 @@ impl RepositoryWorker {
         self.policy.is_base_due(newest, RealClock::unix_millis(), self.node.leads_backups())
     }
 
-    /// Whether the parameters of the URL have changed since the newest base, for example who can decrypt it: until
-    /// there is a new base, neither the old key nor the new one can restore the archive.
+    /// Whether the parameters of the URL have changed since the newest base backup, for example who can decrypt it:
+    /// until there is a new base, neither the old key nor the new one can restore the archive.
     fn has_url_changed(&self) -> bool {
         self.node.leads_backups() && self.seen.has_changed(&self.url)
     }
 
-    /// Whether there has never been a base, as far as this member knows, nor a failure to make one.
+    /// Whether there has never been a base backup, as far as this member knows, nor a failure to make one.
     pub(in crate::services) fn awaits_first_base(&self) -> bool {
         let state = self.state.lock();
         state.newest.is_none() && state.failures == 0

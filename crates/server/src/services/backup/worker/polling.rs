@@ -10,20 +10,21 @@ use dolmen_env::RealClock;
 
 use super::RepositoryWorker;
 
-/// Where surveys run on a timer, the pause is this many times what the last one took, up to a limit.
+/// Where surveys (full listings of the repository) run on a timer, the pause is this many times what the last one took,
+/// up to a limit.
 const PAUSE_FACTOR: u32 = 100;
 const MAX_PAUSE: Duration = Duration::from_secs(300);
-/// The pause between two checks of the archive since the newest base, as a multiple of the RPO.
+/// The pause between two checks of the archive since the newest base backup, as a multiple of the RPO.
 const ARCHIVE_FACTOR: u32 = 30;
 
 #[derive(Default)]
 pub(super) struct Polling {
-    /// `None` until a survey has found a base, and after one has failed.
+    /// `None` until a survey has found a base backup, and after one has failed.
     pub(super) monitor: Option<Monitor>,
     next_survey: Option<Instant>,
     last_round: Option<Instant>,
     last_archive_check: Option<Instant>,
-    /// The leader's last survey before this member's.
+    /// When the leader had last listed the repository, as known when this member last listed it.
     leader_survey: Option<u64>,
 }
 

@@ -1,4 +1,5 @@
-//! Finds this cluster's timeline in a repository: its newest base, and whether a restore of `latest` would take it.
+//! Finds this cluster's timeline in a repository: its newest base backup, and whether a restore of `latest` would take
+//! it.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -22,8 +23,8 @@ impl RepositoryWorker {
         .await
     }
 
-    /// Whether the store needs a base, because it continues nothing in the repository. If that cannot be decided yet, the
-    /// next poll asks again.
+    /// Whether the store needs a base backup, because it continues nothing in the repository. If that cannot be decided
+    /// yet, the next poll asks again.
     pub(super) async fn needs_first_base(self: Arc<Self>) -> bool {
         let asked = self.clone();
         let compared = async {
@@ -58,7 +59,8 @@ impl RepositoryWorker {
             None => id.as_ref().is_some_and(|id| one.id.starts_with(id)),
         };
         let of_cluster = || site.timelines().iter().filter(|one| one.cluster_id == cluster_id);
-        // Backups without a record are recognised by their content, once the store has been compared with them.
+        // Backups without a timeline record are recognised by their content, once the store has been compared with
+        // them.
         let is_certain = self.state.lock().is_surveyed || of_cluster().next().is_none();
         let missing = if is_certain { WorkerError::NoBackup } else { WorkerError::NotSurveyed };
         of_cluster().filter(is_own).max_by_key(|one| one.generation).ok_or(missing)
@@ -90,11 +92,12 @@ impl RepositoryWorker {
 
     /// `reported`: the missing objects that this member has reported already.
     fn read_site(&self, reported: &[Finding]) -> Result<Polling, Error> {
-        // These are taken first, so that the listings must include them.
+        // These values are read before the repository is listed, so the listing must include the backups that they
+        // refer to.
         let (begin, leader_survey, checkpoint) = (Instant::now(), self.leader_survey(), self.archiving.checkpoint());
         let before = self.state.lock().newest.clone();
         let (opened, unreadable) = match Site::open(&self.url, None) {
-            // Another cluster's folder must not stop this one's backups.
+            // Unreadable backups of another cluster at the same URL must not stop this cluster's backups.
             Err(error) if !matches!(error, Error::NoRepository { .. }) => (self.own_site(), Some(error_chain(&error))),
             opened => (opened, None),
         };
@@ -127,7 +130,7 @@ impl RepositoryWorker {
         Ok(Polling::after_survey(monitor, leader_survey, has_timer.then_some(begin)))
     }
 
-    /// Reports what the newest base has lost, and makes another one due.
+    /// Reports what the newest base backup has lost, and makes another one due.
     fn report_missing(&self, missing: Vec<Finding>) {
         if missing.is_empty() {
             return;
@@ -151,7 +154,8 @@ impl RepositoryWorker {
         let unreadable = unreadable.map(|error| format!("cannot read the backups of other clusters here: {error}"));
         let conflict = conflict.or(unreadable).unwrap_or_default();
         let findings = own.map(|own| own.catalog.findings().to_vec()).unwrap_or_default();
-        // Does not simply take the last base in time order, because a wrong clock may have dated it in the future.
+        // Does not simply take the last base backup in time order, because a wrong clock may have dated it in the
+        // future.
         let now = RealClock::unix_millis();
         let newest = own.and_then(|own| own.catalog.bases().iter().rev().min_by_key(|base| now.abs_diff(base.time_ms)));
         let same_disk = is_on_disk_of(&self.url, &self.data_dir);
@@ -212,7 +216,7 @@ impl RepositoryWorker {
     }
 }
 
-/// A finding if the base that was the newest is gone, and no later one has replaced it.
+/// A finding if the base backup that was the newest is gone, and no later one has replaced it.
 fn lost_base(base: &Base, own: &Timeline) -> Option<Finding> {
     let is_older = |other: &Base| (other.index, other.time_ms) < (base.index, base.time_ms);
     let is_lost = base.generation == own.generation && own.catalog.newest().is_some_and(is_older);

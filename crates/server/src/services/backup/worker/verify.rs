@@ -16,8 +16,8 @@ const SAMPLE_BYTES: u64 = 256 << 20;
 const MAX_LOGGED: usize = 10;
 
 impl RepositoryWorker {
-    /// Old backups are verified by the leader, and by the member that made the newest base: only it may have access to
-    /// the folder.
+    /// Old backups are verified by the leader, and by the member that made the newest base backup: only it may have
+    /// access to the folder.
     pub(super) fn is_sample_due(&self) -> bool {
         let state = self.state.lock();
         let id = |base: &Option<Base>| base.as_ref().map(|base| base.id.clone());
