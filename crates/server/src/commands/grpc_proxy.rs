@@ -96,7 +96,7 @@ fn start(call: &Call) -> Result<(), Failure> {
     let level = if call.boolean("debug") { Level::DEBUG } else { Level::INFO };
     let _first = logging::init(&LogConfig { level, ..LogConfig::default() });
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| Failure::error(format!("no runtime: {error}")))?;
+    let runtime = runtime.map_err(|error| Failure::error(format!("cannot start the async runtime: {error}")))?;
     runtime.block_on(run(call)).map_err(Failure::error)
 }
 

@@ -113,7 +113,7 @@ fn start(call: &Call) -> Result<(), Failure> {
     let _first = logging::init(&LogConfig::default());
     tracing::info!(args = ?std::env::args_os().collect::<Vec<_>>(), "Running: ");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| Failure::error(format!("no runtime: {error}")))?;
+    let runtime = runtime.map_err(|error| Failure::error(format!("cannot start the async runtime: {error}")))?;
     runtime.block_on(run(call)).map_err(Failure::error)
 }
 

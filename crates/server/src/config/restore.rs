@@ -44,7 +44,7 @@ impl RestoreFrom {
             word if Token::is_meant(word) => {
                 let token: Token = word.parse().map_err(|error| format!("--restore-from: {error}"))?;
                 if timeline.is_some() || is_practice && !token.is_practice {
-                    return Err("--restore-from: a token decides timeline and practice by itself: remove them".into());
+                    return Err("--restore-from: remove timeline= and practice=; the restore token sets both".into());
                 }
                 Ok(Wanted::Token(token))
             }

@@ -86,7 +86,7 @@ fn read_folder(dir: &Path) -> Result<Folder, String> {
     let limits = |file: &&String| names.iter().any(|name| name != ROOT && **file == format!("{name}{PREFIX}"));
     if let Some(file) = prefixes.iter().find(|file| !limits(file)) {
         return Err(format!(
-            "{file:?} limits nobody: it needs a file with that user's password, and {ROOT} has no limit"
+            "{file:?} limits nobody: a prefix file needs its user's password file, and {ROOT} cannot have a prefix"
         ));
     }
     let user = |name: &String| {

@@ -16,9 +16,9 @@ pub const USAGE: &str = "Usage:
 /// Explains the variables, the configuration file, and flags without effect.
 const NOTES: &str = "
 Every flag may also be given as a variable: ETCD_DATA_DIR for --data-dir. Not both at once. Or all of them are in a file of
-YAML or JSON, --config-file; then no others count.
+YAML or JSON, --config-file; other flags and variables are then ignored.
 The durations and sizes of backups, history, scrub and --max-in-flight-bytes take units: 90s, 1h30m, 7d; 4GB, 1.5GiB.
-(no effect) is taken, and nothing is lost by it.
+Flags marked (no effect) are accepted for compatibility with etcd; Dolmen does not need them.
 ";
 
 /// The complete help.

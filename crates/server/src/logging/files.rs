@@ -39,7 +39,7 @@ impl Rotation {
     pub fn parse(text: &str) -> Result<Self, String> {
         let value: Value =
             serde_json::from_str(text).map_err(|error| format!("improperly formatted log rotation config: {error}"))?;
-        let wrong = |key: &str| format!("invalid log rotation config: {key} has a value of another type");
+        let wrong = |key: &str| format!("invalid log rotation config: {key} has a value of the wrong type");
         let number = |key: &str| match &value[key] {
             Value::Null => Ok(0),
             given => given.as_u64().ok_or_else(|| wrong(key)),

@@ -66,7 +66,7 @@ pub fn run(config: Config) -> ExitCode {
 fn serve_timelines(config: &Config) -> Result<ExitCode, Failure> {
     loop {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| format!("no runtime: {error}"))?;
+        let runtime = runtime.map_err(|error| format!("cannot start the async runtime: {error}"))?;
         let shadow = Shadow::new(config).map_err(shadow::join::refused)?;
         // A failure is logged here, before dropping the runtime waits for its blocking tasks.
         let code = runtime.block_on(serve(config.clone(), shadow.clone())).unwrap_or_else(failed);

@@ -183,7 +183,7 @@ fn log_changes(before: &[Restriction], after: &[Restriction]) {
             keys = scope.to_string(),
             bytes,
             superseded_bytes = rewritten,
-            remedy = "stop their writer and delete what is not needed, or raise --quota-backend-bytes",
+            remedy = "stop the client that writes these keys and delete unneeded ones, or raise --quota-backend-bytes",
             "the quota is full: writes to the keys that keep growing are restricted"
         );
     }

@@ -67,7 +67,12 @@ impl Shadow {
                     "Time since the shadow was last up to date.",
                     lag,
                 );
-                page.single("dolmen_shadow_last_gap_revision", Type::Gauge, "The end of the newest gap.", gap as f64);
+                page.single(
+                    "dolmen_shadow_last_gap_revision",
+                    Type::Gauge,
+                    "The revision that ends the newest range of changes that the shadow missed.",
+                    gap as f64,
+                );
                 let (help, earlier) = (
                     "Earlier timelines, which ended when etcd was restored or replaced.",
                     report.earlier_timelines.len() as f64,
@@ -170,7 +175,7 @@ pub async fn run(shadow: Arc<Shadow>, node: Handle, own_url: String) {
         let saved = shadow.clone();
         save_error.clear();
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || save(&saved)).await {
-            save_error = format!("it cannot save its report: {error}");
+            save_error = format!("the shadow cannot save its report: {error}");
         }
         tokio::time::sleep(shadow.settings.compare_interval).await;
     }

@@ -58,7 +58,7 @@ pub async fn check(
     let running: Vec<String> = running.iter().map(|it| format!("{} at {}", it.name, it.peer_urls.join(","))).collect();
     Err(format!(
         "{what} for a cluster that has lost its quorum, but enough members are running ({}). If this member has the data to keep, \
-         stop them first. Only if they have it, {next}",
+         stop them first. Only if they have the data to keep, {next}",
         running.join("; ")
     )
     .into())

@@ -40,7 +40,7 @@ impl Restored<'_> {
         let order = |text: &&String| text.parse::<Token>().ok().map(|it| (it.revision, it.index, it.first_revision));
         let latest = tokens.iter().max_by_key(order).map_or(self.token, String::as_str);
         let remedy = if latest == self.token {
-            "This member has it: restore the others with it, and start this one again".to_owned()
+            "This member has that token: restore the others with it, and start this one again".to_owned()
         } else {
             format!("Delete {}, and run `{}`", self.config.data_dir.display(), self.command(latest))
         };

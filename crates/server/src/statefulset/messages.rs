@@ -78,7 +78,7 @@ fn logs(set: &StatefulSet, ordinal: Ordinal) -> String {
 pub fn api(set: &StatefulSet, error: &ApiError) -> Notice {
     let remedy = match error {
         ApiError::Record { .. } => {
-            format!("use the release that wrote it, or clear it: {}", patch(set, RECORD, "null"))
+            format!("use the release that wrote the cluster record, or clear it: {}", patch(set, RECORD, "null"))
         }
         error if error.is_conflict() => NONE.to_owned(),
         error if error.is_not_found() || error.is_denied() => format!(
@@ -156,7 +156,7 @@ pub fn wait(set: &StatefulSet, wait: &Wait, round: &Round) -> Notice {
         ),
         Wait::NoLeader(pods) => (
             format!("the volume is empty, and the pods with data have no leader of this cluster: {}", names(set, pods)),
-            format!("their log says what to do: {}", logs(set, pods.first().copied().unwrap_or(0))),
+            format!("the log of those pods says what to do: {}", logs(set, pods.first().copied().unwrap_or(0))),
         ),
         Wait::Silent(pods) => silent(set, pods, round),
         Wait::Founding => {

@@ -37,7 +37,7 @@ pub async fn compare(etcd: &Client, store: &Reader) -> Result<(), Stop> {
     }
     let (theirs, own) = (etcd.get(ZERO).range_end(ZERO).revision(revision).count_only(true).await?.count, store.keys());
     if theirs.unsigned_abs() != own {
-        return Err(Stop::Diverged(format!("at revision {revision} it had {theirs} keys, and the shadow {own}")));
+        return Err(Stop::Diverged(format!("at revision {revision} etcd had {theirs} keys, but the shadow has {own}")));
     }
     let (sort_order, sort_target) = (SortOrder::Descend, SortTarget::Mod);
     let newest = RangeOptions { limit: NEWEST_KEYS, sort_order, sort_target, ..Default::default() };

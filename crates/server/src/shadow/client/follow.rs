@@ -175,7 +175,7 @@ impl Follower {
             let mut pending = None;
             if copies {
                 tracing::info!(endpoint, revision = theirs, last_seen = own, "the shadow reads all keys");
-                shadow.report.lock().follow_error = format!("it is reading all keys from {endpoint}");
+                shadow.report.lock().follow_error = format!("the shadow is reading all keys from {endpoint}");
                 self.flush().await;
                 // The page size is not doubled after the first failed copy, which may simply have started just before a
                 // compaction.
@@ -223,10 +223,12 @@ impl Follower {
         let seen = node.revision().max(node.reader().missed().last().map_or(0, |copy| copy.before));
         let pb::ResponseHeader { cluster_id, revision, .. } = etcd.get(ZERO).await?.header.unwrap_or_default();
         if cluster_id != node.status().cluster_id {
-            return Err(Stop::Diverged(format!("it has another cluster ID, {cluster_id:x}")));
+            return Err(Stop::Diverged(format!("etcd has another cluster ID, {cluster_id:x}")));
         }
         if revision < seen {
-            return Err(Stop::Diverged(format!("it is at revision {revision}, and the shadow has seen {seen}")));
+            return Err(Stop::Diverged(format!(
+                "etcd is at revision {revision}, and the shadow has seen revision {seen}"
+            )));
         }
         Ok(revision)
     }

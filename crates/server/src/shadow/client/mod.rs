@@ -187,9 +187,10 @@ impl Shadow {
         ));
         if users > 0 {
             complain(if self.settings.copies_passwords {
-                "It takes a snapshot whenever users change. If it hangs meanwhile, a defragmentation blocks that member.\n"
+                "The shadow takes a snapshot whenever users change. If it hangs meanwhile, a defragmentation blocks \
+                 the etcd member that sends the snapshot.\n"
             } else {
-                "Its backups have all users and roles, but only its own password.\n"
+                "The shadow's backups have all users and roles, but only its own password.\n"
             });
         }
         Ok(status.header.unwrap_or_default().cluster_id)
