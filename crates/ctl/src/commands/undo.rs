@@ -45,13 +45,16 @@ pub static COMMAND: Command = Command {
     usage: "undo [options] [key...]",
     short: "Restores deleted keys, or the earlier state of a prefix",
     long: "Restores deleted keys, or the earlier state of a prefix.\n\n\
-           Without arguments, it lists the deletions in the history, and on a terminal lets you choose one.\n\
-           Without --at or --from, it undoes one deletion, by default the last of these keys: on a terminal, it shows the plan and asks.\n\
-           Otherwise it only prints the plan and its hash, until you add --apply.\n\
-           With --since, it lists changed keys with their differences, and reverts those that you choose with --include.\n\
-           On etcd it creates missing keys, and with --exact overwrites named ones, from the revisions since the last compaction, or from a snapshot with --from.\n\
-           With --from and no scope, it lists what the cluster lacks. --at rev:N reads an earlier state of a snapshot.\n\
-           With -w yaml, it prints the objects for `kubectl create` and writes nothing; --from then needs no member.\n\
+           What it does depends on the arguments:\n\
+           - No arguments: lists the deletions in the history. On a terminal, you can choose one to undo.\n\
+           - Keys: undoes the most recent deletion of those keys. On a terminal, it shows the plan and asks first.\n\
+           - --at or --from: prints a plan to restore an earlier state, and the plan's hash. Add --apply to run it.\n\
+           - --from, with nothing selected to restore: lists what the snapshot has and the cluster lacks.\n\
+           - --from with --at rev:N: reads the snapshot as it was at revision N.\n\
+           - --since: lists changed keys with their differences, and reverts those that you choose with --include.\n\
+           - -w yaml: only prints the objects, for `kubectl create`. With --from, this needs no running member.\n\n\
+           On etcd, undo reads the revisions since the last compaction, or the snapshot given with --from.\n\
+           There it creates missing keys. With --exact, it also overwrites the keys that you give as arguments.\n\n\
            `undo list` shows earlier runs, which you can continue or revert.\n",
     group: KV,
     // Listed separately in the help, so that the main list of commands matches etcdctl's.

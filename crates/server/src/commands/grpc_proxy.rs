@@ -66,7 +66,7 @@ static START: Command = Command {
         Flag::boolean("permit-without-stream", "also ping members while no call is open"),
         Flag::duration("grpc-keepalive-interval", "2h0m0s", "idle time after which a client is pinged"),
         Flag::duration("grpc-keepalive-timeout", "20s", "time limit for a client's answer to a ping"),
-        Flag::duration("grpc-keepalive-min-time", "5s", "no effect: clients may ping more often"),
+        Flag::duration("grpc-keepalive-min-time", "5s", "no effect: the proxy does not limit client pings"),
         Flag::text("cacert", "", "CA certificates that verify the members"),
         Flag::text("cert", "", "certificate that is shown to members; it must have no common name"),
         Flag::text("key", "", "key of --cert"),

@@ -155,7 +155,11 @@ pub fn wait(set: &StatefulSet, wait: &Wait, round: &Round) -> Notice {
                 .into(),
         ),
         Wait::NoLeader(pods) => (
-            format!("the volume is empty, and the pods with data have no leader of this cluster: {}", names(set, pods)),
+            format!(
+                "the volume is empty, so a leader must add this pod as a member, but \
+                 the pods with data have no leader of this cluster: {}",
+                names(set, pods)
+            ),
             format!("the log of those pods says what to do: {}", logs(set, pods.first().copied().unwrap_or(0))),
         ),
         Wait::Silent(pods) => silent(set, pods, round),

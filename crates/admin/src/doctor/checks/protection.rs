@@ -142,8 +142,9 @@ pub fn verification(cluster: &Cluster) -> Option<Verdict> {
 
 pub fn timeline(cluster: &Cluster) -> Option<Verdict> {
     let members = cluster.members.iter().filter(|member| member.backups.is_ok());
-    let pass_summary = "A restore of the latest backup would use this cluster's timeline.";
-    check_members(members, "which timeline a restore would use", pass_summary, |member| {
+    let pass_summary = "A restore of the latest backup would use this cluster's timeline (its series of backups).";
+    let subject = "which timeline (one cluster's series of backups) a restore would use";
+    check_members(members, subject, pass_summary, |member| {
         let metric = "dolmen_backup_timeline_conflict";
         member.metric(metric)?;
         let Some(conflict) = member.metrics.as_ref()?.series(metric).find(|repository| repository.value > 0.0) else {

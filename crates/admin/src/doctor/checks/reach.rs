@@ -70,8 +70,8 @@ fn explain(cluster: &Cluster, contact: &Contact) -> Option<(Stage, Verdict)> {
             Stage::Answer,
             format!("{url} accepts connections but does not answer."),
             "etcd behaves like this until it has a leader: check that the other members run, and reach its peer \
-             URL (--listen-peer-urls, firewalls, certificates). Otherwise it hangs. Run doctor on its machine, \
-             without flags.",
+             URL (--listen-peer-urls, firewalls, certificates). If they do, this member's process is probably stuck. \
+             Run doctor on its machine, without flags.",
         ),
         _ if (reason == Reason::ClientCertificate || is_cut_off) && !has_certificate => {
             (Stage::Tls, format!("{url} requires a client certificate."), "Give --cert and --key.")
