@@ -185,7 +185,8 @@ pub struct RecordReport {
     pub payload: Option<String>,
 }
 
-/// A request to [`PAST_PATH`]. Without a query, the page has no records.
+/// A request to [`PAST_PATH`], by which a member fetches one page of older history from a peer. If the URL has no query
+/// string, the peer returns a page without records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HistoryQuery {
     /// The first record of the page.

@@ -90,7 +90,7 @@ pub(super) struct Comparison<'a> {
     marks: BTreeMap<Bytes, i64>,
     /// The keys of the encrypted objects that an earlier undo run has restored.
     restored: BTreeSet<Bytes>,
-    /// Set only when an undo run is reverted.
+    /// What has changed since the earlier undo that this plan reverts. `None` if the plan is not a revert.
     since_run: Option<ChangesSinceRun>,
     /// The keys of the namespaces and CRDs that existed then and are being deleted now.
     deleting: BTreeSet<Bytes>,
@@ -99,9 +99,10 @@ pub(super) struct Comparison<'a> {
     /// The encrypted objects and Helm records that have their old values again, with the create and mod revisions of
     /// those old values.
     originals: BTreeMap<Bytes, (i64, i64)>,
-    /// The uids of the deleted objects that each selector excludes.
+    /// For each `--exclude` pattern, the uids of the deleted objects that it matches. Their dependents are excluded
+    /// too.
     excluded: BTreeMap<Bytes, BTreeSet<String>>,
-    /// A selector that matches no key.
+    /// An `--exclude` pattern that matches no key. It is reported as an error.
     unmatched: Option<Bytes>,
 }
 
@@ -233,8 +234,8 @@ impl<'a> Comparison<'a> {
         !self.deleting.is_empty() && name.containers().any(|key| self.deleting.contains(&key))
     }
 
-    /// Narrows both states to the keys that the scope names, and the deleted objects that those owned. Returns the
-    /// encrypted ones in their namespaces, which they may have owned.
+    /// When restoring a CRD, reduces `then` and `now` to the requested keys and the deleted objects that those owned.
+    /// Returns the deleted encrypted objects in the same namespaces, whose owners cannot be read.
     fn keep_owned(&mut self, then: &mut Keys, now: &mut Keys) -> Vec<Bytes> {
         let (scope, layout) = (self.scope, &self.scope.layout);
         let (mut owners, mut owned, mut hidden) = (Vec::new(), BTreeMap::<String, Vec<_>>::new(), Vec::new());
@@ -297,7 +298,8 @@ impl<'a> Comparison<'a> {
         let name = scope.layout.name(&key);
         let object = then.as_ref().or(now.as_ref()).and_then(|kv| Object::read(&scope.layout, kv));
         let was_terminating = then.is_some() && object.as_ref().is_some_and(|object| object.terminating);
-        // An unchanged object has to be restored if it has been waiting for its deletion since then.
+        // A key with an unchanged value needs no write. The exception is an object that already had a
+        // `deletionTimestamp` at the revision being restored: it needs an even older version.
         if then.as_ref().map(|kv| &kv.value) == now.as_ref().map(|kv| &kv.value) && !was_terminating {
             let is_record = name.is_some_and(|name| name.helm_record().is_some());
             self.originals.extend(
@@ -329,13 +331,15 @@ impl<'a> Comparison<'a> {
             plan.forgotten += 1;
             return;
         }
-        // The namespace controller removed the finalizer in its last pass, after the deletion was cancelled.
+        // After an undo cancels a namespace's deletion, the namespace controller may still finish its work and remove
+        // the finalizer. The Namespace must then be written again to get the finalizer back.
         let lacks_finalizer = scope.member(&key).is_some()
             && object.as_ref().is_some_and(|old| {
                 let current = || Object::read(&scope.layout, now.as_ref()?);
                 old.has_finalizer && current().is_some_and(|it| it.uid == old.uid && !it.has_finalizer)
             });
-        // An object that is waiting for its deletion counts as deleted.
+        // Without `--exact`, existing keys are left as they are. But an object with a `deletionTimestamp` is about to
+        // disappear, so it is restored like a deleted one.
         let is_kept = !scope.exact && now.is_some() && (then.is_none() || !marked && !is_stalled && !lacks_finalizer);
         let is_same = |current: &Object| match (&then, &now, &object) {
             (Some(_), _, Some(old)) if !old.encrypted && !current.encrypted => old.uid == current.uid,
@@ -448,8 +452,8 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
-    /// Checks the proposed changes against what has happened after revision `since`, if the history has it, and the
-    /// cluster.
+    /// Finishes the plan: removes proposed changes that are excluded, would run a Job again, or would harm the current
+    /// cluster. `since` is the revision being restored, or `None` for a snapshot.
     async fn check(mut self, past: &impl HistoryReader, since: Option<i64>) -> Result<Plan, UndoError> {
         if let Some(selector) = self.unmatched {
             return Err(UndoError::NoSuchRow(selector));
@@ -463,7 +467,8 @@ impl<'a> Comparison<'a> {
         }
         let mut cluster = Cluster::read(past, &self.scope.layout, &self.candidates, since, self.plan.seen).await?;
 
-        // Use the original revisions: an old value cannot refer to an owner that was created after it.
+        // An object that an earlier undo restored has new revisions but an old value. Owners of encrypted objects are
+        // inferred from revisions, so use the original ones: a value cannot refer to an owner created after it.
         for (key, revisions) in &self.originals {
             if let Some(Some(object)) = cluster.objects.get_mut(key) {
                 (object.created, object.written) = *revisions;

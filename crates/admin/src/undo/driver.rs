@@ -28,11 +28,12 @@ use super::warning::Warning;
 use super::{choice, history, missing};
 
 const POLL: Duration = Duration::from_millis(500);
-/// How long to wait for deletions outside a terminating namespace or CRD. In a busy scope they never end.
+/// How long to wait for deletions to stop when no namespace or CRD is terminating. The wait is short, because in a busy
+/// cluster some of the requested objects are always being deleted.
 const CHURN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The maximum number of selectors that [`Driver::propose_again`] drops, because each requires a new plan. Further
-/// stale selectors are errors.
+/// The maximum number of outdated `--include` and `--exclude` patterns that [`Driver::propose_again`] drops before it
+/// fails. There is a limit because it computes a new plan after each one.
 const MAX_STALE_SELECTORS: usize = 32;
 
 /// What the driver is doing.
@@ -65,7 +66,7 @@ pub struct Finished {
 }
 
 impl Finished {
-    /// The keys in scope that were neither restored nor deliberately left out. The undo run has succeeded if there are
+    /// The requested keys that were neither restored nor deliberately left out. The undo has succeeded if there are
     /// none.
     pub fn not_back(&self) -> BTreeSet<&Bytes> {
         let Self { plan, applied, reversed, .. } = self;
@@ -135,7 +136,8 @@ impl<F: FnMut(Event<'_>)> Driver<F> {
         let waited = match &request {
             _ if self.wait.is_zero() => Waited::NoChange,
             UndoRequest::Restore(restore) if restore.selection.edits.is_some() => Waited::NoChange,
-            // The scope of a deletion is known only after the deletion is found, and may grow during the wait.
+            // The user chose a deletion rather than keys, so find the deletion first to learn which keys to wait for.
+            // Kubernetes may delete more objects during the wait, so look it up again afterwards.
             UndoRequest::Restore(restore) if restore.is_whole_deletion() => loop {
                 let all = choice::find(&self.history, &request.scope(), None, 0).await?;
                 let members = choice::members(&choice::choose(&self.history, &all, restore, &request.scope()).await?.0);
@@ -177,8 +179,9 @@ impl<F: FnMut(Event<'_>)> Driver<F> {
         Ok(second)
     }
 
-    /// Like [`Driver::propose`] from the history, for selectors that come from an earlier plan. Selectors that match
-    /// nothing in the new plan are not typos, so they are dropped.
+    /// Like [`Driver::propose`], for a request whose `--include` and `--exclude` patterns were chosen for an earlier
+    /// plan. A pattern that matches nothing is normally refused as a typo. Here it is merely outdated, so it is
+    /// dropped.
     ///
     /// # Errors
     /// As for [`Driver::propose`].
@@ -186,7 +189,9 @@ impl<F: FnMut(Event<'_>)> Driver<F> {
         for _ in 0..MAX_STALE_SELECTORS {
             match (self.propose(request.clone(), None).await, &mut request) {
                 (Err(UndoError::NoSuchRow(stale)), UndoRequest::Restore(Restore { selection, .. })) => {
-                    // Inclusions are checked first, and the same exclusion may still match.
+                    // The error does not say whether the unmatched pattern came from `--include` or `--exclude`. If it
+                    // is in both lists, remove it only from `include`: planning checks that list first, and the pattern
+                    // may still match something as an exclusion.
                     let list = if selection.include.contains(&stale) {
                         &mut selection.include
                     } else {
@@ -208,7 +213,8 @@ impl<F: FnMut(Event<'_>)> Driver<F> {
         Some(snapshot)
     }
 
-    /// A plan that only creates keys cannot cancel the deletion of a namespace or CRD, so it waits for its end.
+    /// Makes a plan that creates the keys which `snapshot` has and the cluster lacks. Such a plan cannot cancel the
+    /// deletion of a namespace or CRD, so this waits until Kubernetes has finished any such deletion.
     async fn propose_missing(&mut self, restore: &Restore, snapshot: &Snapshot) -> Result<Proposal, UndoError> {
         let (request, begun) = (UndoRequest::Restore(restore.clone()), Instant::now());
         let (layout, cluster) = (request.scope().layout, Live::new(&self.history));
@@ -217,8 +223,8 @@ impl<F: FnMut(Event<'_>)> Driver<F> {
                 Err(UndoError::Terminating(key)) if begun.elapsed() < self.wait => key,
                 outcome => return outcome.map(|plan| Proposal::new(request, plan)),
             };
-            // For namespaces that the user named, the caller has already called `cancel::at_risk_now` before reading
-            // the source.
+            // Warn about the volumes that the namespace's deletion will erase. If the user named the namespace, the
+            // caller has already done so with `cancel::at_risk_now`.
             if request.scope().namespaces.is_empty()
                 && layout.name(&key).is_some_and(|name| name.resource == NAMESPACES)
             {
@@ -302,7 +308,8 @@ impl<F: FnMut(Event<'_>)> Driver<F> {
         Ok(Remainder { proposal, is_new, dropped, run, written })
     }
 
-    /// Plans as of now, because the revision at which the undo run began may be compacted.
+    /// Plans the rest of an interrupted undo on a cluster that keeps no history. It compares with the current state,
+    /// because the revision at which the undo began may have been compacted.
     async fn remainder_without_history(
         &self,
         mut run: Run,
@@ -316,7 +323,8 @@ impl<F: FnMut(Event<'_>)> Driver<F> {
             ),
             UndoRequest::Revert(id) => (plan_revert(&self.history, *id, 0).await?, BTreeMap::new()),
         };
-        // Somebody has deleted these since the undo run wrote them.
+        // If the new plan has a key that the interrupted undo already wrote, somebody has deleted the key since. Do not
+        // write it a second time.
         plan.needs.deleted =
             plan.steps.extract_if(.., |step| written.contains_key(&step.0)).map(|step| step.0).collect();
         let is_new = plan.hash() != run.plan_hash;

@@ -1,4 +1,4 @@
-//! Reads `dolmen.v1.History`.
+//! Reads past values and changes of keys from a member's `dolmen.v1.History` gRPC service.
 
 pub(super) mod recorded;
 
@@ -22,12 +22,13 @@ const MAX_RANGES: usize = 256;
 /// The most current keys that one request reads.
 const PAGE: i64 = 500;
 
-/// The moment of a revision.
+/// Converts a revision to a `Moment`, which identifies a point in the history by revision or by time.
 pub(super) fn revision(revision: i64) -> history::Moment {
     history::Moment { revision, time: 0 }
 }
 
-/// Lets the member leave out what the reader would skip anyway. Older members ignore it.
+/// A filter that the member applies to make its responses smaller. Members of older releases ignore it, so callers must
+/// still check what they receive.
 #[derive(Clone, Debug, Default)]
 pub struct Filter {
     /// Only keys that contain these bytes.
@@ -42,8 +43,9 @@ pub fn beginning(coverage: &history::CoverageResponse) -> history::Moment {
     coverage.thinned_from.or(coverage.first).unwrap_or_default()
 }
 
-/// Whether a change was made before `time`, by its proposer's clock. Asked for the changes since a time, a member
-/// begins with the revision that was current then, however old it is.
+/// Whether a change was made before `time`, by the clock of the member that proposed it. Callers need this check
+/// because a response to "changes since `time`" starts with the revision that was current then, which may be much
+/// older.
 pub fn is_before(change: &history::Change, time: i64) -> bool {
     is_earlier(change.time, time)
 }
@@ -57,8 +59,8 @@ pub(super) fn is_earlier(made: i64, time: i64) -> bool {
 /// moment. The default moment is now.
 ///
 /// # Errors
-/// The history does not reach back to the moment; a value was thinned out; no permission to read the keys; a connection
-/// error.
+/// The history does not reach back to the moment, or has dropped one of the values to save space; the user may not read
+/// the keys; the connection fails.
 pub async fn each_key(
     client: &Client,
     range: (Bytes, Bytes),
@@ -68,7 +70,8 @@ pub async fn each_key(
     HistoryReader::each_key(client, range, at, visit).await
 }
 
-/// The changes of a range with the gaps between them, from a member of any release.
+/// Streams the changes of a key range, and the gaps where the history has dropped versions. Falls back to the older,
+/// unfiltered call if the member does not implement filters.
 ///
 /// # Errors
 /// The history does not reach back to the moment; no permission to read the keys; a connection error.
@@ -84,9 +87,10 @@ pub async fn changes(
     }
 }
 
-/// A history: a member's, or one in memory.
+/// Read access to past values of keys, either from a member or from data in memory.
 pub(super) trait HistoryReader {
-    /// Like [`each_key`], but returns the keys whose values were thinned out.
+    /// Like [`each_key`], but does not fail if the history has dropped a key's value to save space. Such keys are
+    /// returned as gaps instead of being visited.
     async fn each_known_key(
         &self,
         range: (Bytes, Bytes),
@@ -95,7 +99,8 @@ pub(super) trait HistoryReader {
         visit: impl FnMut(KeyValue),
     ) -> Result<(history::Moment, Vec<history::Gap>), UndoError>;
 
-    /// Like [`HistoryReader::each_change`], with a filter. Returns true if no change was thinned out.
+    /// Calls `visit` for the changes of a key range in revision order; those that do not match `filter` may be omitted.
+    /// Returns false if some changes are missing because the history has dropped old versions to save space.
     async fn each_filtered_change(
         &self,
         request: history::ChangesRequest,
@@ -114,8 +119,8 @@ pub(super) trait HistoryReader {
         require_no_gaps(at, gaps).map(|()| at)
     }
 
-    /// Calls `visit` for every change of a range, in the order of revisions. Intermediate versions that were thinned out
-    /// are left out; creations and deletions never are.
+    /// Calls `visit` for every change of a range, in revision order. Old updates may be missing, because the history
+    /// drops them to save space. It always keeps creations and deletions.
     async fn each_change(
         &self,
         request: history::ChangesRequest,
@@ -146,7 +151,8 @@ pub(super) trait HistoryReader {
         Ok(())
     }
 
-    /// The revision and time of a moment. `key`: any that the user may read.
+    /// Completes `at`, so that it has both a revision and a time. This takes a read of some key, so `key` can be any
+    /// key that the user may read.
     async fn resolve(&self, key: &Bytes, at: history::Moment) -> Result<history::Moment, UndoError> {
         Ok(self.each_known_key((key.clone(), Bytes::new()), Filter::default(), at, drop).await?.0)
     }
@@ -163,7 +169,7 @@ pub(super) trait HistoryReader {
         }
     }
 
-    /// The result of [`HistoryReader::look_up`], if it is a value.
+    /// The value of `key` at `revision` (0: now), or `None` if the key did not exist or its value is unavailable.
     async fn key_at(&self, key: &Bytes, revision: i64) -> Result<Option<KeyValue>, UndoError> {
         Ok(match self.look_up(key, revision).await? {
             Lookup::Found(kv) => Some(kv),

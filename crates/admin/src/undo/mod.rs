@@ -7,7 +7,8 @@
 //!
 //! An object is *marked* once Kubernetes has set its `deletionTimestamp`, and *removed* once its key is deleted. A
 //! *container* is a Namespace or a CRD, a *claim* is a PersistentVolumeClaim, and a *plain* key is one that is not a
-//! Kubernetes object.
+//! Kubernetes object. The *scope* is the set of keys that the user asked to restore, and the *restore point* is the
+//! revision whose values are restored. An *undo run* is one execution of a plan.
 
 mod alternatives;
 pub mod cancel;

@@ -60,7 +60,8 @@ enum Phase {
     /// Other objects without owners and dependents in the plan.
     Unrelated,
     Related,
-    /// A bound volume whose claim is missing would be released, and its disk might be deleted.
+    /// Volumes are written after their claims. Kubernetes would release a bound volume whose claim is still missing,
+    /// and might delete its disk.
     Volume,
     DeletedNamespace,
 }
@@ -97,7 +98,8 @@ impl Node<'_> {
         !self.owners.is_empty() || self.is_encrypted()
     }
 
-    /// `by_age`: there are encrypted objects, which any other may own.
+    /// The phase in which this key is written. `by_age` is set if the plan has encrypted objects. Their owners are
+    /// unknown, so seemingly unrelated objects are also ordered by age, in case they are those owners.
     fn phase(&self, by_age: bool) -> Phase {
         let Some(name) = self.name else { return Phase::Plain };
         let is_related = self.may_be_owned() || !self.dependents.is_empty();
@@ -193,11 +195,13 @@ fn by_phase(nodes: &[Node], candidates: &Candidates) -> Vec<usize> {
         let namespace = node.name.and_then(|name| candidates.get(&name.namespace_key()?));
         match node.phase {
             Phase::Plain => 0,
-            // Dependents first, or the garbage collector would begin a deletion that nobody can finish.
+            // The plan deletes the Namespace too, so delete dependents (the newest objects) first. Otherwise the
+            // garbage collector would start deleting them, which cannot finish without the Namespace.
             Phase::Delete if namespace.is_some_and(|namespace| namespace.delete) => -kv.create_revision,
-            // If the garbage collector got to these first, a revert of the undo run would not bring their data back.
+            // Delete objects that hold data before their owners. Reverting this undo restores only what undo itself
+            // deleted, not what the garbage collector did.
             Phase::Delete if matches!(node.resource(), CLAIMS | "secrets" | "configmaps") => 0,
-            // Otherwise owners first, or they would replace their dependents.
+            // Delete other objects oldest first, so that an owner is gone before it can recreate its dependents.
             Phase::Delete => kv.create_revision,
             Phase::Related if ADOPTED.contains(&node.resource()) => 2 * kv.mod_revision + 1,
             Phase::Related => 2 * kv.create_revision,
@@ -248,7 +252,8 @@ fn owners_first(nodes: &mut [Node], order: &[usize]) -> Vec<usize> {
                 waiting[*dependent] -= 1;
                 waiting[*dependent] == 0
             });
-            // What a controller would create first comes first: the first claim, and the newest ReplicaSet.
+            // The owner's controller starts creating missing dependents at once. To get ahead of it, begin with the
+            // ones that it would create first: the first claim, and the newest ReplicaSet.
             ready.sort_by_key(
                 |at| if nodes[*at].resource() == CLAIMS { 0 } else { -nodes[*at].candidate.kv.mod_revision },
             );
@@ -292,7 +297,8 @@ fn pauses(ordered: &[&Node]) -> BTreeMap<Bytes, Duration> {
         } else if follows_hidden_owner(previous, node) {
             Some(short)
         } else {
-            // A new transaction, so that the first dependents fit into it.
+            // A pause of zero starts a new transaction, which leaves room to write an owner and its first dependents
+            // together.
             let leads = node.phase == Phase::Namespace || node.owners.is_empty() && !node.dependents.is_empty();
             leads.then_some(Duration::ZERO)
         }

@@ -75,8 +75,9 @@ impl<'a> Outcome<'a> {
         }
     }
 
-    /// Whether a controller generated the object for an owner that has been replaced. The garbage collector would delete it
-    /// again, and the successor gets its own. `replaced`: the keys of the successors that the plan names.
+    /// Whether a controller generated the object for an owner that has since been replaced by a new one of the same
+    /// name, like a ReplicaSet of a recreated Deployment. Restoring it is useless: the garbage collector would delete
+    /// it, and the new owner gets its own. `replaced` holds the keys that the plan reports as replaced.
     fn is_superseded(&self, name: &Name, object: &Object, replaced: &BTreeSet<Bytes>) -> bool {
         let has_successor =
             |owner: &Owner| self.owners.find(name, owner).is_none() && self.owners.has_named(name, owner);
@@ -171,7 +172,8 @@ fn protect(
         let is_volume = layout.name(&key).is_some_and(|name| name.resource == VOLUMES);
         skip(candidates, key, if is_volume { Warning::ClaimGone } else { Warning::NeedsOwner });
     }
-    // An object that stays as it is keeps what its controller has generated for it.
+    // If an owner such as a Deployment was skipped above, also leave its existing generated objects, such as
+    // ReplicaSets, unchanged.
     candidates.retain(|key, candidate| {
         let Some(name) = layout.name(key).filter(|name| name.is_routine() && candidate.revision != 0) else {
             return true;
@@ -184,8 +186,9 @@ fn protect(
     });
 }
 
-/// Leaves out the pods of controllers, and the ReplicaSets, revisions and Jobs of those that still exist. They have been
-/// replaced, and a controller with too many deletes some, not necessarily the restored ones.
+/// Removes from the plan the deleted pods that a controller manages, and the deleted ReplicaSets, revisions and Jobs
+/// whose controller still exists. The controller replaces them itself. Restoring them would give it too many, and it
+/// might then delete the working replacements.
 fn leave_out_surplus(scope: &Scope, cluster: &Cluster, candidates: &mut Candidates, plan: &mut Plan) {
     let layout = &scope.layout;
     let outcome = Outcome::new(layout, cluster, candidates);
@@ -242,7 +245,8 @@ fn leave_out_stopping(layout: &Layout, cluster: &Cluster, candidates: &mut Candi
 /// release.
 fn check_releases(scope: &Scope, cluster: &Cluster, candidates: &mut Candidates, plan: &mut Plan) {
     let (layout, at) = (&scope.layout, plan.at.revision);
-    // A cluster that was rebuilt or restored does not continue the revisions of a snapshot.
+    // Decide whether a Helm record is newer than the restored state. Revisions alone are not enough: those of a rebuilt
+    // or restored cluster cannot be compared with those of a snapshot.
     let came_later = |key: &Bytes, object: &Object| {
         scope.saved_records.as_ref().is_some_and(|saved| !saved.contains(key))
             || !scope.is_foreign && object.created > at
@@ -291,7 +295,8 @@ fn check_releases(scope: &Scope, cluster: &Cluster, candidates: &mut Candidates,
 /// The keys of the objects that are left to their controllers.
 fn managed(outcome: &Outcome, candidates: &Candidates, plan: &mut Plan) -> BTreeSet<Bytes> {
     let mut managed = BTreeSet::new();
-    // No controller can clean up in a namespace that does not exist.
+    // If the plan deletes a Namespace, it must delete the generated objects in it too, because controllers cannot clean
+    // up in a namespace that does not exist.
     let loses_namespace =
         |name: &Name| name.namespace_key().and_then(|key| candidates.get(&key)).is_some_and(|it| it.delete);
     // The garbage collector stops the pods of an encrypted workload that is deleted.
@@ -360,8 +365,8 @@ fn harmful(outcome: &Outcome, cluster: &Cluster, candidates: &Candidates, plan: 
     harmful
 }
 
-/// The warning about a missing owner of `dependent`. It names the topmost owner that is missing, because Kubernetes would
-/// delete any other again.
+/// Builds the warning that an owner of `dependent` is missing. If a pod's ReplicaSet and Deployment are both missing,
+/// it names the topmost owner, the Deployment: Kubernetes would delete a ReplicaSet that was restored alone.
 fn owner_gone(outcome: &Outcome, cluster: &Cluster, deleted: &Deleted, dependent: &Name, owner: &Owner) -> Warning {
     let missing_owner_of = |key: &Bytes| {
         let (name, object) = (outcome.layout.name(key)?, cluster.deleted_owners.get(key)?);
@@ -488,7 +493,7 @@ fn warn_of_hidden_volumes(
     volumes.retain(|(key, _)| layout.name(key).is_some_and(|name| name.resource == VOLUMES));
     for (key, name, candidate, _) in claims {
         let is_own = |it: &Object| name.global(CLAIMS, it.claim_name.as_bytes()) == *key;
-        // A released volume may have been left by an earlier claim of that name.
+        // Prefer a `Bound` volume: a `Released` one may belong to an earlier claim that had the same name.
         let own = volumes.iter().filter(|(_, it)| is_own(it)).min_by_key(|(_, it)| it.phase != "Bound");
         let warning = match own {
             Some((key, volume)) => volume_warning(outcome, candidates, candidate, &volume.claim, (*key).clone()),

@@ -95,7 +95,8 @@ pub struct Config {
     pub client_cert_auth: bool,
     /// Work factor for hashing passwords, 4 to 31.
     pub bcrypt_cost: u32,
-    /// `None`: use simple tokens, which the log assigns.
+    /// Signs and verifies authentication tokens. If `None`, the server uses etcd's "simple" tokens instead, which are
+    /// assigned through the Raft log.
     pub signed_tokens: Option<Arc<SignedTokens>>,
     /// `None`: calls are not traced.
     pub tracer: Option<Arc<Tracer>>,

@@ -89,7 +89,8 @@ impl PeerAuth {
         client.get_own_with(url, path, HeaderMap::from_iter([(PROOF, proof)]), timeout).await
     }
 
-    /// Answers a request to [`CONFIRM_PATH`]: whether it names an open request of this member.
+    /// Answers a peer that calls [`CONFIRM_PATH`] to check that a request really came from this member. Returns true if
+    /// the proof header is that of a request which this member has in flight. Each proof is confirmed only once.
     pub fn confirm(&self, headers: &HeaderMap) -> bool {
         headers.get(PROOF).is_some_and(|proof| self.open.lock().remove(proof))
     }

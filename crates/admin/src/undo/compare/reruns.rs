@@ -1,8 +1,10 @@
-//! Keeps a plan from making Kubernetes repeat work.
+//! Prevents an undo from making Kubernetes run a Job, CronJob or pod a second time.
 //!
-//! The status of a Job, CronJob or pod is the only record of its work. An object that made progress after the restore
-//! point is restored in its last state, or skipped if Kubernetes would clean that up anyway. A CronJob from a snapshot
-//! whose last state is unknown is only offered, because it would immediately start its last scheduled run.
+//! Kubernetes knows that such an object has run only from its status. If a Job finished after the revision that is
+//! being restored, writing its old value would erase that status, and the Job would run again. So undo restores the
+//! object's latest state instead, or skips the object if Kubernetes would clean it up anyway. For a CronJob from a
+//! snapshot, the latest state may be unknown, and the old state would immediately start the last scheduled run. The
+//! plan lists such a CronJob, but does not restore it unless the user selects it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,16 +21,16 @@ use crate::undo::rows::Reason;
 use crate::undo::scope::Scope;
 use crate::undo::warning::Warning;
 
-/// What happened to an object after the restore point.
+/// What happened to a Job, CronJob or pod after the revision that is being restored.
 #[derive(Default)]
 struct LaterState {
     /// The object's furthest progress, and the revision that first recorded it.
     progress: (Progress, i64),
-    /// The object's last version with that progress and without a deletion timestamp.
+    /// The object's last version that has reached `progress` and has no `deletionTimestamp`.
     version: Option<(KeyValue, Object)>,
     /// The history has a later change of the object.
     is_seen: bool,
-    /// Some of the later changes are encrypted or thinned out.
+    /// Whether progress may have gone unnoticed, because later versions are encrypted or the history has dropped them.
     is_hidden: bool,
     /// The revision of the object's last removal.
     removed: Option<i64>,
@@ -51,7 +53,8 @@ impl LaterState {
     }
 }
 
-/// `since`: the revision to restore, if it is in the history.
+/// Updates or removes the proposed writes in `candidates` that would make Kubernetes run something again. `since` is
+/// the revision being restored, or `None` if the old values come from a snapshot.
 pub(super) async fn prevent(
     past: &impl HistoryReader,
     scope: &Scope,
@@ -73,7 +76,8 @@ pub(super) async fn prevent(
             }
             continue;
         }
-        // Deleting a namespace deletes its pods, which makes its Jobs fail.
+        // Deleting a namespace deletes its pods, which makes its Jobs fail. A Job that failed for this reason has not
+        // done its work, so it is restored in its old state, with a warning that it may run again.
         let namespace = layout.name(&key).and_then(|name| name.namespace_key()).filter(|_| progress.failed);
         let namespace = if let Some(namespace) = namespace { past.key_at(&namespace, revision).await? } else { None };
         if scope.exact || namespace.is_some_and(|kv| Object::is_terminating(layout, &kv)) {
@@ -141,7 +145,8 @@ async fn read(
                 let kv = change.kv.unwrap_or_default();
                 let (Some(later), Some(candidate)) = (found.get_mut(&kv.key), candidates.get(&kv.key)) else { return };
                 if kv.mod_revision > candidate.kv.mod_revision {
-                    // Without `since`, the history may begin between its last write and its removal.
+                    // When restoring from a snapshot (`since` is `None`), the history may begin after the object's last
+                    // write. Seeing only the deletion then says nothing about the object's final state.
                     later.is_seen |= since.is_some() || !change.deleted;
                     later.removed = change.deleted.then_some(kv.mod_revision).or(later.removed);
                     later.add(&scope.layout, candidate, kv);

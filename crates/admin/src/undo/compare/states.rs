@@ -1,7 +1,7 @@
 //! Reads the two states that a plan compares.
 //!
-//! The scope of a CRD spans the whole cluster, because its objects may have owned any other. Of those others, only the
-//! ones that were deleted or marked for deletion are kept in memory.
+//! Restoring a CRD reads the whole cluster, because its custom resources may have owned objects of any kind. To save
+//! memory, objects of other kinds are kept only if they were deleted or have a `deletionTimestamp`.
 
 use std::collections::BTreeSet;
 
@@ -20,8 +20,8 @@ use crate::undo::scope::Scope;
 pub(super) struct Current {
     pub revision: i64,
     pub keys: Keys,
-    /// The keys for which `Scope::holds` is true but `Scope::names` is not, and whose deletion has not begun. They are
-    /// not in `keys`.
+    /// The keys that were read only because a requested custom resource might own them, and that turned out not to be
+    /// terminating. They are not in `keys`.
     pub unaffected: BTreeSet<Bytes>,
 }
 
@@ -46,7 +46,7 @@ pub(super) struct PastState {
     /// The restore point, resolved to a revision.
     pub at: Moment,
     pub keys: Keys,
-    /// The keys that existed, but whose values were thinned out of the history.
+    /// The keys that existed at `at`, but whose values the history has dropped to save space.
     pub thinned: Vec<Bytes>,
 }
 
@@ -113,7 +113,7 @@ async fn read(
         (at, gaps) = past
             .each_known_key(range, filter, at, |kv| {
                 if scope.holds(&kv.key) && is_wanted(&kv) {
-                    // Copies, so that the rest of the response is freed.
+                    // Copy the key and value, because slices would keep the whole response in memory.
                     let (key, value) = (Bytes::copy_from_slice(&kv.key), Bytes::copy_from_slice(&kv.value));
                     keys.insert(key.clone(), KeyValue { key, value, ..kv });
                 }

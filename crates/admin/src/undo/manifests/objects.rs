@@ -1,4 +1,4 @@
-//! Reads the objects that a request chooses, and what else their manifests depend on.
+//! Reads the Kubernetes objects that `undo -w yaml` prints, and the related objects that affect their manifests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,13 +39,16 @@ pub struct Objects {
     /// The keys that were given as arguments.
     pub(super) named: BTreeSet<Bytes>,
     pub(super) chosen: Keys,
-    /// The volumes of their claims and, if they are known, the Services of their Endpoints, at the same moment.
+    /// The PersistentVolumes of the claims in `chosen` and, if known, the Services of the Endpoints in `chosen`, as
+    /// they were at `at`.
     pub(super) related: Keys,
-    /// The current values of all these keys, and of their namespaces and CRDs. `None` if the cluster was not read.
+    /// The current values of the chosen and related keys, and of their namespaces and CRDs. `None` if the cluster was
+    /// not read.
     pub(super) cluster: Option<Keys>,
     /// The uids of the owners that exist in the cluster and are not being deleted.
     pub(super) live_owners: BTreeSet<String>,
-    /// The keys that the history shows in an unfinished deletion, which encryption may hide.
+    /// The keys of objects that still exist, but that Kubernetes is in the process of deleting. They are taken from the
+    /// history, because the `deletionTimestamp` of an encrypted object cannot be read.
     pub(super) being_deleted: BTreeSet<Bytes>,
     /// The keys that were already left out when the source was read, with the reasons.
     pub(super) left_out: BTreeMap<Bytes, Reason>,
@@ -60,10 +63,10 @@ impl Objects {
         Self { at, named: keys.map(|(key, _)| key.clone()).collect(), scope, ..Self::default() }
     }
 
-    /// All objects in scope, without asking a cluster.
+    /// Reads all requested objects from a snapshot, without contacting a cluster.
     ///
     /// # Errors
-    /// It has nothing in scope, or is damaged; a selector matches nothing.
+    /// The snapshot lacks the requested keys or is damaged, or an `--include` or `--exclude` matches nothing.
     pub fn from_snapshot(restore: &Restore, snapshot: &Snapshot) -> Result<Self, UndoError> {
         let objects = Self::choose(restore, snapshot)?;
         objects.check_selectors(&[]).map(|()| objects)
@@ -72,7 +75,7 @@ impl Objects {
     /// The objects of a state that was read from the revisions of this etcd.
     ///
     /// # Errors
-    /// It has nothing in scope; a selector matches nothing; the cluster cannot be read.
+    /// `state` lacks the requested keys, an `--include` or `--exclude` matches nothing, or the cluster cannot be read.
     pub async fn from_revision(client: &Client, restore: &Restore, state: &Snapshot) -> Result<Self, UndoError> {
         let mut objects = Self::from_snapshot(restore, state)?;
         objects.read_cluster(client).await.map(|()| objects)
@@ -131,7 +134,8 @@ impl Objects {
         if keys.is_empty() || lacks_key || scope.lacks_namespace(keys.keys().copied()) {
             return Err(snapshot.lacks_scope());
         }
-        // Encrypted objects beside those of a release or CRD may belong to it.
+        // An encrypted object does not show whether it belongs to the requested Helm release or CRD. Include it if it
+        // is in the same namespace as a requested object or, if cluster-scoped, of the same resource.
         let locations: BTreeSet<_> = keys.keys().map(|key| finder::location(layout, key)).collect();
         let hidden = hidden.iter().filter(|key| locations.contains(&finder::location(layout, key)));
         for key in keys.keys().copied().chain(hidden.map(|key| &key[..])) {
@@ -143,7 +147,8 @@ impl Objects {
             .cloned();
         objects.unprintable = marked.map(|key| (key, Unprintable::InsideDeletion)).collect();
         objects.related.clone_from(&snapshot.volumes);
-        // A volume may have been retained after the deletion began.
+        // Prefer the later version of a volume: somebody may have set its reclaim policy to `Retain` after the deletion
+        // began.
         objects.related.extend(snapshot.later_volumes.clone());
         Ok(objects)
     }
@@ -160,7 +165,8 @@ impl Objects {
         self.chosen.keys().filter_map(related).collect()
     }
 
-    /// Refuses a selector that matches no key, unless it is one of those that a plan has `accepted`.
+    /// Fails if an `--include` or `--exclude` pattern matches no key. Patterns in `accepted` are exempt, because they
+    /// were already checked when the plan was made.
     fn check_selectors(&self, accepted: &[Bytes]) -> Result<(), UndoError> {
         let related = self.related_keys();
         let matches = |it: &Bytes| self.chosen.keys().chain(&related).any(|key| rows::matches(it, key));
@@ -217,7 +223,7 @@ async fn read(past: &impl HistoryReader, keys: &BTreeSet<Bytes>, revision: i64) 
     for range in history::ranges_by_folder(keys) {
         past.each_known_key(range, Filter::default(), history::revision(revision), |kv| {
             if let Some(key) = keys.get(&kv.key) {
-                // A copy, so that the rest of the response is freed.
+                // Copy the value, because a slice would keep the whole response in memory.
                 found
                     .insert(key.clone(), KeyValue { key: key.clone(), value: Bytes::copy_from_slice(&kv.value), ..kv });
             }
@@ -227,7 +233,8 @@ async fn read(past: &impl HistoryReader, keys: &BTreeSet<Bytes>, revision: i64) 
     Ok(found)
 }
 
-/// Where an owner may be stored. Its plural is guessed, and only its uid confirms it.
+/// The two keys, namespaced and cluster-scoped, at which the target of an owner reference may be stored. Keys contain
+/// the plural of the kind, which is guessed here, so only a matching uid proves that an object is the owner.
 fn possible_keys(dependent: &Name, owner: &Value) -> [Bytes; 2] {
     let text = |field: &str| owner[field].as_str().unwrap_or_default();
     let kind = text("kind").to_lowercase();

@@ -85,7 +85,8 @@ impl Cluster {
         let is_global =
             |key: &&Bytes| layout.name(key).is_some_and(|name| name.namespace.is_none() && !name.is_routine());
         for range in history::ranges_by_folder(deleted.iter().filter(is_global)) {
-            // The ranges also span keys that still exist, such as nodes, whose values may be thinned out.
+            // Ignore values that the history has dropped. The ranges also span keys that are not needed here, such as
+            // existing Nodes, and a gap in those must not fail the plan.
             past.each_known_key(range, Filter::default(), Moment { revision, time: 0 }, |kv| {
                 if let Some(key) = deleted.get(&kv.key).filter(is_global) {
                     cluster.deleted_globals.extend(Object::read(layout, &kv).map(|object| (key.clone(), object)));
@@ -214,7 +215,7 @@ impl Cluster {
 
     pub fn add(&mut self, layout: &Layout, kv: &KeyValue) {
         self.formats.add(layout, kv);
-        // Events expire by themselves.
+        // Ignore Kubernetes Events: they expire by themselves, so no check needs to protect them.
         let Some(name) = layout.name(&kv.key).filter(|name| name.resource != "events") else { return };
         let is_replica = name.resource == "pods" && name.possible_controller().is_some();
         let is_disk = self.wants_disks && (is_replica || matches!(name.resource, CLAIMS | VOLUMES | "statefulsets"));
@@ -224,7 +225,7 @@ impl Cluster {
         let is_wanted = is_disk || is_redefined || has_address || is_record || self.wanted.contains(name.name);
         let object = (is_wanted || self.wants_owners).then(|| Object::read(layout, kv)).flatten();
         let object = object.filter(|it| is_wanted || it.encrypted || !it.owners.is_empty());
-        // A copy, so that the rest of the response is freed.
+        // Copy the key, because a slice would keep the whole response in memory.
         self.objects.insert(Bytes::copy_from_slice(&kv.key), object);
     }
 

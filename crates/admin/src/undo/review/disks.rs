@@ -54,7 +54,8 @@ pub(super) fn bound_claims(
     // An encrypted claim may be bound to any volume.
     kept.extend(volumes.into_iter().filter(|_| is_hidden).cloned());
     kept.extend(current.owners_of(bound).filter(|key| current.is_removed(key)).cloned());
-    // An operator may delete the claims for which the old version of its resource has no use.
+    // Do not revert a custom resource, such as a database cluster, that has gained claims since. Its operator might
+    // scale it down and delete those claims.
     let is_custom = |key: &&Bytes| layout.name(key).is_some_and(|name| name.crd_key().is_some());
     kept.extend(current.owners_of(outgrown).filter(is_custom).cloned());
     kept.retain(|key| candidates.contains_key(key));

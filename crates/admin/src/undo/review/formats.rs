@@ -1,5 +1,5 @@
-//! Collects the evidence for the formats that the API server can read: the objects that it stores, and those that it has
-//! deleted.
+//! Finds out which storage formats (encryption key, encoding and API version) the Kubernetes API server can still read.
+//! Undo cannot ask the API server, so it infers this from the objects that exist and from those that were deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -42,17 +42,19 @@ impl Format {
     }
 }
 
-/// What is known of a resource to which the plan writes.
+/// The storage formats seen for one Kubernetes resource, such as Secrets, of which the plan restores objects.
 #[derive(Default)]
 pub(super) struct Resource {
     /// The storage formats of the objects to restore.
     wanted: BTreeSet<Format>,
     /// The formats of existing objects. The search stops once it has found all formats in `wanted`.
     pub stored: BTreeSet<Format>,
-    /// If the resource has no objects: the format of its newest write in the history.
+    /// The format in which the API server last wrote an object of this resource, according to the history. It is looked
+    /// up only if no such object exists now, so that `stored` gives nothing to compare with.
     pub last_written: Option<Format>,
-    /// If the resource has no objects: the keys that were deleted after that write while they still had the values to
-    /// restore.
+    /// The keys that were deleted after the last write to any object of this resource, while they held exactly the
+    /// values to restore. The API server reads an object to delete it, so it could read those values then. Filled only
+    /// if no object of the resource exists now.
     pub deleted_last: BTreeSet<Bytes>,
 }
 
@@ -84,7 +86,8 @@ impl Resource {
             let kv = change.kv.unwrap_or_default();
             let old = candidates.get(&kv.key).map(|it| &it.kv).filter(|old| old.mod_revision < kv.mod_revision);
             if change.deleted {
-                // The value in a snapshot may have been replaced before the history begins.
+                // Without `since`, the value to restore comes from a snapshot. It may have been overwritten before the
+                // history begins, so this deletion does not prove that the API server could read it.
                 let unchanged = old.filter(|old| since.is_some() && !rewritten.contains(&old.key));
                 self.deleted_last.extend(unchanged.map(|old| old.key.clone()));
                 deleted = Some((kv.key, kv.mod_revision - 1));
@@ -102,12 +105,12 @@ impl Resource {
     }
 }
 
-/// The existing objects with one encryption key.
+/// A summary of the existing objects that are encrypted with one particular encryption key.
 pub(super) struct Usage {
-    /// The revisions of the oldest and the newest of their writes.
+    /// The lowest `mod_revision` of the objects that use the encryption key; `newest` is the highest.
     pub oldest: i64,
     pub newest: i64,
-    /// A Namespace is among them, as when all resources are encrypted.
+    /// Whether a Namespace uses the encryption key, which suggests that the cluster encrypts all resources.
     pub has_namespace: bool,
 }
 
@@ -146,8 +149,8 @@ impl Formats {
         }
     }
 
-    /// Reads further evidence for the formats that the added keys did not confirm, as of revision `seen`. `since`: the
-    /// revision to restore, if it is in the history.
+    /// Searches further keys and the history, up to revision `seen`, for the needed formats that no object passed to
+    /// [`Self::add`] had. `since` is the revision being restored, or `None` for a snapshot.
     pub async fn complete(
         &mut self,
         past: &impl HistoryReader,

@@ -1,8 +1,9 @@
-//! Keeps a step from writing over a live object, or writing a volume, without the owner or claim that the old value names:
-//! Kubernetes would delete the object, or erase the disk.
+//! Checks that the owner or PersistentVolumeClaim to which a restored value refers will exist. If an existing object is
+//! overwritten with a value whose owner is missing, Kubernetes deletes the object. If a volume is written without its
+//! claim, Kubernetes may erase the disk.
 //!
-//! The plan leaves out such a step if it does not restore what the step needs. The undo run withholds it if that has
-//! been skipped or deleted since.
+//! Planning leaves out such a write unless the owner or claim exists or is restored too. While the plan is applied, the
+//! write is also withheld if its owner or claim has been skipped or deleted in the meantime.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -63,7 +64,8 @@ impl<'a> Differences<'a> {
         Differences { scope, at: plan.at.revision, lost, new: keys(|it| it.displaces).collect() }
     }
 
-    /// Whether any difference of the key has become a proposed change.
+    /// Whether the comparison proposes a change for `key` whenever its old and current values differ. If so, the lack
+    /// of a proposed change proves that the key is unchanged.
     fn covers(&self, key: &[u8]) -> bool {
         self.scope.exact
             && self.scope.untouched.is_none()
@@ -71,8 +73,9 @@ impl<'a> Differences<'a> {
             && self.scope.exclusion(key).is_none()
     }
 
-    /// Whether a current object may not have existed at the restore point. An undo may have created its key again. The
-    /// revisions of another cluster's snapshot say nothing about that.
+    /// Whether a current object may be newer than the revision being restored. The comparison's result is preferred to
+    /// the create revision, which is also new for an old object that an undo restored. With another cluster's snapshot,
+    /// revisions cannot be compared, so the object is assumed to be new.
     pub fn is_new(&self, key: &[u8], object: &Object) -> bool {
         if self.covers(key) { self.new.contains(key) } else { self.scope.is_foreign || object.created > self.at }
     }
@@ -113,7 +116,8 @@ pub(super) fn unmet(
     let deleted = Absent::new(outcome.layout, deleted.filter(|key| !differences.covers(key)));
     let deletions_unknown = cluster.deleted.is_none() && differences.scope.namespaces.is_empty();
     let is_unmet = |name: &Name, candidate: &Candidate, old: &Object| {
-        // Any other object can be restored from the history if it is deleted after all.
+        // Be stricter with existing claims and volumes, because an erased disk is lost for good. If Kubernetes deletes
+        // any other object, it can be restored from the history.
         let has_disk = matches!(name.resource, CLAIMS | VOLUMES) && candidate.current.is_some();
         let is_doubtful = |key: &Bytes| {
             outcome.get(key).is_some_and(|it| it.encrypted)
