@@ -1,4 +1,4 @@
-//! Finds what a user may have meant by a scope in which there is nothing to undo.
+//! When a request matches nothing to undo, finds suggestions for what the user may have meant.
 
 use bytes::Bytes;
 use dolmen_client::history::ChangesRequest;

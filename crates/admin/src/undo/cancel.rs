@@ -69,8 +69,9 @@ pub(super) async fn volumes_at_risk(
     Ok(found)
 }
 
-/// Waits until the objects of the first undo run have stopped disappearing, and the pods that it skipped are gone, for
-/// at most `limit`. Returns the keys of the objects that were lost since its plan.
+/// After the plan `first` has cancelled a namespace's deletion, waits until the namespace controller has stopped
+/// deleting objects and the terminating pods are gone, for at most `limit`. Returns the keys of the objects that were
+/// deleted in the meantime.
 pub(super) async fn await_last_pass(
     past: &impl HistoryReader,
     first: &Plan,

@@ -1,4 +1,4 @@
-//! Chooses the deletions that a request refers to, and the related keys to offer to the user.
+//! Chooses the deletions that an undo request refers to, and finds related keys that the user may want to add.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,24 +14,25 @@ use super::request::{Restore, Source, Target};
 use super::rows::Reason;
 use super::scope::Scope;
 
-/// A request is ambiguous if a deletion shortly before the last one has this many times as many keys.
+/// By default, the last deletion is undone. But if one shortly before it lost at least this many times as many keys,
+/// the user may mean that one, and has to choose.
 const LARGER_DELETION_FACTOR: usize = 5;
 
-/// The keys that the user may add to a plan.
+/// Related keys that the plan lists, but restores only if the user adds them with `--include`.
 pub(super) type Offers = BTreeMap<Bytes, (Reason, Member)>;
 
 pub(super) fn in_scope<'a>(deletion: &'a Deletion, scope: &'a Scope) -> impl Iterator<Item = &'a Member> {
     deletion.members.iter().filter(|(key, _)| scope.names(key)).map(|(_, member)| member)
 }
 
-/// The keys of the deletions. Of a key's removals, the last one counts.
+/// The keys of all these deletions. If a key was deleted more than once, its latest deletion is used.
 pub(super) fn members(deletions: &[Deletion]) -> Members {
     let mut all: Vec<_> = deletions.iter().flat_map(|it| it.members.clone()).collect();
     all.sort_by_key(|(_, member)| member.first);
     all.into_iter().collect()
 }
 
-/// The deletions in the whole store, or only in the scope if the user may not read more.
+/// Finds the deletions in the whole store. If the user may not read all keys, searches only the requested ranges.
 pub(super) async fn find(
     past: &impl HistoryReader,
     scope: &Scope,
@@ -170,8 +171,8 @@ fn may_continue(earlier: &Deletion, next: &Deletion, scope: &Scope, is_prefix: b
     next.time - earlier.ended <= longest_pause && in_scope(next, scope).any(|member| member.created < earlier.id)
 }
 
-/// Whether two deletions meet the rule that groups single removals: non-Kubernetes keys, the same known author, and a
-/// short pause.
+/// Whether two deletions seem to come from one script: neither has Kubernetes objects, both have the same known author,
+/// and the second followed within a few seconds.
 fn is_same_script(earlier: &Deletion, next: &Deletion, scope: &Scope) -> bool {
     let are_plain = earlier.members.keys().chain(next.members.keys()).all(|key| scope.layout.name(key).is_none());
     let is_prompt = earlier.ended > 0 && next.time - earlier.ended <= PAUSE;
@@ -217,8 +218,8 @@ pub(super) fn offers(all: &[Deletion], chosen: &[Deletion], scope: &Scope) -> Of
     offers
 }
 
-/// The offered encrypted objects that were deleted right after a chosen custom resource in the same namespace, which
-/// may have owned them.
+/// Finds the encrypted objects in `offers` that a custom resource being restored may have owned. Their owners cannot be
+/// read, so the evidence is that they were deleted right after it, in the same namespace.
 pub(super) fn maybe_owned(offers: &Offers, chosen: &[Deletion], scope: &Scope) -> BTreeSet<Bytes> {
     let mut first_in = BTreeMap::new();
     for (key, member) in chosen.iter().flat_map(|it| &it.members) {

@@ -1,8 +1,8 @@
-//! The lists of the keys that an undo run has created. They take the place of the history when it is continued or
-//! reverted.
+//! Records which keys an undo has created, on a cluster without a history such as etcd. Continuing or reverting the
+//! undo needs these lists.
 //!
-//! Each transaction writes the list of its own keys, so no key exists without its entry, and the list has their revision.
-//! The format is in `docs/internals/formats/undo-journal.md`.
+//! Each transaction also writes a list of the keys that it creates. So no created key goes unrecorded, and the list's
+//! revision is that of its keys. The format is in `docs/internals/formats/undo-journal.md`.
 
 use std::collections::BTreeMap;
 

@@ -110,8 +110,9 @@ impl Deletion {
         self.missing() >= if matches!(self.subject, Subject::Container(_) | Subject::Release(_)) { 1 } else { MANY }
     }
 
-    /// Whether the deletion set a `deletionTimestamp` or removed a key at this revision. So an id stays valid when more
-    /// of the history is read.
+    /// Whether `id` refers to this deletion. Any revision at which it set a `deletionTimestamp` or removed a key is
+    /// accepted, not only the first. Reading more history can reveal an earlier first revision, and an id that was
+    /// already shown to the user must still work.
     pub fn has_id(&self, id: i64) -> bool {
         self.members.values().any(|member| member.first == id || member.removed == Some(id))
     }

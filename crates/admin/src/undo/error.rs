@@ -151,7 +151,8 @@ pub enum Obstacle {
 /// Suggestions from the history for a request that matched nothing.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Alternatives {
-    /// The key in scope that was updated last, other than routinely, and the revision before that.
+    /// The requested key that was overwritten most recently, and the revision before that write. Objects that
+    /// controllers maintain are normally ignored.
     pub edited: Option<(Bytes, i64)>,
     /// If the request was for a namespace or CRD: the names of other namespaces or CRDs that have deletions.
     pub names: BTreeSet<Bytes>,

@@ -61,7 +61,8 @@ fn version_for(request: &UndoRequest) -> u64 {
     }
 }
 
-/// Readers of version 1 list this as the undo run's command, and quote it when they refuse to continue the run.
+/// Stored in the `command` field of newer journal records. An old etcdctl that knows only format version 1 prints that
+/// field when it lists the undo or refuses to continue it, so the user sees this hint.
 const NEEDS_NEWER: &str = "(continuing this run needs a newer etcdctl)";
 
 /// What an undo run was asked to do.
@@ -193,7 +194,8 @@ impl Run {
             if Run::find(client, run.id).await.is_ok_and(|other| other.plan_hash == run.plan_hash) {
                 break;
             }
-            // Each step checks that its key is as planned, so this revision has the same values to revert to.
+            // Another undo has taken this id, so try the current revision. A later revert restores the state at the
+            // id's revision. That stays correct, because each step checks that its key is unchanged since planning.
             run.id = revision_of(&response);
         }
         Err(UndoError::ConcurrentStart)
@@ -326,8 +328,8 @@ impl Run {
         mut progress: impl FnMut(u64),
     ) -> Result<Applied, UndoError> {
         let mut applied = Applied::default();
-        // `first_write` covers only this call: objects that controllers created while the undo run was interrupted may
-        // hold data by now.
+        // Objects that controllers create after revision `first_write` may be replaced with the restored ones. When an
+        // undo is continued, count from this call only: objects created during the interruption may hold data by now.
         let (steps, mut first_write) = self.delete_recreated(client, plan, &mut applied).await?;
         progress(applied.changed.len() as u64);
         // Reversed, so that the next batch is the last element.
@@ -426,7 +428,7 @@ impl Run {
         steps.retain(|(key, ..)| !kept.contains(key));
         applied.changed.extend(kept);
         let mut recreated: Vec<_> = steps.iter_mut().filter(|(key, ..)| plan.recreated.contains(key)).collect();
-        // No controller can create an object in a namespace that is gone.
+        // Delete Namespaces first, so that controllers cannot recreate the objects that are deleted next.
         recreated.sort_by_key(|(key, ..)| plan.layout.name(key).is_none_or(|name| name.resource != NAMESPACES));
         for (key, revision, _) in recreated {
             let is_planned = compare::create_revision(key.clone(), Is::Less, plan.seen + 1);
@@ -454,7 +456,7 @@ impl Run {
         Ok(response.succeeded)
     }
 
-    /// Makes a step whose object has been updated or removed since the plan was made, if [`Plan::overwrites`] it.
+    /// Retries a step that failed because its object changed after planning, if [`Plan::overwrites`] allows that.
     async fn overwrite(&mut self, client: &Client, plan: &Plan, step: &Planned) -> Result<Outcome, UndoError> {
         let (key, 1.., change) = step else { return Ok(Outcome::Changed) };
         for _ in (0..REPLACE_ATTEMPTS).filter(|_| plan.overwrites(step)) {
@@ -471,9 +473,10 @@ impl Run {
         Ok(Outcome::Changed)
     }
 
-    /// Writes a step in place of an object that a controller created for a restored owner or namespace after revision
-    /// `since`. An older one may hold data by now. The object is deleted in a revision of its own, because watchers do
-    /// not expect a uid to change.
+    /// Retries a step that lost a race with a controller: after undo restored an owner or namespace, the controller
+    /// created a new object at the step's key. That object is replaced only if it was created after revision `since`,
+    /// as an older one may hold data. It is deleted in a separate transaction, because watchers do not expect an update
+    /// to change a uid.
     async fn replace(
         &mut self,
         client: &Client,
@@ -564,7 +567,8 @@ pub(super) async fn deleted_meanwhile(
             Ok(_) => {}
         }
     }
-    // These keys are still to be written, or will count as skipped.
+    // Do not count the keys that the remaining steps create or delete anyway. If such a step fails, it is tracked as a
+    // skipped step instead.
     for (key, ..) in plan
         .steps
         .iter()
@@ -600,7 +604,7 @@ pub struct Applied {
     pub overwritten: Vec<Bytes>,
     /// Keys that had been changed in the meantime, and those that were withheld.
     pub changed: Vec<Bytes>,
-    /// Keys that were not written because of another key, which may be their owner or claim.
+    /// The keys that were not written because an object that may be their owner or claim was skipped or deleted.
     pub withheld: BTreeSet<Bytes>,
     /// Keys that are too large even for a transaction of their own.
     pub refused: Vec<(Bytes, Error)>,
@@ -645,8 +649,9 @@ fn unchanged(key: Bytes, revision: i64) -> pb::Compare {
     compare::mod_revision(key, Is::Equal, revision)
 }
 
-/// Splits the steps into batches of one transaction each, with at most one object per resource. An API server assumes
-/// that: a watch that is restarted after a revision would miss its second object.
+/// Splits the steps into batches of one transaction each, with at most one object per Kubernetes resource. The API
+/// server assumes one change per revision: if two pods shared a revision, a watch that resumed after the first would
+/// miss the second.
 fn batches<'a>(plan: &'a Plan, mut rest: &'a [Planned]) -> impl Iterator<Item = &'a [Planned]> {
     std::iter::from_fn(move || {
         let (mut len, mut bytes, mut resources) = (0, 0, BTreeSet::new());

@@ -55,7 +55,8 @@ impl Resources {
         Self(layout.ranges().into_iter().map(|(root, _)| (root.to_vec(), Resource::default())).collect())
     }
 
-    /// The ranges with the objects of a scope that is not a range itself, one for each resource and namespace.
+    /// The key ranges to read when restoring namespaces, a CRD or a Helm release, whose objects share no key prefix.
+    /// There is one range per resource and requested namespace.
     pub fn ranges_of(&self, scope: &Scope) -> Vec<Range> {
         let mut ranges = Vec::new();
         for folder in self.0.keys() {
@@ -106,7 +107,7 @@ pub(super) fn resource_folder<'a>(layout: &Layout, key: &'a [u8]) -> &'a [u8] {
     &key[..=prefix + name.resource.len()]
 }
 
-/// The keys of a cluster, as a history in which no change is known.
+/// Lets the planning code read a cluster that keeps no history. It returns keys and values, but never any changes.
 pub(super) struct Live<'a> {
     client: &'a Client,
     /// If set, only these disjoint, bounded ranges are read.

@@ -110,7 +110,7 @@ pub enum Remark {
     /// A tool manages the objects with server-side apply, and will find that `kubectl` now owns their fields.
     ManagerChanged,
     RunsAgain,
-    /// The objects' policy was to erase a disk, and is `Retain` now.
+    /// The manifest sets the policy to `Retain`, because the object's original policy could have erased a disk.
     Retained,
     /// A claim asks for its old volume, which is still reserved for the old uid.
     VolumeReserved {

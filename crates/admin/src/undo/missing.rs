@@ -138,7 +138,8 @@ fn affects_plan(layout: &Layout, old: &KeyValue, current: &KeyValue) -> bool {
     })
 }
 
-/// Refuses to write into a namespace or CRD that is being deleted, and under Kubernetes into a namespace that is gone.
+/// Fails if the plan writes objects whose namespace or CRD is being deleted. If `is_kubernetes` is set, it also fails
+/// if their namespace does not exist.
 async fn require_containers(client: &Client, plan: &Plan, is_kubernetes: bool) -> Result<(), UndoError> {
     for warning in plan.warnings.keys() {
         let Warning::Missing(key) = warning else { continue };
@@ -183,7 +184,7 @@ pub(super) async fn look_up<'a, T>(
     mut visit: impl FnMut(&'a [u8], T, Option<KeyValue>) -> Result<(), UndoError>,
 ) -> Result<i64, UndoError> {
     let (layout, limit) = (&scope.layout, if keys_only { PAGE_KEYS } else { FIRST_PAGE_KEYS });
-    // The user may have no permission for what lies between named keys.
+    // Read keys that were given as arguments one at a time: the user may lack permission for the range between them.
     let batch_keys = if scope.single_keys().next().is_some() { 1 } else { PAGE_KEYS };
     let mut keys = keys.peekable();
     while let Some(&(first, _)) = keys.peek() {

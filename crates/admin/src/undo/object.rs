@@ -36,7 +36,8 @@ const COMPONENTS: &[&str] = &["kube-apiserver", "kube-controller-manager", "kube
 pub(super) const INSTALLERS: [&str; 3] =
     ["argoproj.io/applications", "helm.toolkit.fluxcd.io/helmreleases", "kustomize.toolkit.fluxcd.io/kustomizations"];
 
-/// How much of its work a Job, CronJob or pod has done. Writing a version with less makes Kubernetes repeat the rest.
+/// How much of its work a Job, CronJob or pod has done. Restoring a version with less progress makes Kubernetes repeat
+/// the work done since that version.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Progress {
     pub finished: bool,
@@ -80,7 +81,8 @@ pub struct Object {
     pub uninstalled: bool,
     /// The object's Helm release as `namespace/name`.
     pub release: Option<String>,
-    /// The object's tracking labels and annotations, and those that it puts on the objects that it installs.
+    /// The applications (Argo CD, Flux and the like) that the object belongs to according to its labels and
+    /// annotations, or that it defines. Used to group the objects that were deleted with one application.
     pub tracking: Vec<String>,
     /// The API server creates the object when it is missing, at the latest when it restarts.
     pub is_built_in: bool,
@@ -107,7 +109,7 @@ pub struct Object {
     pub has_finalizer: bool,
     /// Of the default ServiceAccount: the pull secrets and annotations that users have given it.
     pub settings: BTreeSet<String>,
-    /// Of a Service or Node.
+    /// The cluster IPs and node ports of a Service, or the pod address ranges of a Node.
     pub addresses: Vec<Address>,
     /// Of a Service: a controller maintains its Endpoints.
     pub has_selector: bool,
@@ -339,7 +341,8 @@ fn pair(fields: &Value, prefix: &str) -> Option<String> {
 fn tracking(name: &Name, json: &Value) -> Vec<String> {
     let (metadata, labels) = (&json["metadata"], &json["metadata"]["labels"]);
     let own = |resource: &str| pair(metadata, "").filter(|_| name.resource == resource);
-    // Before version 3, Argo CD tracks by a label that other tools set too.
+    // Before version 3, Argo CD labels its objects with `app.kubernetes.io/instance`. Other tools set that label too,
+    // so it counts only if Argo CD has written the object.
     let is_of_argo = items(&metadata["managedFields"]).any(|entry| entry["manager"] == "argocd-controller");
     let argo = metadata["annotations"]["argocd.argoproj.io/tracking-id"].as_str().and_then(|id| id.split(':').next());
     let argo = argo
@@ -350,7 +353,7 @@ fn tracking(name: &Name, json: &Value) -> Vec<String> {
         let or = |field: &str, default: String| json["spec"][field].as_str().map_or(default, str::to_owned);
         let target = json["spec"]["targetNamespace"].as_str().map(|it| format!("{it}-")).unwrap_or_default();
         let name = or("releaseName", target + &text(&metadata["name"]));
-        // Flux shortens long names.
+        // Prefer the release name in the status to the computed one, because Flux shortens long names.
         let name = json["status"]["history"][0]["name"].as_str().unwrap_or(&name);
         format!("{}/{name}", or("storageNamespace", text(&metadata["namespace"])))
     });

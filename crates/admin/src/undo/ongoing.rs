@@ -1,10 +1,10 @@
 //! Detects whether Kubernetes is still deleting objects in a scope. A plan made during a deletion is outdated before it
 //! is applied.
 //!
-//! A deletion counts as finished or stalled after a quiet period without a step. Each removal of an object is a step.
-//! In a namespace or CRD that is marked for deletion, so is the first write of each key, which may set its
-//! `deletionTimestamp`. Later writes are not steps, so that a controller which keeps reporting a stuck finalizer does
-//! not block the undo.
+//! A deletion counts as finished or stalled once it has made no progress for some time, called its quiet period.
+//! Removing an object is progress (a "step"). In a terminating namespace or CRD, so is the first write to each key,
+//! which may set its `deletionTimestamp`. Further writes are not: otherwise a controller that keeps reporting a stuck
+//! finalizer would block the undo forever.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ use super::object::Object;
 use super::scope::Scope;
 
 // The quiet periods after which a deletion counts as finished or stalled.
-/// The garbage collector works without pauses.
+/// For deletions outside a terminating namespace or CRD. It is short, because the garbage collector does not pause.
 const GC_QUIET_MILLIS: i64 = 3_000;
 /// The namespace controller retries every eight seconds while it waits for finalizers.
 const MARKED_QUIET_MILLIS: i64 = 10_000;

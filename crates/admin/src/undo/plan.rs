@@ -69,12 +69,13 @@ impl Candidate {
     /// Whether the current object is deleted before the old one is written. Controllers treat an overwrite as an
     /// update: they would neither collect the dependents of the current object, nor drop their cached state for it.
     pub fn is_recreated(&self, name: &Name) -> bool {
-        // Any other encrypted object may own a claim, whose disk would be erased.
+        // Delete an encrypted object only if its kind cannot own a PersistentVolumeClaim. Otherwise Kubernetes might
+        // delete a claim with it, and erase the disk.
         let is_safe = |current: &Object| !current.encrypted || name.owns_no_claim();
         !self.delete && self.displaces && self.current.as_ref().is_some_and(is_safe)
     }
 
-    /// Whether the step writes an object that does not exist without it.
+    /// Whether this write restores an object that is gone, as opposed to updating one that still exists.
     pub fn brings_back(&self) -> bool {
         !self.delete && (self.revision == 0 || self.displaces)
     }
@@ -103,7 +104,8 @@ pub(super) fn drop_dependents(candidates: &mut Candidates, mut dropped: BTreeSet
 pub struct Plan {
     /// The restore point: the moment whose state is restored.
     pub at: Moment,
-    /// The restore point was given as a time, and the next revisions may also have been written before that time.
+    /// The restored state may be slightly older than the time that the user gave. The history's timestamps have a
+    /// resolution of one second, so the next revisions may also precede that time.
     pub may_be_early: bool,
     /// The revision at which the plan was made.
     pub seen: i64,
@@ -121,7 +123,7 @@ pub struct Plan {
     pub deferred: BTreeSet<Bytes>,
     /// The objects that the steps delete, except those that controllers are expected to create again.
     pub unwanted: BTreeSet<Bytes>,
-    /// The objects that an unfinished deletion of their namespace or CRD has not reached.
+    /// The objects in a terminating namespace, or of a terminating CRD, that Kubernetes has not deleted yet.
     pub survivors: BTreeSet<Bytes>,
     /// The owners and claims that must exist before steps may be applied.
     pub needs: Needs,
@@ -133,22 +135,22 @@ pub struct Plan {
     pub not_reverted: BTreeSet<Bytes>,
     /// Objects that are written or exist, but that cannot work or stay, such as a claim without its volume.
     pub unusable: BTreeMap<Bytes, Warning>,
-    /// For a revert: why it must not be started.
+    /// If this plan reverts an earlier undo and must be refused, the reason.
     pub obstacle: Option<Obstacle>,
-    /// The plan was made without the history: it only creates keys or overwrites named ones, or reverts such an undo
-    /// run.
+    /// The plan was made without Dolmen's history, for example on etcd. Such a plan only creates missing keys,
+    /// overwrites keys given as arguments, or reverts an earlier undo of that kind.
     pub is_without_history: bool,
     /// Neither the past nor the current state has a key in the scope, or in one of the scope's namespaces.
     pub is_scope_empty: bool,
-    /// Keys that were changed since, and are kept.
+    /// The keys that were modified after `at`, and that keep their current values.
     pub changed: Vec<Bytes>,
-    /// Number of keys created since.
+    /// The number of keys that were created after `at`, and that are not deleted.
     pub created: usize,
     pub leased: usize,
     /// Number of objects that are left to their controllers, by resource.
     pub volatile: BTreeMap<String, usize>,
-    /// Objects that were being deleted at that moment and have no earlier state in the history, with their current
-    /// values.
+    /// The objects that cannot be restored because they were already terminating at `at`, and the history has no
+    /// earlier version. Each has its current value, if any.
     pub terminating: BTreeMap<Bytes, Option<KeyValue>>,
     /// Number of skipped values that the API server may be unable to read, by cause.
     pub unreadable: BTreeMap<Unreadable, usize>,
@@ -159,8 +161,9 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// A hash over all changes and the revisions that they replace. In a cancelled deletion, controllers may keep
-    /// updating objects, and the undo run replaces any revision.
+    /// A hash that identifies the plan: it covers each change and the revision that the change replaces. For writes
+    /// into a namespace or CRD whose deletion is being cancelled, the revision is left out, because controllers keep
+    /// updating those objects and undo overwrites them regardless.
     pub fn hash(&self) -> String {
         let mut hash = Sha256::new();
         for (key, revision, step) in &self.steps {
@@ -219,23 +222,24 @@ impl Plan {
         deleting.contains(key) || name.containers().any(|container| deleting.contains(&container))
     }
 
-    /// Whether the step is made even if the object has been updated since the plan: controllers react to a cancelled
-    /// deletion, and to the revert of an owner.
+    /// Whether to apply the step even if its object was updated after the plan was made. This is so where updates by
+    /// controllers are expected: when undo cancels the deletion of the object's namespace or CRD, or reverts its owner.
     pub(super) fn overwrites(&self, (key, _, step): &Planned) -> bool {
         let is_generated = || self.layout.name(key).is_some_and(|name| name.is_routine());
         let is_cancelled = *step != Step::Delete && self.is_in_cancelled_deletion(key);
         is_cancelled || self.deferred.contains(key) && is_generated()
     }
 
-    /// Whether the step must be skipped because the keys in `skipped` were: it depends on one of them, or it waits for
-    /// the revert of its owner, which may be one of them.
+    /// Whether this step must be skipped because the keys in `skipped` were not written. That is the case if one of
+    /// those keys is, or may be, an owner or claim that has to be written first.
     pub(super) fn withholds<'a>(&self, (key, ..): &Planned, skipped: impl Iterator<Item = &'a Bytes> + Clone) -> bool {
         self.deferred.contains(key) && skipped.clone().any(|key| !self.deferred.contains(key))
             || self.needs.is_unmet(&self.layout, key, skipped)
     }
 
-    /// Whether the current object of a step that recreates it may be deleted. Since the plan was made, it may have been
-    /// marked for deletion, but not edited or replaced.
+    /// For a step that deletes the current object before writing the old one: whether that deletion is still allowed.
+    /// It is not if somebody has edited or replaced the object since the plan was made; merely starting to delete it is
+    /// harmless.
     pub(super) fn may_delete(&self, step: &Planned, current: &KeyValue) -> bool {
         let is_being_deleted = || self.overwrites(step) || Object::is_terminating(&self.layout, current);
         current.mod_revision == step.1 || current.create_revision <= self.seen && is_being_deleted()
@@ -266,7 +270,8 @@ impl Plan {
     }
 }
 
-/// What the old value of a key refers to.
+/// The owners or claim that must exist before an old value is written, or Kubernetes would delete the object or its
+/// disk.
 #[derive(Debug)]
 pub(super) enum Need {
     Keys(Vec<Bytes>),
@@ -280,7 +285,7 @@ pub(super) enum Need {
 #[derive(Debug, Default)]
 pub struct Needs {
     pub(super) by_key: BTreeMap<Bytes, Need>,
-    /// The keys whose old objects exist only once their steps are made.
+    /// The keys of the objects that the plan brings back. If such a write is skipped, the object stays missing.
     pub(super) returning: BTreeSet<Bytes>,
     /// The objects that were deleted while the undo run was interrupted.
     pub(super) deleted: BTreeSet<Bytes>,

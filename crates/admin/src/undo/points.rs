@@ -78,7 +78,8 @@ impl<'a> Summary<'a> {
         let Some(kv) = &change.kv else { return };
         let (time, revision) = (change.time, kv.mod_revision);
         if history::is_before(change, self.from) {
-            // Changes without a time that came earlier are before the period too.
+            // This change precedes the requested period, so all changes counted so far do too. They were counted only
+            // because they had no timestamp.
             self.minutes.clear();
         } else if !change.deleted || !self.removals.contains(&(revision, kv.key.clone())) {
             let point =

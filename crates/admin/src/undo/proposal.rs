@@ -1,4 +1,4 @@
-//! Turns a request into a plan: selects its keys, and notes those that the user may add.
+//! Turns an undo request into a plan, and lists related keys that the user can add with `--include`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,8 +18,8 @@ use super::scope::Scope;
 use super::snapshot::Snapshot;
 use super::warning::Warning;
 
-/// The state of a snapshot or repository. The caller opens it: clients can write to the journal, so paths stored there
-/// are not trusted.
+/// The snapshot or backup to restore from; `None` when restoring from the history. The caller opens it, even when
+/// continuing an undo: any client may have changed the path that is recorded in the journal.
 pub type Saved = Option<Snapshot>;
 
 /// A plan, with the request and the deletions or edits that it was made for.
@@ -32,9 +32,10 @@ pub struct Proposal {
     pub deletions: Vec<Deletion>,
     /// If the user gave no deletion id: the other deletions whose keys in scope are still missing, newest first.
     pub others: Vec<Deletion>,
-    /// If edits were asked for: those that can be reverted, chosen or not.
+    /// With `--since`: all changes that can be reverted, whether or not the user has selected them.
     pub edits: Option<BTreeMap<Bytes, Edit>>,
-    /// The plan was made without waiting for Kubernetes, to save volumes: see [`super::cancel`].
+    /// The plan was made while Kubernetes was still deleting a namespace, because waiting would have let it erase
+    /// volumes. See [`super::cancel`].
     pub is_early: bool,
 }
 
@@ -66,7 +67,8 @@ impl Proposal {
             (deletions, others) = choice::choose(past, &all, &restore, &scope).await?;
             offers = choice::offers(&all, &deletions, &scope);
             at = deletions.iter().flat_map(|it| in_scope(it, &scope)).map(|member| member.before).min();
-            // With a scope, `--exact` applies to all keys in the scope, not only to those of the deletion.
+            // Normally only the keys of the chosen deletions are restored. But `--exact` on a prefix or namespace
+            // resets all of its keys, unless the user also picked a particular deletion.
             let is_named =
                 restore.deletion.is_some() || restore.is_whole_deletion() || !restore.selection.keys.is_empty();
             if (is_named || !restore.exact) && !Bug::RestoresWholeScope.is_planted() {
@@ -97,7 +99,8 @@ impl Proposal {
         }
         if let Some(members) = &scope.members {
             at = scope.added.values().map(|member| member.before).chain(at).min();
-            // A namespace or CRD that is still being deleted has objects beyond the deletion's keys.
+            // Read only the ranges around the selected keys. That is not enough while a namespace or CRD is still being
+            // deleted, because the plan must also see the objects that are not deleted yet.
             if edits.is_some() || restore.is_whole_deletion() && members.values().all(|it| it.removed.is_some()) {
                 scope.ranges = history::ranges_by_folder(members.keys());
             }
@@ -174,7 +177,8 @@ fn take_included(offers: &mut Offers, selectors: &[Bytes], scope: &Scope) -> Res
     Ok(added)
 }
 
-/// Adds the offered keys to a plan, and the warnings that depend on how its keys were selected.
+/// Lists `offers` in the plan as related keys that are not restored unless the user includes them. Also adds the
+/// warnings that depend on how the plan's keys were selected.
 fn annotate(plan: &mut Plan, scope: &Scope, offers: Offers) {
     let kept = plan.warnings.get(&Warning::NamespaceNotEmpty).into_iter().flatten();
     plan.not_reverted.extend(kept.filter(|key| scope.added.contains_key(*key)).cloned());

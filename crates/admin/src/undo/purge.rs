@@ -70,8 +70,8 @@ impl Superseded {
     /// # Errors
     /// A request fails or is not permitted.
     pub async fn purge(&self, client: &Client, (key, range_end): &(Bytes, Bytes)) -> Result<(), UndoError> {
-        // Only compacted records can be purged. A deletion survives a compaction at its own revision; the record in the
-        // journal ensures that there is a later one.
+        // Only compacted records can be purged, and a tombstone is compacted only by a compaction at a later revision.
+        // Writing the journal record first guarantees that a later revision exists.
         journal::note_purge(client, key, range_end).await?;
         match client.compact(self.last + 1, false).await {
             Err(error) if !error.is(text::COMPACTED) => Err(UndoError::Write(error)),

@@ -1,7 +1,8 @@
 //! The deletions that etcd's own revisions show, in a running cluster or in a snapshot.
 //!
-//! etcd records no times or authors, so only a single request or a readable deletion timestamp decides which revision
-//! to restore. Otherwise the user chooses from the [`Removals`].
+//! etcd records neither times nor authors, so it is often unclear which deleted keys belong together. Undo picks the
+//! revision to restore only if one request deleted the keys, or a `deletionTimestamp` shows when the deletion began.
+//! Otherwise the user chooses from the [`Removals`].
 
 mod choice;
 mod log;
@@ -34,7 +35,8 @@ pub struct Removal {
     pub keys: Vec<Bytes>,
     /// How many of them have not been created again.
     pub missing: usize,
-    /// The first revision that has all of them as they were at `before`.
+    /// The revision of the last write to any of `keys` before the removal. Restoring an earlier revision would lose
+    /// that write.
     written: i64,
     /// The uid of the object that was marked for deletion.
     uid: String,
@@ -43,7 +45,8 @@ pub struct Removal {
 /// The result of a search.
 #[derive(Debug, Default)]
 pub struct Removals {
-    /// The removals in scope, oldest first. Routine removals are included only if there are no others.
+    /// The removals of requested keys, oldest first. Those from normal operation, such as lease expiries, are included
+    /// only if there are no others or the user asked for leased keys.
     pub list: Vec<Removal>,
     /// The removals outside the scope that the search found, and whose keys are still missing.
     pub elsewhere: Vec<Removal>,
@@ -54,7 +57,7 @@ pub struct Removals {
     /// Keys in scope were deleted shortly before `searched_after`, so the list may have only the last part of an
     /// accidental deletion.
     pub is_cut_off: bool,
-    /// The key in scope that was overwritten last, and the revision before that.
+    /// The requested key that was overwritten most recently, and the revision before that write.
     pub overwritten: Option<(Bytes, i64)>,
 }
 

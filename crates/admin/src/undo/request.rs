@@ -48,12 +48,12 @@ pub struct Selection {
     /// Further namespaces, after [`Target::Namespace`].
     #[serde(with = "encoded_list", skip_serializing_if = "Vec::is_empty")]
     pub namespaces: Vec<Bytes>,
-    /// Selectors of rows and keys.
+    /// The `--include` patterns. Like those in `exclude`, each matches a key or a group of keys in the printed plan.
     #[serde(with = "encoded_list")]
     pub include: Vec<Bytes>,
     #[serde(with = "encoded_list")]
     pub exclude: Vec<Bytes>,
-    /// Offers the changes after the moment of the source, and reverts only those that are included.
+    /// Set by `--since`: list the changes made after that point, and revert only those that `include` matches.
     pub edits: Option<EditFilter>,
     /// Only the objects of this release, from a source other than the history.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -84,7 +84,7 @@ impl Selection {
     }
 }
 
-/// Which changes to offer.
+/// Limits the changes that `undo --since` lists.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EditFilter {
     pub until: Option<Point>,
@@ -111,7 +111,8 @@ impl Restore {
         self
     }
 
-    /// Whether the request names a deletion, and no scope.
+    /// Whether the request is for all keys of a deletion or Helm release, not limited to a key, prefix, namespace or
+    /// CRD.
     pub fn is_whole_deletion(&self) -> bool {
         self.target == Target::Prefix(Vec::new())
             && (self.deletion.is_some()
@@ -147,7 +148,8 @@ pub enum Source {
     Release { namespace: String, name: String },
     /// The path of a snapshot file.
     Snapshot(String),
-    /// `identity`: the path of its key, or empty. `at`: `None` for the newest state.
+    /// A backup repository. `identity` is the path of its decryption key, or empty. `at` is `None` for the newest
+    /// state.
     Repository { url: String, identity: String, at: Option<Point> },
 }
 
@@ -160,7 +162,8 @@ pub enum Point {
 }
 
 impl UndoRequest {
-    /// The keys and changes that the request covers. That of a revert is narrowed when it is planned.
+    /// The keys and kinds of changes that the request covers. For a revert, the keys are filled in during planning,
+    /// from what the earlier undo wrote.
     pub fn scope(&self) -> Scope {
         let Self::Restore(restore) = self else {
             return Scope { exact: true, with_leased: true, with_volatile: true, force: true, ..Scope::default() };

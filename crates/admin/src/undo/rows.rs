@@ -1,4 +1,5 @@
-//! The rows in which a plan is shown, and the selectors that add and drop them.
+//! Groups a plan's keys into rows for display, and matches selectors: the patterns given to `--include` and
+//! `--exclude`.
 //!
 //! A row has the keys of one folder: a key prefix that ends with a slash. Kubernetes has one such prefix for each
 //! namespace and kind.
@@ -20,7 +21,7 @@ const ONLY_KEY: &[u8] = b"@key";
 pub enum Reason {
     /// Excluded by this selector, directly or through its owner.
     Excluded(Bytes),
-    /// The key belongs to the deletion with this id.
+    /// The key was removed by the deletion being undone, which has this id, but lies outside the requested keys.
     OutsideScope(i64),
     /// The object is a Job or CronJob from a snapshot, and may have run since.
     MayHaveRun,
@@ -32,7 +33,7 @@ pub enum Reason {
         id: i64,
     },
     Routine,
-    /// The key was changed in the interval.
+    /// The key was changed in the period given with `--since`, and the user has not selected it.
     Edited,
 }
 

@@ -25,29 +25,32 @@ pub struct Scope {
     pub crd: Option<Bytes>,
     /// Only the objects of a Helm release, which may be anywhere.
     pub is_release: bool,
-    /// Only these keys, of the chosen deletions or edits.
+    /// If set, only these keys are restored: those of the deletions or edits that the user chose.
     pub members: Option<Members>,
-    /// Also these keys, wherever they are.
+    /// The keys that the user added with `--include`. They are restored even if they lie outside `ranges`.
     pub added: Members,
-    /// Missing encrypted objects that the objects in scope may have owned. They make the undo run incomplete unless the
-    /// user includes or excludes them.
+    /// Deleted objects that may have belonged to the requested ones, but whose owners are hidden by encryption. The
+    /// undo is reported as incomplete until the user decides with `--include` or `--exclude`.
     pub undecided: BTreeSet<Bytes>,
-    /// Selectors for the keys that the user has added.
+    /// The `--include` patterns, which add keys to the plan.
     pub include: Vec<Bytes>,
-    /// Selectors for the keys that are left as they are.
+    /// The `--exclude` patterns. Matching keys are left as they are.
     pub exclude: Vec<Bytes>,
-    /// Only keys that still have the given revision; 0: that still do not exist.
+    /// Set when reverting an earlier undo: the keys that it wrote, each with the revision of that write (0: it deleted
+    /// the key). A key that has another revision now was changed by somebody else.
     pub untouched: Option<BTreeMap<Bytes, i64>>,
-    /// Include keys that were changed or created since.
+    /// Besides restoring deleted keys, also revert changed keys and delete newly created ones.
     pub exact: bool,
     pub with_leased: bool,
     /// Include objects that controllers recreate.
     pub with_volatile: bool,
-    /// With `with_volatile`: except those that could make a controller delete their replacements.
+    /// Even with `with_volatile`, skip objects that a controller replaces, such as a ReplicaSet's pods. Otherwise the
+    /// controller would have too many, and might delete the replacements.
     pub skips_surplus: bool,
     /// Include values that the API server may be unable to read.
     pub force: bool,
-    /// The values seem to be of another cluster, whose encryption keys may have the same names.
+    /// The snapshot seems to come from another cluster. Its encrypted values may then be unreadable here, even if the
+    /// encryption keys have the same names.
     pub is_foreign: bool,
     /// The keys of all Helm records in the snapshot, if the source is one.
     pub saved_records: Option<BTreeSet<Bytes>>,
@@ -55,12 +58,14 @@ pub struct Scope {
     pub saved_volumes: Keys,
     /// The snapshot's Jobs and CronJobs that are known to have done no work since.
     pub settled: BTreeSet<Bytes>,
-    /// The source is a revision that the cluster still has, so what is missing was deleted from this very cluster.
+    /// The old values come from an uncompacted revision of the running etcd, not from a file. So any missing key is
+    /// known to have been deleted from this cluster.
     pub is_own_revision: bool,
 }
 
 impl Scope {
-    /// Whether a plan has to read a key. With `crd`, any object may turn out to be owned by one of its objects.
+    /// Whether planning has to read this key. When restoring a CRD, that is true of all objects, because only an
+    /// object's value shows whether one of the custom resources owned it.
     pub fn holds(&self, key: &[u8]) -> bool {
         if self.added.contains_key(key) {
             return true;
@@ -101,7 +106,7 @@ impl Scope {
         namespaces.chain(self.crd.iter().map(|name| key(CRDS, name))).collect()
     }
 
-    /// A key that was chosen or added.
+    /// The details of the key's deletion or edit, if the key is in `added` or `members`.
     pub(super) fn member(&self, key: &[u8]) -> Option<&Member> {
         self.added.get(key).or_else(|| self.members.as_ref()?.get(key))
     }
@@ -111,8 +116,8 @@ impl Scope {
         self.exclude.iter().find(|selector| rows::matches(selector, key))
     }
 
-    /// Whether an object from a snapshot may be restored: the user accepts that it may repeat its work, or it is known
-    /// not to.
+    /// Whether a Job or CronJob from a snapshot may be restored: either the user's options accept that it may run
+    /// again, or it is known not to have run since the snapshot.
     pub(super) fn accepts_rerun(&self, key: &[u8]) -> bool {
         self.exact || self.with_volatile && !self.skips_surplus || self.includes(key) || self.settled.contains(key)
     }
@@ -128,7 +133,8 @@ impl Scope {
         Filter { key_contains: name.unwrap_or_default().into(), deletions_only: false }
     }
 
-    /// Whether a key is in scope whatever its value is.
+    /// Whether the key alone shows that the user requested it. Unlike [`Self::holds`], this is false for objects that
+    /// are read only because a requested custom resource might own them.
     pub fn names(&self, key: &[u8]) -> bool {
         let Some(crd) = self.crd.as_ref().filter(|_| !self.added.contains_key(key)) else { return self.holds(key) };
         self.layout.name(key).is_some_and(|name| {

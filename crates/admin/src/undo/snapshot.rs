@@ -1,7 +1,7 @@
 //! Reads keys from a saved snapshot, or from the database file of a stopped etcd.
 //!
-//! One pass over the file finds where the keys in scope are. Their values stay on disk until they are asked for. The state
-//! of a running etcd at a past revision is a snapshot too, but in memory.
+//! One pass over the file finds the positions of the requested keys. Their values stay on disk until needed. The same
+//! type also holds, in memory, the state of a running etcd at a past revision.
 
 mod archive;
 
@@ -30,7 +30,7 @@ use super::warning::Warning;
 /// The key of a record: its revision in eight bytes, `_`, and its place in that revision. A deletion has one more byte.
 type Position = [u8; 17];
 
-/// The keys in scope.
+/// The requested keys: either their positions in a snapshot file, or their values in memory.
 enum Contents {
     File { reader: BoltReader<File>, positions: BTreeMap<Box<[u8]>, Position> },
     Memory(Keys),
@@ -185,7 +185,8 @@ impl Snapshot {
         Ok(())
     }
 
-    /// Notes what a plan needs to know of a change, whether or not it is in scope.
+    /// Records the facts about the whole cluster that planning needs, such as its volumes and Helm records. It is also
+    /// called for keys that are not being restored.
     pub(super) fn observe(&mut self, layout: &Layout, kv: &KeyValue, is_deletion: bool) {
         let Some(name) = layout.name(&kv.key) else { return };
         self.resources.add(layout, kv);
@@ -205,7 +206,7 @@ impl Snapshot {
         }
     }
 
-    /// Records a finished Job or a CronJob in `settled`, until a later version shows more progress.
+    /// Adds a finished Job or a CronJob to `settled`, the objects that can be restored without running again.
     pub(super) fn note_work(&mut self, layout: &Layout, kv: &KeyValue) {
         let Some(name) = layout.name(&kv.key).filter(|name| matches!(name.resource, "jobs" | "cronjobs")) else {
             return;
@@ -217,7 +218,7 @@ impl Snapshot {
         }
     }
 
-    /// See [`Snapshot::note_work`].
+    /// Takes a Job or CronJob out of `settled` if this later version shows that it has, or may have, run since.
     pub(super) fn note_later_work(&mut self, layout: &Layout, kv: &KeyValue) {
         if let Some(then) = self.settled.get(&kv.key)
             && Object::read(layout, kv).is_some_and(|later| later.encrypted || later.progress > *then)
@@ -285,7 +286,7 @@ impl Snapshot {
 
     /// The revision of a cluster, if it is lower than this one's.
     pub async fn lower_revision_of(&self, cluster: &dolmen_client::Client) -> Option<i64> {
-        // The user may have read permission only for the keys in scope.
+        // Get the revision by reading one of the requested keys, because the user may not be allowed to read any other.
         let (key, _) = self.versions().next()?;
         let header = cluster.get(key.to_vec()).count_only(true).await.ok()?.header?;
         (header.revision < self.revision).then_some(header.revision)
@@ -346,7 +347,8 @@ fn renewal(lease: &[u8]) -> Option<i64> {
     Some(lease["spec"]["renewTime"].as_str()?.parse::<Timestamp>().ok()?.as_millisecond())
 }
 
-/// A compaction that was only scheduled may have removed some records already.
+/// The oldest revision that the file has in full. A scheduled compaction counts too, as it may already have removed
+/// records.
 fn compact_revision(reader: &BoltReader<File>) -> Result<i64, SnapshotError> {
     let Some(meta) = reader.bucket(b"meta")? else { return Ok(1) };
     let mut oldest = 1;

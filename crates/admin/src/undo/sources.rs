@@ -82,7 +82,8 @@ pub async fn history_source(
                 break;
             }
         } else {
-            // etcd's members refuse at once, which must not hide why a Dolmen member has failed.
+            // In a mixed cluster, etcd members answer `Unimplemented`. Prefer the error of a Dolmen member, which says
+            // why the history could not be read.
             failed = failed.filter(|known: &Error| known.code() != Code::Unimplemented).or(source.coverage.err());
         }
     }

@@ -26,11 +26,13 @@ pub enum Unreadable {
 pub enum Warning {
     /// Nothing is known of what has happened since the snapshot. It is about the whole plan, and has no keys.
     NoHistory,
-    /// The objects are left out, because one of them could break every list of its resource.
+    /// The objects are not restored, because the API server may be unable to read them. A single unreadable object
+    /// makes every list request for its resource fail.
     Unreadable(Unreadable),
-    /// Nothing shows that the API server still reads their version and encoding, and nothing contradicts it.
+    /// The objects are restored, but it is unknown whether the API server still reads their API version and encoding.
     FormatUnconfirmed,
-    /// The objects are marked for deletion, which a plan without the history cancels only with `exact`.
+    /// The objects still exist, with a `deletionTimestamp`. Without a history, undo overwrites them only with
+    /// `--exact`.
     Terminating,
     /// Keys that the user named, but that have different values now. A plan without the history keeps those values.
     Overwritten,
@@ -90,7 +92,8 @@ pub enum Warning {
     DiskErased,
     /// The Service or Node is left out, because another one has its address now.
     AddressTaken { address: Address, holder: Bytes },
-    /// The API server learns only at its next repair that these node ports are in use.
+    /// The restored Services use these node ports, but the API server considers the ports free until its periodic check
+    /// of allocations.
     NodePorts(Vec<u64>),
     /// Finished Jobs with a time to live.
     Expires,
@@ -112,7 +115,7 @@ pub enum Warning {
     MaybeNeeded,
     /// Encrypted objects that were deleted since, and that may have belonged to the CRD or the Helm release.
     MaybeOwned,
-    /// The keys are left as they are, because their values at that moment were thinned out of the history.
+    /// The keys cannot be restored, because the history has dropped the requested values to save space.
     Thinned,
     /// The user may not read the rest of the cluster, so nothing was checked.
     Unchecked,

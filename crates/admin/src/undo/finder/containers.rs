@@ -55,7 +55,8 @@ impl Container {
             return first_marked(versions);
         }
         let (limit, pause) = match (self.emptied, self.deleted) {
-            // Deleted in the store, not through the API server.
+            // The namespace and its default ServiceAccount either both exist, or were deleted in one revision, which
+            // only a direct deletion in the store does. Neither case points to a `deletionTimestamp`.
             (emptied, deleted) if emptied == deleted => return None,
             (Some(emptied), _) => (emptied, PAUSE),
             (None, deleted) => (deleted?, STATUS_PAUSE),
@@ -66,7 +67,8 @@ impl Container {
             return None;
         }
         for write in earlier.take_while(|write| *write > self.filled.max(self.pod_created)) {
-            // Other controllers react to the `deletionTimestamp` with writes of their own.
+            // Step back to the first of a series of writes. That one set the `deletionTimestamp`, and the later ones
+            // are controllers reacting to it.
             if mark.time - write.time > pause && !self.reports.contains(&mark.revision) {
                 break;
             }
@@ -89,7 +91,8 @@ impl Container {
                 && sizes[at + 1..].iter().all(|size| *size >= sizes[*at] + CONDITIONS_BYTES)
         };
         let mut at = (0..versions.len().checked_sub(1)?).find(is_last_before_report)?;
-        // Other controllers react to the `deletionTimestamp` with writes of their own.
+        // Step back to the first of several writes in quick succession. That one set the `deletionTimestamp`, and the
+        // later ones are controllers reacting to it.
         while at > 0 && versions[at - 1].0 > created && versions[at].0.time - versions[at - 1].0.time <= PAUSE {
             at -= 1;
         }
@@ -229,7 +232,8 @@ pub(in crate::undo) async fn unfinished(
             }
         });
         match read.await {
-            // The plan warns that it has not checked the rest of the cluster.
+            // The user may not read all objects. Carry on: the plan gets a separate warning that the cluster was not
+            // checked.
             Err(UndoError::History(error)) if error.code() == Code::PermissionDenied => {}
             outcome => outcome?,
         }

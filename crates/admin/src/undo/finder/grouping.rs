@@ -51,7 +51,8 @@ struct Grouping<'a> {
     uninstalls: BTreeMap<String, Cause<'a>>,
     /// The index of the last deletion for each tracking label.
     tracked: BTreeMap<&'a str, usize>,
-    /// For the cancelled deletions: the time of the last removal of an object that is older than the cancellation.
+    /// For each cancelled deletion, by index: when Kubernetes last removed one of its objects. A controller goes on
+    /// deleting for a while after the cancellation, and those removals still belong to the deletion.
     passes: BTreeMap<usize, i64>,
     /// The deletions that single removals may still join, by location and author, each with its last request. A second
     /// entry collects keys that were created during the first deletion, so that they do not split it.
@@ -135,7 +136,8 @@ impl<'a> Grouping<'a> {
             is_encrypted: removal.is_encrypted(),
             is_rewritten: hidden_mark.is_some(),
         };
-        // What a controller generated during the deletion was not there before it.
+        // For an object that a controller generated, use the revision before the deletion even if the object was
+        // created later. An object that appeared only during the deletion is then not restored.
         let member = if member.is_generated { Member { before, ..member } } else { member };
         deletion.members.entry(removal.key.clone()).or_insert(member).is_back = removal.is_back;
         deletion.ended = deletion.ended.max(removal.removed.unwrap_or(removal.first).time);

@@ -116,7 +116,8 @@ pub(super) async fn read(past: &impl HistoryReader, query: &Query<'_>) -> Result
     let runs = Runs::read(past, query.from, query.to).await?;
     let (mut all, mut sizes) = (tombstones(past, query, &runs).await?, BTreeMap::<i64, usize>::new());
     all.keys().for_each(|(_, revision)| *sizes.entry(*revision).or_default() += 1);
-    // A cancelled deletion remains the last one in its scope, so that repeating its undo does not go on to another.
+    // Also list deletions that an undo cancelled, although they left no tombstone. Otherwise, running the same undo
+    // command again would pick an older deletion and restore that too.
     for revision in runs.undone.iter().filter(|it| !sizes.contains_key(it)) {
         if let Some((key, mark, end)) = runs.cancelled(past, layout, *revision, query.to).await? {
             let removal = entry(&mut all, &key, end.revision - 1);
@@ -312,7 +313,8 @@ async fn read_values(
         }
         Ok(())
     };
-    // The history may begin with the removal, or have been shortened meanwhile.
+    // Tolerate values that cannot be read: the history may begin only at the key's removal, or its oldest part may have
+    // been dropped during this search.
     history::ignore_unreadable(read.await)
 }
 

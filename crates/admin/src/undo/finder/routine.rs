@@ -1,5 +1,5 @@
-//! Recognizes the removals that happen in normal operation. They are part of a deletion only if the data links them to
-//! it.
+//! Recognizes keys that are removed in normal operation, such as expired leases and replaced pods. They are not listed
+//! as something to undo, unless they were removed as part of a larger deletion, such as that of their namespace.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,7 +65,8 @@ fn by_value(layout: &Layout, removal: &Removal) -> Option<Routine> {
     }
 }
 
-/// Helm removes the oldest records of a release right before it creates the next one.
+/// Classifies as normal operation the release records that Helm removed to limit its history. They are recognized by
+/// timing: Helm removes the oldest records right before it creates the next one.
 async fn find_pruned_records(
     past: &impl HistoryReader,
     query: &Query<'_>,
@@ -82,7 +83,8 @@ async fn find_pruned_records(
             records.iter().filter(|it| it.created.revision == 0).map(|it| number(&it.key)).collect();
         for range in within(&query.ranges, vec![history::prefix_range(&prefix)]) {
             past.each_change(query.keys_only_request(range), |change| {
-                // An undo also creates records, but none with a new number.
+                // Look only for records with a release number not seen before. A record with a known number was
+                // restored by undo, not created by Helm.
                 let Some(new) = change.kv.filter(|kv| seen.insert(number(&kv.key)) && kv.version == 1) else { return };
                 for old in &mut records {
                     let follows = old.first.revision < new.mod_revision && change.time - old.first.time <= PAUSE;
@@ -117,7 +119,8 @@ fn find_queues(layout: &Layout, all: &mut [Removal]) {
     for mut removals in similar.into_values() {
         removals.sort_by_key(|removal| removal.first);
         let creations: BTreeSet<Stamp> = removals.iter().map(|removal| removal.created).collect();
-        // A queue removes one key per revision; more are a range deletion.
+        // A queue's consumer deletes one key per revision. Keys that share a revision were deleted in bulk, so they do
+        // not count as queue traffic.
         let shared: BTreeSet<Stamp> =
             removals.chunk_by(|a, b| a.first == b.first).filter_map(|it| Some(it.get(1)?.first)).collect();
         removals.retain(|removal| !shared.contains(&removal.first));

@@ -40,8 +40,9 @@ impl Runs {
         ignore_unreadable(read.await).map(|()| runs)
     }
 
-    /// Whether an undo run made the change, according to its author or the journal. Either is enough, because only root
-    /// sees authors and journal records may be thinned out.
+    /// Whether an undo made this change, according to the change's author or to the undo journal. Both are checked
+    /// because either may be unavailable: only root sees authors, and the history drops old versions of journal
+    /// records.
     pub fn has(&self, change: &Change) -> bool {
         change.author.as_ref().is_some_and(|author| author.undo_run != 0)
             || change.kv.as_ref().is_some_and(|kv| self.revisions.contains(&kv.mod_revision))

@@ -11,8 +11,8 @@ use crate::undo::object::Object;
 pub const PAUSE: i64 = 5_000;
 /// The longest pause between two removals in one pass of the namespace controller.
 pub const PASS_PAUSE: i64 = 10_000;
-/// The longest pause between removals with the same tracking label, and between a deletion and the deletions offered
-/// with it.
+/// The longest pause between two removals of one application's objects that still count as one deletion. Also, other
+/// deletions within this time of the chosen one are listed in the plan as possibly related.
 pub const NEARBY_MILLIS: i64 = 60_000;
 /// The longest time that a command, a finalizer or the garbage collector is assumed to need.
 pub const MAX_DELETION_MILLIS: i64 = 600_000;

@@ -18,7 +18,7 @@ pub struct Recorded {
     pub changes: Vec<Change>,
     /// Changes before this revision are no longer listed.
     pub floor: i64,
-    /// The values of these revisions were thinned out.
+    /// The revisions whose values are treated as dropped, as a member's history drops old values to save space.
     pub thinned: Vec<i64>,
 }
 

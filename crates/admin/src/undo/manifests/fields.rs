@@ -124,7 +124,8 @@ fn service(json: &mut Value, remarks: &mut Vec<Remark>) {
 }
 
 fn job(json: &mut Value) {
-    // A Job without labels gets those of its pods.
+    // Kubernetes copies the pod template's labels to a Job that has none. If the two are equal, drop the Job's, so that
+    // they are copied afresh.
     if json["metadata"]["labels"] == json["spec"]["template"]["metadata"]["labels"] {
         remove(json, "/metadata", &["labels"]);
     }
@@ -145,7 +146,8 @@ fn pod(json: &mut Value) {
     }
 }
 
-/// The API server adds an expression to the selector for each of these keys, and refuses one that is there already.
+/// Removes the selector expressions that the API server generated from `matchLabelKeys` and `mismatchLabelKeys`. It
+/// adds them again on creation, and rejects a pod that already has them.
 fn unmerge_label_keys(term: &mut Value) {
     for (field, operator) in [("matchLabelKeys", "In"), ("mismatchLabelKeys", "NotIn")] {
         let keys = term[field].clone();

@@ -39,7 +39,8 @@ pub async fn list(client: &Client, snapshot: &Snapshot, layout: &Layout) -> Resu
     let (_, mut missing) =
         super::differences(client, snapshot, &Scope { layout: layout.clone(), ..Scope::default() }).await?;
     missing.retain(|_, exists| !*exists);
-    // Helm prunes the old records of a release that is still installed.
+    // A missing release record does not prove an uninstall, because Helm also prunes old records. So check whether the
+    // release has any record left.
     let mut is_installed = BTreeMap::<String, bool>::new();
     for key in missing.keys() {
         if let Some((release, _)) = layout.name(key).and_then(|name| name.helm_record())

@@ -31,8 +31,9 @@ pub(in crate::undo) fn find_release(
     }
 }
 
-/// Keeps the objects of the release or of the scope's CRD, if there is either, and what they own. Returns the keys of the
-/// other objects that may belong to them too, but are encrypted, unless the user has included them.
+/// If a Helm release or CRD was requested, reduces `differences` to its objects and their dependents. Encrypted objects
+/// do not show whether they belong to it: they are kept if the user included them, and otherwise their keys are
+/// returned.
 pub(in crate::undo) fn narrow(
     snapshot: &Snapshot,
     scope: &Scope,

@@ -1,4 +1,4 @@
-//! Chooses the revision to restore, if there is evidence for one.
+//! Chooses which of etcd's revisions to restore, if it is clear which deletion the user means.
 
 use std::collections::BTreeSet;
 
@@ -49,15 +49,17 @@ impl Removals {
         })
     }
 
-    /// The last deletion timestamp on a matching key, unless several different objects were marked. The user does not
-    /// want a namespace that was recreated and then deleted again so that the old one can be restored.
+    /// The latest removal that began with a `deletionTimestamp` on a key accepted by `fits`. Returns `None` if objects
+    /// with different uids match. For example, a user may recreate a deleted namespace, and then delete the new one to
+    /// make way for the undo: the latest removal is then the wrong one.
     fn last_mark(&self, fits: impl Fn(&[u8]) -> bool) -> Option<&Removal> {
         let mut marks = self.list.iter().filter(|it| matches!(&it.cause, Cause::Mark(key) if fits(key)));
         let last = marks.next_back()?;
         marks.all(|it| it.uid == last.uid).then_some(last)
     }
 
-    /// The deletion timestamps of all named namespaces or of the CRD, if nothing else in scope was deleted since.
+    /// The removals of the requested namespaces or CRD. `None` if one is not found, or if other requested keys were
+    /// deleted separately afterwards.
     fn marks(&self, scope: &Scope) -> Option<Vec<&Removal>> {
         let marks = scope.container_keys().into_iter().map(|own| self.last_mark(|key| key == own));
         let marks: Vec<&Removal> = marks.collect::<Option<_>>()?;

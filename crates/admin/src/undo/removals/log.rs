@@ -73,7 +73,7 @@ impl Log {
         }
         let is_routine = kv.lease != 0 || !is_named && !is_deletion && is_generated(layout, kv);
         let version = Version { revision: kv.mod_revision, created: kv.create_revision, state, is_routine };
-        // A copy, so that the value is freed.
+        // Copy the key, because it may share a buffer with the value and keep that in memory.
         let versions = self.versions.entry(Bytes::copy_from_slice(&kv.key)).or_default();
         match versions.binary_search_by_key(&version.revision, |known| known.revision) {
             Ok(at) => versions[at] = version,
@@ -229,7 +229,7 @@ fn is_generated(layout: &Layout, kv: &KeyValue) -> bool {
     match name.resource {
         ENDPOINTS => object().is_by_kubernetes,
         API_SERVICES => object().is_built_in,
-        // Such as the endpoints of a network plugin.
+        // Custom resources that a pod owns, such as a network plugin's endpoints, come and go with the pod.
         _ if name.crd_key().is_some() => {
             kv.value.windows(OWNED_BY_POD.len()).any(|part| part == OWNED_BY_POD)
                 && object().owners.iter().any(|owner| owner.kind == "Pod")

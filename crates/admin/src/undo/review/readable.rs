@@ -85,11 +85,13 @@ impl Check<'_> {
 
     fn judge(&self, entry @ (_, name, _, object): Entry, mut format: Format) -> Result<Evidence, Unreadable> {
         let by_crd = self.by_crd(&name, object).transpose()?;
-        // Kubernetes goes on storing these in beta versions that it no longer serves.
+        // Skip the comparison of API versions if the object's CRD has already settled it. Also skip it for CRDs and
+        // APIServices, which Kubernetes still stores in beta versions that it no longer serves.
         if by_crd.is_some() || matches!(name.resource, CRDS | API_SERVICES) {
             format.api_version.clear();
         }
-        // For a revert, the newest writes are those of the undo run, which show nothing about the API server.
+        // Here `force` means that an earlier undo is being reverted. The newest objects were then written by undo
+        // itself, so their formats say nothing about what the API server can read.
         let by_resource = if self.scope.force { Evidence::Confirmed } else { self.by_resource(entry, &format)? };
         Ok(by_crd.map_or(by_resource, |it| it.min(by_resource)))
     }

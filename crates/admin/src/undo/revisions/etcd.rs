@@ -34,7 +34,7 @@ impl<'a> Etcd<'a> {
 
     /// etcd does not report its compact revision, so that is found by bisection.
     async fn open(client: &'a Client, scope: &Scope) -> Result<Self, UndoError> {
-        // The user may have read permission only for the keys in scope.
+        // Probe with one of the requested keys, because the user may not be allowed to read any other.
         let key = scope.ranges.first().map(|(start, _)| start.clone()).unwrap_or_default();
         let probe = |revision| client.get(key.clone()).revision(revision).count_only(true);
         let newest = probe(0).await.map_err(UndoError::Read)?.header.map_or(1, |header| header.revision);
@@ -50,7 +50,7 @@ impl<'a> Etcd<'a> {
         Ok(Self { client, oldest, newest })
     }
 
-    /// `None` also for a revision that is known to be compacted.
+    /// Reads a key at a revision. Returns `None` if the key did not exist, or the revision is known to be compacted.
     pub async fn get(&self, key: &Bytes, revision: i64) -> Result<Option<KeyValue>, UndoError> {
         if revision < self.oldest {
             return Ok(None);
@@ -58,7 +58,8 @@ impl<'a> Etcd<'a> {
         Ok(self.client.get(key.clone()).revision(revision).await.map_err(UndoError::Read)?.kvs.pop())
     }
 
-    /// The last revision before the deletion of `kv`, or else the newest, and its version then.
+    /// Finds the last revision at which the key of `kv` had not yet been deleted, and returns it with the key's value
+    /// then.
     pub async fn last_version(&self, kv: KeyValue) -> Result<(i64, KeyValue), UndoError> {
         let created = kv.create_revision;
         self.bisect(kv, self.newest + 1, |later| later.create_revision == created).await
@@ -79,7 +80,8 @@ impl<'a> Etcd<'a> {
         Ok(None)
     }
 
-    /// The last revision before `end` at which the key of `last` has a version that `fits`, as `last` does.
+    /// Finds by binary search the last revision before `end` at which the key's value satisfies `fits`. The search
+    /// starts from `last`, a version that is known to satisfy it.
     async fn bisect(
         &self,
         mut last: KeyValue,

@@ -119,7 +119,8 @@ impl Search<'_> {
         Ok(watched)
     }
 
-    /// Adds the changes in scope after one revision, up to another, and returns the size of all that it has seen.
+    /// Watches `ranges` from revision `after + 1` to `last`, and logs the changes to the requested keys. Returns the
+    /// size in bytes of all changes in those revisions that the watch delivered.
     ///
     /// Nothing marks the end of the past events: older releases answer a progress request before they have sent them.
     /// But etcd creates no watch while it loads past events, and the creation response is queued behind events in
