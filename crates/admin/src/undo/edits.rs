@@ -72,7 +72,7 @@ pub(super) async fn read(
     }
     let from = Some(history::revision(start));
     let (runs, mut managers) = (Runs::read(past, from, to).await?, FieldManagers::default());
-    // A copy, so that the rest of the response is freed.
+    // Copy the bytes, because a slice would keep the whole response in memory.
     let copy = |kv: &KeyValue| KeyValue { key: kv.key.to_vec().into(), value: kv.value.to_vec().into(), ..*kv };
     let (mut held, size) = (0, |kv: &Option<KeyValue>| kv.as_ref().map_or(0, |kv| kv.value.len()));
     for (key, range_end) in history::within(&scope.ranges, history::ranges_by_folder(edits.keys())) {

@@ -68,7 +68,7 @@ pub(super) async fn plan(client: &Client, restore: &Restore, snapshot: &Snapshot
         equivalent.extend(current.as_ref().filter(|it| is_equivalent(layout, &old, it)).map(|_| key));
         match current {
             Some(current) if scope.exact || affects_plan(layout, &old, &current) => {
-                // A copy, so that the rest of the response is freed.
+                // Copy the bytes, because a slice would keep the whole response in memory.
                 let (key, value) = (old.key.clone(), Bytes::copy_from_slice(&current.value));
                 now.insert(key.clone(), KeyValue { key, value, ..current });
                 then.insert(old.key.clone(), old);

@@ -119,7 +119,7 @@ impl Containers {
     /// Takes the next change of an object.
     pub fn add(&mut self, layout: &Layout, change: &Change) {
         let Some(kv) = &change.kv else { return };
-        // A copy, so that the rest of the response is freed.
+        // Copy the bytes, because a slice would keep the whole response in memory.
         let key = &Bytes::copy_from_slice(&kv.key);
         let Some(name) = layout.name(key) else { return };
         let (now, is_deleted) = (Stamp { revision: kv.mod_revision, time: change.time }, change.deleted);

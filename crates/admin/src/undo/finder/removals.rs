@@ -183,7 +183,7 @@ pub(super) async fn read(past: &impl HistoryReader, query: &Query<'_>) -> Result
 }
 
 fn entry<'a>(all: &'a mut Removals, key: &[u8], revision: i64) -> &'a mut Removal {
-    // A copy, so that the rest of the response is freed.
+    // Copy the bytes, because a slice would keep the whole response in memory.
     let key = Bytes::copy_from_slice(key);
     all.entry((key.clone(), revision)).or_insert_with(|| Removal { key, ..Removal::default() })
 }

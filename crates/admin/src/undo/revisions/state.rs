@@ -91,7 +91,7 @@ async fn read_ranges(
         live::read_until(client, range, revision, false, |kv| {
             if is_wanted(&kv.key) {
                 bytes += kv.key.len() + kv.value.len();
-                // Copies, so that the rest of the response is freed.
+                // Copy the bytes, because a slice would keep the whole response in memory.
                 let (key, value) = (Bytes::copy_from_slice(&kv.key), Bytes::copy_from_slice(&kv.value));
                 keys.insert(key.clone(), KeyValue { key, value, ..kv });
             }
