@@ -153,7 +153,8 @@ fn with_database<T>(
     read: impl FnOnce(&dyn Source) -> Result<T, InstallError>,
 ) -> Result<T, InstallError> {
     let unreadable = |source| InstallError::Snapshot { path: path.to_owned(), source };
-    let file = disk.open(path, OpenMode::ReadWrite).and_then(SnapshotFile::new).map_err(|e| unreadable(e.into()))?;
+    let file = disk.open(path, OpenMode::ReadWrite).and_then(|file| SnapshotFile::new(file, disk.free_bytes(path)?));
+    let file = file.map_err(|e| unreadable(e.into()))?;
     let result = read(&SnapshotBuckets::open(&file).map_err(|e| unreadable(e.into()))?)?;
     file.verify_moves().map_err(|e| unreadable(e.into()))?;
     Ok(result)

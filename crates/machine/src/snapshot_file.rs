@@ -1,8 +1,10 @@
-//! A received bbolt file that shrinks while it is converted, so that the disk never holds two whole copies.
+//! A received bbolt file that shrinks while it is converted, so that the disk need not hold two whole copies.
 //!
 //! Blocks from the end of the file are moved to the places of blocks that have been converted, and the end is truncated.
 //! Punching holes would move nothing, but the pages of an old database are in no order, and a file system that discards
 //! what is freed takes minutes for a gigabyte of small holes.
+//!
+//! Moving scattered blocks takes a random write for each, so that is done only on a disk without space for both copies.
 //!
 //! The file is useless afterwards. A member removes it when it starts, and the leader sends another snapshot.
 
@@ -20,6 +22,8 @@ const MIN_STEP: usize = 256;
 const MAX_STEP: usize = 8192;
 /// Number of blocks that are moved by one read and one write, at most.
 const MAX_MOVE: usize = 64;
+/// Moves count as scattered if each frees fewer blocks than this on average.
+const SCATTERED_BELOW: usize = 16;
 /// In both tables of [`Blocks`]: the block has been released.
 const RELEASED: u32 = u32::MAX;
 
@@ -32,6 +36,8 @@ pub fn conversion_bytes(len: u64) -> u64 {
 pub(crate) struct SnapshotFile {
     file: Box<dyn DiskFile>,
     len: u64,
+    /// Whether even a store of twice the length fits beside the whole file.
+    has_space: bool,
     blocks: RefCell<Blocks>,
 }
 
@@ -43,6 +49,8 @@ struct Blocks {
     contents: Vec<u32>,
     /// The places of released blocks.
     free: Vec<u32>,
+    /// Set when shrinking has turned out to be both slow and unnecessary.
+    keeps_length: bool,
 }
 
 fn offset_of(block: u32) -> u64 {
@@ -50,11 +58,17 @@ fn offset_of(block: u32) -> u64 {
 }
 
 impl SnapshotFile {
-    pub(crate) fn new(file: Box<dyn DiskFile>) -> io::Result<Self> {
+    /// `free_bytes` is the free space on the disk of the file.
+    pub(crate) fn new(file: Box<dyn DiskFile>, free_bytes: u64) -> io::Result<Self> {
         let len = file.len()?;
         let count = u32::try_from(len.div_ceil(BLOCK_BYTES)).map_err(|_| io::ErrorKind::FileTooLarge)?;
-        let blocks = Blocks { places: (0..count).collect(), contents: (0..count).collect(), free: Vec::new() };
-        Ok(Self { file, len, blocks: RefCell::new(blocks) })
+        let blocks = Blocks {
+            places: (0..count).collect(),
+            contents: (0..count).collect(),
+            free: Vec::new(),
+            keeps_length: false,
+        };
+        Ok(Self { file, len, has_space: free_bytes / 2 >= len, blocks: RefCell::new(blocks) })
     }
 
     /// Frees the whole blocks in `range`, which cannot be read afterwards.
@@ -68,7 +82,7 @@ impl SnapshotFile {
             }
         }
         let step = (blocks.places.len() / 16).clamp(MIN_STEP, MAX_STEP);
-        if blocks.free.len() >= step { self.shrink(blocks) } else { Ok(()) }
+        if blocks.free.len() >= step && !blocks.keeps_length { self.shrink(blocks) } else { Ok(()) }
     }
 
     fn shrink(&self, blocks: &mut Blocks) -> io::Result<()> {
@@ -84,6 +98,10 @@ impl SnapshotFile {
         let moves: Vec<(u32, u32)> = in_use.zip(blocks.free.drain(..)).collect();
         let mut buffer = vec![0; MAX_MOVE * BLOCK_BYTES as usize];
         let runs = moves.chunk_by(|(from, to), next| (from + 1, to + 1) == *next);
+        if self.has_space && runs.clone().count() * SCATTERED_BELOW > (old_end - new_end) as usize {
+            blocks.keeps_length = true;
+            return Ok(());
+        }
         for run in runs.flat_map(|run| run.chunks(MAX_MOVE)) {
             let (from, to) = run[0];
             let bytes = &mut buffer[..run.len() * BLOCK_BYTES as usize];
@@ -100,9 +118,16 @@ impl SnapshotFile {
     }
 
     /// Fails if the disk has lost a moved block in the background: a later read may then have returned other bytes.
-    pub(crate) fn verify_moves(&self) -> io::Result<()> {
+    pub(crate) fn verify_moves(self) -> io::Result<()> {
         let blocks = self.blocks.borrow();
-        if blocks.contents.len() < blocks.places.len() { self.file.sync_data() } else { Ok(()) }
+        if blocks.contents.len() == blocks.places.len() {
+            return Ok(());
+        }
+        // The rest need not be written. A sync reports an earlier failure all the same.
+        for end in (0..blocks.contents.len()).step_by(MAX_STEP).rev() {
+            self.file.set_len(offset_of(end as u32))?;
+        }
+        self.file.sync_data()
     }
 }
 
@@ -168,7 +193,7 @@ mod tests {
     fn file_of(bytes: &[u8]) -> SnapshotFile {
         let file = SimDisk::new(1).open("/db".as_ref(), OpenMode::CreateNew).unwrap();
         file.write_all_at(bytes, 0).unwrap();
-        SnapshotFile::new(file).unwrap()
+        SnapshotFile::new(file, 0).unwrap()
     }
 
     #[test]
@@ -191,6 +216,18 @@ mod tests {
             assert!(file.file.len().unwrap() <= left + offset_of(MIN_STEP as u32));
         }
         assert_eq!(file.bytes_at(0, 1).unwrap_err().kind(), io::ErrorKind::InvalidData);
+    }
+
+    #[test]
+    fn scattered_blocks_are_moved_only_without_space() {
+        for (has_space, stride, shrinks) in [(true, 1, true), (true, 2, false), (false, 2, true)] {
+            let file = SnapshotFile { has_space, ..file_of(&vec![7; 8 << 20]) };
+            for block in (0..1000).step_by(stride) {
+                file.release(offset_of(block)..offset_of(block + 1)).unwrap();
+            }
+            assert_eq!(file.file.len().unwrap() < file.len, shrinks);
+            assert_eq!(file.bytes_at(file.len - 1, 1).unwrap()[0], 7);
+        }
     }
 
     #[test]
