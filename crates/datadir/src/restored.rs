@@ -77,7 +77,7 @@ pub(crate) fn verify(disk: &Arc<dyn Disk>, dir: &Path, options: &Options, found:
     }
     let middle = pairs.middle_key()?;
     std::thread::scope(|scope| {
-        let second_half = scope.spawn(|| compare(&middle, None));
+        let second_half = std::thread::Builder::new().spawn_scoped(scope, || compare(&middle, None))?;
         compare(b"", Some(&middle)).and(second_half.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     })
 }

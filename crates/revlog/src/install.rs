@@ -105,6 +105,14 @@ impl Builder {
         if writer.len() >= self.store.options.segment_bytes { self.end_segment() } else { Ok(()) }
     }
 
+    /// Waits for the writes that are still under way. It makes nothing durable.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if one of them has failed.
+    pub fn wait_for_writes(&self) -> Result<(), Error> {
+        self.writer.as_ref().map_or(Ok(()), SegmentWriter::wait_for_writes)
+    }
+
     fn end_segment(&mut self) -> Result<(), Error> {
         if let Some(writer) = self.writer.take() {
             let segment = writer.finish()?;

@@ -772,6 +772,11 @@ impl SegmentWriter {
         Ok(())
     }
 
+    /// See [`crate::Builder::wait_for_writes`]. A file reports its length only after all earlier writes.
+    pub fn wait_for_writes(&self) -> Result<(), Error> {
+        self.file.len().map(drop).map_err(Error::io(&self.path, "write"))
+    }
+
     /// Writes the footer. The file's content is durable on return; its name is durable after a sync of the directory.
     pub fn finish(mut self) -> Result<Segment, Error> {
         let offset = self.written + self.buffer.len() as u64;
