@@ -103,7 +103,11 @@ fn namespace(etcd: &Etcd) -> Result {
     if !expected.iter().all(|text| plan.contains(text)) {
         return Err(format!("the plan lacks one of {expected:?}:\n{plan}"));
     }
-    etcd.expect("undo --from during.db --namespace shop", 0, &[&format!("--at=rev:{before}"), "Not restored by this plan"])?;
+    etcd.expect(
+        "undo --from during.db --namespace shop",
+        0,
+        &[&format!("--at=rev:{before}"), "Not restored by this plan"],
+    )?;
     etcd.apply(&format!("--from during.db --namespace shop --at rev:{before} --force"), &plan, 0)?;
     etcd.expect("get --prefix /registry/", 0, &["v1beta1", "!leaver", "!deletionTimestamp"]).map(drop)
 }
