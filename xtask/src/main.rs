@@ -110,22 +110,24 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                             damaged bytes to everything that reads bytes, a minute each (--libfuzzer: guided by coverage; needs C++)
   asan [--seconds N]        hostile clients, and libFuzzer for five minutes a target, under AddressSanitizer; needs C++
   bench [tools|history|backup|console] [--only NAME,NAME] [--members 1|3] [--client load|benchmark] [--rounds N] [--scale X] [--keys N]
-        [--server PATH] [--load PATH] [--profile NAME] [--load-profile NAME] [--commit NAME] [--page] [--print]
+        [--server PATH] [--load PATH] [--profile NAME] [--load-profile NAME] [--commit NAME] [--page] [--print] [--baseline PATH]
                             side by side with etcd 3.6, or with etcd's tools, and writes the benchmark page;
                             or Dolmen with its history beside Dolmen without; or backups beside etcd's snapshots;
-                            or what an open console costs (--profile: how the given programs were built)
+                            or what an open console costs (--profile: how the given programs were built;
+                            --baseline: also that build of Dolmen, which must not be better)
   bench replay [--only dolmen,etcd36,etcd37,cpu,five,encrypted,relist,backup,replace] [--nodes N] [--max-nodes N]
                             the largest Kubernetes cluster whose traffic Dolmen and etcd carry; `bench` begins with it
                             (--nodes: where searches start, and the load of the other pieces); takes the flags of `bench`
-  bench all                 the whole benchmark page, from one commit
+  bench all                 the whole benchmark page, on one binary
   bench capacity [--gigabytes X] [--data pods|half] [--side dolmen|etcd] [--only restart,copy,join,join-etcd,backup,restore-from,restore]
+        [--memory-mib N]
                             memory, restart, backup, restore and a new member with so much data; needs four times that on disk
-  bench zones [--only zones,regions,slow-syncs] [--baseline PATH]
+  bench zones [--only zones,regions,slow-syncs]
                             three members with mutual TLS, a simulated network and slower syncs
   bench typical             100 puts a second, and the traffic of 1,000 nodes, on three members
   bench idle                CPU and disk writes without clients, and at five writes a second
-  bench strain [--only PART,...] [--baseline PATH]
-                            a quiet client beside a slow disk or a flood, on Dolmen and on etcd or another build; needs strace
+  bench strain [--only PART,...]
+                            a quiet client beside a slow disk or a flood, on Dolmen and on etcd; needs strace
   bench compare --baseline PATH
                             the parts of `bench` but the replay, with another build of Dolmen in etcd's place;
                             prints a table, and leaves the page alone

@@ -15,7 +15,7 @@ use super::lean::{self, Probe};
 use super::results::Figures;
 use super::{Bench, QUOTA, disk};
 use crate::go::GoBinary;
-use crate::member::{Cluster, disk_mib};
+use crate::member::{self, Cluster, disk_mib};
 use crate::run::{self, Result};
 
 /// Names of the parts, as `--only` takes them.
@@ -124,6 +124,11 @@ fn store(bench: &Bench, side: usize) -> Result<Figures> {
         figures.insert(name.into(), worst);
     }
     figures.insert("disk_after_mib".into(), disk_mib(cluster.data(0)));
+    figures.insert("log_after_mib".into(), disk_mib(&cluster.data(0).join("member/wal")));
+    let metrics = member::get(cluster.client(0), "/metrics").ok_or("the member has no metrics")?;
+    let history =
+        metrics.lines().find_map(|line| line.strip_prefix("dolmen_store_history_bytes ")?.parse::<f64>().ok());
+    figures.extend(history.map(|bytes| ("history_after_mib".to_owned(), bytes / f64::from(1 << 20))));
     cluster.stop();
     Ok(figures)
 }

@@ -1,26 +1,54 @@
-//! `cargo xtask bench compare --baseline PATH`: Dolmen beside another build of it, in alternating rounds.
+//! `--baseline PATH`: Dolmen beside its previous release, or any other build, in the same rounds.
 //!
 //! Two benchmark pages cannot show a regression, since the ratios to etcd move with the machine.
 
-use super::Bench;
 use super::page::{number, ratio};
-use super::results::{Part, Results};
-use crate::run::Result;
+use super::results::{Figures, Part, Results, Round};
 
-/// The two servers.
+/// The two builds.
 pub const NAMES: [&str; 2] = ["Dolmen", "baseline"];
 
-/// Measures the workloads and the large stores, and prints a table. The stored results and the page stay as they are.
-///
-/// # Errors
-/// A server or a client fails; nothing was selected.
-pub fn run(bench: &mut Bench) -> Result {
-    bench.parts()?;
-    if bench.results.below("").next().is_none() {
-        return Err("no part matches --only, --members and --client together; the large stores have one member".into());
+/// The endings of the figures that are judged: CPU, median latency, durations, memory and disk. Less is better in all.
+const JUDGED: [&str; 5] = ["server_us", "p50_ms", "_s", "_mib", "key_bytes"];
+/// The beginnings of figures that measure the machine.
+const OF_MACHINE: [&str; 2] = ["copy_", "floor_"];
+/// How many times the baseline's worst round a figure may be in its own best round.
+const TOLERANCE: f64 = 1.05;
+/// Of two equal builds, one loses each of so many rounds to all rounds of the other once in 924 times.
+pub const DECISIVE_ROUNDS: usize = 6;
+
+/// The figures of both builds, with those of their members that have joined etcd, which are measured on etcd's side.
+pub fn round(mut ours: Figures, etcd: &Figures, mut baseline: Figures) -> Round {
+    for (name, value) in etcd {
+        if let Some(name) = name.strip_prefix("baseline_") {
+            baseline.insert(name.to_owned(), *value);
+            ours.extend(etcd.get(name).map(|value| (name.to_owned(), *value)));
+        }
     }
-    print!("\n{}", table(&bench.results));
-    Ok(())
+    [ours, baseline]
+}
+
+/// The figures of a part that are worse in every round than in any round of the baseline.
+pub fn worse_figures(part: &Part) -> Vec<&String> {
+    let is_judged = |figure: &&String| {
+        JUDGED.iter().any(|end| figure.ends_with(end)) && !OF_MACHINE.iter().any(|start| figure.starts_with(start))
+    };
+    let is_worse = |figure: &&String| {
+        part.least(0, figure).zip(part.worst(1, figure)).is_some_and(|(ours, theirs)| ours > theirs * TOLERANCE)
+    };
+    part.rounds.iter().take(1).flat_map(|round| round[0].keys()).filter(is_judged).filter(is_worse).collect()
+}
+
+/// A sentence for each regression.
+pub fn regressions(results: &Results) -> Vec<String> {
+    let mut found = Vec::new();
+    for (key, part) in results.below("") {
+        let doubt = if part.rounds.len() < DECISIVE_ROUNDS { "; with so few rounds, that may be noise" } else { "" };
+        for figure in worse_figures(part) {
+            found.push(format!("{key}: {figure} is {} times the baseline's{doubt}.", ratio(part, figure)));
+        }
+    }
+    found
 }
 
 /// Every figure of both builds.
@@ -46,7 +74,20 @@ fn spread(part: &Part, side: usize, figure: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::results::Figures;
+
+    #[test]
+    fn a_regression_is_worse_than_the_baseline_in_every_round() {
+        let mut results = Results::default();
+        let mut add = |round: [f64; 2]| {
+            let figures = |value| ["restore_s", "copy_s", "per_second"].map(|name| (name.to_owned(), value)).into();
+            results.add("capacity", "a", "dist", round.map(figures));
+            regressions(&results)
+        };
+        assert!((0..4).all(|_| add([12.0, 10.0])[0].ends_with("may be noise.")));
+        add([13.0, 9.0]);
+        assert_eq!(add([11.0, 10.0]), ["capacity: restore_s is 1.20 times the baseline's."]);
+        assert_eq!(add([13.0, 10.6]), [""; 0]);
+    }
 
     #[test]
     fn a_row_has_the_medians_and_the_range_of_the_rounds() {

@@ -10,7 +10,8 @@
 //! both servers one after the other, each on a fresh cluster with the same flags on the same disk; the order
 //! alternates. Results are kept in `target/bench/results.json` ([`results`]), and `docs/reference/benchmarks.md` is written
 //! from that file ([`page`]), so a long measurement can be made in pieces: rounds of the same commit add up, another
-//! commit starts over. Sections of the page that the file has no results for stay as they are.
+//! commit starts over. The page has no figure of another commit, so it is written only once its summary is measured.
+//! With `--baseline`, each round also measures that build of Dolmen ([`compare`]).
 //!
 //! The clients share the cores with the servers and limit the throughput of both, so the figure to compare is the
 //! servers' CPU per operation, summed over all members. Only ratios within one run are meaningful.
@@ -52,6 +53,8 @@ const QUOTA: &str = "--quota-backend-bytes=8589934592";
 
 /// The two servers, in the order used everywhere.
 const NAMES: [&str; 2] = ["Dolmen", "etcd 3.6.18"];
+/// The number of the third server, which `--baseline` adds.
+const BASELINE: usize = 2;
 
 /// Rounds of a short part without `--rounds`. Long parts have one.
 const ROUNDS: usize = 3;
@@ -78,9 +81,11 @@ struct Request {
     /// Size of the store for `capacity`.
     gigabytes: f64,
     data: Vec<capacity::Data>,
+    /// For `capacity`: the memory of each Dolmen process, page cache included.
+    memory_mib: Option<u64>,
     server: Option<PathBuf>,
     load: Option<PathBuf>,
-    /// For `compare`: the build of Dolmen that takes etcd's place.
+    /// The build of Dolmen that must not be better.
     baseline: Option<PathBuf>,
     /// The Cargo profile with which `server` and `load` were built.
     profile: Option<String>,
@@ -132,25 +137,16 @@ enum Subject {
 
 impl Subject {
     /// What [`Subject::All`] measures.
-    const ON_PAGE: [Self; 8] = [
-        Self::Zones,
-        Self::Typical,
-        Self::Strain,
-        Self::Idle,
-        Self::Capacity,
-        Self::Backup,
-        Self::Tools,
-        Self::Servers,
-    ];
+    const ON_PAGE: [Self; 6] = [Self::Zones, Self::Typical, Self::Strain, Self::Idle, Self::Capacity, Self::Servers];
 
     /// etcd's programs that are needed.
     fn binaries(self) -> &'static [GoBinary] {
         match self {
-            Subject::Servers => &[GoBinary::Etcd36, GoBinary::Etcd37, GoBinary::Etcdctl, GoBinary::Benchmark],
+            Subject::Servers => &[GoBinary::Etcd36, GoBinary::Etcd37, GoBinary::Etcdctl],
             Subject::Replay => &[GoBinary::Etcd36, GoBinary::Etcd37],
-            Subject::Compare => &[GoBinary::Etcdctl, GoBinary::Benchmark],
+            Subject::Compare => &[GoBinary::Etcd36, GoBinary::Etcdctl],
             Subject::Tools | Subject::All => {
-                &[GoBinary::Etcd36, GoBinary::Etcdctl, GoBinary::Benchmark, GoBinary::Etcd37, GoBinary::Etcdutl]
+                &[GoBinary::Etcd36, GoBinary::Etcdctl, GoBinary::Etcd37, GoBinary::Etcdutl]
             }
             Subject::History => &[],
             Subject::Console | Subject::Strain | Subject::Idle | Subject::Typical | Subject::Zones => {
@@ -172,6 +168,12 @@ struct Bench {
     load: PathBuf,
     commit: String,
     results: Results,
+    /// The counterparts of `servers[0]` and `tool` for `--baseline`.
+    baseline: Option<[PathBuf; 2]>,
+    /// Whether those have taken their place for the current measurement.
+    measures_baseline: bool,
+    /// This run's rounds of Dolmen and the baseline.
+    comparison: Results,
 }
 
 fn main() -> ExitCode {
@@ -202,35 +204,50 @@ fn bench(arguments: &[String]) -> Result {
     let request = parse(arguments, subject)?;
     known(&request, subject)?;
     if request.page {
-        return report(&request, subject, &Results::read()?);
+        return verdict(&report(&request, &Results::read()?)?);
     }
     go::build(subject.binaries())?;
+    if subject == Subject::Tools || request.clients.contains(&Client::Tool) {
+        GoBinary::Benchmark.build()?;
+    }
     let server = request.server.clone().map_or_else(|| builds::release("dolmen"), Ok)?;
     let load = request.load.clone().map_or_else(|| builds::release("dolmen-load"), Ok)?;
     let scratch = Scratch::new("bench")?;
     let commit = request.commit.clone().map_or_else(commit, Ok)?;
-    let (other, results) = match &request.baseline {
-        Some(baseline) => (baseline.clone(), Results::default()),
-        None if subject == Subject::History => (server.clone(), Results::default()),
-        None if request.print => (GoBinary::Etcd36.path(), Results::default()),
-        None => (GoBinary::Etcd36.path(), Results::read()?),
+    let other = if subject == Subject::History { server.clone() } else { GoBinary::Etcd36.path() };
+    let baseline = match &request.baseline {
+        Some(baseline) => Some([place(&scratch, baseline, "baseline")?, baseline.clone()]),
+        None => None,
     };
     let mut bench = Bench {
         servers: [place(&scratch, &server, "dolmen")?, place(&scratch, &other, "etcd36")?],
         tool: server,
-        results,
+        results: if request.print { Results::default() } else { Results::read()? },
         request,
         scratch,
         load,
         commit,
+        baseline,
+        measures_baseline: false,
+        comparison: Results::default(),
     };
     bench.measure(subject)?;
-    match subject {
-        Subject::History | Subject::Compare | Subject::Console => {}
-        _ if bench.request.baseline.is_some() => print!("\n{}", compare::table(&bench.results)),
-        _ => report(&bench.request, subject, &bench.results)?,
+    let mut missed = match subject {
+        Subject::History | Subject::Compare | Subject::Console => Vec::new(),
+        _ => report(&bench.request, &bench.results)?,
+    };
+    if bench.baseline.is_some() {
+        if bench.comparison.below("").next().is_none() {
+            return Err("no part that was selected can be measured beside --baseline".into());
+        }
+        print!("\n{}", compare::table(&bench.comparison));
+        missed.extend(compare::regressions(&bench.comparison));
     }
-    Ok(())
+    verdict(&missed)
+}
+
+fn verdict(missed: &[String]) -> Result {
+    if missed.is_empty() { Ok(()) } else { Err(format!("missed thresholds:\n{}", missed.join("\n"))) }
 }
 
 /// Puts a server into a folder of `scratch`, under the name `etcd`, and returns its path.
@@ -245,14 +262,15 @@ fn parse(arguments: &[String], subject: Subject) -> Result<Request> {
         rounds: None,
         sides: vec![0, 1],
         members: vec![1, 3],
-        clients: vec![Client::Lean, Client::Tool],
+        clients: vec![Client::Lean],
         only: None,
         scale: 1.0,
         keys: 1_000_000,
         nodes: None,
         max_nodes: u32::MAX,
-        gigabytes: 2.0,
-        data: capacity::Data::ALL.into(),
+        gigabytes: 1.0,
+        data: vec![capacity::Data::Half],
+        memory_mib: None,
         server: None,
         load: None,
         baseline: None,
@@ -279,6 +297,7 @@ fn parse(arguments: &[String], subject: Subject) -> Result<Request> {
                 }
             }
             "--data" => request.data = vec![capacity::Data::named(arguments.value(name)?)?],
+            "--memory-mib" if subject == Subject::Capacity => request.memory_mib = Some(arguments.parsed(name)?),
             "--print" => request.print = true,
             "--members" => request.members = vec![arguments.parsed(name)?],
             "--client" => request.clients = vec![Client::named(arguments.value(name)?)?],
@@ -307,9 +326,18 @@ fn parse(arguments: &[String], subject: Subject) -> Result<Request> {
     if request.rounds == Some(0) || request.members.iter().any(|n| !matches!(n, 1 | 3)) || request.keys < 1_000 {
         return Err("--rounds is 1 or more, --members is 1 or 3, --keys is 1000 or more".into());
     }
-    let may_have_baseline = matches!(subject, Subject::Strain | Subject::Zones | Subject::Idle);
-    if request.baseline.is_some() != (subject == Subject::Compare) && !may_have_baseline {
-        return Err("`bench compare` and --baseline PATH, the other build of Dolmen, go together".into());
+    if subject == Subject::Compare && request.baseline.is_none() {
+        return Err("`bench compare` needs --baseline PATH, the other build of Dolmen".into());
+    }
+    if request.baseline.is_some() && matches!(subject, Subject::Replay | Subject::History | Subject::Console) {
+        return Err("this benchmark takes no --baseline".into());
+    }
+    let exclusive = [request.baseline.is_some(), request.memory_mib.is_some(), !request.sides.contains(&0)];
+    if exclusive.into_iter().filter(|is_given| *is_given).count() > 1 {
+        return Err("give only one of --baseline, --memory-mib and --side etcd".into());
+    }
+    if subject == Subject::Compare || request.memory_mib.is_some() {
+        request.sides = vec![0];
     }
     if request.page && subject == Subject::Compare {
         return Err("`bench compare` writes no page: leave out --page".into());
@@ -319,8 +347,8 @@ fn parse(arguments: &[String], subject: Subject) -> Result<Request> {
             "--profile says how the programs of --server and --load were built; give at least one of them".into()
         );
     }
-    let prints = request.print || request.baseline.is_some() || matches!(subject, Subject::History | Subject::Console);
-    if !prints && request.server.is_some() && (request.commit.is_none() || request.profile.is_none()) {
+    request.print |= matches!(subject, Subject::Compare | Subject::History | Subject::Console);
+    if !request.print && request.server.is_some() && (request.commit.is_none() || request.profile.is_none()) {
         return Err("the page names the build of --server: give --commit and --profile, or add --print".into());
     }
     Ok(request)
@@ -353,18 +381,22 @@ fn commit() -> Result<String> {
     Ok(format!("{}{}", head.trim(), if changed.trim().is_empty() { "" } else { "+" }))
 }
 
-/// Writes or prints the page, and fails if a threshold is missed.
-fn report(request: &Request, subject: Subject, results: &Results) -> Result {
+/// Writes or prints the page, and returns the missed thresholds.
+fn report(request: &Request, results: &Results) -> Result<Vec<String>> {
     let page = page::render(results);
     if request.print {
         println!("{}", page.text);
-    } else {
+    } else if page.has_summary {
         let path = run::root().join("docs/reference/benchmarks.md");
-        let old = if subject == Subject::All { String::new() } else { run::read(&path)? };
-        run::write(&path, &page::sections::renew(&old, &page.text))?;
+        run::write(&path, &page.text)?;
         println!("written to {}", path.display());
+    } else {
+        println!(
+            "{}\nThe results are stored. The page is written once all rows of its summary are measured.",
+            page.text
+        );
     }
-    if page.missed.is_empty() { Ok(()) } else { Err(format!("missed thresholds:\n{}", page.missed.join("\n"))) }
+    Ok(page.missed)
 }
 
 impl Bench {
@@ -374,7 +406,7 @@ impl Bench {
             Subject::Servers => self.servers(),
             Subject::Tools => tools::run(self),
             Subject::History => history::run(self),
-            Subject::Compare => compare::run(self),
+            Subject::Compare => self.parts(),
             Subject::Strain => strain::run(self),
             Subject::Typical => typical::run(self),
             Subject::Zones => zones::run(self),
@@ -412,7 +444,7 @@ impl Bench {
         }
         for name in big::NAMES {
             if self.request.wanted(name) && self.request.members.contains(&1) {
-                self.rounds(&format!("{name}/1/load"), ROUNDS, |bench, side| big::measure(bench, side, name))?;
+                self.rounds(&format!("{name}/1/load"), 1, |bench, side| big::measure(bench, side, name))?;
             }
         }
         Ok(())
@@ -423,40 +455,70 @@ impl Bench {
         self.rounds(&key, ROUNDS, |bench, side| parts::measure(bench, side, work, members, client))
     }
 
-    /// Measures both sides as often as requested, or `default` times, alternating which goes first, and stores the results.
+    /// Measures each server as often as requested, or `default` times, changing which goes first, and stores the results.
     fn rounds(
         &mut self,
         key: &str,
         default: usize,
         mut measure: impl FnMut(&Self, usize) -> Result<Figures>,
     ) -> Result {
-        let names = if self.request.baseline.is_some() { compare::NAMES } else { NAMES };
-        for _ in 0..self.request.rounds.unwrap_or(default) {
+        let mut done = 0;
+        while done
+            < self.request.rounds.unwrap_or(if self.seems_worse(key) { compare::DECISIVE_ROUNDS } else { default })
+        {
             let nth = self.results.rounds(key, &self.commit);
-            let order = if nth.is_multiple_of(2) { [0, 1] } else { [1, 0] };
-            let mut round = [Figures::new(), Figures::new()];
-            for side in order.into_iter().filter(|side| self.request.sides.contains(side)) {
-                let written = || disk::written_bytes(&self.scratch.dir).unwrap_or(0.0);
-                let before = written();
-                let outcome = measure(self, side).map_err(|why| format!("{key}, {}: {why}", names[side]));
-                // Always kill the servers and remove their data.
-                self.scratch.clear();
-                round[side] = outcome?;
-                if written() - before > SETTLE_BYTES {
-                    disk::settle(&self.scratch.dir);
-                }
-                println!("{key:22} round {} {:12}{}", nth + 1, names[side], results::shown(&round[side]));
+            let mut order = self.request.sides.clone();
+            order.extend(self.baseline.is_some().then_some(BASELINE));
+            let first = nth % order.len();
+            order.rotate_left(first);
+            let mut round: [Figures; 3] = Default::default();
+            for server in order {
+                let name = NAMES.get(server).unwrap_or(&compare::NAMES[1]);
+                round[server] = self.once(server, &mut measure).map_err(|why| format!("{key}, {name}: {why}"))?;
+                println!("{key:22} round {} {name:12}{}", nth + 1, results::shown(&round[server]));
                 run::flush();
             }
-            self.record(key, round)?;
+            let [ours, etcd, baseline] = round;
+            self.comparison.add(key, &self.commit, "", compare::round(ours.clone(), &etcd, baseline));
+            self.record(key, [ours, etcd])?;
+            done += 1;
         }
         Ok(())
+    }
+
+    /// Whether a part is worse than on the baseline so far. A few rounds cannot tell that from noise.
+    fn seems_worse(&self, key: &str) -> bool {
+        self.comparison.get(key).is_some_and(|part| !compare::worse_figures(part).is_empty())
+    }
+
+    /// Measures one server, and cleans up after it. The baseline is measured in Dolmen's place.
+    fn once(&mut self, server: usize, measure: impl FnOnce(&Self, usize) -> Result<Figures>) -> Result<Figures> {
+        let dir = self.scratch.dir.clone();
+        let written = || disk::written_bytes(&dir).unwrap_or(0.0);
+        let before = written();
+        self.use_baseline(server == BASELINE);
+        let outcome = measure(self, if server == BASELINE { 0 } else { server });
+        self.use_baseline(false);
+        self.scratch.clear();
+        if outcome.is_ok() && written() - before > SETTLE_BYTES {
+            disk::settle(&dir);
+        }
+        outcome
+    }
+
+    fn use_baseline(&mut self, wanted: bool) {
+        if std::mem::replace(&mut self.measures_baseline, wanted) != wanted
+            && let Some([server, tool]) = &mut self.baseline
+        {
+            std::mem::swap(server, &mut self.servers[0]);
+            std::mem::swap(tool, &mut self.tool);
+        }
     }
 
     /// Adds a round to the results, and writes them if they are for the page.
     fn record(&mut self, key: &str, round: Round) -> Result {
         self.results.add(key, &self.commit, &self.request.build(), round);
-        if self.request.baseline.is_some() || self.request.print { Ok(()) } else { self.results.write() }
+        if self.request.print { Ok(()) } else { self.results.write() }
     }
 
     /// The data folder of a cluster.

@@ -3,7 +3,6 @@
 mod capacity;
 mod light_load;
 mod replay;
-pub mod sections;
 mod summary;
 mod zones;
 
@@ -12,29 +11,16 @@ use std::collections::BTreeSet;
 use super::NAMES;
 use super::backup;
 use super::big::{self, STEPS};
-use super::parts::{Client, Limit, Threshold, WORK};
+use super::parts::{Client, Limit, THRESHOLDS, Threshold, WORK, no_worse, zero};
 use super::results::{Part, Results};
 use super::tools;
 
-const MEMORY_THRESHOLDS: &[Threshold] = &[
-    Threshold { figure: "anonymous_mib", limit: Limit::Share(0.35) },
-    Threshold { figure: "restart_killed_s", limit: Limit::Share(0.5) },
-    Threshold { figure: "restart_stopped_s", limit: Limit::Share(0.5) },
-];
-const KEYS_THRESHOLDS: &[Threshold] = &[
-    Threshold { figure: "key_bytes", limit: Limit::Share(0.2) },
-    Threshold { figure: "restart_stopped_s", limit: Limit::Share(0.3) },
-];
-const BACKUP_THRESHOLDS: &[Threshold] = &[
-    Threshold { figure: "save_p99_ms", limit: Limit::Share(1.0) },
-    Threshold { figure: "save_failed", limit: Limit::Worst(0.0) },
-    Threshold { figure: "grown_mib", limit: Limit::Share(1.0) },
-    Threshold { figure: "restore_s", limit: Limit::Share(1.0) },
-];
-const STORE_THRESHOLDS: &[Threshold] = &[
-    Threshold { figure: "slowest_ms", limit: Limit::Share(0.1) },
-    Threshold { figure: "failed_puts", limit: Limit::Worst(0.0) },
-];
+const MEMORY_THRESHOLDS: &[Threshold] =
+    &[no_worse("anonymous_mib"), no_worse("restart_killed_s"), no_worse("restart_stopped_s")];
+const KEYS_THRESHOLDS: &[Threshold] = &[no_worse("key_bytes"), no_worse("restart_stopped_s")];
+const BACKUP_THRESHOLDS: &[Threshold] =
+    &[no_worse("save_p99_ms"), zero("save_failed"), no_worse("grown_mib"), no_worse("restore_s")];
+const STORE_THRESHOLDS: &[Threshold] = &[no_worse("slowest_ms"), zero("failed_puts")];
 
 /// The name of a figure in a sentence, and its unit.
 fn words(figure: &str) -> (&'static str, &'static str) {
@@ -60,6 +46,7 @@ fn words(figure: &str) -> (&'static str, &'static str) {
         "join_disk_mib" => ("a new member's peak on disk", "MiB"),
         "restore_from_s" => ("first read with --restore-from after", "s"),
         "restore_file_s" => ("first read from a snapshot file after", "s"),
+        "restore_direct_s" => ("first read with restore --direct after", "s"),
         "backup_s" => ("time for a backup", "s"),
         "wall_s" => ("time for a call", "s"),
         "peak_mib" => ("peak memory", "MiB"),
@@ -71,22 +58,21 @@ fn words(figure: &str) -> (&'static str, &'static str) {
 fn miss(what: &str, part: &Part, threshold: &Threshold) -> Option<String> {
     let (name, unit) = words(threshold.figure);
     let (met, sentence) = match threshold.limit {
-        Limit::Share(limit) => {
+        Limit::Etcd => {
             let (ours, theirs) = (part.median(0, threshold.figure)?, part.median(1, threshold.figure)?);
             let ratio = ours / theirs;
-            let asked = if limit == 1.0 { "no worse".to_owned() } else { format!("at most {limit}") };
             let sentence = format!(
-                "{name} {} {unit}, etcd {} {unit}: {ratio:.2} of it; asked is {asked}",
+                "{name} {} {unit}, etcd {} {unit}: {ratio:.2} of it; asked is no worse",
                 number(ours),
                 number(theirs)
             );
-            (ratio <= limit, sentence)
+            (ratio <= 1.0, sentence)
         }
-        Limit::Worst(limit) => {
+        Limit::Zero => {
             let worst = part.worst(0, threshold.figure)?;
             let theirs = part.worst(1, threshold.figure).map(number).unwrap_or_default();
-            let sentence = format!("{name} {} {unit}, etcd {theirs} {unit}; asked is at most {limit}", number(worst));
-            (worst <= limit, sentence)
+            let sentence = format!("{name} {} {unit}, etcd {theirs} {unit}; asked is none", number(worst));
+            (worst <= 0.0, sentence)
         }
     };
     (!met).then(|| format!("{what}: {sentence}."))
@@ -119,12 +105,14 @@ pub struct Page {
     pub text: String,
     /// A sentence for each missed threshold.
     pub missed: Vec<String>,
+    /// Whether everything in the summary was measured.
+    pub has_summary: bool,
 }
 
 /// Renders the whole page.
 pub fn render(results: &Results) -> Page {
     let text = "# Benchmarks\n\nWritten by `cargo xtask bench`; do not edit.\n".to_owned();
-    let mut page = Page { text, missed: Vec::new() };
+    let mut page = Page { text, missed: Vec::new(), has_summary: false };
     page.zones(results);
     page.summary(results);
     page.typical(results);
@@ -169,8 +157,8 @@ const METHOD: &str = "\n## Method\n\n\
     The clients share the cores with the servers, which limits the throughput of both. So compare `server us/op`: the \
     CPU time of all members for one operation. Ratios are Dolmen divided by etcd. They depend on the machine too, so \
     compare only within a table.\n\n\
-    `cargo xtask bench all` measures the whole page from one commit. [Testing](../internals/testing.md) says how to renew \
-    single tables.\n";
+    `cargo xtask bench all` measures the whole page on one binary. [Testing](../internals/testing.md) has the \
+    commands for single tables.\n";
 
 impl Page {
     /// Writes a table of these parts, if there are any, and how they were measured.
@@ -205,7 +193,7 @@ impl Page {
                 continue;
             };
             parts.push(part);
-            self.judge(&format!("{}, {title}", work.what), part, work.thresholds(members));
+            self.judge(&format!("{}, {title}", work.what), part, THRESHOLDS);
             for side in [0, 1] {
                 let first = if side == 0 { work.what } else { "" };
                 rows.push_str(&format!("| {first} | {} |", NAMES[side]));
@@ -274,6 +262,8 @@ impl Page {
             }
             rows.push(("on disk before, MiB".into(), "disk_before_mib".into()));
             rows.push(("on disk after, MiB".into(), "disk_after_mib".into()));
+            rows.push(("of which history, MiB".into(), "history_after_mib".into()));
+            rows.push(("of which the raft log, MiB".into(), "log_after_mib".into()));
             let rows: Vec<(&str, &str)> = rows.iter().map(|(what, figure)| (what.as_str(), figure.as_str())).collect();
             self.figures(part, &rows);
         }

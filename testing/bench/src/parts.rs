@@ -39,8 +39,7 @@ impl Client {
     }
 }
 
-/// A limit for one of Dolmen's figures, which guards against a regression: about one and a half times the worst that was
-/// measured, or etcd's own figure. A run that exceeds it fails.
+/// A limit for one of Dolmen's figures; a run that exceeds it fails. Regressions are found by [`crate::compare`].
 #[derive(Clone, Copy, Debug)]
 pub struct Threshold {
     pub figure: &'static str,
@@ -50,22 +49,22 @@ pub struct Threshold {
 /// The largest value that meets a [`Threshold`].
 #[derive(Clone, Copy, Debug)]
 pub enum Limit {
-    /// For the median, as a share of etcd's.
-    Share(f64),
-    /// For every round, in the figure's own unit.
-    Worst(f64),
+    /// For the median: that of etcd.
+    Etcd,
+    /// For every round.
+    Zero,
 }
 
-pub const fn share(figure: &'static str, limit: f64) -> Threshold {
-    Threshold { figure, limit: Limit::Share(limit) }
+pub const fn no_worse(figure: &'static str) -> Threshold {
+    Threshold { figure, limit: Limit::Etcd }
 }
 
-/// Thresholds for the servers' CPU per operation, on one member and on three, as shares of etcd's.
-const fn cpu(one: f64, three: f64) -> [Threshold; 2] {
-    [share("server_us", one), share("server_us", three)]
+pub const fn zero(figure: &'static str) -> Threshold {
+    Threshold { figure, limit: Limit::Zero }
 }
 
-const NO_WORSE: &[Threshold] = &[share("p50_ms", 1.0), share("p99_ms", 1.0)];
+/// The thresholds of every workload.
+pub const THRESHOLDS: &[Threshold] = &[no_worse("server_us"), no_worse("p50_ms"), no_worse("p99_ms")];
 
 /// How the cluster is set up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,19 +90,11 @@ pub struct Work {
     setting: Setting,
     /// Arguments of etcd's tool, if it has the workload; `TOTAL` is replaced by the number of requests.
     pub tool: Option<&'static str>,
-    /// On one member and on three.
-    cpu: [Threshold; 2],
-    latency: &'static [Threshold],
 }
 
 impl Work {
     fn watches(&self) -> bool {
         self.lean.starts_with("watch ")
-    }
-
-    /// The thresholds for a cluster of this size.
-    pub fn thresholds(&self, members: usize) -> impl Iterator<Item = &Threshold> {
-        std::iter::once(&self.cpu[usize::from(members > 1)]).chain(self.latency)
     }
 }
 
@@ -119,8 +110,6 @@ pub const WORK: &[Work] = &[
         setting: Setting::Plain,
         // Without a key space the tool writes a single key: it takes the numbers modulo the key space.
         tool: Some("put --key-size=32 --sequential-keys --key-space-size=TOTAL --val-size=256 --total=TOTAL"),
-        cpu: cpu(0.60, 0.50),
-        latency: NO_WORSE,
     },
     Work {
         name: "put-100",
@@ -131,8 +120,6 @@ pub const WORK: &[Work] = &[
         lean: "put",
         setting: Setting::Plain,
         tool: Some("put --key-size=32 --sequential-keys --key-space-size=TOTAL --val-size=256 --total=TOTAL"),
-        cpu: cpu(0.30, 0.40),
-        latency: NO_WORSE,
     },
     Work {
         name: "put-100-1k",
@@ -143,8 +130,6 @@ pub const WORK: &[Work] = &[
         lean: "put --value-size=1024",
         setting: Setting::Plain,
         tool: Some("put --key-size=32 --sequential-keys --key-space-size=TOTAL --val-size=1024 --total=TOTAL"),
-        cpu: cpu(0.30, 0.40),
-        latency: NO_WORSE,
     },
     Work {
         name: "put-100-auth",
@@ -155,8 +140,6 @@ pub const WORK: &[Work] = &[
         lean: "put",
         setting: Setting::Secured,
         tool: None,
-        cpu: cpu(0.33, 0.33),
-        latency: NO_WORSE,
     },
     Work {
         name: "put-100-archive",
@@ -167,8 +150,6 @@ pub const WORK: &[Work] = &[
         lean: "put",
         setting: Setting::Archived,
         tool: None,
-        cpu: cpu(0.35, 0.40),
-        latency: NO_WORSE,
     },
     Work {
         name: "put-1000",
@@ -179,8 +160,6 @@ pub const WORK: &[Work] = &[
         lean: "put",
         setting: Setting::Plain,
         tool: Some("put --key-size=32 --sequential-keys --key-space-size=TOTAL --val-size=256 --total=TOTAL"),
-        cpu: cpu(0.30, 0.30),
-        latency: NO_WORSE,
     },
     Work {
         name: "put-1000-1k",
@@ -191,8 +170,6 @@ pub const WORK: &[Work] = &[
         lean: "put --value-size=1024",
         setting: Setting::Plain,
         tool: None,
-        cpu: cpu(0.30, 0.30),
-        latency: NO_WORSE,
     },
     Work {
         name: "lin-get",
@@ -203,8 +180,6 @@ pub const WORK: &[Work] = &[
         lean: "get",
         setting: Setting::Plain,
         tool: Some("range load/000000000000000000000000500 --consistency=l --total=TOTAL"),
-        cpu: cpu(0.20, 0.25),
-        latency: NO_WORSE,
     },
     Work {
         name: "ser-get",
@@ -215,8 +190,6 @@ pub const WORK: &[Work] = &[
         lean: "get --serializable",
         setting: Setting::Plain,
         tool: Some("range load/000000000000000000000000500 --consistency=s --total=TOTAL"),
-        cpu: cpu(0.20, 0.20),
-        latency: NO_WORSE,
     },
     Work {
         name: "range-1000",
@@ -227,8 +200,6 @@ pub const WORK: &[Work] = &[
         lean: "range",
         setting: Setting::Plain,
         tool: Some("range load/ load0 --consistency=l --total=TOTAL"),
-        cpu: cpu(0.35, 0.35),
-        latency: NO_WORSE,
     },
     Work {
         name: "txn",
@@ -239,8 +210,6 @@ pub const WORK: &[Work] = &[
         lean: "txn --keys=10000",
         setting: Setting::Plain,
         tool: None,
-        cpu: cpu(0.35, 0.45),
-        latency: NO_WORSE,
     },
     Work {
         name: "keepalive",
@@ -251,8 +220,6 @@ pub const WORK: &[Work] = &[
         lean: "keepalive",
         setting: Setting::Plain,
         tool: Some("lease-keepalive --total=TOTAL"),
-        cpu: cpu(0.25, 0.20),
-        latency: NO_WORSE,
     },
     Work {
         name: "watch",
@@ -263,8 +230,6 @@ pub const WORK: &[Work] = &[
         lean: "watch --conns=10 --rate=100 --value-size=32",
         setting: Setting::Plain,
         tool: Some("watch-latency --watchers-per-stream=100 --streams=10 --put-rate=100 --put-total=TOTAL"),
-        cpu: cpu(0.20, 0.50),
-        latency: NO_WORSE,
     },
     Work {
         name: "watch-10000",
@@ -275,8 +240,6 @@ pub const WORK: &[Work] = &[
         lean: "watch --conns=50 --rate=20 --value-size=32",
         setting: Setting::Plain,
         tool: None,
-        cpu: cpu(0.20, 0.22),
-        latency: NO_WORSE,
     },
 ];
 
@@ -287,7 +250,7 @@ pub const WORK: &[Work] = &[
 pub fn measure(bench: &Bench, side: usize, work: &Work, members: usize, client: Client) -> Result<Figures> {
     let repository = format!("--backup-repo={}", bench.scratch.tmp().join("backups").display());
     let flags: &[&str] = match work.setting {
-        Setting::Archived if side == 0 || bench.request.baseline.is_some() => &[QUOTA, &repository, "--backup-rpo=1s"],
+        Setting::Archived if side == 0 => &[QUOTA, &repository, "--backup-rpo=1s"],
         // The cost of logins is not measured, so it is kept minimal.
         Setting::Secured => &[QUOTA, "--bcrypt-cost=4"],
         Setting::Plain | Setting::Archived => &[QUOTA],

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use super::parts::{Threshold, share};
+use super::parts::{Threshold, no_worse};
 use super::results::Figures;
 use super::{Bench, QUOTA, lean};
 use crate::go::GoBinary;
@@ -38,8 +38,8 @@ pub struct Part {
     pub thresholds: &'static [Threshold],
 }
 
-const OF_FILES: &[Threshold] = &[share("wall_s", 1.5), share("peak_mib", 0.25)];
-const OF_CALLS: &[Threshold] = &[share("wall_s", 0.75)];
+const OF_FILES: &[Threshold] = &[no_worse("wall_s"), no_worse("peak_mib")];
+const OF_CALLS: &[Threshold] = &[no_worse("wall_s")];
 
 /// All commands that are measured.
 pub const PARTS: &[Part] = &[
@@ -78,11 +78,6 @@ const SNAPSHOT_KEYS: u64 = 800_000;
 /// # Errors
 /// A tool fails, or the outputs of the two differ.
 pub fn run(bench: &mut Bench) -> Result {
-    let links = bench.scratch.dir.join("tools");
-    run::make_dir(&links)?;
-    for name in ["etcdctl", "etcdutl"] {
-        run::place(&bench.tool, &links.join(name))?;
-    }
     for part in PARTS {
         if !bench.request.wanted(part.name) {
             continue;
@@ -91,6 +86,11 @@ pub fn run(bench: &mut Bench) -> Result {
         // The output of the first tool; the second must print the same.
         let mut said: Option<Vec<u8>> = None;
         bench.rounds(&key, super::ROUNDS, |bench, side| {
+            let links = bench.scratch.tmp().join("tools");
+            run::make_dir(&links)?;
+            for name in ["etcdctl", "etcdutl"] {
+                run::place(&bench.tool, &links.join(name))?;
+            }
             let tool = |name: &str, binary: GoBinary| if side == 0 { links.join(name) } else { binary.path() };
             let (figures, now) = match part.kind {
                 What::Status => status(bench, &tool("etcdutl", GoBinary::Etcdutl))?,

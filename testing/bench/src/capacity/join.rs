@@ -1,5 +1,6 @@
 //! A new member catches up.
 
+use std::path::Path;
 use std::time::Instant;
 
 use super::{LOOK, Store, TIMEOUT};
@@ -14,11 +15,11 @@ const NO_ROOM: &str = "has no room";
 const LEARNER: usize = 1;
 
 impl Store<'_> {
-    /// Adds a learner that runs the server of `side`, measures it as `{step}_s` and so on, and removes it.
-    pub(super) fn join(&mut self, step: &str, cluster: &mut Cluster, side: usize) -> Result {
+    /// Adds a learner that runs `server`, measures it as `{step}_s` and so on, and removes it.
+    pub(super) fn join(&mut self, step: &str, cluster: &mut Cluster, server: &Path) -> Result {
         self.before(step, cluster)?;
         // A learner gets the program and the flags of the first member.
-        cluster.set_program(&self.bench.servers[side]);
+        cluster.set_program(server);
         cluster.set_flag(0, "--log-level", "warn");
         let figures = self.during(step, cluster, catch_up)?;
         cluster.set_program(&self.bench.servers[self.side]);

@@ -13,6 +13,7 @@
 //! | `copy` | a plain copy of as many bytes, with fsync |
 
 mod join;
+mod memory_limit;
 mod recovery;
 
 use std::process::Command;
@@ -27,7 +28,8 @@ use super::{Bench, disk};
 use crate::member::{Cluster, disk_mib};
 use crate::run::{self, Result};
 
-/// The start of the keys of this part in [`Results`](super::results::Results); the data set and the gigabytes follow.
+/// The start of the keys of this part in [`Results`](super::results::Results); the data set, the gigabytes and any
+/// memory limit follow.
 pub const KEY: &str = "capacity/";
 pub const STEPS: [&str; 7] = ["restart", "join", "join-etcd", "backup", "restore-from", "restore", "copy"];
 
@@ -75,8 +77,10 @@ impl Data {
 /// A server or a tool fails, or a copy of the store lacks keys.
 pub fn run(bench: &mut Bench) -> Result {
     let gigabytes = bench.request.gigabytes;
+    let _limit = bench.request.memory_mib.map(|mib| memory_limit::impose(bench, mib)).transpose()?;
+    let limit = bench.request.memory_mib.map(|mib| format!("/{mib}")).unwrap_or_default();
     bench.request.data.clone().into_iter().try_for_each(|data| {
-        bench.rounds(&format!("{KEY}{}/{gigabytes}", data.name()), 1, |bench, side| {
+        bench.rounds(&format!("{KEY}{}/{gigabytes}{limit}", data.name()), 1, |bench, side| {
             let mut store = Store { bench, side, data, figures: Figures::from([("gigabytes".into(), gigabytes)]) };
             match store.measure() {
                 Ok(()) => Ok(store.figures),
@@ -110,15 +114,19 @@ impl Store<'_> {
             self.note("restarted_anonymous_mib", cluster.anonymous_mib());
         }
         if request.wanted("join") {
-            self.join("join", &mut cluster, self.side)?;
+            self.join("join", &mut cluster, &bench.servers[self.side])?;
         }
         if request.wanted("join-etcd") && self.side == 1 {
-            self.join("mixed", &mut cluster, 0)?;
+            self.join("mixed", &mut cluster, &bench.servers[0])?;
+            if let Some([server, _]) = &bench.baseline {
+                self.join("baseline_mixed", &mut cluster, server)?;
+            }
         }
         self.back_up_and_restore(cluster)?;
         if request.wanted("copy") {
             disk::settle(&self.bench.scratch.tmp());
-            let took = disk::copy(&bench.tool, &bench.scratch.tmp().join("copy"), (request.gigabytes * 1e9) as u64);
+            let took =
+                disk::copy(&bench.servers[1], &bench.scratch.tmp().join("copy"), (request.gigabytes * 1e9) as u64);
             self.note("copy_s", took.map_err(|error| format!("a plain copy: {error}"))?.as_secs_f64());
         }
         Ok(())

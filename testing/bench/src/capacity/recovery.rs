@@ -88,7 +88,9 @@ impl Store<'_> {
         disk::settle(&self.bench.scratch.tmp());
         let cluster = backup::restore_with(self.bench, self.side, restore, &mut self.figures)?;
         self.first_read("restore_file", self.figures["restore_s"], cluster)?;
-        if is_ours { self.restore_snapshot_directly(folder) } else { Ok(()) }
+        // A baseline may lack the flag.
+        let help = run::text(Command::new(&self.bench.tool).args(["restore", "--help"]))?;
+        if is_ours && help.contains("--direct") { self.restore_snapshot_directly(folder) } else { Ok(()) }
     }
 
     fn restore_snapshot_directly(&mut self, folder: &Path) -> Result {

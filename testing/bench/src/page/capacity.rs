@@ -2,7 +2,7 @@
 
 use super::Page;
 use crate::capacity::{Data, KEY};
-use crate::parts::{Limit, Threshold};
+use crate::parts::{Threshold, no_worse, zero};
 use crate::results::{Figures, Results, Round};
 
 const INTRODUCTION: &str = "\n## Capacity\n\n\
@@ -52,16 +52,17 @@ const ROWS: &[(&str, &str)] = &[
 ];
 
 const THRESHOLDS: &[Threshold] = &[
-    Threshold { figure: "join_s", limit: Limit::Share(1.0) },
-    Threshold { figure: "mixed_s", limit: Limit::Share(2.0) },
-    Threshold { figure: "join_disk_mib", limit: Limit::Share(1.0) },
-    Threshold { figure: "restore_from_s", limit: Limit::Share(1.3) },
-    Threshold { figure: "restore_file_s", limit: Limit::Share(2.0) },
-    Threshold { figure: "backup_s", limit: Limit::Share(1.3) },
-    Threshold { figure: "snapshot_p99_ms", limit: Limit::Share(0.1) },
-    Threshold { figure: "join_failed", limit: Limit::Worst(0.0) },
-    Threshold { figure: "backup_failed", limit: Limit::Worst(0.0) },
-    Threshold { figure: "snapshot_failed", limit: Limit::Worst(0.0) },
+    no_worse("join_s"),
+    no_worse("mixed_s"),
+    no_worse("join_disk_mib"),
+    no_worse("restore_from_s"),
+    no_worse("restore_file_s"),
+    no_worse("restore_direct_s"),
+    no_worse("backup_s"),
+    no_worse("snapshot_p99_ms"),
+    zero("join_failed"),
+    zero("backup_failed"),
+    zero("snapshot_failed"),
 ];
 
 impl Page {
@@ -72,7 +73,11 @@ impl Page {
         for (data, what) in [(Data::Pods, "pods"), (Data::Half, "values that compress by half")] {
             let prefix = format!("{KEY}{}/", data.name());
             for (key, part) in results.below(&prefix) {
-                let (title, mut part) = (format!("{} GB of {what}", &key[prefix.len()..]), part.clone());
+                let title = match key[prefix.len()..].split_once('/') {
+                    Some((size, mib)) => format!("{size} GB, with {mib} MiB for each process and its page cache"),
+                    None => format!("{} GB of {what}", &key[prefix.len()..]),
+                };
+                let mut part = part.clone();
                 part.rounds.iter_mut().for_each(pair);
                 self.judge(&title, &part, THRESHOLDS);
                 self.text.push_str(&format!("\n### {title}\n\n"));

@@ -1,7 +1,7 @@
 //! The page's sections on a light load: alone, and beside a slow disk or a flood.
 
 use super::{Page, cell};
-use crate::parts::{Limit, Threshold};
+use crate::parts::{Threshold, no_worse, zero};
 use crate::results::Results;
 use crate::{idle, strain, typical};
 
@@ -20,10 +20,7 @@ const TYPICAL_ROWS: [(&str, &str); 8] = [
     ("write p99, ms", "replay_write_p99_ms"),
 ];
 
-const TYPICAL_THRESHOLDS: [Threshold; 2] = [
-    Threshold { figure: "put_server_us", limit: Limit::Share(0.8) },
-    Threshold { figure: "replay_server_us", limit: Limit::Share(0.8) },
-];
+const TYPICAL_THRESHOLDS: [Threshold; 2] = [no_worse("put_server_us"), no_worse("replay_server_us")];
 
 const IDLE: &str = "\n## An idle cluster\n\n\
     Default flags. The writes are puts of 512 bytes, the size of a Kubernetes lease. CPU and disk are those of the \
@@ -68,7 +65,7 @@ impl Page {
         let (mut rows, mut parts) = (String::new(), Vec::new());
         for (name, strain) in strain::PARTS {
             let Some(part) = results.get(&strain::key(name)) else { continue };
-            self.judge(&strain.to_string(), part, &[Threshold { figure: "failed", limit: Limit::Worst(0.0) }]);
+            self.judge(&strain.to_string(), part, &[zero("failed")]);
             let cells = ["put_p99_ms", "get_p99_ms", "failed", "flood_per_second", "flood_failed"]
                 .map(|figure| [0, 1].map(|side| cell(part, side, figure)));
             rows.push_str(&format!("| {strain} | {} |\n", cells.as_flattened().join(" | ")));

@@ -4,9 +4,6 @@ use super::{Page, cell, number, range};
 use crate::replay::{DISTURBANCES, LOADS, NEXT_MISSED, SEARCHES, failures, faster_etcd, key, largest, missed_bar};
 use crate::results::{Figures, Part, Results, Round};
 
-/// Thresholds for Dolmen's nodes and its CPU, as multiples of etcd's.
-const NODES_TARGET: f64 = 5.0;
-const CPU_TARGET: f64 = 0.85;
 /// A run with a higher write p99 before its disturbance was overloaded already, and gives no ratio.
 const UNDISTURBED_LIMIT_MS: f64 = 50.0;
 
@@ -85,9 +82,8 @@ impl Page {
             if theirs["nodes"] > 0.0 {
                 let ratio = ours["nodes"] / theirs["nodes"];
                 rows.push_str(&format!("| | ratio | {ratio:.1} |{}\n", " |".repeat(COLUMNS.len())));
-                if ratio < NODES_TARGET {
-                    self.missed
-                        .push(format!("replay, {what}: {ratio:.1} times etcd's nodes; asked is {NODES_TARGET}."));
+                if ratio < 1.0 {
+                    self.missed.push(format!("replay, {what}: {ratio:.1} times etcd's nodes; asked is no worse."));
                 }
             }
         }
@@ -110,8 +106,8 @@ impl Page {
             let ratios =
                 COLUMNS.map(|(_, figure)| ratio(round, figure).map_or(" |".into(), |ratio| format!(" {ratio:.2} |")));
             rows.push_str(&format!("| | ratio |{} |\n", ratios.concat()));
-            if let Some(ratio) = ratio(round, "server_us").filter(|ratio| piece == "cpu" && *ratio > CPU_TARGET) {
-                self.missed.push(format!("replay, {what}: {ratio:.2} of etcd's CPU; asked is at most {CPU_TARGET}."));
+            if let Some(ratio) = ratio(round, "server_us").filter(|ratio| piece == "cpu" && *ratio > 1.0) {
+                self.missed.push(format!("replay, {what}: {ratio:.2} of etcd's CPU; asked is no worse."));
             }
         }
         self.runs("At the same load", "missed bar", &rows, &parts);
@@ -211,7 +207,7 @@ mod tests {
         }
         assert!(page.text.find("## A replay") < page.text.find("## Method"));
 
-        (0..2).for_each(|_| add(&mut results, "etcd37", &[("nodes", 7_500.0)]));
-        assert_eq!(render(&results).missed, ["replay, three members: 3.6 times etcd's nodes; asked is 5."]);
+        (0..2).for_each(|_| add(&mut results, "etcd37", &[("nodes", 54_000.0)]));
+        assert_eq!(render(&results).missed, ["replay, three members: 0.5 times etcd's nodes; asked is no worse."]);
     }
 }

@@ -1,10 +1,10 @@
-//! The page's summary: ten wins and losses, each taken from a table below it.
+//! The page's summary: wins and losses, each taken from a table below it.
 
 use super::{Page, capacity, cell, ratio};
 use crate::results::{Part, Results};
 
 /// What is measured, the beginning of its part's key, and the figure.
-const ROWS: [(&str, &str, &str); 10] = [
+const ROWS: [(&str, &str, &str); 11] = [
     ("CPU for a write in the traffic of 1,000 nodes, three members, us", "typical/", "replay_server_us"),
     ("p99 latency of those writes, ms", "typical/", "replay_write_p99_ms"),
     ("median of 100 puts a second, three members, ms", "typical/", "put_p50_ms"),
@@ -13,13 +13,14 @@ const ROWS: [(&str, &str, &str); 10] = [
     ("anonymous memory with a large store, MiB", "capacity/half/", "anonymous_mib"),
     ("backup of that store, s", "capacity/half/", "backup_s"),
     ("its restore from a snapshot file, until the first read, s", "capacity/half/", "restore_file_s"),
+    ("the same with `restore --direct`, s", "capacity/half/", "restore_direct_s"),
     ("a new member catches up with it from etcd, s", "capacity/half/", "mixed_s"),
     ("peak disk space of that member, MiB", "capacity/half/", "mixed_disk_mib"),
 ];
 
 const INTRODUCTION: &str = "\n## Summary\n\n\
     Less is better in every row, so Dolmen loses where the ratio is above 1. The sections below have the methods and sizes. \
-    Memory is higher right after a restart. etcd's time for a new member can be that of a 7 s timeout, which \
+    etcd's time for a new member can be that of a 7 s timeout, which \
     flatters Dolmen: see [Capacity](#capacity).\n\n\
     | | Dolmen | etcd 3.6.18 | ratio |\n|---|---|---|---|\n";
 
@@ -28,18 +29,20 @@ impl Page {
     pub(super) fn summary(&mut self, results: &Results) {
         let (mut table, mut parts) = (INTRODUCTION.to_owned(), Vec::<Part>::new());
         for (what, key, figure) in ROWS {
-            let Some(mut part) = results.below(key).next().map(|(_, part)| part.clone()) else { return };
-            if key.starts_with(crate::capacity::KEY) {
-                part.rounds.iter_mut().for_each(capacity::pair);
-            }
+            let mut measured = results.below(key).map(|(_, part)| {
+                let mut part = part.clone();
+                if key.starts_with(crate::capacity::KEY) {
+                    part.rounds.iter_mut().for_each(capacity::pair);
+                }
+                part
+            });
+            let Some(part) = measured.find(|part| !ratio(part, figure).is_empty()) else { return };
             let ([ours, theirs], ratio) = ([0, 1].map(|side| cell(&part, side, figure)), ratio(&part, figure));
-            if ratio.is_empty() {
-                return;
-            }
             table += &format!("| {what} | {ours} | {theirs} | {ratio} |\n");
             parts.push(part);
         }
         self.table(&table, &Vec::from_iter(&parts));
+        self.has_summary = true;
     }
 }
 
