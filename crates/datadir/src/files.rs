@@ -58,6 +58,21 @@ pub(crate) fn unfinished_path(target: &Path) -> PathBuf {
     name.into()
 }
 
+/// Where a restore from a backup writes its snapshot: in `data_dir`, and beside it if that does not exist. Whatever has
+/// these names is overwritten, and does not count as a member's data.
+pub fn unfinished_snapshots(data_dir: &Path) -> [PathBuf; 2] {
+    let name = format!("snapshot{UNFINISHED_SUFFIX}");
+    [data_dir.join(&name), data_dir.with_added_extension(&name)]
+}
+
+/// Those that exist.
+pub(crate) fn existing_snapshots(disk: &dyn Disk, data_dir: &Path) -> impl Iterator<Item = PathBuf> {
+    // A path such as `.` takes no extension.
+    unfinished_snapshots(data_dir)
+        .into_iter()
+        .filter(move |path| path != data_dir && disk.exists(path).unwrap_or(false))
+}
+
 pub(crate) fn parent_of(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
@@ -115,11 +130,26 @@ impl BuildDir {
     /// Creates the build directory, and removes what a killed process has left there. `data_dir` must be empty or not
     /// exist.
     pub(crate) fn prepare(disk: &dyn Disk, data_dir: &Path) -> Result<Self, PlaceError> {
+        Self::remove_unfinished(disk, data_dir)?;
         let is_present = disk.exists(data_dir).doing("stat", data_dir)?;
         let to = if is_present { data_dir.join("member") } else { data_dir.to_owned() };
         let from = unfinished_path(&to);
         let member = if is_present { from.clone() } else { from.join("member") };
         Self::at(disk, from, to, member)
+    }
+
+    /// The build directories of `data_dir` that exist. One is beside it if it did not exist when a restore began.
+    pub(crate) fn unfinished(disk: &dyn Disk, data_dir: &Path) -> Result<Vec<PathBuf>, DiskError> {
+        let (beside, inside) = (unfinished_path(data_dir), unfinished_path(&data_dir.join("member")));
+        // A sandbox may hide everything outside the data directory.
+        let beside = disk.exists(&beside).unwrap_or(false).then_some(beside);
+        let inside = disk.exists(&inside).doing("stat", &inside)?.then_some(inside);
+        Ok(beside.into_iter().chain(inside).collect())
+    }
+
+    /// Removes those directories, unless a process still builds there.
+    pub(crate) fn remove_unfinished(disk: &dyn Disk, data_dir: &Path) -> Result<(), PlaceError> {
+        Self::unfinished(disk, data_dir)?.iter().try_for_each(|from| Self::remove_abandoned(disk, from, data_dir))
     }
 
     /// As [`BuildDir::prepare`], with the given paths.

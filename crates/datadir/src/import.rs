@@ -33,7 +33,8 @@ use dolmen_wal::{Metadata, Wal, WalError, WalOptions};
 use serde_json::{Value, json};
 
 use crate::files::{
-    BuildDir, DiskError, IoContext, PlaceError, parent_of, remove_dir, rename, sync_parent, unfinished_path,
+    BuildDir, DiskError, IoContext, PlaceError, existing_snapshots, parent_of, remove_dir, rename, sync_parent,
+    unfinished_path,
 };
 use crate::found::{self, EtcdMember};
 use crate::migrate::Version;
@@ -207,13 +208,15 @@ pub fn import(
 ) -> Result<Option<Imported>, ImportError> {
     let paths = ImportPaths::new(&options.layout);
     let exists = |path: &Path| disk.exists(path).doing("stat", path);
+    if !exists(&paths.member)? && !exists(&paths.ready)? {
+        let unfinished = BuildDir::unfinished(&**disk, &paths.data_dir)?.pop();
+        if let Some(part) = unfinished.or_else(|| existing_snapshots(&**disk, &paths.data_dir).next()) {
+            // Without this error, the server would start empty although someone has begun to restore a snapshot.
+            return Err(ImportError::CutOff { dir: paths.data_dir, part });
+        }
+    }
     if !exists(&paths.data_dir)? {
         return Ok(None);
-    }
-    let part = unfinished_path(&paths.member);
-    if exists(&part)? && !exists(&paths.member)? {
-        // Without this error, the server would start empty although someone has begun to restore a snapshot.
-        return Err(ImportError::CutOff { dir: paths.data_dir, part });
     }
     if exists(&paths.ready)? {
         if !exists(&paths.member)? {
@@ -269,7 +272,10 @@ pub fn import(
         let fields = [("offset", json!(torn.offset)), ("bytes", json!(torn.bytes)), ("what", json!(torn.what))];
         report.log(Level::Warn, "ignored an incomplete write at the end of the log", &fields);
     }
-    build(disk, options, &paths, &found, report)?;
+    build(disk, options, &paths, &found, report).inspect_err(|_| {
+        // It may have filled the disk, on which etcd could not start again either.
+        let _best_effort = remove_dir(&**disk, &paths.importing);
+    })?;
     let is_redundant = options.removes_restored && is_redundant(disk, options, &paths, &found, report);
     rename(&**disk, &paths.importing, &paths.ready)?;
     // A separate log directory may still have the log of a copy whose other files were deleted.

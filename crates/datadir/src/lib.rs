@@ -53,7 +53,7 @@ pub use counters::Counters;
 pub use defragment::{DefragmentError, defragment, defragment_on, is_member};
 pub use dolmen_machine::Member;
 pub use export::{ExportError, ExportOptions, export, export_on};
-pub use files::{DiskError, PlaceError, is_taken};
+pub use files::{DiskError, PlaceError, is_taken, unfinished_snapshots};
 pub use fork::{ForkError, StoredPeers, fork, stored_peers};
 pub use import::{ImportError, ImportOptions, Imported, import, imported_copies, is_import_pending, remove_imported};
 pub use migrate::{MigrateError, MigrateOptions, Version, migrate, migrate_on};

@@ -110,16 +110,17 @@ pub fn ids_of(options: &RestoreOptions) -> Result<(ClusterId, MemberId), Bootstr
     Ok((bootstrap.cluster_id, bootstrap.own))
 }
 
-/// Removes what a killed [`restore`] has left in an existing data directory, which would otherwise prevent a start.
+/// Removes what a killed [`restore`] has left in or beside a data directory, which would otherwise prevent a start.
 ///
 /// # Errors
 /// The disk fails, or that restore is still running.
 pub fn remove_unfinished_restore(disk: &dyn Disk, layout: &dolmen_node::Layout) -> io::Result<()> {
-    let part = crate::files::unfinished_path(&layout.member);
-    BuildDir::remove_abandoned(disk, &part, &layout.member).map_err(|error| match error {
+    let data_dir = parent_of(&layout.member);
+    BuildDir::remove_unfinished(disk, data_dir).map_err(|error| match error {
         PlaceError::Disk(error) => error.source,
         busy @ PlaceError::Busy { .. } => io::Error::other(busy),
-    })
+    })?;
+    crate::files::existing_snapshots(disk, data_dir).try_for_each(|path| disk.remove_file(&path))
 }
 
 /// Restores on the real disk. What root restores into another user's directory belongs to that user.

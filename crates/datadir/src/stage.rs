@@ -115,6 +115,7 @@ impl<'a> Target<'a> {
         let source = NewCluster::new(source, &bootstrap, first_revision, options)?;
         let paths = ImportPaths::new(&layout);
         let to = if layout.wal.starts_with(&layout.member) { &layout.member } else { &paths.ready };
+        BuildDir::remove_unfinished(&**disk, &options.data_dir)?;
         let build_dir = BuildDir::at(&**disk, unfinished.clone(), to.clone(), unfinished)?;
         let wal_dir = build_dir.within(&layout.wal).unwrap_or_else(|| build_dir.member.join("wal"));
         let staged = Staged { disk: disk.clone(), paths, build_dir, cluster_id: bootstrap.cluster_id };

@@ -227,9 +227,13 @@ impl BallastDisk {
                 Err(error) if is_full(&error) => error,
                 result => return result,
             };
-            let missing = bytes.saturating_sub(self.disk.free_bytes(ballast.dir())?);
             let available = held.saturating_sub(floor);
-            if available == 0 || need == Need::Deferrable && missing > available {
+            // This comes first, because the ballast's directory does not exist yet during an import.
+            if available == 0 {
+                return Err(error);
+            }
+            let missing = bytes.saturating_sub(self.disk.free_bytes(ballast.dir())?);
+            if need == Need::Deferrable && missing > available {
                 return Err(error);
             }
             let part = missing.max(self.step()).min(available);
@@ -424,5 +428,13 @@ mod tests {
         assert_eq!(disk.level(), BallastLevel::Intact);
         sim.inject(Fault::Eio { after: 1 });
         assert!(take(&disk, "b", 1, Need::Required).is_err());
+    }
+
+    #[test]
+    fn a_full_disk_is_reported_as_such_before_the_ballast_has_a_directory() {
+        let disk = BallastDisk::new(Arc::new(crate::RealDisk), vec!["/proc/absent/spare".into()], SIZE, Arc::new(()));
+        let result =
+            disk.with_space(Path::new("/file"), 1, Need::Required, &mut || Err(io::ErrorKind::StorageFull.into()));
+        assert!(is_full(&result.unwrap_err()));
     }
 }

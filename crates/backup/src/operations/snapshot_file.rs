@@ -18,13 +18,8 @@ use crate::timelines::resolve::Resolved;
 
 /// The path for [`Resolved::write`] when restoring into a directory: on the same disk, even if that is a mount point.
 pub fn snapshot_for(data_dir: &Path) -> PathBuf {
-    if data_dir.is_dir() {
-        // A file with this name does not make the data directory count as holding a member's data.
-        data_dir.join("snapshot.restoring")
-    } else {
-        // Whatever has this name is overwritten, so it must be one that no user would choose.
-        data_dir.with_added_extension("snapshot.restoring")
-    }
+    let [inside, beside] = dolmen_datadir::unfinished_snapshots(data_dir);
+    if data_dir.is_dir() { inside } else { beside }
 }
 
 /// Removes the file of [`Resolved::write`] after a restore, unless the restore has moved it.

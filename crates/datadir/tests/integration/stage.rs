@@ -150,6 +150,48 @@ fn an_interrupted_direct_restore_is_complete_or_can_be_repeated() {
 }
 
 #[test]
+fn no_member_starts_empty_beside_an_interrupted_restore() {
+    for is_direct in [false, true] {
+        let (sim, (options, layout)) = (disk_with(&snapshot_of(&database())), founder(None));
+        let start = || import(&disk_of(&sim), &import_options(layout.clone()), &mut Silent);
+        // A server may create its data directory before it imports.
+        for dir in ["/d.restoring/member/snap", "/d"] {
+            sim.create_dir_all(Path::new(dir)).unwrap();
+            assert!(matches!(start(), Err(ImportError::CutOff { .. })));
+        }
+        if is_direct {
+            restore_directly(&sim, &options).unwrap();
+        } else {
+            restore_on(&disk_of(&sim), &options, SEGMENT, &mut Silent).unwrap();
+        }
+        start().unwrap();
+        assert!(!sim.exists(Path::new("/d.restoring")).unwrap());
+    }
+}
+
+#[test]
+fn no_member_starts_empty_beside_an_interrupted_download_of_a_backup() {
+    for path in ["/d/snapshot.restoring", "/d.snapshot.restoring"] {
+        let (sim, (_, layout)) = (SimDisk::new(3), founder(None));
+        sim.create_dir_all(Path::new("/d")).unwrap();
+        put(&sim, path, b"part");
+        let start = || import(&disk_of(&sim), &import_options(layout.clone()), &mut Silent);
+        assert!(matches!(start(), Err(ImportError::CutOff { .. })));
+        dolmen_datadir::remove_unfinished_restore(&sim, &layout).unwrap();
+        assert_eq!(start().unwrap(), None);
+    }
+}
+
+#[test]
+fn an_import_that_fills_the_disk_frees_it_again() {
+    let (sim, (options, layout)) = (disk_with(&snapshot_of(&database())), founder(None));
+    restore_on(&disk_of(&sim), &options, SEGMENT, &mut Silent).unwrap();
+    sim.set_capacity(Some(sim.used_bytes() + 4096));
+    assert!(import(&disk_of(&sim), &import_options(layout), &mut Silent).is_err());
+    assert_eq!(sim.read_dir(Path::new("/d")).unwrap(), ["member"]);
+}
+
+#[test]
 fn a_direct_restore_of_a_damaged_snapshot_leaves_nothing() {
     let (good, (options, _)) = (snapshot_of(&database()).to_vec(), founder(None));
     for at in (0..good.len()).step_by(509).chain([good.len() - 1]) {

@@ -263,11 +263,9 @@ impl Prepared {
         state.warnings.iter().chain(&lost_writes).chain(&outdated_token).for_each(|warning| warn(warning));
         // A restore by hand or by an earlier release may have been killed, and its files take the disk space that this
         // one needs.
-        dolmen_backup::remove_snapshot(&options.snapshot)
-            .and_then(|()| dolmen_datadir::remove_unfinished_restore(&RealDisk, &Layout::new(&options.data_dir, None)))
-            .map_err(|error| {
-                format!("cannot remove an unfinished restore from {}: {error}", options.data_dir.display())
-            })?;
+        dolmen_datadir::remove_unfinished_restore(&RealDisk, &Layout::new(&options.data_dir, None)).map_err(
+            |error| format!("cannot remove an unfinished restore from {}: {error}", options.data_dir.display()),
+        )?;
         let staged = recovery.stage(options, request, &mut Logged, &warn).map_err(|error| explain(site, &error))?;
         Ok(Self { token, cluster_id: staged.cluster_id, repository: repository.to_owned(), staged })
     }
