@@ -98,7 +98,8 @@ pub fn is_forced_at_next_start(disk: &dyn Disk, layout: &Layout) -> Result<bool,
 }
 
 /// Lets a member that is about to continue alone start from a log whose end is missing, and returns whether it is missing.
-/// The marker is set before the proof of the loss is removed, so the member can never vote in its old cluster again.
+/// The marker file that forces a cluster of one is written before the record of the log's true length is removed, so
+/// the member can never vote in its old cluster again.
 ///
 /// # Errors
 /// The member runs, the log has other damage, or the disk fails.

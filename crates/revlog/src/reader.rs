@@ -428,7 +428,8 @@ impl Cursor {
         Self { view, from, to_main, stage, at: None, chunk: Vec::new().into_iter() }
     }
 
-    /// The next slot with its stage, and with `with_records` its record if its segment is not sealed.
+    /// The number of the next record's segment in the view, and the record's position there. If `with_records` is set and
+    /// that segment is still being written, also the record's bytes.
     fn next(&mut self, with_records: bool) -> Option<(usize, Slot, Option<Bytes>)> {
         loop {
             if let Some((slot, record)) = self.chunk.next() {

@@ -14,7 +14,7 @@ use crate::{Observation, Ordinal, Report};
 pub enum Finding {
     /// Write the record of a new cluster, if the present one is still as it was observed, and then fork.
     Fork,
-    /// The fork has a leader. Set the data aside, and start as an empty pod.
+    /// The fork, a new cluster made from one copied volume, has a leader. Set the data aside, and start as an empty pod.
     Join,
     /// This member has the newest data, and forks once the operator names it.
     MayFork { member: MemberId, ordinal: Ordinal },

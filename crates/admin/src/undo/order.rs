@@ -297,8 +297,8 @@ fn pauses(ordered: &[&Node]) -> BTreeMap<Bytes, Duration> {
         } else if follows_hidden_owner(previous, node) {
             Some(short)
         } else {
-            // A pause of zero starts a new transaction, which leaves room to write an owner and its first dependents
-            // together.
+            // A pause of zero only ends the current transaction. The next one then begins with this owner, so its first
+            // dependents fit into the same transaction.
             let leads = node.phase == Phase::Namespace || node.owners.is_empty() && !node.dependents.is_empty();
             leads.then_some(Duration::ZERO)
         }

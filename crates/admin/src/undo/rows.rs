@@ -57,7 +57,7 @@ impl Reason {
 #[derive(Debug)]
 pub struct Row<T> {
     pub kind: T,
-    /// The row's name, which is also a selector for it.
+    /// The name of this group of keys in the printed plan, which `--include` and `--exclude` accept.
     pub name: Bytes,
     /// The length of the key prefix that all keys of the row have.
     pub folder_len: usize,

@@ -372,7 +372,7 @@ fn durations(page: &mut Page, server: &Server) {
         ),
         (
             "etcd_debugging_server_watch_send_loop_control_stream_duration_seconds",
-            "Time until a connection has accepted a response without events.",
+            "Time to hand a watch response without events to its connection.",
             |stats| &stats.watch_control,
         ),
     ];

@@ -63,7 +63,7 @@ pub(crate) enum SizeError {
         "the database is larger than {max_bytes} bytes, which is more than --quota-backend-bytes allows a member to hold"
     )]
     TooLarge { max_bytes: u64 },
-    #[error("the disk has no room for it: at least {} MiB must be free", needed.div_ceil(1 << 20))]
+    #[error("the disk has no room for it: at least {} MiB must be free in addition to the member's own files", needed.div_ceil(1 << 20))]
     NoRoom { needed: u64 },
 }
 

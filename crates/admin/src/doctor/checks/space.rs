@@ -126,7 +126,7 @@ pub fn restricted(cluster: &Cluster) -> Option<Verdict> {
 }
 
 pub fn reserve(cluster: &Cluster) -> Option<Verdict> {
-    let pass_summary = "A full quota would stop only the keys that keep growing.";
+    let pass_summary = "If the quota fills, only writes to the key prefixes that keep growing are refused.";
     check_members(protected(cluster), "whether the quota has a reserve", pass_summary, |member| {
         if member.metric(RESERVE_AVAILABLE)? == 1.0 {
             return member_passes(member, "has a reserve");
