@@ -186,7 +186,7 @@ fn no_member_starts_empty_beside_an_interrupted_download_of_a_backup() {
 fn an_import_that_fills_the_disk_frees_it_again() {
     let (sim, (options, layout)) = (disk_with(&snapshot_of(&database())), founder(None));
     restore_on(&disk_of(&sim), &options, SEGMENT, &mut Silent).unwrap();
-    sim.set_capacity(Some(sim.used_bytes() + 4096));
+    sim.set_capacity(Some(sim.used_bytes() + 100));
     assert!(import(&disk_of(&sim), &import_options(layout), &mut Silent).is_err());
     assert_eq!(sim.read_dir(Path::new("/d")).unwrap(), ["member"]);
 }

@@ -279,6 +279,17 @@ fn a_restore_that_was_cut_off_is_begun_again_or_completed() {
 }
 
 #[test]
+fn a_repeated_restore_removes_the_file_that_a_killed_one_left_beside_the_directory() {
+    let lab = Lab::new();
+    save(&lab.start("old", Port::free(), &[]), "good");
+    std::fs::write(lab.at("data.snapshot.restoring"), "part").expect("written");
+    std::fs::create_dir(lab.at("data")).expect("a folder");
+    let (code, said) = lab.backup(&format!("restore latest --data-dir {}", lab.at("data")));
+    assert_eq!(code, 0, "{said}");
+    assert!(!std::fs::exists(lab.at("data.snapshot.restoring")).expect("readable"));
+}
+
+#[test]
 fn a_restore_ignores_folders_that_are_no_member() {
     let lab = Lab::new();
     save(&lab.start("old", Port::free(), &[]), "good");

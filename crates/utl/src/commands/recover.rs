@@ -159,8 +159,11 @@ pub(super) fn prepare(data_dir: &Path) -> Result<PathBuf, Failure> {
 /// Restores a data directory from a database that was written for it.
 pub(super) fn restore_written(options: &RestoreOptions) -> Result<(), Failure> {
     let restored = restore::from_snapshot(options);
-    if let Err(error) = dolmen_backup::remove_snapshot(&options.snapshot) {
-        warn(&format!("cannot remove {}: {error}", options.snapshot.display()));
+    // A restore that was killed before the data directory existed has left its file in the other place.
+    for path in dolmen_datadir::unfinished_snapshots(&options.data_dir).iter().filter(|path| path.is_file()) {
+        if let Err(error) = dolmen_backup::remove_snapshot(path) {
+            warn(&format!("cannot remove {}: {error}", path.display()));
+        }
     }
     restored
 }
