@@ -87,7 +87,7 @@ pub fn migration(suite: &Suite) -> Result {
         suite.eventually("unresolved settings are a condition", || {
             let shown = ctl.run(&["doctor"])?;
             assert!(!shown.contains("can take over"), "{shown}");
-            ensure(shown.contains("1. Settle migration.flags") && shown.contains(evidence), shown)
+            ensure(shown.contains("1. Resolve the check migration.flags") && shown.contains(evidence), shown)
         });
     }
 
