@@ -170,8 +170,6 @@ struct Bench {
     results: Results,
     /// The counterparts of `servers[0]` and `tool` for `--baseline`.
     baseline: Option<[PathBuf; 2]>,
-    /// Whether those have taken their place for the current measurement.
-    measures_baseline: bool,
     /// This run's rounds of Dolmen and the baseline.
     comparison: Results,
 }
@@ -228,7 +226,6 @@ fn bench(arguments: &[String]) -> Result {
         load,
         commit,
         baseline,
-        measures_baseline: false,
         comparison: Results::default(),
     };
     bench.measure(subject)?;
@@ -496,9 +493,14 @@ impl Bench {
         let dir = self.scratch.dir.clone();
         let written = || disk::written_bytes(&dir).unwrap_or(0.0);
         let before = written();
-        self.use_baseline(server == BASELINE);
-        let outcome = measure(self, if server == BASELINE { 0 } else { server });
-        self.use_baseline(false);
+        let outcome = if server == BASELINE {
+            self.swap_baseline();
+            let outcome = measure(self, 0);
+            self.swap_baseline();
+            outcome
+        } else {
+            measure(self, server)
+        };
         self.scratch.clear();
         if outcome.is_ok() && written() - before > SETTLE_BYTES {
             disk::settle(&dir);
@@ -506,10 +508,8 @@ impl Bench {
         outcome
     }
 
-    fn use_baseline(&mut self, wanted: bool) {
-        if std::mem::replace(&mut self.measures_baseline, wanted) != wanted
-            && let Some([server, tool]) = &mut self.baseline
-        {
+    fn swap_baseline(&mut self) {
+        if let Some([server, tool]) = &mut self.baseline {
             std::mem::swap(server, &mut self.servers[0]);
             std::mem::swap(tool, &mut self.tool);
         }

@@ -130,9 +130,8 @@ impl Test {
     }
 
     fn send(&self, workload: &str) -> Result {
-        let endpoints: Vec<&str> = (0..MEMBERS).map(|member| self.cluster.client(member)).collect();
         let mut load = Command::new(&self.load);
-        load.args(workload.split(' ')).arg("--endpoints").arg(endpoints.join(","));
+        load.args(workload.split(' ')).arg("--endpoints").arg(self.cluster.endpoints());
         let report = run::text(&mut load)?;
         let has_succeeded = serde_json::from_str::<Value>(&report).is_ok_and(|report| report["errors"] == 0);
         if has_succeeded { Ok(()) } else { Err(format!("{workload}: {report}")) }
