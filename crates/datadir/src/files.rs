@@ -142,7 +142,8 @@ impl BuildDir {
     pub(crate) fn unfinished(disk: &dyn Disk, data_dir: &Path) -> Result<Vec<PathBuf>, DiskError> {
         let (beside, inside) = (unfinished_path(data_dir), unfinished_path(&data_dir.join("member")));
         // A sandbox may hide everything outside the data directory.
-        let beside = disk.exists(&beside).unwrap_or(false).then_some(beside);
+        // Without our lock file, a directory of that name may be the operator's own.
+        let beside = disk.exists(&beside.join(LOCK)).unwrap_or(false).then_some(beside);
         let inside = disk.exists(&inside).doing("stat", &inside)?.then_some(inside);
         Ok(beside.into_iter().chain(inside).collect())
     }

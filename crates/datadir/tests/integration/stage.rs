@@ -157,6 +157,7 @@ fn no_member_starts_empty_beside_an_interrupted_restore() {
         // A server may create its data directory before it imports.
         for dir in ["/d.restoring/member/snap", "/d"] {
             sim.create_dir_all(Path::new(dir)).unwrap();
+            drop(sim.lock(Path::new("/d.restoring/building.lock")).unwrap());
             assert!(matches!(start(), Err(ImportError::CutOff { .. })));
         }
         if is_direct {
@@ -180,6 +181,17 @@ fn no_member_starts_empty_beside_an_interrupted_download_of_a_backup() {
         dolmen_datadir::remove_unfinished_restore(&sim, &layout).unwrap();
         assert_eq!(start().unwrap(), None);
     }
+}
+
+#[test]
+fn a_directory_that_is_only_named_like_an_unfinished_restore_is_left_alone() {
+    let (sim, (options, layout)) = (disk_with(&snapshot_of(&database())), founder(None));
+    for dir in ["/d.restoring/member/snap", "/d"] {
+        sim.create_dir_all(Path::new(dir)).unwrap();
+    }
+    assert_eq!(import(&disk_of(&sim), &import_options(layout), &mut Silent).unwrap(), None);
+    restore_on(&disk_of(&sim), &options, SEGMENT, &mut Silent).unwrap();
+    assert!(sim.exists(Path::new("/d.restoring/member/snap")).unwrap());
 }
 
 #[test]
