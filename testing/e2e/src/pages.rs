@@ -75,6 +75,14 @@ impl Block {
     }
 }
 
+impl Example {
+    /// The command with `flags` added, and without its comment. No output is expected of it.
+    pub fn with_flags(&self, flags: &str) -> Self {
+        let command = self.command.split('#').next().unwrap_or_default().trim_end();
+        Self { command: format!("{command} {flags}"), output: Vec::new() }
+    }
+}
+
 fn is_unfinished(command: &str) -> bool {
     command.ends_with(['\\', '|']) || (command.contains("<<'EOF'") && !command.ends_with("\nEOF"))
 }

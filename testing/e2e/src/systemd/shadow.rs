@@ -33,8 +33,9 @@ pub fn readme(lab: &Lab) -> Result {
     lab.install_dolmen()?;
     lab.write()?;
     machine.follow(&doctor)?;
-    machine.run("etcdctl snapshot save snapshot.db")?;
     delete_and_undo(lab, &undo)?;
+    machine.run("etcdctl snapshot save snapshot.db")?;
+    delete_and_undo(lab, &undo.with_flags(section.span("--from")?))?;
     in_background(&machine, &shadow, READY)?;
     use_it(lab)?;
     lab.check("etcd", "etcd")?;

@@ -11,13 +11,15 @@ const LEARNER_PAGE: &str = "docs/guide/shadow-learner.md";
 /// The README's commands, and then the guide's, all in a shell without variables.
 pub fn readme(plane: &mut ControlPlane) -> Result {
     let readme = Section::read("README.md", "Use it on your etcd")?;
-    let [doctor, from_snapshot, shadow] = readme.blocks::<2>()?[0].steps()?;
+    let [doctor, from_revisions, shadow] = readme.blocks::<2>()?[0].steps()?;
+    let from_snapshot = from_revisions.with_flags(readme.span("--from")?);
     let [undo, status, console] = Section::read(PAGE, "Use it")?.blocks::<1>()?[0].steps()?;
     let [report] = Section::read(PAGE, "Read the report")?.blocks::<1>()?[0].steps()?;
     let mut node = plane.lab.terminal("m1");
     // The shell is root's.
     node.substitute("sudo ", "");
     node.follow(&doctor)?;
+    delete_and_undo(plane, &node, &from_revisions)?;
     plane.first().run("dolmen ctl snapshot save snapshot.db")?;
     delete_and_undo(plane, &node, &from_snapshot)?;
 
