@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use crate::draw::Draw;
+use crate::draw::{self, Draw};
 use crate::go::{self, GoBinary};
 use crate::run::{self, Result, Scratch, Tally};
 
@@ -76,6 +76,9 @@ const QUICK_TOOL_FUNCTIONS: &[&str] = &[
 
 /// The parts of the mixed run, as named by the tests.
 const MIXED: [&str; 2] = ["MinorityLastVersion", "QuorumLastVersion"];
+
+/// Most functions start no mixed cluster, so every draw of a mixed run begins with this one, which does.
+const ON_MIXED_CLUSTERS: &str = "TestKVPut";
 
 /// A test suite with the binaries to test.
 struct Suite<'a> {
@@ -218,10 +221,19 @@ impl Suite<'_> {
             return Err(format!("testing/interop/{} names {}, which is no function", self.list, wrong.path[0]));
         }
         let mut results = Results::default();
-        let wanted: Vec<&str> = functions.into_iter().filter(|function| (self.wanted)(function)).collect();
-        for function in self.draw.pick(wanted, |function| function) {
+        let mut wanted: Vec<&str> = functions.into_iter().filter(|function| (self.wanted)(function)).collect();
+        if self.draw.count.is_some() {
+            let is_first = |function: &str| self.forms == Forms::Mixed && function == ON_MIXED_CLUSTERS;
+            wanted.sort_by_key(|function| (!is_first(function), draw::rank(self.draw.seed, function)));
+        }
+        let mut judged = 0;
+        for function in wanted {
             let found = self.one(function, &scratch, &bin, &tests, &expected)?;
+            judged += usize::from(found.has_verdict(&expected));
             results.0.extend(found.0);
+            if self.draw.count.is_some_and(|count| judged == count.get()) {
+                break;
+            }
         }
         self.report(&results, &expected)
     }
@@ -307,6 +319,9 @@ impl Suite<'_> {
                 of(Outcome::Fail),
                 of(Outcome::Skip)
             );
+            if of(Outcome::Pass) == 0 && (self.wanted)(ON_MIXED_CLUSTERS) && !self.minimal {
+                faults.push(format!("no test has passed on a cluster of the form {part}"));
+            }
         }
         let of = |outcome| leaves.values().filter(|found| **found == outcome).count();
         println!(
@@ -337,6 +352,11 @@ enum Outcome {
 struct Results(BTreeMap<String, Outcome>);
 
 impl Results {
+    /// Whether there is more than skips and expected failures.
+    fn has_verdict(&self, expected: &Expected) -> bool {
+        self.leaves().iter().any(|(path, outcome)| *outcome == Outcome::Pass || expected.judge(path, *outcome).is_err())
+    }
+
     /// Parses a line like `    --- PASS: TestKVPut/NoTLS (0.53s)`.
     fn see(&mut self, line: &str) {
         // The output of a program may precede it on the same line.
