@@ -279,7 +279,7 @@ impl Cluster {
 
     /// Anonymous memory of the largest member, in MiB; mapped files do not count.
     pub fn anonymous_mib(&self) -> f64 {
-        self.ids().map(|id| proc_number(id, "status", "RssAnon:") / 1024.0).fold(0.0, f64::max)
+        self.ids().map(anonymous_mib).fold(0.0, f64::max)
     }
 
     /// Id of a member's process, if it was started.
@@ -405,6 +405,11 @@ pub fn children_cpu_us() -> f64 {
 /// Peak memory of a process including mapped files, in MiB; 0 if the process is gone.
 pub fn peak_mib(id: u32) -> f64 {
     proc_number(id, "status", "VmHWM:") / 1024.0
+}
+
+/// The anonymous resident memory of a process.
+pub fn anonymous_mib(process: u32) -> f64 {
+    proc_number(process, "status", "RssAnon:") / 1024.0
 }
 
 fn proc_number(id: u32, file: &str, field: &str) -> f64 {

@@ -30,6 +30,7 @@ pub const SCENARIO: Scenario = Scenario {
 const P99_MS: f64 = 50.0;
 const MAX_MS: f64 = 250.0;
 const MEMORY_MIB: f64 = 256.0;
+const MEMORY_INTERVAL: Duration = Duration::from_millis(100);
 /// The first key of the other clients, outside the range of the large requests.
 const OTHERS: u64 = 1_000_000_000;
 /// How long the effects of a request are still measured after its end.
@@ -177,6 +178,21 @@ fn run(world: &World) -> Result<String> {
     if missed.is_empty() { Ok(measured) } else { Err(format!("{} missed it: {measured}", missed.join(", "))) }
 }
 
+/// Runs `work`, and also returns the most anonymous memory that one of `processes` had meanwhile.
+fn with_peak_mib<T>(processes: Vec<u32>, work: impl FnOnce() -> T) -> (T, f64) {
+    let (running, ended) = channel::<()>();
+    let sampler = std::thread::spawn(move || {
+        let mut peak = 0.0;
+        while ended.recv_timeout(MEMORY_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            peak = processes.iter().copied().map(member::anonymous_mib).fold(peak, f64::max);
+        }
+        peak
+    });
+    let result = work();
+    drop(running);
+    (result, sampler.join().expect("the thread only reads"))
+}
+
 type Act = Box<dyn FnOnce(&mut Stage) -> Result>;
 type Prepare = fn(&mut Stage) -> Result<Prepared>;
 
@@ -242,12 +258,12 @@ impl Stage {
         std::thread::sleep(Duration::from_secs(1));
         let begin = Instant::now();
         let act = std::mem::replace(&mut prepared.act, Box::new(|_| Ok(())));
-        let outcome = act(self);
+        let (outcome, during) = with_peak_mib(self.cluster.ids().collect(), || act(self));
         let took = begin.elapsed();
-        let mut most = self.cluster.anonymous_mib();
+        let mut most = during.max(self.cluster.anonymous_mib());
         let end = Instant::now() + AFTERMATH;
         while Instant::now() < end {
-            std::thread::sleep(Duration::from_millis(100));
+            std::thread::sleep(MEMORY_INTERVAL);
             most = most.max(self.cluster.anonymous_mib());
         }
         let effect = prepared.effect;
