@@ -1,7 +1,7 @@
 //! The record of a stage: a file with all its attempts, to which a run only appends.
 //!
 //! An attempt is a line `begin COMMIT`, the lines of its skips and repeats, and a line `end` with its result. Without
-//! that line, it was interrupted.
+//! that line, it was interrupted. A later line `outdated` says that what it tested has been replaced.
 
 use std::fs::File;
 use std::io::Write;
@@ -16,6 +16,7 @@ pub struct Attempt {
     /// The lines of [`run::skip`] and [`run::repeat`].
     pub notes: Vec<String>,
     pub end: Option<End>,
+    pub is_outdated: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -27,9 +28,9 @@ pub struct End {
 }
 
 impl Attempt {
-    /// Its end, if it has passed. A stage whose checks were all skipped has not.
+    /// Its end, if it has passed and still counts. A stage whose checks were all skipped has not.
     pub fn passed(&self) -> Option<&End> {
-        self.end.as_ref().filter(|end| end.tally.passed > 0 && end.tally.failed == 0)
+        self.end.as_ref().filter(|end| end.tally.passed > 0 && end.tally.failed == 0 && !self.is_outdated)
     }
 }
 
@@ -45,6 +46,12 @@ pub fn end(record: &Path, notes: &[String], end: &End) -> Result {
     append(record, &lines.concat())
 }
 
+/// Makes the stage run again if it has passed.
+pub fn outdate(record: &Path) -> Result {
+    let has_passed = read(record)?.last().is_some_and(|last| last.passed().is_some());
+    if has_passed { append(record, "outdated\n") } else { Ok(()) }
+}
+
 fn append(record: &Path, text: &str) -> Result {
     let file = File::options().create(true).append(true).open(record);
     let written = file.and_then(|mut file| file.write_all(text.as_bytes()));
@@ -58,13 +65,14 @@ pub fn read(record: &Path) -> Result<Vec<Attempt>> {
 
 pub fn parse(text: &str) -> Vec<Attempt> {
     let mut attempts: Vec<Attempt> = Vec::new();
-    for (word, rest) in text.lines().filter_map(|line| line.split_once(' ')) {
+    for (word, rest) in text.lines().map(|line| line.split_once(' ').unwrap_or((line, ""))) {
         if word == "begin" {
             attempts.push(Attempt { commit: rest.to_owned(), ..Attempt::default() });
         }
         match (word, attempts.last_mut()) {
             ("note", Some(attempt)) => attempt.notes.push(rest.to_owned()),
             ("end", Some(attempt)) => attempt.end = parse_end(rest),
+            ("outdated", Some(attempt)) => attempt.is_outdated = true,
             _ => {}
         }
     }
@@ -93,7 +101,19 @@ mod tests {
         let result = End { seconds: 7, tally: Tally { passed: 3, failed: 2, skipped: 1 }, reason: "x; y".into() };
         end(&record, &notes, &result)?;
         let interrupted = Attempt { commit: "old".into(), ..Attempt::default() };
-        assert_eq!(read(&record)?, [interrupted, Attempt { commit: "new".into(), notes, end: Some(result) }]);
+        let ended = Attempt { commit: "new".into(), notes, end: Some(result), is_outdated: false };
+        assert_eq!(read(&record)?, [interrupted, ended]);
+        Ok(())
+    }
+
+    #[test]
+    fn an_outdated_attempt_is_no_pass() -> Result {
+        let scratch = run::Scratch::new("attempts-outdated")?;
+        let record = scratch.dir.join("stage");
+        append(&record, "begin c\nend 5 1 0 0;\n")?;
+        assert!(read(&record)?[0].passed().is_some());
+        outdate(&record)?;
+        assert!(read(&record)?[0].passed().is_none());
         Ok(())
     }
 }

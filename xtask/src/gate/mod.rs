@@ -8,7 +8,7 @@ mod stages;
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 
 use self::report::{Check, Report};
 use self::stages::STAGES;
@@ -53,6 +53,12 @@ fn hash() -> Result<String> {
     Ok(server()?.parent().and_then(Path::file_name).unwrap_or_default().to_string_lossy().into_owned())
 }
 
+fn commit_of_server() -> Result<String> {
+    let versions = run::text(Command::new(server()?).arg("--version"))?;
+    let commit = versions.lines().find_map(|line| line.strip_prefix("Git SHA: "));
+    commit.map(str::to_owned).ok_or_else(|| format!("the binary's --version names no commit: {versions:?}"))
+}
+
 fn seed_of(hash: &str) -> Result<u64> {
     let seed = hash.get(..8).and_then(|digits| u64::from_str_radix(digits, 16).ok());
     seed.ok_or_else(|| format!("invalid hash {hash:?}"))
@@ -84,7 +90,7 @@ fn collect() -> Result<Report> {
         checks.push(Check { name: stage.name, what: stage.what, attempts: attempts::read(&record(stage)?)? });
     }
     let allowed_skips = run::read(&run::root().join(".ci/skips.txt"))?;
-    Ok(Report { hash: hash()?, seed: seed_of(&hash()?)?, checks, allowed_skips })
+    Ok(Report { hash: hash()?, commit: commit_of_server()?, seed: seed_of(&hash()?)?, checks, allowed_skips })
 }
 
 /// Makes the report one of the release files.

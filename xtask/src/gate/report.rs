@@ -10,6 +10,8 @@ const LIMIT_MINUTES: u64 = 100;
 
 pub struct Report {
     pub hash: String,
+    /// The commit that the binary was built from.
+    pub commit: String,
     pub seed: u64,
     pub checks: Vec<Check>,
     /// The text of `.ci/skips.txt`.
@@ -33,6 +35,9 @@ impl Report {
             };
             if last.passed().is_none() {
                 problems.push(format!("{name}: {}", outcome(last)));
+            }
+            if last.commit.ends_with("-dirty") {
+                problems.push(format!("{name}: the sources had uncommitted changes; run this stage again by its name"));
             }
             let skips: Vec<_> = last.notes.iter().filter_map(|note| note.split_once(run::SKIPPED)).collect();
             if last.end.as_ref().is_some_and(|end| end.tally.skipped > skips.len() as u64) {
@@ -70,6 +75,7 @@ fn is_match(pattern: &str, text: &str) -> bool {
 fn outcome(attempt: &Attempt) -> &'static str {
     match &attempt.end {
         None => "interrupted",
+        Some(_) if attempt.is_outdated => "outdated by new release files",
         Some(_) if attempt.passed().is_some() => "passed",
         Some(end) if end.tally.failed > 0 => "failed",
         Some(_) => "skipped",
@@ -83,6 +89,7 @@ impl fmt::Display for Report {
         writeln!(f, "# Release gate\n\n**{}.**\n", if problems.is_empty() { "Passed" } else { "Not passed" })?;
         problems.iter().try_for_each(|problem| writeln!(f, "- {problem}"))?;
         writeln!(f, "- SHA-256 of the binary: `{}`", self.hash)?;
+        writeln!(f, "- commit of the binary: {}", self.commit)?;
         writeln!(f, "- seed of the draws: {}", self.seed)?;
         writeln!(f, "- time of the last attempts: {} of {LIMIT_MINUTES} minutes", self.minutes())?;
         writeln!(f, "- attempts that did not pass: {}\n", attempts.filter(|it| it.passed().is_none()).count())?;
@@ -129,7 +136,13 @@ mod tests {
 
     fn report(record: &str) -> Report {
         let checks = vec![Check { name: "twin", what: "cells", attempts: attempts::parse(record) }];
-        Report { hash: "abc".into(), seed: 1, checks, allowed_skips: "# list\n\nround */slow-*  why\n".into() }
+        Report {
+            hash: "abc".into(),
+            commit: "c0".into(),
+            seed: 1,
+            checks,
+            allowed_skips: "# list\n\nround */slow-*  why\n".into(),
+        }
     }
 
     #[test]
@@ -162,6 +175,8 @@ mod tests {
             ("begin c\nnote round a/slow-disk: SKIPPED: slow\nend 1 0 0 1;", "skipped"),
             ("begin c\nnote round a/plain: SKIPPED: slow\nend 1 1 0 1;", "does not list"),
             ("begin c\nend 1 1 0 1;", "without a name"),
+            ("begin c\nend 1 1 0 0;\noutdated", "outdated"),
+            ("begin c-dirty\nend 1 1 0 0;", "uncommitted"),
             ("begin c\nend 6001 1 0 0;", "more than 100 minutes"),
         ] {
             let problems = report(record).problems();

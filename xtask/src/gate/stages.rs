@@ -1,25 +1,29 @@
 //! The gate's stages. They run one at a time, because many judge timing. Those that `ci` also has come last.
 
 use std::num::NonZeroUsize;
+use std::path::PathBuf;
 use std::process::Command;
 
 use dolmen_harness::draw::Draw;
 
-use super::{hash, release_files, seed_of, server};
+use super::{hash, record, release_files, seed_of, server};
 use crate::nightly::{self, e2e};
 use crate::plan::{Need, Stage};
 use crate::run::{self, Result};
-use crate::{console, dist, kube, previous};
+use crate::{attempts, chart, console, dist, kube, previous};
 
 /// The one package of Kubernetes' integration tests that the gate builds.
 pub const KUBERNETES_PACKAGE: &str = "apiserver";
+
+/// The stages that install the release files.
+const LABS: [&str; 3] = ["systemd", "chart", "kubeadm"];
 
 /// All needs are checked before the first stage, so each is named only once.
 pub const STAGES: &[Stage] = &[
     Stage {
         name: "dist",
         what: "the release files, and the binary in a bare chroot",
-        needs: &[Need::Other(dist::check_tools)],
+        needs: &[Need::Other(dist::check_tools), Need::Other(chart::check_helm)],
         run: package,
     },
     Stage {
@@ -129,7 +133,7 @@ pub const STAGES: &[Stage] = &[
     Stage {
         name: "disasters",
         what: "three disasters in a row, with backups on SeaweedFS",
-        needs: &[],
+        needs: &[Need::Other(check_seaweed)],
         run: || e2e(&["recovery", "--only=disasters"]),
     },
     Stage {
@@ -163,7 +167,26 @@ fn drawn(count: usize, arguments: &[&str]) -> Result {
 }
 
 fn package() -> Result {
-    dist::run(&[format!("--binary={}", server()?.display()), format!("--out={}", release_files()?.display())])
+    for stage in STAGES.iter().filter(|stage| LABS.contains(&stage.name)) {
+        attempts::outdate(&record(stage)?)?;
+    }
+    dist::run(&[format!("--binary={}", server()?.display()), format!("--out={}", release_files()?.display())])?;
+    check_packaged_chart()
+}
+
+/// The lab installs the chart's folder, as the manual does.
+fn check_packaged_chart() -> Result {
+    let render = |chart: PathBuf| run::text(Command::new("helm").args(["template", "db"]).arg(chart));
+    let packaged = render(release_files()?.join(format!("dolmen-{}.tgz", dist::VERSION)))?;
+    if packaged != render(run::root().join(chart::CHART))? {
+        return Err(format!("the packaged chart renders other manifests than {}", chart::CHART));
+    }
+    Ok(())
+}
+
+fn check_seaweed() -> Result {
+    let found = run::text(Command::new("weed").arg("version"));
+    found.map(drop).map_err(|_| "weed is missing: conda-forge's package seaweedfs has it".into())
 }
 
 fn check_xfs() -> Result {
