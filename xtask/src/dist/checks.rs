@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use dolmen_harness::process::Process;
+use dolmen_harness::wait;
 
 use super::images::{ENVIRONMENT, SERVER, VOLUME};
 use super::tree::{Content, put};
@@ -36,13 +37,16 @@ pub fn profiles(binary: &Path) -> Result {
     let scratch = Scratch::new("dist-profiles")?;
     let mut server = Command::new(binary);
     server.args(["serve", "--enable-pprof", "--data-dir"]).arg(scratch.dir.join("data")).env_clear();
-    serving(&scratch, server, |address| {
-        let threads = member::get(address, "/debug/pprof/goroutine?debug=1").unwrap_or_default();
-        if threads.lines().any(|line| line.starts_with('#') && line.contains("dolmen_")) {
-            return Ok(());
-        }
-        Err(format!("profiles name no function of Dolmen; the binary needs its symbols and unwind tables:\n{threads}"))
-    })
+    // With musl, only the node's thread has a stack, and not while it is inside the C library.
+    serving(&scratch, server, |address| wait::until(TIMEOUT, || has_function_names(address)))
+}
+
+fn has_function_names(address: &str) -> Result {
+    let threads = member::get(address, "/debug/pprof/goroutine?debug=1").unwrap_or_default();
+    if threads.lines().any(|line| line.starts_with('#') && line.contains("dolmen_")) {
+        return Ok(());
+    }
+    Err(format!("profiles name no function of Dolmen; the binary needs its symbols and unwind tables:\n{threads}"))
 }
 
 /// Runs members on the files of the first image, and a script on those of the second.
