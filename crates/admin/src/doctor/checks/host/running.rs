@@ -140,7 +140,12 @@ pub fn data(cluster: &Cluster) -> Option<Verdict> {
             (format!("has bootstrapped an empty cluster in {dir}, while {} holds earlier data", other.dir), other)
         }
     };
-    let step = format!("If that is the data that you want, set {} to {}", host.data_setting(), other.dir);
+    let step = format!(
+        "If that directory is from a test or another cluster, leave the member as it is. To serve that data in place \
+         of all its present keys, save a snapshot first, and set {} to {}",
+        host.data_setting(),
+        other.dir
+    );
     Some(host.warn(problem).fix(host.then_start(step)))
 }
 
