@@ -98,6 +98,8 @@ fault 'data: log' 'write-ahead log' 'overwrite $DATA/member/wal/0*.wal 300 40; s
 fault 'data: locked' 'another process has it open' 'systemd-run -u other flock $DATA/member/snap/db sleep 99; sleep 1; start'
 fault 'data: wiped' 'lost its data' 'rm -r $DATA; start' "$REJOIN"
 fault 'data: wiped and joining' 'lost its data' 'rm -r $DATA; set_variable INITIAL_CLUSTER_STATE=existing; start'
+fault 'data: unused restore' 'later restore in .*another cluster, leave.*save a snapshot first' \
+    'systemctl start etcd; ctl snapshot save a.db; sleep 2; dolmen utl snapshot restore a.db --data-dir $DATA-new'
 
 fault 'members: removed' 'was removed' 'remove_member; start' "$REJOIN"
 fault 'members: not added' 'not added' 'remove_member; rm -r $DATA; set_variable INITIAL_CLUSTER_STATE=existing; start'
