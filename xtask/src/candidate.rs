@@ -41,21 +41,30 @@ fn pin(binary: &Path) -> Result<PathBuf> {
 
 /// The commit of the sources, with `-dirty` if they have changes.
 pub fn commit() -> String {
-    let mut git = Command::new("git");
-    git.args(["describe", "--always", "--dirty", "--exclude=*"]).current_dir(run::root());
-    run::text(&mut git).map_or_else(|_| "unknown".to_owned(), |name| name.trim().to_owned())
+    let name = git(&["rev-parse", "--short", "HEAD"]).unwrap_or_else(|| "unknown".to_owned());
+    if is_committed() { name } else { format!("{name}-dirty") }
+}
+
+/// Untracked files count as changes, because `dist` packages whole folders.
+fn is_committed() -> bool {
+    git(&["status", "--porcelain"]).is_some_and(|changes| changes.is_empty())
+}
+
+fn git(arguments: &[&str]) -> Option<String> {
+    let text = run::text(Command::new("git").args(arguments).current_dir(run::root())).ok()?;
+    Some(text.trim().to_owned())
 }
 
 /// The file with the result of a stage: beside the server if it starts that, and otherwise by the commit. There is none
 /// for sources with uncommitted changes. A chosen binary has its own commits, since `dist` packages it with the sources.
 pub fn record(stage: &Stage) -> Option<PathBuf> {
-    let git = |arguments: [&str; 2]| run::text(Command::new("git").args(arguments).current_dir(run::root())).ok();
     let folder = if stage.needs.iter().any(|need| matches!(need, Need::Server)) {
         server().ok()?.parent()?.to_owned()
-    } else {
-        git(["status", "--porcelain"]).filter(String::is_empty)?;
+    } else if is_committed() {
         let parent = chosen().and_then(Path::parent).map_or_else(|| run::target().join("nightly"), Path::to_owned);
-        parent.join(format!("commit-{}", git(["rev-parse", "HEAD"])?.trim()))
+        parent.join(format!("commit-{}", git(&["rev-parse", "HEAD"])?))
+    } else {
+        return None;
     };
     run::make_dir(&folder).ok()?;
     Some(folder.join(stage.name).with_extension("txt"))

@@ -1,4 +1,4 @@
-//! `cargo xtask gate`: what the binary of a release must pass. It has a share of each kind of check that starts a server.
+//! `cargo xtask gate`: what the binary of a release must pass. It has a share of the checks that start a server.
 //!
 //! The binary's hash is the seed of all draws, so a second run cannot replace a failed test by another.
 
