@@ -37,6 +37,7 @@ mod kubernetes_tests;
 mod leak;
 mod ledger;
 mod metrics;
+mod mount_namespace;
 mod old_clients;
 mod operations;
 mod pages;

@@ -6,7 +6,6 @@
 mod transfers;
 mod volume;
 
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::AtomicBool;
@@ -17,15 +16,12 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use self::volume::{Shell, Volume};
-use crate::builds;
 use crate::ledger::Ledger;
 use crate::member::{self, Cluster};
 use crate::recovery::client::Client;
 use crate::run::{self, Arguments, Result, Scratch};
-use crate::wait;
+use crate::{builds, mount_namespace, wait};
 
-/// Set once this program has a mount namespace of its own.
-const ISOLATED: &str = "POWER_LOSS_ISOLATED";
 const PATIENCE: Duration = Duration::from_secs(90);
 /// Acknowledged writes between two faults.
 const WRITES: usize = 300;
@@ -49,14 +45,9 @@ pub fn run(arguments: &[String]) -> Result {
         run::skip("power-loss", "it needs root, and the package xfsprogs");
         return Ok(());
     }
+    // Any mount namespace created meanwhile would keep a copy of a volume, and with it the state of its shutdown.
+    mount_namespace::enter()?;
     let server = server.map_or_else(|| builds::program("dolmen"), Ok)?;
-    if std::env::var_os(ISOLATED).is_none() {
-        // Any mount namespace created meanwhile would keep a copy of a volume, and with it the state of its shutdown.
-        let own = std::env::current_exe().map_err(|error| error.to_string())?;
-        let mut again = Command::new("unshare");
-        again.arg("--mount").arg(own).args(["power-loss", &format!("--rounds={rounds}"), "--server"]).arg(server);
-        return Err(format!("unshare: {}", again.env(ISOLATED, "1").exec()));
-    }
     let mut errors = Vec::new();
     for kind in ["ext4", "xfs"] {
         let outcome = run::stage(kind, || {

@@ -35,9 +35,9 @@ use self::figures::Figures;
 use self::retries::Run;
 use self::site::{SETUP_TIMEOUT, Site};
 use self::verdict::Outcome;
-use crate::builds;
 use crate::go::{self, GoBinary};
 use crate::run::{self, Arguments, Result, Scratch};
+use crate::{builds, mount_namespace};
 
 const SIDES: [&str; 2] = ["dolmen", "etcd"];
 
@@ -72,6 +72,8 @@ pub fn run(arguments: &[String]) -> Result {
         run::skip("twin", "it needs root");
         return Ok(());
     }
+    // The mounts of an interrupted run would keep the next one from clearing its folders.
+    mount_namespace::enter()?;
     // The relays of all jobs together hold more than the usual 1,024 sockets.
     let files = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).map_err(|error| error.to_string())?;
