@@ -2,7 +2,7 @@
 
 use dolmen_cli::shell;
 
-use super::member::{Host, State};
+use super::member::{EDQUOT, EIO, Host, State};
 use crate::doctor::checks::size;
 use crate::doctor::host::files::{InaccessibleFile, Volume};
 use crate::doctor::report::Verdict;
@@ -58,7 +58,7 @@ pub fn read_only(host: &Host) -> Option<Verdict> {
                 .command(host.and_restart(shell::join(&["chattr", "-R", "-i", dir]))),
         );
     }
-    if host.exited_with(&["nput/output error"]) {
+    if host.exited_with(&EIO) {
         let verdict = host.fail(format!("gets errors from the disk of {}", host.data_dir()));
         return Some(
             host.or_replace_data(verdict, "Check the device (`dmesg`), and start the member. If you replace the disk:"),
@@ -82,7 +82,7 @@ pub fn full(host: &Host) -> Option<Verdict> {
     let Volume { dir, mount_point, free_bytes, total_bytes, lacks_inodes, .. } = volume;
     // On a full disk, the error may not have reached the log.
     let is_full = host.state == State::Down && *total_bytes > 0 && (*lacks_inodes || *free_bytes == 0);
-    if host.reports_conditions() || !is_full && !host.logged(&["o space left", "isk quota exceeded"]) {
+    if host.reports_conditions() || !is_full && !host.logged(&["o space left"]) && !host.logged(&EDQUOT) {
         return None;
     }
     let (problem, step, unit) = match lacks_inodes {

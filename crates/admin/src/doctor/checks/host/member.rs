@@ -18,6 +18,12 @@ pub const JUST_STARTED_SECONDS: f64 = 5.0;
 const REDUNDANT_MESSAGES: [&str; 2] = ["Failed with result", "Failed to start"];
 pub const PORT_IN_USE: &str = "already in use";
 
+// Each has Go's text and Rust's number, because musl words these errors differently from Go and glibc.
+pub const EIO: [&str; 2] = ["nput/output error", "(os error 5)"];
+pub const ENOMEM: [&str; 2] = ["allocate memory", "(os error 12)"];
+pub const EMFILE: [&str; 2] = ["oo many open files", "(os error 24)"];
+pub const EDQUOT: [&str; 2] = ["isk quota exceeded", "(os error 122)"];
+
 static NO_RUN: Run = Run { records: Vec::new(), ending: Vec::new() };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use dolmen_cli::shell;
 
-use super::member::Host;
+use super::member::{EMFILE, ENOMEM, Host};
 use super::running;
 use crate::doctor::checks::{age, duration, size};
 use crate::doctor::host::log::Run;
@@ -146,7 +146,7 @@ pub fn process(host: &Host) -> Option<Verdict> {
         return Some(verdict.command(format!("kill -CONT {}", stopped.process.pid)));
     }
     let limit = running.and_then(|running| running.reached_file_limit);
-    (limit.is_some() || host.logged(&["oo many open files"])).then(|| {
+    (limit.is_some() || host.logged(&EMFILE)).then(|| {
         let unit = if host.setup.pod().is_some() { "the container runtime's unit" } else { "its unit" };
         let step =
             format!("Set LimitNOFILE=65536 or more in {unit}, and look for clients that leak connections (`ss -tnp`)");
@@ -164,7 +164,8 @@ pub fn was_killed(run: &Run) -> bool {
 
 /// Detects a member process that ended because it ran out of memory. With cgroup v1, systemd sees only the signal.
 pub fn out_of_memory(host: &Host, run: &Run) -> Option<Verdict> {
-    let is_certain = run.ended_with(&["OOM", "oom-kill"]) || host.exited_with(&["out of memory", "allocate memory"]);
+    let is_certain =
+        run.ended_with(&["OOM", "oom-kill"]) || host.exited_with(&["out of memory"]) || host.exited_with(&ENOMEM);
     let of_unit = ["MemoryMax", "MemoryLimit"].into_iter().find_map(|name| {
         let limit = size(host.local.unit.number(name)? as i64);
         Some((limit, format!("{name}= in its unit or drop-in (`{}`)", host.systemctl("cat"))))

@@ -103,6 +103,18 @@ fn advice_never_discards_intact_data() {
 }
 
 #[test]
+fn errors_in_the_words_of_musl_are_recognized() {
+    for (error, cause) in [
+        ("I/O error (os error 5)", "gets errors from the disk"),
+        ("Out of memory (os error 12)", "has run out of memory"),
+        ("No file descriptors available (os error 24)", "limit of open files"),
+    ] {
+        let line = format!(r#"{{"level":"error","msg":"failed","error":"{error}"}}"#);
+        assert_says(&cluster(REFUSED, &[&line], None), cause);
+    }
+}
+
+#[test]
 fn a_member_without_data_does_not_displace_a_server() {
     let mut cluster = cluster(None, &["panic: address already in use"], None);
     let local = cluster.local.as_mut().unwrap();
