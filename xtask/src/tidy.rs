@@ -95,7 +95,7 @@ const CRATES: &[Crate] = &[
             "kubernetes",
         ],
     ),
-    edge("cli", &[]),
+    edge("cli", &["types"]),
     edge("client", &["types", "proto", "tls", "dial"]),
     edge("proxy", &["proto", "http2", "grpc", "client"]),
     edge(

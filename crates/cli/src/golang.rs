@@ -210,8 +210,7 @@ pub fn byte_list(bytes: &[u8]) -> String {
 
 /// An operating system error as Go prints it: `no such file or directory`.
 pub fn io_text(error: &io::Error) -> String {
-    let text = error.to_string();
-    let text = text.split(" (os error").next().unwrap_or_default();
+    let text = dolmen_types::os_error::os_text(error);
     let mut letters = text.chars();
     match letters.next() {
         Some(first) => first.to_lowercase().chain(letters).collect(),

@@ -3,6 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 
+use dolmen_types::os_error::os_text;
 use dolmen_types::url::AddressError;
 
 #[derive(Debug, thiserror::Error)]
@@ -25,16 +26,5 @@ impl From<Error> for io::Error {
             Error::Connect { cause, .. } => cause,
             other => Self::other(other),
         }
-    }
-}
-
-/// An operating system error as Go prints it: `connection refused`, not `Connection refused (os error 111)`.
-pub fn os_text(error: &io::Error) -> String {
-    let text = error.to_string();
-    let text = text.split(" (os error").next().unwrap_or(&text);
-    let mut letters = text.chars();
-    match letters.next() {
-        Some(first) if error.raw_os_error().is_some() => first.to_lowercase().chain(letters).collect(),
-        _ => text.to_owned(),
     }
 }

@@ -21,6 +21,7 @@ mod tunnel;
 pub mod urls;
 
 pub use dialer::{Dialer, Route};
-pub use error::{Error, os_text};
+pub use dolmen_types::os_error::os_text;
+pub use error::Error;
 pub use proxies::Proxies;
 pub use resolve::{resolve, resolve_blocking};

@@ -5,6 +5,7 @@
 
 pub mod conditions;
 pub mod marks;
+pub mod os_error;
 pub mod quorum;
 pub mod url;
 pub mod varint;
