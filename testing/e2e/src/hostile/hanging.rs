@@ -257,8 +257,13 @@ impl Drop for Standstill {
 /// `None`: not run.
 fn beside_reads(world: &World) -> Result<Option<Figures>> {
     let dir = world.scratch.dir.join("reads");
-    // The scrub starts at a random place, and what it has read stays in memory.
-    let mut cluster = Cluster::prepare(&world.server, &member::free_ports(3)?, &dir, &["--scrub-interval=0"], None)?;
+    let flags = [
+        // The scrub starts at a random place, and what it has read stays in memory.
+        "--scrub-interval=0",
+        // The put below waits for over 6 s. This raises the server's request timeout from 7 s to 15 s.
+        "--election-timeout=5000",
+    ];
+    let mut cluster = Cluster::prepare(&world.server, &member::free_ports(3)?, &dir, &flags, None)?;
     let disk = Disk::mount(cluster.data(0))?.ok_or("mounted before, and not now")?;
     cluster.restart()?;
     let at = cluster.client(0).to_owned();
