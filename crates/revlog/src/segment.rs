@@ -772,9 +772,9 @@ impl SegmentWriter {
         Ok(())
     }
 
-    /// See [`crate::Builder::wait_for_writes`]. A file reports its length only after all earlier writes.
+    /// See [`crate::Builder::wait_for_writes`].
     pub fn wait_for_writes(&self) -> Result<(), Error> {
-        self.file.len().map(drop).map_err(Error::io(&self.path, "write"))
+        self.file.wait_for_writes().map_err(Error::io(&self.path, "write"))
     }
 
     /// Writes the footer. The file's content is durable on return; its name is durable after a sync of the directory.
