@@ -6,6 +6,8 @@ use crate::run::{self, Result};
 const LIST: &str = "xtask/differences.txt";
 /// The accepted kinds of reasons, which the list explains.
 const KINDS: [&str; 3] = ["corrected: ", "reworded: ", "intended: "];
+/// Where the scenarios are. Unlike Rust tests, they are plain functions.
+const SCENARIOS: &str = "testing/e2e/src/";
 
 pub struct Difference {
     pub part: String,
@@ -15,11 +17,51 @@ pub struct Difference {
     /// Some of the failure's text, so that the entry excuses no other failure of that test.
     prints: String,
     pub reason: String,
+    /// Today's tests that make the checks which the release's test no longer reaches. There is at least one.
+    covered_by: Vec<CurrentTest>,
+}
+
+/// A test in today's sources.
+struct CurrentTest {
+    file: String,
+    function: String,
+}
+
+impl CurrentTest {
+    fn parse(line: &str) -> Option<Self> {
+        let (file, function) = line.strip_prefix("covered by: ")?.split_once(": ")?;
+        Some(Self { file: file.into(), function: function.into() })
+    }
+
+    /// Whether `source`, the text of its file, defines it.
+    fn is_defined_in(&self, source: &str) -> bool {
+        let signature = format!("fn {}(", self.function);
+        let mut is_test = false;
+        for line in source.lines().map(str::trim).filter(|line| !line.starts_with("//")) {
+            if line.starts_with("#[") {
+                is_test |= line == "#[test]" || line.starts_with("#[tokio::test");
+            } else if line.contains(&signature) && (is_test || self.file.starts_with(SCENARIOS)) {
+                return true;
+            } else {
+                is_test = false;
+            }
+        }
+        false
+    }
+
+    fn check_exists(&self) -> Result {
+        let source = run::read(&run::root().join(&self.file)).map_err(|why| format!("{LIST}: {why}"))?;
+        if self.is_defined_in(&source) {
+            Ok(())
+        } else {
+            Err(format!("{LIST}: {} has no test {}", self.file, self.function))
+        }
+    }
 }
 
 impl Difference {
     fn parse(entry: &[&str]) -> Option<Self> {
-        let [heading, prints, reason] = entry else { return None };
+        let [heading, prints, reason, covered_by @ ..] = entry else { return None };
         let (part, test) = heading.split_once(": ")?;
         let (test, checks) = match test.strip_suffix(" checks)").and_then(|rest| rest.rsplit_once(" (")) {
             Some((test, count)) => (test, count.parse().ok()?),
@@ -27,7 +69,15 @@ impl Difference {
         };
         let prints = prints.strip_prefix("prints: ")?;
         KINDS.iter().find(|kind| reason.starts_with(**kind))?;
-        Some(Self { part: part.into(), test: test.into(), checks, prints: prints.into(), reason: (*reason).into() })
+        let covered_by: Option<Vec<_>> = covered_by.iter().map(|line| CurrentTest::parse(line)).collect();
+        Some(Self {
+            part: part.into(),
+            test: test.into(),
+            checks,
+            prints: prints.into(),
+            reason: (*reason).into(),
+            covered_by: covered_by.filter(|tests| !tests.is_empty())?,
+        })
     }
 
     pub fn occurs_in(&self, results: &Results) -> bool {
@@ -35,15 +85,21 @@ impl Difference {
     }
 }
 
-/// Reads the list, each of whose entries must belong to one of `parts`.
+/// Reads the list, each of whose entries must belong to one of `parts`, and be covered by tests that exist.
 pub fn read(parts: &[&str]) -> Result<Vec<Difference>> {
-    let text = run::read(&run::root().join(LIST))?;
+    parse(&run::read(&run::root().join(LIST))?, parts)
+}
+
+fn parse(text: &str, parts: &[&str]) -> Result<Vec<Difference>> {
     let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.starts_with('#')).collect();
-    let parse = |entry: &[&str]| {
+    let parse_entry = |entry: &[&str]| {
         let difference = Difference::parse(entry).filter(|difference| parts.contains(&difference.part.as_str()));
-        difference.ok_or_else(|| format!("{LIST}: {:?} has an unknown part, or not the form shown there", entry[0]))
+        let difference = difference
+            .ok_or_else(|| format!("{LIST}: {:?} has an unknown part, or not the form shown there", entry[0]))?;
+        difference.covered_by.iter().try_for_each(CurrentTest::check_exists)?;
+        Ok(difference)
     };
-    lines.split(|line| line.is_empty()).filter(|entry| !entry.is_empty()).map(parse).collect()
+    lines.split(|line| line.is_empty()).filter(|entry| !entry.is_empty()).map(parse_entry).collect()
 }
 
 /// Checks that every failure is `listed`; and, if all tests of the part ran, that nothing else is.
@@ -70,9 +126,11 @@ pub fn judge(listed: &[&Difference], results: &Results, is_whole: bool) -> Resul
 mod tests {
     use super::*;
 
+    const COVERED: &str = "covered by: xtask/src/previous/differences.rs: an_entry_needs_an_accepted_reason";
+
     #[test]
     fn an_entry_excuses_one_failure_and_must_be_needed() {
-        let listed = Difference::parse(&["doctor: a", "prints: old text", "reworded: why"]).expect("an entry");
+        let listed = Difference::parse(&["doctor: a", "prints: old text", "reworded: why", COVERED]).expect("an entry");
         for (lines, failed, is_whole, passes) in [
             ("FAILED: a: no old text", 1, true, true),
             ("FAILED: a: a crash", 1, false, false),
@@ -90,7 +148,8 @@ mod tests {
 
     #[test]
     fn a_number_of_checks_must_be_exact() {
-        let listed = Difference::parse(&["a: a (3 checks)", "prints: text", "reworded: why"]).expect("an entry");
+        let listed =
+            Difference::parse(&["a: a (3 checks)", "prints: text", "reworded: why", COVERED]).expect("an entry");
         for failed in 2..=4 {
             let output = format!("text\ntest result: FAILED. 1 passed; {failed} failed; 0 ignored");
             let results = Results::parse("a", &output).expect("a total");
@@ -100,7 +159,40 @@ mod tests {
 
     #[test]
     fn an_entry_needs_an_accepted_reason() {
-        assert!(Difference::parse(&["doctor: a", "prints: text", "flaky: why"]).is_none());
-        assert!(Difference::parse(&["doctor: a", "prints: text"]).is_none());
+        assert!(Difference::parse(&["doctor: a", "prints: text", "flaky: why", COVERED]).is_none());
+        assert!(Difference::parse(&["doctor: a", "prints: text", COVERED]).is_none());
+    }
+
+    #[test]
+    fn an_entry_needs_existing_tests_that_cover_the_rest() {
+        let is_accepted = |lines: &[&str]| {
+            let entry = [&["doctor: a", "prints: text", "reworded: why"], lines].concat();
+            parse(&entry.join("\n"), &["doctor"]).is_ok()
+        };
+        assert!(is_accepted(&[COVERED]));
+        assert!(is_accepted(&[COVERED, "covered by: testing/e2e/src/doctor.rs: run"]));
+        assert!(!is_accepted(&[]));
+        for wrong in [
+            "covered by: today's test",
+            "covered by: xtask/src/previous/absent.rs: an_entry_needs_an_accepted_reason",
+            "covered by: xtask/src/previous/differences.rs: an_entry_needs",
+            "covered by: xtask/src/previous/differences.rs: judge",
+            "covered by: testing/e2e/src/doctor.rs: absent",
+        ] {
+            assert!(!is_accepted(&[COVERED, wrong]), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn only_a_function_with_a_test_attribute_is_a_rust_test() {
+        let test = CurrentTest { file: "crates/a/tests/a.rs".into(), function: "a".into() };
+        for (source, is_defined) in [
+            ("#[tokio::test]\nasync fn a() {}", true),
+            ("#[test]\n#[ignore = \"needs Go\"]\nfn a() {}", true),
+            ("#[test]\nfn b() {}\nfn a() {}", false),
+            ("#[test]\n// fn a() {}\nfn b() {}", false),
+        ] {
+            assert_eq!(test.is_defined_in(source), is_defined, "{source}");
+        }
     }
 }

@@ -20,7 +20,7 @@ use crate::run::{self, Arguments, Result};
 use crate::{builds, plan};
 
 /// The commit of the last release.
-pub const RELEASE: &str = "bf923f48";
+pub const RELEASE: &str = "d22d094d";
 
 /// A part that takes longer hangs.
 const TIME_LIMIT: Duration = Duration::from_secs(3600);
@@ -47,6 +47,7 @@ const PARTS: &[Part] = &[
     Part { name: "disasters", e2e: Some("recovery --only=disasters --server"), filter: None },
     Part { name: "controllers", e2e: Some("controllers --only=plain --server"), filter: Some("--only") },
     Part { name: "uninstall", e2e: Some("controllers --only=uninstall --server"), filter: None },
+    Part { name: "every-kind", e2e: Some("controllers --only=every-kind --server"), filter: None },
     Part { name: "runaway", e2e: Some("controllers --only=runaway-creations --server"), filter: None },
 ];
 
@@ -160,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_list_of_differences_is_well_formed() {
+    fn the_list_of_differences_is_well_formed_and_names_existing_tests() {
         let parts: Vec<_> = PARTS.iter().map(|part| part.name).collect();
         assert_eq!(differences::read(&parts).err(), None);
     }
