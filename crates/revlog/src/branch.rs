@@ -14,9 +14,9 @@ use dolmen_env::{Disk, Need, OpenMode};
 use dolmen_types::Revision;
 
 use crate::bits::Bits;
-use crate::frame::{Kind, Stamp};
-use crate::install::{FIRST_SEQ, checkpoint};
-use crate::jobs::begin_file;
+use crate::frame::{Kind, Stamp, checkpoint};
+use crate::install::FIRST_SEQ;
+use crate::jobs::{NO_CLOCK, begin_file};
 use crate::manifest::{Manifest, SegmentEntry};
 use crate::record::Head;
 use crate::segment::{Segment, SegmentWriter, file_name};
@@ -109,7 +109,7 @@ impl Log {
             durable_seq: 0,
             begun: 0,
         };
-        begin_file(&self.store, id, &checkpoint(&stamp, self.tables()))?;
+        begin_file(&self.store, id, checkpoint(&stamp, self.tables()), NO_CLOCK)?;
         self.store.sync_dir()?;
         let next_id = self.store.new_id();
         let history_floor = Some(self.history_floor().min(at));

@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use dolmen_types::varint::put_varint;
+use dolmen_types::varint::{put_varint, varint_len};
 use dolmen_types::{Index, NEVER_COMPACTED, Term};
 
 use crate::Error;
@@ -55,28 +55,55 @@ pub(crate) struct Encoded {
 }
 
 /// Encodes a frame that will be stored at `offset` of its file.
-pub(crate) fn encode<'a>(
-    stamp: &Stamp,
-    records: &[NewRecord],
-    tables: impl ExactSizeIterator<Item = (Table, &'a Bytes, Option<&'a Bytes>)>,
-    offset: u32,
-) -> Encoded {
+pub(crate) fn encode(stamp: &Stamp, records: &[NewRecord], tables: &[TableOp], offset: u32) -> Encoded {
     let room: usize = records.iter().map(|record| record.payload.len() + record.key.len() + 72).sum();
     let mut out = Vec::with_capacity(HEADER + room + tables.len() * 64);
     out.resize(HEADER, 0);
-    let table_count = tables.len() as u32;
     let slots = records.iter().map(|record| put_record(&mut out, record, offset)).collect();
-    for (table, key, value) in tables {
-        out.push(table as u8);
-        out.push(u8::from(value.is_some()));
-        put_varint(&mut out, key.len() as u64);
-        out.extend_from_slice(key);
-        if let Some(value) = value {
-            put_varint(&mut out, value.len() as u64);
-            out.extend_from_slice(value);
-        }
+    for op in tables {
+        put_change(&mut out, op.table, &op.key, op.value.as_ref());
     }
-    let body_len = u32::try_from(out.len() - HEADER).expect("an apply run is far below 4 GiB");
+    Encoded { bytes: finish(out, stamp, records.len(), tables.len()), slots }
+}
+
+/// Encodes the first frame of a file.
+pub(crate) fn checkpoint(stamp: &Stamp, tables: &Tables) -> Bytes {
+    let mut out = Vec::with_capacity(checkpoint_bytes(tables) as usize);
+    out.resize(HEADER, 0);
+    let mut rows = 0;
+    for (table, key, value) in tables.all() {
+        put_change(&mut out, table, key, Some(value));
+        rows += 1;
+    }
+    assert_eq!(out.len() as u64, checkpoint_bytes(tables), "the offsets of the next frames rely on this size");
+    finish(out, stamp, 0, rows)
+}
+
+/// The size of a [`checkpoint`], without encoding it.
+pub(crate) fn checkpoint_bytes(tables: &Tables) -> u64 {
+    HEADER as u64 + tables.bytes()
+}
+
+/// The size of the table change that sets a row.
+pub(crate) fn row_bytes(key: &[u8], value: &[u8]) -> u64 {
+    let with_length = |bytes: &[u8]| varint_len(bytes.len() as u64) + bytes.len();
+    (2 + with_length(key) + with_length(value)) as u64
+}
+
+fn put_change(out: &mut Vec<u8>, table: Table, key: &[u8], value: Option<&Bytes>) {
+    out.push(table as u8);
+    out.push(u8::from(value.is_some()));
+    put_varint(out, key.len() as u64);
+    out.extend_from_slice(key);
+    if let Some(value) = value {
+        put_varint(out, value.len() as u64);
+        out.extend_from_slice(value);
+    }
+}
+
+/// Fills in the header at the start of `out`, for a body with these numbers of records and table changes.
+fn finish(mut out: Vec<u8>, stamp: &Stamp, records: usize, changes: usize) -> Bytes {
+    let body_len = u32::try_from(out.len() - HEADER).expect("an apply run and the tables are far below 4 GiB");
     let body_crc = crc32c::crc32c(&out[HEADER..]);
     let header = &mut out[..HEADER];
     header[..4].copy_from_slice(&MAGIC);
@@ -88,14 +115,14 @@ pub(crate) fn encode<'a>(
     header[40..48].copy_from_slice(&stamp.term.get().to_le_bytes());
     header[48..56].copy_from_slice(&stamp.compact.unwrap_or(NEVER_COMPACTED).to_le_bytes());
     header[56..64].copy_from_slice(&stamp.durable_seq.to_le_bytes());
-    header[64..68].copy_from_slice(&(records.len() as u32).to_le_bytes());
-    header[68..72].copy_from_slice(&table_count.to_le_bytes());
+    header[64..68].copy_from_slice(&(records as u32).to_le_bytes());
+    header[68..72].copy_from_slice(&(changes as u32).to_le_bytes());
     header[72..76].copy_from_slice(&body_crc.to_le_bytes());
     // The least and greatest time of the records, at 80 and 88, are not used yet.
     header[96..104].copy_from_slice(&stamp.begun.to_le_bytes());
     let header_crc = crc32c::crc32c(&header[8..]);
     header[4..8].copy_from_slice(&header_crc.to_le_bytes());
-    Encoded { bytes: out.into(), slots }
+    out.into()
 }
 
 /// A header whose own checksum matches.

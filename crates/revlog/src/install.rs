@@ -2,15 +2,14 @@
 
 use std::sync::{Arc, Weak};
 
-use bytes::Bytes;
 use dolmen_env::{Disk, Need};
 use dolmen_types::{Index, Revision, Term};
 
 use crate::Error;
-use crate::frame::{self, Kind, Stamp};
-use crate::jobs::{Tail, begin_file};
+use crate::frame::{Kind, Stamp, checkpoint};
+use crate::jobs::{NO_CLOCK, Tail, begin_file};
 use crate::record::{MAX_RECORD, NewRecord, fits};
-use crate::segment::{FILE_HEADER, Segment, SegmentWriter};
+use crate::segment::{Segment, SegmentWriter};
 use crate::store::Store;
 use crate::tables::Tables;
 
@@ -51,7 +50,6 @@ pub struct Replacement {
     pub(crate) segments: Vec<Arc<Segment>>,
     pub(crate) id: u64,
     pub(crate) tail: Tail,
-    pub(crate) checkpoint: Bytes,
     pub(crate) tables: Tables,
     pub(crate) index: Index,
     pub(crate) term: Term,
@@ -148,14 +146,12 @@ impl Builder {
             durable_seq: 0,
             begun: 0,
         };
-        let checkpoint = checkpoint(&stamp, &tables);
-        let tail = begin_file(&self.store, id, &checkpoint)?;
+        let tail = begin_file(&self.store, id, checkpoint(&stamp, &tables), NO_CLOCK)?;
         self.store.sync_dir()?;
         Ok(Replacement {
             segments: std::mem::take(&mut self.segments),
             id,
             tail,
-            checkpoint,
             tables,
             index,
             term,
@@ -187,12 +183,6 @@ impl Replacement {
 
 /// The sequence number of the first frame of a new content.
 pub(crate) const FIRST_SEQ: u64 = 1;
-
-/// Encodes the first frame of a file.
-pub(crate) fn checkpoint(stamp: &Stamp, tables: &Tables) -> Bytes {
-    let rows: Vec<_> = tables.all().map(|(table, key, value)| (table, key, Some(value))).collect();
-    frame::encode(stamp, &[], rows.into_iter(), FILE_HEADER as u32).bytes
-}
 
 impl Drop for Builder {
     fn drop(&mut self) {

@@ -9,11 +9,13 @@ use dolmen_types::Index;
 
 use crate::Error;
 use crate::active::Active;
+use crate::frame::{Stamp, checkpoint};
 use crate::manifest::SegmentEntry;
 use crate::reclaim::{Outcome, Task};
 use crate::record::Head;
 use crate::segment::{Content, FILE_HEADER, FooterBuilder, Segment, file_header};
 use crate::store::{Store, unlink};
+use crate::tables::Tables;
 
 /// Number of removed files that a job keeps open for [`Job::run_with`]. Further ones are freed as they are removed.
 ///
@@ -24,7 +26,7 @@ const MAX_HANDLES: usize = 32;
 const FILES_PER_JOB: usize = 8;
 
 type Clock<'a> = &'a dyn Fn() -> Mono;
-const NO_CLOCK: Clock<'static> = &|| Mono(0);
+pub(crate) const NO_CLOCK: Clock<'static> = &|| Mono(0);
 
 /// The kind of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -230,11 +232,10 @@ pub(crate) struct SealJob {
     pub tail: Tail,
     pub frames: Vec<Bytes>,
     pub active: Arc<Active>,
-    /// The next file, and its first frame.
+    /// The next file, and the header and content of its checkpoint.
     pub next: u64,
-    pub checkpoint: Bytes,
-    pub seq: u64,
-    pub index: Index,
+    pub stamp: Stamp,
+    pub tables: Tables,
 }
 
 pub(crate) struct SealDone {
@@ -251,12 +252,13 @@ impl SealJob {
     /// next file (nothing names it yet), and the MANIFEST (the commit point).
     fn run(mut self, clock: Clock<'_>) -> Result<SealDone, Error> {
         let sealed = if self.active.len() == 0 { None } else { Some(self.write_footer(clock)?) };
-        let tail = begin_file(&self.store, self.next, &self.checkpoint)?;
+        let tail = begin_file(&self.store, self.next, checkpoint(&self.stamp, &self.tables), clock)?;
+        let Stamp { seq, index, .. } = self.stamp;
         self.store.sync_dir()?;
         let entry = sealed.as_ref().map(|segment| SegmentEntry::of(segment, Vec::new()));
         let committed = self.store.commit(self.generation, |manifest| {
             manifest.segments.extend(entry);
-            (manifest.active, manifest.durable_seq) = (self.next, self.seq);
+            (manifest.active, manifest.durable_seq) = (self.next, seq);
         })?;
         if !committed {
             self.store.trash.push(tail.path.clone());
@@ -264,7 +266,7 @@ impl SealJob {
             self.store.trash.push(self.tail.path);
         }
         let segment = sealed.map(Arc::new);
-        Ok(SealDone { generation: self.generation, segment, tail, seq: self.seq, index: self.index })
+        Ok(SealDone { generation: self.generation, segment, tail, seq, index })
     }
 
     fn write_footer(&mut self, clock: Clock<'_>) -> Result<Segment, Error> {
@@ -294,18 +296,19 @@ impl SealJob {
         self.tail.file.set_len(len).map_err(Error::io(&self.tail.path, "truncate"))?;
         self.tail.sync()?;
         let map = self.tail.file.map(len).map_err(Error::io(&self.tail.path, "map"))?;
-        Ok(Segment::new(self.active.id, self.tail.path.clone(), map, parts, Arc::clone(&self.store.trash)))
+        let trash = Arc::clone(&self.store.trash);
+        Ok(Segment::new(self.active.id, self.tail.path.clone(), Content::Frames, map, parts, trash))
     }
 }
 
-/// Creates the file of a new active segment with its first frame. Its content is durable on return, its name is not.
-pub(crate) fn begin_file(store: &Store, id: u64, checkpoint: &Bytes) -> Result<Tail, Error> {
+/// Creates the file of a new active segment with its first frames. Its content is durable on return, its name is not.
+pub(crate) fn begin_file(store: &Store, id: u64, frames: Bytes, clock: Clock<'_>) -> Result<Tail, Error> {
     let path = store.path(id);
     let file: Arc<dyn DiskFile> = store.disk.create(&path, Need::Required).map_err(Error::io(&path, "create"))?.into();
     let mut tail = Tail { path, file, written: 0, reserved: 0 };
     let header = Bytes::copy_from_slice(&file_header(id, Content::Frames));
     debug_assert_eq!(header.len(), FILE_HEADER);
-    tail.write(store, &[header, checkpoint.clone()], NO_CLOCK)?;
+    tail.write(store, &[header, frames], clock)?;
     tail.sync()?;
     Ok(tail)
 }

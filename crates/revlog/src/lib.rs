@@ -9,7 +9,7 @@
 //!
 //! ```text
 //! append ─► frame in memory ─► Write job: file + sync, mapped ─► durable_index moves
-//!              │ file past segment_bytes
+//!              │ file past segment_bytes, and several times the size of the tables
 //!              └► Seal job: footer, next file with a checkpoint of the tables, MANIFEST
 //! mark_dead ─► Reclaim jobs: a slice each, copy what is not dead, MANIFEST ─► Unlink job, when no view needs it
 //! ```
@@ -66,6 +66,7 @@ mod reclaim;
 mod record;
 mod recovery;
 mod repair;
+mod rows;
 mod segment;
 mod shrink;
 mod slots;

@@ -17,7 +17,7 @@ use crate::durability::Durability;
 use crate::frame::{self, Kind, Stamp};
 use crate::garbage::{Garbage, Marks};
 use crate::history::History;
-use crate::install::{Builder, BuilderFactory, FIRST_SEQ, Replacement, checkpoint};
+use crate::install::{Builder, BuilderFactory, FIRST_SEQ, Replacement};
 use crate::jobs::{Done, Job, JobDone, SealDone, SealJob, Tail, Work, WriteDone, WriteJob};
 use crate::purge::{PurgeOutcome, Purges};
 use crate::reader::{Published, Reader, RecordMetas, Sizes, State};
@@ -160,6 +160,8 @@ pub(crate) struct Growing {
     pub tail: Option<Tail>,
     /// The offset of the next frame.
     pub end: u64,
+    /// The header and content of the first frame, until a job takes them. The job encodes it, because it may be large.
+    checkpoint: Option<(Stamp, Tables)>,
     pending: VecDeque<Pending>,
     pending_bytes: usize,
 }
@@ -201,6 +203,12 @@ pub(crate) struct ReclaimState {
 
 /// How long to wait, in nanoseconds, after the disk was too full for a reclaim.
 const FULL_PAUSE: u64 = 10_000_000_000;
+
+/// Each file begins with a checkpoint of all tables. A file is not full before it has room for this many times their size
+/// after that, so that checkpoints add a fixed share to the bytes written, whatever their size.
+const BYTES_PER_TABLE_BYTE: u64 = 4;
+/// The limit for that room, which keeps a file below [`MAX_FILE`].
+const MAX_ROOM_BYTES: u64 = 1 << 30;
 
 impl Log {
     /// Opens the store in a directory (`<member>/store`), or creates an empty one. Reads the MANIFEST, the footers and the
@@ -327,7 +335,7 @@ impl Log {
 
     /// Checks the records of the next frame, and begins a new file if the current one is full.
     fn prepare_frame(&mut self, records: &[NewRecord]) {
-        if self.active.end >= self.store.options.segment_bytes {
+        if self.active.end >= self.full_bytes() {
             self.roll();
         }
         for record in records {
@@ -337,11 +345,17 @@ impl Log {
         }
     }
 
+    /// The size at which the growing file is full.
+    fn full_bytes(&self) -> u64 {
+        let tables = self.tables.bytes();
+        let room = (tables * BYTES_PER_TABLE_BYTE).min(MAX_ROOM_BYTES);
+        self.store.options.segment_bytes.max(tables + room)
+    }
+
     fn append_frame(&mut self, kind: Kind, records: &[NewRecord], tables: &[crate::TableOp]) {
         let stamp = self.stamp(kind);
         let offset = u32::try_from(self.active.end).expect("backlog_bytes keeps a file far below 4 GiB");
-        let ops = tables.iter().map(|op| (op.table, &op.key, op.value.as_ref()));
-        let encoded = frame::encode(&stamp, records, ops, offset);
+        let encoded = frame::encode(&stamp, records, tables, offset);
         assert!(self.active.end + encoded.bytes.len() as u64 <= MAX_FILE, "a file stays below 4 GiB");
         self.active.active.push(offset, encoded.bytes.clone(), &encoded.slots);
         self.active.queue(encoded.bytes, stamp.seq, stamp.index);
@@ -368,12 +382,11 @@ impl Log {
             return false;
         }
         let id = self.store.new_id();
-        let seq = self.durability.append();
-        let frame = checkpoint(&self.stamp(Kind::Checkpoint), &self.tables);
+        self.durability.append();
         let active = Arc::new(Active::new(id, self.store.path(id)));
-        active.push(FILE_HEADER as u32, frame.clone(), &[]);
-        let mut next = Growing::new(Arc::clone(&active), None, FILE_HEADER as u64);
-        next.queue(frame, seq, self.index());
+        let end = FILE_HEADER as u64 + frame::checkpoint_bytes(&self.tables);
+        let checkpoint = Some((self.stamp(Kind::Checkpoint), self.tables.clone()));
+        let next = Growing { checkpoint, ..Growing::new(Arc::clone(&active), None, end) };
         let old = std::mem::replace(&mut self.active, next);
         self.garbage.insert(id, Marks::default());
         let state = self.published.state();
@@ -506,8 +519,7 @@ impl Log {
         let tail = sealing.tail.take()?;
         let frames = sealing.take_pending().map(|(frames, ..)| frames).unwrap_or_default();
         let active = Arc::clone(&sealing.active);
-        let first = self.active.pending.pop_front()?;
-        self.active.pending_bytes -= first.frame.len();
+        let (stamp, tables) = self.active.checkpoint.take()?;
         self.jobs.is_log_job_running = true;
         Some(Work::Seal(Box::new(SealJob {
             store: Arc::clone(&self.store),
@@ -516,9 +528,8 @@ impl Log {
             frames,
             active,
             next: self.active.active.id,
-            checkpoint: first.frame,
-            seq: first.seq,
-            index: first.index,
+            stamp,
+            tables,
         })))
     }
 
@@ -716,7 +727,7 @@ impl Log {
         self.durability.durable_index()
     }
 
-    /// Bytes that were appended and not yet taken by a job.
+    /// Bytes of batches that were appended and not yet taken by a job.
     pub fn backlog_bytes(&self) -> usize {
         self.active.pending_bytes + self.sealing.as_ref().map_or(0, |sealing| sealing.pending_bytes)
     }
@@ -798,13 +809,13 @@ impl Log {
         self.store.trash.push(state.active.path.clone());
         self.store.trash.extend(state.sealing.iter().map(|sealing| sealing.path.clone()));
         let active = Arc::new(Active::new(replacement.id, replacement.tail.path.clone()));
-        active.push(FILE_HEADER as u32, replacement.checkpoint.clone(), &[]);
         let end = replacement.tail.written;
         self.active = Growing::new(Arc::clone(&active), Some(replacement.tail.clone()), end);
         self.sealing = None;
         self.garbage = Garbage::new(sealed.iter().map(unmarked).chain([(replacement.id, Marks::default())]));
         self.published.publish(State { sealed, sealing: None, active });
-        self.tables = std::mem::take(&mut replacement.tables);
+        let old_tables = std::mem::replace(&mut self.tables, std::mem::take(&mut replacement.tables));
+        self.discard(Box::new(old_tables));
         (self.term, self.compact, self.begun) = (replacement.term, replacement.compact, 0);
         self.durability = Durability::new(FIRST_SEQ, replacement.index);
         self.last = replacement.last;
@@ -827,7 +838,7 @@ fn unmarked(segment: &Arc<Segment>) -> (u64, Marks) {
 
 impl Growing {
     fn new(active: Arc<Active>, tail: Option<Tail>, end: u64) -> Self {
-        Self { active, tail, end, pending: VecDeque::new(), pending_bytes: 0 }
+        Self { active, tail, end, checkpoint: None, pending: VecDeque::new(), pending_bytes: 0 }
     }
 
     fn queue(&mut self, frame: Bytes, seq: u64, index: Index) {

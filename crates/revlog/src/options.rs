@@ -1,7 +1,7 @@
 /// Settings for operators and tests. The defaults suit a member of a Kubernetes cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// A segment is sealed when it exceeds this size.
+    /// A segment is sealed when it exceeds this size, or later if the tables are large.
     pub segment_bytes: u64,
     /// How long a batch waits at most, in nanoseconds, until a job to write and sync it is due.
     pub sync_interval: u64,

@@ -11,9 +11,9 @@ use dolmen_types::{Index, Revision, Term};
 use parking_lot::Mutex;
 
 use crate::active::Active;
-use crate::frame::{self, HEADER, Header, Kind, Stamp};
-use crate::install::{FIRST_SEQ, checkpoint};
-use crate::jobs::{Tail, begin_file};
+use crate::frame::{self, HEADER, Header, Kind, Stamp, checkpoint};
+use crate::install::FIRST_SEQ;
+use crate::jobs::{NO_CLOCK, Tail, begin_file};
 use crate::log::LastCompaction;
 use crate::manifest::{self, Manifest, SegmentEntry};
 use crate::record::Slot;
@@ -151,8 +151,7 @@ fn create(store: &Store) -> Result<(Manifest, Tip), Error> {
         durable_seq: 0,
         begun: 0,
     };
-    let frame = checkpoint(&stamp, &Tables::default());
-    let tail = begin_file(store, id, &frame)?;
+    let tail = begin_file(store, id, checkpoint(&stamp, &Tables::default()), NO_CLOCK)?;
     store.sync_dir()?;
     let manifest = Manifest {
         epoch: 1,
@@ -166,7 +165,6 @@ fn create(store: &Store) -> Result<(Manifest, Tip), Error> {
     };
     store.write_manifest(&manifest)?;
     let active = Arc::new(Active::new(id, tail.path.clone()));
-    active.push(FILE_HEADER as u32, frame, &[]);
     let tip = Tip {
         active,
         tail,
@@ -261,7 +259,7 @@ impl ActiveFile {
         if kept.begun_before.is_some() {
             restart_active_file(store, &kept.stamp, tables)
         } else if kept.uncertain < kept.end && !self.is_reloaded {
-            copy_active(store, &self.bytes[..kept.end])
+            copy_active(store, self.bytes.slice(FILE_HEADER..kept.end))
         } else {
             Ok((self.id, truncate_in_place(self.path, self.file, &self.bytes, kept.end)?))
         }
@@ -352,7 +350,7 @@ fn read_frames(
 /// Starts the active file again, without the incomplete batch that began in earlier files.
 fn restart_active_file(store: &Store, stamp: &Stamp, tables: &Tables) -> Result<(u64, Tail), Error> {
     let id = store.new_id();
-    let tail = begin_file(store, id, &checkpoint(&Stamp { begun: 0, ..*stamp }, tables))?;
+    let tail = begin_file(store, id, checkpoint(&Stamp { begun: 0, ..*stamp }, tables), NO_CLOCK)?;
     store.sync_dir()?;
     Ok((id, tail))
 }
@@ -365,10 +363,9 @@ const COPY_MARGIN: u64 = 1 << 20;
 /// Frames that no later frame declares durable may only be in the page cache: the process that wrote them was killed, or its
 /// sync failed, and after a failed sync the system discards unwritten changes. They must be written again before anything
 /// relies on them, but not in place, because some of them may be durable and would be lost by a torn write.
-fn copy_active(store: &Store, bytes: &[u8]) -> Result<(u64, Tail), Error> {
+fn copy_active(store: &Store, frames: Bytes) -> Result<(u64, Tail), Error> {
     let id = store.new_id();
-    let frames = Bytes::copy_from_slice(bytes.get(FILE_HEADER..).unwrap_or_default());
-    let tail = begin_file(store, id, &frames)?;
+    let tail = begin_file(store, id, frames, NO_CLOCK)?;
     store.sync_dir()?;
     Ok((id, tail))
 }

@@ -235,6 +235,9 @@ pub(crate) struct Segment {
     pub parts: FooterParts,
     /// Whether compressed records are alive again, because the store is a branch that ends before they were superseded.
     pub has_revived: bool,
+    /// Bytes of the checkpoint, the frame headers and the table changes. They are not needed once the file is sealed, and a
+    /// rewrite leaves them out.
+    pub frame_overhead: u64,
     /// Shared with other representations of the same segment.
     pub sealed_file: Arc<SealedFile>,
 }
@@ -251,14 +254,19 @@ pub(crate) struct SealedFile {
 
 impl Segment {
     /// A segment from the parts of its footer and the mapping of its file.
-    pub fn new(id: u64, path: PathBuf, map: Mapping, parts: FooterParts, trash: Arc<Trash>) -> Self {
+    pub fn new(id: u64, path: PathBuf, content: Content, map: Mapping, parts: FooterParts, trash: Arc<Trash>) -> Self {
+        let content_bytes = (parts.footer.start - parts.directory_len - FILE_HEADER) as u64;
+        let frame_overhead = match content {
+            Content::Frames => content_bytes.saturating_sub(parts.record_bytes),
+            Content::Records => 0,
+        };
         let sealed_file = Arc::new(SealedFile {
             path: path.clone(),
             trash,
             obsolete: AtomicBool::new(false),
             tried: AtomicU64::new(0),
         });
-        Self { id, path, map, parts, has_revived: false, sealed_file }
+        Self { id, path, map, parts, has_revived: false, frame_overhead, sealed_file }
     }
 
     /// Opens a sealed file and checks header, trailer and footer, but no record.
@@ -276,13 +284,13 @@ impl Segment {
             return Err(Error::corrupt(&path, found.min(len), what));
         }
         let map = file.map(len).map_err(Error::io(&path, "map"))?;
-        check_header(&path, &map, id)?;
+        let content = check_header(&path, &map, id)?;
         let parts = read_footer(&path, &map, id)?;
         if parts.footer_crc != footer_crc {
             let what = "the footer is valid, but its checksum differs from the one in MANIFEST";
             return Err(Error::corrupt(&path, parts.footer.start as u64, what));
         }
-        let mut segment = Self::new(id, path, map, parts, trash);
+        let mut segment = Self::new(id, path, content, map, parts, trash);
         segment.keep(usize::try_from(records).unwrap_or(usize::MAX));
         if segment.is_compressed() {
             let dead = Bits::from_words(entry.dead.clone());
@@ -340,6 +348,7 @@ impl Segment {
             map: self.map.clone(),
             parts,
             has_revived: self.has_revived,
+            frame_overhead: self.frame_overhead,
             sealed_file: Arc::clone(&self.sealed_file),
         }
     }
@@ -787,7 +796,7 @@ impl SegmentWriter {
         self.file.sync_data().map_err(Error::io(&self.path, "sync"))?;
         let map = self.file.map(self.written).map_err(Error::io(&self.path, "map"))?;
         self.finished = true;
-        Ok(Segment::new(self.id, self.path.clone(), map, parts, Arc::clone(&self.store.trash)))
+        Ok(Segment::new(self.id, self.path.clone(), Content::Records, map, parts, Arc::clone(&self.store.trash)))
     }
 }
 

@@ -1,7 +1,6 @@
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
 use bytes::{Bytes, BytesMut};
+
+use crate::rows::Rows;
 
 /// The row of [`Table::Meta`] that [`TableOp::append`] extends. It is fixed, so that an append does not have to store a key.
 pub const APPENDABLE_ROW: &[u8] = b"dolmenTimesAuthorsOpen";
@@ -80,12 +79,12 @@ impl TableOp {
     }
 }
 
-/// All tables, in memory. They are small, with thousands of entries rather than millions. A clone shares each table until
-/// one of the two changes it.
+/// All tables, in memory. Most are small, but leases and the times of revisions can have millions of rows. Clones share the
+/// rows, and a later change copies only a few hundred of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tables {
     /// In the order of [`Table::ALL`].
-    rows: [Arc<BTreeMap<Bytes, Bytes>>; Table::ALL.len()],
+    rows: [Rows; Table::ALL.len()],
 }
 
 impl Tables {
@@ -96,7 +95,7 @@ impl Tables {
 
     /// Iterates over a table in key order.
     pub fn iter(&self, table: Table) -> impl Iterator<Item = (&Bytes, &Bytes)> {
-        self.rows[table as usize - 1].iter()
+        self.rows[table as usize - 1].iter().map(|(key, value)| (key, value))
     }
 
     /// Number of rows in a table.
@@ -106,35 +105,45 @@ impl Tables {
 
     /// Whether all tables are empty.
     pub fn is_empty(&self) -> bool {
-        self.rows.iter().all(|rows| rows.is_empty())
+        self.rows.iter().all(|rows| rows.len() == 0)
+    }
+
+    /// The size of all rows in a checkpoint.
+    pub fn bytes(&self) -> u64 {
+        self.rows.iter().map(Rows::bytes).sum()
     }
 
     /// Whether a table was never modified between `earlier`, which is a clone of the same tables, and `self`. A table that
     /// was changed and changed back counts as modified.
     pub fn is_unchanged_since(&self, table: Table, earlier: &Self) -> bool {
         let at = table as usize - 1;
-        Arc::ptr_eq(&self.rows[at], &earlier.rows[at])
+        self.rows[at].is_shared_with(&earlier.rows[at])
     }
 
     /// Applies a change.
     pub fn apply(&mut self, op: TableOp) {
         let rows = &mut self.rows[op.table as usize - 1];
         if let (Table::Meta, [APPEND, more @ ..], None) = (op.table, &op.key[..], &op.value) {
-            if let Some(row) = Arc::make_mut(rows).get_mut(APPENDABLE_ROW) {
-                let mut longer = BytesMut::from(std::mem::take(row));
+            if let Some(row) = rows.remove(APPENDABLE_ROW) {
+                let mut longer = BytesMut::from(row);
                 longer.extend_from_slice(more);
-                *row = longer.freeze();
+                rows.insert(Bytes::from_static(APPENDABLE_ROW), longer.freeze());
             }
             return;
         }
         if rows.get(&op.key) == op.value.as_ref() {
             return;
         }
-        let rows = Arc::make_mut(rows);
         match op.value {
             Some(value) => rows.insert(op.key, value),
-            None => rows.remove(&op.key),
-        };
+            None => drop(rows.remove(&op.key)),
+        }
+    }
+
+    /// Removes the rows whose keys begin with `prefix`. In a clone, the work depends only on the rows that remain.
+    pub fn remove_prefix(&mut self, table: Table, prefix: &[u8]) {
+        let rows = &mut self.rows[table as usize - 1];
+        *rows = rows.without_prefix(prefix);
     }
 
     pub(crate) fn all(&self) -> impl Iterator<Item = (Table, &Bytes, &Bytes)> {

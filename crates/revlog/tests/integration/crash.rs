@@ -96,6 +96,27 @@ fn every_crash_point_of_a_few_histories_that_are_compressed() {
 }
 
 #[test]
+fn every_crash_point_of_a_few_histories_whose_tables_outgrow_a_segment() {
+    let options = Options { segment_bytes: 150, ..small() };
+    let outgrows = |seed: &u64| {
+        let mut world = World::new(SimDisk::new(*seed), *seed, options.clone());
+        let has_outgrown = |_: &usize| {
+            world.step().unwrap();
+            world.log.as_ref().is_some_and(|log| log.tables().bytes() > options.segment_bytes)
+        };
+        (0..STEPS).filter(has_outgrown).count() > STEPS / 2
+    };
+    let seeds: Vec<_> = (1..500).filter(outgrows).take(3).collect();
+    assert_eq!(seeds.len(), 3);
+    for seed in seeds {
+        for k in 0..calls(seed, &options) {
+            let shape = PowerLoss::ALL[((k + seed) % 5) as usize];
+            context(seed, k, shape, || crash(seed, k, shape, &options));
+        }
+    }
+}
+
+#[test]
 fn sampled_crash_points_of_many_histories() {
     let mut rng = Rng::new(99);
     for seed in 100..400 {
