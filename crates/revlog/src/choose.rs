@@ -198,15 +198,21 @@ impl Log {
 
     fn eligible(&self, segment: &Segment, over: bool) -> bool {
         let Some(marks) = self.garbage.of(segment.id) else { return false };
-        if marks.gone().count() == 0 || self.published.is_damaged(segment.id) {
+        let is_mostly_overhead = self.is_mostly_overhead(segment);
+        if marks.gone().count() == 0 && !is_mostly_overhead || self.published.is_damaged(segment.id) {
             return false;
         }
-        if marks.gone().count() == segment.slots().len() || self.reclaim.pass {
+        if is_mostly_overhead || marks.gone().count() == segment.slots().len() || self.reclaim.pass {
             return true;
         }
         let percent = marks.garbage_percent();
         let worth = marks.sum().gone >= self.floor_bytes();
         worth && (percent >= ALWAYS_PERCENT || over && percent >= FLOOR_PERCENT)
+    }
+
+    /// Whether a rewrite frees at least as much as it writes, even if all records are kept.
+    fn is_mostly_overhead(&self, segment: &Segment) -> bool {
+        segment.frame_overhead * 100 >= segment.len() * ALWAYS_PERCENT && segment.frame_overhead >= self.floor_bytes()
     }
 
     /// Minimum garbage for a rewrite, in bytes: a small fraction of the live data and of a segment.
@@ -221,10 +227,11 @@ impl Log {
             || self.garbage.total().gone * 100 > self.garbage.total().records * self.store.options.garbage_percent
     }
 
-    /// Approximate size of a segment's file without its garbage.
+    /// Approximate size of a segment's file after a rewrite.
     fn kept(&self, segment: &Segment) -> u64 {
-        let Some(marks) = self.garbage.of(segment.id) else { return segment.len() };
-        let share = u128::from(segment.len()) * u128::from(marks.sum().records - marks.sum().gone);
+        let len = segment.len() - segment.frame_overhead;
+        let Some(marks) = self.garbage.of(segment.id) else { return len };
+        let share = u128::from(len) * u128::from(marks.sum().records - marks.sum().gone);
         if marks.gone().count() == segment.slots().len() {
             0
         } else {
@@ -249,7 +256,8 @@ impl Log {
             return Some(Mono(0));
         }
         let marks = self.garbage.of(self.active.active.id)?;
-        let worth = marks.sum().gone >= self.floor_bytes();
+        // The next file begins with a checkpoint, which must not cost more than the garbage frees.
+        let worth = marks.sum().gone >= self.floor_bytes().max(self.tables().bytes());
         let ready = self.sealing.is_none() && worth && marks.garbage_percent() >= ALWAYS_PERCENT;
         ready.then_some(if self.reclaim.is_eager { Mono(0) } else { Mono(self.jobs.quiet_since.0 + IDLE_SEAL_NANOS) })
     }

@@ -9,3 +9,4 @@ mod crash;
 mod damage;
 mod format;
 mod lookup;
+mod tables;
