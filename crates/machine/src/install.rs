@@ -94,8 +94,9 @@ impl Machine {
     pub fn snapshot_source(&self) -> Result<SnapshotSource, RangeError> {
         assert!(!self.dirty, "applied entries must be committed to the store before a snapshot");
         let mut tables = self.store.log_ref().tables().clone();
+        times::remove(&mut tables);
         let own = [CHAIN, TIMELINE, crate::mirror::MISSED].map(|key| Bytes::from_static(key.as_bytes()));
-        for key in times::rows(&tables).into_iter().chain(purges::rows(&tables)).chain(own) {
+        for key in purges::rows(&tables).into_iter().chain(own) {
             tables.apply(TableOp { table: Table::Meta, key, value: None });
         }
         self.store.reader().snapshot_source(tables, self.applied, self.applied_term)

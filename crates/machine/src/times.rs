@@ -9,7 +9,10 @@
 //! up to date just before ([`Times::confirm`]). Otherwise it is catching up: the first such revision gets a mark
 //! without a time, and the last one the time by which it had arrived. These marks differ between members.
 
-use std::collections::BTreeMap;
+mod window;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use dolmen_env::Mono;
@@ -19,10 +22,14 @@ use dolmen_types::marks::{
     MARK_MILLIS, Mark, SKEW_MILLIS, TOLERANCE_MILLIS, Untimed, clear_contradicted, is_reversal, made_by, trusted_at,
     untimed_at,
 };
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use prost::encoding::{decode_varint, encode_varint};
 
 const MARKS_IN_ROW: usize = 64;
+/// Number of rows that a reader copies before it lets the writer have the lock.
+const ROWS_COPIED_AT_ONCE: usize = 1024;
+/// Maximum number of rows that one call removes: the times of three busy days.
+const ROWS_FORGOTTEN_AT_ONCE: usize = 4096;
 /// Number of recorded times (one per second) after a backward jump of the time within which timestamps from the
 /// previous clock may appear again.
 const INTERLEAVED_MARKS: usize = 8;
@@ -34,9 +41,16 @@ const PREFIX: &[u8] = b"dolmenTimes";
 /// The known times of revisions. Can be used on any thread.
 #[derive(Debug, Default)]
 pub struct Times {
-    /// Rows by their first revision. Revisions are ascending throughout, and the known times within each row.
-    rows: RwLock<BTreeMap<i64, Vec<Mark>>>,
+    index: RwLock<Index>,
     confirmed: Mutex<Option<Confirmed>>,
+}
+
+#[derive(Debug, Default)]
+struct Index {
+    /// Rows by their first revision. Revisions are ascending throughout, and the known times within each row.
+    rows: BTreeMap<i64, Vec<Mark>>,
+    /// The keys of the rows at which the times go back. Elsewhere, they ascend from row to row.
+    reversals: BTreeSet<i64>,
 }
 
 /// The last moment at which this member is known to have been up to date.
@@ -83,10 +97,14 @@ impl Times {
     /// # Errors
     /// The revisions around `time` have no times, or times that others or `now` contradict.
     pub fn resolve(&self, time: u64, now: u64) -> Result<Option<i64>, Untimed> {
-        let rows = self.rows.read();
-        let pending = self.pending(&rows);
-        let marks: Vec<Mark> = rows.values().flatten().copied().chain(pending).collect();
-        drop(rows);
+        let mut index = self.index.read();
+        let newest = self.pending(&index.rows).map_or_else(|| index.last_time(), |pending| pending.1);
+        // The present counts as the last recorded time, so it may be a reversal too.
+        let keys = index.window((time.min(now), time), is_reversal(newest, now).then_some((newest, now)));
+        let mut marks = copy(&mut index, keys);
+        let pending = self.pending(&index.rows);
+        drop(index);
+        marks.extend(pending);
         let trusted = trusted_at(&marks, time, now)?;
         let marks = trusted.iter().copied();
         match untimed_at(marks.clone(), time) {
@@ -97,7 +115,7 @@ impl Times {
 
     /// When a revision was made, in milliseconds since 1970, to the second; 0 if unknown.
     pub fn time_of(&self, revision: i64) -> u64 {
-        let rows = self.rows.read();
+        let rows = &self.index.read().rows;
         let Some((_, row)) = rows.range(..=revision).next_back() else { return 0 };
         // A revision that is recorded with time 0 has an unknown time. A second pair for it only says by when it had
         // arrived.
@@ -110,14 +128,25 @@ impl Times {
 
     /// Whether the recorded times begin at or before a revision.
     pub fn reach(&self, revision: i64) -> bool {
-        let first = self.rows.read().values().flatten().next().copied();
+        let first = self.index.read().rows.values().flatten().next().copied();
         first.is_some_and(|(first, time)| first < revision || first == revision && time != 0)
     }
 
     /// The last revision that was certainly made by `time`; see [`made_by`]. Revisions of the last second before it may be
     /// missing.
     pub fn revision_at(&self, time: u64) -> Option<i64> {
-        made_by(trusted(&self.rows.read()), time)
+        made_by(self.trusted(|_| (time, time)), time)
+    }
+
+    /// The (revision, time) pairs in and around a period, with time 0 where a clock may have been wrong.
+    fn trusted(&self, period: impl FnOnce(&Index) -> (u64, u64)) -> Vec<Mark> {
+        let mut index = self.index.read();
+        let keys = index.window(period(&index), None);
+        let mut marks = copy(&mut index, keys);
+        drop(index);
+        clear_contradicted(&mut marks);
+        marks.dedup_by_key(|mark| mark.1);
+        marks
     }
 
     /// The times in the tables of a store.
@@ -131,20 +160,23 @@ impl Times {
     pub(crate) fn load(&self, tables: &Tables) {
         let rows = tables.iter(Table::Meta).filter(|(key, _)| key.starts_with(PREFIX));
         let rows = rows.filter_map(|(_, value)| decode(value)).filter_map(|row| Some((row.first()?.0, row)));
-        *self.rows.write() = rows.collect();
+        let rows: BTreeMap<i64, Vec<Mark>> = rows.collect();
+        let pairs = rows.values().zip(rows.values().skip(1));
+        let reversals = pairs.filter_map(|(before, row)| Some(reversal(before, row)?.0)).collect();
+        *self.index.write() = Index { rows, reversals };
         *self.confirmed.lock() = None;
     }
 
     /// The known times of revisions from `from` (inclusive) to `to` (exclusive): the first revision of each second.
     pub fn between(&self, from: i64, to: i64) -> Vec<Moment> {
-        let rows = self.rows.read();
-        let marks = trusted(&rows).skip_while(|mark| mark.0 < from).take_while(|mark| mark.0 < to);
+        let marks = self.trusted(|index| index.period(from, to));
+        let marks = marks.into_iter().skip_while(|mark| mark.0 < from).take_while(|mark| mark.0 < to);
         marks.map(|(revision, time)| Moment { revision, time: time as i64 }).collect()
     }
 
     /// Adds earlier times that another member knows. Those that are not in ascending order are ignored.
     pub(crate) fn prepend(&self, moments: &[Moment], ops: &mut Vec<TableOp>) {
-        let mut rows = self.rows.write();
+        let rows = &mut self.index.write().rows;
         let first = rows.values().flatten().find(|mark| mark.1 != 0).copied().unwrap_or((i64::MAX, u64::MAX));
         let (mut earlier, mut before) = (BTreeMap::new(), Mark::default());
         for mark in moments.iter().map(|moment| (moment.revision, moment.time.max(0) as u64)) {
@@ -158,12 +190,14 @@ impl Times {
             }
         }
         ops.extend(earlier.iter().map(|(first, row)| write(*first, Some(row))));
-        rows.append(&mut earlier);
+        rows.extend(earlier);
     }
+}
 
+impl Index {
     /// The last known time. Each row has at least one.
-    fn last(&self) -> u64 {
-        self.rows.read().values().next_back().map_or(0, |row| last_time(row))
+    fn last_time(&self) -> u64 {
+        self.rows.values().next_back().map_or(0, |row| last_time(row))
     }
 }
 
@@ -176,26 +210,26 @@ pub(crate) struct LogClock {
 impl LogClock {
     /// Continues after the last known time.
     pub fn new(times: &Times) -> Self {
-        Self { last: times.last() }
+        Self { last: times.index.read().last_time() }
     }
 
     /// Handles the timestamp of an entry that made a revision; 0 if it has none.
     pub fn note(&mut self, times: &Times, revision: i64, time: u64, ops: &mut Vec<TableOp>) {
-        let pending = times.pending(&times.rows.read());
+        let pending = times.pending(&times.index.read().rows);
         if let Some(pending) = pending.filter(|pending| pending.0 == revision - 1) {
-            let mut rows = times.rows.write();
+            let rows = &mut times.index.write().rows;
             if rows.is_empty() {
                 // The revision may be much older than the time at which it was first seen, so it is also recorded with
                 // time 0 (unknown). That matters once earlier times are copied from another member.
-                add(&mut rows, (pending.0, 0));
+                add(rows, (pending.0, 0));
             }
-            ops.push(add(&mut rows, pending));
+            ops.push(add(rows, pending));
             self.last = pending.1;
         }
         if time == 0 {
-            let mut rows = times.rows.write();
+            let rows = &mut times.index.write().rows;
             if rows.values().next_back().and_then(|row| row.last()).is_some_and(|last| last.1 != 0) {
-                ops.push(add(&mut rows, (revision, 0)));
+                ops.push(add(rows, (revision, 0)));
             }
             return;
         }
@@ -203,18 +237,22 @@ impl LogClock {
             self.last = time;
             let row = vec![(revision, time)];
             ops.push(write(revision, Some(&row)));
-            times.rows.write().insert(revision, row);
+            let mut index = times.index.write();
+            index.rows.insert(revision, row);
+            index.reversals.insert(revision);
         } else if time >= self.last.saturating_add(MARK_MILLIS) {
-            let (mut rows, mut first) = (times.rows.write(), revision);
+            let Index { rows, reversals } = &mut *times.index.write();
+            let mut first = revision;
             // Timestamps from members with different clocks alternate. The recorded times follow the clock that is
             // ahead; otherwise each switch would add a row.
-            if let Some(reversal) = interleaved(&rows, time).filter(|_| is_reversal(time, self.last)) {
+            if let Some(reversal) = interleaved(rows, time).filter(|_| is_reversal(time, self.last)) {
                 (first, self.last) = reversal;
                 ops.extend(rows.split_off(&first).into_keys().map(|first| write(first, None)));
+                reversals.split_off(&first);
             }
             if time >= self.last.saturating_add(MARK_MILLIS) {
                 self.last = time;
-                ops.push(add(&mut rows, (first, time)));
+                ops.push(add(rows, (first, time)));
             }
         }
     }
@@ -226,11 +264,15 @@ impl LogClock {
 }
 
 impl Times {
-    /// Removes rows that are not needed for revisions from `revision` on.
+    /// Removes rows that are not needed for revisions from `revision` on. If they are many, later calls remove the rest.
     pub(crate) fn forget_before(&self, revision: i64, ops: &mut Vec<TableOp>) {
-        let mut rows = self.rows.write();
-        while rows.keys().nth(1).is_some_and(|next| *next <= revision) {
+        let Index { rows, reversals } = &mut *self.index.write();
+        for _ in 0..ROWS_FORGOTTEN_AT_ONCE {
+            if rows.keys().nth(1).is_none_or(|next| *next > revision) {
+                break;
+            }
             let Some((first, _)) = rows.pop_first() else { break };
+            reversals.remove(&first);
             ops.push(write(first, None));
         }
     }
@@ -268,22 +310,22 @@ fn interleaved(rows: &BTreeMap<i64, Vec<Mark>>, time: u64) -> Option<Mark> {
     repeated.filter_map(reversal_at).find(|(_, high)| high.abs_diff(time) <= TOLERANCE_MILLIS)
 }
 
-/// All (revision, time) pairs, with time 0 where a clock may have been wrong. They are only copied if the times go
-/// backwards somewhere.
-fn trusted(rows: &BTreeMap<i64, Vec<Mark>>) -> Box<dyn Iterator<Item = Mark> + '_> {
-    let marks = rows.values().flatten().copied();
-    if rows.values().zip(rows.values().skip(1)).all(|(before, row)| reversal(before, row).is_none()) {
-        return Box::new(marks);
+/// The pairs of the rows with these keys. The writer may have the lock in between, but not after the last row.
+fn copy(index: &mut RwLockReadGuard<'_, Index>, keys: RangeInclusive<i64>) -> Vec<Mark> {
+    let (mut from, to) = keys.into_inner();
+    let mut marks = Vec::new();
+    loop {
+        let mut rows = index.rows.range(from..=to);
+        marks.extend(rows.by_ref().take(ROWS_COPIED_AT_ONCE).flat_map(|(_, row)| row));
+        let Some((next, _)) = rows.next() else { return marks };
+        from = *next;
+        RwLockReadGuard::bump(index);
     }
-    let mut marks: Vec<Mark> = marks.collect();
-    clear_contradicted(&mut marks);
-    marks.dedup_by_key(|mark| mark.1);
-    Box::new(marks.into_iter())
 }
 
 /// Removes the times of revisions after `revision`.
 pub(crate) fn end_at(tables: &Tables, revision: i64) -> Vec<TableOp> {
-    let rows = Times::of(tables).rows.into_inner().into_iter();
+    let rows = Times::of(tables).index.into_inner().rows.into_iter();
     let shortened = |(first, mut row): (i64, Vec<Mark>)| {
         row.truncate(row.iter().position(|mark| mark.0 > revision)?);
         Some(write(first, Some(&row).filter(|row| !row.is_empty())))
@@ -291,7 +333,13 @@ pub(crate) fn end_at(tables: &Tables, revision: i64) -> Vec<TableOp> {
     rows.filter_map(shortened).collect()
 }
 
+/// Removes the rows that contain times from a clone of the tables, without visiting them.
+pub(crate) fn remove(tables: &mut Tables) {
+    tables.remove_prefix(Table::Meta, PREFIX);
+}
+
 /// The keys of the tables' rows that contain times.
+#[cfg(test)]
 pub(crate) fn rows(tables: &Tables) -> Vec<Bytes> {
     tables.iter(Table::Meta).map(|(key, _)| key).filter(|key| key.starts_with(PREFIX)).cloned().collect()
 }
@@ -333,6 +381,7 @@ mod tests {
     use super::*;
 
     const NOW: u64 = 100_000_000;
+    const DAY: u64 = 86_400_000;
 
     /// The times, the clock that updates them, and the tables that a restart would load.
     #[derive(Default)]
@@ -370,13 +419,94 @@ mod tests {
         assert_eq!((times.time_of(6), times.time_of(5_000)), (1_001_000, 1_249_000));
         assert_eq!((times.revision_at(999_999), times.revision_at(1_000_999)), (None, Some(2)));
         assert_eq!((times.revision_at(1_001_000), times.revision_at(2_000_000)), (Some(6), Some(i64::MAX)));
-        assert_eq!(times.rows.read().len(), 4);
+        assert_eq!(times.index.read().rows.len(), 4);
         let mut ops = Vec::new();
         times.forget_before(600, &mut ops);
         assert_eq!((ops.len(), times.revision_at(1_010_000)), (2, None));
         assert!(times.time_of(600) > 0);
         ops.into_iter().for_each(|op| world.tables.apply(op));
         assert_eq!(rows(&world.tables).len(), 2);
+    }
+
+    /// Makes revisions at random intervals of up to `max_millis`, with a clock that is wrong now and then. Returns the time.
+    fn write_with_wrong_clocks(world: &mut World, rng: &mut Rng, max_millis: u64) -> u64 {
+        let mut now = 1000 * DAY;
+        let mut offset = 0;
+        for revision in 2..3000 {
+            now += if rng.chance(3) { rng.below(5 * DAY) } else { rng.below(max_millis) };
+            if rng.chance(4) {
+                let error = [20_000, 600_000, DAY / 3, 9 * DAY][rng.below(4) as usize] as i64;
+                offset = [error, -error][rng.below(2) as usize];
+            } else if rng.chance(100) {
+                offset = 0;
+            }
+            world.note(revision, if rng.chance(30) { 0 } else { now.saturating_add_signed(offset) });
+        }
+        now
+    }
+
+    #[test]
+    fn a_window_of_the_times_gives_the_same_answers_as_all_of_them() {
+        for seed in 0..60 {
+            let mut world = World::default();
+            let mut rng = Rng::new(seed);
+            let end = write_with_wrong_clocks(&mut world, &mut rng, [4_000, 600_000, DAY / 4][seed as usize % 3]);
+            if seed % 2 == 0 {
+                world.restart();
+            }
+            let times = &world.times;
+            let all: Vec<Mark> = times.index.read().rows.values().flatten().copied().collect();
+            let mut trusted = all.clone();
+            clear_contradicted(&mut trusted);
+            trusted.dedup_by_key(|mark| mark.1);
+            for _ in 0..100 {
+                let (from, made) = all[rng.below(all.len() as u64) as usize];
+                let time = made + rng.below(3) * rng.below(DAY);
+                assert_eq!(times.revision_at(time), made_by(trusted.iter().copied(), time), "seed {seed}, {time}");
+
+                let now = end - rng.below(2) * rng.below(20 * DAY);
+                let expected = trusted_at(&all, time, now).and_then(|marks| {
+                    untimed_at(marks.iter().copied(), time).map_or_else(|| Ok(made_by(marks, time)), Err)
+                });
+                assert_eq!(times.resolve(time, now), expected, "seed {seed}, {time} at {now}");
+
+                let to = from + rng.below(300) as i64;
+                let found = times.between(from, to).into_iter().map(|moment| (moment.revision, moment.time as u64));
+                let expected = trusted.iter().copied().filter(|mark| (from..to).contains(&mark.0));
+                assert!(found.eq(expected), "seed {seed}, {from}..{to}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_lookup_reads_only_the_times_around_it() {
+        const MINUTE: u64 = 60_000;
+        let mut world = World::default();
+        for revision in 2..100_000 {
+            let error = if revision == 50_000 { 10 * MINUTE } else { 0 };
+            world.note(revision, NOW + revision as u64 * MINUTE - error);
+        }
+        let read_for =
+            |revision: u64| world.times.trusted(|_| (NOW + revision * MINUTE, NOW + revision * MINUTE)).len();
+        for revision in [0, 20_000, 60_000, 200_000] {
+            assert!(read_for(revision) <= 3 * MARKS_IN_ROW, "{revision}");
+        }
+        assert!(read_for(50_000) <= (2 * DAY / MINUTE) as usize + 3 * MARKS_IN_ROW);
+        assert_eq!(world.times.between(0, 90_000).last().map(|moment| moment.revision), Some(89_999));
+        assert!(world.times.between(0, 90_000).is_sorted_by(|one, next| one.revision < next.revision));
+    }
+
+    #[test]
+    fn many_rows_are_forgotten_over_several_calls() {
+        let times = Times::default();
+        let count = ROWS_FORGOTTEN_AT_ONCE as i64 + 11;
+        times.index.write().rows.extend((1..=count).map(|first| (first, vec![(first, first as u64 * 1000)])));
+        let removed = [(); 3].map(|()| {
+            let mut ops = Vec::new();
+            times.forget_before(count, &mut ops);
+            ops.len()
+        });
+        assert_eq!(removed, [ROWS_FORGOTTEN_AT_ONCE, 10, 0]);
     }
 
     #[test]
@@ -499,7 +629,7 @@ mod tests {
             let (mut world, mut rng) = (World::default(), Rng::new(1));
             (2..20_000).for_each(|at| world.note(at, NOW + at as u64 * 100 + rng.below(clocks) * skew));
             world.restart();
-            let marks = world.times.rows.read().values().flatten().count();
+            let marks = world.times.index.read().rows.values().flatten().count();
             assert!((1_500..2_500).contains(&marks), "{clocks} clocks, {skew} ms apart: {marks} marks");
             let found = world.times.resolve(NOW + 1_700_000, NOW + 2_000_000);
             assert_eq!(

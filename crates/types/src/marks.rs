@@ -125,6 +125,12 @@ pub fn clear_contradicted(marks: &mut [Mark]) {
     }
 }
 
+/// The earliest and the latest time that [`clear_contradicted`] may clear because of a reversal from `high` to `low`. Of the
+/// times outside, it needs only the nearest one on each side.
+pub fn disputed_period(high: u64, low: u64) -> (u64, u64) {
+    (low.min(high.saturating_sub(SEARCHED_MILLIS)), high.saturating_add(SEARCHED_MILLIS))
+}
+
 /// The marks after [`clear_contradicted`], for finding the revision at `time`. `now` counts as the last recorded time.
 ///
 /// # Errors
