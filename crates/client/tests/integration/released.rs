@@ -1,4 +1,4 @@
-//! The public items of the released `dolmen-client` (up to 0.3.0), used as a program would use them. If this file no longer
+//! The public items of the released `dolmen-client` (up to 0.4.0), used as a program would use them. If this file no longer
 //! compiles, neither does such a program: keep the old item, as an alias if need be. Only ever add to this file.
 //!
 //! The messages' fields are listed in `crates/server/tests/outside/released`.

@@ -1,10 +1,12 @@
-//! Continues and reverts undo runs that a release made on etcd. `make-etcd-undo-sample.sh` shows how.
+//! Continues and reverts undo runs that a release made on etcd. `make-etcd-undo-sample.sh` and
+//! `make-revision-undo-sample.sh` show how.
 
 use std::process::Command;
 
 use dolmen_harness::go::GoBinary;
+use serde_json::json;
 
-use super::sample::{Sample, said};
+use super::sample::{IDENTITY, Sample, said};
 
 const ARCHIVE: &str = "etcd-undo.tar.gz";
 
@@ -44,4 +46,21 @@ fn runs_continue_and_revert_after_a_migration() {
     let mut sample = Sample::from_archive(ARCHIVE);
     sample.start("--data-dir=data");
     continue_and_revert(&sample);
+}
+
+#[test]
+fn runs_from_etcds_revisions_are_listed_and_revert_after_a_restore() {
+    const OF_ONE_KEY: i64 = 6;
+    const OF_TWO_NAMESPACES: i64 = 9;
+    let mut sample = Sample::from_archive("revision-undo.tar.gz");
+    sample.text(&format!("utl snapshot restore snapshot.db --data-dir=data {IDENTITY}"));
+    sample.start("--data-dir=data");
+    let runs = sample.json("ctl undo list");
+    assert_eq!(runs.iter().map(|run| run["ended"] == true).collect::<Vec<_>>(), [true, false]);
+    assert_eq!(runs[1]["command"], json!(["undo", "--at=rev:5", "--namespace=a", "--namespace=b"]));
+    assert_eq!(sample.text("ctl get / --prefix --print-value-only"), "restored\nvalue");
+
+    sample.undo(&format!("--revert={OF_ONE_KEY}"));
+    sample.undo(&format!("--revert={OF_TWO_NAMESPACES} --wait=0s --watch=0s"));
+    assert_eq!(sample.text("ctl get / --prefix"), "");
 }

@@ -140,9 +140,16 @@ fn exit_codes() {
     damage(&sample.path("data/member/store/MANIFEST"));
     damage(&sample.path("plain/chunk"));
     check("exit", |line| {
-        let code = output_of(&mut sample.command(line)).status.code();
+        let (variable, line) = leading_variable(line);
+        let code = output_of(sample.command(line).envs(variable)).status.code();
         move |expected: &str| code.is_some_and(|code| code.to_string() == expected)
     });
+}
+
+/// Splits `NAME=VALUE` off a command line that begins with it.
+fn leading_variable(line: &str) -> (Option<(&str, &str)>, &str) {
+    let split = line.split_once(' ').and_then(|(first, rest)| Some((first.split_once('=')?, rest)));
+    split.map_or((None, line), |(variable, rest)| (Some(variable), rest))
 }
 
 /// Overwrites a file, or all files below a folder.
@@ -181,6 +188,7 @@ fn member() -> Sample {
 #[test]
 fn json_fields() {
     let (running, stopped) = (member(), Sample::unpack());
+    stopped.text("utl backup --repo=/proc/self/cwd/plain export latest snapshot.db");
     check("json", |line| {
         let sample = if line.starts_with("ctl ") { &running } else { &stopped };
         let values = match line.strip_prefix("ctl undo ").and_then(|rest| rest.strip_suffix(" --apply")) {

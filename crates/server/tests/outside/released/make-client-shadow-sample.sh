@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Makes the directories of a member and of its client shadow, which has a gap and was killed, and the shadow's backups.
-# shadow.rs opens them.
+# Makes the directories of a member and of its client shadow, which has a gap and was killed, the shadow's backups, and
+# the record by which commands find it. shadow.rs opens them. Needs root.
 #
 #     make-client-shadow-sample.sh DOLMEN OUTPUT.tar.gz
 set -euo pipefail
@@ -14,6 +14,9 @@ cd "$folder"
 member=$!
 trap 'kill "$member" "${shadow-}" 2>/dev/null || true; rm -rf "$folder"' EXIT
 
+# This folder stands for the machine's files.
+export DOLMEN_HOST_ROOT=host
+mkdir -p host/run
 export ETCDCTL_ENDPOINTS=unix://client:0 ETCDCTL_DIAL_TIMEOUT=30s ETCDCTL_COMMAND_TIMEOUT=30s
 ctl() { "$dolmen" ctl "$@"; }
 catch_up() { until ETCDCTL_ENDPOINTS=http://127.0.0.1:12397 ctl get /key; do sleep 1; done; }
@@ -43,4 +46,4 @@ wait "$shadow" || true
 ctl put /key missed
 kill "$member"
 wait "$member" || true
-tar --sparse --sort=name --owner=0 --group=0 --numeric-owner -cf - backups data shadow | gzip -9 -n >"$output"
+tar --sparse --sort=name --owner=0 --group=0 --numeric-owner -cf - backups data host shadow | gzip -9 -n >"$output"

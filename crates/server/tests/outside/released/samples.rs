@@ -15,6 +15,7 @@ const RELEASES: &[Release] = &[
     Release { archive: "samples-0.1.0c.tar.gz", hash: 1_952_382_921, lease: "30a3a2bc3f6f5408" },
     Release { archive: "samples-0.2.0.tar.gz", hash: 1_265_595_182, lease: "30a3a2c5444bac08" },
     Release { archive: "samples-0.3.0.tar.gz", hash: 400_751_255, lease: "30a3a2cc6d5d4b08" },
+    Release { archive: "samples-0.4.0.tar.gz", hash: 3_103_960_945, lease: "30a3a2cfe9998e08" },
 ];
 
 /// The last revision of the samples.

@@ -1,10 +1,16 @@
 //! Resumes the samples of shadows. `make-shadow-sample.sh` and `make-client-shadow-sample.sh` show how they were made.
 
+use std::fs::File;
+use std::os::unix::fs::{MetadataExt, symlink};
+
 use dolmen_harness::process::{Process, READY};
 use dolmen_harness::{member, ports, wait};
 use serde_json::{Value, json};
 
-use super::sample::{IDENTITY, Sample, TIMEOUT, output_of, said};
+use super::sample::{CLIENT_SOCKET, IDENTITY, Sample, TIMEOUT, output_of, said};
+
+/// Client shadows with their backups.
+const WITH_BACKUPS: [&str; 2] = ["client-shadow-0.3.0.tar.gz", "client-shadow-0.4.0.tar.gz"];
 
 #[test]
 fn a_shadow_resumes_with_its_history_and_its_report() {
@@ -65,8 +71,13 @@ fn a_client_shadow_resumes_with_its_history_and_its_gap() {
 
 #[test]
 fn a_client_shadow_continues_its_report_and_its_backups() {
+    WITH_BACKUPS.into_iter().for_each(check_report_and_backups);
+}
+
+fn check_report_and_backups(archive: &str) {
     const REPOSITORY: &str = "/proc/self/cwd/backups";
-    let (mut sample, [address]) = (Sample::from_archive("client-shadow-0.3.0.tar.gz"), ports::free());
+    let mut sample = Sample::from_archive(archive);
+    let [address] = ports::free();
     sample.start("--data-dir=data");
     let mut command = sample.command(&format!(
         "shadow --endpoints=unix://client:0 --data-dir=shadow -- --listen-client-urls=http://{address} \
@@ -92,8 +103,12 @@ fn a_client_shadow_continues_its_report_and_its_backups() {
 
 #[test]
 fn the_backups_of_a_client_shadow_restore_on_both_sides_of_its_gap() {
+    WITH_BACKUPS.into_iter().for_each(check_restores_around_the_gap);
+}
+
+fn check_restores_around_the_gap(archive: &str) {
     const BACKUP: &str = "utl backup --repo=/proc/self/cwd/backups";
-    let mut sample = Sample::from_archive("client-shadow-0.3.0.tar.gz");
+    let mut sample = Sample::from_archive(archive);
     sample.text(&format!("{BACKUP} verify --all"));
     let in_gap = sample.run_as("", &format!("{BACKUP} restore --at=rev:3 --plan"));
     assert!(!in_gap.status.success() && said(&in_gap).contains("there is a gap"), "{in_gap:?}");
@@ -105,4 +120,44 @@ fn the_backups_of_a_client_shadow_restore_on_both_sides_of_its_gap() {
         assert_eq!(sample.text("ctl get / --prefix"), keys);
         sample.kill();
     }
+}
+
+/// The record of 0.4.0's shadow without its extension, which is also the directory of its socket.
+const REGISTRATION: &str = "host/run/dolmen-shadow-root/a430be02c4bd";
+
+/// A shadow of the release may still run when its commands are upgraded.
+#[test]
+fn a_command_finds_a_shadow_by_the_record_of_a_release() {
+    let mut sample = Sample::from_archive("client-shadow-0.4.0.tar.gz");
+    sample.start("--data-dir=data");
+    // Today's shadow stands in for the release's. Its own record goes where the command does not look.
+    std::fs::create_dir_all(sample.path("elsewhere/tmp")).expect("a folder");
+    let [address] = ports::free();
+    let mut command = sample.command(&format!(
+        "shadow --endpoints=unix://client:0 --data-dir=shadow -- --listen-client-urls=http://{address},unix://shadow:0"
+    ));
+    command.env("DOLMEN_HOST_ROOT", "elsewhere");
+    let mut shadow = Process::spawn(&mut command, &sample.path("shadow.log")).expect("it starts");
+    shadow.wait_for_log(TIMEOUT, READY).unwrap_or_else(|why| panic!("{why}"));
+    symlink(sample.path("shadow:0"), sample.path(REGISTRATION).join("socket")).expect("a link");
+
+    // A record counts only in its own network namespace, and while it is locked.
+    let path = sample.path(REGISTRATION).with_extension("json");
+    let mut record: Value = serde_json::from_slice(&std::fs::read(&path).expect("a record")).expect("JSON");
+    record["network_namespace"] = std::fs::metadata("/proc/self/ns/net").expect("a namespace").ino().into();
+    std::fs::write(&path, record.to_string()).expect("writable");
+    std::fs::create_dir_all(sample.path("host/etc")).expect("a folder");
+    let settings = format!("ETCD_ADVERTISE_CLIENT_URLS=unix://{CLIENT_SOCKET}\n");
+    std::fs::write(sample.path("host/etc/etcd.env"), settings).expect("writable");
+    let report = || {
+        let mut command = sample.command("shadow report -w json --dial-timeout=60s --command-timeout=60s");
+        let output = output_of(command.env("DOLMEN_HOST_ROOT", "host"));
+        serde_json::from_slice::<Value>(&output.stdout).map_err(|_| said(&output))
+    };
+    assert!(report().is_err(), "the record of a killed shadow is used");
+
+    let locked = File::open(&path).expect("a record");
+    locked.lock().expect("a lock");
+    let report = report().expect("a report");
+    assert_eq!(report["gaps"], json!([{"after": "2", "before": "4"}]));
 }
