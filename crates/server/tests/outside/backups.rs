@@ -1,5 +1,6 @@
 //! A member that backs itself up, and what is left when it is gone.
 
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Instant;
@@ -683,8 +684,7 @@ fn a_label_goes_to_every_repository_or_is_an_error() {
     let now = |label| tool(&["backup", "now", "--endpoints", &endpoint, "--label", label]);
     let has = |repo: &str, label| tool(&["utl", "restore", label, "--repo", repo, "--plan"]).status.success();
     assert!(now("one").status.success() && repos.iter().all(|repo| has(repo, "one")));
-    let chunks = Path::new(&repos[1]).join("chunk");
-    std::fs::remove_dir_all(&chunks).and_then(|()| std::fs::write(&chunks, "")).expect("replaced by a file");
+    make_unwritable(&repos[1]);
     let failed = now("two");
     assert!(!failed.status.success() && String::from_utf8_lossy(&failed.stderr).contains("1 of 2"), "{failed:?}");
     assert!(has(&repos[0], "two"));
@@ -702,10 +702,6 @@ fn etcdctl_names_each_labelled_base_and_needs_only_the_first_repository() {
     let [down] = crate::ports::free();
     let endpoints = format!("--endpoints={down},{}", server.client[0].address);
     let now = |label| ["ctl", endpoints.as_str(), "backup", "now", "--label", label, "-w", "json"];
-    let damage = |repo: &str| {
-        let chunks = Path::new(repo).join("chunk");
-        std::fs::remove_dir_all(&chunks).and_then(|()| std::fs::write(&chunks, "")).expect("replaced by a file");
-    };
 
     let made = json(&now("one"));
     assert_eq!(made["id"], made["repositories"][0]["base"]["id"]);
@@ -716,17 +712,51 @@ fn etcdctl_names_each_labelled_base_and_needs_only_the_first_repository() {
         assert!(released.status.success(), "{released:?}");
     }
 
-    damage(&repos[1]);
+    make_unwritable(&repos[1]);
     let partly = tool(&now("two"));
     assert!(partly.status.success() && String::from_utf8_lossy(&partly.stderr).contains("1 of 3"), "{partly:?}");
     let made: serde_json::Value = serde_json::from_slice(&partly.stdout).expect("JSON");
     let [second, third] = [1, 2].map(|at| &made["repositories"][at]);
     assert!(second["base"].is_null() && second["error"] != "" && third["base"]["label"] == "two", "{made}");
 
-    damage(&repos[0]);
+    make_unwritable(&repos[0]);
     let failed = tool(&now("three"));
     assert_eq!((failed.status.code(), failed.stdout.len()), (Some(1), 0), "{failed:?}");
     assert!(String::from_utf8_lossy(&failed.stderr).contains("third keeps "), "{failed:?}");
+}
+
+/// Scripts depend on each of these codes: see `docs/reference/versions.md`.
+#[test]
+fn the_exit_code_of_a_labelled_backup_depends_on_the_spelling_only_if_a_further_repository_fails() {
+    let scratch = tempfile::tempdir().expect("a directory");
+    let repos = ["first", "second"].map(|name| scratch.path().join(name).display().to_string());
+    let both = repos.join(",");
+    let server = start_cluster(scratch.path(), &[Port::free()], |_| vec!["--backup-repo", &both]).remove(0);
+    wait_for_backup(&server);
+    let codes = |server: &Server, flags: &[&str]| {
+        [("dolmen", None), ("dolmen", Some("ctl")), ("etcdctl", None)].map(|(program, tool)| {
+            let mut command = Command::new(env!("CARGO_BIN_EXE_dolmen"));
+            command.arg0(program).args(tool).args(["backup", "now", "--label", "kept"]).args(flags);
+            command.arg(format!("--endpoints={}", server.client[0].address));
+            command.output().expect("the binary starts").status.code().expect("it exits")
+        })
+    };
+    assert_eq!(codes(&server, &[]), [0, 0, 0]);
+
+    make_unwritable(&repos[1]);
+    assert_eq!(codes(&server, &[]), [1, 0, 0]);
+    assert_eq!(codes(&server, &["--repo", &repos[0]]), [0, 0, 0]);
+    assert_eq!(codes(&server, &["--repo", &repos[1]]), [1, 1, 1]);
+
+    make_unwritable(&repos[0]);
+    assert_eq!(codes(&server, &[]), [1, 1, 1]);
+    assert_eq!(codes(&Server::start(), &[]), [10, 10, 10], "a member without a repository");
+}
+
+/// Replaces the folder of a repository's chunks by a file.
+fn make_unwritable(repo: &str) {
+    let chunks = Path::new(repo).join("chunk");
+    std::fs::remove_dir_all(&chunks).and_then(|()| std::fs::write(&chunks, "")).expect("replaced by a file");
 }
 
 #[test]
