@@ -91,6 +91,7 @@ fn member() {
         bootstrap: Bootstrap::New { members: vec![member] },
         machine: dolmen_machine::Config::default(),
         wal: Default::default(),
+        is_unsynced: false,
     };
     let config = dolmen_node::Config {
         member_id: id,

@@ -241,8 +241,7 @@ fn plan(current: Version, target: Version, newest: Version) -> Result<Vec<Versio
 /// The oldest release that can read the log since the last snapshot, but at least 3.5. Only one type of entry requires
 /// a newer one; it exists to test downgrades.
 fn min_version_for_log(disk: &dyn Disk, dir: &Path) -> Result<Version, WalError> {
-    let last = Wal::snapshots(disk, dir)?.pop().unwrap_or_default();
-    let recovered = Wal::read(disk, dir, last.position())?;
+    let (_, recovered) = Wal::read_etcd_log(disk, dir)?;
     let mut newest = Version::V3_5;
     for entry in recovered.entries.iter().filter(|entry| entry.r#type == EntryType::EntryNormal as i32) {
         if let Ok(request) = dolmen_machine::decode_request(&entry.data)

@@ -23,7 +23,7 @@ use dolmen_machine::{Member, Membership};
 use dolmen_proto::raftpb::{ConfChange, ConfState, Entry, EntryType, HardState, SnapshotMetadata};
 use dolmen_proto::walpb;
 use dolmen_types::{ClusterId, LogPosition, MemberId, Revision, hex_id};
-use dolmen_wal::{FOUNDING_VOTE, Metadata, Wal, WalError, WalOptions};
+use dolmen_wal::{FOUNDING_VOTE, Location, Metadata, Wal, WalError, WalOptions};
 use prost::Message;
 use serde_json::{Value, json};
 
@@ -399,17 +399,18 @@ pub(crate) fn conf_state(bootstrap: &Bootstrap) -> ConfState {
 /// Creates the log: one committed configuration change per member, and a snapshot record that the database contains
 /// them.
 fn make_log(disk: &Arc<dyn Disk>, bootstrap: &Bootstrap, dir: &Path, options: WalOptions) -> Result<(), RestoreError> {
-    let parent = parent_of(dir);
-    disk.create_dir_all(parent).doing("create", parent)?;
+    // The parent of a separate log directory may be closed to this user.
+    let location = Location::new(dir, dir);
+    disk.create_dir_all(dir).doing("create", dir)?;
     // WAL slot files left over from an earlier log do not apply to this one.
-    Wal::remove_slots(&**disk, dir)?;
+    Wal::remove_slots(&**disk, location.clone())?;
     let (metadata, base, state) = log_start(bootstrap);
-    let mut wal = Wal::create(disk.clone(), dir, metadata, options)?;
+    let mut wal = Wal::create(disk.clone(), location.clone(), metadata, options)?;
     let entries: Vec<Entry> = bootstrap.members.values().zip(1..).map(first_entry).collect();
     wal.append(Some(&state), &entries)?;
     wal.append_snapshot(&base)?;
     wal.close()?;
-    Ok(Wal::remove_slots(&**disk, dir)?)
+    Ok(Wal::remove_slots(&**disk, location)?)
 }
 
 fn write_all(file: &dyn DiskFile, pieces: &[(u64, Bytes)], path: &Path) -> Result<(), DiskError> {

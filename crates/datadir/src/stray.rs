@@ -50,8 +50,8 @@ fn is_unused(disk: &Arc<dyn Disk>, layout: &Layout, db: &Path) -> Option<bool> {
     let config = dolmen_machine::Config::default();
     let stored =
         OfflineMember::open(disk, parent_of(&layout.member), Some(&layout.wal), config).ok()?.machine.applied();
-    let from = Wal::newest_mark(&**disk, &layout.wal, stored).ok()??;
-    let log = Wal::read(&**disk, &layout.wal, from.position()).ok()?;
+    let from = Wal::newest_mark(&**disk, layout.log(), stored).ok()??;
+    let log = Wal::read(&**disk, layout.log(), from.position()).ok()?;
     // A database that is ahead of the log came from elsewhere.
     let last = log.entries.last().map_or(from.position(), Entry::position).index;
     let since = log.entries.iter().filter(|entry| entry.position().index > stored);

@@ -106,15 +106,24 @@ pub fn is_forced_at_next_start(disk: &dyn Disk, layout: &Layout) -> Result<bool,
 pub fn accept_incomplete_log(disk: &dyn Disk, layout: &Layout) -> Result<bool, StartError> {
     let _lock = lock(disk, layout)?;
     let marker = Marker::new(disk, layout);
-    // A `--force-new-cluster` left over from an earlier start does not mean that the operator accepts losing writes.
-    let is_left_in_place = marker.flag_used().is_set()? && !marker.is_set()?;
-    if is_left_in_place || !Wal::is_incomplete(disk, &layout.wal)? {
+    if marker.is_flag_left_in_place()? || !Wal::is_incomplete(disk, layout.log())? {
         return Ok(false);
     }
     marker.update(true)?;
     marker.incomplete().set()?;
-    Wal::remove_slots(disk, &layout.wal)?;
+    Wal::remove_slots(disk, layout.log())?;
     Ok(true)
+}
+
+/// Returns whether a member may start from a log that is older than its store, because it is about to continue alone.
+/// The marker is set before the log is brought to the store's position, for the same reason as in
+/// [`accept_incomplete_log`]. `has_flag`: this start has `--force-new-cluster`.
+pub(crate) fn accept_older_log(disk: &dyn Disk, layout: &Layout, has_flag: bool) -> Result<bool, StartError> {
+    let marker = Marker::new(disk, layout);
+    if has_flag && !marker.is_flag_left_in_place()? {
+        marker.update(true)?;
+    }
+    marker.is_set()
 }
 
 /// Whether [`accept_incomplete_log`] has accepted the loss of the log's last entries, and the member is not yet the
@@ -149,6 +158,12 @@ impl<'a> Marker<'a> {
     /// Marks that the last start had `--force-new-cluster`.
     pub(crate) fn flag_used(&self) -> Self {
         Self { disk: self.disk, dir: self.dir.clone(), name: FLAG_USED }
+    }
+
+    /// Whether a `--force-new-cluster` would only be left over from the last start. It then does not mean that the
+    /// operator accepts losing writes.
+    fn is_flag_left_in_place(&self) -> Result<bool, StartError> {
+        Ok(self.flag_used().is_set()? && !self.is_set()?)
     }
 
     /// Marks that entries were lost, so that even a sole member begins a new timeline.
@@ -225,7 +240,7 @@ pub(crate) fn force_single_member(
     let others = state.voters.iter().chain(&state.learners).copied().filter(|id| *id != own.get());
     // There must always be a voter.
     let changes: Vec<ConfChange> = learner.then(|| promotion(own)).into_iter().chain(others.map(removal)).collect();
-    if !changes.is_empty() && !marker.is_set()? && marker.flag_used().is_set()? {
+    if !changes.is_empty() && marker.is_flag_left_in_place()? {
         let dir = marker.dir.parent().unwrap_or(&marker.dir).to_owned();
         return Err(StartError::FlagLeftInPlace { dir });
     }

@@ -10,7 +10,7 @@ use dolmen_proto::raftpb::{ConfChange, ConfState, Entry, EntryType, HardState, S
 use dolmen_proto::walpb;
 use dolmen_raft::{MemoryStorage, RawNode};
 use dolmen_types::{ClusterId, Index, LogPosition, MemberId, Term};
-use dolmen_wal::{Metadata, Wal, WalError, WalOptions};
+use dolmen_wal::{Location, Metadata, Recovered, Wal, WalError, WalOptions};
 use prost::Message;
 
 use crate::alone::{self, Marker};
@@ -40,6 +40,11 @@ impl Layout {
         let member = data_dir.join("member");
         let wal = wal_dir.map_or_else(|| member.join("wal"), Path::to_owned);
         Self { member, wal }
+    }
+
+    /// The log, with its slots in `member`: there they stay with the store, whatever happens to the log's disk.
+    pub fn log(&self) -> Location {
+        Location::new(&self.wal, &self.member)
     }
 
     /// Directory of the segmented revision log.
@@ -78,6 +83,8 @@ pub struct StartOptions {
     pub bootstrap: Bootstrap,
     pub machine: dolmen_machine::Config,
     pub wal: WalOptions,
+    /// The disk ignores syncs (`--unsafe-no-fsync`). After a power loss, the store may then be ahead of its own log.
+    pub is_unsynced: bool,
 }
 
 /// Why a member does not start. Nothing on disk has been changed, except by a first start.
@@ -118,6 +125,14 @@ pub enum StartError {
         applied.index, applied.term
     )]
     Disagree { applied: LogPosition, in_log: Term, dir: PathBuf },
+    #[error(
+        "the write-ahead log in {dir} is older than the store: it lacks entry {} of term {}, which the store has \
+         applied. It may also lack votes and acknowledged writes, so this member must not start from it. Check that the \
+         right disk is mounted or linked there. If the member's own log is lost, remove the member from the cluster and \
+         add it again with an empty data directory; without a quorum, run `dolmen rescue DATA_DIR`",
+        applied.index, applied.term
+    )]
+    OlderLog { applied: LogPosition, dir: PathBuf },
     #[error(
         "{dir} belongs to a member that was removed from its cluster, so it cannot start a new cluster: use \
          --force-new-cluster on a member that was not removed, or restore a snapshot"
@@ -195,7 +210,7 @@ pub fn start(disk: Arc<dyn Disk>, options: &StartOptions, config: Config, now: M
         if machine.applied() > Index::ZERO {
             return Err(StartError::MissingLog { applied: machine.applied(), dir: layout.wal.clone() });
         }
-        drop(Wal::create(disk.clone(), &layout.wal, metadata, options.wal)?);
+        drop(Wal::create(disk.clone(), layout.log(), metadata, options.wal)?);
     }
     let (wal, begin) = open_log(&disk, options, &config, &mut machine, now)?;
     let shared = Shared::new(
@@ -224,9 +239,8 @@ struct InitialRaftState {
     marked: Index,
 }
 
-/// Opens or creates the log, and makes sure that it and the store agree on the term of the applied index; if not, the log is
-/// brought to the store's position. Comparing only indexes is not enough: a tail that was never committed can be longer than
-/// its replacement.
+/// Opens the log, and makes sure that it has the store's position. If [`check_against_store`] accepts one that does not, it
+/// is brought there.
 fn open_log(
     disk: &Arc<dyn Disk>,
     options: &StartOptions,
@@ -238,9 +252,11 @@ fn open_log(
     let applied = machine.position();
     Wal::reload_if_low_on_space(&**disk, &layout.wal)?;
     // The newest WAL snapshot record that the store has reached. A log without one starts at zero.
-    let from = Wal::newest_mark(&**disk, &layout.wal, applied.index)?
+    let from = Wal::newest_mark(&**disk, layout.log(), applied.index)?
         .ok_or_else(|| StartError::MissingLog { applied: applied.index, dir: layout.wal.clone() })?;
-    let (mut wal, recovered) = Wal::open(disk.clone(), &layout.wal, from.position(), options.wal)?;
+    let location = if options.is_unsynced { layout.log().unverified() } else { layout.log() };
+    let accept = |log: &Recovered| check_against_store(&**disk, options, machine, from.position(), log);
+    let (mut wal, recovered) = Wal::open_if(disk.clone(), &location, from.position(), options.wal, accept)?;
     let mut hard_state = recovered.hard_state;
     let mut entries = recovered.entries;
 
@@ -262,18 +278,7 @@ fn open_log(
         wal.sync()?;
     }
 
-    let mark = from.position();
-    let in_log = match applied.index.checked_sub(mark.index) {
-        Some(0) => Some(mark.term),
-        Some(above) => entries.get(above as usize - 1).map(|entry| entry.position().term),
-        None => None,
-    };
-    if let Some(in_log) = in_log.filter(|term| *term != applied.term && Index::new(hard_state.commit) >= applied.index)
-    {
-        let applied = LogPosition { index: applied.index, term: applied.term };
-        return Err(StartError::Disagree { applied, in_log, dir: layout.wal.clone() });
-    }
-    let mut base = if in_log != Some(applied.term) {
+    let mut base = if term_at(applied.index, from.position(), &entries) != Some(applied.term) {
         // The process stopped between installing a snapshot and recording it in the log, whose entries it replaces. The
         // snapshot record is valid only with a hard state that commits it, and the log continues after both, so they
         // are written first. This member has not voted in the snapshot's term, or the log would contain that term.
@@ -320,6 +325,42 @@ fn open_log(
     hard_state.commit = hard_state.commit.max(applied.index.get());
     storage.set_hard_state(hard_state);
     Ok((wal, InitialRaftState { storage, hard_state, marked: base.position().index }))
+}
+
+/// Refuses a log that cannot be the store's. A store gets ahead of its log only by installing a snapshot: it writes a batch
+/// once the log has the batch's entries durably. Comparing only indexes is not enough, because a tail that was never
+/// committed can be longer than its replacement.
+fn check_against_store(
+    disk: &dyn Disk,
+    options: &StartOptions,
+    machine: &Machine,
+    mark: LogPosition,
+    log: &Recovered,
+) -> Result<(), StartError> {
+    let applied = LogPosition { index: machine.applied(), term: machine.applied_term() };
+    let dir = options.layout.wal.clone();
+    match term_at(applied.index, mark, &log.entries) {
+        Some(term) if term == applied.term => return Ok(()),
+        Some(in_log) if Index::new(log.hard_state.commit) >= applied.index => {
+            return Err(StartError::Disagree { applied, in_log, dir });
+        }
+        _ => {}
+    }
+    if !machine.store().log_ref().is_index_from_batch() || options.is_unsynced {
+        return Ok(());
+    }
+    if alone::accept_older_log(disk, &options.layout, options.bootstrap == Bootstrap::Alone)? {
+        return Ok(());
+    }
+    Err(StartError::OlderLog { applied, dir })
+}
+
+/// The term at `index` of a log that has these entries after `mark`.
+fn term_at(index: Index, mark: LogPosition, entries: &[Entry]) -> Option<Term> {
+    match index.checked_sub(mark.index)? {
+        0 => Some(mark.term),
+        above => entries.get(above as usize - 1).map(|entry| entry.position().term),
+    }
 }
 
 /// The hard state advanced to at least this term. In a later term, no vote has been cast.

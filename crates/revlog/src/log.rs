@@ -63,6 +63,8 @@ pub struct Log {
     term: Term,
     pub(crate) compact: Option<i64>,
     pub(crate) durability: Durability,
+    /// The raft index at which the active file began when the log was opened, or that of the last installation since.
+    base_index: Index,
     /// Main revision of the first record of an unfinished batch, of which parts have been appended; 0 between batches.
     begun: i64,
     last: Option<Revision>,
@@ -235,6 +237,7 @@ impl Log {
             term: tip.term,
             compact: tip.compact,
             durability: Durability::new(tip.seq, tip.index),
+            base_index: tip.base_index,
             begun: 0,
             last: tip.last,
             active: Growing::new(tip.active, Some(tip.tail), end),
@@ -722,6 +725,11 @@ impl Log {
         self.last
     }
 
+    /// Whether a batch is known to have led to [`Log::index`]. If not, that may be the index of an installed snapshot.
+    pub fn is_index_from_batch(&self) -> bool {
+        self.index() > self.base_index
+    }
+
     /// The raft index up to which everything survives a power loss; the raft log can be released up to there.
     pub fn durable_index(&self) -> Index {
         self.durability.durable_index()
@@ -818,6 +826,7 @@ impl Log {
         self.discard(Box::new(old_tables));
         (self.term, self.compact, self.begun) = (replacement.term, replacement.compact, 0);
         self.durability = Durability::new(FIRST_SEQ, replacement.index);
+        self.base_index = replacement.index;
         self.last = replacement.last;
         (self.jobs.is_log_job_running, self.jobs.pending_since) = (false, None);
         self.early.clear();

@@ -36,6 +36,8 @@ pub(crate) struct Tip {
     pub tail: Tail,
     pub tables: Tables,
     pub seq: u64,
+    /// The raft index of its checkpoint.
+    pub base_index: Index,
     pub index: Index,
     pub term: Term,
     pub compact: Option<i64>,
@@ -170,6 +172,7 @@ fn create(store: &Store) -> Result<(Manifest, Tip), Error> {
         tail,
         tables: Tables::default(),
         seq: FIRST_SEQ,
+        base_index: Index::ZERO,
         index: Index::ZERO,
         term: Term::ZERO,
         compact: None,
@@ -205,7 +208,8 @@ fn read_active(store: &Store, manifest: &Manifest, sealed: &mut Vec<Segment>) ->
     }
     tail.remap(&active)?;
     let Stamp { seq, index, term, compact, .. } = kept.stamp;
-    Ok(Tip { active: Arc::new(active), tail, tables, seq, index, term, compact, last_compaction, last, record_bytes })
+    let base_index = kept.frames.first().map_or(index, |checkpoint| checkpoint.stamp.index);
+    Ok(Tip { active: Arc::new(active), tail, tables, seq, base_index, index, term, compact, last_compaction, last, record_bytes })
 }
 
 /// The last compaction recorded in the active file. `sealed`: the last main revision of the sealed segments. Those may

@@ -25,6 +25,15 @@ pub enum WalError {
         if *is_incomplete { RESCUE } else { "" }
     )]
     Corrupt { file: PathBuf, offset: u64, index: Index, what: String, is_incomplete: bool },
+    /// The slots prove that this is not the log that the member has written.
+    #[error(
+        "the log in {} is not the one that this member has written: {what}. It may lack votes and acknowledged writes, \
+         so this member must not start from it. Check that the right disk is mounted or linked there. If the member's \
+         own log is lost, remove the member from the cluster and add it again with an empty data directory; without a \
+         quorum, run `dolmen rescue DATA_DIR`",
+        dir.display()
+    )]
+    Replaced { dir: PathBuf, what: String },
     /// Another process has the log open.
     #[error("{} is locked: another process uses this data directory; stop it first", file.display())]
     Locked { file: PathBuf },

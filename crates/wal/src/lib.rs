@@ -21,9 +21,12 @@
 //! **Torn tail or lost data?** A crash may leave anything after the last sync, so recovery has to cut off an unreadable
 //! tail. etcd cuts wherever reading stops; when a sector or a length in the middle is damaged, everything after it is
 //! silently lost, including votes and acknowledged writes. Here each record also states up to where the segment was
-//! durable when it was written, and the slots beside the log state it for the last records. Unreadable data below such
+//! durable when it was written, and the slots state it for the last records. Unreadable data below such
 //! a point was once intact: that is [`WalError::Corrupt`], and the member does not start. Only a tail above it may be
 //! cut.
+//!
+//! **Is it the right log?** A path may lead to another log than before, as when a disk is mounted over it. The slots
+//! also hold the chain of checksums at their position, and a log that does not have it is [`WalError::Replaced`].
 //!
 //! The byte tables and the reasoning are in `docs/internals/formats/wal.md`. [`LogReader`] reads committed entries
 //! while the log is being written. Not supported: encryption, compression.
@@ -31,6 +34,8 @@
 #![forbid(unsafe_code)]
 
 mod error;
+mod identity;
+mod location;
 mod names;
 mod preallocate;
 mod reader;
@@ -43,6 +48,7 @@ use dolmen_proto::raftpb::HardState;
 use dolmen_types::{ClusterId, MemberId};
 
 pub use error::WalError;
+pub use location::Location;
 pub use preallocate::Preallocator;
 pub use reader::{LogReader, Stretch};
 pub use record::RecordKind;

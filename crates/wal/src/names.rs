@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use dolmen_env::Disk;
 use dolmen_types::Index;
 
+use crate::error::{Context, WalError};
+
 /// A parsed segment file name. Ordered by sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SegmentName {
@@ -40,6 +42,16 @@ fn parse_hex(digits: &str) -> Option<u64> {
 /// The directory that contains `dir`, which may be relative to the working directory.
 pub(crate) fn parent_of(dir: &Path) -> &Path {
     dir.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// Makes the name `path` durable. The parent of a log directory may be closed to this user, who has then changed
+/// nothing in it.
+pub(crate) fn sync_parent(disk: &dyn Disk, path: &Path) -> Result<(), WalError> {
+    let parent = parent_of(path);
+    match disk.sync_dir(parent) {
+        Err(e) if e.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        result => result.context("sync", parent),
+    }
 }
 
 /// All segments in a directory by sequence; empty when the directory does not exist. Other files are ignored.

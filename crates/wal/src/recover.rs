@@ -22,9 +22,11 @@ use prost::Message;
 
 use crate::Metadata;
 use crate::error::{Context, WalError};
+use crate::identity::{self, ReadLog};
+use crate::location::Location;
 use crate::names::{self, SegmentName};
 use crate::record::{self, InvalidRecord, Record, RecordKind};
-use crate::slots::{self, Acked};
+use crate::slots::{Acked, Found};
 
 /// The content of a log when it was opened.
 #[derive(Clone, Debug, PartialEq)]
@@ -75,7 +77,7 @@ pub struct Inspected<'a> {
 pub fn inspect(disk: &dyn Disk, dir: &Path, show: &mut dyn FnMut(Inspected<'_>)) -> Result<Option<TornTail>, WalError> {
     let mut replay = Replay { show: Some(show), ..Replay::default() };
     let segments = names::list(disk, dir).context("list", dir)?;
-    let slots = slots::read(disk, dir)?;
+    let slots = Found::read(disk, &dir.into())?;
     let tail = read(disk, dir, &segments[names::unbroken_from(&segments)..], &slots, &mut replay, OpenMode::Read)?;
     Ok(tail.torn)
 }
@@ -258,17 +260,15 @@ pub(crate) fn read(
     disk: &dyn Disk,
     dir: &Path,
     segments: &[SegmentName],
-    slots: &[Option<Acked>; 2],
+    slots: &Found,
     replay: &mut Replay<'_>,
     mode: OpenMode,
 ) -> Result<Tail, WalError> {
     let (&last, sealed) = segments.split_last().ok_or_else(|| WalError::Missing { dir: dir.to_owned() })?;
-    let mut bytes = Vec::new();
     let mut before: Option<Scan> = None;
     for &name in sealed {
         let path = name.path(dir);
-        let file = disk.open(&path, OpenMode::Read).context("open", &path)?;
-        load(file.as_ref(), &path, &mut bytes)?;
+        let (_, bytes) = load(disk, &path, OpenMode::Read)?;
         let scan = scan(dir, name, &bytes, before.as_ref(), replay)?;
         if !matches!(scan.stopped, InvalidRecord::End | InvalidRecord::Zero) || scan.records < HEAD_RECORDS {
             return Err(corrupt(&path, scan.end, replay, scan.stopped.what()));
@@ -276,10 +276,9 @@ pub(crate) fn read(
         before = Some(scan);
     }
     let path = last.path(dir);
-    let file = disk.open(&path, mode).context("open", &path)?;
-    load(file.as_ref(), &path, &mut bytes)?;
+    let (file, bytes) = load(disk, &path, mode)?;
     let scan = scan(dir, last, &bytes, before.as_ref(), replay)?;
-    let acked = replay.metadata.and_then(|metadata| slots::newest(slots, metadata));
+    let acked = replay.metadata.and_then(|metadata| slots.newest(metadata));
     let used = used_len(&bytes);
     let synced = check_tail(dir, &scan, &bytes, used, acked, replay)?;
     if let Some(acked) = acked.filter(|acked| acked.term.get() > replay.hard_state.term) {
@@ -332,15 +331,16 @@ const BLOCK: usize = 256 << 10;
 /// About twice the length of a segment.
 const USUAL_BYTES: usize = 128 << 20;
 
-/// Reads a segment. The memory for its preallocated zeroes is never written, so it causes no page faults.
-fn load(file: &dyn DiskFile, path: &Path, bytes: &mut Vec<u8>) -> Result<(), WalError> {
+/// Opens and reads a segment. The memory for its preallocated zeroes is never written, so it causes no page faults.
+pub(crate) fn load(disk: &dyn Disk, path: &Path, mode: OpenMode) -> Result<(Box<dyn DiskFile>, Vec<u8>), WalError> {
+    let file = disk.open(path, mode).context("open", path)?;
     let len = file.len().context("read", path)?;
     // `vec!` would abort on a damaged length. So an unusually large length is tested with a fallible allocation first.
     // Other lengths are not, because the allocator would then have to zero the freed block.
-    *bytes = Vec::new();
+    let mut bytes = Vec::new();
     let len = usize::try_from(len).ok().filter(|len| *len <= USUAL_BYTES || bytes.try_reserve_exact(*len).is_ok());
     let len = len.ok_or_else(|| std::io::Error::from(std::io::ErrorKind::OutOfMemory)).context("read", path)?;
-    *bytes = vec![0; len];
+    bytes = vec![0; len];
     let mut block = vec![0; BLOCK.min(len)];
     for (index, part) in bytes.chunks_mut(BLOCK).enumerate() {
         let block = &mut block[..part.len()];
@@ -348,7 +348,7 @@ fn load(file: &dyn DiskFile, path: &Path, bytes: &mut Vec<u8>) -> Result<(), Wal
         let used = used_len(block);
         part[..used].copy_from_slice(&block[..used]);
     }
-    Ok(())
+    Ok((file, bytes))
 }
 
 fn scan(
@@ -529,12 +529,13 @@ fn incomplete(file: &Path, offset: u64, replay: &Replay<'_>, what: String) -> Wa
 /// Reads the log from `from` and checks that its parts are consistent.
 pub(crate) fn recover(
     disk: &dyn Disk,
-    dir: &Path,
+    at: &Location,
     segments: &[SegmentName],
-    slots: &[Option<Acked>; 2],
+    slots: &Found,
     from: LogPosition,
     mode: OpenMode,
 ) -> Result<(Tail, Recovered, Vec<u8>, Index), WalError> {
+    let dir = &*at.dir;
     if segments.is_empty() {
         return Err(WalError::Missing { dir: dir.to_owned() });
     }
@@ -560,6 +561,7 @@ pub(crate) fn recover(
     let (Some(metadata), Some(metadata_bytes)) = (replay.metadata, replay.metadata_bytes.take()) else {
         return Err(corrupt(&tail.name.path(dir), tail.end, &replay, "no metadata at the head of the segment"));
     };
+    identity::verify(disk, at, slots, &ReadLog { segments, tail: &tail, metadata, last })?;
     let recovered = Recovered {
         metadata,
         hard_state: replay.hard_state,

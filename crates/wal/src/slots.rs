@@ -1,25 +1,32 @@
-//! The two slots beside the log, `acked-0` and `acked-1`, record up to where it was durable. They are written in turn,
-//! so that a torn write to one leaves the other intact. 68 bytes each, little-endian:
+//! The two slots, `acked-0` and `acked-1`, record up to where the log was durable. They are written in turn, so that a
+//! torn write to one leaves the other intact. 76 bytes each, little-endian:
 //!
 //! ```text
-//!  0  8  "dlmnack1"        24  8  node id            48  8  last index in the log
-//!  8  8  generation        32  8  segment sequence   56  8  term of the hard state
-//! 16  8  cluster id        40  8  durable offset     64  4  CRC-32C of bytes 0..64
+//!  0  8  "dlmnack1"        32  8  segment sequence         64  4  CRC-32C of bytes 0..64
+//!  8  8  generation        40  8  durable offset           68  4  chain of checksums at that offset
+//! 16  8  cluster id        48  8  last index in the log    72  4  CRC-32C of bytes 0..64 and 68..72
+//! 24  8  node id           56  8  term of the hard state
 //! ```
+//!
+//! Releases up to 0.4.0 read and write only the first 68 bytes. What they leave after those fails the second checksum.
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use dolmen_env::{Disk, DiskFile, OpenMode};
+use dolmen_env::{Disk, DiskFile, Need, OpenMode};
 use dolmen_types::{Index, MemberId, Term};
 
 use crate::Metadata;
 use crate::error::{Context, WalError};
+use crate::location::{Location, SlotPaths};
 use crate::names;
 
 const MAGIC: &[u8; 8] = b"dlmnack1";
-const LEN: usize = 68;
+/// The length without the chain.
+const SHORT_LEN: usize = 68;
+const LEN: usize = 76;
 
 /// The content of one slot file: the position up to which the log was durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +38,8 @@ pub(crate) struct Acked {
     pub offset: u64,
     pub index: Index,
     pub term: Term,
+    /// The chain of checksums at `offset`; `None` in a slot of an earlier release.
+    pub chain: Option<u32>,
 }
 
 impl Acked {
@@ -49,37 +58,79 @@ impl Acked {
         for (at, number) in numbers.into_iter().enumerate() {
             bytes[8 + at * 8..16 + at * 8].copy_from_slice(&number.to_le_bytes());
         }
-        let check = crc32c::crc32c(&bytes[..LEN - 4]);
-        bytes[LEN - 4..].copy_from_slice(&check.to_le_bytes());
+        let check = crc32c::crc32c(&bytes[..64]);
+        bytes[64..68].copy_from_slice(&check.to_le_bytes());
+        if let Some(chain) = self.chain.map(u32::to_le_bytes) {
+            bytes[68..72].copy_from_slice(&chain);
+            bytes[72..].copy_from_slice(&crc32c::crc32c_append(check, &chain).to_le_bytes());
+        }
         bytes
     }
 
     /// Decodes a slot; `None` when it was torn, damaged, or never written.
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let bytes: &[u8; LEN] = bytes.get(..LEN)?.try_into().ok()?;
-        let check = u32::from_le_bytes(bytes[LEN - 4..].try_into().ok()?);
-        if &bytes[..8] != MAGIC || check != crc32c::crc32c(&bytes[..LEN - 4]) {
+        let word = |at: usize| Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?));
+        let number = |at: usize| Some(u64::from_le_bytes(*bytes.get(8 + at * 8..)?.first_chunk()?));
+        let check = word(64)?;
+        if &bytes[..8] != MAGIC || check != crc32c::crc32c(&bytes[..64]) {
             return None;
         }
-        let number = |at: usize| u64::from_le_bytes(bytes[8 + at * 8..16 + at * 8].try_into().expect("8 of 68 bytes"));
         Some(Self {
-            generation: number(0),
-            metadata: Metadata { cluster_id: number(1), node_id: MemberId::new(number(2))? },
-            seq: number(3),
-            offset: number(4),
-            index: Index::new(number(5)),
-            term: Term::new(number(6)),
+            generation: number(0)?,
+            metadata: Metadata { cluster_id: number(1)?, node_id: MemberId::new(number(2)?)? },
+            seq: number(3)?,
+            offset: number(4)?,
+            index: Index::new(number(5)?),
+            term: Term::new(number(6)?),
+            chain: word(68).filter(|chain| word(72) == Some(crc32c::crc32c_append(check, &chain.to_le_bytes()))),
         })
     }
 }
 
-/// `acked-<n>` beside a log directory called `wal`; `<name>.acked-<n>` beside one with another name, because several
-/// members may keep their logs next to each other on a log disk.
-pub(crate) fn path(wal_dir: &Path, slot: usize) -> PathBuf {
-    match wal_dir.file_name().and_then(|name| name.to_str()) {
-        Some("wal") | None => wal_dir.with_file_name(format!("acked-{slot}")),
-        Some(name) => wal_dir.with_file_name(format!("{name}.acked-{slot}")),
+/// The content of a log's slots; `None` for one that is missing or damaged.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Found {
+    own: [Option<Acked>; 2],
+    /// See [`Location::legacy_slots`]. Opening the log removes these, so they were written later than the others.
+    legacy: [Option<Acked>; 2],
+}
+
+impl Found {
+    pub fn read(disk: &dyn Disk, at: &Location) -> Result<Self, WalError> {
+        let own = read_pair(disk, &at.slots)?;
+        let legacy = at.legacy_slots().map(|paths| read_pair(disk, &paths)).transpose()?;
+        // Two spellings of a path may name the same files.
+        Ok(Self { own, legacy: legacy.filter(|legacy| *legacy != own).unwrap_or_default() })
     }
+
+    /// Whether an earlier release has left slots in its place for them.
+    pub fn has_legacy(&self) -> bool {
+        self.legacy.iter().any(Option::is_some)
+    }
+
+    /// The newest slot that belongs to this member's log; slots of a previous member in the directory are ignored.
+    pub fn newest(&self, metadata: Metadata) -> Option<Acked> {
+        let of_member = |pair: [Option<Acked>; 2]| newest(pair.map(|slot| slot.filter(|it| it.metadata == metadata)));
+        of_member(self.legacy).or_else(|| of_member(self.own))
+    }
+
+    /// The member whose log was last open here.
+    pub fn owner(&self) -> Option<Metadata> {
+        newest(self.own).map(|slot| slot.metadata)
+    }
+
+    /// Whether both slots can be read, so that no newer one has been lost.
+    pub fn is_intact(&self) -> bool {
+        self.own.iter().all(Option::is_some)
+    }
+}
+
+fn newest(pair: [Option<Acked>; 2]) -> Option<Acked> {
+    pair.into_iter().flatten().max_by_key(|slot| slot.generation)
+}
+
+fn read_pair(disk: &dyn Disk, [first, second]: &SlotPaths) -> Result<[Option<Acked>; 2], WalError> {
+    Ok([read_one(disk, first).context("read", first)?, read_one(disk, second).context("read", second)?])
 }
 
 fn read_one(disk: &dyn Disk, path: &Path) -> io::Result<Option<Acked>> {
@@ -88,63 +139,54 @@ fn read_one(disk: &dyn Disk, path: &Path) -> io::Result<Option<Acked>> {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(e) => return Err(e),
     };
-    if file.len()? < LEN as u64 {
+    let len = file.len()?.min(LEN as u64) as usize;
+    if len < SHORT_LEN {
         return Ok(None);
     }
     let mut bytes = [0; LEN];
-    file.read_exact_at(&mut bytes, 0)?;
-    Ok(Acked::decode(&bytes))
+    file.read_exact_at(&mut bytes[..len], 0)?;
+    Ok(Acked::decode(&bytes[..len]))
 }
 
-/// Reads both slots; `None` for a damaged one.
-pub(crate) fn read(disk: &dyn Disk, wal_dir: &Path) -> Result<[Option<Acked>; 2], WalError> {
-    let mut found = [None; 2];
-    for (slot, acked) in found.iter_mut().enumerate() {
-        let path = path(wal_dir, slot);
-        *acked = read_one(disk, &path).context("read", &path)?;
+/// Removes those of the slots that exist; durable on return.
+pub(crate) fn remove(disk: &dyn Disk, paths: &SlotPaths) -> Result<(), WalError> {
+    for path in paths {
+        if disk.exists(path).context("stat", path)? {
+            disk.remove_file(path).context("remove", path)?;
+        }
     }
-    Ok(found)
-}
-
-/// The newest slot that belongs to this member's log; slots of a previous member in the directory are ignored.
-pub(crate) fn newest(slots: &[Option<Acked>; 2], metadata: Metadata) -> Option<Acked> {
-    slots.iter().flatten().filter(|acked| acked.metadata == metadata).max_by_key(|acked| acked.generation).copied()
+    names::sync_parent(disk, &paths[0])
 }
 
 /// Writes the log's durable position to the two slot files alternately.
 pub(crate) struct Slots {
     files: [Box<dyn DiskFile>; 2],
-    paths: [PathBuf; 2],
+    paths: SlotPaths,
     generation: u64,
 }
 
 impl Slots {
     /// Opens both slots, creating missing ones. Their space is allocated at once, because the first write to a slot may
     /// come when the disk is full.
-    pub fn open(disk: &dyn Disk, wal_dir: &Path, found: &[Option<Acked>; 2]) -> Result<Self, WalError> {
-        let mut made = false;
-        let mut open = |slot: usize| -> Result<Box<dyn DiskFile>, WalError> {
-            let path = path(wal_dir, slot);
-            let file = match disk.open(&path, OpenMode::ReadWrite) {
+    pub fn open(disk: &dyn Disk, at: &Location, found: &Found) -> Result<Self, WalError> {
+        let open = |path: &PathBuf| -> Result<Box<dyn DiskFile>, WalError> {
+            let file = match disk.open(path, OpenMode::ReadWrite) {
                 Err(e) if e.kind() == io::ErrorKind::NotFound => {
-                    made = true;
-                    disk.open(&path, OpenMode::CreateNew).context("create", &path)
+                    disk.create(path, Need::Required).context("create", path)
                 }
-                result => result.context("open", &path),
+                result => result.context("open", path),
             }?;
-            if file.len().context("stat", &path)? < LEN as u64 {
-                file.write_all_at(&[0; LEN], 0).context("write", &path)?;
-                file.sync_data().context("sync", &path)?;
+            let len = file.len().context("stat", path)?;
+            if len < LEN as u64 {
+                disk.extend(&*file, path, len..LEN as u64, 0, Need::Required).context("reserve space for", path)?;
+                file.sync_data().context("sync", path)?;
             }
             Ok(file)
         };
-        let files = [open(0)?, open(1)?];
-        if made {
-            let parent = names::parent_of(wal_dir);
-            disk.sync_dir(parent).context("sync", parent)?;
-        }
-        let generation = found.iter().flatten().map(|acked| acked.generation).max().unwrap_or(0);
-        Ok(Self { files, paths: [path(wal_dir, 0), path(wal_dir, 1)], generation })
+        let files = [open(&at.slots[0])?, open(&at.slots[1])?];
+        names::sync_parent(disk, &at.slots[0])?;
+        let generation = newest(found.own).map_or(0, |slot| slot.generation);
+        Ok(Self { files, paths: at.slots.clone(), generation })
     }
 
     /// Overwrites the older slot; durable on return.
@@ -165,11 +207,18 @@ pub struct SlotWriter {
     slots: Arc<Mutex<Slots>>,
     /// The next position to write. It has its own lock, so that the log never waits for a sync.
     staged: Arc<Mutex<Option<Acked>>>,
+    /// The segment that the newest durable slot names.
+    written_seq: Arc<AtomicU64>,
 }
 
 impl SlotWriter {
     pub(crate) fn new(slots: Slots) -> Self {
-        Self { slots: Arc::new(Mutex::new(slots)), staged: Arc::default() }
+        Self { slots: Arc::new(Mutex::new(slots)), staged: Arc::default(), written_seq: Arc::default() }
+    }
+
+    /// Whether a durable slot names a later segment than this one.
+    pub(crate) fn is_past(&self, seq: u64) -> bool {
+        self.written_seq.load(Ordering::Acquire) > seq
     }
 
     pub(crate) fn stage(&self, acked: Acked) {
@@ -183,7 +232,11 @@ impl SlotWriter {
     pub fn flush(&self) -> Result<(), WalError> {
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
         let staged = self.staged.lock().unwrap_or_else(PoisonError::into_inner).take();
-        staged.map_or(Ok(()), |acked| slots.write(acked))
+        if let Some(acked) = staged {
+            slots.write(acked)?;
+            self.written_seq.store(acked.seq, Ordering::Release);
+        }
+        Ok(())
     }
 }
 
@@ -196,47 +249,62 @@ mod tests {
     const IDS: Metadata = Metadata { node_id: MemberId::new(7).unwrap(), cluster_id: 9 };
 
     fn acked(offset: u64) -> Acked {
-        Acked { generation: 0, metadata: IDS, seq: 1, offset, index: Index::new(2), term: Term::new(3) }
+        Acked { generation: 0, metadata: IDS, seq: 1, offset, index: Index::new(2), term: Term::new(3), chain: Some(4) }
+    }
+
+    fn location(disk: &SimDisk) -> Location {
+        disk.create_dir_all(Path::new("/m")).unwrap();
+        Location::from("/m/wal")
     }
 
     #[test]
-    fn a_slot_round_trips_and_any_flipped_bit_invalidates_it() {
+    fn a_slot_round_trips_and_any_flipped_bit_invalidates_its_part() {
         let slot = Acked { generation: 5, ..acked(u64::MAX) };
         let bytes = slot.encode();
         assert_eq!(Acked::decode(&bytes), Some(slot));
         for bit in 0..LEN * 8 {
             let mut bad = bytes;
             bad[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(Acked::decode(&bad), None, "bit {bit}");
+            let rest = (bit >= SHORT_LEN * 8).then_some(Acked { chain: None, ..slot });
+            assert_eq!(Acked::decode(&bad), rest, "bit {bit}");
         }
-        assert_eq!(Acked::decode(&bytes[..LEN - 1]), None);
+        assert_eq!(Acked::decode(&bytes[..SHORT_LEN - 1]), None);
+    }
+
+    #[test]
+    fn a_slot_that_an_earlier_release_has_written_has_no_chain() {
+        let later = acked(9);
+        let mut bytes = acked(8).encode();
+        bytes[..SHORT_LEN].copy_from_slice(&later.encode()[..SHORT_LEN]);
+        for bytes in [&bytes[..], &bytes[..SHORT_LEN]] {
+            assert_eq!(Acked::decode(bytes), Some(Acked { chain: None, ..later }));
+        }
     }
 
     #[test]
     fn both_slots_have_their_space_before_they_are_needed() {
         let disk = SimDisk::new(1);
-        disk.create_dir_all(Path::new("/m")).unwrap();
-        let wal_dir = Path::new("/m/wal");
-        drop(Slots::open(&disk, wal_dir, &[None, None]).unwrap());
-        for slot in 0..2 {
-            assert_eq!(disk.read(&path(wal_dir, slot)).unwrap().len(), LEN);
+        let at = location(&disk);
+        disk.write_atomic(&at.slots[0], &acked(1).encode()[..SHORT_LEN]).unwrap();
+        drop(Slots::open(&disk, &at, &Found::default()).unwrap());
+        for path in &at.slots {
+            assert_eq!(disk.read(path).unwrap().len(), LEN);
         }
-        assert_eq!(read(&disk, wal_dir).unwrap(), [None, None]);
+        assert_eq!(Found::read(&disk, &at).unwrap().own, [Some(Acked { chain: None, ..acked(1) }), None]);
     }
 
     #[test]
     fn the_last_synced_slot_survives_every_crash() {
-        let wal_dir = Path::new("/m/wal");
         for shape in PowerLoss::ALL {
             for calls in 0..12 {
                 let disk = SimDisk::new(calls);
-                disk.create_dir_all(Path::new("/m")).unwrap();
-                let mut slots = Slots::open(&disk, wal_dir, &[None, None]).unwrap();
+                let at = location(&disk);
+                let mut slots = Slots::open(&disk, &at, &Found::default()).unwrap();
                 slots.write(acked(1)).unwrap();
                 disk.inject(Fault::CrashAfter { calls });
                 let written = (2..6).take_while(|offset| slots.write(acked(*offset)).is_ok()).last().unwrap_or(1);
                 disk.power_loss(shape);
-                let found = newest(&read(&disk, wal_dir).unwrap(), IDS).unwrap().offset;
+                let found = Found::read(&disk, &at).unwrap().newest(IDS).unwrap().offset;
                 assert!(found == written || found == written + 1, "{shape:?} {calls}: {found} after {written}");
             }
         }
@@ -245,10 +313,8 @@ mod tests {
     #[test]
     fn another_members_slot_is_ignored() {
         let other = Metadata { node_id: MemberId::new(8).unwrap(), cluster_id: 9 };
-        let slots =
+        let own =
             [Some(Acked { generation: 2, metadata: other, ..acked(9) }), Some(Acked { generation: 1, ..acked(4) })];
-        assert_eq!(newest(&slots, IDS).unwrap().offset, 4);
-        assert_eq!(path(Path::new("/m/wal"), 0), Path::new("/m/acked-0"));
-        assert_eq!(path(Path::new("/logs/a"), 1), Path::new("/logs/a.acked-1"));
+        assert_eq!(Found { own, legacy: [None; 2] }.newest(IDS).unwrap().offset, 4);
     }
 }

@@ -12,11 +12,13 @@ use prost::Message as _;
 
 use crate::Metadata;
 use crate::error::{Context, WalError};
+use crate::identity::{self, ReadLog};
+use crate::location::Location;
 use crate::names::{self, SegmentName};
 use crate::preallocate::{NextSegment, Preallocator, can_spare, make_segment, preallocate};
 use crate::record::{self, Encoder};
 use crate::recover::{self, Recovered, Replay, Tail};
-use crate::slots::{self, Acked, SlotWriter, Slots};
+use crate::slots::{self, Acked, Found, SlotWriter, Slots};
 
 /// Name of the next segment while it is prepared. It is etcd's name, so that each program removes what the other left.
 const NEXT: &str = "0.tmp";
@@ -76,6 +78,7 @@ pub struct Append<'a> {
 /// 3. A segment gets its final name only when the previous one is completely durable and its own head is.
 /// 4. No record or slot states that something is durable before the corresponding sync has returned.
 /// 5. After an error nothing more is written.
+/// 6. The segment that the newest durable slot names exists.
 pub struct Wal {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -99,9 +102,10 @@ pub struct Wal {
     progress: Arc<AtomicU64>,
     written: u64,
     synced: u64,
-    /// Index of the last entry below `synced`, for the slots, which also record `durable_term`.
+    /// Index of the last entry below `synced`, for the slots, which also record the term and the chain there.
     durable_index: Index,
     durable_term: Term,
+    durable_chain: u32,
     /// Whether anything was appended since the last sync, apart from a hard state that is repeated only to record the
     /// durable offset.
     dirty: bool,
@@ -141,39 +145,39 @@ impl Wal {
         Ok(!names::list(disk, dir)?.is_empty())
     }
 
-    /// Removes the slot files (`acked-0`, `acked-1`) beside a log that is not open. For logs that are created to be
-    /// moved or copied elsewhere: they are complete without slots. Durable on return.
+    /// Removes the slot files (`acked-0`, `acked-1`) of a log that is not open. For logs that are created to be moved or
+    /// copied elsewhere: they are complete without slots. Durable on return.
     ///
     /// # Errors
     /// `Io` when a slot cannot be removed.
-    pub fn remove_slots(disk: &dyn Disk, dir: &Path) -> Result<(), WalError> {
-        for slot in 0..2 {
-            let path = slots::path(dir, slot);
-            match disk.remove_file(&path) {
-                Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e).context("remove", &path),
-                _ => {}
-            }
-        }
-        let parent = names::parent_of(dir);
-        disk.sync_dir(parent).context("sync", parent)
+    pub fn remove_slots(disk: &dyn Disk, at: impl Into<Location>) -> Result<(), WalError> {
+        let at = at.into();
+        slots::remove(disk, &at.slots)?;
+        at.legacy_slots().map_or(Ok(()), |legacy| slots::remove(disk, &legacy))
     }
 
-    /// Creates a log at `dir` that contains the snapshot record (0, 0). After a crash the new log is either complete or
+    /// Creates a log that contains the snapshot record (0, 0). After a crash the new log is either complete or
     /// absent. The directory may already exist, and be a mount point.
     ///
     /// # Errors
-    /// `AlreadyExists`; `Vanished` when the slots beside `dir` describe a log that is gone; `Io`.
-    pub fn create(disk: Arc<dyn Disk>, dir: &Path, metadata: Metadata, options: WalOptions) -> Result<Self, WalError> {
+    /// `AlreadyExists`; `Vanished` when the slots describe a log that is gone; `Io`.
+    pub fn create(
+        disk: Arc<dyn Disk>,
+        at: impl Into<Location>,
+        metadata: Metadata,
+        options: WalOptions,
+    ) -> Result<Self, WalError> {
+        let at = at.into();
+        let dir = &*at.dir;
         if Self::exists(disk.as_ref(), dir).context("list", dir)? {
             return Err(WalError::AlreadyExists { dir: dir.to_owned() });
         }
-        let found = slots::read(disk.as_ref(), dir)?;
-        if let Some(acked) = slots::newest(&found, metadata) {
+        let found = Found::read(disk.as_ref(), &at)?;
+        if let Some(acked) = found.newest(metadata) {
             return Err(WalError::Vanished { dir: dir.to_owned(), index: acked.index });
         }
         disk.create_dir_all(dir).context("create", dir)?;
-        let parent = names::parent_of(dir);
-        disk.sync_dir(parent).context("sync", parent)?;
+        names::sync_parent(disk.as_ref(), dir)?;
 
         let name = SegmentName { seq: 0, first: Index::ZERO };
         let temporary = dir.join(NEXT);
@@ -188,7 +192,7 @@ impl Wal {
         disk.rename(&temporary, &name.path(dir)).context("rename", &temporary)?;
         disk.sync_dir(dir).context("sync", dir)?;
 
-        let slots = SlotWriter::new(Slots::open(disk.as_ref(), dir, &found)?);
+        let slots = SlotWriter::new(Slots::open(disk.as_ref(), &at, &found)?);
         let head = encoder.buffer.len() as u64;
         let mut wal = Self {
             preallocator: Preallocator::new(disk.clone(), dir.join(NEXT), options),
@@ -199,6 +203,7 @@ impl Wal {
             metadata_bytes,
             hard_state: HardState::default(),
             last_index: Index::ZERO,
+            durable_chain: encoder.chain,
             encoder,
             tail: file,
             segments: VecDeque::from([Segment { name, bytes: allocated, lock: Some(lock) }]),
@@ -223,14 +228,31 @@ impl Wal {
     /// durable.
     ///
     /// # Errors
-    /// `Corrupt` when durable records are damaged or missing; `NoSnapshot` without a record of `from`; `Locked` when
-    /// another process, Dolmen or etcd, uses the log; `Missing`; `Io`.
+    /// `Corrupt` when durable records are damaged or missing; `Replaced` when the slots describe another log;
+    /// `NoSnapshot` without a record of `from`; `Locked` when another process, Dolmen or etcd, uses the log; `Missing`;
+    /// `Io`.
     pub fn open(
         disk: Arc<dyn Disk>,
-        dir: &Path,
+        at: impl Into<Location>,
         from: LogPosition,
         options: WalOptions,
     ) -> Result<(Self, Recovered), WalError> {
+        Self::open_if(disk, &at.into(), from, options, |_| Ok(()))
+    }
+
+    /// Like [`Wal::open`], but first asks `accept`. If that refuses the content, segments and slots are unchanged, so
+    /// the slots still describe the right log.
+    ///
+    /// # Errors
+    /// Those of [`Wal::open`] and of `accept`.
+    pub fn open_if<E: From<WalError>>(
+        disk: Arc<dyn Disk>,
+        at: &Location,
+        from: LogPosition,
+        options: WalOptions,
+        accept: impl FnOnce(&Recovered) -> Result<(), E>,
+    ) -> Result<(Self, Recovered), E> {
+        let dir = &*at.dir;
         let names = names::list(disk.as_ref(), dir).context("list", dir)?;
         let first_read = names::holding(&names, from.index).unwrap_or(0);
         let mut segments = VecDeque::with_capacity(names.len());
@@ -244,16 +266,15 @@ impl Wal {
             drop(disk.create(&next, Need::Required).context("create", &next)?);
             disk.remove_file(&next).context("remove", &next)?;
         }
-        let found = slots::read(disk.as_ref(), dir)?;
+        let found = Found::read(disk.as_ref(), at)?;
         let is_durable = Self::reload_if_low_on_space(disk.as_ref(), dir)?;
         let (tail, recovered, metadata_bytes, last_index) =
-            recover::recover(disk.as_ref(), dir, &names, &found, from, OpenMode::ReadWrite)?;
+            recover::recover(disk.as_ref(), at, &names, &found, from, OpenMode::ReadWrite)?;
+        accept(&recovered)?;
         // A process that died between a rename and its sync has left a name that is visible but not durable.
-        let parent = names::parent_of(dir);
         disk.sync_dir(dir).context("sync", dir)?;
-        disk.sync_dir(parent).context("sync", parent)?;
-        let slots = SlotWriter::new(Slots::open(disk.as_ref(), dir, &found)?);
-        let noted = slots::newest(&found, recovered.metadata).map_or((0, 0), |acked| (acked.seq, acked.offset));
+        names::sync_parent(disk.as_ref(), dir)?;
+        let slots = SlotWriter::new(Slots::open(disk.as_ref(), at, &found)?);
         let DurableTail { file, lock, allocated, end, chain } =
             make_tail_durable(disk.as_ref(), dir, tail, recovered.repaired.is_some(), is_durable, options)?;
         // Reading ahead has left large pages in the cache, which every small append and sync would have to walk.
@@ -282,12 +303,15 @@ impl Wal {
             synced: end,
             durable_index: last_index,
             durable_term: Term::new(recovered.hard_state.term),
+            durable_chain: chain,
             dirty: false,
-            noted,
+            noted: (0, 0),
             failed: false,
         };
-        if wal.noted != (wal.tail_name().seq, wal.synced) {
-            wal.write_slot()?;
+        wal.write_slot()?;
+        if let Some(legacy) = at.legacy_slots().filter(|_| found.has_legacy()) {
+            // Those that stay claim less than there is, which remains true.
+            let _best_effort = slots::remove(wal.disk.as_ref(), &legacy);
         }
         Ok((wal, recovered))
     }
@@ -369,12 +393,12 @@ impl Wal {
     ///
     /// # Errors
     /// As [`Wal::open`], but nothing is locked or changed.
-    pub fn snapshots(disk: &dyn Disk, dir: &Path) -> Result<Vec<Snapshot>, WalError> {
-        let slots = slots::read(disk, dir)?;
-        Self::snapshots_by(disk, dir, &slots)
+    pub fn snapshots(disk: &dyn Disk, at: impl Into<Location>) -> Result<Vec<Snapshot>, WalError> {
+        let at = at.into();
+        Self::snapshots_by(disk, &at.dir, &Found::read(disk, &at)?)
     }
 
-    fn snapshots_by(disk: &dyn Disk, dir: &Path, slots: &[Option<Acked>; 2]) -> Result<Vec<Snapshot>, WalError> {
+    fn snapshots_by(disk: &dyn Disk, dir: &Path, slots: &Found) -> Result<Vec<Snapshot>, WalError> {
         let names = names::list(disk, dir).context("list", dir)?;
         let mut replay = Replay::new(None);
         recover::read(disk, dir, &names[names::unbroken_from(&names)..], slots, &mut replay, OpenMode::Read)?;
@@ -385,9 +409,11 @@ impl Wal {
     ///
     /// # Errors
     /// As [`Wal::snapshots`].
-    pub fn newest_mark(disk: &dyn Disk, dir: &Path, index: Index) -> Result<Option<Snapshot>, WalError> {
+    pub fn newest_mark(disk: &dyn Disk, at: impl Into<Location>, index: Index) -> Result<Option<Snapshot>, WalError> {
+        let at = at.into();
+        let dir = &*at.dir;
         let names = names::list(disk, dir).context("list", dir)?;
-        let slots = slots::read(disk, dir)?;
+        let slots = Found::read(disk, &at)?;
         let whole = names::unbroken_from(&names);
         // Search the newest segments first: older ones are usually kept only for members that are behind.
         for from in [names.len().saturating_sub(MARKED_SEGMENTS).max(whole), whole] {
@@ -407,25 +433,35 @@ impl Wal {
     /// # Errors
     /// Those of the two functions.
     pub fn read_etcd_log(disk: &dyn Disk, dir: &Path) -> Result<(Snapshot, Recovered), WalError> {
-        let none = [None; 2];
+        let none = Found::default();
         let newest = Self::snapshots_by(disk, dir, &none)?.pop().unwrap_or_default();
         let names = names::list(disk, dir).context("list", dir)?;
-        let (_, recovered, ..) = recover::recover(disk, dir, &names, &none, newest.position(), OpenMode::Read)?;
+        let (_, recovered, ..) = recover::recover(disk, &dir.into(), &names, &none, newest.position(), OpenMode::Read)?;
         Ok((newest, recovered))
     }
 
-    /// Whether the log ends before the position that its slots record, as when a running member's files are copied one after
-    /// the other. Votes and acknowledged entries may be missing. After [`Wal::remove_slots`], the rest can be opened.
+    /// Whether the log lacks the position that its slots record, as when a running member's files are copied one after the
+    /// other. Votes and acknowledged entries may be missing. After [`Wal::remove_slots`], the rest can be opened.
     ///
     /// # Errors
     /// As [`Wal::snapshots`], for any other fault of the last segment.
-    pub fn is_incomplete(disk: &dyn Disk, dir: &Path) -> Result<bool, WalError> {
-        let names = names::list(disk, dir).context("list", dir)?;
-        let last = &names[names.len().saturating_sub(1)..];
-        let read = |slots| recover::read(disk, dir, last, &slots, &mut Replay::new(None), OpenMode::Read);
-        match read(slots::read(disk, dir)?) {
-            Err(WalError::Corrupt { is_incomplete: true, .. }) => read([None; 2]).map(|_| true),
-            other => other.map(|_| false),
+    pub fn is_incomplete(disk: &dyn Disk, at: impl Into<Location>) -> Result<bool, WalError> {
+        let at = at.into();
+        // The slots come first: the log may be growing.
+        let slots = Found::read(disk, &at)?;
+        let segments = &names::list(disk, &at.dir).context("list", &at.dir)?;
+        let read = |slots: &Found| {
+            let mut replay = Replay::new(None);
+            let last_segment = &segments[segments.len().saturating_sub(1)..];
+            let tail = &recover::read(disk, &at.dir, last_segment, slots, &mut replay, OpenMode::Read)?;
+            let Some(metadata) = replay.metadata else { return Ok(()) };
+            let last = replay.last.max(tail.name.first.back(1));
+            identity::verify(disk, &at, slots, &ReadLog { segments, tail, metadata, last })
+        };
+        match read(&slots) {
+            Err(WalError::Corrupt { is_incomplete: true, .. }) => read(&Found::default()).map(|()| true),
+            Err(WalError::Replaced { .. }) => Ok(true),
+            other => other.map(|()| false),
         }
     }
 
@@ -435,20 +471,21 @@ impl Wal {
     /// # Errors
     /// As [`Wal::read`].
     pub fn read_ignoring_slots(disk: &dyn Disk, dir: &Path, index: Index) -> Result<Option<Recovered>, WalError> {
-        let none = [None; 2];
+        let none = Found::default();
         let from = Self::snapshots_by(disk, dir, &none)?.iter().map(Snapshot::position).rfind(|at| at.index <= index);
         let names = names::list(disk, dir).context("list", dir)?;
-        from.map(|from| Ok(recover::recover(disk, dir, &names, &none, from, OpenMode::Read)?.1)).transpose()
+        from.map(|from| Ok(recover::recover(disk, &dir.into(), &names, &none, from, OpenMode::Read)?.1)).transpose()
     }
 
     /// Reads the log like [`Wal::open`], without locking or changing it: for tools, while no process writes to it.
     ///
     /// # Errors
     /// Those of [`Wal::open`], except `Locked`.
-    pub fn read(disk: &dyn Disk, dir: &Path, from: LogPosition) -> Result<Recovered, WalError> {
-        let names = names::list(disk, dir).context("list", dir)?;
-        let found = slots::read(disk, dir)?;
-        Ok(recover::recover(disk, dir, &names, &found, from, OpenMode::Read)?.1)
+    pub fn read(disk: &dyn Disk, at: impl Into<Location>, from: LogPosition) -> Result<Recovered, WalError> {
+        let at = at.into();
+        let names = names::list(disk, &at.dir).context("list", &at.dir)?;
+        let found = Found::read(disk, &at)?;
+        Ok(recover::recover(disk, &at, &names, &found, from, OpenMode::Read)?.1)
     }
 
     /// Writes entries, then the hard state, with a single write to the disk. They are durable after the next
@@ -541,6 +578,7 @@ impl Wal {
         self.tail.sync_data().context("sync", &path)?;
         self.synced = self.written;
         (self.durable_index, self.durable_term) = (self.last_index, Term::new(self.hard_state.term));
+        self.durable_chain = self.encoder.chain;
         self.dirty = false;
         next.map_or(Ok(()), |next| self.cut(next))
     }
@@ -661,8 +699,11 @@ impl Wal {
     }
 
     fn remove_oldest(&mut self) -> Result<Option<Released>, WalError> {
-        let Some(oldest) = self.segments.front() else { return Ok(None) };
-        let path = oldest.name.path(&self.dir);
+        let Some(oldest) = self.segments.front().map(|segment| segment.name) else { return Ok(None) };
+        if !self.slots.is_past(oldest.seq) {
+            self.write_slot()?;
+        }
+        let path = oldest.path(&self.dir);
         // Without an open descriptor, removing the name would free the space at once.
         let file = self.disk.open(&path, OpenMode::ReadWrite).ok();
         match self.disk.remove_file(&path) {
@@ -769,6 +810,7 @@ impl Wal {
             offset: self.synced,
             index: self.durable_index,
             term: self.durable_term,
+            chain: Some(self.durable_chain),
         });
         self.noted = (seq, self.synced);
     }
@@ -794,6 +836,7 @@ impl Wal {
         self.segments.push_back(Segment { name, bytes: allocated, lock: Some(lock) });
         self.written = self.encoder.buffer.len() as u64;
         self.synced = self.written;
+        self.durable_chain = self.encoder.chain;
         Ok(())
     }
 }

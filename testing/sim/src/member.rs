@@ -232,6 +232,7 @@ impl Member {
             },
             machine: plan.machine(),
             wal: WalOptions { segment_bytes: plan.wal_segment_bytes },
+            is_unsynced: false,
         };
         let config = Config {
             member_id: self.id,

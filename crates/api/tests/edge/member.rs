@@ -87,6 +87,7 @@ impl TestMember {
                 ..Default::default()
             },
             wal: dolmen_wal::WalOptions { segment_bytes: 1 << 20 },
+            is_unsynced: false,
         };
         let node_config = dolmen_node::Config {
             member_id: id,

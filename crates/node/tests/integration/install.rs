@@ -10,7 +10,7 @@ use common::{TICK, found};
 use dolmen_bolt::BoltWriter;
 use dolmen_env::{Disk, DiskLock, Fault, Mono, OpenMode, PowerLoss, Rng, SimDisk};
 use dolmen_node::wal_steps::append_all;
-use dolmen_node::{DiskSpace, Input, Node, ReceivedSnapshot, StartError, Started};
+use dolmen_node::{Bootstrap, DiskSpace, Input, Node, ReceivedSnapshot, StartError, StartOptions, Started};
 use dolmen_proto::etcdserverpb::{CompactionRequest, InternalRaftRequest, PutRequest};
 use dolmen_proto::raftpb::{Entry, Message, MessageType, Snapshot, SnapshotMetadata};
 use dolmen_raft::Storage as _;
@@ -419,4 +419,62 @@ fn a_store_and_a_log_of_two_histories_are_refused() {
     let refused = start(1, &disk).map(drop).expect_err("the log has committed term 2 there");
     let StartError::Disagree { applied, in_log, .. } = refused else { panic!("{refused}") };
     assert_eq!((applied, in_log), (LogPosition::new(INDEX, TERM), Term::new(2)));
+}
+
+/// A stopped member whose log and slots were put back to an earlier state. That has `tail` entries of term 2, and the
+/// store has applied ten of term [`TERM`] in their place.
+fn with_older_log(tail: u64) -> SimDisk {
+    let disk = with_tail(tail);
+    let earlier = disk.fork(1);
+    let mut member = start(1, &disk).expect("starts");
+    member.turn(puts(1, TERM, (FOUNDED, 1), 10, FOUNDED + 10)).expect("a good disk");
+    member.turn(Input::Stop { transfer: false }).expect_err("stopped, with a durable store");
+    drop(member);
+    let dir = Path::new("/data/member");
+    disk.remove_dir_all(&dir.join("wal")).expect("there is one");
+    disk.create_dir_all(&dir.join("wal")).expect("a good disk");
+    let segments = earlier.read_dir(&dir.join("wal")).expect("there is one");
+    for name in segments.iter().map(|name| format!("wal/{name}")).chain(["acked-0".into(), "acked-1".into()]) {
+        disk.write_atomic(&dir.join(&name), &earlier.read(&dir.join(&name)).expect("a file")).expect("a good disk");
+    }
+    disk
+}
+
+#[test]
+fn a_log_that_is_older_than_the_store_is_refused() {
+    // The log is shorter than the store, or longer.
+    for tail in [2, 40] {
+        let disk = with_older_log(tail);
+        for _ in 0..2 {
+            let refused = start(1, &disk).map(drop).expect_err("it lacks acknowledged entries");
+            let StartError::OlderLog { applied, .. } = refused else { panic!("{refused}") };
+            assert_eq!(applied, LogPosition::new(FOUNDED + 10, TERM));
+        }
+    }
+}
+
+#[test]
+fn an_older_log_starts_without_syncs_or_as_the_only_member() {
+    let usual = common::options(found(FOUNDED), dolmen_revlog::Options::default(), 2048);
+    let unsynced = StartOptions { is_unsynced: true, ..usual.clone() };
+    let alone = StartOptions { bootstrap: Bootstrap::Alone, ..usual.clone() };
+    let begin = |disk: &SimDisk, options: &StartOptions| {
+        dolmen_node::start(Arc::new(disk.clone()), options, common::config(1, FOUNDED), Mono(0))
+    };
+    let before = with_older_log(2);
+    assert_eq!(begin(&before.fork(1), &unsynced).expect("starts").wal.last_index(), Index::new(FOUNDED + 10));
+    // However the rescue is interrupted, the member never returns to its old cluster.
+    for cut in 0.. {
+        let disk = before.fork(cut);
+        disk.inject(Fault::CrashAfter { calls: cut });
+        let is_whole = begin(&disk, &alone).is_ok();
+        disk.power_loss(PowerLoss::KeepAll);
+        match begin(&disk, &usual) {
+            Ok(started) => assert!(started.wal.hard_state().term > TERM, "cut off after {cut} calls"),
+            Err(error) => assert!(!is_whole && matches!(error, StartError::OlderLog { .. }), "{cut}: {error}"),
+        }
+        if is_whole {
+            break;
+        }
+    }
 }

@@ -63,7 +63,13 @@ pub fn node_config(config: &Config, identity: &Identity) -> dolmen_node::Config 
 
 /// The options for starting on the data directory.
 pub fn start_options(config: &Config, layout: Layout, bootstrap: Bootstrap) -> StartOptions {
-    StartOptions { layout, bootstrap, machine: machine_config(config), wal: dolmen_wal::WalOptions::default() }
+    StartOptions {
+        layout,
+        bootstrap,
+        machine: machine_config(config),
+        wal: dolmen_wal::WalOptions::default(),
+        is_unsynced: config.unsafe_no_sync,
+    }
 }
 
 /// The configuration of the transport between members.

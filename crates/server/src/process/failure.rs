@@ -31,8 +31,9 @@ impl From<StartError> for Failure {
     fn from(error: StartError) -> Self {
         let of_data = matches!(
             error,
-            StartError::Wal(WalError::Corrupt { .. } | WalError::Vanished { .. })
+            StartError::Wal(WalError::Corrupt { .. } | WalError::Vanished { .. } | WalError::Replaced { .. })
                 | StartError::MissingLog { .. }
+                | StartError::OlderLog { .. }
                 | StartError::Machine(_)
         );
         Self { what: "cannot start on the data directory", text: explained(&error), code: code(&error, of_data) }

@@ -26,6 +26,7 @@ pub fn options(bootstrap: Bootstrap, log: dolmen_revlog::Options, wal_bytes: u64
         bootstrap,
         machine: dolmen_machine::Config { log, ..dolmen_machine::Config::default() },
         wal: WalOptions { segment_bytes: wal_bytes },
+        is_unsynced: false,
     }
 }
 

@@ -1,0 +1,75 @@
+//! Checks that a log is the one that the slots describe, and not another in its place: one that a mount has put over it,
+//! an older copy, or that of another member.
+//!
+//! A slot names a segment, an offset, and the chain of checksums there, which depends on every record since the log was
+//! created. Nothing below that offset is ever changed, and the segment is not removed before a later slot is durable.
+
+use dolmen_env::{Disk, OpenMode};
+use dolmen_types::{Index, hex_id};
+
+use crate::Metadata;
+use crate::error::WalError;
+use crate::location::Location;
+use crate::names::SegmentName;
+use crate::record;
+use crate::recover::{self, Tail};
+use crate::slots::Found;
+
+/// A log that was read up to its end.
+pub(crate) struct ReadLog<'a> {
+    pub segments: &'a [SegmentName],
+    pub tail: &'a Tail,
+    pub metadata: Metadata,
+    pub last: Index,
+}
+
+/// # Errors
+/// `Replaced` if the slots prove that this is another log; `Io`.
+pub(crate) fn verify(disk: &dyn Disk, at: &Location, slots: &Found, log: &ReadLog<'_>) -> Result<(), WalError> {
+    if !at.verifies_identity {
+        return Ok(());
+    }
+    let replaced = |what: String| Err(WalError::Replaced { dir: at.dir.clone(), what });
+    // A new log gets its first slot only after its first segment.
+    if let Some(owner) = slots.owner().filter(|owner| *owner != log.metadata && log.last > Index::ZERO) {
+        return replaced(format!("it belongs to {}, not to {}", describe(log.metadata), describe(owner)));
+    }
+    let Some(slot) = slots.newest(log.metadata) else { return Ok(()) };
+    let Some(&name) = log.segments.iter().find(|name| name.seq == slot.seq) else {
+        // Earlier releases may remove the segment that a slot names.
+        let must_exist = slot.chain.is_some() && slots.is_intact();
+        if must_exist || log.last < slot.index {
+            return replaced(format!(
+                "it lacks segment {:016x}, which was durable up to index {}",
+                slot.seq, slot.index
+            ));
+        }
+        return Ok(());
+    };
+    let chain = if name == log.tail.name {
+        chain_at(&log.tail.bytes, name, slot.offset)
+    } else {
+        let (_, bytes) = recover::load(disk, &name.path(&at.dir), OpenMode::Read)?;
+        chain_at(&bytes, name, slot.offset)
+    };
+    if chain.is_none() || slot.chain.is_some_and(|wanted| chain != Some(wanted)) {
+        return replaced(format!("{} does not have what was written up to index {}", name.file_name(), slot.index));
+    }
+    Ok(())
+}
+
+/// The chain of checksums after the record that ends at `offset`; `None` if no record ends there.
+fn chain_at(segment: &[u8], name: SegmentName, offset: u64) -> Option<u32> {
+    let mut end = 0;
+    loop {
+        let record = record::decode(segment, name.seq, end).ok()?;
+        end += record.frame_len;
+        if end >= offset {
+            return (end == offset).then_some(record.crc);
+        }
+    }
+}
+
+fn describe(metadata: Metadata) -> String {
+    format!("member {} of cluster {}", metadata.node_id, hex_id(metadata.cluster_id))
+}
