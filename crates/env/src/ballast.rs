@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
-use crate::disk::{Disk, DiskFile, DiskLock, Need, OpenMode, is_full};
+use crate::disk::{Attachment, Disk, DiskFile, DiskLock, Need, OpenMode, is_full};
 
 /// The file shrinks and grows back in this many steps. Other programs may take any space that a step frees and the
 /// member does not use.
@@ -314,6 +314,10 @@ impl Disk for BallastDisk {
 
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
         self.disk.free_bytes(path)
+    }
+
+    fn attachment(&self, path: &Path) -> io::Result<Attachment> {
+        self.disk.attachment(path)
     }
 
     fn link(&self, from: &Path, to: &Path) -> io::Result<()> {

@@ -29,6 +29,17 @@ pub enum Need {
     Deferrable,
 }
 
+/// How a directory is attached to its parent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Attachment {
+    /// It is an ordinary directory.
+    Plain,
+    /// Its name is a symbolic link.
+    Link,
+    /// Its name is a mount point.
+    Mount,
+}
+
 /// Whether an error means that the file system, or the user's quota on it, has no space left.
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
@@ -62,6 +73,11 @@ pub trait Disk: Send + Sync {
     fn lock(&self, path: &Path) -> io::Result<DiskLock>;
     /// Bytes that any user may still allocate on the file system that contains `path`.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
+
+    /// How the directory at `path` is attached; `NotFound` if there is none.
+    fn attachment(&self, path: &Path) -> io::Result<Attachment> {
+        if self.exists(path)? { Ok(Attachment::Plain) } else { Err(io::ErrorKind::NotFound.into()) }
+    }
 
     /// Calls `allocate`, which takes about `bytes` for the file at `path`, and has no effect if the disk is full. A
     /// disk that can free space then does so, and calls `allocate` again.

@@ -29,7 +29,7 @@ mod write_behind;
 
 pub use ballast::{BallastDisk, BallastLevel, ShortageHandler};
 pub use clock::RealClock;
-pub use disk::{Disk, DiskFile, DiskLock, Need, OpenMode, WRITE_BACK_BYTES, is_full};
+pub use disk::{Attachment, Disk, DiskFile, DiskLock, Need, OpenMode, WRITE_BACK_BYTES, is_full};
 pub use mapping::Mapping;
 pub use memory::{Memory, ReleaseThrottle};
 pub use owner::return_to_owner;

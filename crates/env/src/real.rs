@@ -7,10 +7,10 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use rustix::fs::{FallocateFlags, FlockOperation};
+use rustix::fs::{AtFlags, CWD, FallocateFlags, FlockOperation, StatxAttributes, StatxFlags};
 use rustix::io::Errno;
 
-use crate::disk::{Disk, DiskFile, DiskLock, OpenMode, copy_through};
+use crate::disk::{Attachment, Disk, DiskFile, DiskLock, OpenMode, copy_through};
 use crate::mapping::Mapping;
 use crate::shortage::retry_on_shortage;
 
@@ -109,6 +109,21 @@ impl Disk for RealDisk {
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
         let stat = rustix::fs::statvfs(path)?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+    }
+
+    fn attachment(&self, path: &Path) -> io::Result<Attachment> {
+        let found = path.symlink_metadata()?;
+        if found.is_symlink() {
+            return Ok(Attachment::Link);
+        }
+        let is_mount = match rustix::fs::statx(CWD, path, AtFlags::empty(), StatxFlags::empty()) {
+            Ok(stat) if stat.stx_attributes_mask.contains(StatxAttributes::MOUNT_ROOT) => {
+                stat.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)
+            }
+            // Before Linux 5.8. This misses a bind mount within one file system.
+            _ => found.dev() != parent_of(path).metadata()?.dev(),
+        };
+        Ok(if is_mount { Attachment::Mount } else { Attachment::Plain })
     }
 }
 

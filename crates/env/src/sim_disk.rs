@@ -78,7 +78,7 @@ struct State {
     epoch: u64,
     locks: BTreeSet<Ino>,
     /// Renames between directories where the target directory has not been synced. They take effect or not, but the
-    /// file always keeps at least one of its names.
+    /// file always keeps at least one of its names, and a directory exactly one.
     moves: Vec<Move>,
     faults: Vec<(u64, Failure)>,
     crashed: bool,
@@ -173,10 +173,16 @@ impl SimDisk {
                 Inode::Dir(dir) => dir.lose_power(shape, &mut state.rng),
             }
         }
-        for Move { ino, from, to } in std::mem::take(&mut state.moves) {
-            let arrived = state.dir(to.0).is_ok_and(|dir| dir.durable.get(&to.1) == Some(&ino));
-            if let (false, Ok(dir)) = (arrived, state.dir_mut(from.0)) {
-                dir.durable.entry(from.1.clone()).or_insert(ino);
+        for moved in std::mem::take(&mut state.moves) {
+            let Move { ino, from, to } = &moved;
+            let arrived = state.dir(to.0).is_ok_and(|dir| dir.durable.get(&to.1) == Some(ino));
+            if arrived {
+                state.complete_move(&moved);
+            }
+            if let Ok(dir) = state.dir_mut(from.0) {
+                if !arrived {
+                    dir.durable.entry(from.1.clone()).or_insert(*ino);
+                }
                 dir.seen = dir.durable.clone();
             }
         }
@@ -393,7 +399,8 @@ impl Disk for SimDisk {
         if !lying {
             dir.durable = dir.seen.clone();
             dir.changes.clear();
-            state.moves.retain(|moved| moved.to.0 != ino);
+            let arrived: Vec<Move> = state.moves.extract_if(.., |moved| moved.to.0 == ino).collect();
+            arrived.iter().for_each(|moved| state.complete_move(moved));
             state.collect_garbage();
         }
         Ok(())
@@ -589,6 +596,16 @@ impl Errno {
 }
 
 impl State {
+    /// Once the new name of a directory is durable, its old one is gone: no file system gives a directory two.
+    fn complete_move(&mut self, Move { ino, from, .. }: &Move) {
+        if self.dir(*ino).is_ok()
+            && let Ok(source) = self.dir_mut(from.0)
+            && source.durable.get(&from.1) == Some(ino)
+        {
+            source.durable.remove(&from.1);
+        }
+    }
+
     /// Counts a call and determines its outcome.
     fn begin(&mut self, needs_space: bool) -> CallOutcome {
         let now = self.calls;

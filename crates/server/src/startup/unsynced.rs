@@ -4,7 +4,7 @@ use std::io;
 use std::os::fd::BorrowedFd;
 use std::path::Path;
 
-use dolmen_env::{Disk, DiskFile, DiskLock, Mapping, OpenMode};
+use dolmen_env::{Attachment, Disk, DiskFile, DiskLock, Mapping, OpenMode};
 
 /// A disk whose syncs return at once. Written data survives a crash of the process, but not of the machine.
 pub struct Unsynced<D>(pub D);
@@ -41,6 +41,9 @@ impl<D: Disk> Disk for Unsynced<D> {
     }
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
         self.0.free_bytes(path)
+    }
+    fn attachment(&self, path: &Path) -> io::Result<Attachment> {
+        self.0.attachment(path)
     }
 }
 
