@@ -8,7 +8,8 @@ use dolmen_env::{Disk, DiskLock};
 use dolmen_machine::{Config, Machine, OpenError};
 use dolmen_node::Layout;
 
-use crate::files::{DiskError, IoContext};
+use crate::files::{DiskError, IoContext, parent_of};
+use crate::replace;
 
 /// Why a member's store cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -17,6 +18,11 @@ pub enum MemberError {
     NoMember { dir: PathBuf },
     #[error("{} is in use by another process: stop the server first", dir.display())]
     Locked { dir: PathBuf },
+    #[error(
+        "a conversion of {} was interrupted: repeat that command, or start Dolmen on it once",
+        dir.display()
+    )]
+    Converting { dir: PathBuf },
     #[error("opening the store")]
     Open(#[from] OpenError),
     #[error(transparent)]
@@ -52,19 +58,26 @@ impl OfflineMember {
         config: Config,
     ) -> Result<Self, MemberError> {
         let layout = Layout::new(data_dir, wal_dir);
-        let store = layout.store();
-        if !disk.exists(&store).doing("stat", &store)? {
-            return Err(MemberError::NoMember { dir: data_dir.to_owned() });
-        }
-        let lock_path = layout.member.join("LOCK");
-        let lock = match disk.lock(&lock_path) {
-            Err(e) if e.kind() == io::ErrorKind::WouldBlock => {
-                return Err(MemberError::Locked { dir: data_dir.to_owned() });
-            }
-            lock => lock.doing("lock", &lock_path)?,
-        };
+        let lock = lock_member(&**disk, &layout)?;
         let owner = KeepOwner(layout.clone());
-        let machine = Machine::open(disk.clone(), &store, config)?;
+        let machine = Machine::open(disk.clone(), &layout.store(), config)?;
         Ok(Self { layout, machine, _owner: owner, _lock: lock })
+    }
+}
+
+/// Keeps servers away from a Dolmen member's files.
+pub(crate) fn lock_member(disk: &dyn Disk, layout: &Layout) -> Result<DiskLock, MemberError> {
+    let dir = parent_of(&layout.member).to_owned();
+    if replace::is_committed(disk, layout).doing("stat", &layout.wal)? {
+        return Err(MemberError::Converting { dir });
+    }
+    let store = layout.store();
+    if !disk.exists(&store).doing("stat", &store)? {
+        return Err(MemberError::NoMember { dir });
+    }
+    let path = layout.member.join("LOCK");
+    match disk.lock(&path) {
+        Err(e) if e.kind() == io::ErrorKind::WouldBlock => Err(MemberError::Locked { dir }),
+        lock => Ok(lock.doing("lock", &path)?),
     }
 }

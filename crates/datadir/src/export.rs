@@ -1,29 +1,31 @@
 //! Converts a Dolmen member's directory into one that etcd can start from.
 //!
 //! The store is brought up to the log's commit index in memory and written as a database. The new log contains a
-//! snapshot record at that index, the uncommitted entries after it, and term and vote. The member's own directory is
-//! not changed.
+//! snapshot record at that index, the uncommitted entries after it, and term and vote. The result is a new data
+//! directory, or [replaces](crate::replace) the member's files, which are kept unchanged.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use dolmen_env::{Disk, Mono, RealDisk};
 use dolmen_machine::{FatalError, Machine};
 use dolmen_mvcc::RangeError;
-use dolmen_node::{StartError, alone};
+use dolmen_node::{Layout, StartError, alone};
 use dolmen_proto::raftpb::{Entry, SnapshotMetadata};
 use dolmen_proto::walpb;
 use dolmen_types::{Index, hex_id};
-use dolmen_wal::{Recovered, Wal, WalError, WalOptions};
-use serde_json::json;
+use dolmen_wal::{Location, Recovered, Wal, WalError, WalOptions};
+use serde_json::{Value, json};
 
 use crate::closed::{MemberError, OfflineMember};
-use crate::files::{BuildDir, DiskError, IoContext, Overlay, PlaceError, bucket, is_taken, write_db};
+use crate::files::{BuildDir, DiskError, IoContext, Overlay, PlaceError, bucket, is_taken, parent_of, write_db};
 use crate::import::append;
 use crate::migrate::{STORAGE_VERSION, Version};
+use crate::misplaced::{Misplaced, Misplacement, misplaced};
 use crate::owner::NewOwner;
+use crate::replace::{self, Operation, ReplaceError, Replaced, Replacement};
 use crate::report::{Level, Report};
 use crate::snap;
 
@@ -37,6 +39,13 @@ pub struct ExportOptions {
     /// The data directory to create.
     pub to: PathBuf,
     /// The target etcd version: `3.5` to `3.7`. `None` for the version of the cluster, or 3.6 for its sole member.
+    pub target_version: Option<String>,
+}
+
+/// Options of [`export_in_place`]. Their meaning is that in [`ExportOptions`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InPlaceOptions {
+    pub layout: Layout,
     pub target_version: Option<String>,
 }
 
@@ -59,6 +68,15 @@ pub enum ExportError {
          export it"
     )]
     Incomplete { dir: PathBuf },
+    #[error("{}. `dolmen doctor` and a start of the member print the command that repairs this", .0.problem())]
+    Misplaced(Misplaced),
+    #[error(
+        "an interrupted {} of this member was finished first, so it has etcd's files now, and nothing more was done",
+        .0.name()
+    )]
+    Resumed(Operation),
+    #[error(transparent)]
+    Replace(#[from] ReplaceError),
     #[error("checking for an unfinished rescue")]
     Marker(#[source] Box<StartError>),
     #[error("applying the log")]
@@ -94,53 +112,96 @@ pub fn export_on(
     wal: WalOptions,
     report: &mut dyn Report,
 ) -> Result<(), ExportError> {
-    let target = match options.target_version.as_deref() {
-        None => None,
-        Some("3.5") => Some(Version::V3_5),
-        Some("3.6") => Some(Version::V3_6),
-        Some("3.7") => Some(Version::V3_7),
-        Some(other) => return Err(ExportError::Target { got: other.to_owned() }),
-    };
+    let target = parse_target(options.target_version.as_deref())?;
     if is_taken(&**disk, &options.to) {
         return Err(ExportError::DataDir { dir: options.to.clone() });
     }
-    let config = dolmen_machine::Config::default();
-    let mut member = OfflineMember::open(disk, &options.data_dir, options.wal_dir.as_deref(), config)?;
-    let (recovered, is_incomplete) = read_log(&**disk, &member)?;
-    let machine = &mut member.machine;
-    apply(machine, &recovered.entries, Index::new(recovered.hard_state.commit))?;
-    if is_incomplete {
-        if machine.membership().members.len() > 1 {
-            return Err(ExportError::Incomplete { dir: options.data_dir.clone() });
-        }
-        let warning = "the end of the log is missing, as in a copy of a running member; exporting without those writes";
-        report.log(Level::Warn, warning, &[]);
-    }
-    // Both etcd 3.6 and 3.7 start from 3.6 data, and a sole member has no peers whose cluster version it must match.
-    let membership = machine.membership();
-    let is_sole_at_3_7 = membership.members.len() == 1 && membership.cluster_version.as_deref() == Some("3.7.0");
-    let target = target.or(is_sole_at_3_7.then_some(Version::V3_6));
-    let position = machine.position();
-    let fields = [
-        ("data-dir", json!(options.data_dir.display().to_string())),
-        ("to", json!(options.to.display().to_string())),
-        ("local-member-id", json!(recovered.metadata.node_id.to_string())),
-        ("cluster-id", json!(hex_id(recovered.metadata.cluster_id))),
-        ("index", json!(position.index)),
-        ("term", json!(recovered.hard_state.term)),
-        ("revision", json!(machine.store().revision())),
-    ];
+    let source = Source::open(disk, &options.data_dir, options.wal_dir.as_deref(), target, report)?;
+    let fields = source.fields(&options.data_dir, &options.to);
     report.log(Level::Info, "exporting to an etcd data directory", &fields);
 
     let mut build_dir = BuildDir::prepare(&**disk, &options.to)?;
-    let built = Build { disk, machine, recovered: &recovered, target, build_dir: &build_dir, wal }.run(report);
-    if built.is_err() {
-        build_dir.clean(&**disk);
-    }
-    built?;
+    let new = Layout { member: build_dir.member.clone(), wal: build_dir.member.join("wal") };
+    source.write(disk, &new, wal, report).inspect_err(|_| build_dir.clean(&**disk))?;
     build_dir.finish(&**disk)?;
     report.log(Level::Info, "exported to an etcd data directory", &fields);
     Ok(())
+}
+
+/// Replaces a member's files by their export, on the real disk. The new files have the owner of their directories.
+///
+/// # Errors
+/// See [`ExportError`]. Unless the disk fails, the member's files are unchanged.
+pub fn export_in_place(options: &InPlaceOptions, report: &mut dyn Report) -> Result<Replaced, ExportError> {
+    let owners = NewOwner::of_replacement(&options.layout);
+    replace_by_export(&(Arc::new(RealDisk) as Arc<dyn Disk>), options, WalOptions::default(), &owners, report)
+}
+
+/// As [`export_in_place`] on any disk, with `wal` as the settings of the new log.
+///
+/// # Errors
+/// As [`export_in_place`].
+pub fn export_in_place_on(
+    disk: &Arc<dyn Disk>,
+    options: &InPlaceOptions,
+    wal: WalOptions,
+    report: &mut dyn Report,
+) -> Result<Replaced, ExportError> {
+    replace_by_export(disk, options, wal, &[], report)
+}
+
+fn replace_by_export(
+    disk: &Arc<dyn Disk>,
+    options: &InPlaceOptions,
+    wal: WalOptions,
+    owners: &[NewOwner],
+    report: &mut dyn Report,
+) -> Result<Replaced, ExportError> {
+    let layout = &options.layout;
+    let target = parse_target(options.target_version.as_deref())?;
+    if let Some(resumed) = prepare_return(&**disk, layout, Operation::Export)? {
+        return Ok(resumed);
+    }
+    let data_dir = parent_of(&layout.member);
+    let source = Source::open(disk, data_dir, Some(&layout.wal), target, report)?;
+    let fields = source.fields(data_dir, data_dir);
+    report.log(Level::Info, "exporting to an etcd data directory", &fields);
+    replace::check_log_space(&**disk, layout, source.unapplied().iter().map(|entry| entry.data.len()))?;
+    let replacement = Replacement::begin(&**disk, layout, Operation::Export)?;
+    source.write(disk, &replacement.new, wal, report)?;
+    owners.iter().for_each(|owner| owner.apply(report));
+    let replaced = replacement.commit()?;
+    report.log(Level::Info, "exported to an etcd data directory", &fields);
+    Ok(replaced)
+}
+
+/// What precedes a return to etcd in the member's own directories. Returns the result of an earlier attempt at the same
+/// `operation`, if only its last steps were missing.
+pub(crate) fn prepare_return(
+    disk: &dyn Disk,
+    layout: &Layout,
+    operation: Operation,
+) -> Result<Option<Replaced>, ExportError> {
+    match replace::resume(disk, layout)? {
+        Some(resumed) if resumed.operation == operation => return Ok(Some(resumed)),
+        Some(resumed) if resumed.operation != Operation::Import => return Err(ExportError::Resumed(resumed.operation)),
+        _ => {}
+    }
+    // After a reboot, etcd would find another log than the one that it is given now.
+    match misplaced(disk, layout).filter(|found| found.kind != Misplacement::RanOnOldLog) {
+        Some(found) => Err(ExportError::Misplaced(found)),
+        None => Ok(None),
+    }
+}
+
+fn parse_target(version: Option<&str>) -> Result<Option<Version>, ExportError> {
+    match version {
+        None => Ok(None),
+        Some("3.5") => Ok(Some(Version::V3_5)),
+        Some("3.6") => Ok(Some(Version::V3_6)),
+        Some("3.7") => Ok(Some(Version::V3_7)),
+        Some(other) => Err(ExportError::Target { got: other.to_owned() }),
+    }
 }
 
 /// Number of entries that are applied before the state machine commits them as one batch.
@@ -149,6 +210,10 @@ const APPLY_BATCH: usize = 1000;
 /// Reads a member's log from a snapshot record at or before the store's position. Also returns whether the end of the
 /// log is missing.
 pub(crate) fn read_log(disk: &dyn Disk, member: &OfflineMember) -> Result<(Recovered, bool), ExportError> {
+    // The member's own log has writes that the visible one lacks, and it is not lost.
+    if let Some(found) = misplaced(disk, &member.layout).filter(|found| found.kind == Misplacement::Covered) {
+        return Err(ExportError::Misplaced(found));
+    }
     let (dir, applied) = (&member.layout.wal, member.machine.applied());
     let mut log = Wal::read_ignoring_slots(disk, dir, applied)?.ok_or(ExportError::MissingLog { applied })?;
     // The store was copied after the log, and holds more.
@@ -158,7 +223,7 @@ pub(crate) fn read_log(disk: &dyn Disk, member: &OfflineMember) -> Result<(Recov
     // An interrupted rescue has already removed the WAL's slot files, which are the evidence that its end is missing.
     let is_accepted = alone::has_accepted_incomplete_log(disk, &member.layout);
     let is_accepted = is_accepted.map_err(|error| ExportError::Marker(Box::new(error)))?;
-    Ok((log, is_accepted || Wal::is_incomplete(disk, dir)?))
+    Ok((log, is_accepted || Wal::is_incomplete(disk, member.layout.log())?))
 }
 
 /// Applies the entries that the store lacks, up to index `last`. The changes stay in memory, because the store's disk
@@ -182,23 +247,73 @@ pub(crate) fn apply(machine: &mut Machine, entries: &[Entry], last: Index) -> Re
     Ok(())
 }
 
-struct Build<'a> {
-    disk: &'a Arc<dyn Disk>,
-    machine: &'a Machine,
-    recovered: &'a Recovered,
+/// A member that has applied its committed entries, in memory.
+struct Source {
+    member: OfflineMember,
+    recovered: Recovered,
     target: Option<Version>,
-    build_dir: &'a BuildDir,
-    wal: WalOptions,
 }
 
-impl Build<'_> {
-    fn run(&self, report: &mut dyn Report) -> Result<(), ExportError> {
-        let Self { disk, machine, recovered, target, build_dir, wal } = *self;
+impl Source {
+    fn open(
+        disk: &Arc<dyn Disk>,
+        data_dir: &Path,
+        wal_dir: Option<&Path>,
+        target: Option<Version>,
+        report: &mut dyn Report,
+    ) -> Result<Self, ExportError> {
+        let mut member = OfflineMember::open(disk, data_dir, wal_dir, dolmen_machine::Config::default())?;
+        let (recovered, is_incomplete) = read_log(&**disk, &member)?;
+        apply(&mut member.machine, &recovered.entries, Index::new(recovered.hard_state.commit))?;
+        let membership = member.machine.membership();
+        if is_incomplete {
+            if membership.members.len() > 1 {
+                return Err(ExportError::Incomplete { dir: data_dir.to_owned() });
+            }
+            let warning =
+                "the end of the log is missing, as in a copy of a running member; exporting without those writes";
+            report.log(Level::Warn, warning, &[]);
+        }
+        // Both etcd 3.6 and 3.7 start from 3.6 data, and a sole member has no peers whose cluster version it must match.
+        let is_sole_at_3_7 = membership.members.len() == 1 && membership.cluster_version.as_deref() == Some("3.7.0");
+        let target = target.or(is_sole_at_3_7.then_some(Version::V3_6));
+        Ok(Self { member, recovered, target })
+    }
+
+    /// The fields of the log lines.
+    fn fields(&self, data_dir: &Path, to: &Path) -> [(&'static str, Value); 7] {
+        let Self { member: OfflineMember { machine, .. }, recovered, .. } = self;
+        [
+            ("data-dir", json!(data_dir.display().to_string())),
+            ("to", json!(to.display().to_string())),
+            ("local-member-id", json!(recovered.metadata.node_id.to_string())),
+            ("cluster-id", json!(hex_id(recovered.metadata.cluster_id))),
+            ("index", json!(machine.applied())),
+            ("term", json!(recovered.hard_state.term)),
+            ("revision", json!(machine.store().revision())),
+        ]
+    }
+
+    /// The entries that go into the new log.
+    fn unapplied(&self) -> &[Entry] {
+        let entries = &self.recovered.entries;
+        &entries[entries.partition_point(|entry| entry.position().index <= self.member.machine.applied())..]
+    }
+
+    /// Writes etcd's files.
+    fn write(
+        &self,
+        disk: &Arc<dyn Disk>,
+        new: &Layout,
+        wal: WalOptions,
+        report: &mut dyn Report,
+    ) -> Result<(), ExportError> {
+        let Self { member: OfflineMember { machine, .. }, recovered, target } = self;
         let position = machine.position();
         let source = machine.snapshot_source()?;
         let mut membership = machine.membership().clone();
         let mut replaced = BTreeMap::new();
-        if let Some(target) = target {
+        if let Some(target) = *target {
             let text = target.text();
             let set = |name: &str, key: &'static [u8]| -> Result<BTreeMap<Bytes, Bytes>, ExportError> {
                 let mut pairs = bucket(&source, name.as_bytes()).map_err(dolmen_bolt::WriteError::from)?;
@@ -214,7 +329,8 @@ impl Build<'_> {
             replaced.insert(Bytes::from_static(b"cluster"), set("cluster", b"clusterVersion")?);
             membership.cluster_version = Some(format!("{target}.0"));
         }
-        let snap_dir = build_dir.member.join("snap");
+        let snap_dir = new.snap();
+        disk.create_dir_all(&snap_dir).doing("create", &snap_dir)?;
         write_db(&**disk, &snap_dir.join("db"), &Overlay { under: &source, replaced }, report)?;
 
         let conf_state = Some(position.conf_state.clone());
@@ -224,20 +340,20 @@ impl Build<'_> {
         if position.index > Index::ZERO {
             snap::write(&**disk, &snap_dir, metadata, legacy).doing("write", &snap_dir)?;
         }
+        disk.sync_dir(&snap_dir).doing("sync", &snap_dir)?;
 
-        let wal_dir = build_dir.member.join("wal");
-        let mut wal = Wal::create(disk.clone(), &wal_dir, recovered.metadata, wal)?;
+        let location = Location::new(&new.wal, &new.wal);
+        let mut wal = Wal::create(disk.clone(), location.clone(), recovered.metadata, wal)?;
         if position.index > Index::ZERO {
             let mark = walpb::Snapshot { index, term, conf_state };
             wal.append_snapshot(&mark)?;
         }
-        let behind = recovered.entries.partition_point(|entry| entry.position().index <= position.index);
-        append(&mut wal, &recovered.entries[behind..])?;
+        append(&mut wal, self.unapplied())?;
         let mut state = recovered.hard_state;
         state.commit = state.commit.max(index);
         state.term = state.term.max(term);
         wal.append(Some(&state), &[])?;
         wal.close()?;
-        Ok(Wal::remove_slots(&**disk, &wal_dir)?)
+        Ok(Wal::remove_slots(&**disk, location)?)
     }
 }

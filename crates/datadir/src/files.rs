@@ -94,7 +94,7 @@ pub fn is_taken(disk: &dyn Disk, path: &Path) -> bool {
             let is_data = |name: &String| {
                 !name.contains(UNFINISHED_SUFFIX)
                     && !IGNORED_NAMES.contains(&name.as_str())
-                    && crate::import::number_of(name).is_none()
+                    && crate::copies::Program::Etcd.number_of(name).is_none()
             };
             disk.read_dir(path).map_or(true, |names| names.iter().any(is_data))
         }

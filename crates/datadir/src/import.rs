@@ -1,27 +1,15 @@
 //! Converts an etcd data directory into a Dolmen member's when the member starts.
 //!
-//! ```text
-//! member/             etcd's, locked and only read
-//! member.importing/   Dolmen's, unfinished; removed after a crash
-//! member.imported/    Dolmen's, complete and durable, not yet in place
-//! member.etcd/        etcd's, moved aside unchanged
-//! ```
-//!
-//! Each step renames a whole directory, and is durable before the next one: `member.importing` to `member.imported`,
-//! `member` to `member.etcd`, `member.imported` to `member`. If the process is killed before the second step, the next
-//! start begins again with etcd's files, which an etcd may have changed in the meantime; if it is killed later, the
-//! next start completes the remaining steps.
-//!
-//! A separate log directory may be a mount point: between the last two renames, the files of etcd's log are moved into
-//! a directory inside it, named like the one beside `member`, and Dolmen's are copied in. Other files there are not
-//! touched.
+//! etcd's files are locked and only read, while store and log are built beside them. Then [`crate::replace`] exchanges
+//! the two, and keeps etcd's files unchanged in `member.etcd`. If the process is killed before that has begun, the next
+//! start begins again with etcd's files, which an etcd may have changed in the meantime.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use dolmen_bolt::Source;
-use dolmen_env::{Disk, DiskLock, OpenMode};
+use dolmen_env::{Disk, DiskLock};
 use dolmen_machine::MembersError;
 use dolmen_mvcc::{OpenError, RestoreError, Store};
 use dolmen_node::Layout;
@@ -29,15 +17,15 @@ use dolmen_proto::raftpb::{Entry, HardState};
 use dolmen_proto::walpb;
 use dolmen_revlog::{Log, Options};
 use dolmen_types::{Index, NEVER_COMPACTED, Term, error_chain, hex_id};
-use dolmen_wal::{Metadata, Wal, WalError, WalOptions};
-use serde_json::{Value, json};
+use dolmen_wal::{Location, Metadata, Wal, WalError, WalOptions};
+use serde_json::json;
 
-use crate::files::{
-    BuildDir, DiskError, IoContext, PlaceError, existing_snapshots, parent_of, remove_dir, rename, sync_parent,
-    unfinished_path,
-};
+use crate::copies::{Imported, remove_imported};
+use crate::files::{BuildDir, DiskError, IoContext, PlaceError, existing_snapshots, remove_dir};
 use crate::found::{self, EtcdMember};
 use crate::migrate::Version;
+use crate::ready::{self, ReadyPaths};
+use crate::replace::{self, Operation, ReplaceError, Replaced, Replacement};
 use crate::report::{Level, Report};
 use crate::{restored, stray};
 
@@ -58,13 +46,6 @@ impl ImportOptions {
     pub fn new(layout: Layout) -> Self {
         Self { layout, wal: WalOptions::default(), store: Options::default(), drops_v2: false, removes_restored: false }
     }
-}
-
-/// The result of an import.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Imported {
-    /// Where etcd's files were moved. See [`ImportOptions::removes_restored`] for whether they are still there.
-    pub aside: PathBuf,
 }
 
 /// Why an etcd directory was not imported. Nothing in it was changed.
@@ -136,64 +117,16 @@ pub enum ImportError {
     #[error(transparent)]
     Place(#[from] PlaceError),
     #[error(transparent)]
+    Replace(#[from] ReplaceError),
+    #[error(transparent)]
     Disk(#[from] DiskError),
 }
 
-/// The directories involved in an import.
-pub(crate) struct ImportPaths {
-    data_dir: PathBuf,
-    member: PathBuf,
-    importing: PathBuf,
-    /// Where [`stage`](crate::stage()) builds.
-    pub staged: PathBuf,
-    pub ready: PathBuf,
-    /// The log directory, if it is outside `member`.
-    wal: Option<PathBuf>,
-}
-
-/// Marker in `ready`: etcd's files have been moved out of a separate log directory.
-const LOG_MOVED: &str = "log-moved";
-
-impl ImportPaths {
-    pub(crate) fn new(layout: &Layout) -> Self {
-        let sibling = |name: &str| layout.member.with_file_name(name);
-        Self {
-            data_dir: parent_of(&layout.member).to_owned(),
-            member: layout.member.clone(),
-            importing: sibling("member.importing"),
-            staged: unfinished_path(&sibling("store")),
-            ready: sibling("member.imported"),
-            wal: (layout.wal != layout.member.join("wal")).then(|| layout.wal.clone()),
-        }
-    }
-
-    fn has_etcd_files(&self, disk: &dyn Disk) -> Result<bool, DiskError> {
-        let exists = |path: PathBuf| disk.exists(&path).doing("stat", &path);
-        // If both exist, etcd was started on a Dolmen member's directory; a later startup check rejects that.
-        Ok(exists(self.member.join("snap/db"))? && !exists(self.member.join("store"))?)
-    }
-
-    /// The directories with moved etcd files, oldest first.
-    fn etcd_copies(&self, disk: &dyn Disk, dir: &Path) -> Result<Vec<String>, DiskError> {
-        let mut names = disk.read_dir(dir).doing("read", dir)?;
-        names.retain(|name| number_of(name).is_some());
-        names.sort_by_key(|name| number_of(name));
-        Ok(names)
-    }
-}
-
-const ETCD_COPY_NAME: &str = "member.etcd";
-
-/// The sequence number in a name such as `member.etcd-2`.
-pub(crate) fn number_of(name: &str) -> Option<u64> {
-    match name.strip_prefix(ETCD_COPY_NAME)? {
-        "" => Some(1),
-        rest => rest.strip_prefix('-')?.parse().ok(),
-    }
-}
-
-fn etcd_copy_name(number: u64) -> String {
-    if number <= 1 { ETCD_COPY_NAME.to_owned() } else { format!("{ETCD_COPY_NAME}-{number}") }
+/// Whether `member` has the data of an etcd.
+fn has_etcd_files(disk: &dyn Disk, layout: &Layout) -> Result<bool, DiskError> {
+    let exists = |path: PathBuf| disk.exists(&path).doing("stat", &path);
+    // If both exist, etcd was started on a Dolmen member's directory; a later startup check rejects that.
+    Ok(exists(layout.snap().join("db"))? && !exists(layout.store())?)
 }
 
 /// Imports an etcd data directory if there is one; `None` when there is nothing to do. Call this before anything else
@@ -206,7 +139,8 @@ pub fn import(
     options: &ImportOptions,
     report: &mut dyn Report,
 ) -> Result<Option<Imported>, ImportError> {
-    let paths = ImportPaths::new(&options.layout);
+    let layout = &options.layout;
+    let paths = ReadyPaths::new(layout);
     let exists = |path: &Path| disk.exists(path).doing("stat", path);
     if !exists(&paths.member)? && !exists(&paths.ready)? {
         let unfinished = BuildDir::unfinished(&**disk, &paths.data_dir)?.pop();
@@ -220,9 +154,9 @@ pub fn import(
     }
     if exists(&paths.ready)? {
         if !exists(&paths.member)? {
-            return finish(&**disk, &paths, report);
+            return Ok(log_imported(ready::install(&**disk, layout)?, report));
         }
-        if !paths.has_etcd_files(&**disk)? {
+        if !has_etcd_files(&**disk, layout)? {
             return Err(ImportError::Both { ready: paths.ready, member: paths.member });
         }
         // Discard the earlier import: etcd may have run and changed its files since then.
@@ -230,16 +164,27 @@ pub fn import(
     }
     remove_dir(&**disk, &paths.importing)?;
     BuildDir::remove_abandoned(&**disk, &paths.staged, &paths.member)?;
-    let db = paths.member.join("snap/db");
-    if !paths.has_etcd_files(&**disk)? {
-        if exists(&db)? {
-            let _lock = lock(&**disk, &db)?;
-            stray::move_aside_if_unused(disk, &options.layout, &db, report)?;
-        }
-        return Ok(None);
+    let resumed = replace::resume(&**disk, layout)?.filter(|replaced| replaced.operation == Operation::Import);
+    let db = layout.snap().join("db");
+    if has_etcd_files(&**disk, layout)? {
+        let _lock = lock(&**disk, &db)?;
+        return convert(disk, options, report);
     }
-    let lock = lock(&**disk, &db)?;
-    let found = found::inspect(&**disk, &options.layout)?;
+    if exists(&db)? {
+        let _lock = lock(&**disk, &db)?;
+        stray::move_aside_if_unused(disk, layout, &db, report)?;
+    }
+    Ok(resumed.and_then(|resumed| log_imported(resumed.copy, report)))
+}
+
+/// Replaces etcd's files, whose lock the caller holds.
+fn convert(
+    disk: &Arc<dyn Disk>,
+    options: &ImportOptions,
+    report: &mut dyn Report,
+) -> Result<Option<Imported>, ImportError> {
+    let layout = &options.layout;
+    let found = found::inspect(&**disk, layout)?;
     if let Some(first) = found.v2_keys.first() {
         let count = found.v2_keys.len();
         if !options.drops_v2 {
@@ -248,7 +193,7 @@ pub fn import(
         report.log(Level::Warn, "leaving out the v2 keys", &[("keys", json!(count)), ("first", json!(first))]);
     }
     let fields = [
-        ("member-dir", json!(paths.member.display().to_string())),
+        ("member-dir", json!(layout.member.display().to_string())),
         ("storage-version", json!(found.version.to_string())),
         ("local-member-id", json!(found.log.metadata.node_id.to_string())),
         ("cluster-id", json!(hex_id(found.log.metadata.cluster_id))),
@@ -272,22 +217,19 @@ pub fn import(
         let fields = [("offset", json!(torn.offset)), ("bytes", json!(torn.bytes)), ("what", json!(torn.what))];
         report.log(Level::Warn, "ignored an incomplete write at the end of the log", &fields);
     }
-    build(disk, options, &paths, &found, report).inspect_err(|_| {
-        // It may have filled the disk, on which etcd could not start again either.
-        let _best_effort = remove_dir(&**disk, &paths.importing);
-    })?;
-    let is_redundant = options.removes_restored && is_redundant(disk, options, &paths, &found, report);
-    rename(&**disk, &paths.importing, &paths.ready)?;
-    // A separate log directory may still have the log of a copy whose other files were deleted.
-    let copies = imported_copies(&**disk, &options.layout)?;
-    let last = copies.iter().filter_map(|path| number_of(path.file_name()?.to_str()?)).max().unwrap_or(0);
-    let aside = paths.data_dir.join(etcd_copy_name(last + 1));
-    rename(&**disk, &paths.member, &aside)?;
-    drop((lock, found));
-    let imported = finish(&**disk, &paths, report)?;
-    if is_redundant {
-        let path = ("path", json!(aside.display().to_string()));
-        match remove_imported(&**disk, &options.layout, Some(&Imported { aside })) {
+    replace::check_log_space(&**disk, layout, found.log.entries.iter().map(|entry| entry.data.len()))?;
+    let is_restored = options.removes_restored
+        && restored::has_log_of_restore(&found)
+        && restored::has_only_files_of_restore(&**disk, layout, &found);
+    let replacement = Replacement::begin(&**disk, layout, Operation::Import)?;
+    build(disk, options, &replacement.new, &found, report)?;
+    let is_redundant = is_restored && is_verified(disk, options, &replacement.new, &found, report);
+    drop(found);
+    let Replaced { copy, .. } = replacement.commit()?;
+    let imported = log_imported(copy, report);
+    if let Some(imported) = imported.as_ref().filter(|_| is_redundant) {
+        let path = ("path", json!(imported.aside.display().to_string()));
+        match remove_imported(&**disk, layout, Some(imported)) {
             Ok(_) => report.log(Level::Info, "verified the store, and removed the restored files", &[path]),
             Err(error) => report.log(
                 Level::Warn,
@@ -299,18 +241,24 @@ pub fn import(
     Ok(imported)
 }
 
-/// Whether etcd's files are only a restored snapshot, all of whose data is in the new store.
-fn is_redundant(
+/// Reports the folders of the `copy` that has etcd's files. `None` if there were no such files.
+fn log_imported(copy: Vec<PathBuf>, report: &mut dyn Report) -> Option<Imported> {
+    let shown = copy.iter().map(|dir| json!(dir.display().to_string()));
+    let fields: Vec<_> = ["etcd-files", "etcd-log"].into_iter().zip(shown).collect();
+    let aside = copy.into_iter().next()?;
+    report.log(Level::Info, "imported an etcd data directory; its files were moved aside", &fields);
+    Some(Imported { aside })
+}
+
+/// Whether the new store has all the data of etcd's database.
+fn is_verified(
     disk: &Arc<dyn Disk>,
     options: &ImportOptions,
-    paths: &ImportPaths,
+    new: &Layout,
     found: &EtcdMember,
     report: &mut dyn Report,
 ) -> bool {
-    if !restored::has_log_of_restore(found) || !restored::has_only_files_of_restore(&**disk, &options.layout, found) {
-        return false;
-    }
-    let verified = restored::verify(disk, &paths.importing.join("store"), &options.store, found);
+    let verified = restored::verify(disk, &new.store(), &options.store, found);
     if let Err(error) = &verified {
         let fields = [("error", json!(error_chain(error)))];
         report.log(Level::Error, "cannot verify the new store; the restored files are kept", &fields);
@@ -323,7 +271,7 @@ fn is_redundant(
 /// # Errors
 /// The disk fails.
 pub fn is_import_pending(disk: &dyn Disk, layout: &Layout) -> io::Result<bool> {
-    disk.exists(&ImportPaths::new(layout).ready)
+    Ok(disk.exists(&ReadyPaths::new(layout).ready)? || replace::is_committed(disk, layout)?)
 }
 
 /// Locks the database against etcd.
@@ -334,28 +282,19 @@ fn lock(disk: &dyn Disk, db: &Path) -> Result<DiskLock, ImportError> {
     }
 }
 
-/// Creates store and log beside etcd's files.
+/// Creates store and log in `new`.
 fn build(
     disk: &Arc<dyn Disk>,
     options: &ImportOptions,
-    paths: &ImportPaths,
+    new: &Layout,
     found: &EtcdMember,
     report: &mut dyn Report,
 ) -> Result<(), ImportError> {
-    let db = paths.member.join("snap/db");
+    let db = options.layout.snap().join("db");
     let source = found.reader.source().map_err(|source| ImportError::Database { path: db.clone(), source })?;
-    build_store(disk, &options.store, &paths.importing, &found.overlay(&source), report)?;
+    build_store(disk, &options.store, &new.member, &found.overlay(&source), report)?;
     let log = &found.log;
-    build_log(
-        disk,
-        &paths.importing.join("wal"),
-        options.wal,
-        log.metadata,
-        &found.base,
-        &log.entries,
-        &log.hard_state,
-    )?;
-    Ok(disk.sync_dir(&paths.importing).doing("sync", &paths.importing)?)
+    Ok(build_log(disk, new.log(), options.wal, log.metadata, &found.base, &log.entries, &log.hard_state)?)
 }
 
 /// Creates the store of the member in the directory `member`.
@@ -384,14 +323,14 @@ pub(crate) fn build_store(
 /// Creates a log with the entries that follow `base`.
 pub(crate) fn build_log(
     disk: &Arc<dyn Disk>,
-    dir: &Path,
+    location: Location,
     options: WalOptions,
     metadata: Metadata,
     base: &walpb::Snapshot,
     entries: &[Entry],
     state: &HardState,
 ) -> Result<(), WalError> {
-    let mut wal = Wal::create(disk.clone(), dir, metadata, options)?;
+    let mut wal = Wal::create(disk.clone(), location, metadata, options)?;
     if base.index > 0 {
         wal.append_snapshot(base)?;
     }
@@ -419,110 +358,4 @@ pub(crate) fn append(wal: &mut Wal, entries: &[Entry]) -> Result<(), WalError> {
         rest = after;
     }
     Ok(())
-}
-
-/// Completes the import once etcd's files are moved aside: moves Dolmen's files into place. `None` if there were no
-/// etcd files.
-pub(crate) fn finish(
-    disk: &dyn Disk,
-    paths: &ImportPaths,
-    report: &mut dyn Report,
-) -> Result<Option<Imported>, ImportError> {
-    let name = paths.etcd_copies(disk, &paths.data_dir)?.pop().unwrap_or_else(|| ETCD_COPY_NAME.to_owned());
-    let aside = paths.data_dir.join(&name);
-    if let Some(dir) = &paths.wal {
-        move_log(disk, paths, dir, &name)?;
-    }
-    rename(disk, &paths.ready, &paths.member)?;
-    // The marker has served its purpose, and is ignored in its new place.
-    let _gone = disk.remove_file(&paths.member.join(LOG_MOVED));
-    if !disk.exists(&aside).doing("stat", &aside)? {
-        return Ok(None);
-    }
-    let mut fields: Vec<(&str, Value)> = vec![("etcd-files", json!(aside.display().to_string()))];
-    if let Some(dir) = &paths.wal {
-        fields.push(("etcd-log", json!(dir.join(&name).display().to_string())));
-    }
-    report.log(Level::Info, "imported an etcd data directory; its files were moved aside", &fields);
-    Ok(Some(Imported { aside }))
-}
-
-/// Whether a file name belongs to etcd's log: a segment, an unfinished one, or one that etcd has repaired. Operators
-/// may keep other files in the directory, such as a Dolmen log from before a return to etcd.
-fn is_etcd_log_file(file: &str) -> bool {
-    [".wal", ".tmp", ".broken"].iter().any(|end| file.ends_with(end))
-}
-
-/// Moves etcd's log into a subdirectory of the WAL directory, and Dolmen's log into its place. Every step may already
-/// have been done.
-fn move_log(disk: &dyn Disk, paths: &ImportPaths, dir: &Path, name: &str) -> Result<(), ImportError> {
-    disk.create_dir_all(dir).doing("create", dir)?;
-    // The WAL slot files beside the directory belong to a log that Dolmen kept there earlier, and that was moved away
-    // when etcd took over.
-    Wal::remove_slots(disk, dir)?;
-    let marker = paths.ready.join(LOG_MOVED);
-    if !disk.exists(&marker).doing("stat", &marker)? {
-        let aside = dir.join(name);
-        let files = disk.read_dir(dir).doing("read", dir)?;
-        for file in files.iter().filter(|file| is_etcd_log_file(file)) {
-            disk.create_dir_all(&aside).doing("create", &aside)?;
-            disk.rename(&dir.join(file), &aside.join(file)).doing("move", &dir.join(file))?;
-        }
-        if disk.exists(&aside).doing("stat", &aside)? {
-            disk.sync_dir(&aside).doing("sync", &aside)?;
-        }
-        disk.sync_dir(dir).doing("sync", dir)?;
-        disk.open(&marker, OpenMode::Truncate).doing("create", &marker)?;
-        disk.sync_dir(&paths.ready).doing("sync", &paths.ready)?;
-    }
-    let ours = paths.ready.join("wal");
-    if !disk.exists(&ours).doing("stat", &ours)? {
-        return Ok(());
-    }
-    for file in disk.read_dir(&ours).doing("read", &ours)?.iter().filter(|file| file.ends_with(".wal")) {
-        let (from, to) = (ours.join(file), dir.join("0.tmp"));
-        copy(disk, &from, &to)?;
-        rename(disk, &to, &dir.join(file))?;
-    }
-    Wal::remove_slots(disk, &ours)?;
-    remove_dir(disk, &ours)?;
-    disk.sync_dir(&paths.ready).doing("sync", &paths.ready)?;
-    Ok(())
-}
-
-/// Copies a file; its content is durable on return, but not its name.
-fn copy(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), DiskError> {
-    let source = disk.open(from, OpenMode::Read).doing("open", from)?;
-    let target = disk.open(to, OpenMode::Truncate).doing("create", to)?;
-    let len = source.len().doing("read", from)?;
-    target.copy_from(&*source, 0, len).doing("copy to", to)?;
-    target.sync_data().doing("sync", to)
-}
-
-/// The directories with the files that imports have moved aside, in the data directory and in a separate log directory.
-///
-/// # Errors
-/// A directory cannot be read.
-pub fn imported_copies(disk: &dyn Disk, layout: &Layout) -> Result<Vec<PathBuf>, DiskError> {
-    let paths = ImportPaths::new(layout);
-    let mut copies = Vec::new();
-    for dir in std::iter::once(&paths.data_dir).chain(&paths.wal) {
-        copies.extend(paths.etcd_copies(disk, dir)?.iter().map(|name| dir.join(name)));
-    }
-    Ok(copies)
-}
-
-/// Removes what imports moved aside, once the member works without it: `only` one of them, or all. Returns the removed
-/// directories.
-///
-/// # Errors
-/// A directory cannot be removed.
-pub fn remove_imported(disk: &dyn Disk, layout: &Layout, only: Option<&Imported>) -> Result<Vec<PathBuf>, DiskError> {
-    let mut gone = imported_copies(disk, layout)?;
-    gone.retain(|path| only.is_none_or(|only| only.aside.file_name() == path.file_name()));
-    for path in &gone {
-        remove_dir(disk, path)?;
-        sync_parent(disk, path)?;
-    }
-    Ok(gone)
 }

@@ -12,7 +12,10 @@
 //! * [`import`]: converts an etcd data directory for Dolmen at startup, and moves etcd's files aside.
 //! * [`stage`]: has the result of a restore and an import, without writing etcd's files (`--restore-from`).
 //! * [`SnapshotFile`]: restores a file in either of these ways, with a raised revision (`dolmen restore FILE`).
-//! * [`export`]: converts a Dolmen member's directory into one that etcd can start from.
+//! * [`export`]: converts a Dolmen member's directory into one that etcd can start from; [`export_in_place`] puts that
+//!   in the member's place.
+//! * [`revert`]: puts the files back that an import has moved aside.
+//! * [`misplaced`]: recognizes a member that the import of an earlier release has taken off its disk.
 //! * [`branch`]: makes a scratch copy of a member at any moment, with a cluster of its own (`dolmen branch`).
 //! * [`fork`]: makes a new cluster from everything that a stopped member holds.
 //! * [`survivor`]: inspects a member whose cluster has lost its quorum, and [`Survivor::rescue`] lets it continue
@@ -28,6 +31,7 @@
 mod bootstrap;
 mod branch;
 mod closed;
+mod copies;
 mod counters;
 mod defragment;
 mod export;
@@ -36,11 +40,15 @@ mod fork;
 mod found;
 mod import;
 mod migrate;
+mod misplaced;
 mod owner;
+mod ready;
+mod replace;
 mod report;
 mod rescue;
 mod restore;
 mod restored;
+mod revert;
 mod snap;
 mod snapshot_file;
 mod stage;
@@ -49,16 +57,21 @@ mod stray;
 pub use bootstrap::BootstrapError;
 pub use branch::{BranchError, BranchOptions, Branched, Moment, branch, branch_on, new_token};
 pub use closed::MemberError;
+pub use copies::{Imported, imported_copies, remove_imported};
 pub use counters::Counters;
 pub use defragment::{DefragmentError, defragment, defragment_on, is_member};
 pub use dolmen_machine::Member;
-pub use export::{ExportError, ExportOptions, export, export_on};
+pub use dolmen_node::Layout;
+pub use export::{ExportError, ExportOptions, InPlaceOptions, export, export_in_place, export_in_place_on, export_on};
 pub use files::{DiskError, PlaceError, is_taken, unfinished_snapshots};
 pub use fork::{ForkError, StoredPeers, fork, stored_peers};
-pub use import::{ImportError, ImportOptions, Imported, import, imported_copies, is_import_pending, remove_imported};
+pub use import::{ImportError, ImportOptions, import, is_import_pending};
 pub use migrate::{MigrateError, MigrateOptions, Version, migrate, migrate_on};
+pub use misplaced::{Misplaced, Misplacement, has_attached_disk, misplaced};
+pub use replace::{Operation, ReplaceError, Replaced};
 pub use report::{Level, Report, Silent};
 pub use rescue::{RescueError, Survivor, survivor, survivor_on};
 pub use restore::{RestoreError, RestoreOptions, ids_of, remove_unfinished_restore, restore, restore_on};
+pub use revert::{EtcdCopy, RevertError, RevertOptions, revert, revert_on};
 pub use snapshot_file::SnapshotFile;
 pub use stage::{StageError, Staged, stage, stage_on};

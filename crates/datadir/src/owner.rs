@@ -34,6 +34,14 @@ impl NewOwner {
         data.into_iter().chain(log).filter(|_| rustix::process::geteuid().is_root()).collect()
     }
 
+    /// The owners for the folders of a [replacement](crate::replace): those of the directories that they are in. Empty
+    /// unless this process runs as root.
+    pub(crate) fn of_replacement(layout: &dolmen_node::Layout) -> Vec<Self> {
+        let of_parent = |dir: &PathBuf| Self::new(dir, &owner_of(parent_of(dir))?);
+        let owners = crate::replace::work_dirs(layout);
+        owners.iter().filter_map(of_parent).filter(|_| rustix::process::geteuid().is_root()).collect()
+    }
+
     fn new(path: &Path, owner: &Stat) -> Option<Self> {
         let parent = fs::open(parent_of(path), OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).ok()?;
         Some(Self { path: path.into(), parent, user: Uid::from_raw(owner.st_uid), group: Gid::from_raw(owner.st_gid) })

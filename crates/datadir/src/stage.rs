@@ -2,7 +2,7 @@
 //! [`restore`](crate::restore()) and an [`import`](crate::import()), but the data is written only once.
 //!
 //! The member is built under a temporary name (see [`Target`]), and then renamed to `member`. With a log
-//! directory elsewhere, it is renamed to `member.imported` instead, and the last steps are those of an import, which the next
+//! directory elsewhere, it is renamed to `member.imported` instead, and [`crate::ready`] does the last steps, which the next
 //! start completes.
 
 use std::collections::BTreeMap;
@@ -17,12 +17,13 @@ use dolmen_machine::{agrees, conf_state_json, parse_conf_state};
 use dolmen_node::Layout;
 use dolmen_revlog::Options;
 use dolmen_types::{ClusterId, Revision};
-use dolmen_wal::WalOptions;
+use dolmen_wal::{Location, WalOptions};
 
 use crate::bootstrap::Bootstrap;
 use crate::files::{BuildDir, Overlay, PlaceError, bucket, unfinished_path};
 use crate::found::supported_version;
-use crate::import::{self, ImportError, ImportPaths};
+use crate::import::{self, ImportError};
+use crate::ready::{self, ReadyPaths};
 use crate::report::Report;
 use crate::restore::{self, RestoreError, RestoreOptions};
 
@@ -40,7 +41,7 @@ pub enum StageError {
 /// A complete member that no server starts from yet. Dropping it removes its files.
 pub struct Staged {
     disk: Arc<dyn Disk>,
-    paths: ImportPaths,
+    layout: Layout,
     build_dir: BuildDir,
     pub cluster_id: ClusterId,
 }
@@ -92,7 +93,7 @@ impl<'a> Target<'a> {
     fn at_start(disk: &'a Arc<dyn Disk>, options: &'a RestoreOptions) -> Result<Self, RestoreError> {
         let (bootstrap, _) = restore::check_target(&**disk, options)?;
         let layout = Layout::new(&options.data_dir, options.wal_dir.as_deref());
-        Ok(Self { disk, options, bootstrap, unfinished: ImportPaths::new(&layout).staged, layout })
+        Ok(Self { disk, options, bootstrap, unfinished: ReadyPaths::new(&layout).staged, layout })
     }
 
     /// The target of a restore command. If that is killed, a server refuses to start, because it would create an empty
@@ -113,15 +114,16 @@ impl<'a> Target<'a> {
     ) -> Result<Staged, StageError> {
         let Self { disk, options, bootstrap, layout, unfinished } = self;
         let source = NewCluster::new(source, &bootstrap, first_revision, options)?;
-        let paths = ImportPaths::new(&layout);
+        let paths = ReadyPaths::new(&layout);
         let to = if layout.wal.starts_with(&layout.member) { &layout.member } else { &paths.ready };
         BuildDir::remove_unfinished(&**disk, &options.data_dir)?;
         let build_dir = BuildDir::at(&**disk, unfinished.clone(), to.clone(), unfinished)?;
         let wal_dir = build_dir.within(&layout.wal).unwrap_or_else(|| build_dir.member.join("wal"));
-        let staged = Staged { disk: disk.clone(), paths, build_dir, cluster_id: bootstrap.cluster_id };
+        let staged = Staged { disk: disk.clone(), layout, build_dir, cluster_id: bootstrap.cluster_id };
         import::build_store(disk, store, &staged.build_dir.member, &source, report)?;
         let (metadata, base, state) = restore::log_start(&bootstrap);
-        import::build_log(disk, &wal_dir, wal, metadata, &base, &[], &state).map_err(RestoreError::Wal)?;
+        let location = Location::new(&wal_dir, &staged.build_dir.member);
+        import::build_log(disk, location, wal, metadata, &base, &[], &state).map_err(RestoreError::Wal)?;
         Ok(staged)
     }
 }
@@ -133,8 +135,8 @@ impl Staged {
     /// The disk fails, or another member was created in the data directory meanwhile.
     pub fn install(mut self) -> Result<(), ImportError> {
         self.build_dir.finish(&*self.disk)?;
-        if self.build_dir.to == self.paths.ready {
-            import::finish(&*self.disk, &self.paths, &mut crate::Silent)?;
+        if self.build_dir.to != self.layout.member {
+            ready::install(&*self.disk, &self.layout)?;
         }
         Ok(())
     }

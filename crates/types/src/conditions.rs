@@ -38,6 +38,7 @@ pub enum Kind {
     SnapshotRefused,
     RequestFailed,
     FlagMismatch,
+    FilesMisplaced,
     /// A kind that only a later release knows.
     #[serde(other)]
     Unknown,

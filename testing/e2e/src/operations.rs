@@ -181,7 +181,7 @@ const STEPS: &[Step] = &[
     Step {
         page: "return-to-etcd.md",
         section: "Use etcd's old files",
-        commands: &["ls -d "],
+        commands: &["dolmen utl revert-import"],
         etcd: Etcd::Source,
         before: serve_what_was_imported,
         after: what_was_before_is_back,

@@ -69,7 +69,7 @@ pub fn database() -> MemorySource {
 }
 
 /// Restored, with three puts in the log that the database has not got, the last one not committed.
-fn etcds_directory(seed: u64) -> SimDisk {
+pub fn etcds_directory(seed: u64) -> SimDisk {
     let sim = SimDisk::new(seed);
     let disk = disk_of(&sim);
     put(&*disk, "/s.db", &snapshot_of(&database()));
@@ -108,7 +108,7 @@ pub fn machine(disk: &Arc<dyn Disk>, dir: &Path) -> Machine {
 }
 
 /// Everything that an import must preserve.
-fn check_imported(disk: &Arc<dyn Disk>, layout: &Layout) {
+pub fn check_imported(disk: &Arc<dyn Disk>, layout: &Layout) {
     let mut machine = machine(disk, &layout.store());
     assert_eq!(
         (machine.applied(), machine.applied_term(), machine.store().revision()),
@@ -522,7 +522,7 @@ fn member_with_history() -> SimDisk {
 }
 
 /// Every file below a directory, except lock files.
-fn files(disk: &SimDisk, folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+pub fn files(disk: &SimDisk, folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
     for name in disk.read_dir(folder).expect("a folder") {
         let path = folder.join(&name);

@@ -5,5 +5,6 @@ mod common;
 mod damage;
 mod disk;
 mod members;
+mod replace;
 mod restored;
 mod stage;

@@ -80,7 +80,7 @@ impl Report for Damage<'_> {
         if message != "built the store" {
             return;
         }
-        let store = Path::new("/d/member.importing/store");
+        let store = Path::new("/d/member/dolmen.replacing/new/store");
         for path in self.0.read_dir(store).expect("reads").iter().map(|name| store.join(name)) {
             let mut bytes = self.0.read(&path).unwrap_or_default();
             if let Some(at) = bytes.windows(10).position(|found| found == b"some value") {

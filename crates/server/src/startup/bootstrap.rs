@@ -17,7 +17,7 @@ use super::messages::refused;
 use super::names::{JoinCheck, check_own_urls};
 use super::poll::{Founding, PAUSE, PolledMember, ask, ask_all, founder_report, given, reports};
 use super::restore_tokens::Restored;
-use super::{force_new_cluster, other_etcd};
+use super::{force_new_cluster, misplaced, other_etcd};
 use crate::config::{Config, machine_config, own_urls};
 use crate::peers::DIAL_TIMEOUT;
 use crate::process::failure::Failure;
@@ -28,6 +28,7 @@ const RUNNING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Imports the data of an etcd from the data directory, if there is any.
 pub fn import_etcd(config: &Config, disk: &Arc<dyn Disk>, layout: &Layout) -> Result<Option<Imported>, Failure> {
+    misplaced::refuse_covered_log(config, &**disk, layout)?;
     let options = ImportOptions {
         drops_v2: config.drops_v2,
         removes_restored: config.keep_imported != Some(true),

@@ -6,6 +6,7 @@ mod discovery;
 mod force_new_cluster;
 pub mod imported;
 mod messages;
+pub mod misplaced;
 mod names;
 pub mod other_etcd;
 pub mod poll;

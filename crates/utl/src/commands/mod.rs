@@ -15,6 +15,7 @@ mod recover;
 mod rescue;
 mod restore;
 mod restore_file;
+mod revert_import;
 mod snapshot;
 mod version;
 
@@ -38,6 +39,7 @@ pub(crate) const ALL: &[&Command] = &[
     &version::COMMAND,
     &completion::COMMAND,
     &migrate::COMMAND,
+    &revert_import::COMMAND,
     &export::COMMAND,
     &branch::COMMAND,
     &backup::COMMAND,

@@ -12,7 +12,7 @@ const RETURN: &str = "return-to-etcd";
 
 /// The unit in which Dolmen runs.
 #[derive(Clone, Copy)]
-enum Unit {
+pub(super) enum Unit {
     Etcd,
     Dolmen,
 }
@@ -25,7 +25,7 @@ impl Unit {
         }
     }
 
-    fn migrate(self, machine: &Terminal) -> Result {
+    pub(super) fn migrate(self, machine: &Terminal) -> Result {
         match self {
             Self::Etcd => paste(machine, MIGRATE, "Keep etcd's unit")?,
             Self::Dolmen => paste(machine, MIGRATE, "Switch to Dolmen's unit")?,
@@ -34,7 +34,7 @@ impl Unit {
         check_cluster(machine)
     }
 
-    fn stop(self, machine: &Terminal) -> Result<String> {
+    pub(super) fn stop(self, machine: &Terminal) -> Result<String> {
         let section = guide(RETURN, "Stop Dolmen")?;
         let [kept, switched] = section.blocks()?;
         machine.paste(match self {
@@ -92,10 +92,10 @@ pub fn old_files(lab: &Lab) -> Result {
     ctl(&machine, "put /registry/since lost")?;
     Unit::Etcd.stop(&machine)?;
     let section = guide(RETURN, "Use etcd's old files")?;
-    let [swap, _with_wal_dir] = section.blocks()?;
-    machine.paste(swap)?;
+    let [revert] = section.blocks()?;
+    machine.paste(revert)?;
     machine.run("rm -r /var/lib/etcd/default/member.dolmen")?;
-    is_refused(machine.paste(swap), "No such file")?;
+    is_refused(machine.paste(revert), "not the data directory of a Dolmen member")?;
     lab.check("etcd", "etcd")
 }
 
@@ -143,7 +143,7 @@ fn return_to_3_5(lab: &Lab, unit: Unit) -> Result {
     lab.check("etcd", "etcd")
 }
 
-fn is_refused<T>(outcome: Result<T>, reason: &str) -> Result {
+pub(super) fn is_refused<T>(outcome: Result<T>, reason: &str) -> Result {
     match outcome {
         Err(why) if why.contains(reason) => Ok(()),
         Err(why) => Err(why),

@@ -2,6 +2,8 @@
 
 #![allow(dead_code, reason = "each test file uses its part")]
 
+pub mod mounts;
+
 use std::path::Path;
 use std::sync::Arc;
 

@@ -1,0 +1,145 @@
+//! Recognizes a member whose import by a release up to 0.4.0 has taken it off a disk that the operator had chosen.
+//!
+//! Those releases renamed `member` to `member.etcd`. A mount at `member/wal` moved with it, as did a link there or at
+//! `member`, and the new files went to the disk of the data directory. After a reboot, the mount is back at `member/wal`,
+//! where etcd's old log covers the member's own.
+
+use std::path::Path;
+
+use dolmen_env::{Attachment, Disk, RealDisk};
+use dolmen_node::Layout;
+use dolmen_wal::Wal;
+
+use crate::copies::Program;
+use crate::files::parent_of;
+
+/// What such an import has left.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Misplacement {
+    /// The log's disk is mounted in the copy, until the next reboot.
+    MountMoved,
+    /// The log's disk covers the member's log, and no start has used the old log on it.
+    Covered,
+    /// The member has run on etcd's old log, so the covered one is out of date too.
+    RanOnOldLog,
+    /// The link `member/wal` is in the copy.
+    LogLinkMoved,
+    /// The link `member` has become the copy.
+    MemberLinkMoved,
+}
+
+/// A member whose files are not on the disks that were chosen for them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Misplaced {
+    pub kind: Misplacement,
+    /// The name of the copy in the data directory, such as `member.etcd`.
+    copy: String,
+}
+
+/// Whether renaming `member` would take a member off a disk in the same way.
+pub fn has_attached_disk(layout: &Layout) -> bool {
+    let is_attached = |dir: &Path| RealDisk.attachment(dir).is_ok_and(|attachment| attachment != Attachment::Plain);
+    is_attached(&layout.member) || is_attached(&layout.member.join("wal"))
+}
+
+/// Examines a member of Dolmen, running or not. Changes and locks nothing; what cannot be read is no evidence.
+pub fn misplaced(disk: &dyn Disk, layout: &Layout) -> Option<Misplaced> {
+    if !disk.exists(&layout.store()).ok()? {
+        return None;
+    }
+    let copies = Program::Etcd.copies_in(disk, parent_of(&layout.member)).ok()?;
+    copies.iter().rev().find_map(|copy| {
+        Some(Misplaced { kind: examine(disk, layout, copy)?, copy: copy.file_name()?.to_str()?.to_owned() })
+    })
+}
+
+fn examine(disk: &dyn Disk, layout: &Layout, copy: &Path) -> Option<Misplacement> {
+    let attachment = |path: &Path| disk.attachment(path).ok();
+    if attachment(copy)? == Attachment::Link && attachment(&layout.member)? == Attachment::Plain {
+        return Some(Misplacement::MemberLinkMoved);
+    }
+    if layout.wal != layout.member.join("wal") {
+        return None;
+    }
+    let old_log = copy.join("wal");
+    let has_log = |dir: &Path| Wal::exists(disk, dir).ok();
+    match (attachment(&old_log)?, attachment(&layout.wal)?) {
+        (Attachment::Mount, Attachment::Plain) => Some(Misplacement::MountMoved),
+        (Attachment::Link, Attachment::Plain) => Some(Misplacement::LogLinkMoved),
+        // A copy has etcd's log, unless this is only the place where that was mounted.
+        (Attachment::Plain, Attachment::Mount) if !has_log(&old_log)? => {
+            // A start rewrites the slots for the log that it has opened.
+            let is_unused = !has_log(&layout.wal)? || Wal::is_incomplete(disk, layout.log()).ok()?;
+            Some(if is_unused { Misplacement::Covered } else { Misplacement::RanOnOldLog })
+        }
+        _ => None,
+    }
+}
+
+impl Misplaced {
+    /// What is wrong. Paths are relative to the data directory.
+    pub fn problem(&self) -> String {
+        let copy = &self.copy;
+        match self.kind {
+            Misplacement::MountMoved => format!(
+                "the disk that was mounted at member/wal has moved to {copy}/wal during the migration; after a reboot, \
+                 it will cover this member's log, and the member will not start"
+            ),
+            Misplacement::Covered => {
+                "the disk at member/wal covers this member's log, which the migration has written \
+                 to the disk of the data directory"
+                    .to_owned()
+            }
+            Misplacement::RanOnOldLog => {
+                "this member has started on the log that etcd left on the disk at member/wal, \
+                 and may have lost votes and acknowledged writes; its own log, beneath that mount, is out of date too"
+                    .to_owned()
+            }
+            Misplacement::LogLinkMoved => format!(
+                "the link member/wal has moved to {copy}/wal during the migration, so the log is not on the disk that \
+                 it leads to"
+            ),
+            Misplacement::MemberLinkMoved => format!(
+                "the link member was renamed to {copy} during the migration, so the data is not on the disk that it \
+                 leads to"
+            ),
+        }
+    }
+
+    /// What to do; [`Misplaced::repair`] follows it, if there is one.
+    pub fn advice(&self) -> String {
+        if self.kind != Misplacement::RanOnOldLog {
+            return "Stop the member, run this command as root on its host, and start it again".to_owned();
+        }
+        format!(
+            "Keep both logs, and replace this member with an empty one. Without a quorum, run `dolmen rescue`, and then \
+             remove the empty folder {}/wal",
+            self.copy
+        )
+    }
+
+    /// A shell command that puts the files on their disk. `quoted_data_dir` is inserted as it is. The command does nothing
+    /// while the member runs, and removes the member's files only once their copies are durable.
+    pub fn repair(&self, quoted_data_dir: &str) -> Option<String> {
+        let copy = &self.copy;
+        let move_log = format!(
+            "ls member/wal/*.wal && mkdir -p {copy}/wal/{copy} && chown --reference={copy}/wal {copy}/wal/{copy} \
+             && find {copy}/wal/ -maxdepth 1 -name \"*.wal\" -exec mv -n -t {copy}/wal/{copy} {{}} + \
+             && cp -p member/wal/*.wal {copy}/wal && sync && rm -f member/wal/*.wal member/wal/*.tmp"
+        );
+        let move_mount = |from: &str, to: &str| format!("mount --bind {from}/wal {to}/wal && umount {from}/wal");
+        let mount_back = format!("{} && rmdir {copy}/wal", move_mount(copy, "member"));
+        let steps = match self.kind {
+            Misplacement::MountMoved => format!("{move_log} && {mount_back}"),
+            Misplacement::Covered => format!("{} && {move_log} && {mount_back}", move_mount("member", copy)),
+            Misplacement::RanOnOldLog => return None,
+            Misplacement::LogLinkMoved => format!("{move_log} && rmdir member/wal && mv -T {copy}/wal member/wal"),
+            Misplacement::MemberLinkMoved => format!(
+                "mkdir {copy}/{copy} && chown --reference=member {copy}/{copy} \
+                 && find {copy}/ -mindepth 1 -maxdepth 1 \\( -name snap -o -name wal \\) -exec mv -t {copy}/{copy} {{}} + \
+                 && cp -a member/. {copy} && sync && mv -T member member.moved && mv -T {copy} member && rm -r member.moved"
+            ),
+        };
+        Some(format!("cd {quoted_data_dir} && flock -n --verbose member/LOCK sh -c '{steps}'"))
+    }
+}

@@ -1,0 +1,104 @@
+//! Moves a complete member from `member.imported` into place, and its log into a separate log directory.
+//!
+//! A restore with such a directory builds the member there. So did the import of releases up to 0.4.0, which renamed
+//! `member.importing` to `member.imported`, `member` to `member.etcd`, and `member.imported` to `member`. If that was
+//! interrupted, etcd's log may still be in the log directory.
+
+use std::path::{Path, PathBuf};
+
+use dolmen_env::{Disk, OpenMode};
+use dolmen_node::Layout;
+use dolmen_wal::Wal;
+
+use crate::copies::Program;
+use crate::files::{DiskError, IoContext, parent_of, remove_dir, rename, unfinished_path};
+use crate::import::ImportError;
+use crate::replace::is_log_file;
+
+/// Marker in `ready`: etcd's files have been moved out of a separate log directory.
+const LOG_MOVED: &str = "log-moved";
+
+/// The places of a member that is not in place yet.
+pub(crate) struct ReadyPaths {
+    pub data_dir: PathBuf,
+    pub member: PathBuf,
+    /// Where earlier releases built an import.
+    pub importing: PathBuf,
+    /// Where [`stage`](crate::stage()) builds.
+    pub staged: PathBuf,
+    pub ready: PathBuf,
+}
+
+impl ReadyPaths {
+    pub(crate) fn new(layout: &Layout) -> Self {
+        let sibling = |name: &str| layout.member.with_file_name(name);
+        Self {
+            data_dir: parent_of(&layout.member).to_owned(),
+            member: layout.member.clone(),
+            importing: sibling("member.importing"),
+            staged: unfinished_path(&sibling("store")),
+            ready: sibling("member.imported"),
+        }
+    }
+}
+
+/// Moves the member into place. Returns the folders with etcd's files, if there are any.
+pub(crate) fn install(disk: &dyn Disk, layout: &Layout) -> Result<Vec<PathBuf>, ImportError> {
+    let paths = ReadyPaths::new(layout);
+    let aside = Program::Etcd.copies_in(disk, &paths.data_dir)?.pop();
+    let mut copy = Vec::from_iter(aside.clone());
+    if layout.wal != layout.member.join("wal") {
+        let old_log = layout.wal.join(aside.as_deref().and_then(Path::file_name).unwrap_or("member.etcd".as_ref()));
+        move_log(disk, &paths.ready, &layout.wal, &old_log)?;
+        copy.extend(aside.map(|_| old_log));
+    }
+    rename(disk, &paths.ready, &paths.member)?;
+    // The marker has served its purpose, and is ignored in its new place.
+    let _gone = disk.remove_file(&paths.member.join(LOG_MOVED));
+    Ok(copy)
+}
+
+/// Moves etcd's log from `dir` into its subdirectory `aside`, and the log in `ready` into its place. Every step may
+/// already have been done.
+fn move_log(disk: &dyn Disk, ready: &Path, dir: &Path, aside: &Path) -> Result<(), ImportError> {
+    disk.create_dir_all(dir).doing("create", dir)?;
+    // The WAL slot files beside the directory belong to a log that Dolmen kept there earlier, and that was moved away
+    // when etcd took over.
+    Wal::remove_slots(disk, dir)?;
+    let marker = ready.join(LOG_MOVED);
+    if !disk.exists(&marker).doing("stat", &marker)? {
+        let files = disk.read_dir(dir).doing("read", dir)?;
+        for file in files.iter().filter(|file| is_log_file(file)) {
+            disk.create_dir_all(aside).doing("create", aside)?;
+            disk.rename(&dir.join(file), &aside.join(file)).doing("move", &dir.join(file))?;
+        }
+        if disk.exists(aside).doing("stat", aside)? {
+            disk.sync_dir(aside).doing("sync", aside)?;
+        }
+        disk.sync_dir(dir).doing("sync", dir)?;
+        disk.open(&marker, OpenMode::Truncate).doing("create", &marker)?;
+        disk.sync_dir(ready).doing("sync", ready)?;
+    }
+    let ours = ready.join("wal");
+    if !disk.exists(&ours).doing("stat", &ours)? {
+        return Ok(());
+    }
+    for file in disk.read_dir(&ours).doing("read", &ours)?.iter().filter(|file| file.ends_with(".wal")) {
+        let (from, to) = (ours.join(file), dir.join("0.tmp"));
+        copy(disk, &from, &to)?;
+        rename(disk, &to, &dir.join(file))?;
+    }
+    Wal::remove_slots(disk, &ours)?;
+    remove_dir(disk, &ours)?;
+    disk.sync_dir(ready).doing("sync", ready)?;
+    Ok(())
+}
+
+/// Copies a file; its content is durable on return, but not its name.
+fn copy(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), DiskError> {
+    let source = disk.open(from, OpenMode::Read).doing("open", from)?;
+    let target = disk.open(to, OpenMode::Truncate).doing("create", to)?;
+    let len = source.len().doing("read", from)?;
+    target.copy_from(&*source, 0, len).doing("copy to", to)?;
+    target.sync_data().doing("sync", to)
+}

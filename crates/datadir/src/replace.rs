@@ -1,0 +1,373 @@
+//! Replaces the files of a stopped member by those of the other program: etcd's by Dolmen's, or the reverse.
+//!
+//! `member` and the log directory may each be a mount point or a link, so neither is ever renamed. The new files are built
+//! inside them, on the disks where they will stay:
+//!
+//! ```text
+//! member/dolmen.replacing/
+//!   LOCK
+//!   new/            the new content of member
+//!   member.etcd/    empty; receives the old content, and becomes the copy
+//! WAL/dolmen.replacing/
+//!   import/         the new log, under the name of the operation
+//!   member.etcd/    empty; receives the old log
+//! ```
+//!
+//! Until the commit, the old program can start, and these two folders are discarded. The commit is one rename, which gives
+//! the second folder the name of a last log segment. Neither etcd nor any release of Dolmen can read that as a log, or
+//! takes the directory for an empty one, so nothing starts until [`resume`] has done the remaining steps. Those are only
+//! renames, each of which may already have been done:
+//!
+//! 1. The old content of `member` goes to its copy, and the copy to its [place](crate::copies).
+//! 2. The same for the old log.
+//! 3. The new content goes to `member`, and the new log to the log directory.
+//! 4. The folder in the log directory gets its first name back, and both are discarded.
+
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use dolmen_env::{Attachment, Disk, DiskLock};
+use dolmen_node::Layout;
+use dolmen_wal::Wal;
+
+use crate::copies::{Program, names_in};
+use crate::files::{DiskError, IoContext, parent_of, remove_dir, rename};
+
+const WORK_DIR: &str = "dolmen.replacing";
+const COMMITTED_DIR: &str = "ffffffffffffffff-0000000000000000.wal";
+const NEW: &str = "new";
+
+/// What etcd and Dolmen keep in `member`, apart from the log. Anything else is the operator's, and stays.
+const MEMBER_FILES: [&str; 10] = [
+    "snap",
+    "store",
+    "acked-0",
+    "acked-1",
+    "running",
+    "backups.json",
+    "force-new-cluster",
+    "force-new-cluster.used",
+    "force-new-cluster.incomplete",
+    "LOCK",
+];
+
+/// Room for the first writes to the new log, which begins a segment of this size on a nearly full disk.
+const LOG_MARGIN_BYTES: u64 = 4_000_000;
+/// More than a record of the log needs besides the data of its entry.
+const RECORD_BYTES: u64 = 64;
+
+/// Why a member's files are replaced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    /// etcd's files by their conversion.
+    Import,
+    /// Dolmen's files by their conversion.
+    Export,
+    /// Dolmen's files by those that an import has kept.
+    Revert,
+}
+
+impl Operation {
+    const ALL: [Self; 3] = [Self::Import, Self::Export, Self::Revert];
+
+    /// Its name in messages, and that of the folder with its new log.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Import => "import",
+            Self::Export => "export",
+            Self::Revert => "revert",
+        }
+    }
+
+    fn replaces(self) -> Program {
+        if self == Self::Import { Program::Etcd } else { Program::Dolmen }
+    }
+}
+
+/// Why a member's files were not replaced.
+#[derive(Debug, thiserror::Error)]
+pub enum ReplaceError {
+    #[error("another process is converting {}: wait until it has ended", dir.display())]
+    Busy { dir: PathBuf },
+    #[error(
+        "{} is a mount point or a link, and Dolmen keeps its data beside it, on another disk. Move the files up, so \
+         that the disk can be mounted or linked at {}",
+        snap.display(), parent_of(snap).display()
+    )]
+    SnapAttached { snap: PathBuf },
+    #[error(
+        "the new log needs {needed} bytes in {}, beside the old one, but only {free} are free: free some space there. \
+         Nothing was changed",
+        dir.display()
+    )]
+    LogSpace { dir: PathBuf, needed: u64, free: u64 },
+    #[error(
+        "a conversion of this member was interrupted, and its log is not in {}: mount the log's disk, or pass the same \
+         --wal-dir as before. Keep {}, which has the member's data",
+        wal.display(), work.display()
+    )]
+    LogElsewhere { wal: PathBuf, work: PathBuf },
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+}
+
+/// The result of a replacement.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Replaced {
+    pub operation: Operation,
+    /// The folders with the old files. If the log has one of its own, that is the last.
+    pub copy: Vec<PathBuf>,
+}
+
+/// The folders in which the new files are built.
+pub(crate) fn work_dirs(layout: &Layout) -> [PathBuf; 2] {
+    [layout.member.join(WORK_DIR), layout.wal.join(WORK_DIR)]
+}
+
+/// Whether a replacement is committed, but not finished.
+pub(crate) fn is_committed(disk: &dyn Disk, layout: &Layout) -> io::Result<bool> {
+    disk.exists(&layout.wal.join(COMMITTED_DIR))
+}
+
+/// Finishes a replacement that was interrupted after its commit, or discards one that was interrupted before. Call this
+/// before anything else reads the member's files.
+///
+/// # Errors
+/// See [`ReplaceError`].
+pub(crate) fn resume(disk: &dyn Disk, layout: &Layout) -> Result<Option<Replaced>, ReplaceError> {
+    if is_committed(disk, layout).doing("stat", &layout.wal)? {
+        return Work::lock(disk, layout)?.finish();
+    }
+    if !exists(disk, &layout.member.join(WORK_DIR))? {
+        return Ok(None);
+    }
+    match Work::lock(disk, layout).and_then(Work::discard) {
+        // What a command of root has left does not keep the member from starting.
+        Err(ReplaceError::Disk(error)) if error.source.kind() == ErrorKind::PermissionDenied => Ok(None),
+        discarded => discarded.map(|()| None),
+    }
+}
+
+/// A replacement before its commit. Dropping it discards the new files.
+pub(crate) struct Replacement<'a> {
+    work: Option<Work<'a>>,
+    /// Where to build the new content of `member`, and the new log.
+    pub new: Layout,
+}
+
+impl<'a> Replacement<'a> {
+    /// Creates the folders for the new files. That needs the same permissions as all later steps. Call [`resume`] first.
+    pub(crate) fn begin(disk: &'a dyn Disk, layout: &'a Layout, operation: Operation) -> Result<Self, ReplaceError> {
+        let snap = layout.snap();
+        if disk.attachment(&snap).is_ok_and(|attachment| attachment != Attachment::Plain) {
+            return Err(ReplaceError::SnapAttached { snap });
+        }
+        let copy = operation.replaces().next_name(disk, layout)?;
+        let [in_member, in_log] = work_dirs(layout);
+        let new = Layout { member: in_member.join(NEW), wal: in_log.join(operation.name()) };
+        let replacement = Self { work: Some(Work::lock(disk, layout)?), new };
+        remove_dir(disk, &in_log)?;
+        // In this order: see `Work::discard`.
+        for dir in [&in_member.join(&copy), &replacement.new.member, &in_log.join(&copy), &replacement.new.wal] {
+            disk.create_dir_all(dir).doing("create", dir)?;
+        }
+        Ok(replacement)
+    }
+
+    /// Replaces the old files by the new ones, whose content and inner folders must be durable.
+    pub(crate) fn commit(mut self) -> Result<Replaced, ReplaceError> {
+        let Work { disk, layout, .. } = *self.work.as_ref().expect("only this method takes it");
+        sync(disk, &self.new.member)?;
+        sync(disk, &self.new.wal)?;
+        if has_separate_log(layout) {
+            // Earlier releases keep the slots there, and they would not describe the new log.
+            Wal::remove_slots(disk, &layout.wal).map_err(io::Error::other).doing("remove the slots of", &layout.wal)?;
+        }
+        // After a failed rename, only the next process can tell what is on the disk.
+        let work = self.work.take().expect("only this method takes it");
+        rename(disk, &layout.wal.join(WORK_DIR), &layout.wal.join(COMMITTED_DIR))?;
+        let lost = || ReplaceError::LogElsewhere { wal: layout.wal.clone(), work: layout.member.join(WORK_DIR) };
+        work.finish()?.ok_or_else(lost)
+    }
+}
+
+impl Drop for Replacement<'_> {
+    fn drop(&mut self) {
+        // The new files may have filled a disk, on which the old program could not start either.
+        let _best_effort = self.work.take().map(Work::discard);
+    }
+}
+
+/// Refuses a new log that does not fit beside the old one. `sizes`: the bytes of data in each of its entries.
+pub(crate) fn check_log_space(
+    disk: &dyn Disk,
+    layout: &Layout,
+    sizes: impl Iterator<Item = usize>,
+) -> Result<(), ReplaceError> {
+    let needed = sizes.map(|bytes| bytes as u64 + RECORD_BYTES).sum::<u64>() + LOG_MARGIN_BYTES;
+    let free = disk.free_bytes(&layout.wal).doing("measure the free space of", &layout.wal)?;
+    if free < needed { Err(ReplaceError::LogSpace { dir: layout.wal.clone(), needed, free }) } else { Ok(()) }
+}
+
+/// The right to use the two folders.
+struct Work<'a> {
+    disk: &'a dyn Disk,
+    layout: &'a Layout,
+    _lock: DiskLock,
+}
+
+impl<'a> Work<'a> {
+    fn lock(disk: &'a dyn Disk, layout: &'a Layout) -> Result<Self, ReplaceError> {
+        let dir = layout.member.join(WORK_DIR);
+        disk.create_dir_all(&dir).doing("create", &dir)?;
+        match disk.lock(&dir.join("LOCK")) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                Err(ReplaceError::Busy { dir: parent_of(&layout.member).to_owned() })
+            }
+            lock => Ok(Self { disk, layout, _lock: lock.doing("lock", &dir)? }),
+        }
+    }
+
+    /// Does the steps after the commit. `None` if the new content of `member` was discarded, while the log's disk was
+    /// away: then no old file has been moved yet, and they all stay.
+    fn finish(self) -> Result<Option<Replaced>, ReplaceError> {
+        let Self { disk, layout, .. } = self;
+        let [in_member, in_log] = work_dirs(layout);
+        let committed = layout.wal.join(COMMITTED_DIR);
+        // A process that was killed may have left its last rename unsynced.
+        for dir in [&layout.wal, &committed, &layout.member, &in_member, parent_of(&layout.member)] {
+            sync(disk, dir)?;
+        }
+        let names = names_in(disk, &committed)?;
+        let operation = Operation::ALL.into_iter().find(|operation| names.iter().any(|name| name == operation.name()));
+        let unknown = || io::Error::other("it is not from this release of Dolmen");
+        let operation = operation.ok_or_else(unknown).doing("read", &committed)?;
+        let old = operation.replaces();
+        let old_log = old.copies_in(disk, &committed)?.pop();
+        let is_discarded = old_log.is_some() && !exists(disk, &in_member.join(NEW))?;
+        let mut replaced = None;
+        if !is_discarded {
+            if let Some(copy) = old.copies_in(disk, &in_member)?.pop() {
+                self.set_content_aside(&copy)?;
+            }
+            if let Some(copy) = old_log {
+                self.set_log_aside(&copy)?;
+            }
+            let copy = old.newest(disk, layout)?;
+            copy.iter().try_for_each(|dir| sync(disk, dir))?;
+            merge(disk, &in_member.join(NEW), &layout.member)?;
+            merge(disk, &committed.join(operation.name()), &layout.wal)?;
+            replaced = Some(Replaced { operation, copy });
+        }
+        // Another attempt may have built there, while this one was hidden.
+        remove_dir(disk, &in_log)?;
+        rename(disk, &committed, &in_log)?;
+        self.discard()?;
+        Ok(replaced)
+    }
+
+    /// Step 1.
+    fn set_content_aside(&self, copy: &Path) -> Result<(), DiskError> {
+        let Self { disk, layout, .. } = *self;
+        for name in MEMBER_FILES {
+            // If the copy has it already, an etcd that failed to start has created it anew.
+            if exists(disk, &layout.member.join(name))? && !exists(disk, &copy.join(name))? {
+                move_to(disk, &layout.member.join(name), &copy.join(name))?;
+            }
+        }
+        let name = copy.file_name().unwrap_or_default();
+        move_to_first(disk, copy, &parent_of(&layout.member).join(name), &layout.member.join(name))
+    }
+
+    /// Step 2.
+    fn set_log_aside(&self, copy: &Path) -> Result<(), DiskError> {
+        let Self { disk, layout, .. } = *self;
+        for name in names_in(disk, &layout.wal)?.iter().filter(|name| is_log_file(name)) {
+            move_to(disk, &layout.wal.join(name), &copy.join(name))?;
+        }
+        let name = copy.file_name().unwrap_or_default();
+        let inside = layout.wal.join(name);
+        if has_separate_log(layout) {
+            return move_to(disk, copy, &inside);
+        }
+        let beside = parent_of(&layout.member).join(name);
+        let with_content = if exists(disk, &beside)? { beside } else { layout.member.join(name) };
+        move_to_first(disk, copy, &with_content.join("wal"), &inside)
+    }
+
+    /// Removes the two folders, unless they show that the commit has happened in a log directory that is not visible.
+    fn discard(self) -> Result<(), ReplaceError> {
+        let Self { disk, layout, .. } = self;
+        let [in_member, in_log] = work_dirs(layout);
+        let new = in_member.join(NEW);
+        let copies = [Program::Etcd.copies_in(disk, &in_member)?, Program::Dolmen.copies_in(disk, &in_member)?];
+        // The copy is created first, and leaves before the new content does.
+        let first_to_fill = copies.iter().flatten().next().unwrap_or(&new);
+        if !names_in(disk, first_to_fill)?.is_empty() {
+            return Err(ReplaceError::LogElsewhere { wal: layout.wal.clone(), work: in_member });
+        }
+        if exists(disk, &new)? {
+            // With one rename, because `finish` takes whatever has this name to be complete.
+            let discarded = in_member.join("discarded");
+            remove_dir(disk, &discarded)?;
+            rename(disk, &new, &discarded)?;
+        }
+        if exists(disk, &layout.wal)? {
+            remove_dir(disk, &in_log)?;
+            sync(disk, &layout.wal)?;
+        }
+        remove_dir(disk, &in_member)?;
+        Ok(sync(disk, &layout.member)?)
+    }
+}
+
+fn has_separate_log(layout: &Layout) -> bool {
+    layout.wal != layout.member.join("wal")
+}
+
+/// Whether a file name belongs to a log: a segment, an unfinished one, or one that etcd has repaired.
+pub(crate) fn is_log_file(name: &str) -> bool {
+    name != COMMITTED_DIR && [".wal", ".tmp", ".broken"].iter().any(|end| name.ends_with(end))
+}
+
+fn exists(disk: &dyn Disk, path: &Path) -> Result<bool, DiskError> {
+    disk.exists(path).doing("stat", path)
+}
+
+fn sync(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
+    disk.sync_dir(dir).doing("sync", dir)
+}
+
+/// Renames into another directory; durable in both on return.
+fn move_to(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), DiskError> {
+    rename(disk, from, to)?;
+    sync(disk, parent_of(from))
+}
+
+/// Renames to `preferred` or, if that is on another file system or closed to this user, to `otherwise`.
+fn move_to_first(disk: &dyn Disk, from: &Path, preferred: &Path, otherwise: &Path) -> Result<(), DiskError> {
+    const OUT_OF_REACH: [ErrorKind; 3] =
+        [ErrorKind::CrossesDevices, ErrorKind::PermissionDenied, ErrorKind::ReadOnlyFilesystem];
+    match disk.rename(from, preferred) {
+        Err(error) if OUT_OF_REACH.contains(&error.kind()) => move_to(disk, from, otherwise),
+        renamed => {
+            renamed.doing("rename", from)?;
+            sync(disk, parent_of(preferred))?;
+            sync(disk, parent_of(from))
+        }
+    }
+}
+
+/// Moves the content of `from` into `to`. An etcd that failed to start may have created `snap`, with an empty database.
+fn merge(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), DiskError> {
+    for name in names_in(disk, from)? {
+        let (source, target) = (from.join(&name), to.join(&name));
+        if name == "snap" && exists(disk, &target)? {
+            merge(disk, &source, &target)?;
+            remove_dir(disk, &source)?;
+        } else {
+            move_to(disk, &source, &target)?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,39 @@
+//! Reports a member that the import of an earlier release has taken off its disk: see [`dolmen_datadir::misplaced`].
+
+use dolmen_datadir::{Misplaced, Misplacement};
+use dolmen_env::{Disk, RealDisk};
+use dolmen_node::Layout;
+use dolmen_types::conditions::{Condition, Kind, Reason};
+
+use crate::config::Config;
+use crate::process::failure::{EXIT_DATA, Failure};
+
+/// Refuses to start while the member's log is covered, also for a rescue: that log has writes that the visible one lacks.
+///
+/// # Errors
+/// A message with the command that repairs this.
+pub fn refuse_covered_log(config: &Config, disk: &dyn Disk, layout: &Layout) -> Result<(), Failure> {
+    match dolmen_datadir::misplaced(disk, layout).filter(|found| found.kind == Misplacement::Covered) {
+        Some(found) => {
+            Err(Failure { what: "cannot start on the data directory", text: describe(config, &found), code: EXIT_DATA })
+        }
+        None => Ok(()),
+    }
+}
+
+/// Logs what is wrong with a member that has started, and returns it as a condition.
+pub fn report(config: &Config) -> Option<Condition> {
+    let layout = Layout::new(&config.data_dir, config.wal_dir.as_deref());
+    let found = dolmen_datadir::misplaced(&RealDisk, &layout)?;
+    let error = describe(config, &found);
+    tracing::warn!(error, "the migration by an earlier release has left a disk of this member unused");
+    let reason = if found.kind == Misplacement::RanOnOldLog { Reason::Log } else { Reason::Other };
+    Some(Condition::new(Kind::FilesMisplaced, error).because(reason))
+}
+
+fn describe(config: &Config, found: &Misplaced) -> String {
+    let dir = std::path::absolute(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
+    let repair = found.repair(&dolmen_cli::shell::quote(&dir.to_string_lossy()));
+    let repair = repair.map(|command| format!(": {command}")).unwrap_or_default();
+    format!("{}. {}{repair}", found.problem(), found.advice())
+}
