@@ -6,11 +6,22 @@
 //! revision 2
 //! ```
 //! With `UPDATE_GOLDEN=1` the output is rewritten instead of compared; review the diff before you commit it.
+//!
+//! A test with real processes collects their output in a [`Transcript`], which the same variable rewrites.
 
 #![forbid(unsafe_code)]
 #![allow(clippy::disallowed_methods, reason = "tests have real files")]
 
+mod mask;
+mod transcript;
+
 use std::path::Path;
+
+pub use mask::mask;
+pub use transcript::Transcript;
+
+/// Rewrites the golden files.
+const UPDATE: &str = "UPDATE_GOLDEN";
 
 /// Replays each script in `tests/golden` of the crate at `manifest_dir` and compares the output.
 ///
@@ -27,7 +38,7 @@ pub fn check(manifest_dir: &str, replay: impl Fn(&str) -> String) {
         println!("{}", path.display());
         let script = std::fs::read_to_string(&path).expect("a script reads");
         let now = replay(&script);
-        if std::env::var_os("UPDATE_GOLDEN").is_some() {
+        if std::env::var_os(UPDATE).is_some() {
             std::fs::write(&path, now).expect("a script can be written");
         } else {
             assert_eq!(now, script, "{}", path.display());
