@@ -24,6 +24,7 @@ mod junk;
 mod members;
 mod messages;
 mod modes;
+mod outputs;
 mod peer_reads;
 mod pods;
 mod prefix_quotas;
