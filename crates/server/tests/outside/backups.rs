@@ -7,7 +7,8 @@ use std::time::Instant;
 
 use serde_json::Value;
 
-use crate::server::{PATIENCE, Port, Server, Start};
+use crate::outputs::{Outcome, golden, log_entries, log_text, run, without_numbers};
+use crate::server::{PATIENCE, Port, Server, Start, wait_for};
 
 /// Runs one of the tools.
 pub fn tool(arguments: &[&str]) -> Output {
@@ -51,6 +52,26 @@ fn wait_for_backup(server: &Server) {
     }
 }
 
+/// The exit code of `backup status`, and what it says of the first repository.
+pub fn status(server: &Server) -> (Option<i32>, Value) {
+    let outcome = server.run("--command-timeout 60s backup status -w json");
+    let answer: Value = serde_json::from_str(&outcome.stdout).unwrap_or_default();
+    (outcome.code, answer["repositories"][0].clone())
+}
+
+/// A field of [`status`] that is a text.
+pub fn status_text(server: &Server, field: &str) -> String {
+    status(server).1[field].as_str().unwrap_or_default().to_owned()
+}
+
+/// The value of a metric for one repository.
+pub fn metric(server: &Server, name: &str, repo: &str) -> f64 {
+    let page = server.metrics[0].connect().http1("GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
+    let series = format!("{name}{{repository=\"{repo}\"}} ");
+    let value = page.lines().find_map(|line| line.strip_prefix(&series)?.parse().ok());
+    value.unwrap_or_else(|| panic!("{series} is not in {page}"))
+}
+
 fn hash_kv(port: Port) -> Value {
     let answer = json(&["ctl", "--endpoints", &port.address.to_string(), "endpoint", "hashkv", "-w", "json"]);
     answer[0]["HashKV"]["hash"].clone()
@@ -88,9 +109,7 @@ fn a_member_backs_itself_up_and_comes_back_from_that() {
     assert_eq!(ctl(&["backup", "status"])["repositories"][0]["drill"]["revision"], second["revision"]);
     let hash = hash_kv(server.client[0]);
     assert_eq!(second["hash_kv"], hash);
-    let metrics = server.metrics[0].connect().http1("GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
-    let revision = format!("dolmen_backup_last_revision{{repository=\"{repo}\"}} {}", second["revision"]);
-    assert!(metrics.contains(&revision), "{revision} is not in {metrics}");
+    assert_eq!(second["revision"].as_f64(), Some(metric(&server, "dolmen_backup_last_revision", &repo)));
     let keys = || {
         let keys = ctl(&["get", "key", "--prefix", "--keys-only"])["kvs"].clone();
         (keys, ctl(&["get", "key7"])["kvs"].clone())
@@ -198,7 +217,9 @@ fn a_disk_is_lost_again_and_again_and_the_flags_stay() {
         // The repository may show the archive before the member counts its first backup as done.
         wait_for_backup(&server);
         assert_eq!(ctl(&["backup", "status"])["repositories"][0]["repository"], own);
-        assert!(!server.log().contains("there is no base yet"), "{}", server.log());
+        // Waiting for the first base is no failure of the archive.
+        let log = server.log();
+        assert!(!log_entries(&log).any(|entry| entry["level"] == "error" && entry["repository"].is_string()), "{log}");
         assert_eq!(ctl(&["backup", "list", "--repo", &own])["damaged"], serde_json::json!([]));
         ports = Some(server.ports());
         server.kill();
@@ -240,6 +261,7 @@ fn a_compaction_takes_nothing_from_the_archive_where_no_history_is_kept() {
 
 #[test]
 fn a_member_of_a_restored_cluster_that_loses_its_disk_is_told_how_to_come_back() {
+    let golden = golden!();
     let scratch = tempfile::tempdir().expect("a directory");
     let at = |name: &str| scratch.path().join(name).display().to_string();
     let repo = at("backups");
@@ -270,8 +292,7 @@ fn a_member_of_a_restored_cluster_that_loses_its_disk_is_told_how_to_come_back()
     let listed = ctl(&["member", "list"])["members"].as_array().cloned().expect("a list");
     let lost = listed.iter().find(|member| member["name"] == "m2").expect("it was there");
     let id = format!("{:x}", lost["ID"].as_u64().expect("an id"));
-    let (code, log) = start(2, "new").ends();
-    assert!(code == 1 && log.contains(&format!("member remove {id}")) && !log.contains("stop all"), "{log}");
+    golden.stderr(start(2, "new").refusal().exits(1).names(&format!("member remove {id}")));
     assert!(!Path::new(&at("data2/member")).exists(), "it was not restored");
 
     ctl(&["member", "remove", &id]);
@@ -282,8 +303,7 @@ fn a_member_of_a_restored_cluster_that_loses_its_disk_is_told_how_to_come_back()
         assert!(begin.elapsed() < PATIENCE, "{}", String::from_utf8_lossy(&tool(&add).stderr));
         std::thread::sleep(std::time::Duration::from_millis(100));
     }
-    let (code, log) = start(2, "new").ends();
-    assert!(code == 1 && log.contains("start it with --initial-cluster-state=existing"), "{log}");
+    golden.stderr(start(2, "new").refusal().exits(1).names("--initial-cluster-state=existing"));
     assert!(!Path::new(&at("data2/member")).exists(), "it was not restored");
 
     // Somebody restores it all the same.
@@ -293,23 +313,24 @@ fn a_member_of_a_restored_cluster_that_loses_its_disk_is_told_how_to_come_back()
     let flags = ["--initial-cluster", &members, "--initial-advertise-peer-urls", &urls[2]];
     let restored = tool(&[&words[..], &flags].concat());
     assert!(restored.status.success(), "{}", String::from_utf8_lossy(&restored.stderr));
-    let (code, log) = start(2, "existing").ends();
-    assert!(code == 1 && log.contains(&format!("delete {data}")), "{log}");
+    golden.stderr(start(2, "existing").refusal().exits(1).names(&data));
     std::fs::remove_dir_all(&data).expect("removed");
     start(2, "existing").wait_until_ready();
 }
 
 #[test]
 fn the_help_of_commands_that_etcdutl_lacks_begins_with_their_description() {
-    for (command, begin) in [("restore", "Restore a"), ("backup prune", "List the"), ("snapshot restore", "Usage:")] {
-        let output = tool(&[vec!["utl"], command.split(' ').collect(), vec!["--help"]].concat());
-        let help = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        assert!(help.starts_with(begin), "{help}");
+    for (command, is_etcds) in [("restore", false), ("backup prune", false), ("snapshot restore", true)] {
+        let outcome = run(&[vec!["utl"], command.split(' ').collect(), vec!["--help"]].concat());
+        let help = outcome.stdout + &outcome.stderr;
+        let (description, _) = help.split_once("Usage:").unwrap_or_else(|| panic!("no usage: {help}"));
+        assert!(if is_etcds { description.is_empty() } else { description.starts_with(char::is_alphabetic) }, "{help}");
     }
 }
 
 #[test]
 fn a_lost_repository_is_reported_and_recreated() {
+    let golden = golden!();
     let scratch = tempfile::tempdir().expect("a directory");
     let at = |name: &str| scratch.path().join(name).display().to_string();
     let repo = at("backups");
@@ -333,16 +354,13 @@ fn a_lost_repository_is_reported_and_recreated() {
         let endpoint = server.client[0].address.to_string();
         put(&endpoint, 1..2);
         wait_for_archive(&repo, ctl_revision(&endpoint), &server);
-        server.wait_until_it_says("all backups are gone");
-        let page = "GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
-        let metrics = server.metrics[0].connect().http1(page);
-        assert!(!metrics.contains(&format!("dolmen_backup_failures_total{{repository=\"{repo}\"}} 0")), "{metrics}");
-        let backup = |command| tool(&["ctl", "--endpoints", &endpoint, "backup", command]);
-        let status = crate::server::wait_for("the loss in the status", || {
-            Some(backup("status")).filter(|it| String::from_utf8_lossy(&it.stdout).contains("Mount the disk again"))
-        });
-        assert_eq!(status.status.code(), Some(3));
-        assert!(backup("now").status.success());
+        golden.log_entry(&server.wait_for_log_entry("error", "newest"));
+        assert!(metric(&server, "dolmen_backup_failures_total", &repo) > 0.0);
+        // The status names the command that accepts the loss.
+        wait_for("the loss in the status", || status_text(&server, "error").contains("backup now").then_some(()));
+        golden.settled_text("the error in the status", || status_text(&server, "error"));
+        server.run("backup status").exits(3);
+        server.run("backup now").ok();
         wait_for_backup(&server);
     }
 }
@@ -350,6 +368,7 @@ fn a_lost_repository_is_reported_and_recreated() {
 /// What of the archive is gone is told, and written again.
 #[test]
 fn a_gap_in_the_archive_is_found_and_closed() {
+    let golden = golden!();
     let scratch = tempfile::tempdir().expect("a directory");
     let at = |name: &str| scratch.path().join(name).display().to_string();
     let repo = at("backups");
@@ -366,20 +385,17 @@ fn a_gap_in_the_archive_is_found_and_closed() {
         std::fs::read_dir(&log).expect("an archive").map(|entry| entry.expect("one").path()).collect();
     segments.sort();
     std::fs::remove_file(&segments[segments.len() - 2]).expect("removed");
-    let verify = || tool(&["utl", "backup", "--repo", &repo, "verify"]);
-    let found = verify();
-    let said = String::from_utf8_lossy(&found.stderr).into_owned();
-    assert!(found.status.code() == Some(3) && said.contains("cannot be restored"), "{said}");
-    let begin = Instant::now();
-    while !verify().status.success() {
-        assert!(begin.elapsed() < PATIENCE, "{}", server.log());
-        std::thread::sleep(std::time::Duration::from_millis(200));
-    }
-    server.wait_until_it_says("cannot be reached any more");
+    let verify = || run(&["utl", "backup", "--repo", &repo, "verify", "-w", "json"]);
+    let found = verify().exits(3);
+    assert_ne!(found.json()["damaged"], serde_json::json!([]));
+    golden.text("the first finding", found.stderr.lines().next().unwrap_or_default());
+    wait_for("the gap to be closed", || (verify().code == Some(0)).then_some(()));
+    golden.text("the log", &without_numbers(&log_text(&server.wait_for_log_entry("error", "repository"))));
 }
 
 #[test]
 fn a_member_detects_a_backup_that_cannot_be_restored() {
+    let golden = golden!();
     let scratch = tempfile::tempdir().expect("a directory");
     let at = |name: &str| scratch.path().join(name).display().to_string();
     let (repo, data) = (at("backups"), at("data"));
@@ -387,30 +403,23 @@ fn a_member_detects_a_backup_that_cannot_be_restored() {
     server.wait_until_ready();
     let endpoint = server.client[0].address.to_string();
     put(&endpoint, 0..3);
-    let ctl = |words: &[&str]| {
-        let output = tool(&[&["ctl", "--endpoints", &endpoint, "--command-timeout", "60s"], words].concat());
-        (output.status.code(), String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned())
-    };
-    assert_eq!(ctl(&["backup", "now"]).0, Some(0));
+    let backup = |line: &str| server.run(&format!("--command-timeout 60s backup {line}"));
+    backup("now").ok();
     // That there is no such state says nothing of those that there are.
-    let (code, told) = ctl(&["backup", "drill", "--to-rev", "1000000"]);
-    assert!(code == Some(1) && told.contains("revision 1000000 cannot be restored"), "{told}");
-    let (code, told) = ctl(&["backup", "status"]);
-    assert!(code == Some(0), "{told}");
+    golden.stderr(backup("drill --to-rev 1000000").exits(1).names("1000000"));
+    backup("status").ok();
 
     let damaged = damage(&repo);
-    let (code, told) = ctl(&["backup", "verify", "--all"]);
-    assert!(code == Some(3) && told.contains(&damaged), "{told}");
+    backup("verify --all").exits(3).names(&damaged);
     // Whoever asks later is told, too.
-    let (code, told) = ctl(&["backup", "status"]);
-    assert!(code == Some(3) && told.contains("DAMAGED: ") && told.contains(&damaged), "{told}");
-    let (code, told) = ctl(&["backup", "drill"]);
-    assert!(code == Some(1) && told.contains(&damaged), "{told}");
-    let (code, told) = ctl(&["backup", "status"]);
-    assert!(code == Some(3) && told.contains("DRILL FAILED") && told.contains(&damaged), "{told}");
-    let metrics = server.metrics[0].connect().http1("GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
-    for what in ["drill", "verify"] {
-        assert!(metrics.contains(&format!("dolmen_backup_{what}_failed{{repository=\"{repo}\"}} 1")), "{metrics}");
+    backup("status").exits(3).names(&damaged);
+    assert!(status_text(&server, "damage").contains(&damaged));
+    assert_eq!(status_text(&server, "drill_error"), "");
+    backup("drill").exits(1).names(&damaged);
+    backup("status").exits(3);
+    assert!(status_text(&server, "drill_error").contains(&damaged));
+    for name in ["dolmen_backup_drill_failed", "dolmen_backup_verify_failed"] {
+        assert_eq!(metric(&server, name, &repo), 1.0, "{name}");
     }
     let left: Vec<_> =
         std::fs::read_dir(&data).expect("a directory").flatten().map(|entry| entry.file_name()).collect();
@@ -424,6 +433,7 @@ const OTHER_SECRET: &str = "AGE-SECRET-KEY-1E8UT8FPA89LX4Y4HWLZRG8PZSZ9JEPRQJ5G2
 
 #[test]
 fn an_encrypted_repository_takes_a_key_that_the_member_does_not_have() {
+    let golden = golden!();
     let scratch = tempfile::tempdir().expect("a directory");
     let at = |name: &str| scratch.path().join(name).display().to_string();
     let (repo, identity) = (at("backups"), at("key"));
@@ -434,46 +444,39 @@ fn an_encrypted_repository_takes_a_key_that_the_member_does_not_have() {
     server.wait_until_ready();
     let endpoint = server.client[0].address.to_string();
     put(&endpoint, 0..3);
-    let ctl = |words: &[&str]| tool(&[&["ctl", "--endpoints", &endpoint, "--command-timeout", "60s"], words].concat());
-    let told = |output: &Output| String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned();
-    let made = ctl(&["backup", "now"]);
-    assert!(made.status.success(), "{}", told(&made));
-    let verified = told(&ctl(&["backup", "verify"]));
-    assert!(verified.contains("is good") && verified.contains("members cannot decrypt it"), "{verified}");
-    let drilled = told(&ctl(&["backup", "drill"]));
-    assert!(drilled.contains("not drilled: no key"), "{drilled}");
+    let ctl = |line: &str| server.run(&format!("--command-timeout 60s {line}"));
+    ctl("backup now").ok();
+    let verified = ctl("backup verify -w json").ok().json();
+    assert!(verified["encrypted"] == true && verified["damaged"] == serde_json::json!([]), "{verified}");
+    golden.output(ctl("backup verify").ok());
+    golden.stderr(ctl("backup drill").exits(1));
     put(&endpoint, 3..4);
     let revision = ctl_revision(&endpoint);
     wait_for_archive(&repo, revision, &server);
 
-    let utl = |words: &[&str]| tool(&[&["utl", "backup", "--repo", &repo], words].concat());
-    let refused = utl(&["export", "latest", &at("snapshot.db")]);
-    assert_eq!(refused.status.code(), Some(12), "{}", told(&refused));
-    assert!(told(&refused).contains("--identity"));
+    let utl = |words: &[&str]| run(&[&["utl", "backup", "--repo", &repo], words].concat());
+    utl(&["export", "latest", &at("snapshot.db")]).exits(12).names("--identity");
     for words in [&["verify"][..], &["verify", "--all"], &["export", "latest", &at("snapshot.db")]] {
-        let done = utl(&[&["--identity", &identity], words].concat());
-        assert!(done.status.success(), "{}", told(&done));
+        utl(&[&["--identity", &identity], words].concat()).ok();
     }
     let other = at("other-key");
     std::fs::write(&other, OTHER_SECRET).expect("written");
     for (first, second, code) in [(&identity, &other, 0), (&other, &identity, 0), (&other, &other, 12)] {
-        let keys = ["--identity", first, "--identity", second];
-        for done in [utl(&[&keys[..], &["verify"]].concat()), ctl(&[&["rewind", "--from", &repo][..], &keys].concat())]
-        {
-            assert!(done.status.code() == Some(code) && !told(&done).contains("takes one value"), "{done:?}");
+        let verified = utl(&["--identity", first, "--identity", second, "verify"]);
+        for done in [verified, ctl(&format!("rewind --from {repo} --identity {first} --identity {second}"))] {
+            // The flag may be repeated.
+            done.exits(code).omits("warning: --identity");
         }
     }
-    let drilled = utl(&["--identity", &identity, "drill", "--scratch-dir", &at("")]);
-    assert!(told(&drilled).contains(&format!("revision {revision} of ")), "{}", told(&drilled));
-    assert!(drilled.status.success(), "{}", told(&drilled));
-    let copied = utl(&["copy", "--to", &at("elsewhere")]);
-    assert!(copied.status.success(), "{}", told(&copied));
-    let elsewhere = tool(&["utl", "backup", "--repo", &at("elsewhere"), "--identity", &identity, "verify", "--all"]);
-    assert!(elsewhere.status.success(), "{}", told(&elsewhere));
+    let drilled = utl(&["--identity", &identity, "drill", "--scratch-dir", &at(""), "-w", "json"]);
+    assert_eq!(drilled.ok().json()["revision"], revision);
+    utl(&["copy", "--to", &at("elsewhere")]).ok();
+    run(&["utl", "backup", "--repo", &at("elsewhere"), "--identity", &identity, "verify", "--all"]).ok();
 }
 
 #[test]
 fn a_drill_takes_no_password() {
+    let golden = golden!();
     let scratch = tempfile::tempdir().expect("a directory");
     let at = |name: &str| scratch.path().join(name).display().to_string();
     let repo = at("backups");
@@ -490,10 +493,9 @@ fn a_drill_takes_no_password() {
         let done = tool(&[&["ctl", "--endpoints", &endpoint], words].concat());
         assert!(done.status.success(), "{words:?}: {}", String::from_utf8_lossy(&done.stderr));
     }
-    let drilled = tool(&["utl", "backup", "--repo", &repo, "drill", "--scratch-dir", &at("")]);
-    let (out, error) = (String::from_utf8_lossy(&drilled.stdout), String::from_utf8_lossy(&drilled.stderr));
-    assert!(drilled.status.success() && out.starts_with("revision 2 of "), "{out}{error}");
-    assert_eq!(error, "", "nothing but the outcome is told");
+    let drill = |format| run(&["utl", "backup", "--repo", &repo, "drill", "--scratch-dir", &at(""), "-w", format]);
+    assert_eq!(drill("json").ok().json()["revision"], 2);
+    assert_eq!(golden.output(drill("simple").ok()).stderr, "", "nothing but the outcome is told");
 }
 
 fn ctl_revision(endpoint: &str) -> i64 {
@@ -613,6 +615,7 @@ fn a_restored_cluster_is_not_held_back_by_an_alarm_of_the_old_one() {
 
 #[test]
 fn a_member_that_is_outvoted_makes_no_backups() {
+    let golden = golden!();
     let scratch = tempfile::tempdir().expect("a directory");
     let at = |name: &str| scratch.path().join(name).display().to_string();
     // Two members begin with one value, and the third with another.
@@ -632,22 +635,18 @@ fn a_member_that_is_outvoted_makes_no_backups() {
     let repos = [0, 1, 2].map(|n| at(&format!("backups{n}")));
     let flags = |n: usize| vec!["--backup-repo", repos[n].as_str(), "--backup-rpo", "200ms"];
     let servers = start_cluster(scratch.path(), &ports, flags);
-    servers[2].wait_until_it_says("this member differs from the majority");
+    servers[2].wait_for_log_entry("error", "majority");
     let bases = || std::fs::read_dir(Path::new(&repos[2]).join("base")).map_or(0, Iterator::count);
     let before = bases();
-    let ctl = |n: usize, words: &[&str]| {
-        let endpoint = servers[n].client[0].address.to_string();
-        let output = tool(&[&["ctl", "--endpoints", &endpoint, "--command-timeout", "60s", "backup"], words].concat());
-        (output.status.code(), String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned())
-    };
-    let why = "data differs from the majority's";
-    let (code, told) = ctl(2, &["now"]);
-    assert!(code == Some(1) && told.contains(why), "{told}");
-    let (code, told) = ctl(2, &["status"]);
-    assert!(code == Some(3) && told.contains(why), "{told}");
+    let backup = |n: usize, line: &str| servers[n].run(&format!("--command-timeout 60s backup {line}"));
+    let refused = golden.stderr(backup(2, "now").exits(1));
+    // The status gives the same reason.
+    let errors = status_text(&servers[2], "error");
+    let reason = errors.split("; ").next().unwrap_or_default();
+    assert!(!reason.is_empty() && refused.has(reason), "{reason}: {refused:?}");
+    backup(2, "status").exits(3).names(reason);
     assert_eq!(bases(), before);
-    let (code, told) = ctl(0, &["now"]);
-    assert_eq!(code, Some(0), "{told}");
+    backup(0, "now").ok();
 }
 
 #[test]
@@ -675,25 +674,31 @@ fn a_repository_that_does_not_answer_keeps_no_member_from_stopping() {
 
 #[test]
 fn a_label_goes_to_every_repository_or_is_an_error() {
+    let golden = golden!();
     let scratch = tempfile::tempdir().expect("a directory");
     let repos = ["first", "second"].map(|name| scratch.path().join(name).display().to_string());
     let both = repos.join(",");
     let server = start_cluster(scratch.path(), &[Port::free()], |_| vec!["--backup-repo", &both]).remove(0);
     wait_for_backup(&server);
     let endpoint = server.client[0].address.to_string();
-    let now = |label| tool(&["backup", "now", "--endpoints", &endpoint, "--label", label]);
+    let now = |label| run(&["backup", "now", "--endpoints", &endpoint, "--label", label]);
     let has = |repo: &str, label| tool(&["utl", "restore", label, "--repo", repo, "--plan"]).status.success();
-    assert!(now("one").status.success() && repos.iter().all(|repo| has(repo, "one")));
+    now("one").ok();
+    assert!(repos.iter().all(|repo| has(repo, "one")));
     make_unwritable(&repos[1]);
-    let failed = now("two");
-    assert!(!failed.status.success() && String::from_utf8_lossy(&failed.stderr).contains("1 of 2"), "{failed:?}");
+    golden.stderr(now("two").exits(1).names(&repos[1]));
     assert!(has(&repos[0], "two"));
     let answer = dolmen_harness::member::post(&endpoint, "/v3/dolmen/backup/now", r#"{"label":"call"}"#);
-    assert!(answer.as_ref().is_some_and(|answer| answer.contains("1 of 2")) && has(&repos[0], "call"), "{answer:?}");
+    let answer = answer.expect("an answer");
+    let answer: Value = serde_json::from_str(answer.split_once("\r\n\r\n").expect("a body").1).expect("JSON");
+    let message = answer["message"].as_str().unwrap_or_else(|| panic!("no error: {answer}"));
+    assert!(message.contains(&repos[1]) && has(&repos[0], "call"), "{answer}");
+    golden.text("the error of the call", message);
 }
 
 #[test]
 fn etcdctl_names_each_labelled_base_and_needs_only_the_first_repository() {
+    let golden = golden!();
     let scratch = tempfile::tempdir().expect("a directory");
     let repos = ["first", "second", "third"].map(|name| scratch.path().join(name).display().to_string());
     let all = repos.join(",");
@@ -713,16 +718,18 @@ fn etcdctl_names_each_labelled_base_and_needs_only_the_first_repository() {
     }
 
     make_unwritable(&repos[1]);
-    let partly = tool(&now("two"));
-    assert!(partly.status.success() && String::from_utf8_lossy(&partly.stderr).contains("1 of 3"), "{partly:?}");
-    let made: serde_json::Value = serde_json::from_slice(&partly.stdout).expect("JSON");
+    let partly = golden.stderr(run(&now("two")).ok());
+    assert!(partly.stderr.contains(&repos[1]), "{partly:?}");
+    let made = partly.json();
     let [second, third] = [1, 2].map(|at| &made["repositories"][at]);
     assert!(second["base"].is_null() && second["error"] != "" && third["base"]["label"] == "two", "{made}");
 
     make_unwritable(&repos[0]);
-    let failed = tool(&now("three"));
-    assert_eq!((failed.status.code(), failed.stdout.len()), (Some(1), 0), "{failed:?}");
-    assert!(String::from_utf8_lossy(&failed.stderr).contains("third keeps "), "{failed:?}");
+    let failed = run(&now("three")).exits(1);
+    // It names the base that it has pinned all the same.
+    let pinned = json(&["utl", "restore", "three", "--repo", &repos[2], "--plan", "-w", "json"]);
+    let failed = failed.names(&repos[2]).names(pinned["base"].as_str().expect("an id"));
+    assert_eq!(golden.stderr(failed).stdout, "");
 }
 
 /// Scripts depend on each of these codes: see `docs/reference/versions.md`.
@@ -761,6 +768,7 @@ fn make_unwritable(repo: &str) {
 
 #[test]
 fn a_member_that_stops_without_a_quorum_does_not_call_its_backup_fresh() {
+    let golden = golden!();
     let scratch = tempfile::tempdir().expect("a directory");
     let repo = scratch.path().join("backups").display().to_string();
     let flags = |n: usize| if n == 0 { vec!["--backup-repo", &repo, "--backup-rpo", "1h"] } else { Vec::new() };
@@ -769,18 +777,16 @@ fn a_member_that_stops_without_a_quorum_does_not_call_its_backup_fresh() {
     put(&servers[0].client[0].address.to_string(), 0..1);
     servers[1].kill();
     let later = jiff::Timestamp::now().as_second() + 3;
-    crate::server::wait_for("that time", || (jiff::Timestamp::now().as_second() > later).then_some(()));
+    wait_for("that time", || (jiff::Timestamp::now().as_second() > later).then_some(()));
     servers[0].stop();
     assert_eq!(json(&["utl", "restore", "latest", "--repo", &repo, "--plan", "-w", "json"])["revision"], 2);
-    let refused = tool(&["utl", "restore", "--repo", &repo, "--plan", "--to-time", &format!("@{later}")]);
-    assert!(
-        String::from_utf8_lossy(&refused.stderr).contains("the latest restorable point is revision 2"),
-        "{refused:?}"
-    );
+    let later = jiff::Timestamp::from_second(later).expect("a time").to_string();
+    golden.error(run(&["utl", "restore", "--repo", &repo, "--plan", "--to-time", &later]).exits(1));
 }
 
 #[test]
 fn keys_that_are_restored_at_a_lower_revision_cause_a_warning() {
+    let golden = golden!();
     let scratch = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
     let repo = scratch[0].path().join("backups").display().to_string();
     let source = start_cluster(scratch[0].path(), &[Port::free()], |_| vec!["--backup-repo", &repo]);
@@ -788,12 +794,10 @@ fn keys_that_are_restored_at_a_lower_revision_cause_a_warning() {
     let [source_at, target_at] = [&source, &target].map(|servers| servers[0].client[0].address.to_string());
     put(&source_at, 0..2);
     assert!(tool(&["ctl", "--endpoints", &source_at, "backup", "now"]).status.success());
-    let warns = || {
-        let plan = tool(&["ctl", "--endpoints", &target_at, "undo", "--prefix", "key", "--from", &repo]);
-        assert!(plan.status.success(), "{plan:?}");
-        String::from_utf8_lossy(&plan.stderr).contains("lower revisions")
-    };
-    assert!(warns());
+    let plan = || target[0].run(&format!("undo --prefix key --from {repo}")).ok();
+    let warnings = |plan: &Outcome| plan.stderr.lines().filter(|line| line.starts_with("warning:")).count();
+    let lower = golden.stderr(plan());
     put(&target_at, 5..7);
-    assert!(!warns());
+    let equal = golden.stderr(plan());
+    assert_eq!(warnings(&lower), warnings(&equal) + 1, "{lower:?} {equal:?}");
 }
