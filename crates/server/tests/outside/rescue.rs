@@ -1,12 +1,40 @@
 //! Most members of a cluster are lost for good, and one of the others is told to go on.
 
-use std::time::{Duration, Instant};
-
 use crate::backups::{initial_cluster, json, start_cluster, tool};
-use crate::server::{PATIENCE, Port, Start};
+use crate::outputs::{Outcome, golden, masked, run};
+use crate::server::{Port, Server, Start, wait_for};
+
+/// What `rescue` prints, with only the last column of its table: terms and indexes depend on the elections.
+pub fn steady_part(text: &str) -> String {
+    let text = without_names(text, &["m1", "m2"]);
+    let lines = text.lines().filter(|line| !line.contains('─'));
+    lines.map(|line| format!("{}\n", line.rsplit('│').nth(1).map_or(line, str::trim))).collect()
+}
+
+/// For members whose order or role is random.
+fn without_names(text: &str, members: &[&str]) -> String {
+    members.iter().fold(masked(text), |text, name| text.replace(name, "MEMBER"))
+}
+
+/// Waits until `ctl LINE` says that only the member `name` answers, and that it has no leader. Returns the same for people.
+fn wait_until_alone(server: &Server, line: &str, name: &str) -> Outcome {
+    wait_for("the loss of the quorum", || {
+        let members: serde_json::Value = serde_json::from_str(&server.run(&format!("{line} -w json")).stdout).ok()?;
+        let answering: Vec<_> = members.as_array()?.iter().filter(|member| member["answers"] == true).collect();
+        matches!(answering[..], [only] if only["member"] == name && only["leader"] == "0").then_some(())
+    });
+    server.run(line).ok()
+}
+
+/// The advice of `cluster rescue`: what follows the lines on each member's state and connections.
+fn advice(text: &str) -> String {
+    let is_about_a_member = |line: &&str| ["m0 ", "m1 ", "m2 "].iter().any(|name| line.starts_with(name));
+    text.lines().skip(1).skip_while(is_about_a_member).map(|line| format!("{line}\n")).collect()
+}
 
 #[test]
 fn the_member_with_the_newest_data_continues_alone_once_the_others_are_lost() {
+    let golden = golden!();
     let scratch = tempfile::tempdir().expect("a directory");
     let ports = [(); 3].map(|()| Port::free());
     let mut servers = start_cluster(scratch.path(), &ports, |_| Vec::new());
@@ -16,26 +44,21 @@ fn the_member_with_the_newest_data_continues_alone_once_the_others_are_lost() {
         let put = tool(&["ctl", "--endpoints", &endpoints[n], "put", key, "value"]);
         assert!(put.status.success(), "{}", String::from_utf8_lossy(&put.stderr));
     };
-    let said = |words: &[&str]| {
-        let output = tool(words);
-        (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
-    };
     put(0, "first");
-    let (code, text) = said(&["ctl", "--endpoints", &endpoints[0], "cluster", "rescue"]);
-    assert!(code == Some(0) && text.contains("nothing has to be rescued"), "{text}");
-    let (code, text) = said(&["utl", "rescue", &data[0]]);
-    assert!(code == Some(1) && text.contains("in use by another process"), "{text}");
+    let surveyed = servers[0].run("cluster rescue -w json").ok().json();
+    let members = surveyed.as_array().expect("a list");
+    assert!(members.iter().any(|member| member["leader"] == member["member_id"]), "{surveyed}");
+    let needless = servers[0].run("cluster rescue").ok().omits("--apply");
+    golden.text("with a quorum", &without_names(&advice(&needless.stdout), &["m0", "m1", "m2"]));
+    golden.stderr(run(&["utl", "rescue", &data[0]]).exits(1).names(&data[0]));
 
     // One falls behind, and another is left alone with the cluster.
     servers[2].stop();
     put(0, "second");
     put(0, "third");
     servers[0].stop();
-    let begin = Instant::now();
-    while !said(&["ctl", "--endpoints", &endpoints[1], "cluster", "rescue"]).1.contains("let m1 go on alone") {
-        assert!(begin.elapsed() < PATIENCE, "it still has a leader: {}", servers[1].log());
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    let advised = wait_until_alone(&servers[1], "cluster rescue", "m1").names("rescue DATA-DIR --apply");
+    golden.text("without a quorum", &advice(&advised.stdout));
     let found = json(&["utl", "rescue", &data[2], &data[0], "-w", "json"]);
     let (behind, best) = (&found["members"][0], &found["members"][1]);
     assert!(best["member"] == "m0" && best["best"] == true && best["lacksChanges"] == 0, "{found}");
@@ -43,8 +66,8 @@ fn the_member_with_the_newest_data_continues_alone_once_the_others_are_lost() {
     assert_eq!(best["revision"].as_i64(), behind["revision"].as_i64().map(|revision| revision + 2));
     assert_eq!(found["applied"], false);
 
-    let (code, text) = said(&["utl", "rescue", &data[2], &data[0], "--apply"]);
-    assert!(code == Some(0) && text.contains("dolmen ctl member add m1 --learner --peer-urls=http://"), "{text}");
+    let applied = run(&["utl", "rescue", &data[2], &data[0], "--apply"]).ok();
+    applied.names("dolmen ctl member add m1 --learner --peer-urls=http://");
     let members = initial_cluster(&ports);
     let again = |n: usize| {
         let flags = ["--name", &format!("m{n}"), "--initial-cluster", &members];
@@ -54,8 +77,8 @@ fn the_member_with_the_newest_data_continues_alone_once_the_others_are_lost() {
     let mut late = again(2);
     late.wait_until_ready();
     put(1, "fourth");
-    let (code, log) = again(0).ends();
-    assert!(code == 1 && log.contains("told to go on alone") && log.contains("empty data directory"), "{code}: {log}");
+    let refused = again(0).refusal().exits(1).names("m1").names("m2");
+    golden.text("a start beside the others", &without_names(&refused.stderr, &["m1", "m2"]));
 
     late.kill();
     servers[1].kill();
@@ -63,7 +86,7 @@ fn the_member_with_the_newest_data_continues_alone_once_the_others_are_lost() {
     alone.wait_until_ready();
     let members = json(&["ctl", "--endpoints", &endpoints[0], "member", "list", "-w", "json"]);
     assert_eq!(members["members"].as_array().map(Vec::len), Some(1), "{members}");
-    let (_, keys) = said(&["ctl", "--endpoints", &endpoints[0], "get", "", "--prefix", "--keys-only"]);
+    let keys = run(&["ctl", "--endpoints", &endpoints[0], "get", "", "--prefix", "--keys-only"]).ok().stdout;
     assert_eq!(keys.split_whitespace().collect::<Vec<_>>(), ["first", "second", "third"]);
     put(0, "fifth");
     alone.stop();
@@ -93,8 +116,8 @@ fn a_rescue_and_a_restore_raise_revision_and_term_and_a_rescue_keeps_the_history
     assert!(matches!(header(&endpoint), [1_001_000_000, 2001..3000]));
     assert!(String::from_utf8_lossy(&ctl("get k --rev 4").stderr).contains("compacted"));
     assert_eq!(ctl("get k --at rev:2 --print-value-only").stdout, b"old\n");
-    let plan = String::from_utf8_lossy(&ctl("undo k").stdout).into_owned();
-    let hash = plan.split_whitespace().skip_while(|word| *word != "--plan-hash").nth(1).expect("a plan");
+    let plan = server.run("undo k -w json").ok().json();
+    let hash = plan["plan_hash"].as_str().expect("a hash");
     assert!(ctl(&format!("undo k --apply --plan-hash {hash}")).status.success());
     assert_eq!(ctl("get k --print-value-only").stdout, b"old\n");
 
@@ -132,6 +155,7 @@ fn an_unknown_word_below_a_command_of_our_own_is_an_error() {
 
 #[test]
 fn rescue_takes_a_password_without_a_quorum() {
+    let golden = golden!();
     let scratch = tempfile::tempdir().expect("a directory");
     let mut servers = start_cluster(scratch.path(), &[(); 2].map(|()| Port::free()), |_| Vec::new());
     let endpoint = servers[0].client[0].address.to_string();
@@ -140,13 +164,14 @@ fn rescue_takes_a_password_without_a_quorum() {
         assert!(ctl(line).status.success(), "{line}");
     }
     servers[1].kill();
-    let advice = || String::from_utf8_lossy(&ctl("--user root:pw cluster rescue").stdout).into_owned();
-    crate::server::wait_for("the advice", || advice().contains("let m0 go on alone").then_some(()));
+    let advised = wait_until_alone(&servers[0], "--user root:pw cluster rescue", "m0");
+    golden.text("without a quorum", &advice(&advised.names("rescue DATA-DIR --apply").stdout));
     assert!(!ctl("--user root:wrong cluster rescue").status.success());
 }
 
 #[test]
 fn a_copy_of_a_running_member_does_not_vote_but_can_be_rescued() {
+    let golden = golden!();
     let copy = |from: &std::path::Path, to: &std::path::Path| {
         assert!(std::process::Command::new("cp").arg("-rT").args([from, to]).status().expect("cp").success());
     };
@@ -175,11 +200,15 @@ fn a_copy_of_a_running_member_does_not_vote_but_can_be_rescued() {
         };
         let found = json(&["utl", "rescue", &dir, "-w", "json"]);
         assert_eq!(found["members"][0]["incomplete"], true, "{found}");
-        let export = tool(&["utl", "export", "--data-dir", &dir, "--to", &exported.display().to_string()]);
-        assert_eq!(export.status.success(), members == 1, "{export:?}");
-        assert!(String::from_utf8_lossy(&export.stderr).contains("copy of a running member"), "{export:?}");
-        let (code, log) = start(false).ends();
-        assert!(code == 65 && log.contains("dolmen rescue"), "{code}: {log}");
+        // Only a member that was alone has all that was acknowledged.
+        let export = |dir: &str, to: &str| {
+            let outcome =
+                run(&["utl", "export", "--data-dir", dir, "--to", to]).exits(if members == 1 { 0 } else { 1 });
+            assert!(outcome.has(if members == 1 { "\twarn\t" } else { "dolmen rescue" }), "{outcome:?}");
+            golden.stderr(outcome);
+        };
+        export(&dir, &exported.display().to_string());
+        golden.output_without_numbers(start(false).refusal().exits(65).names("dolmen rescue"));
 
         // A rescue that stops before it has removed the other members does not make the copy complete.
         let [interrupted, to] = ["interrupted", "to"].map(|name| scratch.path().join(name));
@@ -187,9 +216,7 @@ fn a_copy_of_a_running_member_does_not_vote_but_can_be_rescued() {
         let layout = dolmen_node::Layout::new(&interrupted, None);
         assert!(dolmen_node::alone::accept_incomplete_log(&dolmen_env::RealDisk, &layout).expect("accepted"));
         let [interrupted, to] = [interrupted, to].map(|path| path.display().to_string());
-        let export = tool(&["utl", "export", "--data-dir", &interrupted, "--to", &to]);
-        assert_eq!(export.status.success(), members == 1, "{export:?}");
-        assert!(String::from_utf8_lossy(&export.stderr).contains("copy of a running member"), "{export:?}");
+        export(&interrupted, &to);
 
         assert!(by_flag || tool(&["utl", "rescue", &dir, "--apply"]).status.success());
         for force in [by_flag, false] {
