@@ -5,11 +5,14 @@ use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use dolmen_harness::wait;
 use serde_json::Value;
 
-use crate::backups::{PUBLIC, initial_cluster, json, restore, start_cluster, tool};
+use crate::backups::{PUBLIC, initial_cluster, json, metric, restore, start_cluster, status, status_text};
+use crate::outputs::{Golden, Outcome, Running, golden, run};
+use crate::rescue::steady_part;
 use crate::server::{NOBODY, PATIENCE, Port, Server, Start, give_to_nobody, is_root, wait_for};
 
 struct Lab {
@@ -17,21 +20,14 @@ struct Lab {
     repo: String,
 }
 
-/// The exit code of a tool, and all that it printed.
-fn run(words: &[&str]) -> (i32, String) {
-    let output = tool(words);
-    (output.status.code().expect("it exits"), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into())
-}
-
-fn try_ctl(server: &Server, line: &str) -> (i32, String) {
-    let endpoint = server.client[0].address.to_string();
-    run(&[vec!["ctl", "--endpoints", &endpoint, "--command-timeout", "60s"], line.split(' ').collect()].concat())
+fn try_ctl(server: &Server, line: &str) -> Outcome {
+    server.run(&format!("--command-timeout 60s {line}"))
 }
 
 fn ctl(server: &Server, line: &str) -> String {
-    let (code, said) = try_ctl(server, line);
-    assert_eq!(code, 0, "{line}: {said}{}", server.log());
-    said.trim_end().to_owned()
+    let outcome = try_ctl(server, line);
+    assert_eq!(outcome.code, Some(0), "{outcome:?}{}", server.log());
+    outcome.stdout.trim_end().to_owned()
 }
 
 fn value(server: &Server) -> String {
@@ -44,17 +40,31 @@ fn save(server: &Server, value: &str) {
     ctl(server, "backup now");
 }
 
-/// Waits until `backup status` exits with a code and prints a text.
-fn wait_for_status(server: &Server, wanted: i32, text: &str) {
-    let begin = Instant::now();
-    loop {
-        let (code, said) = try_ctl(server, "backup status");
-        if code == wanted && said.contains(text) {
-            return;
-        }
-        assert!(begin.elapsed() < PATIENCE, "{code}: {said}{}", server.log());
-        std::thread::sleep(Duration::from_millis(100));
-    }
+/// Waits until `backup status` exits with a code, and its JSON for the repository is as wanted.
+fn wait_for_status(server: &Server, wanted: i32, is_wanted: impl Fn(&Value) -> bool) {
+    let reached = wait::until(PATIENCE, || match status(server) {
+        (code, status) if code == Some(wanted) && is_wanted(&status) => Ok(()),
+        (code, status) => Err(format!("{code:?}: {status}")),
+    });
+    reached.unwrap_or_else(|why| panic!("{why}{}", server.log()));
+}
+
+fn wait_until_well(server: &Server) {
+    wait_for_status(server, 0, |_| true);
+}
+
+fn wait_for_archive(server: &Server, revision: i64) {
+    wait_for_status(server, 0, |status| status["archive"]["revision"] == revision);
+}
+
+/// Waits until `backup status` fails with an error that has an id, path, flag or command, and keeps that error.
+fn wait_for_error(server: &Server, golden: &Golden, name: &str) {
+    wait_for_status(server, 3, |status| status["error"].as_str().is_some_and(|error| error.contains(name)));
+    golden.settled_text("the error in the status", || status_text(server, "error"));
+}
+
+fn length(list: &Value) -> usize {
+    list.as_array().expect("a list").len()
 }
 
 impl Lab {
@@ -88,13 +98,17 @@ impl Lab {
         format!("{}?{options}", self.repo)
     }
 
-    fn backup(&self, line: &str) -> (i32, String) {
+    fn backup(&self, line: &str) -> Outcome {
         run(&[vec!["utl", "backup", "--repo", &self.repo], line.split(' ').collect()].concat())
     }
 
+    /// What a command of `backup` that must succeed prints as JSON.
+    fn json(&self, line: &str) -> Value {
+        self.backup(&format!("{line} -w json")).ok().json()
+    }
+
     fn timelines(&self) -> Vec<Value> {
-        let listed = json(&["utl", "backup", "--repo", &self.repo, "timeline", "list", "-w", "json"]);
-        listed["timelines"].as_array().expect("a list").clone()
+        self.json("timeline list")["timelines"].as_array().expect("a list").clone()
     }
 
     fn states(&self) -> Vec<String> {
@@ -111,8 +125,7 @@ impl Lab {
         let (url, data) = (format!("http://{}", ports[2].address), data.join("new/parents").display().to_string());
         let member =
             format!("--data-dir {data} --name n --initial-cluster n={url} --initial-advertise-peer-urls {url}");
-        let (code, said) = self.backup(&format!("restore {request} {member}"));
-        assert!(code == 0 && !said.contains("warning"), "{said}");
+        self.backup(&format!("restore {request} {member}")).ok().omits("warning");
         let mut server = self.spawn(&data, ports, &[]);
         server.wait_until_ready();
         server
@@ -126,43 +139,40 @@ impl Lab {
 
 #[test]
 fn an_empty_member_replaces_and_prunes_nothing() {
+    let golden = golden!();
     let (lab, ports, keep) = (Lab::new(), Port::free(), ["--backup-keep", "daily=1"]);
     let first = lab.start("data", ports, &keep);
     save(&first, "precious");
     lab.lose(first, "data");
     let empty = lab.start("data", ports, &keep);
     ctl(&empty, "backup now");
-    wait_for_status(&empty, 3, "latest does not mean this cluster's timeline");
-    let metrics = empty.metrics[0].connect().http1("GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
-    assert!(
-        metrics.contains(&format!("dolmen_backup_timeline_conflict{{repository=\"{}\"}} 1", lab.repo)),
-        "{metrics}"
-    );
+    wait_for_error(&empty, &golden, &format!("timeline choose {}", lab.id(1)));
+    assert_eq!(metric(&empty, "dolmen_backup_timeline_conflict", &lab.repo), 1.0);
     assert_eq!(lab.states(), ["latest", "empty"]);
     assert_eq!(value(&lab.restored("latest")), "precious");
 
     // With keys of its own, it could be the one that is wanted.
     save(&empty, "other");
-    let (code, said) = lab.backup("restore latest --plan");
-    assert!(code == 13 && said.contains(&lab.id(0)) && said.contains(&lab.id(1)) && said.contains("1 key"), "{said}");
-    assert_eq!(lab.backup("restore --to-rev 2 --plan").0, 13);
+    golden.stderr(lab.backup("restore latest --plan").exits(13).names(&lab.id(0)).names(&lab.id(1)));
+    lab.backup("restore --to-rev 2 --plan").exits(13);
     assert_eq!(value(&lab.restored(&format!("--timeline {}", lab.id(0)))), "precious");
-    let verified = |flags: &str| lab.backup(&format!("verify --all{flags}")).1.matches("is good").count();
+    let verified = |flags: &str| length(&lab.json(&format!("verify --all{flags}"))["good"]);
     let [first, second] = [0, 1].map(|nth| verified(&format!(" --timeline {}", lab.id(nth))));
     assert!(first > 0 && second > 0 && first + second <= verified(""), "{first} and {second}");
-    assert_eq!(lab.backup("verify --all --timeline 0123").0, 1);
-    assert_eq!(lab.backup(&format!("timeline remove {} --apply", lab.id(0))).0, 4);
-    assert_eq!(lab.backup(&format!("timeline choose {}", lab.id(1))).0, 0);
-    wait_for_status(&empty, 0, "");
+    lab.backup("verify --all --timeline 0123").exits(1);
+    lab.backup(&format!("timeline remove {} --apply", lab.id(0))).exits(4);
+    lab.backup(&format!("timeline choose {}", lab.id(1))).ok();
+    wait_until_well(&empty);
     // The repository is in use while the member makes a scheduled base.
     let remove = format!("timeline remove {} --apply", lab.id(0));
-    assert_eq!(wait_for("the repository to be free", || Some(lab.backup(&remove).0).filter(|code| *code != 11)), 0);
+    assert_eq!(wait_for("the repository to be free", || lab.backup(&remove).code.filter(|code| *code != 11)), 0);
     assert_eq!(lab.states(), ["no backups", "latest"]);
     assert_eq!(value(&lab.restored("latest")), "other");
 }
 
 #[test]
 fn an_old_cluster_that_writes_again_is_a_conflict_until_one_is_chosen() {
+    let golden = golden!();
     let (lab, ports) = (Lab::new(), Port::free());
     let mut old = lab.start("old", ports, &[]);
     save(&old, "old");
@@ -170,30 +180,29 @@ fn an_old_cluster_that_writes_again_is_a_conflict_until_one_is_chosen() {
     let new = lab.start("new", Port::free(), &["--restore-from", &lab.from("to=latest")]);
     save(&new, "new");
     let old = lab.start("old", ports, &[]);
-    wait_for_status(&old, 3, "(replaced)");
+    wait_for_error(&old, &golden, &format!("timeline choose {}", lab.id(0)));
     assert_eq!(lab.states(), ["replaced", "latest"]);
     save(&old, "back");
-    assert_eq!(lab.backup("restore latest --plan").0, 13);
-    wait_for_status(&new, 3, &format!("timeline choose {}", lab.id(1)));
+    lab.backup("restore latest --plan").exits(13);
+    wait_for_error(&new, &golden, &format!("timeline choose {}", lab.id(1)));
 
-    assert_eq!(lab.backup(&format!("timeline choose {}", lab.id(1))).0, 0);
+    lab.backup(&format!("timeline choose {}", lab.id(1))).ok();
     save(&old, "on-and-on");
     assert_eq!(value(&lab.restored("latest")), "new");
     assert_eq!(value(&lab.restored("--to-rev 2")), "old");
     assert!(lab.timelines().iter().all(|one| one["keys"] == 1), "{:?}", lab.timelines());
-    let (named, all) = (lab.backup("prune --keep daily=1"), lab.backup("prune --keep daily=1 --all"));
-    assert!(
-        named.1.contains("add --all") && all.1.matches("keep ").count() > named.1.matches("keep ").count(),
-        "{all:?}"
-    );
+    let named = golden.stderr(lab.backup("prune --keep daily=1 -w json").ok().names("--all")).json();
+    let all = lab.json("prune --keep daily=1 --all");
+    assert!(length(&all["kept"]) > length(&named["kept"]), "{all}");
     let site = lab.at("site");
-    assert_eq!(lab.backup(&format!("copy --to {site}")).0, 0);
+    lab.backup(&format!("copy --to {site}")).ok();
     let copy = Lab { repo: site, ..Lab::new() };
     assert_eq!(copy.states(), ["set aside", "latest"]);
 }
 
 #[test]
 fn a_restored_cluster_backs_up_whatever_happens_to_the_folders_of_others() {
+    let golden = golden!();
     let lab = Lab::new();
     let old = lab.start("old", Port::free(), &[]);
     save(&old, "old");
@@ -203,13 +212,13 @@ fn a_restored_cluster_backs_up_whatever_happens_to_the_folders_of_others() {
     let root = Path::new(&lab.repo);
     std::fs::create_dir(root.join("2025")).expect("a folder");
     std::fs::write(root.join("2025/repo.json"), r#"{"format":9}"#).expect("written");
-    wait_for_status(&new, 3, "cannot read the backups of other clusters");
+    wait_for_error(&new, &golden, "repo.json");
     for name in ["2025", "base"] {
         std::fs::remove_dir_all(root.join(name)).expect("removed");
     }
     std::fs::remove_file(root.join("repo.json")).expect("removed");
     save(&new, "newer");
-    wait_for_status(&new, 0, "");
+    wait_until_well(&new);
     assert_eq!(value(&lab.restored("latest")), "newer");
 }
 
@@ -220,9 +229,10 @@ fn a_member_that_has_just_started_does_not_deny_its_backups() {
     save(&server, "1");
     server.kill();
     let server = lab.start("data", ports, &[]);
-    let (code, said) = try_ctl(&server, "backup status");
-    assert!(code == 3 && said.contains("not known yet") || code == 0 && said.contains("revision 2 of"), "{said}");
-    wait_for_status(&server, 0, "revision 2 of");
+    let has_backup = |status: &Value| status["newest"]["revision"] == 2;
+    let (code, first) = status(&server);
+    assert!(code == Some(3) && first["unknown"] == true || code == Some(0) && has_backup(&first), "{first}");
+    wait_for_status(&server, 0, has_backup);
 }
 
 #[test]
@@ -233,13 +243,15 @@ fn a_restore_for_practice_never_becomes_the_latest() {
     let practice = lab.start("practice", Port::free(), &["--restore-from", &lab.from("practice=true")]);
     save(&practice, "test");
     assert_eq!(lab.states(), ["latest", "practice"]);
-    wait_for_status(&practice, 0, "for practice");
-    assert!(!ctl(&living, "backup status").contains("for practice"));
+    wait_for_status(&practice, 0, |status| status["practice"] == true);
+    let (code, of_living) = status(&living);
+    assert!(code == Some(0) && of_living["practice"] == false, "{of_living}");
     assert_eq!(value(&lab.restored("latest")), "real");
 }
 
 #[test]
 fn a_fixed_point_is_not_restored_twice_by_a_flag_that_stayed() {
+    let golden = golden!();
     let (lab, ports) = (Lab::new(), Port::free());
     let first = lab.start("data", ports, &[]);
     save(&first, "good");
@@ -250,8 +262,8 @@ fn a_fixed_point_is_not_restored_twice_by_a_flag_that_stayed() {
     assert_eq!(value(&second), "good");
     save(&second, "later");
     lab.lose(second, "data");
-    let (code, log) = lab.spawn("data", ports, &lab.flags(&["--restore-from", &from])).ends();
-    assert!(code == 1 && log.contains("use to=latest"), "{log}");
+    golden
+        .stderr(lab.spawn("data", ports, &lab.flags(&["--restore-from", &from])).refusal().exits(1).names("to=latest"));
     // By hand it is possible, and begins above all that the second cluster served.
     let again = json(&["utl", "restore", "--repo", &lab.repo, "--to-rev", "2", "--plan", "-w", "json"]);
     assert!(again["nextRevision"].as_i64() > Some(2_000_000_000), "{again}");
@@ -284,8 +296,7 @@ fn a_repeated_restore_removes_the_file_that_a_killed_one_left_beside_the_directo
     save(&lab.start("old", Port::free(), &[]), "good");
     std::fs::write(lab.at("data.snapshot.restoring"), "part").expect("written");
     std::fs::create_dir(lab.at("data")).expect("a folder");
-    let (code, said) = lab.backup(&format!("restore latest --data-dir {}", lab.at("data")));
-    assert_eq!(code, 0, "{said}");
+    lab.backup(&format!("restore latest --data-dir {}", lab.at("data"))).ok();
     assert!(!std::fs::exists(lab.at("data.snapshot.restoring")).expect("readable"));
 }
 
@@ -296,14 +307,14 @@ fn a_restore_ignores_folders_that_are_no_member() {
     let left = ["lost+found", "member.etcd", "fixtures"].map(|name| lab.at(&format!("data/{name}")));
     left.iter().for_each(|folder| std::fs::create_dir_all(folder).expect("a folder"));
     for wanted in [0, 4] {
-        let (code, said) = lab.backup(&format!("restore latest --data-dir {}", lab.at("data")));
-        assert_eq!(code, wanted, "{said}");
+        lab.backup(&format!("restore latest --data-dir {}", lab.at("data"))).exits(wanted);
     }
     assert!(left.iter().all(|folder| Path::new(folder).is_dir()));
 }
 
 #[test]
 fn a_restore_into_an_unreadable_directory_names_the_permission() {
+    let golden = golden!();
     let lab = Lab::new();
     save(&lab.start("old", Port::free(), &[]), "good");
     std::fs::DirBuilder::new().mode(0o000).create(lab.at("data")).expect("a folder");
@@ -314,11 +325,10 @@ fn a_restore_into_an_unreadable_directory_names_the_permission() {
     if is_root() {
         restore.uid(NOBODY).gid(NOBODY);
     }
-    let output = restore.args(["restore", "--repo", &lab.repo, "--data-dir", &lab.at("data")]).output().expect("runs");
+    let refused =
+        Running::start(restore.args(["restore", "--repo", &lab.repo, "--data-dir", &lab.at("data")])).finish();
     std::fs::remove_dir(lab.at("data")).expect("still empty");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(4), "{said}");
-    assert!(said.contains("Permission denied") && !said.contains("it has files"), "{said}");
+    golden.stderr(refused.exits(4).names("Permission denied"));
 }
 
 #[test]
@@ -330,12 +340,13 @@ fn a_member_that_waits_for_the_others_before_a_restore_stops_cleanly() {
     }
     let flags = ["--name", "m0", "--initial-cluster", &initial_cluster(&ports), "--restore-from", &lab.repo];
     let mut server = lab.spawn("data", ports[0], &flags);
-    server.wait_until_it_says("waiting for other members");
+    server.wait_for_log_entry("warn", "others");
     assert_eq!(server.stop().signal(), Some(15), "{}", server.log());
 }
 
 #[test]
 fn a_restore_does_not_overlook_backups_that_went_elsewhere() {
+    let golden = golden!();
     let (lab, ports) = (Lab::new(), Port::free());
     let from = lab.from("to=latest");
     for (value, flags) in
@@ -345,19 +356,20 @@ fn a_restore_does_not_overlook_backups_that_went_elsewhere() {
         save(&server, value);
         lab.lose(server, "data");
     }
-    assert_eq!(lab.backup("ls").1.matches("can be restored").count(), 3);
+    let listed = lab.json("ls");
+    let runs = listed["timelines"].as_array().expect("a list").iter().map(|timeline| length(&timeline["archived"]));
+    assert_eq!(runs.collect::<Vec<_>>(), [1, 1, 1], "{listed}");
     let second = Lab { repo: lab.timelines()[1]["repository"].as_str().expect("a text").to_owned(), ..Lab::new() };
-    assert_eq!(second.backup("restore latest --plan").0, 13);
-    let (_, plan) = second.backup(&format!("restore latest --plan --timeline {}", lab.id(1)));
-    assert!(plan.contains("begins at revision 300"), "{plan}");
+    second.backup("restore latest --plan").exits(13);
+    let plan = second.json(&format!("restore latest --plan --timeline {}", lab.id(1)));
+    assert!(matches!(plan["nextRevision"].as_i64(), Some(3_000_000_000..3_010_000_000)), "{plan}");
 
     let flags = ["--backup-repo", &lab.at("elsewhere"), "--restore-from", &from];
     let mut moved = lab.spawn("data", ports, &flags);
     moved.wait_until_ready();
     save(&moved, "fourth");
     lab.lose(moved, "data");
-    let (code, log) = lab.spawn("data", ports, &flags).ends();
-    assert!(code == 1 && log.contains(&format!("has made its backups in {}", flags[1])), "{log}");
+    golden.stderr(lab.spawn("data", ports, &flags).refusal().exits(1).names(flags[1]));
 }
 
 #[test]
@@ -383,13 +395,13 @@ fn a_lost_change_of_users_fails_the_plan_and_the_copy() {
     archive("put k 4");
     server.kill();
     lost.iter().for_each(|path| std::fs::remove_file(path).expect("removed"));
-    let (code, said) = lab.backup("restore latest --plan");
-    assert!(code == 3 && said.contains("--at rev:3"), "{said}");
-    assert_eq!(lab.backup(&format!("copy --to {}", lab.at("site"))).0, 3);
+    lab.backup("restore latest --plan").exits(3).names("--at rev:3");
+    lab.backup(&format!("copy --to {}", lab.at("site"))).exits(3);
 }
 
 #[test]
 fn a_cluster_that_went_back_to_a_snapshot_must_be_chosen() {
+    let golden = golden!();
     let (lab, ports) = (Lab::new(), [Port::free()]);
     let first = start_cluster(lab.scratch.path(), &ports, |_| lab.flags(&[])).remove(0);
     save(&first, "saved");
@@ -398,10 +410,12 @@ fn a_cluster_that_went_back_to_a_snapshot_must_be_chosen() {
     lab.lose(first, "data0");
     restore(&lab.at("snapshot.db"), lab.scratch.path(), &ports, 0);
     let second = start_cluster(lab.scratch.path(), &ports, |_| lab.flags(&[])).remove(0);
-    wait_for_status(&second, 3, "timeline conflict");
-    assert_eq!(lab.backup(&format!("timeline choose {}", lab.id(1))).0, 0);
+    wait_for("the second timeline", || (lab.timelines().len() == 2).then_some(()));
+    wait_for_error(&second, &golden, &format!("timeline choose {}", lab.id(1)));
+    assert_eq!(metric(&second, "dolmen_backup_timeline_conflict", &lab.repo), 1.0);
+    lab.backup(&format!("timeline choose {}", lab.id(1))).ok();
     assert_eq!(value(&lab.restored("latest")), "saved");
-    assert_eq!(lab.backup("verify --all").0, 0);
+    lab.backup("verify --all").ok();
 }
 
 #[test]
@@ -439,15 +453,20 @@ fn a_stop_after_a_purge_loses_no_write() {
 
 #[test]
 fn a_labelled_base_stays_until_it_is_released() {
+    let golden = golden!();
     let lab = Lab::new();
     let server = lab.start("data", Port::free(), &["--backup-keep", "daily=1", "--backup-rpo", "0s"]);
     ctl(&server, "backup now --label before-upgrade");
     save(&server, "1");
     save(&server, "2");
     assert!(ctl(&server, "backup list").contains("before-upgrade"));
-    assert!(ctl(&server, "backup verify before-upgrade").contains("is good: revision 1,"));
-    assert!(lab.backup("restore before-upgrade --plan").1.starts_with("restores revision 1 "));
-    assert_eq!([lab.backup("release other").0, lab.backup("release before-upgrade").0], [1, 0]);
+    let verified = try_ctl(&server, "backup verify before-upgrade -w json").ok().json();
+    assert!(verified["revision"] == 1 && length(&verified["damaged"]) == 0, "{verified}");
+    golden.output(try_ctl(&server, "backup verify before-upgrade").ok());
+    assert_eq!(lab.json("restore before-upgrade --plan")["revision"], 1);
+    golden.output(lab.backup("restore before-upgrade --plan").ok());
+    lab.backup("release other").exits(1);
+    lab.backup("release before-upgrade").ok();
     save(&server, "3");
     assert!(!ctl(&server, "backup list").contains("before-upgrade"));
 }
@@ -460,9 +479,8 @@ fn members_with_different_states_name_the_token_that_unites_them() {
         let _may_be_absent = std::fs::remove_dir_all(lab.at(&format!("data{n}")));
         let (data, url) = (lab.at(&format!("data{n}")), format!("http://{}", ports[n][2].address));
         let member = format!("--name m{n} --initial-cluster {members} --initial-advertise-peer-urls {url}");
-        let (code, said) = lab.backup(&format!("restore {request} --data-dir {data} {member}"));
-        assert_eq!(code, 0, "{said}");
-        said.split_whitespace().find(|word| word.starts_with("token:")).expect("a token").to_owned()
+        let restored = lab.backup(&format!("restore {request} --data-dir {data} {member}")).ok();
+        format!("token:{}", restored.value_of("token:"))
     };
     let start = |n: usize, more: &[&str]| {
         let name = format!("m{n}");
@@ -479,8 +497,7 @@ fn members_with_different_states_name_the_token_that_unites_them() {
     old.kill();
     let late = restore(1, "latest");
     let (first, mut second) = (start(0, &[]), start(1, &[]));
-    let (code, log) = first.ends();
-    assert!(code == 1 && log.contains(&early) && log.contains(&format!("restore {late}")), "{log}");
+    first.refusal().exits(1).names(&early).names(&format!("restore {late}"));
     second.kill();
 
     restore(0, &late);
@@ -489,70 +506,87 @@ fn members_with_different_states_name_the_token_that_unites_them() {
     save(&servers[0], "new");
     // By now, latest is the new cluster's state.
     assert_ne!(restore(2, "latest"), late);
-    let (code, log) = start(2, &[]).ends();
-    assert!(code == 1 && log.contains(&format!("restore {late}")), "{log}");
+    start(2, &[]).refusal().exits(1).names(&format!("restore {late}"));
     std::fs::remove_dir_all(lab.at("data2")).expect("removed");
     let mut third = start(2, &["--restore-from", &lab.from("to=latest")]);
     third.wait_until_ready();
     assert_eq!(value(&third), "new");
     // Only the leader archives, and every member says how far.
-    servers.iter().chain([&third]).for_each(|server| wait_for_status(server, 0, "archived up to revision"));
+    for server in servers.iter().chain([&third]) {
+        wait_for_status(server, 0, |status| status["archive"]["revision"].as_i64() > Some(0));
+    }
 }
 
 #[test]
 fn deleted_chunks_are_reported_and_written_again() {
+    let golden = golden!();
     let lab = Lab::new();
     let mut server = lab.spawn("data", Port::free(), &["--backup-repo", &lab.repo]);
     server.wait_until_ready();
-    wait_for_status(&server, 0, "");
+    wait_until_well(&server);
     save(&server, "kept");
     std::fs::rename(Path::new(&lab.repo).join("chunk"), lab.at("removed")).expect("removed");
-    server.wait_until_it_says("the newest backup has lost objects");
-    wait_for("a new base", || (lab.backup("verify").0 == 0).then_some(()));
-    wait_for_status(&server, 3, "DAMAGED");
-    let (code, said) = lab.backup("ls");
-    assert!(code == 3 && said.contains("every revision from 2 "), "{said}");
+    let mut entry = server.wait_for_log_entry("error", "objects");
+    let lost = entry.as_object_mut().and_then(|fields| fields.remove("objects"));
+    assert!(lost.and_then(|objects| objects.as_u64()) > Some(0));
+    golden.log_entry(&entry);
+    wait_for("a new base", || (lab.backup("verify").code == Some(0)).then_some(()));
+    wait_for_status(&server, 3, |status| status["damage"] != "");
+    let listed = lab.backup("ls -w json").exits(3).json();
+    assert!(listed["archived"].as_array().expect("a list").iter().any(|run| run["first"] == 2), "{listed}");
 }
 
 #[test]
 fn a_member_that_stops_encrypting_says_so() {
+    let golden = golden!();
     let (lab, ports) = (Lab::new(), Port::free());
     let mut server = lab.start("data", ports, &["--backup-encrypt-to", PUBLIC]);
     save(&server, "secret");
-    wait_for_status(&server, 0, "");
+    wait_until_well(&server);
     server.stop();
     let server = lab.start("data", ports, &[]);
-    wait_for_status(&server, 3, "no longer encrypted");
-    server.wait_until_it_says("no longer encrypted");
-    let warning = "does not encrypt its backups";
-    wait_for(warning, || try_ctl(&server, "doctor --quick").1.contains(warning).then_some(()));
+    wait_for_error(&server, &golden, "encrypt-to");
+    assert_eq!(metric(&server, "dolmen_backup_encryption_dropped", &lab.repo), 1.0);
+    golden.log_entry(&server.wait_for_log_entry("error", "repository"));
+    let finding = wait_for("doctor's finding", || {
+        let report = try_ctl(&server, "doctor --quick -w json").json();
+        let is_fix = |finding: &&Value| finding["fix"].as_str().is_some_and(|it| it.contains("--backup-encrypt-to"));
+        let mut findings = report["findings"].as_array()?.iter();
+        findings.find(|finding| finding["check"] == "protection.backups").filter(is_fix).cloned()
+    });
+    assert_eq!(finding["status"], "fail");
+    golden.text("doctor's finding", finding["summary"].as_str().expect("a text"));
 }
 
 #[test]
 fn the_rescue_of_a_member_that_is_behind_the_backups_is_reported_until_the_loss_is_accepted() {
+    let golden = golden!();
     let (lab, ports) = (Lab::new(), [(); 3].map(|()| Port::free()));
     let mut servers = start_cluster(lab.scratch.path(), &ports, |_| lab.flags(&[]));
     save(&servers[0], "old");
     servers[0].stop();
-    wait_for("a leader", || (try_ctl(&servers[1], "get k").0 == 0).then_some(()));
+    wait_for("a leader", || (try_ctl(&servers[1], "get k").code == Some(0)).then_some(()));
     save(&servers[1], "new");
     drop(servers);
-    let (code, said) = run(&["utl", "rescue", &lab.at("data0"), "--apply"]);
-    assert!(code == 0 && said.contains("1 key at revision 2") && said.contains("holds 1 revision more"), "{said}");
+    let found = json(&["utl", "rescue", &lab.at("data0"), "-w", "json"]);
+    assert!(found["members"][0]["keys"] == 1 && found["members"][0]["revision"] == 2, "{found}");
+    assert_eq!(found["repositories"][0]["revision"], 3);
+    let applied = run(&["utl", "rescue", &lab.at("data0"), "--apply"]).ok();
+    golden.text("rescue --apply", &steady_part(&applied.stdout));
     let rescued = start_cluster(lab.scratch.path(), &ports[..1], |_| lab.flags(&[])).remove(0);
     ctl(&rescued, "backup now");
-    wait_for_status(&rescued, 3, "started behind its backups");
-    assert!(said.contains("1 revision of the backup") && !said.contains("(most recent)"), "{said}");
-    let (_, plan) = lab.backup("restore latest --plan");
-    assert!(plan.contains("gives up 1 newer") && plan.contains("a rescue dropped"), "{plan}");
-    assert_eq!(lab.backup(&format!("timeline choose {}", lab.id(1))).0, 0);
-    let (_, plan) = lab.backup("restore latest --plan");
-    assert!(plan.contains("gives up 0 newer") && !plan.contains("warning"), "{plan}");
-    wait_for_status(&rescued, 0, "");
+    wait_for_error(&rescued, &golden, &lab.id(0));
+    assert_eq!(metric(&rescued, "dolmen_backup_started_behind", &lab.repo), 1.0);
+    let plan = golden.stderr(lab.backup("restore latest --plan -w json").ok().names("warning"));
+    assert_eq!(plan.json()["newerRevisions"], 1);
+    lab.backup(&format!("timeline choose {}", lab.id(1))).ok();
+    assert_eq!(lab.backup("restore latest --plan -w json").ok().omits("warning").json()["newerRevisions"], 0);
+    wait_until_well(&rescued);
 }
 
 #[test]
 fn a_second_try_prints_the_command_that_makes_it_the_latest() {
+    let golden = golden!();
     let (lab, ports) = (Lab::new(), Port::free());
     let first = lab.start("data", ports, &[]);
     save(&first, "early");
@@ -561,38 +595,46 @@ fn a_second_try_prints_the_command_that_makes_it_the_latest() {
     let url = format!("http://{}", ports[2].address);
     let member =
         format!("--data-dir {} --name n --initial-cluster n={url} --initial-advertise-peer-urls {url}", lab.at("data"));
+    let plan = lab.json("restore --to-rev 2 --plan");
+    assert!(plan["keys"] == 1 && plan["newerRevisions"] == 1, "{plan}");
     let [too_early, second] = [2, 3].map(|revision| {
-        let (_, said) = lab.backup(&format!("restore --to-rev {revision} {member}"));
+        let restored = lab.backup(&format!("restore --to-rev {revision} {member}")).ok();
         let server = lab.start("data", ports, &[]);
         ctl(&server, "backup now");
         lab.lose(server, "data");
-        said
+        restored
     });
-    assert!(too_early.contains("1 key, and gives up 1 newer") && !too_early.contains("choose"), "{too_early}");
-    let id = second.split_whitespace().skip_while(|word| *word != "choose").nth(1).expect("a command");
-    assert_eq!(lab.backup(&format!("timeline choose {id}")).0, 0);
+    too_early.omits("timeline choose");
+    let second = golden.lines_with("timeline", second);
+    let id = second.value_of("timeline choose");
+    lab.backup(&format!("timeline choose {id}")).ok();
     assert_eq!(lab.states(), ["set aside", "set aside", "latest"]);
 }
 
 #[test]
 fn the_parent_of_a_restored_cluster_still_offers_its_deletions_and_tokens() {
+    let golden = golden!();
     let (lab, ports) = (Lab::new(), Port::free());
     let first = lab.start("data", ports, &[]);
     save(&first, "early");
     ctl(&first, "del k");
-    wait_for_status(&first, 0, "archived up to revision 3");
+    wait_for_archive(&first, 3);
     lab.lose(first, "data");
     save(&lab.start("data", ports, &["--restore-from", &lab.repo]), "late");
     for flags in [&[][..], &["--timeline", &lab.id(0)]] {
-        let (code, said) = run(&[&["ctl", "restore", "points", "--from", &lab.repo], flags].concat());
-        assert!(code == 0 && said.contains("--at rev:2") && !said.contains("No changes"), "{said}");
-        assert_eq!(said.contains(&lab.id(1)), flags.is_empty(), "{said}");
+        let points = |format| run(&[&["ctl", "restore", "points", "--from", &lab.repo, "-w", format], flags].concat());
+        let listed = points("json").ok();
+        assert!(listed.json_lines().iter().any(|point| point["revision_before"] == 2), "{listed:?}");
+        let shown = points("simple").ok().names("--at rev:2");
+        assert_eq!(shown.has(&lab.id(1)), flags.is_empty(), "{shown:?}");
+        // Every line below the head of a table is a point: none says that there are no changes.
+        let head = shown.stdout.lines().next();
+        assert_eq!(shown.stdout.lines().filter(|line| Some(*line) != head).count(), listed.json_lines().len());
     }
-    let (_, plan) = lab.backup("restore --to-rev 2 --plan");
-    assert!(plan.contains("nothing was restored"), "{plan}");
-    let token = plan.split_whitespace().find(|word| word.starts_with("token:")).expect("a token");
-    let (_, said) = lab.backup(&format!("restore {token} --plan"));
-    assert!(said.contains("selects an earlier state") && !said.contains("get a new one"), "{said}");
+    let plan = golden.stderr(lab.backup("restore --to-rev 2 --plan").ok().names("--plan"));
+    let by_token = lab.backup(&format!("restore token:{} --plan -w json", plan.value_of("token:"))).ok();
+    let by_token = golden.stderr(by_token).json();
+    assert!(by_token["revision"] == 2 && by_token["tokenDropsNewerData"] == true, "{by_token}");
 }
 
 #[test]
@@ -602,7 +644,7 @@ fn only_the_cluster_that_wrote_the_remaining_segments_records_them_as_its_timeli
         let mut server = lab.start("data", ports, &[]);
         save(&server, "early");
         ctl(&server, "put k archived");
-        wait_for_status(&server, 0, "archived up to revision 3");
+        wait_for_archive(&server, 3);
         server.stop();
         for folder in ["timeline", "base", "chunk"] {
             std::fs::remove_dir_all(Path::new(&lab.repo).join(folder)).expect("removed");
