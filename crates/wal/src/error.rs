@@ -3,6 +3,8 @@ use std::path::{Path, PathBuf};
 
 use dolmen_types::{Index, Term};
 
+use crate::Metadata;
+
 const RESCUE: &str = ". Only the end of the log is missing, as in a copy of a running member: `dolmen rescue DATA_DIR` \
                       makes a single-member cluster from the remaining data";
 
@@ -34,6 +36,13 @@ pub enum WalError {
         dir.display()
     )]
     Replaced { dir: PathBuf, what: String },
+    /// The slots are those of another member's log.
+    #[error(
+        "the log in {} belongs to {found}, but the data directory to {wanted}: check --wal-dir, and that the right disk is \
+         mounted or linked there",
+        dir.display()
+    )]
+    OtherOwner { dir: PathBuf, found: Metadata, wanted: Metadata },
     /// Another process has the log open.
     #[error("{} is locked: another process uses this data directory; stop it first", file.display())]
     Locked { file: PathBuf },

@@ -5,7 +5,7 @@
 //! created. Nothing below that offset is ever changed, and the segment is not removed before a later slot is durable.
 
 use dolmen_env::{Disk, OpenMode};
-use dolmen_types::{Index, hex_id};
+use dolmen_types::Index;
 
 use crate::Metadata;
 use crate::error::WalError;
@@ -24,7 +24,7 @@ pub(crate) struct ReadLog<'a> {
 }
 
 /// # Errors
-/// `Replaced` if the slots prove that this is another log; `Io`.
+/// `OtherOwner` or `Replaced` if the slots prove that this is another log; `Io`.
 pub(crate) fn verify(disk: &dyn Disk, at: &Location, slots: &Found, log: &ReadLog<'_>) -> Result<(), WalError> {
     if !at.verifies_identity {
         return Ok(());
@@ -32,7 +32,7 @@ pub(crate) fn verify(disk: &dyn Disk, at: &Location, slots: &Found, log: &ReadLo
     let replaced = |what: String| Err(WalError::Replaced { dir: at.dir.clone(), what });
     // A new log gets its first slot only after its first segment.
     if let Some(owner) = slots.owner().filter(|owner| *owner != log.metadata && log.last > Index::ZERO) {
-        return replaced(format!("it belongs to {}, not to {}", describe(log.metadata), describe(owner)));
+        return Err(WalError::OtherOwner { dir: at.dir.clone(), found: log.metadata, wanted: owner });
     }
     let Some(slot) = slots.newest(log.metadata) else { return Ok(()) };
     let Some(&name) = log.segments.iter().find(|name| name.seq == slot.seq) else {
@@ -68,8 +68,4 @@ fn chain_at(segment: &[u8], name: SegmentName, offset: u64) -> Option<u32> {
             return (end == offset).then_some(record.crc);
         }
     }
-}
-
-fn describe(metadata: Metadata) -> String {
-    format!("member {} of cluster {}", metadata.node_id, hex_id(metadata.cluster_id))
 }

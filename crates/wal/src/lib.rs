@@ -70,3 +70,9 @@ pub struct Metadata {
     pub node_id: MemberId,
     pub cluster_id: ClusterId,
 }
+
+impl std::fmt::Display for Metadata {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "member {} of cluster {}", self.node_id, dolmen_types::hex_id(self.cluster_id))
+    }
+}

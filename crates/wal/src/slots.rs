@@ -91,7 +91,7 @@ impl Acked {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Found {
     own: [Option<Acked>; 2],
-    /// See [`Location::legacy_slots`]. Opening the log removes these, so they were written later than the others.
+    /// See [`Location::legacy_slots`]. Opening the log removes them.
     legacy: [Option<Acked>; 2],
 }
 
@@ -111,7 +111,8 @@ impl Found {
     /// The newest slot that belongs to this member's log; slots of a previous member in the directory are ignored.
     pub fn newest(&self, metadata: Metadata) -> Option<Acked> {
         let of_member = |pair: [Option<Acked>; 2]| newest(pair.map(|slot| slot.filter(|it| it.metadata == metadata)));
-        of_member(self.legacy).or_else(|| of_member(self.own))
+        // Each pair counts its own generations.
+        of_member(self.legacy).into_iter().chain(of_member(self.own)).max_by_key(|slot| (slot.seq, slot.offset))
     }
 
     /// The member whose log was last open here.

@@ -145,6 +145,14 @@ impl Wal {
         Ok(!names::list(disk, dir)?.is_empty())
     }
 
+    /// Locks the last segment, as a process does that has the log open. `None` without a log.
+    ///
+    /// # Errors
+    /// `Locked`, `Io`.
+    pub fn lock(disk: &dyn Disk, dir: &Path) -> Result<Option<DiskLock>, WalError> {
+        names::list(disk, dir).context("list", dir)?.pop().map(|tail| lock(disk, &tail.path(dir))).transpose()
+    }
+
     /// Removes the slot files (`acked-0`, `acked-1`) of a log that is not open. For logs that are created to be moved or
     /// copied elsewhere: they are complete without slots. Durable on return.
     ///
@@ -228,7 +236,8 @@ impl Wal {
     /// durable.
     ///
     /// # Errors
-    /// `Corrupt` when durable records are damaged or missing; `Replaced` when the slots describe another log;
+    /// `Corrupt` when durable records are damaged or missing; `Replaced` or `OtherOwner` when the slots describe
+    /// another log;
     /// `NoSnapshot` without a record of `from`; `Locked` when another process, Dolmen or etcd, uses the log; `Missing`;
     /// `Io`.
     pub fn open(
@@ -444,7 +453,7 @@ impl Wal {
     /// other. Votes and acknowledged entries may be missing. After [`Wal::remove_slots`], the rest can be opened.
     ///
     /// # Errors
-    /// As [`Wal::snapshots`], for any other fault of the last segment.
+    /// `OtherOwner`; as [`Wal::snapshots`], for any other fault of the last segment.
     pub fn is_incomplete(disk: &dyn Disk, at: impl Into<Location>) -> Result<bool, WalError> {
         let at = at.into();
         // The slots come first: the log may be growing.

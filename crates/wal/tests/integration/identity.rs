@@ -78,8 +78,33 @@ fn another_log_is_refused_even_if_it_is_longer() {
     assert_refused(&own, &log_of(IDS, 9, 30 + 8), "other records in the same segment");
     assert_refused(&own, &log_of(IDS, 9, 30 + 1), "other records of the same length");
     assert_refused(&own, &log_of(IDS, 100, 300), "later segments");
-    assert_refused(&own, &log_of(Metadata { node_id: MemberId::new(1).unwrap(), ..IDS }, 5, 30), "another member");
-    assert_refused(&own, &log_of(Metadata { cluster_id: 1, ..IDS }, 5, 30), "another cluster");
+}
+
+#[test]
+fn the_log_of_another_member_is_no_incomplete_copy() {
+    for owner in [Metadata { node_id: MemberId::new(1).unwrap(), ..IDS }, Metadata { cluster_id: 1, ..IDS }] {
+        let disk = log_of(IDS, 5, 30);
+        put_log(&disk, &log_of(owner, 5, 30));
+        assert!(matches!(open(&disk, location()), Err(WalError::OtherOwner { .. })));
+        assert!(matches!(Wal::is_incomplete(&disk, location()), Err(WalError::OtherOwner { .. })));
+    }
+}
+
+#[test]
+fn slots_that_return_with_an_older_log_disk_hide_nothing() {
+    let earlier = new_disk(1);
+    let mut wal = Wal::create(arc(&earlier), LOG, IDS, OPTIONS).unwrap();
+    extend(&mut wal, 5, 30);
+    wal.close().unwrap();
+    let disk = earlier.fork(1);
+    let mut wal = open(&disk, location()).unwrap();
+    extend(&mut wal, 1, 30);
+    wal.close().unwrap();
+    put_log(&disk, &earlier);
+    for slot in ["/logs/acked-0", "/logs/acked-1"].map(Path::new) {
+        disk.write_atomic(slot, &earlier.read(slot).unwrap()).unwrap();
+    }
+    assert!(matches!(open(&disk, location()), Err(WalError::Corrupt { is_incomplete: true, .. })));
 }
 
 #[test]
