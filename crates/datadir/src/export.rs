@@ -15,7 +15,7 @@ use dolmen_mvcc::RangeError;
 use dolmen_node::{Layout, StartError, alone};
 use dolmen_proto::raftpb::{Entry, SnapshotMetadata};
 use dolmen_proto::walpb;
-use dolmen_types::{Index, hex_id};
+use dolmen_types::{Index, LogPosition, hex_id};
 use dolmen_wal::{Location, Recovered, Wal, WalError, WalOptions};
 use serde_json::{Value, json};
 
@@ -216,6 +216,9 @@ pub(crate) fn read_log(disk: &dyn Disk, member: &OfflineMember) -> Result<(Recov
     }
     let (dir, applied) = (&member.layout.wal, member.machine.applied());
     let mut log = Wal::read_ignoring_slots(disk, dir, applied)?.ok_or(ExportError::MissingLog { applied })?;
+    let position = LogPosition { index: applied, term: member.machine.applied_term() };
+    let mut in_log = log.snapshots.iter().map(walpb::Snapshot::position).chain(log.entries.iter().map(Entry::position));
+    let is_older = member.machine.store().log_ref().is_index_from_batch() && !in_log.any(|found| found == position);
     // The store was copied after the log, and holds more.
     if log.entries.last().is_some_and(|last| last.position().index < applied) {
         log.entries.clear();
@@ -223,7 +226,7 @@ pub(crate) fn read_log(disk: &dyn Disk, member: &OfflineMember) -> Result<(Recov
     // An interrupted rescue has already removed the WAL's slot files, which are the evidence that its end is missing.
     let is_accepted = alone::has_accepted_incomplete_log(disk, &member.layout);
     let is_accepted = is_accepted.map_err(|error| ExportError::Marker(Box::new(error)))?;
-    Ok((log, is_accepted || Wal::is_incomplete(disk, member.layout.log())?))
+    Ok((log, Wal::is_incomplete(disk, member.layout.log())? || is_accepted || is_older))
 }
 
 /// Applies the entries that the store lacks, up to index `last`. The changes stay in memory, because the store's disk

@@ -47,6 +47,15 @@ pub(crate) fn remove_dir(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> 
     Ok(())
 }
 
+/// Copies a file; its content is durable on return, but not its name.
+pub(crate) fn copy_file(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), DiskError> {
+    let source = disk.open(from, OpenMode::Read).doing("open", from)?;
+    let target = disk.open(to, OpenMode::Truncate).doing("create", to)?;
+    let len = source.len().doing("read", from)?;
+    target.copy_from(&*source, 0, len).doing("copy to", to)?;
+    target.sync_data().doing("sync", to)
+}
+
 /// Suffix of names of unfinished files and directories.
 const UNFINISHED_SUFFIX: &str = ".restoring";
 

@@ -112,34 +112,54 @@ impl Misplaced {
             return "Stop the member, run this command as root on its host, and start it again".to_owned();
         }
         format!(
-            "Keep both logs, and replace this member with an empty one. Without a quorum, run `dolmen rescue`, and then \
-             remove the empty folder {}/wal",
+            "Keep both logs, and replace this member with an empty one; without a quorum, run `dolmen rescue`. Afterwards, \
+             remove the empty folder {}/wal, which ends this warning",
             self.copy
         )
     }
 
     /// A shell command that puts the files on their disk. `quoted_data_dir` is inserted as it is. The command does nothing
-    /// while the member runs, and removes the member's files only once their copies are durable.
+    /// while the member runs, or in another state. Only its first copy takes space, and can be repeated.
     pub fn repair(&self, quoted_data_dir: &str) -> Option<String> {
-        let copy = &self.copy;
+        // `$c` is the copy, `$d` the directory on the chosen disk, and `$n` a folder there for the member's files.
+        let stage =
+            |files: &str| format!("n=$d/dolmen.repairing && rm -rf $n && mkdir $n && cp -a {files} $n && sync -f $n");
+        let exchange = |old: &str| {
+            format!(
+                "mkdir -p $d/$c && chown --reference=$d $d/$c \
+                 && find $d/ -mindepth 1 -maxdepth 1 {old} -exec mv -t $d/$c {{}} + && mv $n/* $d && rmdir $n && sync -f $d"
+            )
+        };
         let move_log = format!(
-            "ls member/wal/*.wal && mkdir -p {copy}/wal/{copy} && chown --reference={copy}/wal {copy}/wal/{copy} \
-             && find {copy}/wal/ -maxdepth 1 -name \"*.wal\" -exec mv -n -t {copy}/wal/{copy} {{}} + \
-             && cp -p member/wal/*.wal {copy}/wal && sync && rm -f member/wal/*.wal member/wal/*.tmp"
+            "{} && {} && rm -f member/wal/*.wal member/wal/*.tmp",
+            stage("member/wal/*.wal"),
+            exchange(r#"-name "*.wal""#)
         );
-        let move_mount = |from: &str, to: &str| format!("mount --bind {from}/wal {to}/wal && umount {from}/wal");
-        let mount_back = format!("{} && rmdir {copy}/wal", move_mount(copy, "member"));
+        let is_mounted_only = |at: &str, not_at: &str| format!("mountpoint -q {at} && ! mountpoint -q {not_at}");
+        let move_mount = |from: &str, to: &str| format!("mount --bind {from} {to} && umount {from}");
+        let mount_back = format!("{move_log} && {} && rmdir $d", move_mount("$d", "member/wal"));
         let steps = match self.kind {
-            Misplacement::MountMoved => format!("{move_log} && {mount_back}"),
-            Misplacement::Covered => format!("{} && {move_log} && {mount_back}", move_mount("member", copy)),
+            Misplacement::MountMoved => format!("d=$c/wal && {} && {mount_back}", is_mounted_only("$d", "member/wal")),
+            Misplacement::Covered => format!(
+                "d=$c/wal && {} && {} && {mount_back}",
+                is_mounted_only("member/wal", "$d"),
+                move_mount("member/wal", "$d")
+            ),
             Misplacement::RanOnOldLog => return None,
-            Misplacement::LogLinkMoved => format!("{move_log} && rmdir member/wal && mv -T {copy}/wal member/wal"),
+            Misplacement::LogLinkMoved => format!(
+                "d=$c/wal && test -L $d -a ! -L member/wal && {move_log} && rmdir member/wal && mv -T $d member/wal"
+            ),
             Misplacement::MemberLinkMoved => format!(
-                "mkdir {copy}/{copy} && chown --reference=member {copy}/{copy} \
-                 && find {copy}/ -mindepth 1 -maxdepth 1 \\( -name snap -o -name wal \\) -exec mv -t {copy}/{copy} {{}} + \
-                 && cp -a member/. {copy} && sync && mv -T member member.moved && mv -T {copy} member && rm -r member.moved"
+                "d=$c && test -L $d -a ! -L member && {} && {} && mv -T member member.moved && mv -T $d member \
+                 && rm -r member.moved",
+                stage("member/*"),
+                exchange(r"\( -name snap -o -name wal \)")
             ),
         };
-        Some(format!("cd {quoted_data_dir} && flock -n --verbose member/LOCK sh -c '{steps}'"))
+        Some(format!(
+            "cd {quoted_data_dir} && flock -n --verbose member/LOCK sh -c 'c={} && {steps} \
+             || {{ echo not repaired: run dolmen doctor again >&2; exit 1; }}'",
+            self.copy
+        ))
     }
 }

@@ -11,7 +11,7 @@ use dolmen_node::Layout;
 use dolmen_wal::Wal;
 
 use crate::copies::Program;
-use crate::files::{DiskError, IoContext, parent_of, remove_dir, rename, unfinished_path};
+use crate::files::{IoContext, copy_file, parent_of, remove_dir, rename, unfinished_path};
 use crate::import::ImportError;
 use crate::replace::is_log_file;
 
@@ -85,20 +85,11 @@ fn move_log(disk: &dyn Disk, ready: &Path, dir: &Path, aside: &Path) -> Result<(
     }
     for file in disk.read_dir(&ours).doing("read", &ours)?.iter().filter(|file| file.ends_with(".wal")) {
         let (from, to) = (ours.join(file), dir.join("0.tmp"));
-        copy(disk, &from, &to)?;
+        copy_file(disk, &from, &to)?;
         rename(disk, &to, &dir.join(file))?;
     }
     Wal::remove_slots(disk, &ours)?;
     remove_dir(disk, &ours)?;
     disk.sync_dir(ready).doing("sync", ready)?;
     Ok(())
-}
-
-/// Copies a file; its content is durable on return, but not its name.
-fn copy(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), DiskError> {
-    let source = disk.open(from, OpenMode::Read).doing("open", from)?;
-    let target = disk.open(to, OpenMode::Truncate).doing("create", to)?;
-    let len = source.len().doing("read", from)?;
-    target.copy_from(&*source, 0, len).doing("copy to", to)?;
-    target.sync_data().doing("sync", to)
 }

@@ -22,13 +22,16 @@
 //! 2. The same for the old log.
 //! 3. The new content goes to `member`, and the new log to the log directory.
 //! 4. The folder in the log directory gets its first name back, and both are discarded.
+//!
+//! `new` exists only while the folder in the log directory does, under either name, and during all steps after the commit.
+//! So if one is visible without the other, a disk or a flag is missing, and nothing is touched.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use dolmen_env::{Attachment, Disk, DiskLock};
 use dolmen_node::Layout;
-use dolmen_wal::Wal;
+use dolmen_wal::{Wal, WalError};
 
 use crate::copies::{Program, names_in};
 use crate::files::{DiskError, IoContext, parent_of, remove_dir, rename};
@@ -38,9 +41,8 @@ const COMMITTED_DIR: &str = "ffffffffffffffff-0000000000000000.wal";
 const NEW: &str = "new";
 
 /// What etcd and Dolmen keep in `member`, apart from the log. Anything else is the operator's, and stays.
-const MEMBER_FILES: [&str; 10] = [
-    "snap",
-    "store",
+const MEMBER_DIRS: [&str; 2] = ["snap", "store"];
+const MEMBER_FILES: [&str; 8] = [
     "acked-0",
     "acked-1",
     "running",
@@ -90,11 +92,11 @@ pub enum ReplaceError {
     #[error("another process is converting {}: wait until it has ended", dir.display())]
     Busy { dir: PathBuf },
     #[error(
-        "{} is a mount point or a link, and Dolmen keeps its data beside it, on another disk. Move the files up, so \
-         that the disk can be mounted or linked at {}",
-        snap.display(), parent_of(snap).display()
+        "{} is a mount point or a link, and the converted data would be beside it, on another disk. Move the files up, \
+         so that the disk can be mounted or linked at {}",
+        dir.display(), parent_of(dir).display()
     )]
-    SnapAttached { snap: PathBuf },
+    Attached { dir: PathBuf },
     #[error(
         "the new log needs {needed} bytes in {}, beside the old one, but only {free} are free: free some space there. \
          Nothing was changed",
@@ -103,10 +105,18 @@ pub enum ReplaceError {
     LogSpace { dir: PathBuf, needed: u64, free: u64 },
     #[error(
         "a conversion of this member was interrupted, and its log is not in {}: mount the log's disk, or pass the same \
-         --wal-dir as before. Keep {}, which has the member's data",
+         --wal-dir as before. Keep {}, which may have the member's data; remove it only if the member has run since",
         wal.display(), work.display()
     )]
     LogElsewhere { wal: PathBuf, work: PathBuf },
+    #[error(
+        "a conversion of the member whose log is in {} was interrupted, and its data is not in {}: mount the data's \
+         disk, or pass the same --data-dir as before",
+        wal.display(), member.display()
+    )]
+    DataElsewhere { wal: PathBuf, member: PathBuf },
+    #[error(transparent)]
+    Wal(#[from] WalError),
     #[error(transparent)]
     Disk(#[from] DiskError),
 }
@@ -136,7 +146,10 @@ pub(crate) fn is_committed(disk: &dyn Disk, layout: &Layout) -> io::Result<bool>
 /// See [`ReplaceError`].
 pub(crate) fn resume(disk: &dyn Disk, layout: &Layout) -> Result<Option<Replaced>, ReplaceError> {
     if is_committed(disk, layout).doing("stat", &layout.wal)? {
-        return Work::lock(disk, layout)?.finish();
+        if !exists(disk, &layout.member.join(WORK_DIR).join(NEW))? {
+            return Err(ReplaceError::DataElsewhere { wal: layout.wal.clone(), member: layout.member.clone() });
+        }
+        return Work::lock(disk, layout)?.finish().map(Some);
     }
     if !exists(disk, &layout.member.join(WORK_DIR))? {
         return Ok(None);
@@ -153,22 +166,25 @@ pub(crate) struct Replacement<'a> {
     work: Option<Work<'a>>,
     /// Where to build the new content of `member`, and the new log.
     pub new: Layout,
+    /// Proves that no process has the old log open, whatever its data directory is.
+    _log_lock: Option<DiskLock>,
 }
 
 impl<'a> Replacement<'a> {
     /// Creates the folders for the new files. That needs the same permissions as all later steps. Call [`resume`] first.
     pub(crate) fn begin(disk: &'a dyn Disk, layout: &'a Layout, operation: Operation) -> Result<Self, ReplaceError> {
-        let snap = layout.snap();
-        if disk.attachment(&snap).is_ok_and(|attachment| attachment != Attachment::Plain) {
-            return Err(ReplaceError::SnapAttached { snap });
+        for dir in MEMBER_DIRS.map(|name| layout.member.join(name)) {
+            if disk.attachment(&dir).is_ok_and(|attachment| attachment != Attachment::Plain) {
+                return Err(ReplaceError::Attached { dir });
+            }
         }
+        let _log_lock = Wal::lock(disk, &layout.wal)?;
         let copy = operation.replaces().next_name(disk, layout)?;
         let [in_member, in_log] = work_dirs(layout);
         let new = Layout { member: in_member.join(NEW), wal: in_log.join(operation.name()) };
-        let replacement = Self { work: Some(Work::lock(disk, layout)?), new };
+        let replacement = Self { work: Some(Work::lock(disk, layout)?), new, _log_lock };
         remove_dir(disk, &in_log)?;
-        // In this order: see `Work::discard`.
-        for dir in [&in_member.join(&copy), &replacement.new.member, &in_log.join(&copy), &replacement.new.wal] {
+        for dir in [&in_log.join(&copy), &replacement.new.wal, &in_member.join(&copy), &replacement.new.member] {
             disk.create_dir_all(dir).doing("create", dir)?;
         }
         Ok(replacement)
@@ -181,13 +197,12 @@ impl<'a> Replacement<'a> {
         sync(disk, &self.new.wal)?;
         if has_separate_log(layout) {
             // Earlier releases keep the slots there, and they would not describe the new log.
-            Wal::remove_slots(disk, &layout.wal).map_err(io::Error::other).doing("remove the slots of", &layout.wal)?;
+            Wal::remove_slots(disk, &layout.wal)?;
         }
         // After a failed rename, only the next process can tell what is on the disk.
         let work = self.work.take().expect("only this method takes it");
         rename(disk, &layout.wal.join(WORK_DIR), &layout.wal.join(COMMITTED_DIR))?;
-        let lost = || ReplaceError::LogElsewhere { wal: layout.wal.clone(), work: layout.member.join(WORK_DIR) };
-        work.finish()?.ok_or_else(lost)
+        work.finish()
     }
 }
 
@@ -228,9 +243,8 @@ impl<'a> Work<'a> {
         }
     }
 
-    /// Does the steps after the commit. `None` if the new content of `member` was discarded, while the log's disk was
-    /// away: then no old file has been moved yet, and they all stay.
-    fn finish(self) -> Result<Option<Replaced>, ReplaceError> {
+    /// Does the steps after the commit.
+    fn finish(self) -> Result<Replaced, ReplaceError> {
         let Self { disk, layout, .. } = self;
         let [in_member, in_log] = work_dirs(layout);
         let committed = layout.wal.join(COMMITTED_DIR);
@@ -243,38 +257,35 @@ impl<'a> Work<'a> {
         let unknown = || io::Error::other("it is not from this release of Dolmen");
         let operation = operation.ok_or_else(unknown).doing("read", &committed)?;
         let old = operation.replaces();
-        let old_log = old.copies_in(disk, &committed)?.pop();
-        let is_discarded = old_log.is_some() && !exists(disk, &in_member.join(NEW))?;
-        let mut replaced = None;
-        if !is_discarded {
-            if let Some(copy) = old.copies_in(disk, &in_member)?.pop() {
-                self.set_content_aside(&copy)?;
-            }
-            if let Some(copy) = old_log {
-                self.set_log_aside(&copy)?;
-            }
-            let copy = old.newest(disk, layout)?;
-            copy.iter().try_for_each(|dir| sync(disk, dir))?;
-            merge(disk, &in_member.join(NEW), &layout.member)?;
-            merge(disk, &committed.join(operation.name()), &layout.wal)?;
-            replaced = Some(Replaced { operation, copy });
+        if let Some(copy) = old.copies_in(disk, &in_member)?.pop() {
+            self.set_content_aside(&copy)?;
         }
-        // Another attempt may have built there, while this one was hidden.
-        remove_dir(disk, &in_log)?;
+        if let Some(copy) = old.copies_in(disk, &committed)?.pop() {
+            self.set_log_aside(&copy)?;
+        }
+        let copy = old.newest(disk, layout)?;
+        copy.iter().try_for_each(|dir| sync(disk, dir))?;
+        merge(disk, &in_member.join(NEW), &layout.member)?;
+        merge(disk, &committed.join(operation.name()), &layout.wal)?;
         rename(disk, &committed, &in_log)?;
         self.discard()?;
-        Ok(replaced)
+        Ok(Replaced { operation, copy })
     }
 
     /// Step 1.
     fn set_content_aside(&self, copy: &Path) -> Result<(), DiskError> {
         let Self { disk, layout, .. } = *self;
-        for name in MEMBER_FILES {
-            // If the copy has it already, an etcd that failed to start has created it anew.
-            if exists(disk, &layout.member.join(name))? && !exists(disk, &copy.join(name))? {
-                move_to(disk, &layout.member.join(name), &copy.join(name))?;
+        // File by file, because overlayfs cannot rename a directory of a lower layer.
+        for name in MEMBER_DIRS {
+            let dir = layout.member.join(name);
+            if exists(disk, &dir)? {
+                move_missing(disk, &dir, &copy.join(name), &names_in(disk, &dir)?)?;
+                if names_in(disk, &dir)?.is_empty() {
+                    remove_dir(disk, &dir)?;
+                }
             }
         }
+        move_missing(disk, &layout.member, copy, &MEMBER_FILES)?;
         let name = copy.file_name().unwrap_or_default();
         move_to_first(disk, copy, &parent_of(&layout.member).join(name), &layout.member.join(name))
     }
@@ -295,23 +306,22 @@ impl<'a> Work<'a> {
         move_to_first(disk, copy, &with_content.join("wal"), &inside)
     }
 
-    /// Removes the two folders, unless they show that the commit has happened in a log directory that is not visible.
+    /// Removes the two folders, unless the commit may have happened in a log directory that is not visible.
     fn discard(self) -> Result<(), ReplaceError> {
         let Self { disk, layout, .. } = self;
         let [in_member, in_log] = work_dirs(layout);
         let new = in_member.join(NEW);
-        let copies = [Program::Etcd.copies_in(disk, &in_member)?, Program::Dolmen.copies_in(disk, &in_member)?];
-        // The copy is created first, and leaves before the new content does.
-        let first_to_fill = copies.iter().flatten().next().unwrap_or(&new);
-        if !names_in(disk, first_to_fill)?.is_empty() {
+        let mut is_elsewhere = exists(disk, &new)? && !exists(disk, &in_log)?;
+        for program in [Program::Etcd, Program::Dolmen] {
+            for copy in program.copies_in(disk, &in_member)? {
+                is_elsewhere |= !names_in(disk, &copy)?.is_empty();
+            }
+        }
+        if is_elsewhere {
             return Err(ReplaceError::LogElsewhere { wal: layout.wal.clone(), work: in_member });
         }
-        if exists(disk, &new)? {
-            // With one rename, because `finish` takes whatever has this name to be complete.
-            let discarded = in_member.join("discarded");
-            remove_dir(disk, &discarded)?;
-            rename(disk, &new, &discarded)?;
-        }
+        remove_dir(disk, &new)?;
+        sync(disk, &in_member)?;
         if exists(disk, &layout.wal)? {
             remove_dir(disk, &in_log)?;
             sync(disk, &layout.wal)?;
@@ -342,6 +352,20 @@ fn sync(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
 fn move_to(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), DiskError> {
     rename(disk, from, to)?;
     sync(disk, parent_of(from))
+}
+
+/// Moves those of the files that `from` has and `to` lacks; durable on return. If both have one, an etcd that failed to
+/// start has created it anew.
+fn move_missing(disk: &dyn Disk, from: &Path, to: &Path, names: &[impl AsRef<Path>]) -> Result<(), DiskError> {
+    disk.create_dir_all(to).doing("create", to)?;
+    for name in names {
+        let source = from.join(name);
+        if exists(disk, &source)? && !exists(disk, &to.join(name))? {
+            disk.rename(&source, &to.join(name)).doing("rename", &source)?;
+        }
+    }
+    sync(disk, to)?;
+    sync(disk, from)
 }
 
 /// Renames to `preferred` or, if that is on another file system or closed to this user, to `otherwise`.

@@ -1,20 +1,20 @@
-//! Puts the files back that an import has moved aside, so that etcd continues where it stopped.
+//! Copies the files back that an import has moved aside, so that etcd continues where it stopped.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use dolmen_env::{Disk, RealDisk};
 use dolmen_node::Layout;
-use dolmen_wal::Wal;
+use dolmen_wal::{Wal, WalError};
 
 use crate::closed::{MemberError, lock_member};
 use crate::copies::{Program, names_in};
 use crate::export::{ExportError, prepare_return};
-use crate::files::{DiskError, IoContext, remove_dir, sync_parent};
+use crate::files::{DiskError, IoContext, copy_file};
 use crate::found;
 use crate::import::ImportError;
 use crate::owner::NewOwner;
-use crate::replace::{self, Operation, ReplaceError, Replaced, Replacement};
+use crate::replace::{Operation, ReplaceError, Replaced, Replacement};
 use crate::report::Report;
 
 /// Options of [`revert`].
@@ -84,7 +84,7 @@ impl EtcdCopy {
 }
 
 /// Replaces a stopped member's files by those of etcd, on the real disk. The writes since the import are then only in
-/// Dolmen's files, which are kept.
+/// Dolmen's files, which are kept. So is the copy.
 ///
 /// # Errors
 /// See [`RevertError`]. Unless the disk fails, the member's files are unchanged.
@@ -112,37 +112,25 @@ fn replace_by_copy(
     }
     let _lock = lock_member(disk, layout)?;
     let EtcdCopy { files } = EtcdCopy::find(disk, options)?;
+    // Any other fault of Dolmen's log may be the reason to go back.
+    if let Err(error @ WalError::OtherOwner { .. }) = Wal::is_incomplete(disk, layout.log()) {
+        return Err(ExportError::Wal(error).into());
+    }
     let replacement = Replacement::begin(disk, layout, Operation::Revert)?;
-    // Links need no space, and leave the copy whole if the replacement is discarded.
-    let mut linked = link_all(disk, &files.snap(), &replacement.new.snap(), |_| true)?;
-    linked.extend(link_all(disk, &files.wal, &replacement.new.wal, replace::is_log_file)?);
+    copy_all(disk, &files.snap(), &replacement.new.snap(), |_| true)?;
+    copy_all(disk, &files.wal, &replacement.new.wal, |name| name.ends_with(".wal"))?;
     owners.iter().for_each(|owner| owner.apply(report));
-    let replaced = replacement.commit()?;
-    // Under these names, etcd would go on changing what looks like a copy.
-    for path in &linked {
-        disk.remove_file(path).doing("remove", path)?;
-    }
-    for dir in [&files.snap(), &files.wal, &files.member] {
-        if names_in(disk, dir)?.is_empty() {
-            remove_dir(disk, dir)?;
-            sync_parent(disk, dir)?;
-        }
-    }
-    Ok(replaced)
+    Ok(replacement.commit()?)
 }
 
-/// Gives the `wanted` files of `from` a second, durable name in `to`. Returns their first names.
-fn link_all(disk: &dyn Disk, from: &Path, to: &Path, wanted: fn(&str) -> bool) -> Result<Vec<PathBuf>, DiskError> {
+/// Copies the `wanted` files of `from`; durable on return.
+fn copy_all(disk: &dyn Disk, from: &Path, to: &Path, wanted: fn(&str) -> bool) -> Result<(), DiskError> {
     disk.create_dir_all(to).doing("create", to)?;
-    let mut linked = Vec::new();
     for name in names_in(disk, from)?.iter().filter(|name| wanted(name)) {
-        let source = from.join(name);
         // A folder is the operator's.
-        if disk.read_dir(&source).is_err() {
-            disk.link(&source, &to.join(name)).doing("link", &source)?;
-            linked.push(source);
+        if disk.read_dir(&from.join(name)).is_err() {
+            copy_file(disk, &from.join(name), &to.join(name))?;
         }
     }
-    disk.sync_dir(to).doing("sync", to)?;
-    Ok(linked)
+    disk.sync_dir(to).doing("sync", to)
 }

@@ -78,7 +78,7 @@ struct State {
     epoch: u64,
     locks: BTreeSet<Ino>,
     /// Renames between directories where the target directory has not been synced. They take effect or not, but the
-    /// file always keeps at least one of its names, and a directory exactly one.
+    /// file always keeps exactly one of its names.
     moves: Vec<Move>,
     faults: Vec<(u64, Failure)>,
     crashed: bool,
@@ -596,10 +596,9 @@ impl Errno {
 }
 
 impl State {
-    /// Once the new name of a directory is durable, its old one is gone: no file system gives a directory two.
+    /// Once the new name is durable, the old one is gone: a rename is atomic.
     fn complete_move(&mut self, Move { ino, from, .. }: &Move) {
-        if self.dir(*ino).is_ok()
-            && let Ok(source) = self.dir_mut(from.0)
+        if let Ok(source) = self.dir_mut(from.0)
             && source.durable.get(&from.1) == Some(ino)
         {
             source.durable.remove(&from.1);

@@ -613,7 +613,7 @@ fn what_was_before_is_back(world: &mut World, _: &Block) -> Result {
 /// The second way back starts from the same state as the first.
 fn serve_again(world: &mut World, _: &Block) -> Result {
     world.stop(Some("etcd"))?;
-    world.rename("var/lib/etcd/default/member", "var/lib/etcd/default/member.etcd")?;
+    world.rename("var/lib/etcd/default/member", "var/lib/etcd/reverted")?;
     world.rename("var/lib/etcd/default/member.dolmen", "var/lib/etcd/default/member")?;
     world.command("systemctl start dolmen")?;
     world.expect("since", "started again")?;

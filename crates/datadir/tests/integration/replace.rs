@@ -8,13 +8,15 @@ use dolmen_datadir::{
     ExportError, ImportError, InPlaceOptions, Misplacement, Operation, ReplaceError, RevertError, RevertOptions,
     Silent, export_in_place_on, import, misplaced, remove_imported, revert_on, survivor_on,
 };
-use dolmen_env::{Disk, Fault, SimDisk};
+use dolmen_env::{Disk, Fault, Mono, SimDisk};
 use dolmen_node::Layout;
-use dolmen_wal::Wal;
+use dolmen_proto::raftpb::Entry;
+use dolmen_revlog::Hint;
+use dolmen_wal::{Wal, WalError};
 
 use crate::common::mounts::Mounted;
 use crate::common::{SEGMENT, content, put};
-use crate::disk::{check_imported, etcds_directory, files, import_options, stop_everywhere};
+use crate::disk::{check_imported, etcds_directory, files, import_options, machine, stop_everywhere};
 
 /// The name that keeps every program from starting.
 const COMMITTED: &str = "ffffffffffffffff-0000000000000000.wal";
@@ -186,7 +188,7 @@ fn a_revert_puts_etcds_files_back() {
         let whole = setup.imported();
         setup.revert(&whole, None).unwrap();
         setup.assert_clean(&whole, "not interrupted");
-        assert!(setup.copy.iter().all(|dir| !whole.exists(Path::new(dir)).unwrap()), "{setup:?}");
+        assert!(etcd_files(&whole, setup.copy) == original, "{setup:?}: the copy differs");
         stop_everywhere(
             &setup.imported(),
             |sim| setup.revert(sim, None).is_ok(),
@@ -238,13 +240,43 @@ fn an_export_does_not_succeed_with_the_result_of_an_interrupted_revert() {
 }
 
 #[test]
-fn a_start_without_the_logs_disk_loses_nothing_of_an_interrupted_import() {
+fn a_start_without_one_of_the_disks_loses_nothing_of_an_interrupted_import() {
     let original = BY_FLAG.served(&BY_FLAG.etcd());
     for sim in interrupted(BY_FLAG, &BY_FLAG.etcd(), |sim| BY_FLAG.import(sim).is_ok()) {
-        let _refused_or_nothing_to_do = PLAIN.import(&sim);
+        let refused = PLAIN.import(&sim);
+        assert!(matches!(refused, Err(ImportError::Replace(ReplaceError::LogElsewhere { .. }))), "{refused:?}");
+        sim.create_dir_all(Path::new("/empty")).unwrap();
+        let options = import_options(Layout::new(Path::new("/empty"), Some(Path::new(BY_FLAG.wal))));
+        let refused = import(&BY_FLAG.disk(&sim), &options, &mut Silent);
+        assert!(matches!(refused, Err(ImportError::Replace(ReplaceError::DataElsewhere { .. }))), "{refused:?}");
         BY_FLAG.import(&sim).unwrap();
         check_imported(&BY_FLAG.disk(&sim), &BY_FLAG.layout());
         assert!(etcd_files(&sim, BY_FLAG.copy) == original);
+    }
+}
+
+#[test]
+fn no_way_back_replaces_a_log_that_is_open() {
+    let sim = BY_FLAG.imported();
+    let _open = Wal::lock(&sim, Path::new(BY_FLAG.wal)).unwrap();
+    let is_locked = |error: &ReplaceError| matches!(error, ReplaceError::Wal(WalError::Locked { .. }));
+    assert!(matches!(BY_FLAG.export(&sim), Err(ExportError::Replace(error)) if is_locked(&error)));
+    assert!(matches!(BY_FLAG.revert(&sim, None), Err(RevertError::Replace(error)) if is_locked(&error)));
+}
+
+#[test]
+fn a_log_that_is_older_than_the_store_counts_as_incomplete() {
+    let sim = PLAIN.imported();
+    let is_incomplete = || survivor_on(&PLAIN.disk(&sim), Path::new("/d"), None).unwrap().is_incomplete;
+    for index in 2..=5 {
+        let mut store = machine(&PLAIN.disk(&sim), &PLAIN.layout().store());
+        store.apply(&Entry { term: 3, index, ..Entry::default() }, Mono::default()).unwrap();
+        store.commit();
+        while let Some(job) = store.store_mut().log().next_job(Mono::default(), Hint::Sync) {
+            store.store_mut().log().finish_job(job.run().unwrap());
+        }
+        drop(store);
+        assert_eq!(is_incomplete(), index == 5, "the log ends at 4, and the store at {index}");
     }
 }
 
@@ -253,7 +285,7 @@ fn an_import_that_cannot_keep_the_disks_or_lacks_space_changes_nothing() {
     let sim = PLAIN.etcd();
     let before = files(&sim, Path::new("/d"));
     let refused = Setup { mounts: &["/d/member/snap"], ..PLAIN }.import(&sim);
-    assert!(matches!(refused, Err(ImportError::Replace(ReplaceError::SnapAttached { .. }))), "{refused:?}");
+    assert!(matches!(refused, Err(ImportError::Replace(ReplaceError::Attached { .. }))), "{refused:?}");
     sim.set_capacity(Some(1 << 20));
     let refused = PLAIN.import(&sim);
     assert!(matches!(refused, Err(ImportError::Replace(ReplaceError::LogSpace { .. }))), "{refused:?}");
