@@ -7,6 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use crate::outputs::{golden, without_numbers};
 use crate::server::{PATIENCE, Server, Start, give_to_nobody};
 use crate::wire::{DATA, END_HEADERS, END_STREAM, HEADERS, call, frame, message};
 
@@ -132,11 +133,7 @@ fn only(dir: &Path, ending: &str) -> PathBuf {
 }
 
 fn refused(dir: &Path, code: i32, says: &[&str]) {
-    check_refusal(Start::on(dir), code, says);
-}
-
-fn check_refusal(start: Start<'_>, code: i32, says: &[&str]) {
-    let (ended, log) = start.spawn().ends();
+    let (ended, log) = Start::on(dir).spawn().ends();
     assert_eq!(ended, code, "{log}");
     let error =
         log.lines().rfind(|line| line.contains("\"level\":\"error\"")).unwrap_or_else(|| panic!("no error: {log}"));
@@ -147,6 +144,7 @@ fn check_refusal(start: Start<'_>, code: i32, says: &[&str]) {
 
 #[test]
 fn a_directory_in_use_is_left_alone() {
+    let golden = golden!();
     let scratch = tempfile::tempdir().expect("a directory");
     let dir = scratch.path().join("data");
     let mut server = Start::on(&dir).spawn();
@@ -154,50 +152,37 @@ fn a_directory_in_use_is_left_alone() {
     // Its log would be that of the first: another name for the same directory.
     let alias = scratch.path().join("alias");
     std::os::unix::fs::symlink(&dir, &alias).expect("a link");
-    refused(&alias, 1, &["is in use by another process: stop it, or choose another --data-dir"]);
+    golden.stderr(Start::on(&alias).spawn().refusal().exits(1).names("--data-dir"));
     server.is_well();
 }
 
 #[test]
 fn damaged_directories_are_refused_and_not_touched() {
+    let golden = golden!();
     let scratch = tempfile::tempdir().expect("a directory");
     let good = scratch.path().join("good");
     filled(&good);
     type Harm = fn(&Path);
-    let cases: &[(&str, Harm, &[&str])] = &[
-        (
-            "no manifest",
-            |m| fs::remove_file(m.join("store/MANIFEST")).unwrap(),
-            &["MANIFEST: missing", "restore the directory"],
-        ),
-        ("empty manifest", |m| fs::write(m.join("store/MANIFEST"), b"").unwrap(), &["MANIFEST", "add it again"]),
-        ("half a manifest", |m| cut(&m.join("store/MANIFEST"), 32), &["MANIFEST", "add it again"]),
-        ("foreign manifest", |m| fs::write(m.join("store/MANIFEST"), [7; 64]).unwrap(), &["MANIFEST", "move it out"]),
-        ("no segment", |m| fs::remove_file(only(&m.join("store"), ".seg")).unwrap(), &[".seg: missing", "restore"]),
-        (
-            "empty segment",
-            |m| fs::write(only(&m.join("store"), ".seg"), b"").unwrap(),
-            &[".seg: damaged at byte 0", "restore"],
-        ),
-        ("no log", |m| fs::remove_dir_all(m.join("wal")).unwrap(), &["member/wal are missing", "bring them back"]),
-        (
-            "an empty log",
-            |m| fs::write(only(&m.join("wal"), ".wal"), b"").unwrap(),
-            &["the log is damaged", "remove the member"],
-        ),
-        ("a cut log", |m| cut(&only(&m.join("wal"), ".wal"), 300), &["the log is damaged", "remove the member"]),
-        (
-            "a log of junk",
-            |m| fs::write(only(&m.join("wal"), ".wal"), [7; 4096]).unwrap(),
-            &["the log is damaged", "remove the member"],
-        ),
+    // The error names the last of these.
+    let cases: &[(&str, Harm, &str)] = &[
+        ("no manifest", |m| fs::remove_file(m.join("store/MANIFEST")).unwrap(), "MANIFEST"),
+        ("empty manifest", |m| fs::write(m.join("store/MANIFEST"), b"").unwrap(), "MANIFEST"),
+        ("half a manifest", |m| cut(&m.join("store/MANIFEST"), 32), "MANIFEST"),
+        ("foreign manifest", |m| fs::write(m.join("store/MANIFEST"), [7; 64]).unwrap(), "MANIFEST"),
+        ("no segment", |m| fs::remove_file(only(&m.join("store"), ".seg")).unwrap(), ".seg"),
+        ("empty segment", |m| fs::write(only(&m.join("store"), ".seg"), b"").unwrap(), ".seg"),
+        ("no log", |m| fs::remove_dir_all(m.join("wal")).unwrap(), "member/wal"),
+        ("an empty log", |m| fs::write(only(&m.join("wal"), ".wal"), b"").unwrap(), "member/wal"),
+        ("a cut log", |m| cut_inside_a_value(&only(&m.join("wal"), ".wal")), "member/wal"),
+        ("a log of junk", |m| fs::write(only(&m.join("wal"), ".wal"), [7; 4096]).unwrap(), "member/wal"),
     ];
-    for (name, harm, says) in cases {
+    for (name, harm, file) in cases {
         let dir = scratch.path().join(name);
         copy(&good, &dir);
         harm(&dir.join("member"));
         let before = contents(&dir);
-        refused(&dir, DAMAGED, says);
+        let error = Start::on(&dir).spawn().refusal().exits(DAMAGED).names(file).stderr;
+        golden.text(name, &if name.contains("log") { without_numbers(&error) } else { error });
         // A store is opened, and loses what stands behind its last batch, before the log is looked at.
         let before = if name.contains("log") { below(before, &dir.join("member/wal")) } else { before };
         untouched(&before, &dir);
@@ -208,12 +193,19 @@ fn damaged_directories_are_refused_and_not_touched() {
     assert_eq!(count(&server), KEYS);
 }
 
+/// The offsets of records depend on the member's ids and ports.
+fn cut_inside_a_value(path: &Path) {
+    let value = fs::read(path).expect("a file").windows(100).position(|value| value == [b'v'; 100]);
+    cut(path, value.expect("a value") as u64 + 50);
+}
+
 fn cut(path: &Path, len: u64) {
     fs::File::options().write(true).open(path).and_then(|file| file.set_len(len)).expect("a file");
 }
 
 #[test]
 fn access_errors_are_not_reported_as_damage() {
+    let golden = golden!();
     let scratch = tempfile::tempdir().expect("a directory");
     fs::set_permissions(scratch.path(), fs::Permissions::from_mode(0o755)).expect("ours");
     let good = scratch.path().join("good");
@@ -222,7 +214,6 @@ fn access_errors_are_not_reported_as_damage() {
     let program = scratch.path().join("dolmen");
     fs::copy(env!("CARGO_BIN_EXE_dolmen"), &program).expect("a copy");
     let program = program.to_string_lossy();
-    let remedy = "let the user that this server runs as read and write everything below the data directory";
     for (number, place) in
         ["", "member", "member/wal", "member/store", "member/LOCK", "member/store/MANIFEST", "member/acked-0"]
             .iter()
@@ -234,20 +225,20 @@ fn access_errors_are_not_reported_as_damage() {
         let path = dir.join(place);
         fs::set_permissions(&path, fs::Permissions::from_mode(0o000)).expect("ours");
         let start = Start { as_nobody: true, program: &program, ..Start::on(&dir) };
-        check_refusal(start, 1, &["Permission denied", remedy]);
+        golden.stderr(start.spawn().refusal().exits(1).names("Permission denied"));
         // For whoever removes the directory.
         fs::set_permissions(&path, fs::Permissions::from_mode(0o700)).expect("ours");
     }
-    let in_the_way = "something else lies where the member keeps its files: move it away";
     let file = scratch.path().join("file");
     fs::write(&file, b"a file").expect("a file");
-    refused(&file, 1, &["cannot access data directory", in_the_way]);
+    // The first words are etcd's.
+    golden.stderr(Start::on(&file).spawn().refusal().exits(1).names("cannot access data directory"));
     for place in ["member/wal", "member/store", "member/snap"] {
         let dir = scratch.path().join(place.replace('/', "-"));
         copy(&good, &dir);
         fs::remove_dir_all(dir.join(place)).expect("a directory");
         fs::write(dir.join(place), b"a file").expect("a file");
-        refused(&dir, 1, &[in_the_way]);
+        golden.stderr(Start::on(&dir).spawn().refusal().exits(1).names(place));
     }
 }
 
