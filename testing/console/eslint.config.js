@@ -6,6 +6,6 @@ import globals from "globals";
 export default [
   js.configs.recommended,
   { rules: { eqeqeq: "error", "prefer-const": ["error", { destructuring: "all" }] } },
-  { files: ["crates/ctl/web/**"], languageOptions: { globals: globals.browser } },
+  { files: ["crates/console/web/**"], languageOptions: { globals: globals.browser } },
   { files: ["testing/console/**"], languageOptions: { globals: { ...globals.node, ...globals.browser } } },
 ];

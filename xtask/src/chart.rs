@@ -9,7 +9,7 @@ pub const CHART: &str = "deploy/helm/dolmen";
 /// Has the chart as its subchart `etcd`, and answers its lookups from `global.installed`.
 const PARENT: &str = "xtask/testdata/application";
 const MANIFEST: &str = "deploy/kubernetes/dolmen.yaml";
-const FLAGS: &str = "crates/server/src/flags/mod.rs";
+const FLAGS: &str = "crates/flags/src/lib.rs";
 const HEADER: &str = "\
 # Three members of Dolmen, in any namespace: set `image`, then run `kubectl apply --server-side -f dolmen.yaml`.
 # Written by `cargo xtask chart` from deploy/helm/dolmen. Edit that, not this file.

@@ -9,7 +9,7 @@ use crate::plan::{self, Need};
 use crate::run::{self, Arguments, Result};
 
 const TESTS: &str = "testing/console";
-const PAGES: &str = "crates/ctl/web";
+const PAGES: &str = "crates/console/web";
 const README_PICTURE: &str = "docs/images/console.png";
 
 pub const NPM: Need = Need::Program("npm", "install Node.js 20.19 or newer");

@@ -6,19 +6,20 @@ use std::collections::{BTreeMap, BTreeSet};
 pub type Sources = [(String, String)];
 
 /// The crates whose top-level modules must not import each other in a cycle.
-const LAYERED: &[&str] = &["crates/api/src/", "crates/backup/src/", "crates/server/src/"];
+const LAYERED: &[&str] =
+    &["crates/api/src/", "crates/backup/src/", "crates/member/src/", "crates/server/src/", "crates/undo/src/"];
+
+/// The sources that read the server's flags.
+const READ_FLAGS: &[&str] = &["crates/flags/src/", "crates/member/src/", "crates/server/src/commands/serve.rs"];
 
 /// The methods of the server's `Values` that take the name of a flag.
 const FLAG_READERS: &[&str] =
     &["text", "boolean", "unsigned", "signed", "bytes", "duration", "list", "common_names", "is_given"];
 
-/// The same for the modules of a folder.
-const LAYERED_FOLDERS: &[&str] = &["crates/admin/src/undo/"];
-
 /// One fault for each top-level module that is part of an import cycle.
 pub fn cycles(sources: &Sources) -> Vec<String> {
     let mut faults = Vec::new();
-    for root in LAYERED.iter().chain(LAYERED_FOLDERS) {
+    for root in LAYERED {
         let arrows = arrows(root, sources);
         for (module, imported) in &arrows {
             if let Some(other) = imported.iter().find(|other| reaches(&arrows, other, module)) {
@@ -32,17 +33,16 @@ pub fn cycles(sources: &Sources) -> Vec<String> {
 /// The top-level modules that each one names. An item of the crate's root counts as a module that imports all others.
 fn arrows(root: &str, sources: &Sources) -> BTreeMap<String, BTreeSet<String>> {
     let mut arrows: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    let prefix = format!("crate::{}", root.split_once("/src/").unwrap_or_default().1.replace('/', "::"));
+    let prefix = "crate::";
     for (path, text) in sources {
-        let Some(path) = path.strip_prefix(root).filter(|path| !matches!(*path, "lib.rs" | "main.rs" | "mod.rs"))
-        else {
+        let Some(path) = path.strip_prefix(root).filter(|path| !matches!(*path, "lib.rs" | "main.rs")) else {
             continue;
         };
         let module = path.split(['/', '.']).next().unwrap_or_default();
         let depth = path.trim_end_matches("/mod.rs").split('/').count();
         let code: Vec<&str> = text.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
-        let code = code.join("\n").replace(&"super::".repeat(depth), &prefix);
-        let named = code.split(&prefix).skip(1).flat_map(first_segments);
+        let code = code.join("\n").replace(&"super::".repeat(depth), prefix);
+        let named = code.split(prefix).skip(1).flat_map(first_segments);
         arrows.entry(module.to_owned()).or_default().extend(named.filter(|other| other != module));
     }
     let modules: BTreeSet<String> = arrows.keys().cloned().collect();
@@ -79,10 +79,15 @@ fn reaches(arrows: &BTreeMap<String, BTreeSet<String>>, from: &str, to: &str) ->
     seen.contains(to)
 }
 
+/// Whether the source file at `path` may read the server's flags.
+pub fn reads_flags(path: &str) -> bool {
+    READ_FLAGS.iter().any(|start| path.starts_with(start))
+}
+
 /// One fault for each flag that the server reads by a name that is not `declared`.
 pub fn misspelt_flags(sources: &Sources, declared: impl Fn(&str) -> bool) -> Vec<String> {
     let mut faults = Vec::new();
-    for (path, text) in sources.iter().filter(|(path, _)| path.starts_with("crates/server/src/")) {
+    for (path, text) in sources.iter().filter(|(path, _)| reads_flags(path)) {
         let calls = FLAG_READERS.iter().map(|reader| format!("values.{reader}(\"")).chain(["(values, \"".to_owned()]);
         for call in calls {
             let names = text.split(&call).skip(1).filter_map(|rest| rest.split('"').next());
@@ -98,7 +103,7 @@ mod tests {
     use super::*;
 
     fn server(files: &[(&str, &str)]) -> Vec<(String, String)> {
-        files.iter().map(|(path, text)| (format!("crates/server/src/{path}"), (*text).to_owned())).collect()
+        files.iter().map(|(path, text)| (format!("crates/member/src/{path}"), (*text).to_owned())).collect()
     }
 
     #[test]

@@ -184,7 +184,7 @@ pub const STAGES: &[Stage] = &[
         name: "undo-model",
         what: "the model test of undo with 20,000 seeds",
         needs: &[],
-        run: || model("dolmen-admin", "--lib", "undo::tests::"),
+        run: || model("dolmen-undo", "--lib", "tests::the_model_"),
     },
     Stage {
         name: "controllers",

@@ -190,7 +190,9 @@ fn commands_page(dolmen: &Path) -> Result<String> {
         let mut help = Help::parse(&output(dolmen, &[tool, &["--help"]].concat())?);
         match title {
             // These have a section or a page of their own.
-            "dolmen" => help.commands.retain(|(name, _)| !["serve", "ctl", "utl", "defrag"].contains(&name.as_str())),
+            "dolmen" => help.commands.retain(|(name, _)| {
+                !["serve", "ctl", "utl", "defrag", "gateway", "grpc-proxy"].contains(&name.as_str())
+            }),
             "etcdctl" => help.flags = Help::parse(&output(dolmen, &["ctl", "options"])?).flags,
             _ => {}
         }

@@ -1,12 +1,12 @@
 //! `cargo xtask tidy`: checks what the compiler does not. Reads the repository; builds nothing.
 //!
 //! * Dependencies: a crate depends only on the crates that [`CRATES`] allows.
-//! * The folders of `api` and `server` import each other in one direction only.
+//! * The modules of the largest crates import each other in one direction only.
 //! * The core stays synchronous: no runtime, no clock, and no file system except through `env`.
 //! * No unsafe code in the core outside `env`; no leftovers; no overlong lines; no paths of a particular machine.
 //! * Every metric is written and every flag is read. Alerts and dashboards name only existing metrics.
 //! * Documents are current: every call and flag is in docs/reference, every crate in ARCHITECTURE.md, and each file and
-//!   heading that they name exists.
+//!   heading that they name exists. So does each path in a crate's own documentation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -103,40 +103,71 @@ const CRATES: &[Crate] = &[
         &["types", "env", "proto", "bolt", "raft", "wal", "revlog", "mvcc", "lease", "machine", "node", "dial"],
     ),
     edge("backup", &["types", "env", "bolt", "mvcc", "lease", "machine", "tls", "dial", "cli", "datadir"]),
-    edge("utl", &["types", "env", "proto", "bolt", "wal", "mvcc", "backup", "cli", "datadir"]),
-    edge("admin", &["types", "proto", "bolt", "tls", "kubernetes", "cli", "client"]),
-    edge("ctl", &["admin", "env", "backup", "types", "proto", "kubernetes", "cli", "client", "net", "utl"]),
+    edge("flags", &["types", "cli"]),
+    edge("host", &["types", "tls", "cli", "client", "flags"]),
+    edge("admin", &["types", "proto", "kubernetes", "cli", "client"]),
+    // `doctor` and `member` must not use `undo`, so that an edit of it compiles neither.
+    edge("undo", &["types", "proto", "bolt", "kubernetes", "cli", "client", "admin"]),
+    edge("doctor", &["types", "proto", "bolt", "kubernetes", "tls", "cli", "client", "admin", "flags", "host"]),
+    edge("console", &["types", "proto", "kubernetes", "net", "cli", "client", "admin", "host", "undo", "doctor"]),
+    edge("utl", &["types", "env", "bolt", "mvcc", "cli", "datadir"]),
+    // It must not use `host`: under etcd's names, no command searches for a local cluster.
+    edge("ctl", &["types", "proto", "env", "cli", "client", "utl", "admin"]),
     edge(
-        "server",
+        "member",
         &[
             "types",
-            "env",
             "proto",
+            "env",
             "bolt",
+            "kubernetes",
             "wal",
             "revlog",
             "mvcc",
             "lease",
-            "watch",
+            "auth",
             "machine",
             "node",
             "fence",
             "statefulset",
-            "auth",
             "tls",
             "dial",
             "net",
             "transport",
             "api",
+            "cli",
+            "client",
+            "datadir",
             "backup",
+            "admin",
+            "flags",
+            "host",
+        ],
+    ),
+    edge(
+        "server",
+        &[
+            "types",
+            "proto",
+            "env",
+            "kubernetes",
+            "node",
+            "dial",
+            "net",
             "cli",
             "client",
             "proxy",
-            "kubernetes",
+            "datadir",
+            "backup",
+            "utl",
             "admin",
             "ctl",
-            "datadir",
-            "utl",
+            "flags",
+            "host",
+            "undo",
+            "doctor",
+            "console",
+            "member",
         ],
     ),
     testing("load", &["proto"]),
@@ -326,7 +357,7 @@ fn documents(root: &Path) -> Result<Vec<String>> {
             faults.push(format!("docs/reference/api.md: call {name} is missing"));
         }
     }
-    let flags = run::read(&root.join("crates/server/src/flags/mod.rs"))?;
+    let flags = run::read(&root.join("crates/flags/src/lib.rs"))?;
     let listed = run::read(&root.join("docs/reference/flags.md"))?;
     for name in flag_names(flag_table(&flags), &["flag", "no_effect"]) {
         if !listed.contains(&format!("`--{name}`")) {
@@ -342,14 +373,18 @@ fn documents(root: &Path) -> Result<Vec<String>> {
         let missing = dead_references(root, path, &run::read(path)?);
         faults.extend(missing.iter().map(|target| format!("{}: {target} does not exist", relative.display())));
     }
+    for path in files(&root.join("crates")).iter().filter(|path| path.ends_with("lib.rs") || path.ends_with("main.rs"))
+    {
+        let relative = path.strip_prefix(root).unwrap_or(path);
+        let documentation: String = run::read(path)?.lines().filter(|line| line.starts_with("//!")).collect();
+        let missing = dead_paths(root, &documentation);
+        faults.extend(missing.map(|target| format!("{}: {target} does not exist", relative.display())));
+    }
     Ok(faults)
 }
 
 /// The relative links of the document at `path`, and the repository paths in its backticks, that lead nowhere.
 fn dead_references(root: &Path, path: &Path, text: &str) -> Vec<String> {
-    let is_path =
-        |named: &&str| ["crates/", "testing/", "xtask/", "docs/"].iter().any(|folder| named.starts_with(folder));
-    let named = text.split('`').filter(is_path).filter(|named| !root.join(named).exists());
     let links = text.split("](").skip(1).filter_map(|rest| Some(rest.split_once(')')?.0));
     let dead = links.filter(|link| !link.contains("://")).filter(|link| {
         let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
@@ -358,7 +393,14 @@ fn dead_references(root: &Path, path: &Path, text: &str) -> Vec<String> {
             || run::read(&target).is_ok_and(|text| text.lines().filter_map(anchor_of).any(|one| one == anchor));
         !(target.exists() && (anchor.is_empty() || has_anchor()))
     });
-    named.chain(dead).map(str::to_owned).collect()
+    dead_paths(root, text).chain(dead).map(str::to_owned).collect()
+}
+
+/// The repository paths in the backticks of a text that lead nowhere.
+fn dead_paths<'a>(root: &Path, text: &'a str) -> impl Iterator<Item = &'a str> {
+    let is_path =
+        |named: &&str| ["crates/", "testing/", "xtask/", "docs/"].iter().any(|folder| named.starts_with(folder));
+    text.split('`').filter(is_path).filter(|named| !root.join(named).exists())
 }
 
 /// The anchor that GitHub gives a line, if it is a heading.
@@ -419,19 +461,20 @@ fn unused(root: &Path, files: &[PathBuf]) -> Result<Vec<String>> {
             }
         }
     }
-    let flags = run::read(&root.join("crates/server/src/flags/mod.rs"))?;
+    let flags = run::read(&root.join("crates/flags/src/lib.rs"))?;
     faults.extend(crate::imports::cycles(&sources));
     faults.extend(crate::imports::misspelt_flags(&sources, |name| flags.contains(&format!("\"{name}\""))));
     for name in flag_names(flag_table(&flags), &["flag"]) {
         let read = format!("\"{name}\"");
         let readers = |(path, text): &&(String, String)| {
-            let tables = ["/flags/mod.rs", "/flags/file.rs", "/flags/old.rs"].iter().any(|table| path.ends_with(table));
-            path.starts_with("crates/server/src/") && !tables && text.contains(&read)
+            let tables = ["/flags/src/lib.rs", "/flags/src/file.rs", "/flags/src/old.rs"]
+                .iter()
+                .any(|table| path.ends_with(table));
+            crate::imports::reads_flags(path) && !tables && text.contains(&read)
         };
         if !sources.iter().any(|one| readers(&one)) {
-            faults.push(format!(
-                "crates/server/src/flags/mod.rs: nothing reads --{name}; read it, or say why it has no_effect"
-            ));
+            faults
+                .push(format!("crates/flags/src/lib.rs: nothing reads --{name}; read it, or say why it has no_effect"));
         }
     }
     Ok(faults)

@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use dolmen_cli::json::Object;
 use dolmen_cli::{escape, shell};
 use dolmen_client::history::{Author, Change, ChangesRequest, Moment};
 use dolmen_client::{Client, Code, Error};
 use dolmen_kubernetes::{Decoded, Layout};
 use serde_json::Value;
 
-use crate::undo::history::{self, Filter};
+use crate::history::{self, Filter};
 
 /// Approximate limit on the memory of [`FieldManagers`] in bytes. At the limit it forgets all objects.
 const MAX_TRACKED_BYTES: usize = 64 << 20;
@@ -208,6 +209,18 @@ pub fn audit_filter(layout: &Layout, key: &[u8]) -> Option<String> {
 /// The command that runs an [`audit_filter`].
 pub fn audit_command(filter: &str) -> String {
     shell::join(&["jq", filter, "audit.log"])
+}
+
+/// Adds the field `author` to JSON output, if it is known.
+pub fn with_author(object: Object, author: Option<&Author>) -> Object {
+    let Some(author) = author else { return object };
+    let fields = Object::new()
+        .text_or_none("user", &author.user)
+        .text_or_none("certificate", &author.certificate)
+        .text_or_none("address", &author.address)
+        .text_or_none("cause", &author.cause)
+        .int_or_none("undo_run", author.undo_run);
+    object.object("author", fields)
 }
 
 #[cfg(test)]

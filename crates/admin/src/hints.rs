@@ -1,9 +1,10 @@
 //! Advice for errors: lines `hint: ...` on stderr, after the `Error:` line that scripts read.
 
-use dolmen_admin::check::{self, Finding};
 use dolmen_cli::Failure;
 use dolmen_cli::shell::Suggestion;
 use dolmen_client::{Code, ConnectionReason, Error};
+
+use crate::check::{self, Finding};
 
 /// How to resolve the alarm NOSPACE.
 fn no_space_advice() -> String {

@@ -1,14 +1,25 @@
 //! Formats values so that people can read and compare them line by line: objects of Kubernetes as YAML, other JSON
 //! indented, text as it is, and size and hash of everything else. The caller escapes the result for the terminal.
 
-use dolmen_cli::escape;
-use dolmen_cli::humanize;
+pub mod numbers;
+mod yaml;
+
+use std::time::Duration;
+
+use dolmen_cli::{escape, humanize};
 use dolmen_kubernetes::Decoded;
 use dolmen_types::hex;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
+use similar::{ChangeTag, TextDiff};
 
-use crate::numbers::Numbers;
+use self::numbers::Numbers;
+
+/// A key with one of these in its name, in any case, holds a secret.
+const SECRET_WORDS: [&str; 7] = ["secret", "password", "passwd", "token", "credential", "private", "apikey"];
+const MAX_DIFF_LINES: usize = 2_000;
+/// The time after which a diff gives up finding the shortest.
+const DIFF_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Formats a value, with a separate line for each part that may differ.
 pub fn text(value: &[u8]) -> String {
@@ -42,6 +53,44 @@ fn other(value: &[u8]) -> String {
 
 fn sum(value: &[u8]) -> String {
     format!("({}, SHA-256 {}...)", humanize::count(value.len(), "byte"), hex(&Sha256::digest(value)[..8]))
+}
+
+/// Whether a key's value is masked until the user asks for it. Without the value, only the name decides.
+pub fn is_secret(key: &[u8], value: &[u8]) -> bool {
+    let name = String::from_utf8_lossy(key).to_lowercase().replace(['-', '_'], "");
+    // An object may be compressed.
+    let text = || match dolmen_kubernetes::decode(value) {
+        Decoded::Object(object) => object.to_string(),
+        _ => String::from_utf8_lossy(value).into_owned(),
+    };
+    SECRET_WORDS.iter().any(|word| name.contains(word)) || text().contains("PRIVATE KEY-----")
+}
+
+/// The lines that differ between two values, with three around them. Each begins with `+`, `-` or a blank; `@` stands for
+/// lines that are left out. `exact`: text is compared as it is, and not as [`text`] formats it.
+pub fn diff(old: &[u8], new: &[u8], exact: bool) -> Vec<String> {
+    let (old, new) = match (str::from_utf8(old), str::from_utf8(new)) {
+        (Ok(old), Ok(new)) if exact => (old.to_owned(), new.to_owned()),
+        _ => (text(old), text(new)),
+    };
+    let (diff, mut lines) = (TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(&old, &new), Vec::new());
+    for group in diff.grouped_ops(3) {
+        lines.extend((!lines.is_empty()).then(|| "@".to_owned()));
+        for change in group.iter().flat_map(|operation| diff.iter_changes(operation)) {
+            if lines.len() >= MAX_DIFF_LINES {
+                lines.push("@ the rest of the differences is not shown".to_owned());
+                return lines;
+            }
+            let mark = match change.tag() {
+                ChangeTag::Delete => '-',
+                ChangeTag::Insert => '+',
+                ChangeTag::Equal => ' ',
+            };
+            let line: &str = change.value();
+            lines.push(format!("{mark}{}", line.strip_suffix('\n').unwrap_or(line)));
+        }
+    }
+    lines
 }
 
 #[cfg(test)]

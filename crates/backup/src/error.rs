@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use crate::redact::without_keys;
+use dolmen_cli::redact::without_keys;
 
 /// The state that the user can restore instead of one that cannot be restored.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -38,6 +38,17 @@
 //! * [`Repository::probe`] tests whether an object store is suitable for a repository.
 //!
 //! Each module imports only those before it: `format`, `storage`, `repository`, `timelines`, `policy`, `operations`.
+//!
+//! # Paths through the code
+//!
+//! **Backups** read the store as a client's snapshot does, on their own thread: `crates/member/src/services/backup`
+//! schedules them, `crates/backup` makes them. What is committed between two of them is written by
+//! `crates/member/src/services/archive.rs`. Each timeline writes its own generation of a repository and records its
+//! parent (`crates/backup/src/timelines/generation.rs`). `crates/backup/src/timelines/resolve.rs` turns every request
+//! into a timeline and a state, or refuses; `crates/backup/src/repository/catalog.rs` finds the base and the segments
+//! that lead there. A restore writes nothing to the repository (`crates/backup/src/operations/recovery.rs`);
+//! `crates/member/src/startup/restore.rs` runs one before a member's first start.
+//! `docs/internals/adr/0013-recovery-follows-descent.md` gives the reasons.
 
 #![forbid(unsafe_code)]
 // This crate does real I/O, so it may use the system clock, files and the network.
@@ -48,7 +59,6 @@ mod error;
 mod format;
 mod operations;
 mod policy;
-mod redact;
 mod repository;
 mod storage;
 mod time;
@@ -74,7 +84,6 @@ pub use operations::write::{Draft, Origin};
 pub use policy::Policy;
 pub use policy::retention::{Retention, RetentionError};
 pub use policy::schedule::Schedule;
-pub use redact::without_keys;
 pub use repository::catalog::{Catalog, Point, Run};
 pub use repository::drills::{Drill, DrillError, DrillErrorKind, DrillReport};
 pub use repository::record::Parent;
@@ -100,7 +109,10 @@ mod tests {
     #[test]
     fn secret_keys_are_not_shown() {
         let url = "/backups?encrypt-to=AGE-SECRET-KEY-1YYUZ8QZ&identity=age-secret-key-1abc: \u{e9}";
-        assert_eq!(super::without_keys(url), "/backups?encrypt-to=(a secret key)&identity=(a secret key): \u{e9}");
+        assert_eq!(
+            dolmen_cli::redact::without_keys(url),
+            "/backups?encrypt-to=(a secret key)&identity=(a secret key): \u{e9}"
+        );
         let error = super::Repository::check_url(url).expect_err("no public key").to_string();
         assert!(!error.to_uppercase().contains("KEY-1Y"), "{error}");
     }

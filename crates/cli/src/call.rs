@@ -1,14 +1,13 @@
 //! A parsed command line, as passed to a command's `run`.
 
 use crate::command::Command;
-use crate::env;
 use crate::flags::{FlagError, FlagSet, Refused, Value};
-use crate::{Failure, Tool, words};
+use crate::{Failure, Tool, env, words};
 
 /// A parsed command line.
 ///
 /// Getters return the zero value for a flag of another type, or an undeclared one (debug builds panic on that). The
-/// test `flag_names` of `dolmen-ctl` compares the names in the sources with the tables.
+/// test `flag_names` of the binary compares the names in the sources with the tables.
 #[derive(Clone)]
 pub struct Call {
     pub(crate) tool: Tool,
@@ -113,6 +112,11 @@ impl Call {
     /// Whether the command or one of its parents is one that etcd's tools do not have.
     pub fn is_own(&self) -> bool {
         self.path.iter().any(|command| command.hidden || command.own)
+    }
+
+    /// Whether the command was reached through a [`crate::Spelling`].
+    pub fn is_old_spelling(&self) -> bool {
+        self.path.iter().any(|command| !command.old_spelling_of.is_empty())
     }
 
     /// Names from the tool down to the command: `etcdctl lease grant`.

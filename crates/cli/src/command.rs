@@ -6,6 +6,7 @@ use crate::{Call, Failure};
 /// One command, modelled on cobra's.
 ///
 /// Write `..Command::NEW` for all fields that keep their default.
+#[derive(Clone, Copy)]
 pub struct Command {
     /// `get [options] <key> [range_end]`: the first word is the name.
     pub usage: &'static str,
@@ -17,6 +18,8 @@ pub struct Command {
     pub long: &'static str,
     /// Text of the section `Examples:` in its help; empty for none.
     pub example: &'static str,
+    /// Text at the end of the help of this command and all below it, but not after the usage that follows an error.
+    pub footer: &'static str,
     /// Id of its group in the parent's `groups`; empty for none.
     pub group: &'static str,
     /// Groups of its subcommands, in help order: (id, title).
@@ -25,6 +28,8 @@ pub struct Command {
     pub flags: &'static [Flag],
     /// Flags of this command and all below it. The global flags are declared on the root.
     pub persistent: &'static [Flag],
+    /// The command does not take the `persistent` flags of those above it.
+    pub standalone: bool,
     /// Its subcommands, in the order in which the Go tool adds them.
     pub commands: &'static [&'static Command],
     /// `None` for a group of commands, which prints its help.
@@ -34,6 +39,8 @@ pub struct Command {
     pub hidden: bool,
     /// A command that etcd's tool does not have, although it is not `hidden`.
     pub own: bool,
+    /// If not empty, this entry was made from a [`crate::Spelling`], and these are the words of the present command.
+    pub old_spelling_of: &'static str,
     /// If not empty, the command works but is not listed, and prints `Command "x" is deprecated, TEXT` on stderr.
     pub deprecated: &'static str,
     /// How many positional arguments cobra accepts before `run` is called.
@@ -78,14 +85,17 @@ impl Command {
         short: "",
         long: "",
         example: "",
+        footer: "",
         group: "",
         groups: &[],
         flags: &[],
         persistent: &[],
+        standalone: false,
         commands: &[],
         run: None,
         hidden: false,
         own: false,
+        old_spelling_of: "",
         deprecated: "",
         args: Args::Any,
         valid_args: &[],
@@ -125,7 +135,8 @@ impl Command {
             faults.push(format!("{name}: group {:?} is not one of its parent's", self.group));
         }
         above.push(self);
-        let flags: Vec<&Flag> = above.iter().flat_map(|one| one.persistent).chain(self.flags).collect();
+        let declaring = if self.standalone { &[self][..] } else { &above[..] };
+        let flags: Vec<&Flag> = declaring.iter().flat_map(|one| one.persistent).chain(self.flags).collect();
         for (at, flag) in flags.iter().enumerate() {
             let earlier = &flags[..at];
             if earlier.iter().any(|other| [flag.name, flag.alias].contains(&other.name) || other.alias == flag.name) {

@@ -169,7 +169,7 @@ impl FlagSet {
         for flag in command.persistent {
             set.add(Entry::new(flag, false, true));
         }
-        for flag in above.iter().rev().flat_map(|one| one.persistent) {
+        for flag in above.iter().rev().filter(|_| !command.standalone).flat_map(|one| one.persistent) {
             set.add(Entry::new(flag, true, true));
         }
         if help {

@@ -28,8 +28,8 @@ impl Tool {
         if self.help == Help::Usage || command.run.is_some() || !self.children(path).is_empty() {
             text.push_str(&self.usage_text(path, flag));
         }
-        if !self.footer.is_empty() {
-            text.push_str(self.footer);
+        if let Some(footer) = path.iter().rev().map(|one| one.footer).find(|footer| !footer.is_empty()) {
+            text.push_str(footer);
             text.push('\n');
         }
         let mut own: Vec<_> = command.commands.iter().filter(|child| child.hidden).collect();

@@ -38,7 +38,7 @@
 //! fn greet(call: &Call) -> Result<(), Failure> {
 //!     let [name] = call.args() else { return Err(Failure::bad_args("greet needs one name")) };
 //!     for _ in 0..call.int("times") {
-//!         dolmen_cli::print(format!("hello {name}\n"));
+//!         crate::print(format!("hello {name}\n"));
 //!     }
 //!     Ok(())
 //! }
@@ -65,7 +65,7 @@
 //! # Dolmen's own commands
 //!
 //! They read times with [`moment`], durations and sizes with [`units`], print user text through [`escape`], and suggest
-//! commands with [`shell::Suggestion`].
+//! commands with [`shell::Suggestion`]. A [`Spelling`] keeps a command's earlier name working, also in another tool.
 
 #![forbid(unsafe_code)]
 // A tool may use the real clock; the lint protects the core crates.
@@ -89,8 +89,10 @@ pub mod json;
 pub mod moment;
 mod output;
 pub mod progress;
+pub mod redact;
 mod running;
 pub mod shell;
+mod spelling;
 pub mod stdio;
 pub mod table;
 mod tool;
@@ -103,4 +105,5 @@ pub use command::{Args, Carry, Command, Complete, Flag, Run, ValueKind};
 pub use failure::Failure;
 pub use flags::FlagError;
 pub use output::{complain, note, print};
+pub use spelling::Spelling;
 pub use tool::{Help, Tool, distance};

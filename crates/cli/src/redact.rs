@@ -1,9 +1,10 @@
 //! Hides credentials that were written into a URL. No repository takes them there, but errors and logs quote what was given.
 
-pub(crate) const HIDDEN: &str = "(not shown)";
+/// What is shown in place of a secret.
+pub const HIDDEN: &str = "(not shown)";
 
 /// Hides the `user:password@` of the URLs in a text, and the values of options whose names suggest a secret.
-pub(crate) fn without_credentials(text: &str) -> String {
+fn without_credentials(text: &str) -> String {
     without_secret_options(&without_user_info(text))
 }
 

@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 
 use crate::command::Carry;
 use crate::flags::Value;
-use crate::{Call, env, golang, running, words};
+use crate::{Call, env, golang, running, spelling, words};
 
 /// For each program: the executable name that selects it, and the subcommand that selects it under any other name.
 const PROGRAMS: [(&str, &str); 3] = [("etcd", "serve"), ("etcdctl", "ctl"), ("etcdutl", "utl")];
@@ -17,6 +17,11 @@ static DISCOVERED: OnceLock<Vec<(&'static str, String)>> = OnceLock::new();
 /// Records the connection flags that this process has discovered, for suggested commands that would not discover them.
 pub fn set_discovered(flags: Vec<(&'static str, String)>) {
     DISCOVERED.get_or_init(|| flags);
+}
+
+/// The path or name under which this process was started.
+pub fn started_as() -> String {
+    std::env::args_os().next().map(words::from_os).unwrap_or_default()
 }
 
 /// One argument for bash: bare, in single quotes, or as `$'...'` if some of it is not visible.
@@ -72,7 +77,10 @@ pub struct Suggestion {
     discovered: Vec<(&'static str, String)>,
     /// The second word is `ctl` or `utl`, and a top-level command would reach the same cluster.
     can_be_top_level: bool,
-    is_top_level: bool,
+    /// The command finds the local cluster by itself, so `discovered` is left out.
+    discovers: bool,
+    /// For the top-level commands that the suggested program knows by other words: the present and the old ones.
+    renamed: Vec<(&'static str, &'static str)>,
 }
 
 impl Suggestion {
@@ -82,16 +90,9 @@ impl Suggestion {
     /// The program is named as this process was started, because the `etcdctl` on the path may be etcd's, and there may
     /// be no `dolmen` beside a link. A command that connects gets the flags and variables that are marked as [`Carry`].
     pub fn here(command: &str) -> Self {
-        let mut suggestion = Self::elsewhere(command);
-        let started_as = std::env::args_os().next().map(words::from_os).unwrap_or_default();
-        let Some(call) = running::call() else {
-            // The server's path may be one in a container, so only its name counts.
-            if suggestion.words[0] == "dolmen" && Path::new(&started_as).ends_with("etcd") {
-                suggestion.words[0] = program_with(&suggestion.words[1..]).to_owned();
-            }
-            return suggestion;
-        };
-        suggestion.after(&call, &started_as, DISCOVERED.get().map_or(&[], Vec::as_slice))
+        let suggestion = Self::elsewhere(command);
+        let Some(call) = running::call() else { return suggestion };
+        suggestion.after(&call, &started_as(), DISCOVERED.get().map_or(&[], Vec::as_slice))
     }
 
     /// As [`Suggestion::here`], for another machine: nothing is taken from this process.
@@ -103,7 +104,12 @@ impl Suggestion {
     /// Adapts the suggestion to the program name and the connection flags of `call`.
     fn after(mut self, call: &Call, started_as: &str, discovered: &[(&'static str, String)]) -> Self {
         let named = self.words.remove(0);
-        let program = if named == "dolmen" { program_with(&self.words) } else { &named };
+        let spellings = call.tool.spellings;
+        // Beside a link, or after `ctl`, only the old spelling is sure to exist and to reach the same cluster.
+        let old = spelling::find(spellings, &self.words).filter(|_| named == "dolmen");
+        let program = old.map_or(named.as_str(), |old| old.program);
+        let renamed = spellings.iter().filter(|it| it.program == program && it.old != it.new);
+        self.renamed = renamed.map(|it| (it.new, it.old)).collect();
         let start = invocation(started_as, program);
         self.can_be_top_level = start.len() == 2;
         self.words.splice(..0, start);
@@ -117,15 +123,14 @@ impl Suggestion {
         if named == "dolmen" { self.top_level() } else { self }
     }
 
-    /// Leaves out `ctl` or `utl` if that is possible. For a command that also works at the top level.
+    /// For a top-level command of `dolmen` that was added to `etcdctl` or `etcdutl` with [`Suggestion::arg`]: leaves
+    /// out `ctl` or `utl` if that is possible, and otherwise uses the tool's spelling of the command.
     pub fn top_level(mut self) -> Self {
         if std::mem::take(&mut self.can_be_top_level) {
             self.words.remove(1);
-            self.is_top_level = true;
-            // At the top level, `cluster rescue` is called `rescue`.
-            if self.words.len() == 1 && self.args.first().is_some_and(|word| word == "cluster") {
-                self.args.remove(0);
-            }
+            self.discovers = true;
+        } else if let Some((new, old)) = self.renamed.iter().rfind(|(new, _)| spelling::begins_with(&self.args, new)) {
+            self.args.splice(..new.split(' ').count(), old.split(' ').map(str::to_owned));
         }
         self
     }
@@ -189,16 +194,6 @@ impl Suggestion {
     }
 }
 
-/// The program that also provides this top-level command; `dolmen` if no other does.
-fn program_with(command: &[String]) -> &'static str {
-    match command.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        ["restore", "points", ..] | ["backup", "now" | "status", ..] => "etcdctl",
-        ["doctor" | "console" | "undo" | "rewind" | "history" | "space" | "top" | "quota", ..] => "etcdctl",
-        ["backup" | "restore" | "rescue" | "branch", ..] => "etcdutl",
-        _ => "dolmen",
-    }
-}
-
 /// The words that start `program`, given the name under which this process was started.
 fn invocation(started_as: &str, program: &str) -> Vec<String> {
     let path = Path::new(started_as);
@@ -224,7 +219,7 @@ impl fmt::Display for Suggestion {
         for flag in &self.flags {
             write!(flags, " {flag}")?;
         }
-        for (name, value) in self.carried.iter().chain(self.discovered.iter().filter(|_| !self.is_top_level)) {
+        for (name, value) in self.carried.iter().chain(self.discovered.iter().filter(|_| !self.discovers)) {
             write!(flags, " --{name}={}", quote(value))?;
         }
         if self.args.iter().any(|arg| arg.starts_with('-')) {
@@ -238,7 +233,7 @@ impl fmt::Display for Suggestion {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Command, Flag, Tool, escape};
+    use crate::{Command, Flag, Spelling, Tool, escape};
 
     #[test]
     fn bash_runs_no_command_with_a_nul_in_an_argument() {
@@ -293,6 +288,24 @@ mod tests {
         const FLAGS: &[Flag] = &[Flag::list("endpoints", "", "").carry(Carry::Value)];
         static CTL: Command = Command { usage: "etcdctl", flags: FLAGS, ..Command::NEW };
         static TOP: Command = Command { usage: "dolmen", flags: FLAGS, ..Command::NEW };
+        const fn spelling(program: &'static str, old: &'static str, new: &'static str) -> Spelling {
+            Spelling { program, old, new, command: &Command::NEW }
+        }
+        static SPELLINGS: &[Spelling] = &[
+            spelling("etcdutl", "restore", "restore"),
+            spelling("etcdutl", "rescue", "rescue"),
+            spelling("etcdctl", "restore", "restore"),
+            spelling("etcdctl", "restore points", "restore points"),
+            spelling("etcdctl", "undo", "undo"),
+            spelling("etcdctl", "space", "space"),
+            spelling("etcdctl", "cluster", "rescue"),
+            spelling("etcdctl", "cluster rescue", "rescue"),
+        ];
+        let call_of = |root, flags| {
+            let mut call = crate::parse(root, flags).expect("known flags");
+            call.tool.spellings = SPELLINGS;
+            call
+        };
         let (none, given) = (&[][..], &["--endpoints=a:1".to_owned()][..]);
         let found = &[("cacert", "ca".to_owned())][..];
         for (started_as, root, flags, discovered, command, expected) in [
@@ -305,12 +318,14 @@ mod tests {
             ("/x/etcdctl", &CTL, given, &[], "dolmen undo", "/x/etcdctl undo --endpoints=a:1"),
             ("/x/etcdctl", &CTL, given, &[], "dolmen rescue", "/x/etcdutl rescue"),
         ] {
-            let call = crate::parse(root, flags).expect("known flags");
+            let call = call_of(root, flags);
             assert_eq!(Suggestion::elsewhere(command).after(&call, started_as, discovered).to_string(), expected);
         }
-        let rescue = Suggestion::elsewhere("dolmen ctl").arg("cluster").arg("rescue");
-        assert_eq!(rescue.top_level().to_string(), "dolmen rescue");
-        let call = crate::parse(&TOP, none).expect("no flags");
+        let call = call_of(&TOP, none);
+        for (started_as, expected) in [("dolmen", "dolmen rescue"), ("etcdctl", "etcdctl cluster rescue")] {
+            let ctl = Suggestion::elsewhere("etcdctl").after(&call, started_as, &[]);
+            assert_eq!(ctl.arg("rescue").top_level().to_string(), expected);
+        }
         let other = Suggestion::elsewhere("dolmen space").after(&call, "d", found).instead("endpoints", "b:2");
         assert_eq!(other.to_string(), "d space --cacert=ca --endpoints=b:2");
     }

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use crate::call::{Call, path_name};
 use crate::command::{Args, Command};
 use crate::flags::{FlagSet, Refused};
-use crate::{Failure, completion, env, escape, golang, output, running, words};
+use crate::{Failure, Spelling, completion, env, escape, golang, output, running, words};
 
 /// A tool: its root command and its settings.
 #[derive(Clone, Copy)]
@@ -19,8 +19,6 @@ pub struct Tool {
     pub prefix_matching: bool,
     /// What the help of every command starts with.
     pub help: Help,
-    /// A line after every help text, but not after the usage that follows an error.
-    pub footer: &'static str,
     /// The group of the `help` command among the root's groups.
     pub help_group: &'static str,
     /// Do not list `--help` among the root's flags.
@@ -30,6 +28,8 @@ pub struct Tool {
     /// A tool that etcd does not have: an error is printed after the usage instead of before it, a command without
     /// arguments accepts `help`, and commands are listed in the order of their table.
     pub own: bool,
+    /// The old spellings in all programs of this binary, from [`Tool::with_spellings`].
+    pub spellings: &'static [Spelling],
 }
 
 /// What a help text starts with.
@@ -57,11 +57,11 @@ impl Tool {
             env_defaults: None,
             prefix_matching: false,
             help: Help::Full,
-            footer: "",
             help_group: "",
             hide_root_help: false,
             repeat_error: false,
             own: false,
+            spellings: &[],
         }
     }
 
@@ -90,6 +90,11 @@ impl Tool {
     pub fn help(&self, words: &[&str]) -> String {
         let words: Vec<String> = words.iter().map(ToString::to_string).collect();
         self.help_text(&self.find(&words).path, true)
+    }
+
+    /// The root and the commands below it that `args` name.
+    pub fn path(&self, args: &[String]) -> Vec<&'static Command> {
+        self.find(args).path
     }
 
     fn execute(&self, args: &[String]) -> Outcome {

@@ -2,7 +2,7 @@
 
 macro_rules! files {
     ($($path:literal),* $(,)?) => {
-        &[$((concat!("/", $path), include_str!(concat!("../../web/", $path)))),*]
+        &[$((concat!("/", $path), include_str!(concat!("../web/", $path)))),*]
     };
 }
 

@@ -1,8 +1,12 @@
 //! The web console's server: static files, and calls with JSON in both directions.
 //!
-//! The pages are ES modules in `crates/ctl/web`. They post to `/api/NAME`, where [`api`] calls `dolmen_admin` with the
-//! session's client, so permissions are the cluster's own. Everything runs on the command's thread, which knows the flags
-//! that suggested commands repeat. `docs/internals/adr/0015-console.md` has the reasons.
+//! The pages are ES modules in `crates/console/web`. They post to `/api/NAME`, where `api` calls `admin`, `undo` and
+//! `doctor` with the session's client, so permissions are the cluster's own. Everything runs on the command's thread,
+//! which knows the flags that suggested commands repeat. `docs/internals/adr/0015-console.md` has the reasons.
+
+#![forbid(unsafe_code)]
+// This crate is outside the deterministic core, so it may read the clock.
+#![allow(clippy::disallowed_methods)]
 
 mod api;
 mod assets;
@@ -10,11 +14,12 @@ mod guard;
 mod http;
 mod session;
 mod sessions;
-pub mod values;
+mod values;
 mod wire;
 
 use std::rc::Rc;
 
+use dolmen_cli::shell::Suggestion;
 use dolmen_kubernetes::Layout;
 use tokio::sync::{RwLock, watch};
 
@@ -32,9 +37,19 @@ pub struct Settings {
     /// The value of `--etcd-prefix`; if empty, any well-known prefix is recognized.
     pub etcd_prefix: String,
     /// The member on this machine, whose files doctor may read.
-    pub local: Option<dolmen_admin::doctor::Local>,
+    pub local: Option<dolmen_host::Local>,
     /// The cluster that doctor examines, if the console uses a local shadow of it.
     pub etcd: Option<dolmen_client::Config>,
+    /// The flags with which etcdctl reaches that shadow; empty without one.
+    pub shadow_flags: Vec<(&'static str, String)>,
+}
+
+impl Settings {
+    /// A suggested command that reaches the shadow in use, although etcdctl does not discover shadows.
+    fn suggest(&self, command: &str) -> Suggestion {
+        let flags = self.shadow_flags.iter().filter(|(_, value)| !value.is_empty());
+        flags.fold(Suggestion::here(command), |command, (name, value)| command.instead(name, value))
+    }
 }
 
 /// The state of a running console.

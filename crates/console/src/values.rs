@@ -1,32 +1,13 @@
 //! Decodes values for the pages, and masks secrets.
 
-use std::time::Duration;
-
+use dolmen_admin::readable::is_secret;
+use dolmen_admin::readable::numbers::Numbers;
 use dolmen_kubernetes::Decoded;
 use serde_json::{Value, json};
-use similar::{ChangeTag, TextDiff};
 
 use super::wire::raw;
-use crate::numbers::Numbers;
-use crate::readable;
 
-/// A key with one of these in its name, in any case, holds a secret.
-const SECRET_WORDS: [&str; 7] = ["secret", "password", "passwd", "token", "credential", "private", "apikey"];
 const MASK: &str = "••••••••";
-/// Maximum number of lines in a diff, and the time after which it gives up finding the shortest.
-const DIFF: (usize, Duration) = (2_000, Duration::from_millis(200));
-
-/// Whether a key's value is masked until the user asks for it. Without the value, only the name decides.
-pub fn is_secret(key: &[u8], value: &[u8]) -> bool {
-    let name = String::from_utf8_lossy(key).to_lowercase().replace(['-', '_'], "");
-    // An object may be compressed.
-    let text = || match dolmen_kubernetes::decode(value) {
-        Decoded::Object(object) => object.to_string(),
-        _ => String::from_utf8_lossy(value).into_owned(),
-    };
-    SECRET_WORDS.iter().any(|word| name.contains(word)) || text().contains("PRIVATE KEY-----")
-}
-
 /// A value as raw bytes, JSON and YAML, for the page to choose from. The bytes of a masked secret are omitted.
 pub fn forms(key: &[u8], value: &[u8], reveal: bool) -> Value {
     let is_masked = !reveal && is_secret(key, value);
@@ -71,35 +52,10 @@ fn masked(object: Value) -> Option<Value> {
     )
 }
 
-/// The lines that differ between two values, with three around them. Each begins with `+`, `-` or a blank; `@` stands for
-/// lines that are left out. `exact`: text is compared as it is, and not as [`readable::text`] formats it.
-pub fn diff(old: &[u8], new: &[u8], exact: bool) -> Vec<String> {
-    let (old, new) = match (str::from_utf8(old), str::from_utf8(new)) {
-        (Ok(old), Ok(new)) if exact => (old.to_owned(), new.to_owned()),
-        _ => (readable::text(old), readable::text(new)),
-    };
-    let (diff, mut lines) = (TextDiff::configure().timeout(DIFF.1).diff_lines(&old, &new), Vec::new());
-    for group in diff.grouped_ops(3) {
-        lines.extend((!lines.is_empty()).then(|| "@".to_owned()));
-        for change in group.iter().flat_map(|operation| diff.iter_changes(operation)) {
-            if lines.len() >= DIFF.0 {
-                lines.push("@ the rest of the differences is not shown".to_owned());
-                return lines;
-            }
-            let mark = match change.tag() {
-                ChangeTag::Delete => '-',
-                ChangeTag::Insert => '+',
-                ChangeTag::Equal => ' ',
-            };
-            let line: &str = change.value();
-            lines.push(format!("{mark}{}", line.strip_suffix('\n').unwrap_or(line)));
-        }
-    }
-    lines
-}
-
 #[cfg(test)]
 mod tests {
+    use dolmen_admin::readable::diff;
+
     use super::*;
 
     #[test]

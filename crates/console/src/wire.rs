@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use dolmen_admin::browse::edit::EditError;
 use dolmen_admin::browse::transfer::TransferError;
-use dolmen_admin::undo::UndoError;
+use dolmen_admin::hints;
+use dolmen_admin::history::HistoryError;
 use dolmen_cli::{Failure, words};
 use dolmen_client::{Code, Error, text};
+use dolmen_undo::{UndoError, text as undo_text};
 use serde::{Deserialize, Serialize};
-
-use crate::{hints, undo};
 
 /// Bytes, as a string with one character from U+0000 to U+00FF for each. Scripts compare and slice it like the bytes.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq)]
@@ -108,16 +108,22 @@ impl From<UndoError> for Problem {
             UndoError::SeveralPrefixes(_) => {
                 Self::new(Kind::Failed, error).hint("start the console with --etcd-prefix")
             }
-            UndoError::StillDeleting(_) => Self::new(Kind::Deleting, error).hint(undo::progress::RETAIN_HINT),
+            UndoError::StillDeleting(_) => Self::new(Kind::Deleting, error).hint(undo_text::progress::RETAIN_HINT),
             UndoError::Ambiguous(ref choices) => {
-                let choices: Vec<String> = choices.iter().map(undo::deletions::describe).collect();
+                let choices: Vec<String> = choices.iter().map(undo_text::deletions::describe).collect();
                 Self::new(Kind::Failed, &error).hint(format!("choose one on the Time page: {}", choices.join("; or ")))
             }
             UndoError::PartialRevert { id, ref obstacle } => {
-                Self::new(Kind::Failed, &error).hint(undo::instead_of_revert(id, obstacle))
+                Self::new(Kind::Failed, &error).hint(undo_text::report::instead_of_revert(id, obstacle))
             }
             error => Self::new(Kind::Failed, error),
         }
+    }
+}
+
+impl From<HistoryError> for Problem {
+    fn from(error: HistoryError) -> Self {
+        UndoError::from(error).into()
     }
 }
 

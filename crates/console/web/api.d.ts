@@ -1,4 +1,4 @@
-// The calls of crates/ctl/src/console/api. Times are milliseconds since 1970 (0: unknown), and durations are seconds.
+// The calls of crates/console/src/api. Times are milliseconds since 1970 (0: unknown), and durations are seconds.
 
 /** Bytes, as one character from U+0000 to U+00FF each. Show it with `name` or `text` of lib/bytes.js. */
 export type Raw = string;

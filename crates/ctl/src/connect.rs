@@ -8,12 +8,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use dolmen_admin::hints;
 use dolmen_cli::{Call, Failure, complain, golang};
 use dolmen_client::{Client, Config, Error, Tls, discovery};
 
 use crate::output::Printer;
 use crate::process::ask_password;
-use crate::{hints, local, tasks, warnings};
+use crate::warnings;
 
 /// How long each call of a command may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,8 +59,6 @@ pub struct Options {
     pub secure: Secure,
     pub auth: Option<Auth>,
     pub printer: Printer,
-    /// Where the endpoints and TLS files come from, if they were discovered.
-    pub local: Option<local::Cluster>,
     /// The options for etcd itself, if a local shadow of it was chosen instead.
     pub etcd: Option<Box<Options>>,
 }
@@ -108,29 +107,24 @@ pub fn block_on<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, 
     outcome
 }
 
-impl Options {
-    /// Reads the global flags and the environment; asks for a missing password. For a top-level command, this is
-    /// [`discover`](Self::discover).
+/// The first half of the global flags: where the cluster is. A caller may change that before it reads the others.
+pub struct Destination {
+    /// The command line, with the environment applied.
+    pub call: Call,
+    pub endpoints: Vec<String>,
+    pub secure: Secure,
+}
+
+impl Destination {
+    /// Reads the environment, the endpoints and the TLS flags.
     ///
     /// # Errors
-    /// Conflicting variables or a failed discovery (exit code 1), empty file names (128), an unknown output format (4).
-    pub async fn read(call: &Call) -> Result<Options, Failure> {
-        Self::new(call, tasks::is_top_level(call)).await
-    }
-
-    /// As [`read`](Self::read), but uses this machine's cluster if the flags name none, or a shadow of it.
-    ///
-    /// # Errors
-    /// Also if there are several local clusters or shadows, or their settings cannot be read (exit code 2).
-    pub async fn discover(call: &Call) -> Result<Options, Failure> {
-        Self::new(call, true).await
-    }
-
-    async fn new(call: &Call, discovers: bool) -> Result<Options, Failure> {
+    /// Conflicting variables or a failed discovery (exit code 1), empty file names (128).
+    pub async fn read(call: &Call) -> Result<Destination, Failure> {
         // The two variables of `watch` do not correspond to flags.
         let silent: &[&str] =
             if call.command().usage.starts_with("watch") { &["watch-key", "watch-range-end"] } else { &[] };
-        let call = &call.environment(silent)?;
+        let call = call.environment(silent)?;
         if call.boolean("debug") {
             for (name, value) in call.inherited() {
                 complain(format!("ETCDCTL_{}={value}\n", name.to_uppercase().replace('-', "_")));
@@ -138,13 +132,16 @@ impl Options {
         }
         // Commands that etcdctl does not have need not log like it.
         warnings::show(!call.is_own());
-        let mut endpoints = endpoints(call).await?;
-        let mut secure = Secure::read(call)?;
-        let local = if discovers { local::choose(call, &endpoints).await? } else { None };
-        if let Some(found) = local.as_ref().map(|cluster| cluster.connection.clone()) {
-            endpoints = found.endpoints.split(',').map(|endpoint| endpoint.trim().to_owned()).collect();
-            (secure.cacert, secure.cert, secure.key) = (found.cacert, found.cert, found.key);
-        }
+        Ok(Destination { endpoints: endpoints(&call).await?, secure: Secure::read(&call)?, call })
+    }
+
+    /// Reads the other global flags; asks for a missing password. `format`: the name of the output format.
+    ///
+    /// # Errors
+    /// The password cannot be read; an unknown output format (exit code 4).
+    pub fn options(&self, format: &str) -> Result<Options, Failure> {
+        let call = &self.call;
+        let mut secure = self.secure.clone();
         if !call.boolean("insecure-discovery") {
             secure.server_name = call.text("discovery-srv").to_owned();
         }
@@ -154,11 +151,8 @@ impl Options {
         } else {
             Some(Auth::Token(token.to_owned()))
         };
-        // `undo` prints its manifests itself.
-        let is_yaml = call.command().name() == "undo" && call.text("write-out") == "yaml";
-        let format = if is_yaml { "simple" } else { call.text("write-out") };
-        let options = Options {
-            endpoints,
+        Ok(Options {
+            endpoints: self.endpoints.clone(),
             dial_timeout: duration(call, "dial-timeout"),
             command_timeout: duration(call, "command-timeout"),
             command_timeout_given: call.changed("command-timeout"),
@@ -169,10 +163,19 @@ impl Options {
             secure,
             auth,
             printer: Printer::new(format, call.boolean("hex"))?,
-            local,
             etcd: None,
-        };
-        if discovers { Box::pin(local::shadow::choose(call, options)).await } else { Ok(options) }
+        })
+    }
+}
+
+impl Options {
+    /// Reads the global flags and the environment; asks for a missing password.
+    ///
+    /// # Errors
+    /// Those of [`Destination::read`] and [`Destination::options`].
+    pub async fn read(call: &Call) -> Result<Options, Failure> {
+        let destination = Destination::read(call).await?;
+        destination.options(destination.call.text("write-out"))
     }
 
     /// Connects to the endpoints with the given time limit.

@@ -7,7 +7,10 @@
 //! 3. [`connect::run`] reads the global flags and the environment, connects, and gives the command a [`connect::Link`]:
 //!    the client, the printer, and the time limit for calls.
 //! 4. The command makes its call and passes the response to the [`output::Printer`]; a failed call becomes a
-//!    [`dolmen_cli::Failure`] by [`hints::failure`], which adds advice.
+//!    [`dolmen_cli::Failure`] by [`dolmen_admin::hints::failure`], which adds advice.
+//!
+//! Dolmen's own commands are in `crates/server`, which also adds their old spellings, such as `etcdctl undo`, to this
+//! table. Nothing here searches for a local cluster.
 //!
 //! Everything runs on one thread, because scripts call these tools in loops and startup time matters.
 
@@ -15,25 +18,16 @@
 // Command-line tools need files, the clock and the environment.
 #![allow(clippy::disallowed_methods)]
 
-mod archived;
 pub mod commands;
 pub mod connect;
-mod console;
 pub mod etcd_defrag;
-pub mod hints;
-pub mod local;
 pub mod metrics;
-mod numbers;
 pub mod output;
 pub mod past;
 pub mod process;
-pub mod readable;
-pub mod tasks;
 pub mod text;
 pub mod tool;
-mod undo;
 mod warnings;
-mod yaml;
 
 use std::process::ExitCode;
 

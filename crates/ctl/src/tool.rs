@@ -3,9 +3,8 @@
 use dolmen_cli::{Carry, Command, Flag, Tool};
 
 use crate::commands::{
-    alarm, auth, backup, check, cluster, compaction, completion, console, defrag, del, doctor, downgrade, elect,
-    endpoint, get, history, lease, lock, make_mirror, member, move_leader, options, put, quota, restore, rewind, role,
-    snapshot, space, top, txn, undo, user, version, watch,
+    alarm, auth, check, compaction, completion, defrag, del, downgrade, elect, endpoint, get, lease, lock, make_mirror,
+    member, move_leader, options, put, role, snapshot, txn, user, version, watch,
 };
 
 /// The etcd release whose etcdctl this reproduces; printed by `etcdctl version`, which scripts read.
@@ -28,7 +27,6 @@ pub const UTILITY: &str = "utility";
 pub static TOOL: Tool = Tool {
     env_prefix: Some("ETCDCTL_"),
     prefix_matching: true,
-    footer: "Use \"etcdctl options\" to see the flags that every command takes, such as --endpoints.",
     help_group: UTILITY,
     hide_root_help: true,
     ..Tool::new(&ROOT)
@@ -38,6 +36,7 @@ pub static TOOL: Tool = Tool {
 pub static ROOT: Command = Command {
     usage: "etcdctl",
     short: "Read, write and watch keys, and manage a cluster of Dolmen or etcd.",
+    footer: "Use \"etcdctl options\" to see the flags that every command takes, such as --endpoints.",
     suggest_for: &["etcdctl"],
     groups: &[
         (KV, "Key-value commands"),
@@ -72,17 +71,6 @@ pub static ROOT: Command = Command {
         &completion::COMMAND,
         &downgrade::COMMAND,
         &options::COMMAND,
-        &history::COMMAND,
-        &undo::COMMAND,
-        &rewind::COMMAND,
-        &restore::COMMAND,
-        &space::COMMAND,
-        &top::COMMAND,
-        &quota::COMMAND,
-        &backup::COMMAND,
-        &cluster::COMMAND,
-        &console::COMMAND,
-        &doctor::COMMAND,
     ],
     ..Command::NEW
 };
@@ -143,24 +131,10 @@ mod tests {
         assert!(GLOBAL_FLAGS.iter().all(|flag| flag.hidden), "`options` is the one place that shows them");
     }
 
-    /// Users who look for a way to restore data find it in the help.
     #[test]
     fn dolmen_commands_are_listed_after_etcd_commands() {
-        let help = TOOL.help(&[]);
+        let help = TOOL.help(&["member"]);
         let (etcds, own) = help.split_once("\nOnly in Dolmen:\n").expect("they are listed");
-        assert!(etcds.ends_with("such as --endpoints.\n") && !etcds.contains("undo"), "{etcds}");
-        assert!(own.contains("  undo        Restores deleted keys"), "{own}");
-        assert!(TOOL.help(&["member"]).contains("  drain       Checks that a member"));
-        assert!(TOOL.help(&["history"]).contains("\nCommands:\n  purge "));
-    }
-
-    /// `history`, `restore`, `rewind` and `undo` have the same prefixes as these.
-    #[test]
-    fn dolmen_commands_do_not_break_abbreviations_of_etcd_commands() {
-        for short in [&["h"][..], &["u"], &["r"], &["__comp", "r"]] {
-            let words: Vec<String> = short.iter().map(ToString::to_string).collect();
-            assert_eq!(TOOL.run(&words), 0, "{short:?}");
-        }
-        assert_eq!(TOOL.run(&["und".to_owned()]), 1);
+        assert!(!etcds.contains("drain") && own.starts_with("  drain "), "{help}");
     }
 }

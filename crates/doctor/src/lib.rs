@@ -4,6 +4,10 @@
 //! `observations`. `checks` are pure functions from observations to findings, with one file per area.
 //! `docs/reference/doctor.md` lists them with their thresholds.
 
+#![forbid(unsafe_code)]
+// This crate examines the machine, so it may read files and the clock.
+#![allow(clippy::disallowed_methods)]
+
 mod bundle;
 mod checks;
 mod gather;
@@ -14,13 +18,9 @@ mod report;
 
 use dolmen_cli::shell::Suggestion;
 use dolmen_client::Config;
+use dolmen_host::Local;
 
-pub use self::host::certificates::{certificates_in, is_accepted};
-pub use self::host::processes::{Process, member_arguments};
-pub use self::host::setup::{ApiServer, HttpProbe, Local, Mistake, Pod, Supervisor, Unit, host_root};
-pub use self::host::sockets::is_listened_on;
-pub use self::host::systemd::UnitState;
-pub use self::migration::{FlagReview, Migration};
+pub use self::migration::Migration;
 pub use self::report::{Finding, Report, Status, Step};
 
 /// What to examine.

@@ -5,14 +5,15 @@
 
 use std::time::Duration;
 
+use dolmen_admin::shadow::membership::is_shadow;
+use dolmen_admin::v2::{self, V2Api};
 use dolmen_cli::humanize::count;
 use dolmen_cli::shell::Suggestion;
+use dolmen_flags::FlagReview;
 
 use super::checks::{check_members, member_passes};
 use super::observations::{Cluster, Member, Missing};
 use super::report::{Finding, Report, Status, Step, Verdict, line};
-use crate::shadow::membership::is_shadow;
-use crate::v2::{self, V2Api};
 
 /// The releases of etcd whose data Dolmen imports.
 const SUPPORTED: [&str; 3] = ["3.5.", "3.6.", "3.7."];
@@ -26,18 +27,6 @@ pub struct Migration {
     pub flags: Option<FlagReview>,
     /// How long to wait for the members' `HashKV` responses, if that is longer than doctor's usual limit.
     pub hash_timeout: Option<Duration>,
-}
-
-/// The result of the server's validation of a member's manifest or configuration file.
-#[derive(Clone, Debug, Default)]
-pub struct FlagReview {
-    pub file: String,
-    /// Why the server would refuse to start.
-    pub refusal: Option<String>,
-    /// The settings that the server accepts with a warning, or ignores.
-    pub notes: Vec<String>,
-    /// What cannot be checked on this machine.
-    pub unchecked: Vec<String>,
 }
 
 /// Adds the checks of a migration to `general`, and the steps if nothing fails.

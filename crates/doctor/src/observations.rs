@@ -6,18 +6,19 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use dolmen_admin::cluster::conditions::in_status;
+use dolmen_admin::metrics::Metrics;
+use dolmen_admin::v2::V2Api;
 use dolmen_cli::escape;
 use dolmen_cli::shell::Suggestion;
 use dolmen_client::{Cause, Certificate, Code, ConnectionReason, Error, Probe, Step, pb, text};
+use dolmen_host::address::{host, same_address};
 use dolmen_proto::dolmen::v1;
 use dolmen_types::conditions::{Condition, Kind, Report};
-use dolmen_types::url::{Parts, split_host_port};
+use dolmen_types::url::Parts;
 
 use super::host::LocalMember;
 use super::host::data::ListedMember;
-use crate::cluster::conditions::in_status;
-use crate::metrics::Metrics;
-use crate::v2::V2Api;
 
 /// The most data that etcd is asked to hash, unless the user wants to migrate.
 const SMALL_STORE_BYTES: i64 = 100_000_000;
@@ -629,22 +630,6 @@ impl Cluster {
             false => Presence::Down,
         }
     }
-}
-
-/// `host:port` of a URL or an endpoint.
-pub fn address(url: &str) -> &str {
-    let address = Parts::split(url).map_or(url, |parts| parts.address);
-    address.rsplit('@').next().unwrap_or(address)
-}
-
-/// Whether two URLs or endpoints have the same host and port.
-pub fn same_address(one: &str, other: &str) -> bool {
-    address(one).eq_ignore_ascii_case(address(other))
-}
-
-/// The host of a URL or an endpoint.
-pub fn host(url: &str) -> &str {
-    split_host_port(address(url)).map_or(address(url), |(host, _)| host)
 }
 
 /// Whether only the same machine can connect to a URL.

@@ -9,11 +9,11 @@ use std::io::Read as _;
 
 use dolmen_cli::golang;
 
-use crate::flags::libyaml::SyntaxError;
-use crate::flags::old::{Replacement, find_old};
-use crate::flags::values::{Severity, Values};
-use crate::flags::yaml::{self, Entry, Map, Value};
-use crate::flags::{CLIENT_ALLOWED_CN, Flag, FlagKind, all, find};
+use crate::libyaml::SyntaxError;
+use crate::old::{Replacement, find_old};
+use crate::values::{Severity, Values};
+use crate::yaml::{self, Entry, Map, Value};
+use crate::{CLIENT_ALLOWED_CN, Flag, FlagKind, all, find};
 
 /// Size limit of the file in bytes.
 const MAX_BYTES: u64 = 1 << 20;

@@ -3,7 +3,7 @@
 
 use std::fmt::Write;
 
-use crate::flags::{FLAGS, Flag, FlagKind, Support};
+use crate::{FLAGS, Flag, FlagKind, Support};
 
 /// The short usage message.
 pub const USAGE: &str = "Usage:

@@ -1,19 +1,27 @@
 //! The flags of etcd's server: one table for the command line, the `ETCD_` variables, the configuration file, the help
 //! and shell completion.
 //!
-//! [`FLAGS`] has every flag that etcd 3.7 registers. [`crate::flags::values`] reads them, [`crate::config`] interprets them.
+//! [`FLAGS`] has every flag that etcd 3.7 registers. [`values`] reads them from the command line and the environment,
+//! [`mod@file`] from the configuration file, and [`manifest`] from a pod. The member interprets them, in
+//! `crates/member/src/config`.
+
+// This crate reads configuration files.
+#![allow(clippy::disallowed_methods)]
 
 pub mod file;
 pub mod help;
 mod libyaml;
 pub mod manifest;
 pub mod old;
+mod review;
 pub mod values;
 pub mod yaml;
 
 use dolmen_cli::golang;
 use dolmen_cli::units::{self, DurationError};
 use dolmen_types::url::Url;
+
+pub use self::review::FlagReview;
 
 /// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,7 +87,7 @@ const fn no_effect(
 const NO_BBOLT: &str = "the store is not bbolt";
 const NO_PAUSE: &str = "Skipping defragmentation: space is reclaimed in the background";
 
-/// All flags, in the order of the help. [`crate::flags::old`] has those of older releases.
+/// All flags, in the order of the help. [`old`] has those of older releases.
 pub const FLAGS: &[Group] = &[
     Group {
         title: "Member",
@@ -597,7 +605,7 @@ impl Flag {
     }
 }
 
-/// Parses a [`FlagKind::OwnDuration`] into nanoseconds. Go's negative durations pass, for [`crate::config`] to refuse.
+/// Parses a [`FlagKind::OwnDuration`] into nanoseconds. Go's negative durations pass, for [`dolmen_member::config`] to refuse.
 ///
 /// # Errors
 /// It is not a duration.

@@ -1,6 +1,6 @@
 //! Finds etcd's arguments and variables in a Kubernetes manifest.
 
-use crate::flags::yaml::{self, Value};
+use crate::yaml::{self, Value};
 
 /// The programs that run a member.
 pub const MEMBER: &[&str] = &["etcd", "dolmen"];

@@ -3,7 +3,7 @@
 
 use dolmen_cli::golang::parse_bool;
 
-use crate::flags::{Flag, FlagKind, find};
+use crate::{Flag, FlagKind, find};
 
 /// The replacement of an old flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use dolmen_cli::{golang, units};
 
-use crate::flags::old::{Replacement, deprecation, drops_v2, find_old};
-use crate::flags::{Flag, FlagKind, Support, all, find, own_duration};
+use crate::old::{Replacement, deprecation, drops_v2, find_old};
+use crate::{Flag, FlagKind, Support, all, find, own_duration};
 
 /// The reason why the flags cannot be used, which determines output and exit code.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -339,7 +339,7 @@ impl Values {
     fn settings(&self) -> String {
         let mut shown = BTreeMap::new();
         for (name, value) in &self.given {
-            let value = if is_secret(name) { "(not shown)".into() } else { dolmen_backup::without_keys(value) };
+            let value = if is_secret(name) { "(not shown)".into() } else { dolmen_cli::redact::without_keys(value) };
             shown.insert(*name, if value.contains(char::is_whitespace) { format!("{value:?}") } else { value });
         }
         let makes_backups = !self.list("backup-repo").is_empty();
@@ -374,7 +374,8 @@ impl Values {
             );
         }
         for (variable, value) in &self.from_environment {
-            let value = if is_secret(variable) { "(not shown)".into() } else { dolmen_backup::without_keys(value) };
+            let value =
+                if is_secret(variable) { "(not shown)".into() } else { dolmen_cli::redact::without_keys(value) };
             tracing::info!(
                 variable_name = variable,
                 variable_value = value,
@@ -392,7 +393,7 @@ impl Values {
             tracing::warn!("{warning}");
         }
         for (severity, note) in self.notes() {
-            let note = dolmen_backup::without_keys(note);
+            let note = dolmen_cli::redact::without_keys(note);
             match severity {
                 Severity::Info => tracing::info!("{note}"),
                 Severity::Security => tracing::warn!(security = true, "{note}"),
@@ -429,7 +430,7 @@ pub fn without_secrets(mut words: Vec<String>) -> Vec<String> {
         } else if word.strip_prefix(flag).is_some_and(|rest| rest.starts_with('=')) {
             words[at] = format!("--{flag}=(not shown)");
         }
-        words[at] = dolmen_backup::without_keys(&words[at]);
+        words[at] = dolmen_cli::redact::without_keys(&words[at]);
     }
     words
 }
@@ -438,7 +439,7 @@ pub fn without_secrets(mut words: Vec<String>) -> Vec<String> {
 fn typo_hint(name: &str) -> String {
     // Short names allow fewer differences.
     let max_edits = if name.len() < 6 { 1 } else { 2 };
-    let near = crate::flags::FLAGS
+    let near = crate::FLAGS
         .iter()
         .flat_map(|group| group.flags)
         .map(|flag| (dolmen_cli::distance(name, flag.name), flag.name));

@@ -13,7 +13,7 @@ use std::rc::Rc;
 use base64::Engine as _;
 use dolmen_cli::golang;
 
-use crate::flags::libyaml::{Event, Parser, SyntaxError};
+use crate::libyaml::{Event, Parser, SyntaxError};
 
 /// Collections may be nested this deep, also by way of aliases; a deeper document is refused.
 const MAX_DEPTH: usize = 128;

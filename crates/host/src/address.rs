@@ -28,6 +28,22 @@ pub fn has_domain(endpoint: &str) -> bool {
     host_and_port(endpoint).0.parse::<IpAddr>().is_err()
 }
 
+/// `host:port` of a URL or an endpoint.
+pub fn address(url: &str) -> &str {
+    let address = Parts::split(url).map_or(url, |parts| parts.address);
+    address.rsplit('@').next().unwrap_or(address)
+}
+
+/// Whether two URLs or endpoints have the same host and port.
+pub fn same_address(one: &str, other: &str) -> bool {
+    address(one).eq_ignore_ascii_case(address(other))
+}
+
+/// The host of a URL or an endpoint.
+pub fn host(url: &str) -> &str {
+    split_host_port(address(url)).map_or(address(url), |(host, _)| host)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -77,7 +77,7 @@ impl Process {
         self.number("status", "Uid:")
     }
 
-    pub(super) fn max_open_files(&self) -> Option<u32> {
+    pub fn max_open_files(&self) -> Option<u32> {
         self.number("limits", "Max open files")
     }
 
@@ -94,13 +94,13 @@ impl Process {
 
     /// Whether the process is in another pod that an API server has made. The id of a static pod is a hash, without
     /// dashes.
-    pub(super) fn is_in_scheduled_pod(&self) -> bool {
+    pub fn is_in_scheduled_pod(&self) -> bool {
         let begins_with_uuid = |id: &str| id.find(|it: char| !it.is_ascii_hexdigit()) == Some(8);
         !self.shares("mnt") && self.text("cgroup").split("pod").skip(1).any(begins_with_uuid)
     }
 
     /// The fraction (0 to 1) of CPU scheduling periods in which the process's control group has hit a CPU limit.
-    pub(super) fn throttling(&self) -> Option<f64> {
+    pub fn throttling(&self) -> Option<f64> {
         let statistics = self.text("cgroup").lines().find_map(|line| {
             let [_, controllers, group] = line.splitn(3, ':').collect::<Vec<_>>()[..] else { return None };
             fs::read_to_string(format!("/sys/fs/cgroup/{controllers}{group}/cpu.stat")).ok()
@@ -110,7 +110,7 @@ impl Process {
     }
 
     /// The targets of the process's file descriptors.
-    pub(super) fn open_files(&self) -> impl Iterator<Item = PathBuf> {
+    pub fn open_files(&self) -> impl Iterator<Item = PathBuf> {
         let descriptors = fs::read_dir(format!("/proc/{}/fd", self.pid)).into_iter().flatten().flatten();
         descriptors.filter_map(|descriptor| fs::read_link(descriptor.path()).ok())
     }

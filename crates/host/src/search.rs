@@ -14,13 +14,13 @@ mod unit;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 
-use dolmen_admin::doctor::{Local, Mistake, Pod, Supervisor, UnitState, host_root, member_arguments};
-use dolmen_ctl::local::{Cluster, Connection};
+use dolmen_flags::{file, manifest, yaml};
 
 use self::connection::cluster_of;
 use self::settings::{Settings, Start, Variable, intended_flag, of_arguments, of_config_file};
 use self::unit::{Service, variables};
-use crate::flags::{file, manifest, yaml};
+use crate::processes::member_arguments;
+use crate::{Cluster, Connection, Local, Mistake, Pod, Supervisor, UnitState, host_root};
 
 type Found = Result<Cluster, String>;
 
@@ -29,7 +29,8 @@ const DENIED: &str = "permission denied";
 const UNIT_ENVIRONMENT: &str = "/etc/default/dolmen";
 
 /// Searches below `DOLMEN_HOST_ROOT`, where a container has mounted its host's files, or else below `/`.
-pub fn search() -> Vec<Found> {
+/// An error describes a file that exists but cannot be used.
+pub fn search() -> Vec<Result<Cluster, String>> {
     Host { root: host_root() }.search()
 }
 

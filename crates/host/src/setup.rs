@@ -1,4 +1,4 @@
-//! How the member on this machine is set up. The server's crate fills this in, because it has the parsers.
+//! How the member on this machine is set up.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -9,7 +9,7 @@ use dolmen_client::Tls;
 use dolmen_types::url::split_host_port;
 
 use super::sockets::overlap;
-use crate::doctor::observations::{address, same_address};
+use crate::address::{address, same_address};
 
 /// The configuration of the member on this machine.
 #[derive(Clone, Debug, Default)]
@@ -123,22 +123,22 @@ pub fn socket_address(url: &str) -> Option<SocketAddr> {
 }
 
 impl Local {
-    pub(crate) fn name(&self) -> String {
+    pub fn name(&self) -> String {
         self.flags.get("name").map_or_else(|| "The member".to_owned(), escape::name)
     }
 
     /// Empty if it is not set.
-    pub(crate) fn flag(&self, name: &str) -> &str {
+    pub fn flag(&self, name: &str) -> &str {
         self.flags.get(name).map_or("", String::as_str)
     }
 
     /// A relative path is of no use, because the member's working directory is not known.
-    pub(crate) fn path(&self, flag: &str) -> Option<&Path> {
+    pub fn path(&self, flag: &str) -> Option<&Path> {
         self.flags.get(flag).map(Path::new).filter(|path| path.is_absolute())
     }
 
     /// The URLs in a flag, or etcd's default.
-    pub(crate) fn urls(&self, flag: &str) -> Vec<&str> {
+    pub fn urls(&self, flag: &str) -> Vec<&str> {
         let list = match (self.flag(flag), flag) {
             ("", "listen-client-urls") => "http://localhost:2379",
             ("", "listen-peer-urls" | "initial-advertise-peer-urls") => "http://localhost:2380",
@@ -148,7 +148,7 @@ impl Local {
     }
 
     /// The names and peer URLs in `--initial-cluster`.
-    pub(crate) fn initial_cluster(&self) -> Vec<(&str, &str)> {
+    pub fn initial_cluster(&self) -> Vec<(&str, &str)> {
         let entries = dolmen_types::url::split_initial_cluster(self.flag("initial-cluster"));
         entries.filter_map(|(name, url)| Some((name, url?))).collect()
     }
@@ -167,12 +167,12 @@ impl Local {
         if let Supervisor::Unit(unit) = &self.supervisor { Some(unit) } else { None }
     }
 
-    pub(crate) fn pod(&self) -> Option<&Pod> {
+    pub fn pod(&self) -> Option<&Pod> {
         if let Supervisor::Pod(pod) = &self.supervisor { Some(pod) } else { None }
     }
 
     /// `k3s` or `rke2`, if one of them generates its settings.
-    pub(crate) fn distribution(&self) -> Option<&'static str> {
+    pub fn distribution(&self) -> Option<&'static str> {
         self.source.ends_with("/server/db/etcd/config").then(|| if self.pod().is_some() { "rke2" } else { "k3s" })
     }
 }

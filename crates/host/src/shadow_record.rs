@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::doctor::host_root;
+use crate::host_root;
 
 /// How the names of the directories with records begin.
 const PREFIX: &str = "dolmen-shadow";

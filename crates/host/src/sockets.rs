@@ -8,7 +8,8 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use super::processes::{Holder, Process};
-use super::setup::{Local, socket_address};
+use super::setup::socket_address;
+use crate::Local;
 
 const LISTEN_FLAGS: [&str; 4] =
     ["listen-peer-urls", "listen-client-urls", "listen-client-http-urls", "listen-metrics-urls"];

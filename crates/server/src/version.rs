@@ -1,7 +1,6 @@
-//! The versions that this server reports: etcd's to clients and peers, and its own.
+//! The versions of this binary, and the commit from which it was built.
 
-/// The etcd release whose behaviour this server reproduces.
-pub const ETCD: &str = "3.7.3";
+use dolmen_member::version::ETCD;
 
 /// The commit from which it was built; `None` outside a repository.
 pub const COMMIT: Option<&str> = option_env!("DOLMEN_COMMIT");

@@ -39,7 +39,7 @@ impl Alternatives {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::undo::history::recorded::{Recorded, expect_ready};
+    use crate::history::recorded::{Recorded, expect_ready};
 
     #[test]
     fn edits_in_scope_and_deletions_elsewhere_are_found() {

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use dolmen_admin::history::{Filter, prefix_range};
 use dolmen_client::history::{Change, ChangesRequest, Gap, Moment};
 use dolmen_client::{Client, Put};
 use dolmen_proto::mvccpb::KeyValue;
@@ -16,7 +17,7 @@ use dolmen_types::hex;
 use sha2::{Digest, Sha256};
 
 use super::error::UndoError;
-use super::history::{self, Filter, HistoryReader, Lookup, Range};
+use super::history::{HistoryReader, Lookup, Range};
 use super::layout::{CREATED, Layout};
 use super::live::{self, Live, Resources};
 use super::object::desired_state;
@@ -56,7 +57,7 @@ impl<'a> Created<'a> {
     /// Reads the lists of the undo run `id`, which has written at least `done` keys.
     pub async fn read(client: &'a Client, id: i64, done: u64) -> Result<Self, UndoError> {
         let mut keys = BTreeMap::new();
-        live::read(client, history::prefix_range(format!("{CREATED}{id}/").as_bytes()), 0, false, |kv| {
+        live::read(client, prefix_range(format!("{CREATED}{id}/").as_bytes()), 0, false, |kv| {
             for (key, digest) in serde_json::from_slice::<List>(&kv.value).unwrap_or_default() {
                 keys.extend(STANDARD.decode(key).map(|key| (key.into(), (kv.mod_revision, digest))));
             }

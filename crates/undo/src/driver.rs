@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use dolmen_admin::history::after;
+use dolmen_admin::history::sources::has_history;
 use dolmen_client::history::Purge;
 use dolmen_client::{Client, Code};
 use jiff::Timestamp;
@@ -11,7 +13,7 @@ use jiff::Timestamp;
 use super::cancel::{self, VolumeAtRisk};
 use super::created::Created;
 use super::error::UndoError;
-use super::history::HistoryReader;
+use super::history::{self, HistoryReader};
 use super::journal::{Applied, Run, StoredRequest};
 use super::layout::NAMESPACES;
 use super::live::Live;
@@ -22,10 +24,9 @@ use super::proposal::{Proposal, Saved};
 use super::request::{Restore, UndoRequest};
 use super::scope::Scope;
 use super::snapshot::Snapshot;
-use super::sources::has_history;
 use super::verify::{self, Reversed};
 use super::warning::Warning;
-use super::{choice, history, missing};
+use super::{choice, missing};
 
 const POLL: Duration = Duration::from_millis(500);
 /// How long to wait for deletions to stop when no namespace or CRD is terminating. The wait is short, because in a busy
@@ -394,7 +395,7 @@ async fn plan_revert(client: &Client, id: i64, seen: i64) -> Result<Plan, UndoEr
         (scope.ranges, scope.untouched) = (history::ranges_by_folder(written.keys()), Some(written));
         Plan { is_without_history: true, ..Plan::of_past(&created, &scope, at, seen, Vec::new()).await? }
     } else {
-        (scope.ranges, scope.untouched) = (vec![(first.clone(), history::after(last))], Some(written));
+        (scope.ranges, scope.untouched) = (vec![(first.clone(), after(last))], Some(written));
         Plan::of_past(client, &scope, at, seen, purges(client).await?).await?
     };
     match plan.obstacle {

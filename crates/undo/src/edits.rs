@@ -3,17 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use dolmen_admin::authors::{self, FieldManagers};
+use dolmen_admin::history::Filter;
 use dolmen_client::history::{Change, ChangesRequest, Moment};
 use dolmen_proto::mvccpb::KeyValue;
 
 use super::deletion::Member;
 use super::error::UndoError;
 use super::finder::Runs;
-use super::history::{self, Filter, HistoryReader};
+use super::history::{self, HistoryReader};
 use super::object::{Object, is_equivalent};
 use super::request::{EditFilter, Point};
 use super::scope::Scope;
-use crate::authors::{self, FieldManagers};
 
 /// Limit for the old and the current values of all changed keys, which are held in memory.
 pub(super) const MAX_BYTES: usize = 512 << 20;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use dolmen_admin::history::{HistoryError, Thinned};
 
 use super::deletion::Deletion;
 
@@ -23,9 +24,8 @@ pub enum UndoError {
     Write(dolmen_client::Error),
     #[error("run {id} has journal version {version}, which this release cannot read: use a newer etcdctl")]
     UnknownVersion { id: i64, version: u64 },
-    /// Values were dropped from the history to save space. `first`: the missing revisions of the first affected key.
-    #[error("the history no longer has the value of {keys} of these keys at revision {revision}")]
-    Thinned { revision: i64, keys: usize, first: dolmen_client::history::Gap },
+    #[error(transparent)]
+    Thinned(#[from] Thinned),
     #[error(
         "cannot tell which keys run {0} wrote: the history of that time has been thinned out (intermediate \
          versions were dropped)"
@@ -101,6 +101,17 @@ pub enum UndoError {
     ConcurrentStart,
     #[error("another process is continuing run {0}")]
     TakenOver(i64),
+}
+
+impl From<HistoryError> for UndoError {
+    fn from(error: HistoryError) -> Self {
+        match error {
+            HistoryError::Request(error) => Self::History(error),
+            HistoryError::Thinned(thinned) => Self::Thinned(thinned),
+            HistoryError::NoEndpoint => Self::NoEndpoint,
+            HistoryError::Task(error) => Self::Task(error),
+        }
+    }
 }
 
 /// Why a snapshot cannot be read. The caller names the file.

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use dolmen_client::{Client, Code, Error, Streaming, history, prefix_end};
+use dolmen_admin::history::{Filter, after, changes, each_known_key, require_no_gaps};
+use dolmen_client::{Client, Code, history};
 use dolmen_proto::mvccpb::KeyValue;
 use dolmen_types::marks::MARK_MILLIS;
 
@@ -27,22 +28,6 @@ pub(super) fn revision(revision: i64) -> history::Moment {
     history::Moment { revision, time: 0 }
 }
 
-/// A filter that the member applies to make its responses smaller. Members of older releases ignore it, so callers must
-/// still check what they receive.
-#[derive(Clone, Debug, Default)]
-pub struct Filter {
-    /// Only keys that contain these bytes.
-    pub key_contains: Bytes,
-    /// When reading changes, return only deletions.
-    pub deletions_only: bool,
-}
-
-/// The moment at which a member's history begins, including the older period in which intermediate versions were
-/// dropped.
-pub fn beginning(coverage: &history::CoverageResponse) -> history::Moment {
-    coverage.thinned_from.or(coverage.first).unwrap_or_default()
-}
-
 /// Whether a change was made before `time`, by the clock of the member that proposed it. Callers need this check
 /// because a response to "changes since `time`" starts with the revision that was current then, which may be much
 /// older.
@@ -55,41 +40,9 @@ pub(super) fn is_earlier(made: i64, time: i64) -> bool {
     made > 0 && time.saturating_sub(made) >= MARK_MILLIS as i64
 }
 
-/// Calls `visit` for every key of a range (start, end) as it was at a moment, in the order of keys, and returns that
-/// moment. The default moment is now.
-///
-/// # Errors
-/// The history does not reach back to the moment, or has dropped one of the values to save space; the user may not read
-/// the keys; the connection fails.
-pub async fn each_key(
-    client: &Client,
-    range: (Bytes, Bytes),
-    at: history::Moment,
-    visit: impl FnMut(KeyValue),
-) -> Result<history::Moment, UndoError> {
-    HistoryReader::each_key(client, range, at, visit).await
-}
-
-/// Streams the changes of a key range, and the gaps where the history has dropped versions. Falls back to the older,
-/// unfiltered call if the member does not implement filters.
-///
-/// # Errors
-/// The history does not reach back to the moment; no permission to read the keys; a connection error.
-pub async fn changes(
-    client: &Client,
-    request: history::ChangesRequest,
-    Filter { key_contains, deletions_only }: Filter,
-) -> Result<Streaming<history::ChangesResponse>, Error> {
-    let query = history::QueryChangesRequest { changes: Some(request.clone()), key_contains, deletions_only };
-    match client.history_query_changes(query).await {
-        Err(error) if error.code() == Code::Unimplemented => client.history_changes(request).await,
-        pages => pages,
-    }
-}
-
 /// Read access to past values of keys, either from a member or from data in memory.
 pub(super) trait HistoryReader {
-    /// Like [`each_key`], but does not fail if the history has dropped a key's value to save space. Such keys are
+    /// Like [`Self::each_key`], but does not fail if the history has dropped a key's value to save space. Such keys are
     /// returned as gaps instead of being visited.
     async fn each_known_key(
         &self,
@@ -108,7 +61,7 @@ pub(super) trait HistoryReader {
         visit: impl FnMut(history::Change),
     ) -> Result<bool, UndoError>;
 
-    /// See [`each_key`].
+    /// See [`dolmen_admin::history::each_key`].
     async fn each_key(
         &self,
         range: (Bytes, Bytes),
@@ -116,7 +69,8 @@ pub(super) trait HistoryReader {
         visit: impl FnMut(KeyValue),
     ) -> Result<history::Moment, UndoError> {
         let (at, gaps) = self.each_known_key(range, Filter::default(), at, visit).await?;
-        require_no_gaps(at, gaps).map(|()| at)
+        require_no_gaps(at, gaps)?;
+        Ok(at)
     }
 
     /// Calls `visit` for every change of a range, in revision order. Old updates may be missing, because the history
@@ -196,14 +150,6 @@ pub(super) fn ignore_unreadable(read: Result<(), UndoError>) -> Result<(), UndoE
     }
 }
 
-/// Fails if the history has dropped the value that any of the keys had at `at`.
-pub(super) fn require_no_gaps(at: history::Moment, mut gaps: Vec<history::Gap>) -> Result<(), UndoError> {
-    if gaps.is_empty() {
-        return Ok(());
-    }
-    Err(UndoError::Thinned { revision: at.revision, keys: gaps.len(), first: gaps.swap_remove(0) })
-}
-
 impl HistoryReader for Client {
     async fn each_last_key(
         &self,
@@ -225,25 +171,12 @@ impl HistoryReader for Client {
 
     async fn each_known_key(
         &self,
-        (key, range_end): (Bytes, Bytes),
-        Filter { key_contains, .. }: Filter,
-        mut at: history::Moment,
-        mut visit: impl FnMut(KeyValue),
+        range: Range,
+        filter: Filter,
+        at: history::Moment,
+        visit: impl FnMut(KeyValue),
     ) -> Result<(history::Moment, Vec<history::Gap>), UndoError> {
-        let request = history::RangeAtRequest { key, range_end, at: Some(at) };
-        let query = history::QueryKeysRequest { range: Some(request.clone()), key_contains };
-        let pages = match self.history_query_keys(query).await {
-            Err(error) if error.code() == Code::Unimplemented => self.history_range_at(request).await,
-            pages => pages,
-        };
-        let (mut pages, mut gaps) = (pages.map_err(UndoError::History)?, Vec::new());
-        while let Some(page) = pages.next().await {
-            let page = page.map_err(UndoError::History)?;
-            at = page.at.unwrap_or(at);
-            gaps.extend(page.gaps);
-            page.kvs.into_iter().for_each(&mut visit);
-        }
-        Ok((at, gaps))
+        each_known_key(self, range, filter, at, visit).await.map_err(UndoError::History)
     }
 
     async fn each_filtered_change(
@@ -288,17 +221,6 @@ pub(super) fn ranges_by_folder<'a>(keys: impl IntoIterator<Item = &'a Bytes>) ->
     });
     let shared = ranges.chunks(ranges.len().div_ceil(MAX_RANGES).max(1));
     shared.map(|some| (some[0].0.clone(), some[some.len() - 1].1.clone())).collect()
-}
-
-/// The start and end of the range of keys that begin with `prefix`.
-pub fn prefix_range(prefix: &[u8]) -> (Bytes, Bytes) {
-    let start = if prefix.is_empty() { &[0] } else { prefix };
-    (Bytes::copy_from_slice(start), prefix_end(prefix).into())
-}
-
-/// The end of a range whose last key is `key`.
-pub(crate) fn after(key: &[u8]) -> Bytes {
-    [key, &[0]].concat().into()
 }
 
 /// The parts of `ranges`, which have an end, that lie in `outer`.

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use dolmen_admin::history::{Filter, prefix_range};
 use dolmen_client::history::{ChangesRequest, Moment};
 use dolmen_client::{Client, Code, Delete, Error, Is, Put, compare, pb, text};
 use dolmen_proto::mvccpb::KeyValue;
@@ -21,7 +22,7 @@ use jiff::Timestamp;
 
 use super::created;
 use super::error::UndoError;
-use super::history::{Filter, HistoryReader, Range, prefix_range};
+use super::history::{HistoryReader, Range};
 use super::layout::{API_SERVICES, CREATED, Layout, NAMESPACES, PURGES, RUNS};
 use super::object::Object;
 use super::plan::{Plan, Planned, Step};

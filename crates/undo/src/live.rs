@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use dolmen_admin::history::{Filter, after, prefix_range};
 use dolmen_client::history::{Change, ChangesRequest, Gap, Moment};
 use dolmen_client::{Client, Code};
 use dolmen_kubernetes::is_encrypted;
 use dolmen_proto::mvccpb::KeyValue;
 
 use super::error::UndoError;
-use super::history::{self, Filter, HistoryReader, Range};
+use super::history::{self, HistoryReader, Range};
 use super::layout::{CLAIMS, Layout, NAMESPACES, SERVICES};
 use super::scope::Scope;
 
@@ -66,11 +67,9 @@ impl Resources {
                 continue;
             }
             if is_root || scope.namespaces.is_empty() {
-                ranges.push(history::prefix_range(folder));
+                ranges.push(prefix_range(folder));
             } else {
-                ranges.extend(
-                    scope.namespaces.iter().map(|name| history::prefix_range(&[folder, &name[..], b"/"].concat())),
-                );
+                ranges.extend(scope.namespaces.iter().map(|name| prefix_range(&[folder, &name[..], b"/"].concat())));
             }
         }
         ranges.extend(scope.container_keys().into_iter().map(|key| (key, Bytes::new())));
@@ -89,8 +88,8 @@ impl Resources {
                 }
                 found.add(layout, &kv);
                 start = match resource_folder(layout, &kv.key) {
-                    [] => history::after(&kv.key),
-                    folder => history::prefix_range(folder).1,
+                    [] => after(&kv.key),
+                    folder => prefix_range(folder).1,
                 };
             }
         }
@@ -132,9 +131,9 @@ impl<'a> Live<'a> {
         let mut only = Vec::new();
         for (folder, resource) in &resources.0 {
             if resource.is_local && namespaces.len() <= MAX_NAMESPACES && !(with_encrypted && resource.is_encrypted) {
-                only.extend(namespaces.iter().map(|name| history::prefix_range(&[folder, *name, b"/"].concat())));
+                only.extend(namespaces.iter().map(|name| prefix_range(&[folder, *name, b"/"].concat())));
             } else {
-                only.push(history::prefix_range(folder));
+                only.push(prefix_range(folder));
             }
         }
         only.sort();
@@ -216,7 +215,7 @@ pub(super) async fn read_until(
         if revision == 0 {
             revision = page.header.map_or(0, |header| header.revision);
         }
-        let next = page.kvs.last().filter(|_| page.more).map(|last| history::after(&last.key));
+        let next = page.kvs.last().filter(|_| page.more).map(|last| after(&last.key));
         let bytes: usize = page.kvs.iter().map(|kv| kv.value.len()).sum();
         limit = (PAGE_BYTES / (bytes / limit).max(1)).clamp(1, PAGE_KEYS);
         let flow = page.kvs.into_iter().try_for_each(&mut visit);

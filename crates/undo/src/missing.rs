@@ -9,6 +9,7 @@ pub(super) mod parts;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use dolmen_admin::history::after;
 use dolmen_client::Client;
 use dolmen_kubernetes::is_encrypted;
 use dolmen_proto::mvccpb::KeyValue;
@@ -17,7 +18,7 @@ pub use self::listing::{Listing, Loss, list};
 pub use self::origin::{Mismatch, mismatch};
 use super::error::UndoError;
 use super::finder;
-use super::history::{self, HistoryReader, Keys};
+use super::history::{HistoryReader, Keys};
 use super::layout::{Layout, NAMESPACES, SERVICES};
 use super::live::{FIRST_PAGE_KEYS, Live, PAGE_KEYS, resource_folder};
 use super::object::{Object, is_equivalent};
@@ -192,7 +193,7 @@ pub(super) async fn look_up<'a, T>(
         let alike = std::iter::from_fn(|| keys.next_if(|(key, _)| resource_folder(layout, key) == folder));
         let mut batch: BTreeMap<&[u8], T> = alike.take(batch_keys).collect();
         while let Some((&first, &last)) = batch.keys().next().zip(batch.keys().next_back()) {
-            let end = if first == last { Bytes::new() } else { history::after(last) };
+            let end = if first == last { Bytes::new() } else { after(last) };
             let get = client.get(first.to_vec()).range_end(end).revision(revision).keys_only(keys_only);
             let page = get.limit(limit as i64).await.map_err(UndoError::History)?;
             if revision == 0 {

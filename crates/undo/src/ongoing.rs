@@ -170,7 +170,7 @@ fn container_ranges(scope: &Scope) -> Vec<Range> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::undo::history::recorded::{Recorded, expect_ready};
+    use crate::history::recorded::{Recorded, expect_ready};
 
     const ACTIVE: Option<&str> = Some(r#"{"metadata":{"uid":"1"}}"#);
     const TERMINATING: Option<&str> = Some(r#"{"metadata":{"deletionTimestamp":"2026"},"status":{"conditions":[{}]}}"#);

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use dolmen_admin::history::prefix_range;
 use dolmen_client::history::{Change, ChangesRequest, Moment};
 use dolmen_client::{Client, Code};
 
@@ -117,8 +118,7 @@ async fn find(
     to: i64,
     limit: i64,
 ) -> Result<(Vec<Point>, Option<i64>), UndoError> {
-    let ((key, range_end), moment) =
-        (history::prefix_range(b""), |time: i64| Moment { revision: 0, time: time.max(1) });
+    let ((key, range_end), moment) = (prefix_range(b""), |time: i64| Moment { revision: 0, time: time.max(1) });
     let last = past.resolve(&key, moment(to)).await?.revision;
     let mut cut = (last > limit).then(|| last - limit + 1);
     if let Some(revision) = cut {

@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dolmen_admin::history::sources::HistorySource;
+use dolmen_admin::history::{Filter, beginning};
 use dolmen_client::history::{Change, ChangesRequest, CoverageResponse, Moment, Purge};
 use dolmen_client::{Client, Error, text};
 use dolmen_proto::mvccpb::KeyValue;
 
 use super::error::UndoError;
-use super::history::{Filter, HistoryReader, beginning};
+use super::history::HistoryReader;
 use super::journal;
-use super::sources::HistorySource;
 
 /// Interval for asking a member whether it is done.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

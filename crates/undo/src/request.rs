@@ -1,11 +1,11 @@
 //! What an undo is asked to do. These types are stored: see `docs/internals/formats/undo-journal.md`.
 
 use bytes::Bytes;
+use dolmen_admin::history::prefix_range;
 use dolmen_client::Client;
 use serde::{Deserialize, Serialize};
 
 use super::error::UndoError;
-use super::history::prefix_range;
 use super::layout::{DEFAULT_PREFIX, Layout, detect_prefix};
 use super::scope::Scope;
 
@@ -262,7 +262,7 @@ mod encoded_list {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
     #[derive(Serialize, Deserialize)]
-    struct Item(#[serde(with = "crate::undo::request::encoded")] Vec<u8>);
+    struct Item(#[serde(with = "crate::request::encoded")] Vec<u8>);
 
     pub fn serialize<S: Serializer>(list: &[Bytes], to: S) -> Result<S::Ok, S::Error> {
         to.collect_seq(list.iter().map(|bytes| Item(bytes.to_vec())))

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use dolmen_admin::history::Filter;
 use dolmen_types::KeyRange;
 
 use super::deletion::{Member, Members};
-use super::history::{Filter, Keys};
+use super::history::Keys;
 use super::layout::{CRDS, Layout, NAMESPACES, is_record};
 use super::rows;
 

@@ -371,13 +371,13 @@ fn revision(position: &Position) -> i64 {
 mod tests {
     use std::io::Write;
 
+    use dolmen_admin::history::prefix_range;
     use flate2::Compression;
     use flate2::write::{DeflateEncoder, GzEncoder};
 
     use super::*;
-    use crate::undo::history::prefix_range;
 
-    const SAVED: &[u8] = include_bytes!("../../../utl/tests/data/etcd-3.6.16-snapshot.db");
+    const SAVED: &[u8] = include_bytes!("../../utl/tests/data/etcd-3.6.16-snapshot.db");
 
     fn read(bytes: &[u8]) -> Result<(bool, Keys), SnapshotError> {
         let mut file = tempfile::NamedTempFile::new()?;

@@ -1,5 +1,5 @@
 //! etcdutl as a program of its own.
 
 fn main() -> std::process::ExitCode {
-    dolmen_utl::main(dolmen_cli::words::of_process())
+    dolmen_utl::main(&dolmen_utl::TOOL, dolmen_cli::words::of_process())
 }

@@ -37,7 +37,7 @@ pub(crate) fn explain_missing_database(path: &str, failure: Failure) -> Failure 
 
 /// Access that remains possible for other processes.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Lock {
+pub enum Lock {
     /// Others may read.
     Shared,
     /// No access for others.
@@ -47,7 +47,7 @@ pub(crate) enum Lock {
 /// Opens a database and locks it like bbolt, so that no server can write to it.
 ///
 /// `timeout_ns`: how long to wait for the lock; 0 for no limit. When it expires, the error is bbolt's `timeout`.
-pub(crate) fn open(path: &str, lock: Lock, timeout_ns: i64) -> Result<File, String> {
+pub fn open(path: &str, lock: Lock, timeout_ns: i64) -> Result<File, String> {
     let mut options = OpenOptions::new();
     options.read(true).write(lock == Lock::Exclusive);
     let file = options.open(path).map_err(|error| path_error("open", path, &error))?;

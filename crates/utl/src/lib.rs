@@ -7,7 +7,6 @@
 //! defrag            rewrites the database of a data directory without its free pages
 //! migrate           changes the storage version of a data directory
 //! export            creates an etcd data directory from a Dolmen one
-//! backup            lists, verifies and restores the backups of a repository
 //! bbolt             inspects a bbolt file: buckets, keys, pages
 //! ```
 //!
@@ -17,6 +16,9 @@
 //! * No command modifies the file it reads. Go's `hashkv` resumes the compaction of a database when one was interrupted.
 //! * Every command gives up after `--timeout` on a database that a server has locked; some of Go's wait forever.
 //! * Progress is shown on terminals only.
+//!
+//! Dolmen's own commands are in `crates/server`, which also adds their old spellings, such as `etcdutl backup`, to this
+//! table.
 
 #![forbid(unsafe_code)]
 // A command-line tool may open files and read the clock.
@@ -27,19 +29,16 @@ use std::process::ExitCode;
 use dolmen_cli::{Command, Flag, Help, Tool};
 
 mod bbolt;
-mod commands;
+pub mod commands;
 mod defrag;
-mod files;
+pub mod files;
 pub mod hashkv;
 pub mod keys;
-mod printer;
+pub mod printer;
 pub mod status;
 
-// `etcdctl` and the top-level commands have these as well.
-pub use commands::{
-    BRANCH, CHECK_REPO, COPY, DRILL, EXPORT, LS, PRUNE, RELEASE, RESCUE, RESTORE, SNAPSHOT_RESTORE, SNAPSHOT_STATUS,
-    TIMELINE, VERIFY, base_line, run_line,
-};
+// `etcdctl` has these as well.
+pub use commands::{SNAPSHOT_RESTORE, SNAPSHOT_STATUS};
 
 /// The root of etcdutl's command table; also used for help, completion and the reference pages.
 pub static ROOT: Command = Command {
@@ -56,10 +55,11 @@ pub static ROOT: Command = Command {
     ..Command::NEW
 };
 
-static TOOL: Tool = Tool { prefix_matching: true, help: Help::Usage, repeat_error: true, ..Tool::new(&ROOT) };
+/// The command line of etcdutl.
+pub static TOOL: Tool = Tool { prefix_matching: true, help: Help::Usage, repeat_error: true, ..Tool::new(&ROOT) };
 
-/// Runs one command line. `args`: the arguments after the program name.
-pub fn main(args: Vec<String>) -> ExitCode {
+/// Runs one command line with [`TOOL`], or an extension of it. `args`: the arguments after the program name.
+pub fn main(tool: &Tool, args: Vec<String>) -> ExitCode {
     // Only `bbolt` takes keys, which may be any bytes. Other commands take paths, which must be UTF-8.
     if !args.iter().any(|word| word == "bbolt")
         && let Err(error) = dolmen_cli::words::require_utf8(&args)
@@ -67,7 +67,7 @@ pub fn main(args: Vec<String>) -> ExitCode {
         dolmen_cli::complain(format!("Error: {error}\n"));
         return ExitCode::FAILURE;
     }
-    TOOL.main(args)
+    tool.main(args)
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use crate::status::Status;
 
 /// A value of `--write-out`. `protobuf` is rejected when printing, because these results have no protobuf messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Format {
+pub enum Format {
     Simple,
     Fields,
     Json,
@@ -21,7 +21,7 @@ impl Format {
     ///
     /// # Errors
     /// Exit code 4 for an unknown format.
-    pub(crate) fn of(call: &Call) -> Result<Self, Failure> {
+    pub fn of(call: &Call) -> Result<Self, Failure> {
         match call.text("write-out") {
             "simple" => Ok(Self::Simple),
             "fields" => Ok(Self::Fields),

@@ -1,10 +1,10 @@
 //! What a server is started with: the configuration file, the command line and the URLs in both.
 
 use dolmen_env::Rng;
+use dolmen_flags::values::Values;
+use dolmen_flags::{all, file};
 use dolmen_types::url::Url;
 
-use crate::flags::values::Values;
-use crate::flags::{all, file};
 use crate::mutate::mutate;
 use crate::{Reached, Target};
 

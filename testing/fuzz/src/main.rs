@@ -39,11 +39,6 @@ mod status;
 #[path = "../../../crates/api/src/request/validate.rs"]
 mod validate;
 
-/// And the server is a program: what it is started with is read by these.
-#[allow(dead_code)]
-#[path = "../../../crates/server/src/flags/mod.rs"]
-mod flags;
-
 use dolmen_env::Rng;
 
 /// Something that reads bytes.

@@ -18,9 +18,15 @@ const UNOPTIMIZED: &[&str] = &[
     "dolmen-bench",
     "dolmen-cli",
     "dolmen-client",
+    "dolmen-console",
     "dolmen-ctl",
+    "dolmen-doctor",
     "dolmen-e2e",
+    "dolmen-flags",
     "dolmen-harness",
+    "dolmen-host",
+    "dolmen-member",
+    "dolmen-undo",
     "dolmen-utl",
     "xtask",
 ];
@@ -73,7 +79,7 @@ fn with_settings(mut cargo: Command) -> Result<Command> {
     for package in listed.lines().filter_map(|line| line.split_whitespace().next()) {
         let level = u8::from(!UNOPTIMIZED.contains(&package));
         // The profiler's tests look up frames by file and line.
-        let debug = if package == "dolmen" { "line-tables-only" } else { "none" };
+        let debug = if matches!(package, "dolmen" | "dolmen-member") { "line-tables-only" } else { "none" };
         settings += &format!(
             "[profile.{PROFILE}.package.{package}]\n\
              opt-level = {level}\ndebug = \"{debug}\"\ndebug-assertions = true\noverflow-checks = true\n"

@@ -6,21 +6,10 @@ use std::process::Command;
 use crate::reference::Help;
 use crate::run::{self, Result};
 
-/// The commands that `dolmen --help` only mentions, and their summaries.
-const UNLISTED: [(&str, &str); 6] = [
-    ("top", "Show which keys fill the store"),
-    ("quota", "Limit the bytes and keys under a prefix"),
-    ("rewind", "Restore all keys to an earlier state"),
-    ("branch", "Start a copy of a cluster from an earlier state"),
-    ("grpc-proxy", "Forward gRPC calls to a cluster"),
-    ("gateway", "Forward TCP connections to a cluster"),
-];
-
 /// The file name and the text of each page.
 pub fn pages(binary: &Path) -> Result<Vec<(String, String)>> {
     let overview = help(binary, &[])?;
-    let mut commands = subcommands(&overview);
-    commands.extend(UNLISTED.map(|(name, summary)| (name.to_owned(), summary.to_owned())));
+    let commands = subcommands(&overview);
     let names: Vec<String> = commands.iter().map(|(name, _)| format!("dolmen-{name}")).collect();
     let mut pages = vec![page("dolmen", "etcd v3 in one binary", &sections(&overview, ".SH"), &names)];
     for ((command, summary), name) in commands.iter().zip(&names) {

@@ -91,3 +91,9 @@ fn permitted<T>(outcome: Result<T, Error>) -> Result<Option<T>, Error> {
         outcome => outcome.map(Some),
     }
 }
+
+/// Formats a lease id like etcd's tools: 16 hexadecimal digits, including the sign of a negative one, like Go's
+/// `%016x`.
+pub fn lease_id(id: i64) -> String {
+    if id < 0 { format!("-{:015x}", id.unsigned_abs()) } else { format!("{id:016x}") }
+}

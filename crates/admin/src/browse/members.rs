@@ -70,10 +70,7 @@ impl Members {
     pub fn longest_history(&self) -> Option<(&ReachableMember, &CoverageResponse)> {
         let with_history = self.reached().filter_map(|member| Some((member, member.coverage.as_ref()?)));
         with_history.max_by_key(|(member, coverage)| {
-            (
-                Reverse(crate::undo::history::beginning(coverage).revision),
-                member.status.leader == member.header().member_id,
-            )
+            (Reverse(crate::history::beginning(coverage).revision), member.status.leader == member.header().member_id)
         })
     }
 }

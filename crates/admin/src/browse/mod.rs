@@ -10,12 +10,13 @@ pub mod samples;
 pub mod search;
 pub mod transfer;
 pub mod tree;
+pub mod usage;
 pub mod versions;
 pub mod watchers;
 
 use dolmen_client::{Code, Error, pb};
 
-pub use crate::undo::history::prefix_range;
+pub use crate::history::prefix_range;
 
 /// Whether the call failed because the server is etcd, or a Dolmen release that predates the call.
 pub fn is_unimplemented(error: &Error) -> bool {

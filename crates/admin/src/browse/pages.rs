@@ -7,7 +7,7 @@ use dolmen_client::{Client, Code, Error, text};
 
 use super::access::Readable;
 use super::{is_unimplemented, revision_of};
-use crate::undo::history::after;
+use crate::history::after;
 
 /// For a compacted revision, the member scans its whole history on each call, so these pages are large: at most this
 /// many keys, and about this many bytes.

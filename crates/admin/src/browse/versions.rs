@@ -8,7 +8,7 @@ use dolmen_client::{Client, Error, text};
 
 use super::{is_unimplemented, prefix_range};
 use crate::authors::FieldManagers;
-use crate::undo::history::{self, Filter};
+use crate::history::{self, Filter};
 
 /// Maximum number of versions to return.
 const LIMIT: usize = 100;

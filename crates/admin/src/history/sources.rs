@@ -7,8 +7,7 @@ use dolmen_client::{Client, Code, Error, history, pb};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::error::UndoError;
-use super::history::beginning;
+use super::{HistoryError, beginning};
 
 /// How long to wait for other members after the first response.
 const GRACE: Duration = Duration::from_secs(1);
@@ -37,7 +36,7 @@ impl HistorySource {
 ///
 /// # Errors
 /// A task of this program has failed.
-pub async fn history_sources(client: &Client, timeout: Duration) -> Result<Vec<HistorySource>, UndoError> {
+pub async fn history_sources(client: &Client, timeout: Duration) -> Result<Vec<HistorySource>, HistoryError> {
     let mut requests = CoverageRequests::new(client, timeout);
     for endpoint in client.endpoints() {
         requests.ask(endpoint);
@@ -58,7 +57,7 @@ pub async fn history_sources(client: &Client, timeout: Duration) -> Result<Vec<H
 pub async fn history_source(
     client: &Client,
     timeout: Duration,
-) -> Result<(Client, history::CoverageResponse), UndoError> {
+) -> Result<(Client, history::CoverageResponse), HistoryError> {
     let mut requests = CoverageRequests::new(client, timeout);
     for endpoint in client.endpoints() {
         requests.ask(endpoint);
@@ -89,7 +88,7 @@ pub async fn history_source(
     }
     match best.map(|best| (best.client, best.coverage)) {
         Some((client, Ok(coverage))) => Ok((client, coverage)),
-        _ => Err(failed.map_or(UndoError::NoEndpoint, UndoError::History)),
+        _ => Err(failed.map_or(HistoryError::NoEndpoint, HistoryError::Request)),
     }
 }
 
@@ -97,10 +96,10 @@ pub async fn history_source(
 ///
 /// # Errors
 /// None responds.
-pub async fn has_history(client: &Client) -> Result<bool, UndoError> {
+pub async fn has_history(client: &Client) -> Result<bool, HistoryError> {
     match client.history_coverage().await {
         Err(error) if error.code() == Code::Unimplemented => Ok(false),
-        outcome => outcome.map(|_| true).map_err(UndoError::History),
+        outcome => outcome.map(|_| true).map_err(HistoryError::Request),
     }
 }
 
@@ -139,8 +138,8 @@ impl CoverageRequests {
         }
     }
 
-    async fn next(&mut self) -> Result<Option<HistorySource>, UndoError> {
-        self.answers.join_next().await.transpose().map_err(UndoError::Task)
+    async fn next(&mut self) -> Result<Option<HistorySource>, HistoryError> {
+        self.answers.join_next().await.transpose().map_err(HistoryError::Task)
     }
 
     /// Removes duplicates of members with several URLs or names, preferring those that responded.

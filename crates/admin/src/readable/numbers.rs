@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Number, Value};
 
-use crate::yaml;
+use crate::readable::yaml;
 
 /// The original text of each number in a value. Empty if the value was not stored as JSON: its numbers are then real
 /// values, not indices.

@@ -2,5 +2,4 @@
 
 pub mod compare;
 pub mod membership;
-pub mod record;
 pub mod report;

@@ -1,12 +1,12 @@
 //! Plans how a new cluster begins from a backup. Its state and ids follow from the arguments and the restored content alone:
 //! nothing is written to the repository, and no earlier restore has any influence.
 
+use dolmen_cli::redact::without_keys;
 use dolmen_datadir::{Counters, Report, RestoreOptions, Staged};
 use dolmen_machine::RESTORE_TOKEN;
 
 use crate::error::Error;
 use crate::format::token::{RESTORE_REQUEST, Token};
-use crate::redact::without_keys;
 use crate::repository::Progress;
 use crate::timelines::resolve::{Resolved, Wanted};
 use crate::timelines::site::Site;

@@ -1,9 +1,9 @@
 //! What a member reports about its timeline although its backups succeed.
 
+use dolmen_cli::redact::without_keys;
 use dolmen_cli::shell::Suggestion;
 use dolmen_machine::Origin;
 
-use crate::redact::without_keys;
 use crate::timelines::site::Site;
 use crate::timelines::standing::{Standing, Timeline};
 

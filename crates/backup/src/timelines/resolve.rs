@@ -2,11 +2,11 @@
 
 use dolmen_cli::humanize;
 use dolmen_cli::moment::Moment;
+use dolmen_cli::redact::without_keys;
 use dolmen_cli::shell::Suggestion;
 
 use crate::error::Error;
 use crate::format::token::{InvalidToken, Token};
-use crate::redact::without_keys;
 use crate::repository::Repository;
 use crate::repository::catalog::Point;
 use crate::time::rfc3339;

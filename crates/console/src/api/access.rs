@@ -8,8 +8,8 @@ use dolmen_types::KeyRange;
 use serde_json::{Value, json};
 
 use super::Outcome;
-use crate::console::session::Session;
-use crate::console::wire::raw;
+use crate::session::Session;
+use crate::wire::raw;
 
 pub async fn directory(session: &Session) -> Outcome {
     let client = session.quorum().await?;

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use dolmen_cli::shell::Suggestion;
 use dolmen_client::Client;
 use dolmen_client::history::{
     BackupBase, BackupDrillRequest, BackupListRequest, BackupNowRequest, BackupRepository, BackupStatusRequest,
@@ -13,9 +12,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::Outcome;
-use crate::console::session::{LONG_TIMEOUT, Session};
-use crate::console::wire::Problem;
-use crate::local::shadow;
+use crate::Settings;
+use crate::session::{LONG_TIMEOUT, Session};
+use crate::wire::Problem;
 
 /// Time limit for making, verifying or restoring a backup.
 const WORK_TIMEOUT: Duration = Duration::from_secs(30 * 60);
@@ -29,20 +28,20 @@ pub struct BackupParams {
     label: String,
 }
 
-pub async fn status(session: &Session) -> Outcome {
+pub async fn status(settings: &Settings, session: &Session) -> Outcome {
     let found = match session.client().await?.backup_status(BackupStatusRequest {}).await {
         Err(error) if error.message() == NO_REPOSITORY => Default::default(),
         found => found?,
     };
     Ok(json!({
-        "repositories": found.repositories.iter().map(repository).collect::<Value>(),
+        "repositories": found.repositories.iter().map(|it| repository(settings, it)).collect::<Value>(),
         "interval": found.interval,
         "schedule": found.schedule,
     }))
 }
 
-fn repository(it: &BackupRepository) -> Value {
-    let command = |words: &str| shadow::suggest(Suggestion::here(words)).flag("repo", &it.url).to_string();
+fn repository(settings: &Settings, it: &BackupRepository) -> Value {
+    let command = |words: &str| settings.suggest(words).flag("repo", &it.url).to_string();
     let archive_error = it.archive.as_ref().map(|archive| archive.error.as_str()).unwrap_or_default();
     let errors =
         [("Backup", &*it.error), ("Archive", archive_error), ("Drill", &it.drill_error), ("Damage", &it.damage)];

@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 
 use dolmen_admin::browse::members::{Members, ReachableMember};
 use dolmen_admin::browse::{is_unimplemented, samples};
-use dolmen_admin::{doctor, metrics};
+use dolmen_admin::metrics;
 use dolmen_cli::shell::Suggestion;
 use dolmen_client::history::{Moment, RecentRequest, RecentResponse};
 use dolmen_client::{Error, pb};
+use dolmen_doctor as doctor;
 use dolmen_types::hex_id;
 use jiff::Timestamp;
 use serde::Deserialize;
@@ -16,9 +17,9 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use super::Outcome;
-use crate::console::Settings;
-use crate::console::session::Session;
-use crate::console::wire::{Kind, Problem, raw};
+use crate::Settings;
+use crate::session::Session;
+use crate::wire::{Kind, Problem, raw};
 
 /// Time limit for a member's metrics, so that one that hangs does not stop the charts.
 const RECENT_TIMEOUT: Duration = Duration::from_millis(1500);

@@ -3,15 +3,16 @@
 use dolmen_admin::browse::edit::{self, EditError, Removal};
 use dolmen_admin::browse::leases;
 use dolmen_admin::browse::transfer::Import;
+use dolmen_admin::readable;
 use dolmen_cli::shell::Suggestion;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
 use super::Outcome;
-use crate::console::session::Session;
-use crate::console::wire::{Kind, Problem, Raw, Revision, raw};
-use crate::console::{Settings, values};
+use crate::Settings;
+use crate::session::Session;
+use crate::wire::{Kind, Problem, Raw, Revision, raw};
 
 /// Maximum bytes of a value in a suggested command.
 const SHORT_VALUE: usize = 200;
@@ -32,13 +33,13 @@ pub struct Write {
 
 pub async fn put_plan(session: &Session, Write { key, value, revision, reveal }: Write) -> Outcome {
     let current = session.quorum().await?.get(key.0.clone()).await?.kvs.pop().unwrap_or_default();
-    let is_secret = [&current.value, &value.0].iter().any(|value| values::is_secret(&key.0, value));
+    let is_secret = [&current.value, &value.0].iter().any(|value| readable::is_secret(&key.0, value));
     let command = Suggestion::here("etcdctl put").arg(&key.word());
     let command = if current.lease == 0 { command } else { command.switch("ignore-lease") };
     let is_short = !is_secret && value.0.len() <= SHORT_VALUE && !value.0.contains(&0);
     let is_masked = is_secret && !reveal;
     Ok(json!({
-        "lines": if is_masked { Vec::new() } else { values::diff(&current.value, &value.0, true) },
+        "lines": if is_masked { Vec::new() } else { readable::diff(&current.value, &value.0, true) },
         "masked": is_masked,
         "invalidJson": json_error(&current.value, &value.0),
         "equal": current.mod_revision != 0 && current.value == value.0,

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use dolmen_admin::authors;
 use dolmen_admin::browse::pages::Pages;
 use dolmen_admin::browse::{edit, leases, transfer, tree, versions};
+use dolmen_admin::{authors, readable};
 use dolmen_cli::shell::Suggestion;
 use dolmen_client::history::{Change, Child};
 use dolmen_client::mvccpb::KeyValue;
@@ -12,10 +12,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::Outcome;
-use crate::console::session::{Session, TIMEOUT};
-use crate::console::wire::{Problem, Raw, Revision, raw};
-use crate::console::{Settings, values};
-use crate::output::simple;
+use crate::session::{Session, TIMEOUT};
+use crate::wire::{Problem, Raw, Revision, raw};
+use crate::{Settings, values};
 
 /// A key or a prefix at a revision.
 #[derive(Default, Deserialize)]
@@ -32,8 +31,8 @@ pub struct KeyParams {
 }
 
 impl KeyParams {
-    async fn command(&self, session: &Session, words: &str) -> String {
-        let command = crate::local::shadow::suggest(Suggestion::here(words)).arg(&self.key.word());
+    async fn command(&self, settings: &Settings, session: &Session, words: &str) -> String {
+        let command = settings.suggest(words).arg(&self.key.word());
         match self.revision.0 {
             0 => command,
             revision if session.history().await.is_ok() => command.flag("at", &format!("rev:{revision}")),
@@ -45,7 +44,7 @@ impl KeyParams {
 
 /// A lease's id as etcdctl prints it; empty for none.
 pub(super) fn lease_id(id: i64) -> String {
-    if id == 0 { String::new() } else { simple::lease_id(id) }
+    if id == 0 { String::new() } else { dolmen_admin::browse::leases::lease_id(id) }
 }
 
 pub(super) fn child(child: &Child) -> Value {
@@ -53,14 +52,14 @@ pub(super) fn child(child: &Child) -> Value {
     json!({"key": raw(key), "folder": folder, "keys": keys, "moreKeys": more_keys, "size": value_size, "lease": lease_id(*lease)})
 }
 
-pub async fn children(session: &Session, params: KeyParams) -> Outcome {
+pub async fn children(settings: &Settings, session: &Session, params: KeyParams) -> Outcome {
     let (client, readable) = (session.client_at(params.revision.0).await?, session.readable().await);
     let mut pages = Pages { client: &client, readable: &readable, revision: params.revision.0 };
     let listing = tree::children(&mut pages, &params.key.0, &params.from.0).await?;
     Ok(json!({
         "children": listing.children.iter().map(child).collect::<Value>(),
         "next": listing.next.map(raw),
-        "command": params.command(session, "etcdctl get --prefix --keys-only").await,
+        "command": params.command(settings, session, "etcdctl get --prefix --keys-only").await,
     }))
 }
 
@@ -80,7 +79,8 @@ pub async fn key(settings: &Settings, session: &Session, params: KeyParams) -> O
         })
     });
     let is_kubernetes = edit::is_kubernetes(&settings.layout, &params.key.0);
-    let command = params.command(session, if is_kubernetes { "etcdctl get --decode" } else { "etcdctl get" }).await;
+    let command =
+        params.command(settings, session, if is_kubernetes { "etcdctl get --decode" } else { "etcdctl get" }).await;
     Ok(json!({"found": found, "command": command}))
 }
 
@@ -117,20 +117,20 @@ pub async fn versions(settings: &Settings, session: &Session, KeyParams { key, .
 pub async fn diff(session: &Session, KeyParams { key, revision, since, reveal, .. }: KeyParams) -> Outcome {
     let (old, new) = (read(session, &key, since).await?, read(session, &key, revision).await?);
     let (old, new) = (old.unwrap_or_default().value, new.unwrap_or_default().value);
-    let is_masked = !reveal && [&old, &new].iter().any(|value| values::is_secret(&key.0, value));
+    let is_masked = !reveal && [&old, &new].iter().any(|value| readable::is_secret(&key.0, value));
     let command = Suggestion::here("dolmen history").arg(&key.word()).flag("diff", &since.0.to_string());
     let command = if revision.0 > 0 { command.arg(&revision.0.to_string()) } else { command };
-    let lines = if is_masked { Vec::new() } else { values::diff(&old, &new, false) };
+    let lines = if is_masked { Vec::new() } else { readable::diff(&old, &new, false) };
     Ok(json!({"lines": lines, "masked": is_masked, "equal": old == new, "command": command.to_string()}))
 }
 
-pub async fn export(session: &Session, params: KeyParams) -> Outcome {
+pub async fn export(settings: &Settings, session: &Session, params: KeyParams) -> Outcome {
     let (client, readable) = (session.client_at(params.revision.0).await?, session.readable().await);
     let mut pages = Pages { client: &client, readable: &readable, revision: params.revision.0 };
-    let omit = |key: &[u8], value: &[u8]| !params.reveal && values::is_secret(key, value);
+    let omit = |key: &[u8], value: &[u8]| !params.reveal && readable::is_secret(key, value);
     let transfer::Export { text, keys, omitted } = transfer::export(&mut pages, &params.key.0, omit).await?;
     Ok(
-        json!({"text": text, "keys": keys, "omitted": omitted, "command": params.command(session, "etcdctl get --prefix -w json").await}),
+        json!({"text": text, "keys": keys, "omitted": omitted, "command": params.command(settings, session, "etcdctl get --prefix -w json").await}),
     )
 }
 

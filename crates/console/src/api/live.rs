@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use dolmen_admin::browse::pages::Pages;
 use dolmen_admin::browse::{prefix_range, search};
+use dolmen_admin::readable;
 use dolmen_client::history::{SearchMatch, SearchRequest, SearchResponse};
 use dolmen_client::mvccpb::event::EventType;
 use dolmen_client::{Watch, WatchError};
@@ -14,9 +15,8 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Outcome, Reply, keys};
-use crate::console::session::{LONG_TIMEOUT, Session};
-use crate::console::values;
-use crate::console::wire::{Kind, Problem, Raw, Revision, raw};
+use crate::session::{LONG_TIMEOUT, Session};
+use crate::wire::{Kind, Problem, Raw, Revision, raw};
 
 /// Changes are sent this often.
 const BATCH_TIME: Duration = Duration::from_millis(400);
@@ -64,7 +64,7 @@ pub fn search(session: Rc<Session>, query: Query) -> Reply {
         let mut pages = Pages { client: &client, readable: &session.readable().await, revision: revision.0 };
         let shown = |found: &SearchMatch| {
             let child = found.key.as_ref()?;
-            let is_masked = found.in_value && !reveal && values::is_secret(&child.key, b"");
+            let is_masked = found.in_value && !reveal && readable::is_secret(&child.key, b"");
             (!is_masked).then(|| json!({"child": keys::child(child), "inValue": found.in_value}))
         };
         let report = async |SearchResponse { header, matches, examined, next }| {

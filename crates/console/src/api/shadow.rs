@@ -4,7 +4,7 @@ use dolmen_admin::shadow::{membership, report};
 use serde_json::Value;
 
 use super::Outcome;
-use crate::console::session::{Session, TIMEOUT};
+use crate::session::{Session, TIMEOUT};
 
 /// `null` if no shadow answers at the console's endpoints.
 pub async fn report(session: &Session) -> Outcome {

@@ -1,6 +1,6 @@
 //! Space usage, by member and by group of keys.
 
-use dolmen_admin::browse::watchers;
+use dolmen_admin::browse::{usage, watchers};
 use dolmen_admin::metrics::{self, Metrics};
 use dolmen_cli::shell::Suggestion;
 use dolmen_client::Code;
@@ -13,9 +13,8 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use super::Outcome;
-use crate::commands::top;
-use crate::console::session::{LONG_TIMEOUT, Session, TIMEOUT};
-use crate::console::wire::{Problem, raw};
+use crate::session::{LONG_TIMEOUT, Session, TIMEOUT};
+use crate::wire::{Problem, raw};
 
 /// Maximum number of groups to send, the largest first.
 const MAX_GROUPS: usize = 100;
@@ -60,14 +59,14 @@ pub async fn groups(session: &Session, GroupsParams { by, depth }: GroupsParams)
     let (by, grouping) = match by.as_str() {
         "resource" => ("resource", Grouping::Resource),
         "namespace" => ("namespace", Grouping::Namespace),
-        other if other == "prefix" || !top::has_kubernetes(&client).await? => ("prefix", Grouping::Prefix),
+        other if other == "prefix" || !usage::has_kubernetes(&client).await? => ("prefix", Grouping::Prefix),
         _ => ("resource", Grouping::Resource),
     };
     let request = UsageRequest { by: grouping as i32, depth: depth.max(1).into() };
     let (mut usage, members) = (client.space_usage(request).await?, session.members().await?);
     let uncounted = watchers::add_other_members(&mut usage, request, &members, Some(LONG_TIMEOUT)).await;
     let groups = usage.groups.iter().take(MAX_GROUPS).map(|it| {
-        let rate = top::rate(it, usage.window);
+        let rate = usage::rate(it, usage.window);
         json!({
             "name": it.name, "prefix": raw(&it.prefix), "keys": it.keys, "bytes": it.bytes,
             "superseded": it.superseded_bytes, "rate": rate, "watchers": it.watchers,

@@ -3,21 +3,23 @@
 use bytes::Bytes;
 use dolmen_admin::authors::RevisionAuthors;
 use dolmen_admin::browse::{prefix_range, versions};
-use dolmen_admin::undo::deletion::{Deletion, Subject};
-use dolmen_admin::undo::{finder, history};
+use dolmen_admin::history::each_key;
 use dolmen_cli::moment::Moment;
 use dolmen_cli::shell::Suggestion;
 use dolmen_client::history::{self as pb, ActivityRequest};
 use dolmen_kubernetes::Layout;
+use dolmen_undo::deletion::{Deletion, Subject};
+use dolmen_undo::finder;
+use dolmen_undo::text::deletions;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::Outcome;
-use crate::console::Settings;
-use crate::console::session::{Session, TIMEOUT};
-use crate::console::wire::{Kind, Problem, Raw, raw};
+use crate::Settings;
+use crate::session::{Session, TIMEOUT};
+use crate::wire::{Kind, Problem, Raw, raw};
 
 /// Maximum number of deletions to send, the significant ones first.
 const MAX_DELETIONS: usize = 100;
@@ -50,7 +52,7 @@ pub async fn moment(session: &Session, MomentParams { text, zone }: MomentParams
         Moment::Time(time) => {
             let (client, readable) = (session.history().await?, session.readable().await.clip(&prefix_range(b"")));
             let key = readable.first().map_or(Bytes::from_static(&[0]), |(start, _)| start.clone());
-            history::each_key(&client, (key, Bytes::new()), pb::Moment { revision: 0, time }, drop).await?
+            each_key(&client, (key, Bytes::new()), pb::Moment { revision: 0, time }, drop).await?
         }
     };
     Ok(json!({"revision": at.revision.to_string(), "time": at.time}))
@@ -107,7 +109,7 @@ pub async fn deletions(settings: &Settings, session: &Session, Period { prefix, 
     let around = Timestamp::from_millisecond(from.midpoint(to) / 1000 * 1000).map(|time| time.to_string());
     let within = format!("{}s", to.saturating_sub(from) / 2000 + 1);
     let command = Suggestion::here("dolmen restore points").flag("at", &around.unwrap_or_default());
-    let (command, routine) = (command.flag("within", &within).to_string(), crate::undo::deletions::routine(&found));
+    let (command, routine) = (command.flag("within", &within).to_string(), deletions::routine(&found));
     Ok(json!({"deletions": all, "total": total, "routine": routine, "command": command}))
 }
 

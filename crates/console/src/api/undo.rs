@@ -2,27 +2,27 @@
 
 use std::time::Duration;
 
-use dolmen_admin::undo::driver::{Driver, Event};
-use dolmen_admin::undo::journal::Run;
-use dolmen_admin::undo::layout;
-use dolmen_admin::undo::plan::Action;
-use dolmen_admin::undo::proposal::Proposal;
-use dolmen_admin::undo::request::{EditFilter, Point, Restore, Selection, Source, Target, UndoRequest};
-use dolmen_admin::undo::rows::{self, Reason, Row};
 use dolmen_cli::shell;
 use dolmen_client::Code;
+use dolmen_undo::driver::{Driver, Event};
+use dolmen_undo::journal::Run;
+use dolmen_undo::layout;
+use dolmen_undo::plan::Action;
+use dolmen_undo::proposal::Proposal;
+use dolmen_undo::request::{EditFilter, Point, Restore, Selection, Source, Target, UndoRequest};
+use dolmen_undo::rows::{self, Reason, Row};
+use dolmen_undo::text::command::{command_line, command_of, continue_command, repeat_command};
+use dolmen_undo::text::plan as describe;
+use dolmen_undo::text::progress::{churn_warning, update_hint, volume_warnings};
+use dolmen_undo::text::report::Report;
+use dolmen_undo::text::rows::{diff, explain, named};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::Outcome;
-use crate::console::Settings;
-use crate::console::session::Session;
-use crate::console::wire::{Kind, Problem, Raw, Revision, raw};
-use crate::undo::command::{command_line, command_of, continue_command, repeat_command};
-use crate::undo::plan as describe;
-use crate::undo::progress::{churn_warning, update_hint, volume_warnings};
-use crate::undo::report::Report;
-use crate::undo::rows::{diff, explain, named};
+use crate::Settings;
+use crate::session::Session;
+use crate::wire::{Kind, Problem, Raw, Revision, raw};
 
 /// How long one call waits for Kubernetes to stop deleting; the page then asks again.
 const WAIT: Duration = Duration::from_secs(10);

@@ -1,12 +1,11 @@
 //! `alarm`: lists and clears the cluster's alarms.
 
-use dolmen_admin::check;
+use dolmen_admin::{check, hints};
 use dolmen_cli::{Call, Command, Failure, note};
 use dolmen_client::{Client, Error};
 use dolmen_proto::etcdserverpb as pb;
 
 use crate::connect::{self, Limit};
-use crate::hints;
 use crate::tool::CLUSTER_MAINTENANCE;
 
 /// The command `alarm`.

@@ -1,10 +1,10 @@
 //! `auth`: enables and disables authentication.
 
+use dolmen_admin::hints;
 use dolmen_cli::{Call, Command, Failure};
 use dolmen_client::{Client, Error};
 
 use crate::connect::{self, Limit};
-use crate::hints;
 use crate::output::say;
 use crate::tool::AUTHENTICATION;
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use dolmen_admin::hints;
 use dolmen_cli::progress::Bar;
 use dolmen_cli::{Call, Command, Failure, Flag, golang, print};
 use dolmen_client::{Client, Error, Put};
@@ -14,7 +15,6 @@ use tokio::sync::{Mutex, mpsc};
 
 use super::get::range;
 use crate::connect::{Options, block_on};
-use crate::hints;
 use crate::metrics;
 use crate::process::Stop;
 use crate::tool::UTILITY;

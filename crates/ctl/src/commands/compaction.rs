@@ -1,9 +1,9 @@
 //! `compaction`: drops the history up to a revision.
 
+use dolmen_admin::hints;
 use dolmen_cli::{Call, Command, Failure, Flag, golang};
 
 use crate::connect::{self, Limit};
-use crate::hints;
 use crate::output::say;
 use crate::tool::KV;
 

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use dolmen_admin::hints;
 use dolmen_cli::{Call, Command, Failure, Flag, complain, golang};
 use dolmen_client::Delete;
 
 use super::get::{range, range_end};
 use crate::connect::{self, Limit};
-use crate::hints;
 use crate::tool::KV;
 
 /// The command `del`.

@@ -1,10 +1,10 @@
 //! `downgrade`: prepares the cluster for members of an older release.
 
+use dolmen_admin::hints;
 use dolmen_cli::{Call, Command, Failure};
 use dolmen_proto::etcdserverpb::downgrade_request::DowngradeAction;
 
 use crate::connect::{self, Limit};
-use crate::hints;
 use crate::tool::CLUSTER_MAINTENANCE;
 
 /// The command `downgrade`.

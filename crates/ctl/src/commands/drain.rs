@@ -4,12 +4,12 @@
 use std::time::Instant;
 
 use dolmen_admin::cluster::drain::{DrainError, Drained, drain};
+use dolmen_admin::hints;
 use dolmen_cli::{Call, Command, Failure, escape, golang};
 
 use crate::commands::member::list_members;
 use crate::commands::move_leader::leader_failure;
 use crate::connect::{self, Options};
-use crate::hints;
 use crate::output::say;
 
 /// The command `member drain`.

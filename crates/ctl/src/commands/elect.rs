@@ -1,10 +1,10 @@
 //! `elect`: campaigns in an election and leads until a signal, or observes the leaders.
 
+use dolmen_admin::hints;
 use dolmen_cli::{Call, Command, Failure, Flag, words};
 use dolmen_client::{Election, Error, Observer, Session};
 
 use crate::connect::{self, Limit, Link};
-use crate::hints;
 use crate::process::Stop;
 use crate::tool::CONCURRENCY;
 

@@ -2,13 +2,13 @@
 
 use std::time::Instant;
 
+use dolmen_admin::hints;
 use dolmen_cli::{Call, Command, Failure, Flag, complain, golang, note};
 use dolmen_client::{Client, Config, Error, text};
 use dolmen_proto::etcdserverpb as pb;
 use tokio::task::JoinSet;
 
 use crate::connect::{self, Options};
-use crate::hints;
 use crate::output::cluster::{EndpointHash, EndpointHealth, EndpointStatus};
 use crate::tool::CLUSTER_MAINTENANCE;
 
@@ -188,7 +188,7 @@ pub(crate) fn at(options: &Options, endpoint: &str) -> Options {
 ///
 /// # Errors
 /// The members cannot be listed (always exit code 1).
-pub(crate) async fn endpoints(call: &Call, options: &Options) -> Result<Vec<String>, Failure> {
+pub async fn endpoints(call: &Call, options: &Options) -> Result<Vec<String>, Failure> {
     if !call.boolean("cluster") {
         return Ok(options.endpoints.clone());
     }

@@ -1,6 +1,7 @@
 //! `get`: reads a key or a range.
 
-use dolmen_admin::undo::history::each_key;
+use dolmen_admin::history::each_key;
+use dolmen_admin::{hints, readable};
 use dolmen_cli::{Call, Command, Failure, Flag, escape, golang, note};
 use dolmen_client::{Get, SortOrder, SortTarget};
 use dolmen_proto::etcdserverpb as pb;
@@ -8,13 +9,10 @@ use dolmen_types::KeyRange;
 use jiff::ZonedDateTime;
 
 use crate::connect::{self, Limit, Link};
-use crate::hints;
 use crate::output::{Format, Printer, simple, write_stdout};
 use crate::past;
-use crate::readable;
 use crate::text::prefix_end;
 use crate::tool::KV;
-use crate::undo;
 
 /// The command `get`.
 pub static COMMAND: Command = Command {
@@ -89,7 +87,7 @@ fn run_at(call: &Call, request: Get) -> Result<(), Failure> {
             }
         })
         .await
-        .map_err(undo::failure)?;
+        .map_err(past::failure)?;
         for purge in coverage.purges.into_iter().filter(|purge| purge.revision > at.revision) {
             let (first, purged) = (escape::name(&purge.key), KeyRange::parse(purge.key.clone(), purge.range_end));
             if keys.contains(&purge.key) || purged.contains(&wanted) {
@@ -266,7 +264,7 @@ pub(super) fn range_end(call: &Call, ends_itself: bool) -> Result<Option<Vec<u8>
 
 /// The range for a key and the flags; an empty range end means only the key. An empty key with `--prefix` or
 /// `--from-key` means all keys.
-pub(super) fn range(key: Vec<u8>, range_end: Option<Vec<u8>>, prefix: bool, from_key: bool) -> (Vec<u8>, Vec<u8>) {
+pub fn range(key: Vec<u8>, range_end: Option<Vec<u8>>, prefix: bool, from_key: bool) -> (Vec<u8>, Vec<u8>) {
     match (prefix || from_key, key.is_empty()) {
         (true, true) => (vec![0], vec![0]),
         (true, false) if prefix => {

@@ -1,11 +1,11 @@
 //! `lease`: grants, revokes, lists and renews leases.
 
+use dolmen_admin::browse::leases::lease_id;
+use dolmen_admin::hints;
 use dolmen_cli::{Call, Command, Failure, Flag, golang};
 use dolmen_client::Error;
 
 use crate::connect::{self, Limit};
-use crate::hints;
-use crate::output::simple::lease_id;
 use crate::output::{Format, say};
 use crate::text::lease_argument;
 use crate::tool::KV;

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
+use dolmen_admin::hints;
 use dolmen_cli::{Call, Command, Failure, Flag, words};
 use dolmen_client::{Error, Mutex, Session};
 
 use crate::connect::{self, Limit, Link};
-use crate::hints;
 use crate::process::{self, Stop};
 use crate::tool::CONCURRENCY;
 

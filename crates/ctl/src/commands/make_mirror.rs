@@ -9,15 +9,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use dolmen_admin::hints;
 use dolmen_cli::progress::Bar;
 use dolmen_cli::{Call, Command, Failure, Flag, print};
 use dolmen_client::{Client, Delete, Error, Put, Watch, WatchError};
 use dolmen_proto::etcdserverpb as pb;
-use dolmen_proto::mvccpb::{Event, event::EventType};
+use dolmen_proto::mvccpb::Event;
+use dolmen_proto::mvccpb::event::EventType;
 
 use super::get::range;
 use crate::connect::{self, Options, Secure, block_on, user};
-use crate::hints;
 use crate::output::Printer;
 use crate::tool::UTILITY;
 
@@ -89,7 +90,6 @@ fn destination_options(call: &Call, destination: &str) -> Result<Options, Failur
         auth: user(call.text("dest-user"), call.text("dest-password"), "Destination Password: ")?,
         // Not used for output.
         printer: Printer::new("simple", false)?,
-        local: None,
         etcd: None,
     })
 }

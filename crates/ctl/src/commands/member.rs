@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use dolmen_admin::hints;
 use dolmen_cli::{Call, Command, Failure, Flag, escape, golang};
 use dolmen_client::{Client, Error};
 use dolmen_proto::etcdserverpb as pb;
 
 use crate::commands::drain;
 use crate::connect::{self, Limit};
-use crate::hints;
 use crate::output::{Format, say};
 use crate::tool::CLUSTER_MAINTENANCE;
 

@@ -3,12 +3,12 @@
 use std::time::Instant;
 
 use dolmen_admin::cluster::leader::{self, LeaderError, most_caught_up, within};
+use dolmen_admin::hints;
 use dolmen_cli::{Call, Command, Failure, Flag};
 use dolmen_client::{Client, Error};
 
 use crate::commands::member::{MEMBER_LOOKUP_TIMEOUT, MemberArg, list_members, with_members};
 use crate::connect::{self, Options};
-use crate::hints;
 use crate::tool::CLUSTER_MAINTENANCE;
 
 /// The command `move-leader`.

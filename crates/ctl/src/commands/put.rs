@@ -2,11 +2,11 @@
 
 use std::io::Read;
 
+use dolmen_admin::hints;
 use dolmen_cli::{Call, Command, Failure, Flag, golang, stdio};
 use dolmen_client::Put;
 
 use crate::connect::{self, Limit};
-use crate::hints;
 use crate::tool::KV;
 
 /// The command `put`.

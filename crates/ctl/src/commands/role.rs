@@ -2,11 +2,11 @@
 //!
 //! None of these commands has a time limit.
 
+use dolmen_admin::hints;
 use dolmen_cli::{Call, Command, Failure, Flag, words};
 use dolmen_proto::authpb::{Permission, permission};
 
 use crate::connect::{self, Limit};
-use crate::hints;
 use crate::text::prefix_end;
 use crate::tool::AUTHENTICATION;
 

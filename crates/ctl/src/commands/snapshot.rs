@@ -9,16 +9,16 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use dolmen_cli::golang::io_text;
+use dolmen_admin::hints;
+use dolmen_cli::golang::{self, io_text};
 use dolmen_cli::progress::Bar;
 use dolmen_cli::zap::{Field, Level, Logger};
-use dolmen_cli::{Call, Command, Failure, golang, humanize, stdio, words};
+use dolmen_cli::{Call, Command, Failure, humanize, stdio, words};
 use dolmen_client::{Client, Error, Streaming};
 use dolmen_env::PacedWriter;
 use dolmen_proto::etcdserverpb as pb;
 
 use crate::connect::{self, Options};
-use crate::hints;
 use crate::output::say;
 use crate::tool::CLUSTER_MAINTENANCE;
 

@@ -14,13 +14,13 @@
 
 use std::io::{BufRead, BufReader, Read};
 
+use dolmen_admin::hints;
 use dolmen_cli::{Call, Command, Failure, Flag, golang, parse, print, stdio, words};
 use dolmen_client::{Is, compare};
 use dolmen_proto::etcdserverpb as pb;
 
 use super::{del, get, put};
 use crate::connect::{self, Limit};
-use crate::hints;
 use crate::text::split_words;
 use crate::tool::KV;
 

@@ -4,10 +4,10 @@
 
 use std::io::Read;
 
+use dolmen_admin::hints;
 use dolmen_cli::{Call, Command, Failure, Flag, print, stdio, words};
 
 use crate::connect::{self, Limit};
-use crate::hints;
 use crate::output::write_stdout;
 use crate::process::ask_password;
 use crate::tool::AUTHENTICATION;

@@ -118,7 +118,6 @@ impl<'a> Members<'a> {
     fn options(&self, endpoints: Vec<String>) -> Options {
         let s = self.settings;
         Options {
-            local: None,
             etcd: None,
             endpoints,
             dial_timeout: nanoseconds(s.dial_timeout),

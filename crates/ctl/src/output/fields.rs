@@ -2,12 +2,13 @@
 //!
 //! With `--hex`, the ids of clusters, members and leases are hexadecimal.
 
+use dolmen_admin::browse::leases::lease_id;
 use dolmen_cli::golang::quote_bytes as quote;
 use dolmen_proto::etcdserverpb as pb;
 use dolmen_proto::etcdserverpb::response_op::Response;
 use dolmen_proto::mvccpb::{Event, KeyValue};
 
-use super::simple::{lease_id, line};
+use super::simple::line;
 use super::{WatchView, event_type};
 
 /// The lines of a header. The revision is omitted if it is 0, as in responses about members.

@@ -5,6 +5,7 @@
 
 use std::io::Write as _;
 
+use dolmen_admin::browse::leases::lease_id;
 use dolmen_client::{KeyValueRef, KeyValues};
 use dolmen_proto::etcdserverpb as pb;
 use dolmen_proto::etcdserverpb::response_op::Response;
@@ -172,10 +173,4 @@ pub fn lease_leases(out: &mut Vec<u8>, r: &pb::LeaseLeasesResponse) {
     for lease in &r.leases {
         line!(out, "{}", lease_id(lease.id));
     }
-}
-
-/// Formats a lease id like etcd's tools: 16 hexadecimal digits, including the sign of a negative one, like Go's
-/// `%016x`.
-pub fn lease_id(id: i64) -> String {
-    if id < 0 { format!("-{:015x}", id.unsigned_abs()) } else { format!("{id:016x}") }
 }

@@ -3,8 +3,8 @@
 use dolmen_types::conditions::Kind;
 
 use super::{RECENT_SECONDS, age, check_cluster, check_members, count, duration, member_passes, percent, quote};
-use crate::doctor::observations::{Cluster, Member, Missing, Observed, Presence};
-use crate::doctor::report::Verdict;
+use crate::observations::{Cluster, Member, Missing, Observed, Presence};
+use crate::report::Verdict;
 
 const MIN_CLIENTS: f64 = 20.0;
 const UNBALANCED_SHARE: f64 = 0.9;

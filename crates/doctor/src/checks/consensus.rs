@@ -5,8 +5,8 @@ use dolmen_types::conditions::Kind;
 use super::machine::has_slow_syncs;
 use super::members::is_suspended;
 use super::{RECENT_SECONDS, age, check_cluster, check_members, count, duration, member_passes, quote};
-use crate::doctor::observations::{Cluster, Link, Member, Missing, Observed, Presence};
-use crate::doctor::report::Verdict;
+use crate::observations::{Cluster, Link, Member, Missing, Observed, Presence};
+use crate::report::Verdict;
 
 /// A member refuses requests when it is this many entries behind.
 pub const MAX_LAG: i64 = 5000;

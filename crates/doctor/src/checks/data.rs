@@ -6,8 +6,8 @@ use dolmen_types::conditions::Kind;
 
 use super::members::{CHOOSE_SIDE, split_brain};
 use super::{DAY, check_cluster, check_members, duration, member_passes};
-use crate::doctor::observations::{Cluster, Missing};
-use crate::doctor::report::Verdict;
+use crate::observations::{Cluster, Missing};
+use crate::report::Verdict;
 
 const REPLACE: &str = "Confirm that the other members are healthy and have a quorum. Stop the member and \
      copy its data directory: it may hold writes that they lack. Then remove the member, and add it again \

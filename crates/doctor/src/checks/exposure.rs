@@ -1,8 +1,8 @@
 //! Who can reach the members, and flags that must not stay set.
 
 use super::{check_members, member_passes};
-use crate::doctor::observations::{Cluster, Member, Missing, Observed, is_local, is_tls};
-use crate::doctor::report::Verdict;
+use crate::observations::{Cluster, Member, Missing, Observed, is_local, is_tls};
+use crate::report::Verdict;
 
 /// The listen URLs in `flag` that other machines can reach. If the member's flags are unknown, falls back to
 /// `advertised`, which can show that the port is exposed, but not that it is safe.

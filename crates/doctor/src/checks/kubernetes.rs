@@ -4,8 +4,8 @@ use dolmen_cli::escape;
 
 use super::space::pressure;
 use super::{check_cluster, percent, size};
-use crate::doctor::observations::{Cluster, Member, Missing, Observed, Secrets, Store};
-use crate::doctor::report::{Status, Verdict};
+use crate::observations::{Cluster, Member, Missing, Observed, Secrets, Store};
+use crate::report::{Status, Verdict};
 
 const MANY_EVENTS: i64 = 10_000;
 /// Doctor warns if one Kubernetes resource takes this fraction of the storage quota.

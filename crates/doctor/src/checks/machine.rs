@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use dolmen_types::conditions::Kind;
 
 use super::{RECENT_SECONDS, age, check_members, duration, member_passes, percent, quote, size};
-use crate::doctor::host::files::Volume;
-use crate::doctor::observations::{Cluster, Member, Missing, Observed};
-use crate::doctor::report::{Status, Verdict};
+use crate::host::files::Volume;
+use crate::observations::{Cluster, Member, Missing, Observed};
+use crate::report::{Status, Verdict};
 
 /// Thresholds for the 99th percentile of the fsync duration, in seconds.
 const SLOW_FSYNC: f64 = 0.010;

@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dolmen_admin::cluster::flags::{self, Membership};
+use dolmen_admin::shadow::membership::is_shadow;
 use dolmen_client::{Step, pb};
 use dolmen_types::conditions::{Condition, Kind, Reason};
 
 use super::consensus::{MAX_LAG, lag_of};
 use super::{check_cluster, check_members, count, host, member_passes, peers, quote};
-use crate::cluster::flags::{self, Membership};
-use crate::doctor::observations::{Cluster, Link, Member, Missing, Observed, PeerPort, Presence};
-use crate::doctor::report::{Status, Verdict};
-use crate::shadow::membership::is_shadow;
+use crate::observations::{Cluster, Link, Member, Missing, Observed, PeerPort, Presence};
+use crate::report::{Status, Verdict};
 
 /// Doctor warns from this number of unclean starts within an hour.
 const MIN_UNCLEAN_STARTS: u64 = 3;
@@ -341,7 +341,7 @@ pub fn quorum(cluster: &Cluster) -> Option<Verdict> {
                      they are stopped and stay stopped; then continue with a surviving member, which loses the \
                      writes that only the lost members had.",
                     )
-                    .command(cluster.ctl("cluster rescue").top_level())
+                    .command(cluster.ctl("rescue").top_level())
             }));
         }
         if with_presence(cluster, Presence::Unknown).any(|member| !member.is_learner) {

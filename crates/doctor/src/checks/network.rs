@@ -3,8 +3,8 @@
 use super::consensus::with_peers;
 use super::machine::has_slow_syncs;
 use super::{check_members, duration, member_passes};
-use crate::doctor::observations::{Cluster, Link, Member, Missing, Observed};
-use crate::doctor::report::Verdict;
+use crate::observations::{Cluster, Link, Member, Missing, Observed};
+use crate::report::Verdict;
 
 const DEFAULT_HEARTBEAT_MILLIS: f64 = 100.0;
 /// A read is late if it takes this many seconds more than two round trips.

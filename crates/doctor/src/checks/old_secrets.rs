@@ -1,8 +1,8 @@
 //! Finds unencrypted Secrets that remain in the history after encryption was enabled.
 
 use super::check_cluster;
-use crate::doctor::observations::{Cluster, Missing};
-use crate::doctor::report::Verdict;
+use crate::observations::{Cluster, Missing};
+use crate::report::Verdict;
 
 pub fn in_history(cluster: &Cluster) -> Option<Verdict> {
     let found = &cluster.store.as_ref()?.old_secrets;

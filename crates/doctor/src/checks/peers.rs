@@ -4,8 +4,8 @@ use dolmen_client::{Cause, ConnectionReason, Step};
 use dolmen_types::conditions::{CertificateFault, Condition, Kind, Reason};
 
 use super::{check_members, member_passes, quote, reach};
-use crate::doctor::observations::{Cluster, Contact, Link, Member, PeerPort, Presence};
-use crate::doctor::report::{Status, Verdict};
+use crate::observations::{Cluster, Contact, Link, Member, PeerPort, Presence};
+use crate::report::{Status, Verdict};
 
 pub const REJOIN: &str = "Confirm which side has your data, and stop the other: clients that reach it see other \
      keys. Save a snapshot of that side if it accepted writes. Then remove that member from the cluster, and add \

@@ -1,12 +1,12 @@
 //! Checks that the data can be recovered, from backups and with undo.
 
+use dolmen_admin::history::beginning;
 use dolmen_proto::dolmen::NO_REPOSITORY;
 use dolmen_proto::dolmen::v1::{BackupRepository, Moment};
 
 use super::{DAY, age, check_members, count, duration, member_passes};
-use crate::doctor::observations::{Cluster, Member, Missing};
-use crate::doctor::report::Verdict;
-use crate::undo::history::beginning;
+use crate::observations::{Cluster, Member, Missing};
+use crate::report::Verdict;
 
 /// Warning thresholds in seconds: how late a backup may be, how far the archive may lag, and how old the last test
 /// restore may be.

@@ -1,16 +1,17 @@
 //! Whether clients get through to the members. An endpoint that the user gave must work. An advertised URL need not
 //! work from this machine.
 
+use dolmen_admin::shadow::membership::is_shadow;
 use dolmen_cli::escape;
 use dolmen_client::{Cause, Certificate, ConnectionReason as Reason, Step, pb};
+use dolmen_host::address::{host, same_address};
 use dolmen_types::conditions::{CertificateFault, Kind};
 
 use super::host::{diagnosis, explains, log_hint};
 use super::machine::directories;
 use super::{DAY, age, duration, quote};
-use crate::doctor::observations::{Cluster, Contact, Member, Missing, Presence, host, is_tls, same_address};
-use crate::doctor::report::{Status, Verdict};
-use crate::shadow::membership::is_shadow;
+use crate::observations::{Cluster, Contact, Member, Missing, Presence, is_tls};
+use crate::report::{Status, Verdict};
 
 const EXPIRY_WARNING: f64 = 21.0 * DAY;
 const RENEW: &str = "Renew it (with kubeadm: `kubeadm certs renew all`), and restart any component that still fails.";

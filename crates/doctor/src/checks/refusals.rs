@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use dolmen_types::conditions::{Condition, Kind, Reason};
 
 use super::{age, check_members, member_passes, quote};
-use crate::doctor::observations::{Cluster, FailedCalls, Member, Observed};
-use crate::doctor::report::{Status, Verdict};
+use crate::observations::{Cluster, FailedCalls, Member, Observed};
+use crate::report::{Status, Verdict};
 
 /// Refusals count as frequent from this number and this rate per second. Every cluster has some expired tokens and
 /// mistyped passwords.

@@ -1,12 +1,12 @@
 //! The quota, and what fills it.
 
+use dolmen_admin::metrics::Series;
 use dolmen_cli::escape;
 use dolmen_types::conditions::{Kind, Reason};
 
 use super::{DAY, age, check_cluster, check_members, count, duration, member_passes, percent, quote, size};
-use crate::doctor::observations::{Cluster, Member, Missing, Observed};
-use crate::doctor::report::{Status, Verdict};
-use crate::metrics::Series;
+use crate::observations::{Cluster, Member, Missing, Observed};
+use crate::report::{Status, Verdict};
 
 const RESERVE_AVAILABLE: &str = "dolmen_quota_reserve_available";
 const HIGH_FILL: f64 = 0.8;

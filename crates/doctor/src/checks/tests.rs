@@ -3,17 +3,19 @@
 
 use std::sync::Arc;
 
+use dolmen_admin::metrics::Metrics;
 use dolmen_cli::shell::Suggestion;
 use dolmen_client::{Probe, pb};
+use dolmen_flags::FlagReview;
+use dolmen_host::Local;
 use dolmen_proto::dolmen::v1;
 use dolmen_types::conditions::{self, Kind, Reason};
 
 use super::*;
-use crate::doctor::host::LocalMember;
-use crate::doctor::observations::{Clock, Contact, Store, of_member};
-use crate::doctor::report::{Report, Status};
-use crate::doctor::{FlagReview, Local, Migration, migration};
-use crate::metrics::Metrics;
+use crate::host::LocalMember;
+use crate::observations::{Clock, Contact, Store, of_member};
+use crate::report::{Report, Status};
+use crate::{Migration, migration};
 
 /// In milliseconds. The members have run for ten days.
 const NOW: i64 = 1_000_000_000_000;
@@ -386,7 +388,7 @@ fn a_migration_is_refused_unless_its_conditions_are_confirmed() {
 #[test]
 fn a_shadow_may_differ_or_be_down_and_is_removed_before_a_migration() {
     let mut cluster = healthy();
-    (cluster.listed[2].name, cluster.listed[2].is_learner) = (crate::shadow::membership::name("a:1"), true);
+    (cluster.listed[2].name, cluster.listed[2].is_learner) = (dolmen_admin::shadow::membership::name("a:1"), true);
     let shadow = status(&mut cluster, 2);
     (shadow.version, shadow.db_size_quota) = ("3.7.99".into(), -1);
     let judged = |cluster: &Cluster, check| findings(cluster).iter().find(|it| it.check == check).unwrap().status;
@@ -512,7 +514,7 @@ fn advice_is_safe_and_claims_no_more_than_is_known() {
         ),
         (full_disk, "fail data.alarms", "Free some space", ""),
         (|c| isolate(c, Reason::Timeout), "fail members.quorum", "may still accept writes", ""),
-        (|c| isolate(c, Reason::Refused), "fail members.quorum", "first confirm", "ctl cluster rescue"),
+        (|c| isolate(c, Reason::Refused), "fail members.quorum", "first confirm", "ctl rescue"),
         (both_alarms, "fail data.alarms", "CORRUPT", ""),
         (no_status, "unknown data.alarms", "", ""),
         (
@@ -570,7 +572,7 @@ fn a_command_for_one_member_discovers_no_others() {
 
 #[test]
 fn the_reference_lists_every_check() {
-    let page = include_str!("../../../../../docs/reference/doctor.md");
+    let page = include_str!("../../../../docs/reference/doctor.md");
     let listed: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next()).collect();
     let mut listed: Vec<&str> =
         listed.into_iter().filter(|name| name.contains('.') && !name.starts_with("migration.")).collect();

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use dolmen_admin::metrics::{self, Metrics};
 use tokio::time::Instant;
 
 use super::{CALL_TIMEOUT, Session, all};
-use crate::doctor::observations::{FailedCalls, Member, Missing, Observed, server_id};
-use crate::metrics::{self, Metrics};
+use crate::observations::{FailedCalls, Member, Missing, Observed, server_id};
 
 const WINDOW: Duration = Duration::from_secs(3);
 /// The time before doctor's deadline that is set aside for reading the metrics a second time.

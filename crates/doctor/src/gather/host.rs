@@ -4,17 +4,18 @@
 use std::path::Path;
 use std::time::Duration;
 
+use dolmen_admin::metrics::Metrics;
 use dolmen_client::{Config, Page, Tls, get_page, probe_with_cause};
+use dolmen_host::address::address;
+use dolmen_host::{Local, host_root};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{CALL_TIMEOUT, TOTAL_TIMEOUT, all};
-use crate::doctor::host::data::ListedMember;
-use crate::doctor::host::runs::Logs;
-use crate::doctor::host::setup::{Local, host_root};
-use crate::doctor::host::{LocalMember, firewall};
-use crate::doctor::observations::{Connections, Contact, Missing, Observed, Peer, address, is_tls};
-use crate::metrics::Metrics;
+use crate::host::data::ListedMember;
+use crate::host::runs::Logs;
+use crate::host::{LocalMember, firewall};
+use crate::observations::{Connections, Contact, Missing, Observed, Peer, is_tls};
 
 /// Timeouts for examining the machine, for an HTTP request, and for each probe that diagnoses a failed request.
 const FILES_TIMEOUT: Duration = Duration::from_millis(4500);

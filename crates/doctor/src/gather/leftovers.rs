@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use dolmen_admin::leftovers::may_be_leftover;
+use dolmen_admin::v2::{self, V2Api};
+
 use super::{CALL_TIMEOUT, Session, all};
-use crate::doctor::observations::{Member, Observed};
-use crate::leftovers::may_be_leftover;
-use crate::v2::{self, V2Api};
+use crate::observations::{Member, Observed};
 
 pub async fn users(session: &Session, members: &[Member]) -> Vec<String> {
     // `Describe` succeeds only for root, so the following calls will not be denied.

@@ -4,15 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dolmen_client::{Client, Page, get_page, text};
+use dolmen_host::Local;
 use dolmen_proto::dolmen::v1;
 use dolmen_types::conditions::{HEALTH_KEY, Kind, Report};
 use tokio::time::Instant;
 
 use super::{CALL_TIMEOUT, QUORUM_TIMEOUT, Session, now};
-use crate::doctor::Local;
-use crate::doctor::observations::{
-    Clock, Contact, Identity, Member, Missing, Observed, is_from_dolmen, of_member, server_id,
-};
+use crate::observations::{Clock, Contact, Identity, Member, Missing, Observed, is_from_dolmen, of_member, server_id};
 
 const MAX_PAGE_BYTES: usize = 1 << 20;
 /// Time limit for a write: longer than a member takes to report a stalled sync.

@@ -14,19 +14,18 @@ mod store;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dolmen_admin::cluster::conditions;
+use dolmen_admin::metrics::{self, FetchError};
 use dolmen_cli::shell::Suggestion;
 use dolmen_client::{Cause, Client, Code, Config, probe_with_cause};
+use dolmen_host::address::{address, host, same_address};
 use dolmen_types::conditions::Report;
 use dolmen_types::url::Parts;
 use tokio::time::Instant;
 
 use super::Options;
-use super::observations::{
-    Cluster, Contact, Identity, Missing, Observed, address, host, is_local, is_tls, same_address,
-};
+use super::observations::{Cluster, Contact, Identity, Missing, Observed, is_local, is_tls};
 use super::report::without_credentials;
-use crate::cluster::conditions;
-use crate::metrics::{self, FetchError};
 
 /// Time limit for collecting all observations. Doctor must finish within ten seconds, and needs the remainder for
 /// starting and printing.

@@ -3,7 +3,7 @@
 use dolmen_client::{get_page, probe_with_cause};
 
 use super::{CALL_TIMEOUT, MAX_ADVERTISED, RespondingMember, Session, all, is_local_to_member};
-use crate::doctor::observations::{Cluster, Contact, Missing, PeerPort, is_from_dolmen, is_tls};
+use crate::observations::{Cluster, Contact, Missing, PeerPort, is_from_dolmen, is_tls};
 
 const MAX_LIST_BYTES: usize = 1 << 20;
 

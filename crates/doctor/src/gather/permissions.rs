@@ -1,11 +1,11 @@
 //! Which keys doctor's user may read. Operators alert on denied calls, so doctor asks before it reads.
 
 use bytes::Bytes;
+use dolmen_admin::browse::access::Readable;
 use dolmen_client::{Client, Config, prefix_end};
 
 use super::{CALL_TIMEOUT, Session};
-use crate::browse::access::Readable;
-use crate::doctor::observations::{Contact, Missing};
+use crate::observations::{Contact, Missing};
 
 /// Gives sessions that skip the reads which a member is known to deny.
 pub struct Permissions {

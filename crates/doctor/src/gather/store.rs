@@ -10,8 +10,8 @@ use tokio::time::Instant;
 
 use super::permissions::Permissions;
 use super::{CALL_TIMEOUT, QUORUM_TIMEOUT, RespondingMember, Session, TOTAL_TIMEOUT, all};
-use crate::doctor::Migration;
-use crate::doctor::observations::{Changes, Member, Missing, Observed, Secrets, Store, of_member};
+use crate::Migration;
+use crate::observations::{Changes, Member, Missing, Observed, Secrets, Store, of_member};
 
 const SAMPLED_SECRETS: i64 = 5;
 /// How much of the latest history is read.

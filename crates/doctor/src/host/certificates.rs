@@ -1,17 +1,17 @@
-//! Verifies certificate files as the other side of a connection would.
+//! The member's TLS files: whether they can be loaded, and whether the other side of a connection would accept them.
 
 use std::io::ErrorKind;
 use std::path::Path;
-use std::sync::Arc;
 
 use dolmen_client::{Certificate, Tls};
-use dolmen_tls::{Allowed, Pem, ServerVerifier, Trust, certificate_fault};
+use dolmen_host::Local;
+use dolmen_host::address::host;
+use dolmen_host::certificates::{certificates_in, server_fault};
+use dolmen_host::files::tail;
+use dolmen_tls::Pem;
 use dolmen_types::conditions::CertificateFault;
-use rustls::client::danger::ServerCertVerifier;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 
-use super::setup::Local;
-use crate::doctor::observations::{host, is_tls};
+use crate::observations::is_tls;
 
 /// The TLS files of the member's client port or peer port.
 pub struct Credentials {
@@ -70,31 +70,8 @@ fn unusable(tls: &Tls) -> Option<(&'static str, String)> {
         }
     }
     let (certificate, key) = tls.cert_file.as_ref().zip(tls.key_file.as_ref())?;
-    if Pem::parse(super::log::tail(key).ok()?.as_bytes()).private_key().is_err() {
+    if Pem::parse(tail(key).ok()?.as_bytes()).private_key().is_err() {
         return Some(("key-file", "is given as a key, but holds no unencrypted private key".to_owned()));
     }
     Some(("key-file", format!("is not the key of {} ({})", certificate.display(), tls.check().err()?)))
-}
-
-fn chain(file: &Path) -> Vec<CertificateDer<'static>> {
-    Pem::parse(super::log::tail(file).unwrap_or_default().as_bytes()).certificates().unwrap_or_default()
-}
-
-/// The certificates in a PEM file; empty if the file cannot be read.
-pub fn certificates_in(file: &Path) -> Vec<Certificate> {
-    chain(file).iter().filter_map(|der| Certificate::parse(der)).collect()
-}
-
-fn server_fault(file: &Path, authorities: &Path, host: &str) -> Option<CertificateFault> {
-    let (presented, trusted) = (chain(file), Some(chain(authorities)).filter(|trusted| !trusted.is_empty())?);
-    let (own, intermediates) = presented.split_first()?;
-    let verifier = ServerVerifier::new(Trust::lenient(trusted), &Arc::new(dolmen_tls::provider()), Allowed::All);
-    let name = ServerName::try_from(host).ok()?;
-    certificate_fault(&verifier.verify_server_cert(own, intermediates, &name, &[], UnixTime::now()).err()?)
-}
-
-/// Whether a client that trusts `authorities` accepts the certificate in `file` at `endpoint`.
-pub fn is_accepted(file: &Path, authorities: &Path, endpoint: &str) -> bool {
-    [file, authorities].iter().all(|it| !chain(it).is_empty())
-        && server_fault(file, authorities, host(endpoint)).is_none()
 }

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use dolmen_bolt::{BoltReader, Error};
+use dolmen_host::processes::{Holder, Process};
+use dolmen_host::{Local, host_root};
 use serde::Deserialize;
 
 use super::files::{entries, modified};
-use super::processes::{Holder, Process};
-use super::setup::{Local, host_root};
 
 /// A larger database is not fully checked for corruption: only its first pages and its membership are read.
 const MAX_CHECKED_BYTES: u64 = 128 << 20;

@@ -4,9 +4,8 @@ use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use dolmen_host::{Local, host_root};
 use rustix::fs::{IFlags, StatVfsMountFlags};
-
-use super::setup::{Local, host_root};
 
 /// The most entries that are read of one directory.
 const MAX_ENTRIES: usize = 2000;

@@ -3,7 +3,8 @@
 
 use std::process::Command;
 
-use super::setup::{host_root, socket_address};
+use dolmen_host::host_root;
+use dolmen_host::setup::socket_address;
 
 const MAX_RULES: usize = 10_000;
 

@@ -1,15 +1,15 @@
 //! What the kubelet and the container runtime have recorded about the static pod `etcd`.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
+use dolmen_host::files::tail;
+use dolmen_host::processes::Process;
+use dolmen_host::{Local, host_root};
 use serde_json::Value;
 
 use super::files::{entries, modified};
-use super::log::{Run, tail};
-use super::processes::Process;
-use super::setup::{Local, host_root};
+use super::log::Run;
 use super::systemd;
 
 pub const POD_LOGS: &str = "/var/log/pods";

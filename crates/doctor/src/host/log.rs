@@ -2,14 +2,9 @@
 //! keeps only the message, the error and a few known fields, because others can hold keys and the command line.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
-use std::path::Path;
 
 use serde_json::Value;
 
-/// How much of the end of a file is read.
-const TAIL_BYTES: u64 = 1 << 20;
 /// The fields of a structured log line whose values are appended to its message.
 const DETAILS: [&str; 6] =
     ["error", "panic", "environment-variable", "path", "current-server-version", "determined-cluster-version"];
@@ -236,15 +231,6 @@ impl Run {
         repeated.truncate(MAX_REPEATED);
         repeated
     }
-}
-
-/// The whole lines at the end of a file.
-pub fn tail(path: &Path) -> io::Result<String> {
-    let (mut file, mut bytes) = (File::open(path)?, Vec::new());
-    let start = file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(TAIL_BYTES)))?;
-    file.take(TAIL_BYTES).read_to_end(&mut bytes)?;
-    let text = String::from_utf8_lossy(&bytes);
-    Ok(text.split_once('\n').filter(|_| start > 0).map_or(&*text, |(_, whole)| whole).to_owned())
 }
 
 #[cfg(test)]

@@ -7,10 +7,7 @@ pub mod files;
 pub mod firewall;
 pub mod kubelet;
 pub mod log;
-pub mod processes;
 pub mod runs;
-pub mod setup;
-pub mod sockets;
 pub mod systemd;
 mod wal;
 
@@ -21,17 +18,17 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use dolmen_client::Certificate;
+use dolmen_host::address::same_address;
+use dolmen_host::certificates::certificates_in;
+use dolmen_host::processes::{Process, member_arguments};
+use dolmen_host::sockets::{self, Port};
+use dolmen_host::{Local, Supervisor, UnitState, host_root};
 
-use self::certificates::{Credentials, certificates_in};
+use self::certificates::Credentials;
 use self::data::{Data, ListedMember};
 use self::files::{InaccessibleFile, User, Volume};
 use self::kubelet::Kubelet;
-use self::processes::{Process, member_arguments};
 use self::runs::Logs;
-use self::setup::{Local, Supervisor, host_root};
-use self::sockets::Port;
-use self::systemd::UnitState;
-use super::observations::same_address;
 
 const CERTIFICATE_FLAGS: [&str; 5] =
     ["cert-file", "trusted-ca-file", "peer-cert-file", "peer-client-cert-file", "peer-trusted-ca-file"];

@@ -2,9 +2,11 @@
 
 use std::path::PathBuf;
 
+use dolmen_host::files::tail;
+use dolmen_host::{Local, Supervisor, host_root};
+
 use super::files::User;
-use super::log::{Run, tail};
-use super::setup::{Local, Supervisor, host_root};
+use super::log::Run;
 use super::{kubelet, systemd};
 
 #[derive(Default)]

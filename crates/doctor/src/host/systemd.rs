@@ -1,59 +1,20 @@
-//! What systemd knows of a service: its state, and the journal of its last runs.
+//! Reads the last runs of a service from systemd's journal.
 
-use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
 use std::process::Command;
 
+use dolmen_host::host_root;
+use dolmen_host::systemd::output;
 use serde_json::Value;
 
 use super::log::{Level, Record, Run};
-use super::setup::host_root;
 
-const PROPERTIES: &str = "LoadState,LoadError,ActiveState,SubState,UnitFileState,Result,MainPID,ExecMainStatus,\
-    NRestarts,NeedDaemonReload,MemoryMax,MemoryLimit,ConditionResult,ConditionTimestampMonotonic,\
-    Requires";
 const JOURNAL_FIELDS: &str = "MESSAGE,PRIORITY,UNIT,INVOCATION_ID,_SYSTEMD_UNIT,_SYSTEMD_INVOCATION_ID,_TRANSPORT";
 /// How many journal lines are read at first, and how many if those may contain only the stack traces that Go prints
 /// after some errors.
 const JOURNAL_LINES: [usize; 2] = [600, 4000];
 /// systemd's messages about failures have this priority or a more urgent one.
 const NOTICE: u8 = 5;
-
-/// The properties of a service. There are none where systemd does not run.
-#[derive(Default)]
-pub struct UnitState(pub(crate) BTreeMap<String, String>);
-
-impl UnitState {
-    /// `name`: without `.service`.
-    pub fn of(name: &str) -> UnitState {
-        if !host_root().is_empty() || !Path::new("/run/systemd/system").exists() {
-            return UnitState::default();
-        }
-        let text = output(Command::new("systemctl").args(["show", "-p", PROPERTIES, "--", &format!("{name}.service")]));
-        let properties = text.iter().flat_map(|text| text.lines()).filter_map(|line| line.split_once('='));
-        UnitState(properties.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
-    }
-
-    /// Empty if it is not known.
-    pub fn get(&self, property: &str) -> &str {
-        self.0.get(property).map_or("", String::as_str)
-    }
-
-    /// `None` for zero and infinity.
-    pub fn number(&self, property: &str) -> Option<u64> {
-        self.get(property).parse().ok().filter(|number| ![0, u64::MAX].contains(number))
-    }
-}
-
-fn output(command: &mut Command) -> io::Result<String> {
-    let output = command.output();
-    let output = output.map_err(|error| io::Error::other(format!("{}: {error}", command.get_program().display())))?;
-    if output.stdout.is_empty() && !output.stderr.is_empty() {
-        return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim()));
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-}
 
 /// The last runs of a service that runs as `user`, the oldest first.
 pub fn runs(name: &str, user: u32) -> io::Result<Vec<Run>> {

@@ -3,11 +3,11 @@
 use std::net::IpAddr;
 use std::path::Path;
 
-use dolmen_admin::doctor::{Local, certificates_in, is_accepted};
-use dolmen_ctl::local::{Cluster, Connection};
 use dolmen_types::url::Url;
 
 use super::settings::Settings;
+use crate::certificates::{certificates_in, is_accepted};
+use crate::{Cluster, Connection, Local};
 
 /// The client certificates of etcdadm, kubeadm and k0s, relative to the directory of the CA certificate.
 const INSTALLED_CLIENTS: [&str; 3] = ["etcdctl-etcd-client", "healthcheck-client", "../apiserver-etcd-client"];

@@ -4,12 +4,12 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use dolmen_admin::doctor::{Local, Process, Supervisor, UnitState, is_listened_on, member_arguments};
-use dolmen_ctl::local::Cluster;
-
 use super::connection::cluster_of;
 use super::settings::{Start, Variable};
 use super::{Host, is_trusted};
+use crate::processes::{Process, member_arguments};
+use crate::sockets::is_listened_on;
+use crate::{Cluster, Local, Supervisor, UnitState};
 
 const DEFAULT_PORT: u16 = 2379;
 

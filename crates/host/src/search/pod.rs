@@ -2,15 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
-use dolmen_admin::doctor::{ApiServer, HttpProbe, Local, Pod, Supervisor};
 use dolmen_client::Tls;
-use dolmen_ctl::local::{Cluster, Connection};
+use dolmen_flags::manifest::{self, Invocation, Probe};
 
 use super::connection::cluster_of;
 use super::settings::{Start, Variable, is_path};
 use super::unit::file_name;
 use super::{Found, Host, usable};
-use crate::flags::manifest::{self, Invocation, Probe};
+use crate::{ApiServer, Cluster, Connection, HttpProbe, Local, Pod, Supervisor};
 
 pub const ETCD: &str = "/etc/kubernetes/manifests/etcd.yaml";
 pub const API_SERVER: &str = "/etc/kubernetes/manifests/kube-apiserver.yaml";

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use dolmen_admin::doctor::Local;
+use dolmen_flags::file;
+use dolmen_flags::old::{Replacement, find_old};
 
 use super::Host;
-use crate::flags::old::{Replacement, find_old};
-use crate::flags::{self, file};
+use crate::Local;
 
 /// Flags by name, without dashes.
 pub type Settings = BTreeMap<String, String>;
@@ -141,7 +141,7 @@ fn successor(name: &str, value: &str) -> Option<String> {
         Some(Replacement::Flag(flag)) => Some(format!("--{flag}")),
         Some(Replacement::Gate(gate)) => Some(format!("--feature-gates={gate}={value}")),
         Some(Replacement::Gone(..)) => None,
-        None if name.ends_with("ca-file") && flags::find(name).is_none() => {
+        None if name.ends_with("ca-file") && dolmen_flags::find(name).is_none() => {
             Some(format!("--{}trusted-ca-file", if name.starts_with("peer") { "peer-" } else { "" }))
         }
         None => intended_flag(name).map(|flag| format!("--{flag}")),
@@ -150,7 +150,7 @@ fn successor(name: &str, value: &str) -> Option<String> {
 
 /// The flag of which `name` seems to be a misspelling.
 pub fn intended_flag(name: &str) -> Option<&'static str> {
-    let (distance, nearest) = flags::all().map(|flag| (difference(name, flag.name), flag.name)).min()?;
+    let (distance, nearest) = dolmen_flags::all().map(|flag| (difference(name, flag.name), flag.name)).min()?;
     (1..=MAX_TYPO).contains(&distance).then_some(nearest)
 }
 
@@ -164,7 +164,7 @@ fn difference(one: &str, other: &str) -> usize {
 
 pub fn of_config_file(path: &str) -> Result<Settings, String> {
     let values = file::parse(&file::text(path)?).map_err(|why| format!("{path}: {why}"))?;
-    let changed = flags::all().filter(|flag| values.text(flag.name) != flag.default);
+    let changed = dolmen_flags::all().filter(|flag| values.text(flag.name) != flag.default);
     Ok(changed.map(|flag| (flag.name.to_owned(), values.text(flag.name).to_owned())).collect())
 }
 

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use dolmen_admin::doctor::{Mistake, Unit};
+use dolmen_flags::file;
 
 use super::settings::{Start, Variable};
 use super::{Host, is_trusted};
-use crate::flags::file;
+use crate::{Mistake, Unit};
 
 /// Directories of unit files, by precedence: the first one that contains a file wins.
 const UNIT_DIRS: [&str; 6] = [
@@ -167,7 +167,7 @@ fn script_command(path: &str) -> Option<Vec<String>> {
     let text = file::text(path).ok().filter(|text| text.starts_with("#!"))?.replace("\\\n", "");
     let lines = text.lines().filter(|line| !line.contains('$'));
     let mut commands = lines.map(|line| words(line.trim_start().trim_start_matches("exec ")));
-    commands.rfind(|command| command.len() > 1 && dolmen_admin::doctor::member_arguments(command).is_some())
+    commands.rfind(|command| command.len() > 1 && crate::processes::member_arguments(command).is_some())
 }
 
 /// `$NAME` as a word gives any number of words, and `${NAME}` a part of one.

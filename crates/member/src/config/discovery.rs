@@ -4,8 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use dolmen_client::Tls;
-
-use crate::flags::values::Values;
+use dolmen_flags::values::Values;
 
 /// How to look up the members.
 #[derive(Clone, Debug)]

@@ -6,7 +6,6 @@ pub mod compaction;
 pub mod data_dir;
 pub mod discovery;
 mod gates;
-pub mod local;
 mod machine;
 pub mod restore;
 pub mod review;
@@ -23,6 +22,7 @@ use std::time::Duration;
 
 use dolmen_api::SignedTokens;
 use dolmen_dial::urls::{RESOLVE_TIMEOUT, compare_within};
+use dolmen_flags::values::Values;
 use dolmen_net::{TlsInfo, TlsVersion};
 use dolmen_types::url::Url;
 
@@ -32,7 +32,6 @@ use self::gates::Gates;
 pub use self::machine::machine_config;
 use self::restore::RestoreFrom;
 use self::statefulset::StatefulSet;
-use crate::flags::values::Values;
 use crate::logging::LogConfig;
 use crate::logging::files::Rotation;
 
@@ -576,7 +575,7 @@ fn client_tls(values: &Values) -> Result<TlsInfo, String> {
         trusted_ca_file: optional_path(values, "trusted-ca-file"),
         client_cert_auth: values.boolean("client-cert-auth"),
         crl_file: optional_path(values, "client-crl-file"),
-        allowed_cns: values.common_names(crate::flags::CLIENT_ALLOWED_CN.name),
+        allowed_cns: values.common_names(dolmen_flags::CLIENT_ALLOWED_CN.name),
         allowed_hostnames: values.list("client-cert-allowed-hostname"),
         min_version,
         max_version,
@@ -670,7 +669,7 @@ mod tests {
     fn recipients_in_the_backup_section_apply_to_every_repository() {
         let key = "age12y3lz5nt3pdvn45jesweqkqgx6zx8249feavunmqucwk75ulh44ql8jz3c";
         let urls = |value: &str| {
-            let values = crate::flags::file::parse(&format!("backup:\n  repo: [/a, /b]\n  encrypt-to: {value}"))?;
+            let values = dolmen_flags::file::parse(&format!("backup:\n  repo: [/a, /b]\n  encrypt-to: {value}"))?;
             Config::new(&values).map(|config| config.backup.expect("two repositories").urls)
         };
         assert_eq!(urls(key).expect("fine"), [format!("/a?encrypt-to={key}"), format!("/b?encrypt-to={key}")]);

@@ -1,13 +1,13 @@
 //! Tells `doctor --migration` whether the server would start with an etcd member's manifest or configuration file.
 
-use dolmen_backup::without_keys;
-use dolmen_ctl::commands::doctor::FlagReview;
+use dolmen_cli::redact::without_keys;
+use dolmen_flags::FlagReview;
+use dolmen_flags::manifest::{self, Invocation};
+use dolmen_flags::values::{FlagError, Values};
 use dolmen_net::{Port, TlsInfo};
 use dolmen_types::error_chain;
 
 use super::Config;
-use crate::flags::manifest::{self, Invocation};
-use crate::flags::values::{FlagError, Values};
 
 /// Variables that etcd ignores and Dolmen reads.
 const OWN_VARIABLES: [&str; 2] = ["ETCD_BACKUP_", "ETCD_HISTORY_"];
@@ -20,14 +20,14 @@ pub fn file(path: &str) -> Result<FlagReview, String> {
     let mut review = FlagReview { file: path.to_owned(), ..FlagReview::default() };
     let values = match manifest::read(path)? {
         Some(invocation) => of_manifest(invocation, &mut review),
-        None => crate::flags::file::read(path),
+        None => dolmen_flags::file::read(path),
     };
     let refusal = match values {
         Ok(values) => {
             review.notes.extend(values.remarks().iter().map(|remark| without_keys(remark)));
             // Reading a file always sets `advertise-client-urls`, so that flag does not show that the file has
             // settings.
-            let mut flags = crate::flags::all().filter(|flag| flag.name != "advertise-client-urls");
+            let mut flags = dolmen_flags::all().filter(|flag| flag.name != "advertise-client-urls");
             if review.unchecked.is_empty() && !flags.any(|flag| values.is_given(flag.name)) {
                 review.unchecked.push("it has none of a member's settings: is it the right file?".to_owned());
             }

@@ -3,10 +3,10 @@
 use std::fmt;
 use std::time::Duration;
 
+use dolmen_flags::values::Values;
 use dolmen_types::url::Url;
 
 use super::Config;
-use crate::flags::values::Values;
 
 /// The file that holds a shadow's report, and marks its data directory.
 pub const REPORT_FILE: &str = "shadow-report";
@@ -111,7 +111,7 @@ impl Settings {
         }
         for (name, value) in defaults {
             if !values.is_given(name) && !value.is_empty() {
-                values.give(crate::flags::find(name).expect("these are flags of the server"), value);
+                values.give(dolmen_flags::find(name).expect("these are flags of the server"), value);
             }
         }
         let mut config = Config::new(&values)?;

@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use dolmen_flags::values::Values;
 use dolmen_net::TlsInfo;
 use dolmen_statefulset::{MAX_PODS, Ordinal};
 use dolmen_types::url::Url;
 
 use super::nanos;
-use crate::flags::values::Values;
 
 /// The subdirectory of the data directory for a pod's own files, as opposed to the member's data.
 pub const FOLDER: &str = "statefulset";
@@ -181,8 +181,9 @@ fn peer_urls(template: &str) -> Result<Vec<Url>, String> {
 
 #[cfg(test)]
 mod tests {
+    use dolmen_flags::values::Values;
+
     use crate::config::Config;
-    use crate::flags::values::Values;
 
     fn config(more: &[&str]) -> Result<Config, String> {
         let base = [

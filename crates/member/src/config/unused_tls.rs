@@ -49,8 +49,9 @@ fn unused(who: &str, info: &TlsInfo, auto_tls: bool, urls: &[Url]) -> Vec<String
 
 #[cfg(test)]
 mod tests {
+    use dolmen_flags::values::Values;
+
     use super::*;
-    use crate::flags::values::Values;
 
     #[test]
     fn each_unused_setting_gets_a_warning() {

@@ -6,8 +6,7 @@ use std::path::Path;
 
 use dolmen_admin::leftovers::is_leftover;
 use dolmen_auth::{MAX_PASSWORD_BYTES, ROOT};
-
-use crate::flags::values::Values;
+use dolmen_flags::values::Values;
 
 /// The ending of the file that limits a user to a prefix.
 const PREFIX: &str = ".prefix";

@@ -133,7 +133,7 @@ impl Sink {
             Item::Dropped(count) => {
                 let message = "dropped log lines while this log output was blocked".to_owned();
                 let fields = Fields { message, rest: Map::from_iter([("lines".to_owned(), count.into())]) };
-                (Level::WARN, format(Level::WARN, format!("dolmen/logging.rs:{}", line!()), fields))
+                (Level::WARN, format(Level::WARN, format!("dolmen_member/logging.rs:{}", line!()), fields))
             }
         };
         // There is nowhere to report that the log cannot be written.

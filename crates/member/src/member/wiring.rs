@@ -10,23 +10,18 @@ use dolmen_node::{Bootstrap, Handle, Layout, StartOptions};
 use dolmen_transport::{PeerClient, Transport};
 
 use crate::config::{Config, machine_config};
-use crate::logging;
 use crate::member::host::Host;
 use crate::member::network_metrics;
 use crate::peers::DIAL_TIMEOUT;
 use crate::peers::to_leader::ToLeader;
 use crate::ports::{ConnectionLimits, TlsConfigs, shown};
 use crate::process::memory::MEMORY;
-use crate::profiler;
-use crate::services::agreement;
-use crate::services::archive;
 use crate::services::backup::{self, Backups};
-use crate::services::certificates;
-use crate::services::timeline;
 use crate::services::traces::Traces;
+use crate::services::{agreement, archive, certificates, timeline};
 use crate::shadow::Shadow;
 use crate::startup::bootstrap::Identity;
-use crate::version;
+use crate::{logging, profiler, version};
 
 /// The configuration of the node. Draws a new random seed with each call.
 pub fn node_config(config: &Config, identity: &Identity) -> dolmen_node::Config {

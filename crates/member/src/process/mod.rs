@@ -4,8 +4,6 @@ pub mod cgroup;
 pub mod disk;
 pub mod failure;
 pub mod memory;
-#[cfg(all(target_arch = "x86_64", any(target_env = "musl", test)))]
-mod musl_mem;
 pub mod shutdown;
 pub mod storage;
 pub mod systemd;

@@ -191,7 +191,7 @@ pub fn profile() -> std::io::Result<Vec<u8>> {
         // The innermost frames belong to the allocator.
         let own = |(name, file, _): &Frame| {
             let name = name.rsplit("::").next().unwrap_or_default();
-            let allocator = file.ends_with("profiler/heap.rs") || file.ends_with("server/src/process/memory.rs");
+            let allocator = file.ends_with("profiler/heap.rs") || file.ends_with("member/src/process/memory.rs");
             allocator && matches!(name, "allocated" | "alloc" | "alloc_zeroed" | "realloc")
         };
         let own = frames.iter().rposition(own).map_or(0, |last| last + 1);

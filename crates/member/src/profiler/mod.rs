@@ -5,8 +5,6 @@
 
 mod format;
 pub mod heap;
-#[cfg(all(target_env = "musl", target_arch = "x86_64"))]
-mod musl;
 mod threads;
 
 use std::pin::Pin;

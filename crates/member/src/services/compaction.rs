@@ -7,8 +7,7 @@
 
 use std::time::{Duration, Instant};
 
-use dolmen_api::db_size;
-use dolmen_api::status;
+use dolmen_api::{db_size, status};
 use dolmen_cli::golang::format_duration;
 use dolmen_cli::humanize;
 use dolmen_node::{ApplyError, RequestError};

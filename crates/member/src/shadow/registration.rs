@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use dolmen_admin::shadow::record::{Record, Registration};
+use dolmen_host::shadow_record::{Record, Registration};
 use dolmen_types::url::{Scheme, Url};
 
 use crate::config::Config;

@@ -10,8 +10,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use dolmen_backup::{Error, LastGood, Recovery, Site, Summary, Token, Wanted, place, without_keys};
+use dolmen_backup::{Error, LastGood, Recovery, Site, Summary, Token, Wanted, place};
 use dolmen_cli::moment;
+use dolmen_cli::redact::without_keys;
 use dolmen_datadir::{RestoreOptions, Staged, is_import_pending};
 use dolmen_env::{Disk, RealDisk};
 use dolmen_net::ClientTls;

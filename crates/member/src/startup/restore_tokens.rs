@@ -2,9 +2,11 @@
 //! only wait for each other; their tokens say how to restore all of them alike.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
-use dolmen_backup::{Token, without_keys};
-use dolmen_cli::shell::Suggestion;
+use dolmen_backup::Token;
+use dolmen_cli::redact::without_keys;
+use dolmen_cli::shell::{self, Suggestion};
 use dolmen_transport::PeerClient;
 use dolmen_types::ClusterId;
 
@@ -74,7 +76,9 @@ impl Restored<'_> {
         let configured = config.restore_from.as_ref().map(|from| &from.url);
         let configured = configured.or_else(|| config.backup.as_ref()?.urls.first());
         let needs_key = configured.is_some_and(|url| url.contains("encrypt-to=") && !url.contains("identity="));
-        Suggestion::here("dolmen restore")
+        // There may be no `dolmen` beside a link. The link's path may be one in a container, so only its name counts.
+        let is_link = Path::new(&shell::started_as()).ends_with("etcd");
+        Suggestion::elsewhere(if is_link { "etcdutl restore" } else { "dolmen restore" })
             .arg(token)
             .flag("repo", &configured.map_or("REPOSITORY".into(), |url| without_keys(url)))
             .flag("identity", if needs_key { "KEY_FILE" } else { "" })

@@ -1,5 +1,4 @@
-//! `branch`: creates a scratch copy of a cluster's keys as of any point in time, for "what if" questions. Go's tool has
-//! no such command.
+//! `branch`: creates a scratch copy of a cluster's keys as of any point in time, for "what if" questions.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,22 +10,19 @@ use dolmen_cli::shell::Suggestion;
 use dolmen_cli::{Args, Call, Command, Failure, Flag, escape, print};
 use dolmen_datadir::{BranchError, BranchOptions, Branched, RestoreOptions, branch, new_token};
 use dolmen_env::RealClock;
+use dolmen_utl::commands::datadir::with_causes;
 use jiff::ZonedDateTime;
 
-use super::backup::{IDENTITY, TIMELINE, open_selected, print_state_notes};
-use super::datadir::with_causes;
-use super::failed;
-use super::recover::{prepare, restore_written, write_database};
+use super::backup::repository::{IDENTITY, TIMELINE, open_selected, print_state_notes};
+use super::restore::{prepare, restore_written, write_database};
 
 /// `branch`
 pub static COMMAND: Command = Command {
     usage: "branch",
-    short: "Creates a test copy of a member or a backup at an earlier time",
+    short: "Start a copy of a cluster from an earlier state",
     long: "Creates a test copy of a member or a backup at an earlier time.\n\n\
            The copy is a separate single-member cluster. It shares unchanged files with the original, and neither affects the other.\n\
            If the original is running, its writes of the last second may be missing.",
-    // Listed separately in the help, so that the main list of commands matches etcdutl's.
-    hidden: true,
     flags: &[
         Flag::text("data-dir", "", "Path to the data directory of a Dolmen member").dir(),
         Flag::text("repo", "", "Directory or URL of a backup repository, instead of --data-dir"),
@@ -54,7 +50,7 @@ fn run(call: &Call) -> Result<(), Failure> {
     let (revision, time) = match (call.text("data-dir"), call.text("repo")) {
         (data_dir, "") if !data_dir.is_empty() => {
             let options = BranchOptions { data_dir: data_dir.into(), at: of_member(at), to: to.into() };
-            let branched = branch_with_retry(&options).map_err(|error| failed(with_causes(&error)))?;
+            let branched = branch_with_retry(&options).map_err(|error| Failure::error(with_causes(&error)))?;
             (branched.revision, branched.time)
         }
         ("", repo) if !repo.is_empty() => of_backup(call, at, to)?,

@@ -4,28 +4,27 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::Stdio;
 
+use dolmen_admin::hints;
 use dolmen_cli::{Args, Call, Command, Failure, Flag, note};
 use dolmen_client::Config;
+use dolmen_console::{Console, Entry, Hosts, Sessions, Settings};
+use dolmen_ctl::output::write_stdout;
+use dolmen_ctl::process::{self, Stop};
 use dolmen_kubernetes::Layout;
 use dolmen_net::{Port, TlsInfo};
 use tokio::net::TcpListener;
 use tokio::task::LocalSet;
 
 use super::undo::ETCD_PREFIX;
-use crate::connect::{self, Options};
-use crate::console::{self, Console, Entry, Hosts, Sessions, Settings};
-use crate::output::write_stdout;
-use crate::process::{self, Stop};
+use crate::connect::{self, Choice, Options};
 
 /// The command `console`.
 pub static COMMAND: Command = Command {
     usage: "console [options]",
-    short: "Opens a web console for the cluster",
+    short: "Open a web console for a cluster",
     long: "Opens a web console for the cluster: health, keys, history, undo, space, backups and access.\n\n\
            It listens on loopback, uses this command's endpoints and credentials, and prints a link that works once.\n\
            With --listen it serves a team instead: over TLS, and each visitor logs in as an etcd user.\n",
-    // Listed separately in the help, so that the main list of commands matches etcdctl's.
-    hidden: true,
     flags: &[
         Flag::boolean("write", "Allow changes: edits, imports, undo, backups and drills"),
         Flag::text("cluster-name", "", "Name of the cluster in the header and title (default: the first endpoint)"),
@@ -50,13 +49,13 @@ fn run(call: &Call) -> Result<(), Failure> {
     let is_team = tls.is_some();
     let tls = tls.map(|tls| tls.server(Port::Client).map_err(Failure::bad_args)).transpose()?;
     connect::block_on(LocalSet::new().run_until(async {
-        let options = Options::read(call).await?;
+        let Choice { options, local, shadow_flags } = connect::choose(call).await?;
         let config = options.config()?;
         let config = Config { max_recv_bytes: config.max_recv_bytes.min(MAX_RESPONSE), ..config };
         let etcd = options.etcd.as_deref().map(Options::config).transpose()?;
         let name = cluster_name(call, etcd.as_ref().unwrap_or(&config)).to_owned();
-        let entry = if is_team { team(&options, config)? } else { Entry::Code(config) };
-        let sessions = Sessions::new(entry).await.map_err(|error| crate::hints::failure_with(2, &error, ""))?;
+        let entry = if is_team { team(&options, local.is_some(), config)? } else { Entry::Code(config) };
+        let sessions = Sessions::new(entry).await.map_err(|error| hints::failure_with(2, &error, ""))?;
         let listener = TcpListener::bind(address).await;
         let listener = listener.map_err(|error| Failure::error(format!("cannot listen on {address}: {error}")))?;
         let port = listener.local_addr()?.port();
@@ -64,10 +63,9 @@ fn run(call: &Call) -> Result<(), Failure> {
         let link = hosts.link(port);
         let etcd_prefix = call.text("etcd-prefix").to_owned();
         // Users of a shared console must not be able to read this machine's logs.
-        let cluster = options.etcd.map_or(options.local, |etcd| etcd.local);
-        let local = cluster.filter(|_| !is_team).and_then(|cluster| cluster.member);
+        let local = local.filter(|_| !is_team).and_then(|cluster| cluster.member);
         let layout = Layout::of(&etcd_prefix);
-        let settings = Settings { name, write: call.boolean("write"), layout, etcd_prefix, local, etcd };
+        let settings = Settings { name, write: call.boolean("write"), layout, etcd_prefix, local, etcd, shadow_flags };
         let mut stop = Stop::new()?;
         let mode = if settings.write { "Changes are allowed" } else { "Read-only; --write allows changes" };
         let console = Console::new(settings, hosts, sessions);
@@ -87,7 +85,7 @@ fn run(call: &Call) -> Result<(), Failure> {
             }
         };
         tokio::select! {
-            () = console::serve(console.clone(), listener, tls) => {}
+            () = dolmen_console::serve(console.clone(), listener, tls) => {}
             () = print_links => {}
             () = stop.wait() => {}
         }
@@ -95,7 +93,7 @@ fn run(call: &Call) -> Result<(), Failure> {
             note("waiting for a change to finish; press Ctrl-C again to interrupt it");
             tokio::select! {
                 () = console.until_written() => {}
-                () = stop.wait() => return Err(Failure::interrupted("a change was interrupted").hint(crate::undo::list_hint())),
+                () = stop.wait() => return Err(Failure::interrupted("a change was interrupted").hint(super::undo::errors::list_hint())),
             }
         }
         Ok(())
@@ -135,8 +133,8 @@ fn listening(call: &Call) -> Result<(SocketAddr, Option<TlsInfo>), Failure> {
     Ok((listen.parse().map_err(invalid)?, Some(tls)))
 }
 
-fn team(options: &Options, config: Config) -> Result<Entry, Failure> {
-    if options.local.is_some() && !options.secure.cert.is_empty() {
+fn team(options: &Options, is_local: bool, config: Config) -> Result<Entry, Failure> {
+    if is_local && !options.secure.cert.is_empty() {
         return Err(Failure::bad_args("--listen cannot use this machine's client certificate")
             .hint("give --endpoints and --cacert for a port that needs no client certificate; or leave out --listen, and use ssh -L"));
     }

@@ -1,29 +1,26 @@
-//! `doctor`: prints what is wrong with a cluster. etcdctl has no such command.
+//! `doctor`: prints what is wrong with a cluster.
 
 use std::fs::{File, OpenOptions};
 use std::io::ErrorKind;
 use std::os::unix::fs::OpenOptionsExt;
-use std::sync::OnceLock;
 
-pub use dolmen_admin::doctor::FlagReview;
-use dolmen_admin::doctor::{self, Examination, Finding, Migration, Report, Status};
 use dolmen_cli::shell::Suggestion;
 use dolmen_cli::{Args, Call, Command, Failure, Flag, escape, golang, note};
 use dolmen_client::{Config, Tls};
+use dolmen_ctl::output::{Format, write_stdout};
+use dolmen_doctor::{Examination, Finding, Migration, Report, Status};
+use dolmen_member::config::review;
 
-use crate::connect::{self, Options};
-use crate::output::{Format, write_stdout};
+use crate::connect::{self, Choice, Options};
 
 /// The command `doctor`.
 pub static COMMAND: Command = Command {
     usage: "doctor",
-    short: "Checks a cluster, and says what is wrong and how to fix it",
+    short: "Say what is wrong with a cluster, and how to fix it",
     long: "Checks a cluster, and says what is wrong and how to fix it. Causes come before their symptoms.\n\n\
            It changes nothing, ends within ten seconds, and works without a quorum and on etcd. It exits with 1 if a check\n\
            fails. Most checks need the role root if authentication is on.\n\n\
            --migration hashes a store of any size, and etcd can stall writes meanwhile. --command-timeout lengthens that wait.\n",
-    // Listed separately in the help, so that the main list of commands matches etcdctl's.
-    hidden: true,
     flags: &[
         Flag::boolean("all", "Show every check with its evidence"),
         Flag::boolean("quick", "Leave out the checks that read the whole store"),
@@ -41,18 +38,8 @@ pub static COMMAND: Command = Command {
     ..Command::NEW
 };
 
-/// Reads a member's manifest or configuration file; an error if it is neither.
-pub type Reviewer = fn(&str) -> Result<FlagReview, String>;
-
-static REVIEWER: OnceLock<Reviewer> = OnceLock::new();
-
-/// Lets `--flags-from` use the server's own parser, which is in a crate that depends on this one.
-pub fn review_flags_with(reviewer: Reviewer) {
-    REVIEWER.get_or_init(|| reviewer);
-}
-
 fn run(call: &Call) -> Result<(), Failure> {
-    let mut options = doctor::Options {
+    let mut options = dolmen_doctor::Options {
         quick: call.boolean("quick"),
         read_only: false,
         local: None,
@@ -62,11 +49,11 @@ fn run(call: &Call) -> Result<(), Failure> {
         migration: migration(call)?,
     };
     connect::block_on(async {
-        let global = Options::read(call).await?;
+        let Choice { options: global, local, .. } = connect::choose(call).await?;
         options.ctl = Some(Suggestion::here("etcdctl"));
-        if crate::tasks::is_top_level(call) {
-            let discovered = global.local.clone().and_then(|cluster| cluster.member);
-            options.local = discovered.or_else(|| crate::local::member_at(&global.endpoints));
+        if !call.is_old_spelling() {
+            let discovered = local.and_then(|cluster| cluster.member);
+            options.local = discovered.or_else(|| connect::member_at(&global.endpoints));
         }
         if let Some(migration) = &mut options.migration {
             migration.hash_timeout = global.command_timeout_given.then_some(global.command_timeout);
@@ -112,10 +99,7 @@ fn migration(call: &Call) -> Result<Option<Migration>, Failure> {
         _ if call.boolean("quick") => Err(Failure::bad_args("--migration compares hashes, which --quick leaves out")),
         (true, false) => Ok(Some(Migration::default())),
         (true, true) => {
-            let review = REVIEWER.get().ok_or_else(|| {
-                Failure::bad_feature("this build lacks the server's flag parser, which --flags-from needs")
-            })?;
-            let flags = Some(review(call.text("flags-from")).map_err(Failure::io)?);
+            let flags = Some(review::file(call.text("flags-from")).map_err(Failure::io)?);
             Ok(Some(Migration { flags, ..Migration::default() }))
         }
     }

@@ -6,6 +6,11 @@ use std::time::Duration;
 use dolmen_cli::{Args, Call, Command, Failure, Flag, Tool};
 use dolmen_client::Tls;
 use dolmen_client::discovery::Record;
+use dolmen_member::config::tls_versions;
+use dolmen_member::logging::{self, LogConfig};
+use dolmen_member::ports::bind;
+use dolmen_member::process::shutdown::{self, Signals};
+use dolmen_member::process::systemd;
 use dolmen_net::{ConnectionLimit, Port, ServerTls, Shares, TlsInfo, raise_descriptors};
 use dolmen_proxy::{Config, Listener, Mode, Proxy, Registration};
 use dolmen_types::error_chain;
@@ -13,11 +18,6 @@ use dolmen_types::url::{Scheme, Url};
 use tracing::Level;
 
 use super::tcp_gateway;
-use crate::config::tls_versions;
-use crate::logging::{self, LogConfig};
-use crate::ports::bind;
-use crate::process::shutdown::{self, Signals};
-use crate::process::systemd;
 
 /// The command line of `etcd grpc-proxy`, with etcd's flags.
 pub static TOOL: Tool = Tool::new(&ROOT);

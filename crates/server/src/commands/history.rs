@@ -1,27 +1,29 @@
 //! `history`: shows every change of a key or a prefix in the server's history, compacted or not, and the differences
 //! between two values.
 
+mod members;
+
 use std::time::Duration;
 
 use bytes::Bytes;
-use dolmen_admin::authors::{self, FieldManagers};
-use dolmen_admin::undo::history::{self, Filter, each_key};
+use dolmen_admin::authors::{self, FieldManagers, with_author};
+use dolmen_admin::history::{Filter, beginning, changes, each_key, revision_and_time};
+use dolmen_admin::readable;
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::{Call, Command, Failure, Flag, escape, humanize, note};
 use dolmen_client::Client;
 use dolmen_client::history::{Change, ChangesRequest, Gap, Moment};
+use dolmen_ctl::commands::get::range;
+use dolmen_ctl::output::{Format, write_stdout};
+use dolmen_ctl::past;
 use dolmen_kubernetes::Layout;
+use dolmen_undo::history;
 use jiff::ZonedDateTime;
 use similar::TextDiff;
 
-use super::get::range;
-use super::history_members;
 use super::undo::ETCD_PREFIX;
+use crate::commands::authors::authors_hidden;
 use crate::connect::{self, Limit, Link};
-use crate::output::{Format, write_stdout};
-use crate::tool::KV;
-use crate::undo;
-use crate::{past, readable};
 
 /// After this time, `--diff` settles for a diff that is correct but may be longer than necessary.
 const DIFF_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,12 +34,9 @@ const MAX_LISTED_GAPS: usize = 10;
 /// The command `history`.
 pub static COMMAND: Command = Command {
     usage: "history [options] [key]",
-    short: "Shows the changes of a key or a prefix and their authors, including compacted changes",
+    short: "Show what changed, when, and who changed it",
     example: "  dolmen history --prefix /app/ --since -1h\n  dolmen history --namespace shop\n  dolmen history /app/flags --diff 9670101 9670131",
-    group: KV,
-    // Listed separately in the help, so that the main list of commands matches etcdctl's.
-    hidden: true,
-    commands: &[&history_members::STATUS, &history_members::PURGE],
+    commands: &[&members::STATUS, &members::PURGE],
     flags: &[
         Flag::boolean("prefix", "Show all keys with this prefix"),
         Flag::text(
@@ -169,11 +168,11 @@ async fn show(link: &Link, request: ChangesRequest, view: View<'_>) -> Result<()
         _ => return Err(link.printer.unsupported()),
     };
     let (client, coverage) = past::history_source(link).await?;
-    let first = history::beginning(&coverage);
+    let first = beginning(&coverage);
     // The server refuses a time before its history, but returns an empty result for such a revision, so check that
     // here.
     if let Some(to) = request.to.filter(|to| (1..first.revision).contains(&to.revision)) {
-        let begins = past::revision_and_time(first);
+        let begins = revision_and_time(first);
         let text = format!("revision {} is before the server's history, which begins at {begins}", to.revision);
         return Err(Failure::error(text).hint("a backup may have the older changes"));
     }
@@ -182,7 +181,7 @@ async fn show(link: &Link, request: ChangesRequest, view: View<'_>) -> Result<()
     let since = request.from.unwrap_or_default().time;
     let key_contains = view.namespace.map(|name| format!("/{name}").into()).unwrap_or_default();
     let filter = Filter { key_contains, ..Filter::default() };
-    let mut pages = history::changes(&client, request, filter).await.map_err(|error| past::refused(&error))?;
+    let mut pages = changes(&client, request, filter).await.map_err(|error| past::refused(&error))?;
     let (mut named, mut gaps) = (Vec::new(), 0);
     let (mut managers, mut last_filter) = (FieldManagers::default(), None);
     while let Some(page) = pages.next().await {
@@ -191,7 +190,7 @@ async fn show(link: &Link, request: ChangesRequest, view: View<'_>) -> Result<()
         // A gap with `after == 0` applies to a whole prefix, not to one key.
         page.gaps.retain(|gap| gap.after == 0 || view.includes(&gap.key));
         if page.authors_hidden && view.author.is_some() {
-            return Err(past::authors_hidden());
+            return Err(authors_hidden());
         }
         let rows = page.changes.into_iter().map(|change| Row {
             is_author_hidden: page.authors_hidden,
@@ -227,7 +226,7 @@ async fn show(link: &Link, request: ChangesRequest, view: View<'_>) -> Result<()
         note(format!("  {}", authors::audit_command(&filter)));
     }
     if all && first.revision > 1 {
-        note(format!("(the server's history begins at {})", past::revision_and_time(first)));
+        note(format!("(the server's history begins at {})", revision_and_time(first)));
     }
     Ok(())
 }
@@ -282,7 +281,7 @@ fn run_diff(call: &Call, now: &ZonedDateTime) -> Result<(), Failure> {
 /// The value of a key at a moment; empty if it did not exist.
 async fn value_at(client: &Client, key: Vec<u8>, at: Moment) -> Result<(Moment, Bytes), Failure> {
     let mut value = Bytes::new();
-    let at = each_key(client, (key.into(), Bytes::new()), at, |kv| value = kv.value).await.map_err(undo::failure)?;
+    let at = each_key(client, (key.into(), Bytes::new()), at, |kv| value = kv.value).await.map_err(past::failure)?;
     Ok((at, value))
 }
 
@@ -324,7 +323,7 @@ fn object(Row { change, field_manager, audit_filter, .. }: &Row, values: bool) -
         .int("value_size", change.value_size)
         .text_or_none("field_manager", field_manager.as_deref().unwrap_or_default())
         .text_or_none("audit_filter", audit_filter.as_deref().unwrap_or_default());
-    let object = past::with_author(object, change.author.as_ref());
+    let object = with_author(object, change.author.as_ref());
     let object = if values && !change.deleted { object.bytes("value", &kv.value) } else { object };
     object.end() + "\n"
 }

@@ -4,16 +4,30 @@ use std::io::{BufRead, BufReader, IsTerminal};
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use dolmen_cli::{Call, Failure, complain, print, stdio};
+use dolmen_cli::{Args, Call, Command, Failure, Flag, complain, print, stdio};
 
-/// The names under which the binary acts as another program; see `main`.
-pub const NAMES: [&str; 4] = ["etcd", "etcdctl", "etcdutl", "etcd-defrag"];
+/// The names under which the binary acts as another program, each with the command that it stands for.
+pub const LINKS: [(&str, &str); 4] =
+    [("etcd", "serve"), ("etcdctl", "ctl"), ("etcdutl", "utl"), ("etcd-defrag", "defrag")];
+
+/// `dolmen install-links`
+pub static COMMAND: Command = Command {
+    usage: "install-links <dir>",
+    short: "Create links named etcd, etcdctl, etcdutl and etcd-defrag",
+    long: "Creates etcd, etcdctl, etcdutl and etcd-defrag in a directory, as links to this binary. The name of a link selects the\n\
+           program that runs. Existing files are not replaced.",
+    example: "  dolmen install-links /usr/local/bin",
+    flags: &[Flag::boolean("create", "Create the directory if it does not exist")],
+    args: Args::Exactly(1),
+    run: Some(run),
+    ..Command::NEW
+};
 
 /// Creates all links, or fails without changing anything. Existing links to this binary are kept.
 ///
 /// # Errors
 /// The folder does not exist and the user does not want to create it, or another file already has the name of a link.
-pub fn run(call: &Call) -> Result<(), Failure> {
+fn run(call: &Call) -> Result<(), Failure> {
     let dir =
         call.args().first().map(Path::new).ok_or_else(|| Failure::bad_args("name the directory for the links"))?;
     let program =
@@ -44,7 +58,7 @@ fn agreed(dir: &Path) -> bool {
 fn install(program: &Path, dir: &Path) -> Result<Vec<String>, String> {
     std::fs::create_dir_all(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
     let mut wanted = Vec::new();
-    for name in NAMES {
+    for name in LINKS.map(|(name, _)| name) {
         let link = dir.join(name);
         match std::fs::symlink_metadata(&link) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => wanted.push(link),
@@ -70,8 +84,8 @@ mod tests {
         let scratch = std::env::temp_dir().join(format!("dolmen-links-{}", std::process::id()));
         let _ = std::fs::remove_dir_all(&scratch);
         let (program, dir) = (scratch.join("dolmen"), scratch.join("bin"));
-        assert_eq!(install(&program, &dir).expect("an empty folder").len(), NAMES.len());
-        for name in NAMES {
+        assert_eq!(install(&program, &dir).expect("an empty folder").len(), LINKS.map(|(name, _)| name).len());
+        for name in LINKS.map(|(name, _)| name) {
             assert_eq!(std::fs::read_link(dir.join(name)).expect("a link"), program);
         }
         assert!(install(&program, &dir).expect("a second time").is_empty(), "nothing changes");

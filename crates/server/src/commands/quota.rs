@@ -1,23 +1,21 @@
-//! `quota`: limits the bytes and keys under a prefix. etcdctl has no such commands.
+//! `quota`: limits the bytes and keys under a prefix.
 
 use bytes::Bytes;
+use dolmen_admin::hints;
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::shell::Suggestion;
 use dolmen_cli::{Args, Call, Command, Failure, Flag, escape, humanize, note, table, units};
+use dolmen_ctl::output::{Format, write_stdout};
 use dolmen_proto::dolmen::v1::{PrefixQuota, SetQuotaRequest};
 
 use super::space::columns;
 use crate::connect::{self, Limit, Link};
-use crate::hints;
-use crate::output::{Format, write_stdout};
 
 /// The command `quota`.
 pub static COMMAND: Command = Command {
     usage: "quota <subcommand>",
     short: "Limit the bytes and keys under a prefix",
     commands: &[&SET, &LIST, &REMOVE],
-    // Listed separately in the help, so that the main list of commands matches etcdctl's.
-    hidden: true,
     ..Command::NEW
 };
 

@@ -1,32 +1,25 @@
-//! `cluster rescue`: shows what to do when a cluster has lost its quorum. etcdctl has no such command.
+//! `rescue`: asks the members what to do when a cluster has lost its quorum. With arguments, it is [`directories`].
+
+pub mod directories;
 
 use dolmen_admin::cluster::rescue::{RescueError, SurveyedMember, Verdict, survey};
+use dolmen_admin::hints;
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::shell::Suggestion;
 use dolmen_cli::{Call, Command, Failure, escape};
+use dolmen_ctl::output::{Format, write_stdout};
 use dolmen_proto::etcdserverpb as pb;
 use dolmen_types::conditions::Kind;
 use dolmen_types::hex_id;
-use dolmen_utl::RESCUE;
 
+use self::directories::RESCUE;
 use super::space::columns;
-use crate::connect::{self, Options};
-use crate::hints;
-use crate::output::{Format, write_stdout};
+use crate::connect::{self};
 
-/// `cluster`
+/// `dolmen rescue`
 pub static COMMAND: Command = Command {
-    usage: "cluster <subcommand>",
-    short: "Helps a cluster that has lost its quorum. Use `etcdctl cluster --help` to see subcommands",
-    // Listed separately in the help, so that the main list of commands matches etcdctl's.
-    hidden: true,
-    commands: &[&BY_MEMBERS],
-    ..Command::NEW
-};
-
-pub(crate) static BY_MEMBERS: Command = Command {
     usage: "rescue [data dir or backup repository]...",
-    short: "Shows how to continue with one member after the quorum is lost",
+    short: "Continue with one member after the quorum is lost",
     long: "Shows how to continue with one member after the quorum is lost.\n\n\
            Without arguments it asks the members that still answer, and says what to run where.\n\n\
            With the data directories of stopped members, it finds the one with the most data; add a backup repository to compare it\n\
@@ -47,7 +40,7 @@ fn run(call: &Call) -> Result<(), Failure> {
         );
     }
     connect::block_on(async {
-        let options = Options::read(call).await?;
+        let options = connect::options(call).await?;
         let asked = survey(options.config()?, options.command_timeout).await.map_err(failure)?;
         if let Some(conflict) = asked.iter().find_map(|asked| asked.condition(Kind::TimelineConflict)) {
             return Err(Failure::new(4, conflict.to_owned()).hint(

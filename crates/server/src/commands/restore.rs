@@ -1,4 +1,7 @@
-//! `backup export` and `backup restore`: write any state in a repository to a snapshot file or a data directory.
+//! `restore` and `backup export`: write any state in a repository to a data directory or a snapshot file.
+
+mod file;
+pub mod points;
 
 use std::fs::{DirBuilder, File};
 use std::io::{self, IsTerminal};
@@ -14,17 +17,19 @@ use dolmen_cli::shell::Suggestion;
 use dolmen_cli::{Args, Call, Command, Failure, Flag, complain, escape, humanize, note, print, stdio};
 use dolmen_datadir::RestoreOptions;
 use dolmen_env::{RealClock, RealDisk};
+use dolmen_utl::commands::restore;
+use dolmen_utl::printer::Format;
 use jiff::ZonedDateTime;
 
-use super::backup::{IDENTITY, REPO, TIMELINE, open_selected, print_state_notes, resolve, unsupported, warn};
-use super::{failed, restore, restore_file};
-use crate::printer::Format;
+use super::backup::repository::{
+    IDENTITY, REPO, TIMELINE, open_selected, print_state_notes, resolve, unsupported, warn,
+};
 
 /// The file name that means stdout.
 const STDOUT: &str = "-";
 
-pub(super) const TO_REV: Flag = Flag::int64("to-rev", "0", "Same as --at rev:N");
-pub(super) const TO_TIME: Flag =
+pub const TO_REV: Flag = Flag::int64("to-rev", "0", "Same as --at rev:N");
+pub const TO_TIME: Flag =
     Flag::text("at", "", "Use the state at this time or revision (rev:N, 14:03, 14:03:11, -20m, a date and time)")
         .alias("to-time");
 
@@ -38,18 +43,19 @@ pub static EXPORT: Command = Command {
     ..Command::NEW
 };
 
-/// `backup restore`
-pub static RESTORE: Command = RESTORING;
-
-/// `restore`: a short form of `backup restore`, under the name that users expect.
-pub(super) static RESTORE_AT_TOP: Command = Command {
-    short: "Restore a data directory from a backup repository; short for `backup restore`",
-    // Listed separately in the help, so that the main list of commands matches etcdutl's.
-    hidden: true,
-    ..RESTORING
+/// `dolmen restore`
+pub static COMMAND: Command = Command {
+    short: "Build a new cluster from a backup, at its latest state or at a time",
+    example: "  dolmen restore points --from /var/backups/etcd\n  \
+              dolmen restore --repo /var/backups/etcd --at 14:03 --data-dir /var/lib/dolmen/restored\n  \
+              dolmen restore FILE --data-dir DIR                 # from a snapshot file instead\n  \
+              dolmen rewind --at 14:03                           # a running cluster, without a backup",
+    commands: &[&points::COMMAND],
+    ..WITHOUT_POINTS
 };
 
-const RESTORING: Command = Command {
+/// `restore` without its subcommand, so that `points` is the label of a backup.
+pub static WITHOUT_POINTS: Command = Command {
     usage: "restore [latest, base, label, token or snapshot file] [--repo {directory or URL}] --data-dir {output dir} [options]",
     short: "Restore a data directory from the latest state, a base backup, a revision or a time; run it for each member",
     long: "Restore a data directory from the latest state, a base backup, a revision or a time; run it for each member.\n\n\
@@ -82,12 +88,12 @@ const RESTORE_FLAGS: [Flag; restore::FLAGS.len() + 8] = {
     flags[at + 5] = TIMELINE;
     flags[at + 6] =
         Flag::boolean("practice", "Mark the new cluster as a test, so that 'latest' never selects its backups");
-    flags[at + 7] = restore_file::DIRECT;
+    flags[at + 7] = file::DIRECT;
     flags
 };
 
 /// The state selected by the flags or by a word: `latest`, the id of a base backup, or a restore token.
-pub(super) fn wanted(call: &Call, word: &str) -> Result<Wanted, Failure> {
+pub fn wanted(call: &Call, word: &str) -> Result<Wanted, Failure> {
     let revision = call.int("to-rev");
     // An empty argument or a 0 probably comes from an unset variable in a script, which did not mean the newest state.
     match (word, call.changed("to-rev"), call.changed("at")) {
@@ -117,7 +123,7 @@ fn export(call: &Call) -> Result<(), Failure> {
         let path = snapshot.path();
         reading(point, &path, |progress| state.write_snapshot(&path, progress, &warn))?;
         let copied = File::open(&path).and_then(|mut file| io::copy(&mut file, &mut stdio::stdout()));
-        copied.map_err(|error| failed(format!("cannot copy {} to stdout: {error}", path.display())))?;
+        copied.map_err(|error| Failure::error(format!("cannot copy {} to stdout: {error}", path.display())))?;
         return snapshot.remove().map_err(|error| refused(&error));
     }
     if Path::new(file).exists() {
@@ -125,19 +131,20 @@ fn export(call: &Call) -> Result<(), Failure> {
     }
     let part = PathBuf::from(format!("{file}.part"));
     reading(point, &part, |progress| state.write_snapshot(&part, progress, &warn))?;
-    std::fs::rename(&part, file).map_err(|error| failed(format!("cannot rename the snapshot to {file}: {error}")))?;
+    std::fs::rename(&part, file)
+        .map_err(|error| Failure::error(format!("cannot rename the snapshot to {file}: {error}")))?;
     let hash = if point.segments.is_empty() { format!(", HashKV {}", point.base.hash_kv) } else { String::new() };
     print(escape::lines([format!("Snapshot saved at {file}: revision {}{hash}", point.revision)]));
     Ok(())
 }
 
 /// Writes the selected state of a backup repository to a bbolt database file.
-pub(super) fn write_database(state: &Resolved<'_>, path: &Path) -> Result<(), Failure> {
+pub fn write_database(state: &Resolved<'_>, path: &Path) -> Result<(), Failure> {
     reading(&state.point, path, |progress| state.write(path, &[], progress, &warn)).map(drop)
 }
 
 /// Runs `write`, which writes `point` to `path`, with a progress bar.
-pub(super) fn reading<T>(
+pub fn reading<T>(
     point: &Point,
     path: &Path,
     write: impl FnOnce(&Progress<'_>) -> Result<T, Error>,
@@ -149,15 +156,15 @@ pub(super) fn reading<T>(
 }
 
 /// Creates the parents of a data directory, and returns the path for the database from which it is restored.
-pub(super) fn prepare(data_dir: &Path) -> Result<PathBuf, Failure> {
+pub fn prepare(data_dir: &Path) -> Result<PathBuf, Failure> {
     let parent = data_dir.parent().unwrap_or(data_dir);
     let created = DirBuilder::new().recursive(true).mode(0o700).create(parent);
-    created.map_err(|error| failed(format!("cannot create {}: {error}", parent.display())))?;
+    created.map_err(|error| Failure::error(format!("cannot create {}: {error}", parent.display())))?;
     Ok(dolmen_backup::snapshot_for(data_dir))
 }
 
 /// Restores a data directory from a database that was written for it.
-pub(super) fn restore_written(options: &RestoreOptions) -> Result<(), Failure> {
+pub fn restore_written(options: &RestoreOptions) -> Result<(), Failure> {
     let restored = restore::from_snapshot(options);
     // A restore that was killed before the data directory existed has left its file in the other place.
     for path in dolmen_datadir::unfinished_snapshots(&options.data_dir).iter().filter(|path| path.is_file()) {
@@ -171,7 +178,7 @@ pub(super) fn restore_written(options: &RestoreOptions) -> Result<(), Failure> {
 fn restore_point(call: &Call) -> Result<(), Failure> {
     require_utf8(&[call.text("data-dir"), call.text("wal-dir"), call.text("name")])?;
     if !call.changed("repo") {
-        return restore_file::run(call);
+        return file::run(call);
     }
     if call.boolean("direct") {
         let failure = Failure::new(2, "--direct applies to a snapshot file, not to --repo");
@@ -207,18 +214,18 @@ fn restore_point(call: &Call) -> Result<(), Failure> {
         return Ok(());
     }
     complain(describe(&recovery, &summary));
-    dolmen_datadir::ids_of(&options).map_err(failed)?;
+    dolmen_datadir::ids_of(&options).map_err(Failure::error)?;
     options.snapshot = prepare(&options.data_dir)?;
     let write = |progress: &Progress<'_>| recovery.write(&options, "", progress, &warn);
     let options = reading(&recovery.state.point, &options.snapshot, write)?;
-    let (cluster_id, _) = dolmen_datadir::ids_of(&options).map_err(failed)?;
+    let (cluster_id, _) = dolmen_datadir::ids_of(&options).map_err(Failure::error)?;
     restore_written(&options)?;
     advise_start(&options);
     advise(&site, &summary, Some(dolmen_types::hex_id(cluster_id)));
     Ok(())
 }
 
-pub(super) fn refuse_used_directory(options: &RestoreOptions) -> Result<(), Failure> {
+pub fn refuse_used_directory(options: &RestoreOptions) -> Result<(), Failure> {
     if options.data_dir.is_dir() && dolmen_datadir::is_taken(&RealDisk, &options.data_dir) {
         let failure = Failure::new(4, format!("data-dir {:?} not empty or could not be read", options.data_dir));
         let remedy = match std::fs::read_dir(&options.data_dir) {
@@ -230,7 +237,7 @@ pub(super) fn refuse_used_directory(options: &RestoreOptions) -> Result<(), Fail
     Ok(())
 }
 
-pub(super) fn advise_start(options: &RestoreOptions) {
+pub fn advise_start(options: &RestoreOptions) {
     let start = Suggestion::elsewhere("dolmen").flag("name", &options.name);
     let start = start.flag("data-dir", &options.data_dir.display().to_string());
     note(format!("note: start this member with `{start}` and its usual flags"));
@@ -320,7 +327,7 @@ mod tests {
     fn the_newest_state_is_used_only_if_no_other_is_requested() {
         let asked = |base: &str, flags: &[&str]| {
             let words: Vec<String> = [&[base], flags].concat().into_iter().map(str::to_owned).collect();
-            wanted(&dolmen_cli::parse(&RESTORE, &words).expect("known flags"), base)
+            wanted(&dolmen_cli::parse(&COMMAND, &words).expect("known flags"), base)
         };
         assert!(matches!(asked("latest", &[]), Ok(Wanted::Latest)));
         assert!(matches!(asked("latest", &["--to-rev", "7"]), Ok(Wanted::Revision(7))));

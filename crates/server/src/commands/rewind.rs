@@ -1,20 +1,16 @@
 //! `rewind`: restores all keys to an earlier moment on a running cluster, like `undo --exact` for everything.
 
-use dolmen_admin::undo::request::{Target, UndoRequest};
 use dolmen_cli::{Call, Command, Failure, Flag};
+use dolmen_undo::request::{Target, UndoRequest};
 
 use super::undo::{ETCD_PREFIX, EXCLUDE, FROM, IDENTITY, WAIT, WATCH, propose, restore};
-use crate::tool::KV;
 
 /// The command `rewind`.
 pub static COMMAND: Command = Command {
     usage: "rewind [options]",
-    short: "Restores all keys to an earlier state, as new revisions",
+    short: "Restore all keys to an earlier state, while the cluster runs",
     long: "Restores all keys to an earlier state, as new revisions. Keys created since then are deleted.\n\n\
            Without --apply it only prints the plan and its hash. `undo list` shows the run, and `undo --revert` reverts it.\n",
-    group: KV,
-    // Listed separately in the help, so that the main list of commands matches etcdctl's.
-    hidden: true,
     flags: &[
         Flag::text(
             "at",

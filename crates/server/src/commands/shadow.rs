@@ -2,32 +2,19 @@
 
 mod report;
 
-use std::process::ExitCode;
-
+use dolmen_admin::hints;
 use dolmen_admin::shadow::membership;
 use dolmen_cli::shell::Suggestion;
-use dolmen_cli::{Args, Call, Command, Failure, Flag, Tool, escape, golang};
+use dolmen_cli::{Args, Call, Command, Failure, Flag, escape, golang};
 use dolmen_ctl::connect::{self, Limit, Options};
-use dolmen_ctl::hints;
 use dolmen_ctl::output::say;
+use dolmen_flags::values::Values;
+use dolmen_member::config::shadow::Settings;
+use dolmen_member::{config, logging};
 use dolmen_types::url::Url;
 
-use crate::config::{self, shadow::Settings};
-use crate::flags::values::Values;
-use crate::{logging, member};
-
-/// [`COMMAND`] with etcdctl's global flags and variables.
-pub static TOOL: Tool = Tool { env_prefix: Some("ETCDCTL_"), own: true, ..Tool::new(&ROOT) };
-
-static ROOT: Command = Command {
-    usage: "dolmen",
-    groups: &[(super::SERVERS, "Servers")],
-    persistent: dolmen_ctl::tool::GLOBAL_FLAGS,
-    commands: &[&COMMAND],
-    ..Command::NEW
-};
-
-pub(super) static COMMAND: Command = Command {
+/// `dolmen shadow`
+pub static COMMAND: Command = Command {
     usage: "shadow [flags] [-- server flags]",
     short: "Follow an unchanged etcd cluster, for undo and backups",
     long: "Follows etcd 3.4 to 3.7 as a client: it reads all keys, and then one watch. It keeps history for undo, can make backups, and\n\
@@ -37,7 +24,6 @@ pub(super) static COMMAND: Command = Command {
            of `dolmen serve`, such as --backup-repo and --history-keep. The shadow serves clients on 127.0.0.1:12379, unless\n\
            --listen-client-urls is among them.",
     example: "  dolmen shadow --endpoints 10.0.0.1:2379 -- --backup-repo /var/backups/etcd",
-    group: super::SERVERS,
     flags: &[
         Flag::text("peer-url", "", "Join as a learner, which etcd's members reach at this URL"),
         Flag::boolean(
@@ -93,7 +79,7 @@ fn run(call: &Call) -> Result<(), Failure> {
     values.log();
     let options = match peer_url {
         Some(_) => connect::block_on(Options::read(call))?,
-        None => connect::block_on(Options::discover(call))?,
+        None => connect::block_on(crate::connect::options(call))?,
     };
     let settings = Settings {
         etcd: options.config()?,
@@ -106,9 +92,7 @@ fn run(call: &Call) -> Result<(), Failure> {
         leave: Suggestion::here("dolmen shadow leave").to_string(),
         dry_run: call.boolean("dry-run"),
     };
-    let exit = member::run(settings.config(values, call.text("data-dir")).map_err(Failure::bad_args)?);
-    // An `ExitCode` does not reveal its number.
-    (1..=u8::MAX).find(|code| ExitCode::from(*code) == exit).map_or(Ok(()), |code| Err(Failure::silent(code)))
+    super::outcome_of(dolmen_member::run(settings.config(values, call.text("data-dir")).map_err(Failure::bad_args)?))
 }
 
 fn leave(call: &Call) -> Result<(), Failure> {

@@ -1,28 +1,27 @@
 //! `space`: shows the space used by the stores of members, and how full their quotas are.
 
+use dolmen_admin::hints;
 use dolmen_cli::humanize::{count, size};
-use dolmen_cli::json::Object;
-use dolmen_cli::{Call, Command, Failure, Flag, escape, json, note, table};
+use dolmen_cli::json::{self, Object};
+use dolmen_cli::{Call, Command, Failure, Flag, escape, note, table};
 use dolmen_client::{Code, Error};
+use dolmen_ctl::commands::endpoint::endpoints;
+use dolmen_ctl::output::{Format, write_stdout};
+use dolmen_ctl::past;
 use dolmen_proto::dolmen::v1::{Scrub, UsageRequest, UsageResponse};
 
-use super::endpoint::endpoints;
 use crate::connect::{self, Limit};
-use crate::hints;
-use crate::output::{Format, write_stdout};
-use crate::past;
 
 /// The command `space`.
 pub static COMMAND: Command = Command {
     usage: "space",
-    short: "Shows each member's disk and quota usage",
+    short: "Show disk and quota usage",
     long: "Shows each member's disk and quota usage.\n\n\
            LIVE and SUPERSEDED count towards the quota; compaction frees SUPERSEDED. HISTORY is compacted data kept for `history`\n\
            and `undo`, and LOG is the raft log; each has its own limit. GARBAGE is freed in the background. FULL IN estimates when\n\
            the quota is reached, from the last day's growth; it appears an hour after a start. SCRUB is the progress of the\n\
            background integrity check (`--scrub-interval`). DAMAGED counts records that wait for repair.\n",
-    // Listed separately in the help, so that the main list of commands matches etcdctl's.
-    hidden: true,
+    example: "  dolmen space --cluster\n  dolmen top                  # which keys fill the store",
     flags: &[Flag::boolean("cluster", "Include every member, not only those in --endpoints")],
     run: Some(run),
     ..Command::NEW

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +12,8 @@ use dolmen_cli::{Args, Call, Command, Failure, Flag, Tool};
 use dolmen_client::discovery::{self, Record};
 use dolmen_dial::{Dialer, Route};
 use dolmen_env::{RealClock, Rng};
+use dolmen_member::logging::{self, LogConfig};
+use dolmen_member::process::systemd;
 use dolmen_net::{
     ConnectionLimit, HANDSHAKE_TIMEOUT, Listener, Shares, TlsInfo, bind_tcp, keep_alive, raise_descriptors,
 };
@@ -21,9 +22,6 @@ use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
-
-use crate::logging::{self, LogConfig};
-use crate::process::systemd;
 
 /// Time limit for connecting to a member.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -293,11 +291,6 @@ fn check_no_loop(records: &[Record], listen: &str, listen_host: &str, port: u16)
         }
     }
     Ok(())
-}
-
-/// Runs `etcd gateway ...`; the first of `arguments` is `gateway`.
-pub fn main(arguments: Vec<String>) -> ExitCode {
-    TOOL.main(arguments)
 }
 
 #[cfg(test)]

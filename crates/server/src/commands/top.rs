@@ -1,30 +1,27 @@
 //! `top`: shows which keys use the most space, and which are written most.
 
 use dolmen_admin::browse::members::Finder;
+use dolmen_admin::browse::usage::{has_kubernetes, rate};
 use dolmen_admin::browse::watchers;
+use dolmen_admin::hints;
 use dolmen_cli::humanize::size;
-use dolmen_cli::json::Object;
-use dolmen_cli::{Call, Command, Failure, Flag, escape, json, note, table};
-use dolmen_client::{Client, Get};
-use dolmen_kubernetes::Layout;
+use dolmen_cli::json::{self, Object};
+use dolmen_cli::{Call, Command, Failure, Flag, escape, note, table};
+use dolmen_ctl::output::{Format, write_stdout};
 use dolmen_proto::dolmen::v1::usage_request::Grouping;
 use dolmen_proto::dolmen::v1::{KeyGroup, UsageRequest, UsageResponse};
 
 use super::space::{columns, refused};
 use crate::connect::{self, Limit};
-use crate::hints;
-use crate::output::{Format, write_stdout};
 
 /// The command `top`.
 pub static COMMAND: Command = Command {
     usage: "top [options]",
-    short: "Shows which keys take the space, and which are written and watched",
+    short: "Show which keys fill the store",
     long: "Shows which keys take the space, and which are written and watched: grouped by Kubernetes resource or namespace, or by\n\
            key prefix, the default without Kubernetes objects. WRITES/S are puts and deletions of the last minute,\n\
            WATCHERS the watches on all members. SUPERSEDED are old versions, which count for the quota until compacted.\n\
            Rows are ordered by BYTES plus SUPERSEDED.\n",
-    // Listed separately in the help, so that the main list of commands matches etcdctl's.
-    hidden: true,
     flags: &[
         Flag::text("by", "resource", "Group keys by resource, namespace or prefix").choices(&[
             "resource",
@@ -50,7 +47,7 @@ fn run(call: &Call) -> Result<(), Failure> {
     let limit = usize::try_from(call.int("limit")).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
     let mut headings = [call.text("by"), "keys", "bytes", "writes/s", "watchers", "superseded"];
     connect::run(call, Limit::Command, async |link| {
-        if !call.changed("by") && !has_kubernetes(&link.client).await? {
+        if !call.changed("by") && !has_kubernetes(&link.client).await.map_err(|error| hints::failure(&error))? {
             (by, headings[0]) = (Grouping::Prefix, "prefix");
         }
         let request = UsageRequest { by: by as i32, depth };
@@ -73,22 +70,6 @@ fn run(call: &Call) -> Result<(), Failure> {
         };
         write_stdout(text.as_bytes())
     })
-}
-
-/// Whether the store contains objects of Kubernetes.
-pub(crate) async fn has_kubernetes(client: &Client) -> Result<bool, Failure> {
-    for (key, range_end) in Layout::default().ranges() {
-        let first = Get::new(key).range_end(range_end).limit(1).keys_only(true).on(client).await;
-        if !first.map_err(|error| hints::failure(&error))?.kvs.is_empty() {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
-/// Changes per second; `None` if the server does not know the period of the count.
-pub(crate) fn rate(group: &KeyGroup, window: i64) -> Option<f64> {
-    (window > 0).then(|| group.changes as f64 * 1000.0 / window as f64)
 }
 
 fn rows(usage: &UsageResponse) -> Vec<Vec<String>> {

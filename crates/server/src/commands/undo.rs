@@ -1,41 +1,49 @@
 //! `undo`: restores deleted keys, or a prefix to its earlier state, on a running cluster.
 //!
-//! It first makes a plan, which is only applied if its hash is given or the user agrees ([`dolmen_admin::undo`]).
+//! It first makes a plan, which is only applied if its hash is given or the user agrees ([`dolmen_undo`]).
 //! Changes are new revisions: watchers see ordinary events, and concurrent writes by others are kept.
 
+mod alternatives;
+mod archived;
+pub mod errors;
 mod manifests;
+mod outcome;
+mod progress;
+mod removals;
+mod revisions;
+mod snapshot;
 
 use std::path::Path;
 use std::time::Duration;
 
 use dolmen_admin::authors::RevisionAuthors;
-use dolmen_admin::undo::driver::{Driver, Event, Finished};
-use dolmen_admin::undo::journal::{Run, StoredRequest};
-use dolmen_admin::undo::plan::Plan;
-use dolmen_admin::undo::proposal::{Proposal, Saved};
-use dolmen_admin::undo::request::{EditFilter, Point, Release, Restore, Source, Target, UndoRequest};
-use dolmen_admin::undo::warning::Warning;
-use dolmen_admin::undo::{UndoError, finder};
 use dolmen_backup::command_line::is_repository;
 use dolmen_cli::json::Object;
 use dolmen_cli::moment::Moment;
-use dolmen_cli::shell::Suggestion;
-use dolmen_cli::{Call, Command, Failure, Flag, ValueKind, escape, humanize, note, parse, shell, words};
+use dolmen_cli::shell::{self, Suggestion};
+use dolmen_cli::{Call, Command, Failure, Flag, ValueKind, escape, humanize, note, parse, words};
 use dolmen_client::Client;
+use dolmen_ctl::output::{Format, write_stdout};
+use dolmen_ctl::past;
+use dolmen_ctl::process::{self, Stop};
 use dolmen_kubernetes::Layout;
+use dolmen_undo::driver::{Driver, Event, Finished};
+use dolmen_undo::journal::{Run, StoredRequest};
+use dolmen_undo::plan::Plan;
+use dolmen_undo::proposal::{Proposal, Saved};
+use dolmen_undo::request::{EditFilter, Point, Release, Restore, Source, Target, UndoRequest};
+use dolmen_undo::text::command::{command_line, command_of, continue_command, repeat_command, undo_command};
+use dolmen_undo::text::report::Report;
+use dolmen_undo::text::{self, deletions, rows};
+use dolmen_undo::warning::Warning;
+use dolmen_undo::{UndoError, finder};
 use jiff::{Timestamp, ZonedDateTime};
 
+use self::progress::Progress;
+use self::revisions::Findings;
 use super::rewind;
-use crate::connect::{self, Limit, Link, Options, duration};
-use crate::output::{Format, write_stdout};
-use crate::process::{self, Stop};
-use crate::tool::KV;
-use crate::undo::command::{command_line, command_of, continue_command, repeat_command, undo_command};
-use crate::undo::progress::Progress;
-use crate::undo::report::{self, Report};
-use crate::undo::revisions::Findings;
-use crate::undo::{alternatives, deletions, revisions, rows, snapshot};
-use crate::{past, undo};
+use crate::commands::authors::filter_by_author;
+use crate::connect::{self, Limit, Link, duration};
 
 /// The path of the database within an etcd data directory.
 const DATABASE: &str = "member/snap/db";
@@ -43,7 +51,7 @@ const DATABASE: &str = "member/snap/db";
 /// The command `undo`.
 pub static COMMAND: Command = Command {
     usage: "undo [options] [key...]",
-    short: "Restores deleted keys, or the earlier state of a prefix",
+    short: "Bring back deleted or overwritten keys, while the cluster runs",
     long: "Restores deleted keys, or the earlier state of a prefix.\n\n\
            What it does depends on the arguments:\n\
            - No arguments: lists the deletions in the history. On a terminal, you can choose one to undo.\n\
@@ -56,9 +64,6 @@ pub static COMMAND: Command = Command {
            On etcd, undo reads the revisions since the last compaction, or the snapshot given with --from.\n\
            There it creates missing keys. With --exact, it also overwrites the keys that you give as arguments.\n\n\
            `undo list` shows earlier runs, which you can continue or revert.\n",
-    group: KV,
-    // Listed separately in the help, so that the main list of commands matches etcdctl's.
-    hidden: true,
     commands: &[&LIST],
     flags: &[
         Flag::text(
@@ -228,7 +233,7 @@ fn deletion_id(word: &str) -> Result<i64, Failure> {
 fn id_of(word: &str) -> Result<i64, Failure> {
     let id = word.parse().ok().filter(|id| *id > 0);
     id.ok_or_else(|| {
-        Failure::bad_args(format!("invalid run ID {word}: expected a positive number")).hint(undo::list_hint())
+        Failure::bad_args(format!("invalid run ID {word}: expected a positive number")).hint(errors::list_hint())
     })
 }
 
@@ -387,7 +392,7 @@ fn source(call: &Call, target: &Target) -> Result<Source, Failure> {
 pub(super) fn propose(call: &Call, mut request: UndoRequest) -> Result<(), Failure> {
     let options = connect::block_on(async {
         let link = connect(call).await?;
-        request.detect_prefix(&link.client).await.map_err(undo::failure)?;
+        request.detect_prefix(&link.client).await.map_err(errors::failure)?;
         revisions::warn_of_volumes(&link, &request).await;
         Ok(link.options)
     })?;
@@ -405,7 +410,7 @@ pub(super) fn propose(call: &Call, mut request: UndoRequest) -> Result<(), Failu
 }
 
 async fn connect(call: &Call) -> Result<Link, Failure> {
-    let link = Options::read(call).await?.link(Limit::IfGiven).await?;
+    let link = connect::options(call).await?.link(Limit::IfGiven).await?;
     check_format(&link).map(|()| link)
 }
 
@@ -430,7 +435,7 @@ async fn drive(
     let outcome = work(Driver { history, wait, watch, may_plan_early: false, report }).await;
     let hint = progress.finish();
     let finished = outcome.map_err(|failure| hint.into_iter().fold(failure, Failure::hint))?;
-    finished.map_or(Ok(()), |finished| Report(finished).print(format))
+    finished.map_or(Ok(()), |finished| outcome::print(&Report(finished), format))
 }
 
 fn lacks_source(request: &UndoRequest, saved: &Saved) -> bool {
@@ -487,7 +492,7 @@ async fn plan_and_apply(
                 show(link, &proposal, !proposal.deletions.is_empty() || proposal.edits.is_some() || findings.is_found)?;
             if proposal.plan.steps.is_empty() {
                 remark();
-                report::without_steps(&proposal.request, &proposal.plan, !proposal.deletions.is_empty())?;
+                outcome::without_steps(&proposal.request, &proposal.plan, !proposal.deletions.is_empty())?;
             }
             if !is_approved {
                 return Ok(None);
@@ -522,7 +527,7 @@ fn agrees_to_cancel(early: &Proposal) -> Result<bool, Failure> {
     if !early.plan.cancels_deletion() {
         return Ok(false);
     }
-    write_stdout(undo::plan::text(early).as_bytes())?;
+    write_stdout(text::plan::text(early).as_bytes())?;
     write_stdout(b"A second plan follows for pods that are stopping, and for objects deleted meanwhile.\n")?;
     process::confirm(
         "Cancel the deletion now with this plan, to save the volumes? Otherwise undo waits for Kubernetes to finish \
@@ -549,9 +554,9 @@ async fn cancel_deletion(
         let second = driver.propose_rest(first).await.map_err(&failure)?;
         if second.plan.steps.is_empty() {
             write_stdout(b"The deletion is cancelled, and there is nothing more to restore.\n")?;
-            return report::without_steps(&second.request, &second.plan, false).map(|()| None);
+            return outcome::without_steps(&second.request, &second.plan, false).map(|()| None);
         }
-        write_stdout(undo::plan::text(&second).as_bytes())?;
+        write_stdout(text::plan::text(&second).as_bytes())?;
         // On a thread of its own, so that Ctrl-C still ends the command.
         let (answer, answered) = tokio::sync::oneshot::channel();
         std::thread::spawn(move || answer.send(process::confirm("Apply this plan?")));
@@ -598,7 +603,7 @@ async fn list_with_progress(client: &Client, layout: &Layout, is_shown: bool) ->
         }
     };
     tokio::select! {
-        listing = finder::list(client, layout, 0, i64::MAX) => listing.map_err(undo::failure),
+        listing = finder::list(client, layout, 0, i64::MAX) => listing.map_err(errors::failure),
         never = progress, if is_shown => never,
     }
 }
@@ -622,7 +627,7 @@ async fn choose(call: &Call) -> Result<(), Failure> {
     let (is_json, wanted) = (link.printer.format() == Format::Json, call.text("author"));
     let shown: Vec<i64> = listing.deletions.iter().take(deletions::ROWS).map(|it| it.id).collect();
     let needed = |id: i64| (is_json || !wanted.is_empty() || shown.contains(&id)).then_some(id);
-    let authors = past::filter_by_author(&client, &mut listing.deletions, |it| needed(it.id), wanted).await?;
+    let authors = filter_by_author(&client, &mut listing.deletions, |it| needed(it.id), wanted).await?;
     if is_json {
         let lines: String = listing.deletions.iter().map(|it| deletions::json(it, &authors)).collect();
         return write_stdout(lines.as_bytes());
@@ -688,7 +693,7 @@ fn check_format(link: &Link) -> Result<(), Failure> {
 fn show(link: &Link, proposal: &Proposal, may_ask: bool) -> Result<bool, Failure> {
     let Proposal { request, plan, edits, .. } = proposal;
     if link.printer.format() == Format::Json {
-        return write_stdout((undo::plan::json(proposal).end() + "\n").as_bytes()).map(|()| false);
+        return write_stdout((text::plan::json(proposal).end() + "\n").as_bytes()).map(|()| false);
     }
     if let (Some(edits), UndoRequest::Restore(restore)) = (edits, request)
         && restore.selection.include.is_empty()
@@ -705,7 +710,7 @@ fn show(link: &Link, proposal: &Proposal, may_ask: bool) -> Result<bool, Failure
         let lines = rows::edits(edits.iter()).into_iter().chain([end]).chain(leased);
         return write_stdout(escape::lines(lines).as_bytes()).map(|()| false);
     }
-    write_stdout(undo::plan::text(proposal).as_bytes())?;
+    write_stdout(text::plan::text(proposal).as_bytes())?;
     let is_one_key =
         matches!(request, UndoRequest::Restore(Restore { target: Target::Key(key), .. }) if !key.is_empty());
     let end = match plan.steps.len() {
@@ -732,7 +737,7 @@ fn show(link: &Link, proposal: &Proposal, may_ask: bool) -> Result<bool, Failure
             plan.hash()
         ),
     };
-    let earlier = if plan.steps.is_empty() { undo::plan::earlier(proposal) } else { Vec::new() };
+    let earlier = if plan.steps.is_empty() { text::plan::earlier(proposal) } else { Vec::new() };
     write_stdout((end + &escape::lines(earlier)).as_bytes()).map(|()| false)
 }
 
@@ -752,7 +757,7 @@ fn parse_request(words: &[String]) -> Result<UndoRequest, Failure> {
 fn resume(call: &Call, id: i64) -> Result<(), Failure> {
     let (options, run) = connect::block_on(async {
         let link = connect(call).await?;
-        let run = Run::find(&link.client, id).await.map_err(undo::failure)?;
+        let run = Run::find(&link.client, id).await.map_err(errors::failure)?;
         Ok((link.options, run))
     })?;
     // A run that started on etcd is continued on etcd, even if a shadow has been started since.
@@ -800,15 +805,15 @@ fn resume(call: &Call, id: i64) -> Result<(), Failure> {
         })
         .await
     })?;
-    if dropped == 0 { Ok(()) } else { Err(Failure::silent(report::INCOMPLETE)) }
+    if dropped == 0 { Ok(()) } else { Err(Failure::silent(outcome::INCOMPLETE)) }
 }
 
 fn list(call: &Call) -> Result<(), Failure> {
     connect::run(call, Limit::Command, async |link| {
         check_format(&link)?;
         let lines = if link.printer.format() == Format::Json { object } else { text };
-        for run in Run::list_readable(&link.client).await.map_err(undo::failure)? {
-            write_stdout(lines(&run.map_err(undo::failure)?).as_bytes())?;
+        for run in Run::list_readable(&link.client).await.map_err(errors::failure)? {
+            write_stdout(lines(&run.map_err(errors::failure)?).as_bytes())?;
         }
         Ok(())
     })

@@ -8,18 +8,45 @@ mod stored;
 use std::io::Write;
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use dolmen_cli::{Call, Failure, stdio};
+use dolmen_cli::{Args, Call, Command, Failure, Flag, stdio};
 use dolmen_env::{Disk, RealDisk};
+use dolmen_flags::values::Values;
+use dolmen_flags::{self as flags, FlagKind};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::flags::values::Values;
-use crate::flags::{self, FlagKind};
+/// `dolmen up`
+pub static COMMAND: Command = Command {
+    usage: "up",
+    short: "Start a test cluster on this machine",
+    long: "Starts one member or three on 127.0.0.1, waits until they are ready, and prints their endpoints. Ctrl-C stops them; their data\n\
+           is kept for the next run. To change the number of members, or the ports of a three-member cluster,\n\
+           use another --dir.\n\n\
+           If a member exits, this is reported and the others keep running: kill one of three to see a failover.\n\n\
+           Flags of `dolmen serve`, such as --backup-repo, go to every member. Names, directories and URLs cannot be changed.",
+    example: "  dolmen up\n  dolmen up --members 3 --restart\n  dolmen up --backup-repo \"$PWD/backups\" --auto-compaction-retention 1h",
+    flags: &[
+        Flag::int("members", "1", "Number of members, 1 or 3"),
+        Flag::text("dir", "dolmen-data", "Directory for data and logs").dir(),
+        Flag::int("base-port", "2379", "First port; each member uses two"),
+        Flag::boolean("restart", "Restart a member when it exits"),
+        Flag::text(
+            "cors",
+            "",
+            "Origins whose web pages may read responses; * is any; without one, all web pages are refused",
+        ),
+        Flag::text("host-whitelist", "127.0.0.1,localhost", "Hosts that HTTP requests may name; * is any"),
+        Flag::text(SERVER_FLAG, "", "A flag for every member, as NAME=VALUE").repeatable().hidden(),
+    ],
+    args: Args::None,
+    run: Some(run),
+    ..Command::NEW
+};
 
 /// The flag of `up` that holds a flag of the server.
-pub const SERVER_FLAG: &str = "server-flag";
+const SERVER_FLAG: &str = "server-flag";
 
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval for checking the members.
@@ -45,7 +72,7 @@ pub fn wrap_server_flags(arguments: Vec<String>) -> Vec<String> {
     while let Some(word) = words.next() {
         let text = word.strip_prefix("--").unwrap_or_default();
         let name = text.split('=').next().unwrap_or_default();
-        match flags::find(name).filter(|_| super::UP.flags.iter().all(|own| own.name != name)) {
+        match flags::find(name).filter(|_| COMMAND.flags.iter().all(|own| own.name != name)) {
             Some(flag) => {
                 let next = if text == name && flag.kind != FlagKind::Bool { words.next() } else { None };
                 let value = next.map(|value| format!("={value}")).unwrap_or_default();
@@ -78,7 +105,7 @@ fn server_flags(call: &Call) -> Result<Vec<String>, Failure> {
 ///
 /// # Errors
 /// The members cannot be started, do not become ready, or have all ended.
-pub fn run(call: &Call) -> Result<(), Failure> {
+fn run(call: &Call) -> Result<(), Failure> {
     let plan = Plan::new(call.int("members"), call.text("dir"), call.int("base-port"), call.boolean("restart"))
         .map_err(Failure::bad_args)?;
     let plan = Plan { flags: server_flags(call)?, ..plan };
@@ -140,11 +167,11 @@ impl Plan {
         let dir = self.data_dir(member);
         RealDisk.create_dir_all(&self.dir).map_err(|error| format!("cannot create {}: {error}", self.dir.display()))?;
         let path = self.log(member);
-        let log = crate::logging::files::append(&path);
+        let log = dolmen_member::logging::files::append(&path);
         let log = log.map_err(|error| format!("cannot write {}: {error}", path.display()))?;
         let cluster: Vec<String> = (0..self.members).map(|i| format!("m{}={}", i + 1, self.peer_url(i))).collect();
         let program = std::env::current_exe().map_err(|error| error.to_string())?;
-        let mut command = Command::new(program);
+        let mut command = std::process::Command::new(program);
         command
             .arg("serve")
             .arg(format!("--name=m{}", member + 1))
@@ -408,7 +435,7 @@ mod tests {
             assert!(process.end().expect("a child").is_none(), "told once");
             process.pause
         };
-        let start = || Process::new(Command::new("true").spawn().expect("there is such a program"));
+        let start = || Process::new(std::process::Command::new("true").spawn().expect("there is such a program"));
         assert_eq!(ended(start()), 2 * RESTART_BACKOFF.0);
         assert_eq!(ended(Process { pause: RESTART_BACKOFF.1, ..start() }), RESTART_BACKOFF.1);
     }

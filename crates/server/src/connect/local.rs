@@ -1,88 +1,32 @@
-//! Discovers the cluster on this machine for a top-level command that was given no endpoints.
+//! Chooses among the clusters on this machine, for a command that was given no endpoints.
 //!
 //! The choice never depends on which cluster responds, because the intended one may be down.
 
-mod address;
-pub(crate) mod shadow;
-
 use std::io::ErrorKind;
-use std::sync::OnceLock;
 use std::time::Duration;
 
-use dolmen_admin::doctor::Local;
 use dolmen_cli::{Call, Failure, note, shell};
+use dolmen_host::{Cluster, Connection, Local, address};
 
 const TLS_FLAGS: [&str; 5] = ["cacert", "cert", "key", "insecure-transport", "insecure-skip-tls-verify"];
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How to reach a cluster. The paths are empty if they are not needed.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Connection {
-    /// Separated by commas.
-    pub endpoints: String,
-    pub cacert: String,
-    pub cert: String,
-    pub key: String,
-}
-
-impl Connection {
-    fn flags(&self) -> Vec<(&'static str, String)> {
-        let all = [("endpoints", &self.endpoints), ("cacert", &self.cacert), ("cert", &self.cert), ("key", &self.key)];
-        all.into_iter().filter(|(_, value)| !value.is_empty()).map(|(name, value)| (name, value.clone())).collect()
-    }
-}
-
-/// A cluster that a file on this machine describes.
-#[derive(Clone, Debug)]
-pub struct Cluster {
-    pub file: String,
-    pub connection: Connection,
-    /// `None` if all members run elsewhere.
-    pub member: Option<Local>,
-}
-
-impl Cluster {
-    /// Its endpoints, and the other URLs of its local member.
-    fn urls(&self) -> Vec<String> {
-        let of_member =
-            ["listen-client-urls", "advertise-client-urls"].map(|flag| self.member.as_ref()?.flags.get(flag));
-        let lists = [&self.connection.endpoints].into_iter().chain(of_member.into_iter().flatten());
-        lists.flat_map(|list| list.split(',')).map(|url| url.trim().to_owned()).collect()
-    }
-
-    fn serves_tls_at(&self, endpoint: &str) -> bool {
-        let same: Vec<String> = self.urls().into_iter().filter(|url| address::is_same(url, endpoint)).collect();
-        !same.is_empty() && same.iter().all(|url| address::is_tls(url).unwrap_or(!self.connection.cacert.is_empty()))
-    }
-}
-
-/// Lists the clusters. An error describes a file that exists but cannot be used.
-pub type Search = fn() -> Vec<Result<Cluster, String>>;
-
-static SEARCH: OnceLock<Search> = OnceLock::new();
-
-/// Lets discovery use the server's parsers, which are in a crate that depends on this one.
-pub fn search_with(search: Search) {
-    SEARCH.get_or_init(|| search);
-}
-
-fn names_endpoints(call: &Call) -> bool {
+pub(super) fn names_endpoints(call: &Call) -> bool {
     call.changed("endpoints") || call.changed("discovery-srv")
 }
 
 /// Whether nothing listens on the default endpoint, which a command uses if it discovers no cluster.
-async fn is_default_unused() -> bool {
+pub(super) async fn is_default_unused() -> bool {
     let connected = tokio::time::timeout(PROBE_TIMEOUT, tokio::net::TcpStream::connect(DEFAULT_ENDPOINT)).await;
     matches!(connected, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
 }
 
 /// The local cluster for `call`; flags that were given override the discovered settings. `endpoints`: the given or
 /// default ones. Prints the choice on stderr.
-pub(crate) async fn choose(call: &Call, endpoints: &[String]) -> Result<Option<Cluster>, Failure> {
-    let Some(search) = SEARCH.get() else { return Ok(None) };
+pub(super) async fn choose(call: &Call, endpoints: &[String]) -> Result<Option<Cluster>, Failure> {
     let search = || {
-        let mut found = search();
+        let mut found = dolmen_host::search();
         if call.command().usage != "doctor" && !names_endpoints(call) {
             found.retain(|it| !matches!(it, Ok(Cluster { member: Some(Local { is_incidental: true, .. }), .. })));
         }
@@ -161,12 +105,12 @@ fn only(found: &[Result<Cluster, String>]) -> Result<Option<Cluster>, Failure> {
 }
 
 /// The local member that is set up to serve one of these endpoints.
-pub(crate) fn member_at(endpoints: &[String]) -> Option<Local> {
+pub fn member_at(endpoints: &[String]) -> Option<Local> {
     let serves_endpoint = |cluster: &Cluster| {
         let serves_one = |member: &Local| endpoints.iter().any(|endpoint| member.serves(endpoint));
         cluster.connection.endpoints == endpoints.join(",") || cluster.member.as_ref().is_some_and(serves_one)
     };
-    let mut found = SEARCH.get()?().into_iter().flatten().filter(serves_endpoint);
+    let mut found = dolmen_host::search().into_iter().flatten().filter(serves_endpoint);
     found.next().filter(|_| found.next().is_none())?.member
 }
 

@@ -1,21 +1,18 @@
 //! Sends the commands that need history, backups or the report to a shadow of their cluster on this machine.
 
 use std::io::ErrorKind;
-use std::sync::OnceLock;
 
-use dolmen_admin::shadow::record::{self, Found, Record};
-use dolmen_cli::shell::{self, Suggestion};
-use dolmen_cli::{Call, Failure, escape, note};
+use dolmen_cli::{Call, Failure, escape, note, shell};
 use dolmen_client::{Client, Code, Error, pb};
+use dolmen_ctl::connect::{Options, Secure};
+use dolmen_host::Cluster;
+use dolmen_host::address::is_same;
+use dolmen_host::shadow_record::{self, Found, Record};
 
-use super::address::is_same;
-use super::{Cluster, is_default_unused, names_endpoints};
-use crate::connect::{Options, Secure};
+use super::Choice;
+use super::local::{is_default_unused, names_endpoints};
 
 const MAX_VERSION_BYTES: usize = 4096;
-
-/// The flags with which etcdctl reaches the shadow that this process uses.
-static FLAGS: OnceLock<Vec<(&'static str, String)>> = OnceLock::new();
 
 /// What a command needs of a shadow.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -37,20 +34,20 @@ fn need(call: &Call) -> Option<Need> {
     }
 }
 
-/// The options for the shadow that `call` should use, or else `options`. Prints the choice, and names unused shadows.
+/// The shadow that `call` should use, or else `choice`. Prints the choice, and names unused shadows.
 ///
 /// # Errors
 /// Several shadows could be used (exit code 2).
-pub(crate) async fn choose(call: &Call, options: Options) -> Result<Options, Failure> {
-    let Some(need) = need(call) else { return Ok(options) };
-    let shadows = record::find();
+pub(super) async fn choose(call: &Call, choice: Choice) -> Result<Choice, Failure> {
+    let Some(need) = need(call) else { return Ok(choice) };
+    let shadows = shadow_record::find();
     if shadows.is_empty() {
-        return Ok(options);
+        return Ok(choice);
     }
     if names_endpoints(call) {
-        return Ok(with_given_endpoints(&shadows, need, options).await);
+        return Ok(with_given_endpoints(&shadows, need, choice).await);
     }
-    let target = Target::ask(&options).await?;
+    let target = Target::ask(&choice).await?;
     if target.is_dolmen && call.command().name() != "report" {
         for shadow in shadows.iter().filter(|shadow| target.check(&shadow.record).is_ok()) {
             note_unused(
@@ -58,13 +55,13 @@ pub(crate) async fn choose(call: &Call, options: Options) -> Result<Options, Fai
                 "the cluster runs Dolmen. Stop the shadow before the members use its repository",
             );
         }
-        return Ok(options);
+        return Ok(choice);
     }
     let mut usable = Vec::new();
     for shadow in &shadows {
         let checked = async {
             target.check(&shadow.record)?;
-            let at_shadow = options_for(shadow, need, &options).await?;
+            let at_shadow = options_for(shadow, need, &choice.options).await?;
             if need == Need::History {
                 check_history(&shadow.record, &at_shadow).await?;
             }
@@ -80,38 +77,36 @@ pub(crate) async fn choose(call: &Call, options: Options) -> Result<Options, Fai
         let choices = usable.iter().map(|(record, _)| format!("for {}: {}", describe(record), flag(record)));
         return Err(choices.fold(failure, Failure::hint));
     }
-    let Some((record, at_shadow)) = usable.pop() else { return Ok(options) };
+    let Some((record, at_shadow)) = usable.pop() else { return Ok(choice) };
     if target.is_absent && ["apply", "continue"].iter().any(|flag| call.changed(flag)) {
         // Do not write through the shadow unasked: the intended target may be a server on the default port that is
         // restarting.
         let failure = Failure::bad_connection("no cluster was found on this machine, and none was named");
         return Err(failure.hint(format!("to write through {}, add {}", describe(record), flag(record))));
     }
-    announce(record, &at_shadow);
-    Ok(Options { etcd: (!target.is_absent).then(|| Box::new(options)), ..at_shadow })
+    let etcd = (!target.is_absent).then(|| Box::new(choice.options));
+    Ok(use_shadow(record, Options { etcd, ..at_shadow }, choice.local))
 }
 
 /// Endpoints that the user gave are kept. The exception is a shadow that cannot be reached with the given TLS flags:
 /// its Unix socket is used instead.
-async fn with_given_endpoints(shadows: &[Found], need: Need, options: Options) -> Options {
+async fn with_given_endpoints(shadows: &[Found], need: Need, choice: Choice) -> Choice {
+    let options = &choice.options;
     for shadow @ Found { record, .. } in shadows {
         if let [endpoint] = &options.endpoints[..]
             && is_same(endpoint, &record.url)
             && record.is_tls
-            && !accepts(endpoint, &options).await
+            && !accepts(endpoint, options).await
         {
-            match options_for(shadow, need, &options).await {
-                Ok(at_shadow) => {
-                    announce(record, &at_shadow);
-                    return at_shadow;
-                }
+            match options_for(shadow, need, options).await {
+                Ok(at_shadow) => return use_shadow(record, at_shadow, None),
                 Err(why) => note_unused(record, &why),
             }
         } else if follows_any(record, &options.endpoints) {
             note_unused(record, "etcd's endpoints were given; name the shadow instead to use it");
         }
     }
-    options
+    choice
 }
 
 /// Whether a connection succeeds. Sends no password or token.
@@ -134,11 +129,11 @@ struct Target {
 }
 
 impl Target {
-    async fn ask(options: &Options) -> Result<Self, Failure> {
-        if options.local.is_none() && is_default_unused().await {
+    async fn ask(Choice { options, local, .. }: &Choice) -> Result<Self, Failure> {
+        if local.is_none() && is_default_unused().await {
             return Ok(Self { is_absent: true, ..Self::default() });
         }
-        let urls = options.local.as_ref().map_or_else(|| options.endpoints.clone(), Cluster::urls);
+        let urls = local.as_ref().map_or_else(|| options.endpoints.clone(), Cluster::urls);
         let mut target = Self { urls, ..Self::default() };
         let client = client(options)?.with_timeout(Some(options.dial_timeout));
         let (list, coverage) = tokio::join!(client.member_list(false), client.history_coverage());
@@ -191,7 +186,7 @@ async fn options_for(shadow: &Found, need: Need, options: &Options) -> Result<Op
         (secure.cert, secure.key) =
             if cert.is_empty() { (record.cert.clone(), record.key.clone()) } else { (cert, key) };
     }
-    Ok(Options { endpoints: vec![endpoint], secure, local: None, ..options.clone() })
+    Ok(Options { endpoints: vec![endpoint], secure, ..options.clone() })
 }
 
 /// Checks that the shadow has etcd's current revision, and that no comparison with etcd has found a difference.
@@ -225,21 +220,17 @@ fn note_unused(record: &Record, why: &str) {
     note(format!("Not using {}: {why}", describe(record)));
 }
 
-fn announce(record: &Record, Options { endpoints, secure, .. }: &Options) {
+/// Says that a shadow is used. `local`: the cluster on this machine that `options.etcd` leads to.
+fn use_shadow(record: &Record, options: Options, local: Option<Cluster>) -> Choice {
     note(format!("Using {}", describe(record)));
-    FLAGS.get_or_init(|| match record.is_tls {
+    let shadow_flags = match record.is_tls {
         true => vec![
-            ("endpoints", endpoints.join(",")),
+            ("endpoints", options.endpoints.join(",")),
             ("insecure-skip-tls-verify", "true".to_owned()),
-            ("cert", secure.cert.clone()),
-            ("key", secure.key.clone()),
+            ("cert", options.secure.cert.clone()),
+            ("key", options.secure.key.clone()),
         ],
         false => vec![("endpoints", record.url.clone())],
-    });
-}
-
-/// Adds the flags for the shadow in use to a suggested etcdctl command, because etcdctl does not discover shadows.
-pub(crate) fn suggest(command: Suggestion) -> Suggestion {
-    let flags = FLAGS.get().into_iter().flatten().filter(|(_, value)| !value.is_empty());
-    flags.fold(command, |command, (name, value)| command.instead(name, value))
+    };
+    Choice { options, local, shadow_flags }
 }

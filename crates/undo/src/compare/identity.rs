@@ -12,8 +12,8 @@ use dolmen_proto::mvccpb::KeyValue;
 use sha2::{Digest, Sha256};
 
 use super::Keys;
-use crate::undo::error::UndoError;
-use crate::undo::history::{self, HistoryReader};
+use crate::error::UndoError;
+use crate::history::{self, HistoryReader};
 
 /// One write of a key.
 struct Version {

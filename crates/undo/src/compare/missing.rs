@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 
 use super::Comparison;
-use crate::undo::error::UndoError;
-use crate::undo::history::{self, HistoryReader, Keys};
-use crate::undo::plan::{Plan, drop_dependents};
-use crate::undo::rows::Reason;
-use crate::undo::scope::Scope;
-use crate::undo::warning::Warning;
+use crate::error::UndoError;
+use crate::history::{self, HistoryReader, Keys};
+use crate::plan::{Plan, drop_dependents};
+use crate::rows::Reason;
+use crate::scope::Scope;
+use crate::warning::Warning;
 
 impl Plan {
     /// Compares two states, each with its revision.
-    pub(in crate::undo) async fn of_missing(
+    pub(crate) async fn of_missing(
         cluster: &impl HistoryReader,
         scope: &Scope,
         (at, then): (i64, Keys),

@@ -9,17 +9,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use dolmen_admin::history::Filter;
 use dolmen_client::history::ChangesRequest;
 use dolmen_proto::mvccpb::KeyValue;
 
-use crate::undo::error::UndoError;
-use crate::undo::history::{self, Filter, HistoryReader};
-use crate::undo::layout::Layout;
-use crate::undo::object::{Object, Progress, desired_state};
-use crate::undo::plan::{Candidate, Candidates, Plan, drop_dependents};
-use crate::undo::rows::Reason;
-use crate::undo::scope::Scope;
-use crate::undo::warning::Warning;
+use crate::error::UndoError;
+use crate::history::{self, HistoryReader};
+use crate::layout::Layout;
+use crate::object::{Object, Progress, desired_state};
+use crate::plan::{Candidate, Candidates, Plan, drop_dependents};
+use crate::rows::Reason;
+use crate::scope::Scope;
+use crate::warning::Warning;
 
 /// What happened to a Job, CronJob or pod after the revision that is being restored.
 #[derive(Default)]

@@ -10,13 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::{Keys, Plan};
-use crate::undo::error::{Obstacle, UndoError};
-use crate::undo::finder;
-use crate::undo::history::HistoryReader;
-use crate::undo::layout::{Layout, Name};
-use crate::undo::object::{Object, desired_state};
-use crate::undo::owners::Owners;
-use crate::undo::warning::Warning;
+use crate::error::{Obstacle, UndoError};
+use crate::finder;
+use crate::history::HistoryReader;
+use crate::layout::{Layout, Name};
+use crate::object::{Object, desired_state};
+use crate::owners::Owners;
+use crate::warning::Warning;
 
 /// What has become of the objects that an undo run wrote.
 #[derive(Default)]

@@ -6,15 +6,16 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use dolmen_admin::history::{Filter, require_no_gaps};
 use dolmen_client::history::{Gap, Moment};
 use dolmen_kubernetes::Encryption;
 use dolmen_proto::mvccpb::KeyValue;
 
 use super::Keys;
-use crate::undo::error::UndoError;
-use crate::undo::history::{Filter, HistoryReader, Lookup, ranges_by_folder, require_no_gaps};
-use crate::undo::object::Object;
-use crate::undo::scope::Scope;
+use crate::error::UndoError;
+use crate::history::{HistoryReader, Lookup, ranges_by_folder};
+use crate::object::Object;
+use crate::scope::Scope;
 
 /// The state when the plan is made.
 pub(super) struct Current {

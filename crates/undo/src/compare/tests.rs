@@ -6,11 +6,11 @@ mod losses;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::undo::error::Obstacle;
-use crate::undo::history::recorded::{Recorded, expect_ready};
-use crate::undo::layout::CRDS;
-use crate::undo::object::Address;
-use crate::undo::plan::{Planned, Step};
+use crate::error::Obstacle;
+use crate::history::recorded::{Recorded, expect_ready};
+use crate::layout::CRDS;
+use crate::object::Address;
+use crate::plan::{Planned, Step};
 
 /// Keys in the order of their creation.
 fn keys(all: &[(&str, Value)]) -> Keys {

@@ -8,9 +8,9 @@ use dolmen_client::Code;
 use dolmen_client::history::{Change, ChangesRequest, Moment};
 
 use super::versions::{PAUSE, Stamp, Version, first_marked, is_marked};
-use crate::undo::error::UndoError;
-use crate::undo::history::{self, HistoryReader, Keys};
-use crate::undo::layout::{Layout, NAMESPACES};
+use crate::error::UndoError;
+use crate::history::{self, HistoryReader, Keys};
+use crate::layout::{Layout, NAMESPACES};
 
 /// The longest pause between two status updates of a namespace or CRD that is being deleted.
 const STATUS_PAUSE: i64 = 70_000;
@@ -211,7 +211,7 @@ impl Containers {
 
 /// The encrypted namespaces among `keys`, a state at `revision`, that were being deleted then. Each comes with the
 /// revision that set its `deletionTimestamp`.
-pub(in crate::undo) async fn unfinished(
+pub(crate) async fn unfinished(
     past: &impl HistoryReader,
     layout: &Layout,
     keys: &Keys,

@@ -7,9 +7,9 @@ use bytes::Bytes;
 
 use super::removals::Removal;
 use super::versions::{MAX_DELETION_MILLIS, NEARBY_MILLIS, PASS_PAUSE, PAUSE, Stamp};
-use crate::undo::deletion::{Deletion, Member, Routine, Subject};
-use crate::undo::layout::{CLAIMS, ENDPOINTS, Layout, NODES, Name};
-use crate::undo::object::INSTALLERS;
+use crate::deletion::{Deletion, Member, Routine, Subject};
+use crate::layout::{CLAIMS, ENDPOINTS, Layout, NODES, Name};
+use crate::object::INSTALLERS;
 
 /// A removal that may cause others.
 #[derive(Clone, Copy)]

@@ -3,17 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use dolmen_admin::history::{Filter, after, prefix_range};
 use dolmen_client::history::{ChangesRequest, Moment};
 use dolmen_proto::mvccpb::KeyValue;
 
 use super::containers::{Containers, Marked};
 use super::runs::Runs;
 use super::versions::{MAX_DELETION_MILLIS, PAUSE, Stamp, Version, first_marked, is_marked};
-use crate::undo::deletion::Routine;
-use crate::undo::error::UndoError;
-use crate::undo::history::{self, Filter, HistoryReader, Range, within};
-use crate::undo::layout::{CLAIMS, Layout, Name, is_record};
-use crate::undo::object::Object;
+use crate::deletion::Routine;
+use crate::error::UndoError;
+use crate::history::{self, HistoryReader, Range, within};
+use crate::layout::{CLAIMS, Layout, Name, is_record};
+use crate::object::Object;
 
 /// How many of a key's last writes are searched for the one that set its `deletionTimestamp`.
 const KEPT_WRITES: usize = 16;
@@ -37,7 +38,7 @@ impl<'a> Query<'a> {
     pub fn all(layout: &'a Layout) -> Self {
         Self {
             layout,
-            ranges: vec![history::prefix_range(b"")],
+            ranges: vec![prefix_range(b"")],
             from: None,
             to: None,
             with_marked: true,
@@ -233,7 +234,7 @@ async fn find_controllers_by_name(
     for (start, end) in within(&query.ranges, query.layout.ranges_of(CONTROLLERS)) {
         let mut wanted = unseen.range(start..end);
         let Some(first) = wanted.next() else { continue };
-        let range = (first.clone(), history::after(wanted.next_back().unwrap_or(first)));
+        let range = (first.clone(), after(wanted.next_back().unwrap_or(first)));
         past.each_last_key(range, query.to, |kv| _ = unseen.remove(&kv.key)).await?;
     }
     for removal in all.values_mut() {

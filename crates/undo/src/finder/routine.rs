@@ -4,14 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use dolmen_admin::history::prefix_range;
 
 use super::removals::{Query, Removal};
 use super::versions::{PAUSE, Stamp};
-use crate::undo::deletion::Routine;
-use crate::undo::error::UndoError;
-use crate::undo::history::{self, HistoryReader, within};
-use crate::undo::layout::{API_SERVICES, CLAIMS, ENDPOINTS, Layout, TRANSIENT};
-use crate::undo::object::Owner;
+use crate::deletion::Routine;
+use crate::error::UndoError;
+use crate::history::{self, HistoryReader, within};
+use crate::layout::{API_SERVICES, CLAIMS, ENDPOINTS, Layout, TRANSIENT};
+use crate::object::Owner;
 
 /// The longest life of a short-lived key, in milliseconds.
 const SHORT_LIFE: i64 = 60_000;
@@ -81,7 +82,7 @@ async fn find_pruned_records(
     for (prefix, mut records) in releases {
         let mut seen: BTreeSet<_> =
             records.iter().filter(|it| it.created.revision == 0).map(|it| number(&it.key)).collect();
-        for range in within(&query.ranges, vec![history::prefix_range(&prefix)]) {
+        for range in within(&query.ranges, vec![prefix_range(&prefix)]) {
             past.each_change(query.keys_only_request(range), |change| {
                 // Look only for records with a release number not seen before. A record with a known number was
                 // restored by undo, not created by Helm.

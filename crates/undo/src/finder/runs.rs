@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use dolmen_admin::history::prefix_range;
 use dolmen_client::history::{Change, ChangesRequest, Moment};
 
 use super::versions::Stamp;
-use crate::undo::error::UndoError;
-use crate::undo::history::{self, HistoryReader, ignore_unreadable};
-use crate::undo::layout::{Layout, RUNS};
-use crate::undo::object::Object;
+use crate::error::UndoError;
+use crate::history::{self, HistoryReader, ignore_unreadable};
+use crate::layout::{Layout, RUNS};
+use crate::object::Object;
 
 /// The undo runs found in the history of the journal.
 #[derive(Default)]
@@ -21,12 +22,12 @@ pub struct Runs {
 }
 
 impl Runs {
-    pub(in crate::undo) async fn read(
+    pub(crate) async fn read(
         past: &impl HistoryReader,
         from: Option<Moment>,
         to: Option<Moment>,
     ) -> Result<Self, UndoError> {
-        let (mut runs, (key, range_end)) = (Self::default(), history::prefix_range(RUNS));
+        let (mut runs, (key, range_end)) = (Self::default(), prefix_range(RUNS));
         let read = past.each_change(ChangesRequest { key, range_end, from, to, keys_only: false }, |change| {
             let Some(kv) = change.kv.filter(|_| !change.deleted) else { return };
             runs.revisions.insert(kv.mod_revision);
@@ -57,7 +58,7 @@ impl Runs {
         revision: i64,
         to: Option<Moment>,
     ) -> Result<Option<(Bytes, Stamp, Stamp)>, UndoError> {
-        let (from, (key, range_end)) = (Some(history::revision(revision)), history::prefix_range(b""));
+        let (from, (key, range_end)) = (Some(history::revision(revision)), prefix_range(b""));
         let (mut marked, mut end) = (None, None);
         let read = past.each_change(ChangesRequest { key, range_end, from, to: from, keys_only: false }, |change| {
             marked = change.kv.filter(|kv| Object::is_terminating(layout, kv)).map(|kv| (kv.key, change.time));

@@ -7,7 +7,7 @@
 //! `~` stands for `/registry/`.
 
 use super::*;
-use crate::undo::history::recorded::{Recorded, expect_ready};
+use crate::history::recorded::{Recorded, expect_ready};
 
 fn deletions(history: &str, encrypted: bool) -> Vec<Deletion> {
     let mut past = Recorded::default();

@@ -3,8 +3,8 @@
 use dolmen_kubernetes::Encryption;
 use dolmen_proto::mvccpb::KeyValue;
 
-use crate::undo::layout::Layout;
-use crate::undo::object::Object;
+use crate::layout::Layout;
+use crate::object::Object;
 
 // The durations below are in milliseconds. The history records times with a resolution of one second.
 /// The longest pause between the requests of one command.

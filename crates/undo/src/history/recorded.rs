@@ -5,12 +5,13 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
+use dolmen_admin::history::Filter;
 use dolmen_client::history::{Change, ChangesRequest, Gap, Moment};
 use dolmen_proto::mvccpb::KeyValue;
 use dolmen_types::KeyRange;
 
-use super::{Filter, HistoryReader};
-use crate::undo::error::UndoError;
+use super::HistoryReader;
+use crate::error::UndoError;
 
 /// Changes in the order of their revisions.
 #[derive(Default)]

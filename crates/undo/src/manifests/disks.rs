@@ -9,8 +9,8 @@ use bytes::Bytes;
 
 use super::json::{remove, set};
 use super::{Draft, Objects, Remark};
-use crate::undo::layout::{CLAIMS, Name, VOLUMES};
-use crate::undo::object::Object;
+use crate::layout::{CLAIMS, Name, VOLUMES};
+use crate::object::Object;
 
 const IDENTITY: &[&str] = &["uid", "resourceVersion"];
 

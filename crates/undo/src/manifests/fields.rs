@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::json::{items, items_mut, remove, retain};
 use super::{Draft, Objects, Remark};
-use crate::undo::layout::{CLAIMS, NODES, SERVICES, VOLUMES};
+use crate::layout::{CLAIMS, NODES, SERVICES, VOLUMES};
 
 const METADATA: &[&str] = &[
     "uid",

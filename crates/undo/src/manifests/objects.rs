@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use dolmen_admin::history::Filter;
 use dolmen_client::Client;
 use dolmen_client::history::Moment;
 use dolmen_kubernetes::{Decoded, decode};
@@ -12,20 +13,20 @@ use serde_json::Value;
 use super::Unprintable;
 use super::disks::volume_of;
 use super::json::items;
-use crate::undo::error::UndoError;
-use crate::undo::history::{self, Filter, HistoryReader, Keys};
-use crate::undo::layout::{CLAIMS, ENDPOINTS, NODES, Name, SERVICES};
-use crate::undo::live::Live;
-use crate::undo::missing::parts;
-use crate::undo::object::Object;
-use crate::undo::plan::Step;
-use crate::undo::proposal::Proposal;
-use crate::undo::request::{Restore, Target, UndoRequest};
-use crate::undo::rows::{self, Reason};
-use crate::undo::scope::Scope;
-use crate::undo::snapshot::Snapshot;
-use crate::undo::warning::Warning;
-use crate::undo::{choice, finder};
+use crate::error::UndoError;
+use crate::history::{self, HistoryReader, Keys};
+use crate::layout::{CLAIMS, ENDPOINTS, NODES, Name, SERVICES};
+use crate::live::Live;
+use crate::missing::parts;
+use crate::object::Object;
+use crate::plan::Step;
+use crate::proposal::Proposal;
+use crate::request::{Restore, Target, UndoRequest};
+use crate::rows::{self, Reason};
+use crate::scope::Scope;
+use crate::snapshot::Snapshot;
+use crate::warning::Warning;
+use crate::{choice, finder};
 
 /// The most owners that are looked for in the cluster. Further ones count as gone, so their references are dropped.
 const MAX_OWNERS: usize = 1000;

@@ -11,9 +11,9 @@ use super::disks::volume_of;
 use super::fields::LAST_APPLIED;
 use super::json::{items, remove, set};
 use super::{Draft, Manifests, Objects, Remark, Unprintable};
-use crate::undo::layout::{CLAIMS, ENDPOINTS, NODES, Name, SERVICES, VOLUMES};
-use crate::undo::object::Object;
-use crate::undo::rows::Reason;
+use crate::layout::{CLAIMS, ENDPOINTS, NODES, Name, SERVICES, VOLUMES};
+use crate::object::Object;
+use crate::rows::Reason;
 
 /// Resources whose objects record what components do, rather than what users want.
 const RECORDS: &[&str] = &[

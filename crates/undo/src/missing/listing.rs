@@ -6,11 +6,11 @@ use std::collections::btree_map::Entry;
 use bytes::Bytes;
 use dolmen_client::Client;
 
-use crate::undo::error::UndoError;
-use crate::undo::layout::{Layout, NAMESPACES};
-use crate::undo::rows;
-use crate::undo::scope::Scope;
-use crate::undo::snapshot::Snapshot;
+use crate::error::UndoError;
+use crate::layout::{Layout, NAMESPACES};
+use crate::rows;
+use crate::scope::Scope;
+use crate::snapshot::Snapshot;
 
 /// A group of missing keys that one undo command restores.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -2,9 +2,9 @@
 
 use dolmen_client::Client;
 
-use crate::undo::layout::Layout;
-use crate::undo::object::Object;
-use crate::undo::snapshot::Snapshot;
+use crate::layout::Layout;
+use crate::object::Object;
+use crate::snapshot::Snapshot;
 
 /// The evidence for another cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

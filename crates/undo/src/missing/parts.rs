@@ -7,11 +7,11 @@ use bytes::Bytes;
 use dolmen_kubernetes::{Decoded, decode};
 
 use super::Differences;
-use crate::undo::error::UndoError;
-use crate::undo::layout::Layout;
-use crate::undo::request::Release;
-use crate::undo::scope::Scope;
-use crate::undo::snapshot::Snapshot;
+use crate::error::UndoError;
+use crate::layout::Layout;
+use crate::request::Release;
+use crate::scope::Scope;
+use crate::snapshot::Snapshot;
 
 /// The releases as `namespace/name`, with the namespaces of their records.
 fn releases(snapshot: &Snapshot, layout: &Layout) -> BTreeSet<String> {
@@ -19,11 +19,7 @@ fn releases(snapshot: &Snapshot, layout: &Layout) -> BTreeSet<String> {
 }
 
 /// The single release among [`releases`] that matches `wanted`.
-pub(in crate::undo) fn find_release(
-    snapshot: &Snapshot,
-    layout: &Layout,
-    wanted: &Release,
-) -> Result<String, UndoError> {
+pub(crate) fn find_release(snapshot: &Snapshot, layout: &Layout, wanted: &Release) -> Result<String, UndoError> {
     let mut found: BTreeSet<String> = releases(snapshot, layout).into_iter().filter(|it| wanted.is(it)).collect();
     match found.len() {
         0 | 1 => found.pop_first().ok_or(snapshot.lacks_scope()),
@@ -34,7 +30,7 @@ pub(in crate::undo) fn find_release(
 /// If a Helm release or CRD was requested, reduces `differences` to its objects and their dependents. Encrypted objects
 /// do not show whether they belong to it: they are kept if the user included them, and otherwise their keys are
 /// returned.
-pub(in crate::undo) fn narrow(
+pub(crate) fn narrow(
     snapshot: &Snapshot,
     scope: &Scope,
     release: Option<&str>,

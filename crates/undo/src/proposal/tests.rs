@@ -1,8 +1,8 @@
 use serde_json::json;
 
 use super::*;
-use crate::undo::history::recorded::{Recorded, expect_ready};
-use crate::undo::request::EditFilter;
+use crate::history::recorded::{Recorded, expect_ready};
+use crate::request::EditFilter;
 
 fn propose(past: &Recorded, restore: Restore) -> Proposal {
     expect_ready(Proposal::make(past, restore, None, 0, Vec::new()))
@@ -91,7 +91,7 @@ fn an_edit_is_not_a_status_update_and_keeps_the_changes_of_others_before_it() {
     let Proposal { plan, edits, .. } = propose(&past, restore.clone());
     assert_eq!((plan.steps.len(), edits.map(|it| it.len())), (0, Some(1)));
     restore.selection.include = vec!["*".into()];
-    let step = crate::undo::plan::Step::Put(good.clone().into());
+    let step = crate::plan::Step::Put(good.clone().into());
     assert_eq!(propose(&past, restore.clone()).plan.steps, [("/registry/deployments/n/a".into(), 5, step)]);
     past.write(2, "~deployments/n/a", Some(good), 0);
     past.by_undo();

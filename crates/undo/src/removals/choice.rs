@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::{Cause, Removal, Removals};
-use crate::undo::history;
-use crate::undo::request::{Release, Restore, Target, UndoRequest};
-use crate::undo::scope::Scope;
+use crate::history;
+use crate::request::{Release, Restore, Target, UndoRequest};
+use crate::scope::Scope;
 
 /// The removals that a request means.
 #[derive(Debug)]

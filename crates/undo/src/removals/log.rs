@@ -7,11 +7,9 @@ use dolmen_kubernetes::is_encrypted;
 use dolmen_proto::mvccpb::KeyValue;
 
 use super::{Cause, Removal, Removals};
-use crate::undo::layout::{
-    API_SERVICES, CLAIMS, ENDPOINTS, Layout, Name, TRANSIENT, VOLUMES, deletion_cascades, is_record,
-};
-use crate::undo::object::Object;
-use crate::undo::scope::Scope;
+use crate::layout::{API_SERVICES, CLAIMS, ENDPOINTS, Layout, Name, TRANSIENT, VOLUMES, deletion_cascades, is_record};
+use crate::object::Object;
+use crate::scope::Scope;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
@@ -44,7 +42,7 @@ struct KeyDeletion<'a> {
 
 /// The known versions of keys, without their values.
 #[derive(Default)]
-pub(in crate::undo) struct Log {
+pub(crate) struct Log {
     versions: BTreeMap<Bytes, Vec<Version>>,
     /// The uids of the terminating namespaces, CRDs and Helm records, by the revisions of these versions.
     uids: BTreeMap<i64, String>,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use dolmen_proto::mvccpb::KeyValue;
 
 use super::*;
-use crate::undo::request::{Release, Restore, Source, Target, UndoRequest};
+use crate::request::{Release, Restore, Source, Target, UndoRequest};
 
 /// Each word is a revision, from 1: a sign, and keys with commas between them. `+` puts, `%` puts with a lease, `?` puts an
 /// encrypted value, `!` marks and `-` deletes. `~` stands for `/registry/`.

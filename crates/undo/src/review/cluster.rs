@@ -3,16 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use dolmen_admin::history::Filter;
 use dolmen_client::Code;
 use dolmen_client::history::{ChangesRequest, Moment};
 use dolmen_proto::mvccpb::KeyValue;
 
 use super::formats::Formats;
-use crate::undo::error::UndoError;
-use crate::undo::history::{self, Filter, HistoryReader};
-use crate::undo::layout::{CLAIMS, CRDS, Layout, NAMESPACES, NODES, Name, SERVICES, VOLUMES};
-use crate::undo::object::{Object, Owner};
-use crate::undo::plan::Candidates;
+use crate::error::UndoError;
+use crate::history::{self, HistoryReader};
+use crate::layout::{CLAIMS, CRDS, Layout, NAMESPACES, NODES, Name, SERVICES, VOLUMES};
+use crate::object::{Object, Owner};
+use crate::plan::Candidates;
 
 /// The keys of deleted objects by name.
 pub(super) struct Deleted<'a>(BTreeMap<&'a [u8], Vec<(Name<'a>, &'a Bytes)>>);
@@ -35,7 +36,7 @@ impl<'a> Deleted<'a> {
 
 /// The cluster when the plan is made.
 #[derive(Default)]
-pub(in crate::undo) struct Cluster {
+pub(crate) struct Cluster {
     /// The keys of all objects. Only those that the proposed changes concern are decoded.
     pub objects: BTreeMap<Bytes, Option<Object>>,
     /// The keys of the objects deleted since the restore point; `None` if that is not known.

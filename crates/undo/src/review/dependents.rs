@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::{Cluster, Owners};
-use crate::undo::layout::{ADOPTED, Layout, Name, may_own};
-use crate::undo::object::Object;
-use crate::undo::plan::Candidates;
+use crate::layout::{ADOPTED, Layout, Name, may_own};
+use crate::object::Object;
+use crate::plan::Candidates;
 
 /// The encrypted objects of one resource in one namespace.
 struct Hidden<'a> {

@@ -9,9 +9,9 @@ use bytes::Bytes;
 use super::dependents::Current;
 use super::needs::Differences;
 use super::{Cluster, objects};
-use crate::undo::layout::{CLAIMS, Layout, Name, VOLUMES};
-use crate::undo::object::Object;
-use crate::undo::plan::{Candidate, Candidates};
+use crate::layout::{CLAIMS, Layout, Name, VOLUMES};
+use crate::object::Object;
+use crate::plan::{Candidate, Candidates};
 
 /// The proposed changes that endanger a claim whose volume may be erased: they remove the claim or one of its owners,
 /// change its volume, or make a controller delete it.

@@ -5,16 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use dolmen_admin::history::prefix_range;
 use dolmen_client::history::ChangesRequest;
 use dolmen_kubernetes::{Encryption, decompress};
 use dolmen_proto::mvccpb::KeyValue;
 
-use crate::undo::error::UndoError;
-use crate::undo::history::{self, HistoryReader, Range};
-use crate::undo::layout::{Layout, NAMESPACES};
-use crate::undo::live::resource_folder;
-use crate::undo::object::Object;
-use crate::undo::plan::Candidates;
+use crate::error::UndoError;
+use crate::history::{self, HistoryReader, Range};
+use crate::layout::{Layout, NAMESPACES};
+use crate::live::resource_folder;
+use crate::object::Object;
+use crate::plan::Candidates;
 
 /// The tag with which Kubernetes begins a value in CBOR.
 const CBOR: &[u8] = b"\xd9\xd9\xf7";
@@ -160,7 +161,7 @@ impl Formats {
         seen: i64,
     ) -> Result<(), UndoError> {
         for (folder, resource) in self.resources.iter_mut().filter(|(_, it)| !it.is_settled()) {
-            let range = history::prefix_range(folder);
+            let range = prefix_range(folder);
             history::ignore_unreadable(past.search_skipped(range.clone(), seen, |kv| resource.add(layout, &kv)).await)?;
             if resource.stored.is_empty() {
                 history::ignore_unreadable(resource.read_history(past, layout, candidates, range, since, seen).await)?;

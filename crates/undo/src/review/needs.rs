@@ -10,10 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::{Cluster, Outcome, objects};
-use crate::undo::layout::{CLAIMS, Layout, Name, VOLUMES, may_own};
-use crate::undo::object::Object;
-use crate::undo::plan::{Candidate, Candidates, Need, Needs, Plan};
-use crate::undo::scope::Scope;
+use crate::layout::{CLAIMS, Layout, Name, VOLUMES, may_own};
+use crate::object::Object;
+use crate::plan::{Candidate, Candidates, Need, Needs, Plan};
+use crate::scope::Scope;
 
 impl Need {
     fn of(outcome: &Outcome, name: &Name, candidate: &Candidate, old: &Object) -> Option<Need> {

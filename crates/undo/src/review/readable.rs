@@ -7,12 +7,12 @@ use bytes::Bytes;
 
 use super::formats::{Format, Usage};
 use super::{Cluster, Entry, objects};
-use crate::undo::layout::{API_SERVICES, CRDS, Name};
-use crate::undo::live::resource_folder;
-use crate::undo::object::Object;
-use crate::undo::plan::{Candidate, Candidates, Plan};
-use crate::undo::scope::Scope;
-use crate::undo::warning::{Unreadable, Warning};
+use crate::layout::{API_SERVICES, CRDS, Name};
+use crate::live::resource_folder;
+use crate::object::Object;
+use crate::plan::{Candidate, Candidates, Plan};
+use crate::scope::Scope;
+use crate::warning::{Unreadable, Warning};
 
 /// How certain it is that the API server can read a value.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

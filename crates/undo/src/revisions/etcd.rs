@@ -4,10 +4,10 @@ use bytes::Bytes;
 use dolmen_client::{Client, text};
 use dolmen_proto::mvccpb::KeyValue;
 
-use crate::undo::error::UndoError;
-use crate::undo::layout::Layout;
-use crate::undo::object::Object;
-use crate::undo::scope::Scope;
+use crate::error::UndoError;
+use crate::layout::Layout;
+use crate::object::Object;
+use crate::scope::Scope;
 
 /// A cluster, and the revisions that it can read.
 #[derive(Clone, Copy)]

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use dolmen_admin::history::prefix_range;
 use dolmen_client::{Client, Error, Watch};
 use dolmen_kubernetes::is_encrypted;
 use dolmen_proto::mvccpb::KeyValue;
@@ -14,12 +15,12 @@ use dolmen_types::KeyRange;
 use tokio::time::{Instant, timeout_at};
 
 use super::etcd::Etcd;
-use crate::undo::error::UndoError;
-use crate::undo::history::{self, Range};
-use crate::undo::missing;
-use crate::undo::object::Object;
-use crate::undo::removals::{Log, Removals};
-use crate::undo::scope::Scope;
+use crate::error::UndoError;
+use crate::history::Range;
+use crate::missing;
+use crate::object::Object;
+use crate::removals::{Log, Removals};
+use crate::scope::Scope;
 
 /// The watch covers at most about this many bytes, and this many revisions.
 const WATCHED_BYTES: i64 = 128 << 20;
@@ -107,7 +108,7 @@ impl Search<'_> {
         if client.status().await.is_ok_and(|status| status.db_size_in_use <= WATCHED_BYTES) {
             return self.watch(&scope.ranges, newest - most, newest).await.map(|_| most);
         }
-        let (all_keys, mut watched) = ([history::prefix_range(b"")], FIRST_WATCHED.min(most));
+        let (all_keys, mut watched) = ([prefix_range(b"")], FIRST_WATCHED.min(most));
         let Ok(mut bytes) = self.watch(&all_keys, newest - watched, newest).await else {
             let watched = UNMEASURED_WATCHED.min(most);
             return self.watch(&scope.ranges, newest - watched, newest).await.map(|_| watched);

@@ -7,13 +7,13 @@ use dolmen_client::{Client, Code};
 use dolmen_proto::mvccpb::KeyValue;
 
 use super::etcd::Etcd;
-use crate::undo::error::UndoError;
-use crate::undo::history::{self, Keys, Range};
-use crate::undo::layout::{CLASSES, NAMESPACES, VOLUMES};
-use crate::undo::live::{self, Resources};
-use crate::undo::object::Object;
-use crate::undo::scope::Scope;
-use crate::undo::snapshot::Snapshot;
+use crate::error::UndoError;
+use crate::history::{self, Keys, Range};
+use crate::layout::{CLASSES, NAMESPACES, VOLUMES};
+use crate::live::{self, Resources};
+use crate::object::Object;
+use crate::scope::Scope;
+use crate::snapshot::Snapshot;
 
 /// A larger state is refused. A snapshot file, whose values stay on disk, has no limit.
 const MAX_BYTES: usize = 1 << 30;

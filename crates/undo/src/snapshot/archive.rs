@@ -6,7 +6,7 @@ use std::io::{self, BufWriter, Read, Seek, Write};
 use flate2::read::{DeflateDecoder, MultiGzDecoder};
 use rawzip::{CompressionMethod, RECOMMENDED_BUFFER_SIZE, ZipArchive};
 
-use crate::undo::error::SnapshotError;
+use crate::error::SnapshotError;
 
 /// The first 20 bytes of a bbolt file end with this.
 const BOLT_MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();

@@ -1,9 +1,10 @@
 //! Converts an undo request to the equivalent command line.
 
-use dolmen_admin::undo::journal::{Run, StoredRequest};
-use dolmen_admin::undo::request::{Point, Restore, Source, Target, UndoRequest};
 use dolmen_cli::shell::Suggestion;
 use dolmen_cli::words;
+
+use crate::journal::{Run, StoredRequest};
+use crate::request::{Point, Restore, Source, Target, UndoRequest};
 
 /// A flag's name, and its value unless it is a switch.
 type Flag = (&'static str, Option<String>);

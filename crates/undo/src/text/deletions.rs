@@ -1,14 +1,13 @@
-//! Prints deletions.
+//! Describes deletions.
 
-use dolmen_admin::authors::RevisionAuthors;
-use dolmen_admin::undo::deletion::{Deletion, Routine, Subject};
-use dolmen_admin::undo::finder::Listing;
+use dolmen_admin::authors::{RevisionAuthors, with_author};
 use dolmen_cli::escape;
 use dolmen_cli::humanize::count;
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::moment::shown;
 
-use crate::past;
+use crate::deletion::{Deletion, Routine, Subject};
+use crate::finder::Listing;
 
 /// Maximum number of deletions in the table. JSON has all.
 pub const ROWS: usize = 30;
@@ -89,5 +88,5 @@ pub fn json(deletion: &Deletion, authors: &RevisionAuthors) -> String {
         .uint("missing", deletion.missing() as u64)
         .uint("terminating", deletion.terminating() as u64)
         .list("keys", keys.map(|(key, _)| json::bytes(key)));
-    past::with_author(object, authors.get(deletion.id)).end() + "\n"
+    with_author(object, authors.get(deletion.id)).end() + "\n"
 }

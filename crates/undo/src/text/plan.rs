@@ -1,12 +1,6 @@
-//! Prints the plan of an undo: what it changes, what it leaves alone, and what the user has to do about the rest.
+//! Describes the plan of an undo: what it changes, what it leaves alone, and what the user has to do about the rest.
 
 use bytes::Bytes;
-use dolmen_admin::undo::deletion::Deletion;
-use dolmen_admin::undo::object::Address;
-use dolmen_admin::undo::plan::Plan;
-use dolmen_admin::undo::proposal::Proposal;
-use dolmen_admin::undo::request::{Restore, Selection, Source, UndoRequest};
-use dolmen_admin::undo::warning::{Unreadable, Warning};
 use dolmen_cli::humanize::count;
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::shell::Suggestion;
@@ -16,6 +10,12 @@ use jiff::ZonedDateTime;
 use super::command::{repeat_command, undo_command};
 use super::deletions::describe;
 use super::rows;
+use crate::deletion::Deletion;
+use crate::object::Address;
+use crate::plan::Plan;
+use crate::proposal::Proposal;
+use crate::request::{Restore, Selection, Source, UndoRequest};
+use crate::warning::{Unreadable, Warning};
 
 /// Maximum number of keys in each list of skipped keys or warnings in the text output. The JSON lists are complete.
 const MAX_LISTED: usize = 20;
@@ -591,9 +591,8 @@ pub fn explain(request: &UndoRequest, plan: &Plan, warning: &Warning) -> (&'stat
 
 #[cfg(test)]
 mod tests {
-    use dolmen_admin::undo::request::{Point, Target};
-
     use super::*;
+    use crate::request::{Point, Target};
 
     #[test]
     fn a_replaced_owner_is_restored_with_exact() {

@@ -1,38 +1,28 @@
-//! Prints the result of an undo run: what it did, what it could not do, and the next steps.
+//! Describes the result of an undo run: what it did, what it could not do, and the next steps.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use dolmen_admin::undo::driver::Finished;
-use dolmen_admin::undo::journal::Applied;
-use dolmen_admin::undo::plan::{Plan, Step};
-use dolmen_admin::undo::request::{Restore, Target, UndoRequest};
-use dolmen_admin::undo::rows::Reason;
-use dolmen_admin::undo::verify::Reversed;
-use dolmen_admin::undo::warning::Warning;
 use dolmen_cli::humanize::count;
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::shell::Suggestion;
-use dolmen_cli::{Failure, escape, note};
+use dolmen_cli::{escape, words};
 
 use super::command::{continue_command, repeat_command, undo_command};
 use super::plan::{explain, manifest_command};
-use crate::output::{Format, write_stdout};
-
-/// The exit code if some keys are neither restored nor deliberately left out.
-pub const INCOMPLETE: u8 = 3;
+use crate::driver::Finished;
+use crate::error::Obstacle;
+use crate::journal::Applied;
+use crate::plan::{Plan, Step};
+use crate::request::UndoRequest;
+use crate::rows::Reason;
+use crate::verify::Reversed;
+use crate::warning::Warning;
 
 /// Describes a finished undo run.
 pub struct Report(pub Finished);
 
 impl Report {
-    /// Prints the result on stdout, and the notes on individual keys on stderr.
-    pub fn print(&self, format: Format) -> Result<(), Failure> {
-        write_stdout((if format == Format::Json { self.json() } else { self.text() } + "\n").as_bytes())?;
-        self.notes().into_iter().for_each(note);
-        if self.is_complete() { Ok(()) } else { Err(Failure::silent(INCOMPLETE)) }
-    }
-
     /// Whether every key is either restored or deliberately left out.
     pub fn is_complete(&self) -> bool {
         self.0.not_back().is_empty()
@@ -67,7 +57,8 @@ impl Report {
         )
     }
 
-    fn json(&self) -> String {
+    /// The result as one line of JSON.
+    pub fn json(&self) -> String {
         let (Applied { replaced, changed, refused, .. }, (restored, deleted)) = (&self.0.applied, self.counts());
         Object::new()
             .int("id", self.0.run.id)
@@ -85,7 +76,8 @@ impl Report {
             .end()
     }
 
-    fn text(&self) -> String {
+    /// The result as text.
+    pub fn text(&self) -> String {
         if self.0.plan.is_without_history && matches!(self.0.request, UndoRequest::Revert(_)) {
             return self.outcome();
         }
@@ -207,27 +199,48 @@ impl Report {
     }
 }
 
-/// Ends a command whose plan has no steps. `is_of_last_deletion`: the user gave neither `--at` nor `--from`.
-///
-/// # Errors
-/// The user asked to undo the last deletion of a namespace or CRD, and a deletion may still be in progress. Exit code 3
-/// if some keys should have been reverted but were not; those are printed.
-pub fn without_steps(request: &UndoRequest, plan: &Plan, is_of_last_deletion: bool) -> Result<(), Failure> {
-    if let Some(key) = plan.warnings.get(&Warning::MaybeDeleting).and_then(BTreeSet::first) {
-        let text = format!("cannot tell whether {} is being deleted, because it is encrypted", escape::name(key));
-        let hint = "ask kubectl for the object's status: unless it shows Terminating, there is nothing to do";
-        if is_of_last_deletion
-            && matches!(request, UndoRequest::Restore(Restore { target: Target::Namespace(_) | Target::Crd(_), .. }))
-        {
-            return Err(Failure::error(text).hint(hint));
-        }
-        note(format!("warning: {text}; {hint}"));
-    }
+/// The lines for stderr about a plan that has no steps.
+pub fn notes_without_steps(request: &UndoRequest, plan: &Plan) -> Vec<String> {
     let mut notes = Notes::default();
     explain_not_reverted(request, plan, &mut notes);
     explain_unusable(request, plan, &[], &mut notes);
-    notes.0.into_iter().for_each(note);
-    if plan.not_back().is_empty() { Ok(()) } else { Err(Failure::silent(INCOMPLETE)) }
+    notes.0
+}
+
+/// Advice for an undo run that cannot be reverted as a whole.
+pub fn instead_of_revert(id: i64, obstacle: &Obstacle) -> String {
+    let named = |keys: &[Bytes]| -> String {
+        match keys {
+            [first, _, ..] => format!("{} and {}", escape::name(first), count(keys.len() - 1, "other key")),
+            keys => keys.iter().map(escape::name).collect(),
+        }
+    };
+    match obstacle {
+        Obstacle::Containers(containers) => {
+            let delete = |(kind, name): &(&str, Bytes)| {
+                let command = Suggestion::elsewhere(&format!("kubectl delete {kind}"));
+                format!("`{}`", command.arg(&words::from_bytes(name.to_vec())))
+            };
+            let commands: Vec<String> = containers.iter().map(delete).collect();
+            format!("nothing was changed; to delete it again with all its objects, run {}", commands.join(" and "))
+        }
+        Obstacle::HiddenChanges(keys) | Obstacle::KeptObjects(keys) => {
+            format!("nothing was changed; use kubectl, or on Dolmen, {}. Kept: {}", revert_by_key(id), named(keys))
+        }
+        Obstacle::Owners(keys) => format!(
+            "nothing was changed; use kubectl to delete the owners together with all that they own, or with \
+             --cascade=orphan to keep that, and revert again. Owners: {}",
+            named(keys)
+        ),
+    }
+}
+
+/// How to revert single keys of an undo run.
+pub fn revert_by_key(id: i64) -> String {
+    format!(
+        "`{}` reverts a key together with its later changes, and also takes --prefix, or --namespace instead of KEY",
+        undo_command(&UndoRequest::Revert(id), id, b"KEY", true)
+    )
 }
 
 fn explain_not_reverted(request: &UndoRequest, plan: &Plan, notes: &mut Notes) {

@@ -1,19 +1,20 @@
-//! Prints the rows of a plan: those that it writes, those that it leaves out, and edits with their differences.
+//! Describes the rows of a plan: those that it writes, those that it leaves out, and edits with their differences.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use dolmen_admin::undo::edits::Edit;
-use dolmen_admin::undo::plan::{Action, Plan};
-use dolmen_admin::undo::proposal::Proposal;
-use dolmen_admin::undo::rows::{self, Reason, Row};
+use dolmen_admin::history::revision_and_time;
+use dolmen_admin::readable;
 use dolmen_cli::escape;
 use dolmen_cli::humanize::count;
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::moment::shown;
 
 use super::deletions::ROWS;
-use crate::console::values;
+use crate::edits::Edit;
+use crate::plan::{Action, Plan};
+use crate::proposal::Proposal;
+use crate::rows::{self, Reason, Row};
 
 /// Maximum number of names in a row, unless its objects grant access. JSON has all.
 const NAMES: usize = 100;
@@ -111,7 +112,7 @@ pub fn text(plan: &Plan, namespaces: &[Bytes]) -> Vec<String> {
 /// The lines of the difference between a key's value before an edit and now; `None` if it looks like a secret.
 pub fn diff(key: &[u8], edit: &Edit) -> Option<Vec<String>> {
     let [old, new] = [&edit.before, &edit.now].map(|kv| kv.as_ref().map_or(&[][..], |kv| &kv.value));
-    (!values::is_secret(key, old) && !values::is_secret(key, new)).then(|| values::diff(old, new, false))
+    (!readable::is_secret(key, old) && !readable::is_secret(key, new)).then(|| readable::diff(old, new, false))
 }
 
 /// Edits, each with its authors and the beginning of its difference.
@@ -121,10 +122,7 @@ pub fn edits<'a>(edits: impl Iterator<Item = (&'a Bytes, &'a Edit)>) -> Vec<Stri
         let (time, authors) = (shown(first.time), Vec::from_iter(edit.authors.clone()).join(", "));
         lines.push(format!("{:<10} {time:<19}  {change:<11}  {}  by {authors}", first.revision, escape::name(key)));
         if edit.last != *first {
-            lines.push(format!(
-                "    changed again, last at {}: a revert loses that too",
-                crate::past::revision_and_time(edit.last)
-            ));
+            lines.push(format!("    changed again, last at {}: a revert loses that too", revision_and_time(edit.last)));
         }
         if *change != "modified" {
             continue;

@@ -7,7 +7,7 @@ use dolmen_datadir::{Level, Report};
 use super::LOG;
 
 /// Writes log lines to stderr in zap's format, and shows progress as a bar.
-pub(super) struct ProgressReporter {
+pub struct ProgressReporter {
     bar: Bar,
     /// The source location in log lines; `None` disables them.
     caller: Option<&'static str>,
@@ -15,17 +15,17 @@ pub(super) struct ProgressReporter {
 
 impl ProgressReporter {
     /// `label` describes the operation; `caller` is the source location in log lines.
-    pub(super) fn new(label: &'static str, caller: &'static str) -> Self {
+    pub fn new(label: &'static str, caller: &'static str) -> Self {
         Self { bar: Bar::bytes(label, Some(0)), caller: Some(caller) }
     }
 
     /// Shows progress only, without log lines.
-    pub(super) fn quiet(label: &'static str) -> Self {
+    pub fn quiet(label: &'static str) -> Self {
         Self { bar: Bar::bytes(label, Some(0)), caller: None }
     }
 
     /// Removes the bar.
-    pub(super) fn finish(self) {
+    pub fn finish(self) {
         self.bar.finish();
     }
 }
@@ -50,7 +50,7 @@ impl Report for ProgressReporter {
 }
 
 /// Formats an error with its causes on one line.
-pub(super) fn with_causes(error: &dyn std::error::Error) -> String {
+pub fn with_causes(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {

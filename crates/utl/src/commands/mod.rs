@@ -1,20 +1,12 @@
 //! One file per command, with its flags, help and implementation.
 
-mod backup;
-mod backup_drill;
-mod backup_sites;
-mod backup_timelines;
-mod branch;
 mod completion;
-mod datadir;
+pub mod datadir;
 mod defrag;
 mod export;
 mod hashkv;
 mod migrate;
-mod recover;
-mod rescue;
-mod restore;
-mod restore_file;
+pub mod restore;
 mod revert_import;
 mod snapshot;
 mod version;
@@ -22,13 +14,6 @@ mod version;
 use dolmen_cli::zap::Logger;
 use dolmen_cli::{Command, Failure};
 
-pub use backup::{LS, PRUNE, VERIFY, base_line, run_line};
-pub use backup_drill::COMMAND as DRILL;
-pub use backup_sites::{CHECK_REPO, COPY};
-pub use backup_timelines::{RELEASE, TIMELINE};
-pub use branch::COMMAND as BRANCH;
-pub use recover::{EXPORT, RESTORE};
-pub use rescue::RESCUE;
 pub use snapshot::{SNAPSHOT_RESTORE, SNAPSHOT_STATUS};
 
 /// In the order in which Go's tool adds them, then ours.
@@ -41,10 +26,6 @@ pub(crate) const ALL: &[&Command] = &[
     &migrate::COMMAND,
     &revert_import::COMMAND,
     &export::COMMAND,
-    &branch::COMMAND,
-    &backup::COMMAND,
-    &recover::RESTORE_AT_TOP,
-    &rescue::RESCUE,
     &crate::bbolt::COMMAND,
 ];
 

@@ -18,7 +18,7 @@ pub(super) static COMMAND: Command = Command {
 };
 
 /// Flags that describe the new data directory.
-pub(super) const FLAGS: &[Flag] = &[
+pub const FLAGS: &[Flag] = &[
     Flag::text("data-dir", "", "Data directory to create").dir(),
     Flag::text("wal-dir", "", "Write the WAL here instead of into the data directory").dir(),
     Flag::text(
@@ -54,7 +54,7 @@ fn run(call: &Call) -> Result<(), Failure> {
 ///
 /// # Errors
 /// Only one of `--bump-revision` and `--mark-compacted` is given.
-pub(super) fn options(call: &Call, snapshot: PathBuf) -> Result<RestoreOptions, Failure> {
+pub fn options(call: &Call, snapshot: PathBuf) -> Result<RestoreOptions, Failure> {
     let (bump_revision, mark_compacted) = (call.uint("bump-revision"), call.boolean("mark-compacted"));
     if (bump_revision > 0) != mark_compacted {
         return Err(Failure::bad_args("--mark-compacted required if --revision-bump > 0"));
@@ -82,12 +82,12 @@ pub(super) fn options(call: &Call, snapshot: PathBuf) -> Result<RestoreOptions, 
 }
 
 /// Creates the data directory and logs the progress.
-pub(super) fn from_snapshot(options: &RestoreOptions) -> Result<(), Failure> {
+pub fn from_snapshot(options: &RestoreOptions) -> Result<(), Failure> {
     with_report(options, ProgressReporter::new("restoring", "snapshot/v3_snapshot.go"))
 }
 
 /// Creates the data directory, with `reporter` for log and progress.
-pub(super) fn with_report(options: &RestoreOptions, mut reporter: ProgressReporter) -> Result<(), Failure> {
+pub fn with_report(options: &RestoreOptions, mut reporter: ProgressReporter) -> Result<(), Failure> {
     let outcome = restore(options, &mut reporter);
     reporter.finish();
     outcome.map_err(|error| failed(with_causes(&error)))

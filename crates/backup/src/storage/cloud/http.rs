@@ -7,6 +7,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::{Bytes, BytesMut};
+use dolmen_cli::redact::HIDDEN;
 use dolmen_dial::Proxies;
 use dolmen_types::error_chain;
 use http::StatusCode;
@@ -22,7 +23,6 @@ use object_store::client::{
 
 use super::connect::{Connector, with_timeout};
 use super::settings::Environment;
-use crate::redact::HIDDEN;
 
 /// Time limit for the start of a response, and for each further piece of it.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -1,13 +1,13 @@
 //! Whether the Kubernetes API server on this machine gets through to etcd with its own settings.
 
 use dolmen_client::{Cause, ConnectionReason, Step};
+use dolmen_host::ApiServer;
 use dolmen_types::conditions::CertificateFault;
 
 use super::certificates::{kubeadm_command, validity_problem};
 use super::member::{Host, State};
-use crate::doctor::host::setup::ApiServer;
-use crate::doctor::observations::{Cluster, Contact, is_tls};
-use crate::doctor::report::{Status, Verdict};
+use crate::observations::{Cluster, Contact, is_tls};
+use crate::report::{Status, Verdict};
 
 pub fn connection(cluster: &Cluster) -> Option<Verdict> {
     let host = Host::of(cluster).filter(|host| matches!(host.state, State::Working | State::Disconnected))?;

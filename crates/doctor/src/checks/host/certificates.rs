@@ -4,13 +4,13 @@ use std::path::Path;
 
 use dolmen_cli::shell;
 use dolmen_client::{Cause, Certificate};
+use dolmen_host::address;
 use dolmen_types::conditions::CertificateFault;
 
 use super::member::{Host, State};
-use crate::doctor::checks::duration;
-use crate::doctor::host::certificates::Credentials;
-use crate::doctor::observations;
-use crate::doctor::report::Verdict;
+use crate::checks::duration;
+use crate::host::certificates::Credentials;
+use crate::report::Verdict;
 
 /// The kubeadm command that renews or regenerates one of its certificates. Renewal keeps the subject alternative names.
 pub fn kubeadm_command(file: &Path, renews: bool) -> Option<String> {
@@ -67,7 +67,7 @@ pub fn invalid(host: &Host) -> Option<Verdict> {
         ("peer-", _) if is_cut_off => describe(host, own, own.fault, &own.host),
         ("", Some(contact)) => match contact.cause? {
             Cause::Certificate(CertificateFault::Name) => {
-                describe(host, own, Some(CertificateFault::Name), observations::host(&contact.url))
+                describe(host, own, Some(CertificateFault::Name), address::host(&contact.url))
             }
             Cause::Certificate(fault) if own.fault == Some(fault) => describe(host, own, own.fault, &own.host),
             _ => None,

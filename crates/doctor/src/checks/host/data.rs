@@ -1,7 +1,7 @@
 //! The member cannot open its data.
 
 use super::member::Host;
-use crate::doctor::report::Verdict;
+use crate::report::Verdict;
 
 /// Fragments of the errors that etcd and Dolmen log for each part of a data directory.
 const DATABASE_ERRORS: [&str; 11] = [

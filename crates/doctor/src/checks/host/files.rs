@@ -3,9 +3,9 @@
 use dolmen_cli::shell;
 
 use super::member::{EDQUOT, EIO, Host, State};
-use crate::doctor::checks::size;
-use crate::doctor::host::files::{InaccessibleFile, Volume};
-use crate::doctor::report::Verdict;
+use crate::checks::size;
+use crate::host::files::{InaccessibleFile, Volume};
+use crate::report::Verdict;
 
 /// etcd allocates two files of 64 MB for its log.
 const NEEDED_BYTES: i64 = 128_000_000;

@@ -3,14 +3,14 @@
 use std::fmt::Display;
 
 use dolmen_client::Step;
+use dolmen_host::Local;
 
-use crate::doctor::checks::{count, duration};
-use crate::doctor::host::LocalMember;
-use crate::doctor::host::data::ListedMember;
-use crate::doctor::host::log::Run;
-use crate::doctor::host::setup::Local;
-use crate::doctor::observations::{Cluster, Contact, Link, Member, Peer};
-use crate::doctor::report::Verdict;
+use crate::checks::{count, duration};
+use crate::host::LocalMember;
+use crate::host::data::ListedMember;
+use crate::host::log::Run;
+use crate::observations::{Cluster, Contact, Link, Member, Peer};
+use crate::report::Verdict;
 
 /// A process that has run for less than this may be about to fail in the same way as the previous one.
 pub const JUST_STARTED_SECONDS: f64 = 5.0;

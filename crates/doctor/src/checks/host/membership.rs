@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::member::{Host, State};
-use crate::doctor::host::data::ListedMember;
-use crate::doctor::report::Verdict;
+use crate::host::data::ListedMember;
+use crate::report::Verdict;
 
 const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 const REMOVED: [&str; 2] = ["permanently removed", "removed from the cluster"];

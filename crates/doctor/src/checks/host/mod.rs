@@ -18,10 +18,11 @@ mod supervisor;
 #[cfg(test)]
 mod tests;
 
+use dolmen_host::Local;
+
 use self::member::{Host, State};
-use crate::doctor::host::setup::Local;
-use crate::doctor::observations::Cluster;
-use crate::doctor::report::Verdict;
+use crate::observations::Cluster;
+use crate::report::Verdict;
 
 type Cause = fn(&Host) -> Option<Verdict>;
 

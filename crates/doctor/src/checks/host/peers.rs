@@ -8,10 +8,10 @@ use dolmen_types::conditions::CertificateFault;
 
 use super::member::{Host, State};
 use super::supervisor::TIMED_OUT;
-use crate::doctor::checks::reach::certificate_problem;
-use crate::doctor::host::firewall;
-use crate::doctor::observations::{Peer, is_tls};
-use crate::doctor::report::Verdict;
+use crate::checks::reach::certificate_problem;
+use crate::host::firewall;
+use crate::observations::{Peer, is_tls};
+use crate::report::Verdict;
 
 /// Whether the member is waiting for its peers, or was stopped while it was waiting.
 fn waits(host: &Host) -> bool {

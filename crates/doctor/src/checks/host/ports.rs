@@ -2,13 +2,13 @@
 
 use dolmen_cli::shell;
 use dolmen_client::{ConnectionReason, Step};
+use dolmen_host::setup::socket_address;
+use dolmen_host::sockets::overlap;
 
 use super::member::{Host, JUST_STARTED_SECONDS, PORT_IN_USE, State};
-use crate::doctor::host::data::ListedMember;
-use crate::doctor::host::setup::socket_address;
-use crate::doctor::host::sockets::overlap;
-use crate::doctor::observations::{is_local, is_tls};
-use crate::doctor::report::Verdict;
+use crate::host::data::ListedMember;
+use crate::observations::{is_local, is_tls};
+use crate::report::Verdict;
 
 pub fn foreign_address(host: &Host) -> Option<Verdict> {
     let Some(port) = host.local.ports.iter().find(|port| port.is_foreign) else {

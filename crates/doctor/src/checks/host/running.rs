@@ -1,15 +1,15 @@
 //! Checks a running local member with evidence from this machine.
 
 use dolmen_cli::shell;
+use dolmen_host::setup::socket_address;
+use dolmen_host::sockets::overlap;
 
 use super::member::{Host, State};
 use super::{certificates, files, ports, supervisor};
-use crate::doctor::checks::{RECENT_SECONDS, age, count};
-use crate::doctor::host::log::Run;
-use crate::doctor::host::setup::socket_address;
-use crate::doctor::host::sockets::overlap;
-use crate::doctor::observations::{Cluster, Missing, is_tls};
-use crate::doctor::report::{Status, Verdict};
+use crate::checks::{RECENT_SECONDS, age, count};
+use crate::host::log::Run;
+use crate::observations::{Cluster, Missing, is_tls};
+use crate::report::{Status, Verdict};
 
 /// Fewer restarts than this may have been done by an operator.
 const MIN_RESTARTS: u64 = 2;

@@ -3,8 +3,8 @@
 //! be.
 
 use super::member::{Host, State};
-use crate::doctor::observations::is_tls;
-use crate::doctor::report::Verdict;
+use crate::observations::is_tls;
+use crate::report::Verdict;
 
 /// What is wrong, and the step that corrects it.
 type Correction = (String, String);

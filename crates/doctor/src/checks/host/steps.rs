@@ -3,13 +3,13 @@
 use std::fmt::Display;
 
 use dolmen_cli::shell::{self, Suggestion};
+use dolmen_host::Supervisor;
 
 use super::member::Host;
-use crate::doctor::host::data::ListedMember;
-use crate::doctor::host::kubelet::{POD_LOGS, POD_PREFIX};
-use crate::doctor::host::setup::Supervisor;
-use crate::doctor::observations::Peer;
-use crate::doctor::report::Verdict;
+use crate::host::data::ListedMember;
+use crate::host::kubelet::{POD_LOGS, POD_PREFIX};
+use crate::observations::Peer;
+use crate::report::Verdict;
 
 impl Host<'_> {
     /// A flag as this member's configuration spells it, with the file that sets it.

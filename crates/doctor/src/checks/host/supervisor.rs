@@ -4,9 +4,9 @@ use dolmen_cli::shell;
 
 use super::member::{EMFILE, ENOMEM, Host};
 use super::running;
-use crate::doctor::checks::{age, duration, size};
-use crate::doctor::host::log::Run;
-use crate::doctor::report::Verdict;
+use crate::checks::{age, duration, size};
+use crate::host::log::Run;
+use crate::report::Verdict;
 
 pub const TIMED_OUT: &str = "start operation timed out";
 

@@ -2,16 +2,16 @@
 //! installations, and advice that must not be given.
 
 use dolmen_client::{ConnectionError, ConnectionReason, Probe, Step, StepFailure};
+use dolmen_host::processes::{Holder, Process};
+use dolmen_host::sockets::Port;
+use dolmen_host::{Local, Supervisor, Unit};
 
 use super::*;
-use crate::doctor::host::data::ListedMember;
-use crate::doctor::host::log::Run;
-use crate::doctor::host::processes::Holder;
-use crate::doctor::host::runs::Logs;
-use crate::doctor::host::sockets::Port;
-use crate::doctor::host::{LocalMember, Running};
-use crate::doctor::observations::{Contact, Missing, Peer};
-use crate::doctor::{Local, Process, Supervisor, Unit};
+use crate::host::data::ListedMember;
+use crate::host::log::Run;
+use crate::host::runs::Logs;
+use crate::host::{LocalMember, Running};
+use crate::observations::{Contact, Missing, Peer};
 
 const REFUSED: Option<(Step, ConnectionReason)> = Some((Step::Connect, ConnectionReason::Refused));
 const SILENT: Option<(Step, ConnectionReason)> = Some((Step::Http2, ConnectionReason::Timeout));

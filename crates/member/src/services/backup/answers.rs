@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use dolmen_api::prometheus::{Page, Type};
 use dolmen_api::{BackupError, BoxFuture, ExtraMetrics};
-use dolmen_backup::{Audit, Base, Catalog, Drill, Finding, Run, Site, Timeline, without_keys};
+use dolmen_backup::{Audit, Base, Catalog, Drill, Finding, Run, Site, Timeline};
+use dolmen_cli::redact::without_keys;
 use dolmen_proto::dolmen::v1::{
     BackupArchive, BackupBase, BackupDrill, BackupDrillRequest, BackupDrillResponse, BackupListRequest,
     BackupListResponse, BackupNowRequest, BackupNowResponse, BackupRepository, BackupRun, BackupStatusResponse,

@@ -10,13 +10,13 @@ use dolmen_backup::{Drill, DrillError, DrillErrorKind, DrillReport, Point, Resol
 use dolmen_cli::{Args, Call, Command, Failure, Flag, humanize, note, print};
 use dolmen_datadir::RestoreOptions;
 use dolmen_env::{Disk, RealClock, RealDisk};
+use dolmen_utl::commands::datadir::ProgressReporter;
+use dolmen_utl::commands::restore;
+use dolmen_utl::files::{self, Lock};
+use dolmen_utl::printer::Format;
 
-use super::backup::{IDENTITY, REPO, TIMELINE, open_selected, resolve, unsupported, warn};
-use super::datadir::ProgressReporter;
-use super::recover::{TO_REV, TO_TIME, reading, wanted};
-use super::{failed, restore};
-use crate::files::{self, Lock};
-use crate::printer::Format;
+use super::repository::{IDENTITY, REPO, TIMELINE, open_selected, resolve, unsupported, warn};
+use crate::commands::restore::{TO_REV, TO_TIME, reading, wanted};
 
 /// `backup drill`
 pub static COMMAND: Command = Command {
@@ -92,7 +92,7 @@ fn drill(call: &Call, format: Format) -> Result<(), Failure> {
 }
 
 fn print_report(report: &DrillReport) -> Result<(), Failure> {
-    print(serde_json::to_string(report).map_err(failed)? + "\n");
+    print(serde_json::to_string(report).map_err(Failure::error)? + "\n");
     Ok(())
 }
 
@@ -109,7 +109,7 @@ impl Scratch {
         let folder = if folder.is_empty() { std::env::temp_dir() } else { PathBuf::from(folder) };
         remove_leftovers(&folder);
         let path = folder.join(format!("{PREFIX}{}{SUFFIX}", std::process::id()));
-        let wrong = |error| failed(format!("cannot create {}: {error}", path.display()));
+        let wrong = |error| Failure::error(format!("cannot create {}: {error}", path.display()));
         std::fs::DirBuilder::new().mode(0o700).create(&path).map_err(wrong)?;
         let free = RealDisk.free_bytes(&path).unwrap_or(u64::MAX);
         let spare = headroom.saturating_add(EMPTY_MEMBER_BYTES);
@@ -156,8 +156,8 @@ fn restore_and_hash(state: &Resolved<'_>, scratch: &Path, max_store_bytes: u64) 
     let (snapshot, data_dir) = (scratch.join("snapshot.db"), scratch.join("member"));
     let point = &state.point;
     reading(point, &snapshot, |progress| state.write_strictly(&snapshot, max_store_bytes, progress, &warn))?;
-    let file = files::open(&snapshot.display().to_string(), Lock::Shared, 0).map_err(failed)?;
-    let archived = crate::hashkv::hash_kv(&file, 0).map_err(failed)?.hash;
+    let file = files::open(&snapshot.display().to_string(), Lock::Shared, 0).map_err(Failure::error)?;
+    let archived = dolmen_utl::hashkv::hash_kv(&file, 0).map_err(Failure::error)?.hash;
     drop(file);
     let differs = |found: u64, wanted: u32| {
         Failure::new(
@@ -186,11 +186,11 @@ fn restore_and_hash(state: &Resolved<'_>, scratch: &Path, max_store_bytes: u64) 
     };
     restore::with_report(&options, ProgressReporter::quiet("restoring"))?;
     let removed = dolmen_backup::remove_snapshot(&snapshot);
-    removed.map_err(|error| failed(format!("cannot remove {}: {error}", snapshot.display())))?;
+    removed.map_err(|error| Failure::error(format!("cannot remove {}: {error}", snapshot.display())))?;
     let found = TestMember::start(scratch).and_then(|mut member| member.hash_kv(point.revision));
     let found = found.map_err(|error| match error.kind {
         DrillErrorKind::Damaged => Failure::new(DAMAGED, error.message),
-        DrillErrorKind::NoKey | DrillErrorKind::Other => failed(error),
+        DrillErrorKind::NoKey | DrillErrorKind::Other => Failure::error(error),
     })?;
     if found == u64::from(archived) { Ok(found) } else { Err(differs(found, archived)) }
 }

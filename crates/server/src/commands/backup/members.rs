@@ -1,52 +1,25 @@
-//! `backup`: manages the backups made by members, or works on a repository directly, like etcdutl. etcdctl has no such
-//! commands.
+//! The subcommands of `backup` that ask a member: `status`, `now`, and without a repository `list`, `verify` and `drill`.
 
 mod now;
 
+use dolmen_admin::hints;
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::shell::Suggestion;
 use dolmen_cli::{Args, Call, Command, Failure, Flag, escape, humanize, note};
 use dolmen_client::{Code, Error};
+use dolmen_ctl::output::{Format, write_stdout};
+use dolmen_ctl::past;
 use dolmen_proto::dolmen::NO_REPOSITORY;
 use dolmen_proto::dolmen::v1::{
     BackupArchive, BackupBase, BackupDrill, BackupDrillRequest, BackupListRequest, BackupRepository, BackupRun,
     BackupStatusRequest, BackupVerifyRequest,
 };
-use dolmen_utl::{CHECK_REPO, COPY, EXPORT, PRUNE, RELEASE, RESTORE, TIMELINE};
 
 use crate::connect::{self, Limit, Link};
-use crate::hints;
-use crate::output::{Format, write_stdout};
-use crate::past;
-
-/// The command `backup`.
-pub static COMMAND: Command = Command {
-    usage: "backup <subcommand>",
-    short: "Create, list and verify the members' backups",
-    long: "Create, list and verify the members' backups.\n\n\
-           check-repo, copy, export, prune, timeline, release and restore access the repository directly.\n",
-    commands: &[
-        &STATUS,
-        &LIST,
-        &NOW,
-        &VERIFY,
-        &DRILL,
-        &CHECK_REPO,
-        &COPY,
-        &EXPORT,
-        &PRUNE,
-        &TIMELINE,
-        &RELEASE,
-        &RESTORE,
-    ],
-    // Listed separately in the help, so that the main list of commands matches etcdctl's.
-    hidden: true,
-    ..Command::NEW
-};
 
 const REPO: Flag = Flag::text("repo", "", "One of the member's --backup-repo URLs (default: the first)");
 
-pub(crate) static STATUS: Command = Command {
+pub static STATUS: Command = Command {
     usage: "status",
     short: "Show the backup status of each endpoint (exit code 3 if a repository fails, is behind, has no backup or has a backup timeline conflict)",
     args: Args::None,
@@ -54,7 +27,7 @@ pub(crate) static STATUS: Command = Command {
     ..Command::NEW
 };
 
-pub(crate) static LIST: Command = Command {
+pub static LIST: Command = Command {
     usage: "list",
     aliases: &["ls"],
     short: "List the base backups, oldest first, and the revisions that can be restored",
@@ -64,7 +37,7 @@ pub(crate) static LIST: Command = Command {
     ..Command::NEW
 };
 
-pub(crate) static NOW: Command = Command {
+pub static NOW: Command = Command {
     usage: "now",
     suggest_for: &["create"],
     short: "Create a base backup now, and wait until it is verified",
@@ -77,7 +50,7 @@ pub(crate) static NOW: Command = Command {
     ..Command::NEW
 };
 
-pub(crate) static VERIFY: Command = Command {
+pub static VERIFY: Command = Command {
     usage: "verify [base]",
     short: "Verify a base backup; by default the newest, and the archive after it (exit code 3 if damaged)",
     flags: &[REPO, Flag::boolean("all", "Verify the whole repository")],
@@ -86,7 +59,7 @@ pub(crate) static VERIFY: Command = Command {
     ..Command::NEW
 };
 
-pub(crate) static DRILL: Command = Command {
+pub static DRILL: Command = Command {
     usage: "drill [base]",
     short: "Test a backup: restore it, start a temporary member, and report the recovery time",
     flags: &[
@@ -147,7 +120,7 @@ fn object(base: &BackupBase) -> Object {
 
 fn line(base: &BackupBase) -> String {
     let BackupBase { id, time, revision, bytes, member, label, .. } = base;
-    dolmen_utl::base_line(id, *time, *revision, bytes.unsigned_abs(), member, label)
+    super::repository::base_line(id, *time, *revision, bytes.unsigned_abs(), member, label)
 }
 
 fn status(call: &Call) -> Result<(), Failure> {
@@ -279,7 +252,7 @@ fn run_object(run: &BackupRun) -> Object {
 
 fn run_line(run: &BackupRun) -> String {
     let BackupRun { first, last, first_time, last_time } = *run;
-    dolmen_utl::run_line((first, past::shown(first_time)), (last, past::shown(last_time)))
+    super::repository::run_line((first, past::shown(first_time)), (last, past::shown(last_time)))
 }
 
 fn texts(texts: &[String]) -> String {

@@ -1,4 +1,4 @@
-//! `backup`: works on a backup repository without a server. Go's tool has no such commands.
+//! `backup list`, `verify` and `prune` on a repository, without a server, and what all such commands share.
 //!
 //! Exit codes, in addition to those of the tool: 3 something is damaged, 4 refused because data would be lost, 10 no
 //! repository, 11 the repository is in use, 12 it is encrypted and the right key was not given, 13 the request could mean
@@ -13,44 +13,21 @@ use dolmen_cli::progress::Bar;
 use dolmen_cli::shell::Suggestion;
 use dolmen_cli::{Args, Call, Command, Failure, Flag, escape, humanize, moment, note, print, table};
 use dolmen_env::RealClock;
+use dolmen_utl::commands::datadir::with_causes;
+use dolmen_utl::printer::Format;
 
-use super::backup_drill;
-use super::backup_sites::{CHECK_REPO, COPY};
-use super::backup_timelines::{self, RELEASE, warn_of_conflict};
-use super::datadir::with_causes;
-use super::recover::{EXPORT, RESTORE};
-use crate::printer::Format;
+use super::timelines::warn_of_conflict;
 
 /// Read by [`open_site`].
-pub(super) const REPO: Flag = Flag::text("repo", "", "Directory or URL of the repository").required();
+pub const REPO: Flag = Flag::text("repo", "", "Directory or URL of the repository").required();
 /// Read by [`open_site`].
-pub(super) const IDENTITY: Flag =
+pub const IDENTITY: Flag =
     Flag::text("identity", "", "File with the age secret key for an encrypted repository; may be repeated")
         .repeatable();
 
 /// Read by [`open_selected`].
-pub(super) const TIMELINE: Flag =
+pub const TIMELINE: Flag =
     Flag::text("timeline", "", "Use this timeline and its ancestors (default: the one that 'latest' selects)");
-
-pub(super) static COMMAND: Command = Command {
-    usage: "backup <subcommand>",
-    short: "Manage a backup repository in a directory or bucket (s3://, gs:// or az://)",
-    commands: &[
-        &LS,
-        &VERIFY,
-        &EXPORT,
-        &RESTORE,
-        &PRUNE,
-        &backup_timelines::TIMELINE,
-        &RELEASE,
-        &COPY,
-        &CHECK_REPO,
-        &backup_drill::COMMAND,
-    ],
-    // Listed separately in the help, so that the main list of commands matches etcdutl's.
-    hidden: true,
-    ..Command::NEW
-};
 
 /// `backup ls`
 pub static LS: Command = Command {
@@ -99,12 +76,12 @@ pub static PRUNE: Command = Command {
 };
 
 /// Opens the repository at `--repo`, and the repositories of other clusters in its subdirectories.
-pub(super) fn open_site(call: &Call) -> Result<Site, Failure> {
+pub fn open_site(call: &Call) -> Result<Site, Failure> {
     open_at(call, call.text("repo"))
 }
 
 /// As [`open_site`], for commands with the flag [`TIMELINE`].
-pub(super) fn open_selected(call: &Call) -> Result<Site, Failure> {
+pub fn open_selected(call: &Call) -> Result<Site, Failure> {
     let mut site = open_site(call)?;
     if call.changed("timeline") {
         site.select(call.text("timeline"));
@@ -113,29 +90,29 @@ pub(super) fn open_selected(call: &Call) -> Result<Site, Failure> {
 }
 
 /// Opens a directory or URL, as it was typed, with the decryption keys in `--identity`.
-pub(super) fn open_at(call: &Call, word: &str) -> Result<Site, Failure> {
+pub fn open_at(call: &Call, word: &str) -> Result<Site, Failure> {
     let (url, identity) = command_line::with_identities(word, call.texts("identity"))?;
     command_line::open(&url, &identity)
 }
 
 /// Finds the backup for the requested time, revision or ID, and prints the warnings about it.
-pub(super) fn resolve<'s>(site: &'s Site, wanted: &Wanted) -> Result<Resolved<'s>, Failure> {
+pub fn resolve<'s>(site: &'s Site, wanted: &Wanted) -> Result<Resolved<'s>, Failure> {
     let state = site.resolve(wanted).map_err(|error| refused(&error))?;
     print_state_notes(site, &state);
     Ok(state)
 }
 
 /// Prints the warnings about a state, and names its timeline if there are several.
-pub(super) fn print_state_notes(site: &Site, state: &Resolved<'_>) {
+pub fn print_state_notes(site: &Site, state: &Resolved<'_>) {
     command_line::notes(site, state).into_iter().for_each(note);
 }
 
-pub(super) fn warn(text: &str) {
+pub fn warn(text: &str) {
     note(format!("warning: {text}"));
 }
 
 /// The repository that `latest` selects, if it is in a subdirectory of the site's URL; otherwise empty.
-pub(super) fn newer(site: &Site) -> &str {
+pub fn newer(site: &Site) -> &str {
     let latest = site.timelines().iter().find(|timeline| timeline.standing == Standing::Latest);
     latest.map(|timeline| site.repository_of(timeline).url()).filter(|url| *url != site.url()).unwrap_or_default()
 }
@@ -162,17 +139,17 @@ fn time(base: &Base) -> String {
     dolmen_backup::rfc3339(base.time_ms)
 }
 
-pub(super) fn objects(bases: &[Base]) -> Vec<String> {
+pub fn objects(bases: &[Base]) -> Vec<String> {
     bases.iter().map(|base| object(base).end()).collect()
 }
 
-pub(super) fn findings_json(findings: &[Finding]) -> Vec<String> {
+pub fn findings_json(findings: &[Finding]) -> Vec<String> {
     let object = |finding: &Finding| Object::new().text("object", &finding.object).text("what", &finding.what).end();
     findings.iter().map(object).collect()
 }
 
 /// Prints the findings on stderr, and returns the matching exit code.
-pub(super) fn outcome(findings: &[Finding]) -> Result<(), Failure> {
+pub fn outcome(findings: &[Finding]) -> Result<(), Failure> {
     for finding in findings {
         note(format!("damaged: {finding}"));
     }
@@ -261,7 +238,7 @@ pub fn run_line((first, from): (i64, String), (last, to): (i64, String)) -> Stri
     format!("every revision from {first} ({from}) to {last} ({to}) can be restored\n")
 }
 
-pub(super) fn unsupported() -> Failure {
+pub fn unsupported() -> Failure {
     Failure::bad_feature("only simple, json and table are supported as output formats")
 }
 
@@ -380,7 +357,7 @@ fn prune(call: &Call) -> Result<(), Failure> {
     print_pruning(format, &done, apply)
 }
 
-pub(super) fn print_pruning(format: Format, done: &Pruning, apply: bool) -> Result<(), Failure> {
+pub fn print_pruning(format: Format, done: &Pruning, apply: bool) -> Result<(), Failure> {
     match format {
         Format::Json => print(
             Object::new()

@@ -7,9 +7,9 @@ use dolmen_cli::json::{self, Object};
 use dolmen_cli::progress::Bar;
 use dolmen_cli::{Args, Call, Command, Failure, Flag, escape, humanize, note, print, table};
 use dolmen_env::RealClock;
+use dolmen_utl::printer::Format;
 
-use super::backup::{IDENTITY, REPO, findings_json, newer, objects, open_site, outcome, unsupported};
-use crate::printer::Format;
+use super::repository::{IDENTITY, REPO, findings_json, newer, objects, open_site, outcome, unsupported};
 
 /// `backup copy`
 pub static COPY: Command = Command {

@@ -5,9 +5,9 @@ use dolmen_backup::{Site, Standing, Timeline, rfc3339};
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::shell::Suggestion;
 use dolmen_cli::{Args, Call, Command, Failure, Flag, escape, note, print, table};
+use dolmen_utl::printer::Format;
 
-use super::backup::{IDENTITY, REPO, open_site, outcome, print_pruning, unsupported};
-use crate::printer::Format;
+use super::repository::{IDENTITY, REPO, open_site, outcome, print_pruning, unsupported};
 
 /// `backup timeline`
 pub static TIMELINE: Command = Command {
@@ -76,7 +76,7 @@ fn list(call: &Call) -> Result<(), Failure> {
 }
 
 /// Warns if `latest` is ambiguous.
-pub(super) fn warn_of_conflict(site: &Site) {
+pub fn warn_of_conflict(site: &Site) {
     if site.timelines().iter().any(|timeline| timeline.standing == Standing::Disputed) {
         note(format!("warning: latest could mean several timelines; choose one with `{}`", site.choose_command("ID")));
     }

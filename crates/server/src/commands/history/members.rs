@@ -1,23 +1,23 @@
 //! `history status` and `history purge`: show the history kept by each member, and remove keys from all of them.
 
 use bytes::Bytes;
+use dolmen_admin::history::beginning;
+use dolmen_admin::history::sources::HistorySource;
 use dolmen_admin::shadow::membership::is_at_shadow;
-use dolmen_admin::undo::history::beginning;
-use dolmen_admin::undo::purge::Superseded;
-use dolmen_admin::undo::sources::HistorySource;
-use dolmen_cli::humanize::size;
+use dolmen_cli::humanize::{self, size};
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::progress::Bar;
-use dolmen_cli::{Call, Command, Failure, Flag, escape, humanize, note, table};
+use dolmen_cli::{Call, Command, Failure, Flag, escape, note, table};
 use dolmen_client::history::CoverageResponse;
 use dolmen_client::{Code, Error, text};
+use dolmen_ctl::commands::get::range;
+use dolmen_ctl::output::{Format, write_stdout};
+use dolmen_ctl::past;
+use dolmen_undo::purge::Superseded;
 
-use super::get::range;
-use super::space::columns;
+use crate::commands::space::columns;
+use crate::commands::undo::errors as undo_errors;
 use crate::connect::{self, Limit, Link};
-use crate::output::{Format, write_stdout};
-use crate::past;
-use crate::undo;
 
 /// The command `history status`.
 pub static STATUS: Command = Command {
@@ -134,11 +134,11 @@ fn purge(call: &Call) -> Result<(), Failure> {
                 ));
             }
         }
-        let superseded = Superseded::find(&source, &keys).await.map_err(undo::failure)?;
+        let superseded = Superseded::find(&source, &keys).await.map_err(undo_errors::failure)?;
         if superseded.keys.is_empty() {
             return write_stdout(shown(&superseded, &link, &[]).as_bytes());
         }
-        superseded.purge(&link.client, &keys).await.map_err(undo::failure)?;
+        superseded.purge(&link.client, &keys).await.map_err(undo_errors::failure)?;
         let sources = past::history_sources(&link).await?;
         let bar = Bar::count("members", Some(sources.len() as u64));
         let mut members = Vec::new();

@@ -1,5 +1,4 @@
-//! `rescue`: after a cluster has lost its quorum, chooses the surviving member that continues it. Go's tool has no such
-//! command.
+//! `rescue DIR...`: after a cluster has lost its quorum, chooses the surviving member that continues it.
 
 use std::path::Path;
 use std::sync::mpsc;
@@ -13,12 +12,11 @@ use dolmen_cli::{Args, Call, Command, Failure, Flag, escape, humanize, moment, p
 use dolmen_datadir::{Counters, Survivor, survivor};
 use dolmen_env::RealDisk;
 use dolmen_types::hex_id;
+use dolmen_utl::commands::datadir::with_causes;
+use dolmen_utl::printer::Format;
 use jiff::ZonedDateTime;
 
-use super::backup::{IDENTITY, open_at, unsupported, warn};
-use super::datadir::with_causes;
-use super::failed;
-use crate::printer::Format;
+use crate::commands::backup::repository::{IDENTITY, open_at, unsupported, warn};
 
 /// `rescue`
 pub static RESCUE: Command = Command {
@@ -27,8 +25,6 @@ pub static RESCUE: Command = Command {
     long: "Finds the surviving member with the most data, and makes it a single-member cluster.\n\n\
            Use it when the quorum is permanently lost. Stop the remaining members and name their data directories; add a backup\n\
            repository to compare it with them. Nothing changes without --apply. The other members must rejoin with empty directories.\n",
-    // Listed separately in the help, so that the main list of commands matches etcdutl's.
-    hidden: true,
     flags: &[
         Flag::boolean("apply", "Make the best member a single-member cluster at its next start"),
         Flag::list("wal-dir", "", "WAL directories, if separate: one for each data directory, in the same order").dir(),
@@ -63,7 +59,7 @@ fn run(call: &Call) -> Result<(), Failure> {
         return Err(Failure::new(2, "--wal-dir takes one directory for each data directory"));
     }
     let read_survivor = |(at, dir): (usize, &&Path)| {
-        survivor(dir, wal_dirs.get(at).map(Path::new)).map_err(|error| failed(with_causes(&error)))
+        survivor(dir, wal_dirs.get(at).map(Path::new)).map_err(|error| Failure::error(with_causes(&error)))
     };
     let survivors = dirs.iter().enumerate().map(read_survivor).collect::<Result<Vec<_>, _>>()?;
     let mut known: Vec<Counters> = survivors.iter().map(Survivor::counters).collect();
@@ -102,7 +98,7 @@ fn run(call: &Call) -> Result<(), Failure> {
                 failure.hint(format!("start that member, or delete {dir} and run this command again without it"))
             );
         }
-        next = best.rescue(&RealDisk, known).map_err(|error| failed(with_causes(&error)))?;
+        next = best.rescue(&RealDisk, known).map_err(|error| Failure::error(with_causes(&error)))?;
     }
     print(match format {
         Format::Json => object(best, &survivors, &archives, apply).int("nextRevision", next.revision).end() + "\n",

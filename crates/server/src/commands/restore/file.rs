@@ -7,20 +7,20 @@ use dolmen_cli::json::Object;
 use dolmen_cli::{Call, Failure, Flag, complain, escape, note, print};
 use dolmen_datadir::{RestoreError, SnapshotFile, StageError};
 use dolmen_env::RealDisk;
+use dolmen_utl::commands::datadir::{ProgressReporter, with_causes};
+use dolmen_utl::commands::restore;
+use dolmen_utl::printer::Format;
 
-use super::backup::unsupported;
-use super::datadir::{ProgressReporter, with_causes};
-use super::{failed, recover, restore};
-use crate::printer::Format;
+use crate::commands::backup::repository::unsupported;
 
-pub(super) const DIRECT: Flag =
+pub const DIRECT: Flag =
     Flag::boolean("direct", "Build Dolmen's store from a snapshot file in one pass; etcd cannot open the result");
 
 /// Flags that mean nothing without a repository.
 const REPOSITORY_FLAGS: [&str; 5] = ["at", "to-rev", "timeline", "identity", "practice"];
 
 /// Runs `restore` without `--repo`.
-pub(super) fn run(call: &Call) -> Result<(), Failure> {
+pub fn run(call: &Call) -> Result<(), Failure> {
     let file = snapshot_argument(call)?;
     if let Some(flag) = REPOSITORY_FLAGS.into_iter().find(|flag| call.changed(flag)) {
         return Err(Failure::new(2, format!("--{flag} applies to a backup repository, not to a snapshot file")));
@@ -31,7 +31,7 @@ pub(super) fn run(call: &Call) -> Result<(), Failure> {
         snapshot.verify().map_err(|error| refused(&error))?;
         return show(call, &snapshot);
     }
-    recover::refuse_used_directory(&options)?;
+    super::refuse_used_directory(&options)?;
     complain(describe(&snapshot));
     let mut progress = ProgressReporter::new("restoring", "snapshot/v3_snapshot.go");
     let restored = if call.boolean("direct") {
@@ -42,12 +42,12 @@ pub(super) fn run(call: &Call) -> Result<(), Failure> {
     progress.finish();
     restored.map_err(|error| match error {
         StageError::Target(error) => refused(&error),
-        error => failed(with_causes(&error)),
+        error => Failure::error(with_causes(&error)),
     })?;
     if call.boolean("direct") {
         note("note: only Dolmen can start on this directory; for etcd, restore without --direct");
     }
-    recover::advise_start(&options);
+    super::advise_start(&options);
     Ok(())
 }
 
@@ -63,15 +63,13 @@ fn snapshot_argument(call: &Call) -> Result<&str, Failure> {
 
 fn refused(error: &RestoreError) -> Failure {
     match error {
-        RestoreError::Hash { .. } => {
-            failed("the snapshot is damaged: its checksum does not match").hint("copy it again, or use another one")
-        }
-        RestoreError::NoHash => failed("the snapshot has no checksum")
+        RestoreError::Hash { .. } => Failure::error("the snapshot is damaged: its checksum does not match")
+            .hint("copy it again, or use another one"),
+        RestoreError::NoHash => Failure::error("the snapshot has no checksum")
             .hint("if it is a copy of member/snap/db, add --skip-hash-check; otherwise it is incomplete"),
-        RestoreError::Database { .. } => {
-            failed(with_causes(error)).hint("if the file is compressed, unpack it first; otherwise use another copy")
-        }
-        error => failed(with_causes(error)),
+        RestoreError::Database { .. } => Failure::error(with_causes(error))
+            .hint("if the file is compressed, unpack it first; otherwise use another copy"),
+        error => Failure::error(with_causes(error)),
     }
 }
 

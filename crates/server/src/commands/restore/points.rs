@@ -1,39 +1,28 @@
-//! `restore`, which is etcdutl's, and `restore points`, which shows when keys were changed and deleted.
+//! `restore points`: shows when keys were changed and deleted.
 
-use dolmen_admin::authors::RevisionAuthors;
-use dolmen_admin::undo::deletion::Subject;
-use dolmen_admin::undo::finder::MARGIN;
-use dolmen_admin::undo::history::beginning;
-use dolmen_admin::undo::points::{self, Point};
+use dolmen_admin::authors::{RevisionAuthors, with_author};
+use dolmen_admin::history::{beginning, revision_and_time};
 use dolmen_backup::command_line::{is_repository, open, refused, with_identities};
 use dolmen_backup::{Site, Timeline};
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::{Args, Call, Command, Failure, Flag, ValueKind, escape, note};
 use dolmen_client::history::{Change, CoverageResponse, Moment};
+use dolmen_ctl::output::{Format, write_stdout};
+use dolmen_ctl::past;
 use dolmen_kubernetes::Layout;
 use dolmen_proto::mvccpb::KeyValue;
+use dolmen_undo::deletion::Subject;
+use dolmen_undo::finder::MARGIN;
+use dolmen_undo::points::{self, Point};
 use jiff::ZonedDateTime;
 use prost::Message;
 
-use super::undo::{AUTHOR, ETCD_PREFIX, IDENTITY};
+use crate::commands::authors::filter_by_author;
+use crate::commands::undo::{AUTHOR, ETCD_PREFIX, IDENTITY, errors as undo_errors};
 use crate::connect::{self, Limit};
-use crate::output::{Format, write_stdout};
-use crate::past;
-use crate::tool::KV;
-use crate::undo;
-
-/// The command `restore`.
-pub static COMMAND: Command = Command {
-    short: "Restores a data directory from a backup, and finds points to restore",
-    group: KV,
-    // Listed separately in the help, so that the main list of commands matches etcdctl's.
-    hidden: true,
-    commands: &[&POINTS],
-    ..dolmen_utl::RESTORE
-};
 
 /// The command `restore points`.
-static POINTS: Command = Command {
+pub static COMMAND: Command = Command {
     usage: "points [options]",
     short: "Shows changes over time and the revision before each deletion",
     flags: &[
@@ -84,7 +73,7 @@ fn object(point: &Point, authors: Option<&RevisionAuthors>) -> String {
         .raw("most_changed", &json::text_of_bytes(point.most_changed()))
         .boolean("mass_delete", point.is_mass_delete())
         .int_or_none("revision_before", point.before.unwrap_or(0));
-    let object = past::with_author(object, point.before.and(authors).and_then(|it| it.get(point.revision)));
+    let object = with_author(object, point.before.and(authors).and_then(|it| it.get(point.revision)));
     match &point.subject {
         Some(Subject::Container(key)) => object.raw("deleted", &json::text_of_bytes(key)).end() + "\n",
         _ => object.end() + "\n",
@@ -122,11 +111,12 @@ fn run(call: &Call) -> Result<(), Failure> {
         };
         let ((client, coverage), limit) =
             (past::history_source(&link).await?, if is_json { i64::MAX } else { MAX_COUNTED_REVISIONS });
-        let (mut points, cut) = points::between(&client, &layout, from, to, limit).await.map_err(undo::failure)?;
+        let (mut points, cut) =
+            points::between(&client, &layout, from, to, limit).await.map_err(undo_errors::failure)?;
         let cut =
             cut.map(|first| format!("(before revision {first}, only deletions are shown; -w json counts all changes)"));
         let wanted = call.text("author");
-        let authors = past::filter_by_author(&client, &mut points, |it| it.before.map(|_| it.revision), wanted).await?;
+        let authors = filter_by_author(&client, &mut points, |it| it.before.map(|_| it.revision), wanted).await?;
         let cut = if wanted.is_empty() { cut } else { Some("(only deletions by this author are shown)".to_owned()) };
         print(&points, is_json, Some(&authors), omissions(&coverage, from).chain(cut).collect())
     })
@@ -233,7 +223,7 @@ fn print(
 fn omissions(coverage: &CoverageResponse, from: i64) -> impl Iterator<Item = String> {
     let before = move |moment: Moment, what: &str| {
         let is_reached = moment.revision > 1 && (from < moment.time || moment.time == 0);
-        is_reached.then(|| format!("(before {}, {what})", past::revision_and_time(moment)))
+        is_reached.then(|| format!("(before {}, {what})", revision_and_time(moment)))
     };
     let complete = coverage.thinned_from.and(coverage.first);
     let thinned = complete.and_then(|first| before(first, "keys that changed often had more puts than are counted"));

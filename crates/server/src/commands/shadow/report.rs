@@ -1,11 +1,12 @@
 //! `dolmen shadow report`.
 
+use dolmen_admin::hints;
 use dolmen_cli::{Args, Call, Command, Failure, escape, golang, humanize, moment, table};
 use dolmen_client::Code;
-use dolmen_ctl::connect::{self, Limit, Options};
-use dolmen_ctl::hints;
 use dolmen_ctl::output::say;
 use dolmen_proto::dolmen::v1::{ShadowDifference, ShadowEndpoint, ShadowReport};
+
+use crate::connect::{self, Limit};
 
 pub(super) static COMMAND: Command = Command {
     usage: "report",
@@ -23,7 +24,7 @@ const NO_SHADOW: &str = "check that the shadow runs, or give its client URL as -
 
 fn run(call: &Call) -> Result<(), Failure> {
     connect::block_on(async {
-        let link = Options::discover(call).await?.link(Limit::Command).await?;
+        let link = connect::options(call).await?.link(Limit::Command).await?;
         let report = match link.client.inspect_describe().await {
             Err(error) if error.code() == Code::Unimplemented => None,
             Err(error) if error.connection().is_some() => return Err(hints::failure(&error).hint(NO_SHADOW)),

@@ -2,19 +2,18 @@
 
 use std::time::Duration;
 
-use dolmen_admin::undo::deletion::Deletion;
-use dolmen_admin::undo::request::{Restore, Source, Target, UndoRequest};
-use dolmen_admin::undo::{Alternatives, UndoError};
 use dolmen_cli::shell::Suggestion;
 use dolmen_cli::{Failure, distance, escape};
-
-use super::command::{repeat_command, scope_command, undo_command};
-use super::deletions::{ROWS, describe};
+use dolmen_undo::deletion::Deletion;
+use dolmen_undo::request::{Restore, Source, Target, UndoRequest};
+use dolmen_undo::text::command::{repeat_command, scope_command, undo_command};
+use dolmen_undo::text::deletions::{ROWS, describe};
+use dolmen_undo::{Alternatives, UndoError};
 
 /// Maximum number of names to suggest.
 const MAX_LISTED: usize = 5;
 
-/// As [`super::failure`], with hints that depend on the request. `wait`: the value of `--wait`.
+/// As [`super::errors::failure`], with hints that depend on the request. `wait`: the value of `--wait`.
 pub fn failure(request: &UndoRequest, wait: Duration, error: UndoError) -> Failure {
     let failure = Failure::error(&error);
     match (&error, request) {
@@ -41,7 +40,7 @@ pub fn failure(request: &UndoRequest, wait: Duration, error: UndoError) -> Failu
                 .hint("repeat the command, with a longer --wait if the deletion is large")
                 .hint("--wait 0s plans at once, but Kubernetes may then delete objects again")
         }
-        _ => super::failure(error),
+        _ => super::errors::failure(error),
     }
 }
 

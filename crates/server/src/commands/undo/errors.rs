@@ -1,56 +1,30 @@
-//! Prints the progress, results and errors of [`dolmen_admin::undo`].
+//! The exit codes and hints for the errors of undo.
 
-pub mod alternatives;
-pub mod command;
-pub mod deletions;
-pub mod manifests;
-pub mod plan;
-pub mod progress;
-mod removals;
-pub mod report;
-pub mod revisions;
-pub mod rows;
-pub mod snapshot;
-
-use bytes::Bytes;
-use dolmen_admin::undo::request::UndoRequest;
-use dolmen_admin::undo::{Obstacle, UndoError};
+use dolmen_admin::hints;
+use dolmen_admin::history::HistoryError;
+use dolmen_cli::Failure;
 use dolmen_cli::shell::Suggestion;
-use dolmen_cli::{Failure, escape, humanize, words};
 use dolmen_client::{Code, Error};
+use dolmen_ctl::past;
+use dolmen_undo::UndoError;
+use dolmen_undo::text::report::{instead_of_revert, revert_by_key};
 
-use crate::{hints, past};
+use super::revisions;
 
 /// The exit code and hints for an error.
 pub fn failure(error: UndoError) -> Failure {
-    match &error {
-        UndoError::History(error) if error.code() == Code::Unimplemented => past::refused(error).hint(format!(
-            "on etcd, `{}` lists the deletions since the last compaction, and restores them by scope and --at rev:N",
-            Suggestion::here("dolmen undo")
-        )),
-        UndoError::History(error) => past::refused(error),
-        UndoError::Journal(error) => refused(error),
-        UndoError::Read(error) | UndoError::Write(error) => hints::failure(error),
+    match error {
+        UndoError::History(error) => past::failure(HistoryError::Request(error)),
+        UndoError::Journal(error) => refused(&error),
+        UndoError::Read(error) | UndoError::Write(error) => hints::failure(&error),
         UndoError::SeveralPrefixes(_) => Failure::bad_args(&error).hint("choose one with --etcd-prefix"),
-        UndoError::Thinned { first, .. } if first.after == 0 => Failure::error(format!(
-            "Events and controllers' pods that were deleted before revision {} were thinned out of the history",
-            first.before
-        ))
-        .hint("choose a later time or other keys, or restore these keys from a backup"),
-        UndoError::Thinned { first, .. } => Failure::error(&error).hint(format!(
-            "old versions of keys that change often are thinned out. The nearest ones of {} are at rev:{} and rev:{}; \
-             `{}` shows from when the history is complete, and a backup may have the rest",
-            escape::name(&first.key),
-            first.after,
-            first.before,
-            Suggestion::here("dolmen history status")
-        )),
+        UndoError::Thinned(thinned) => past::failure(HistoryError::Thinned(thinned)),
         UndoError::ThinnedRun(id) => Failure::error(&error).hint(format!(
             "nothing was changed. Instead of --revert, {}. Instead of --continue, start a new run",
-            revert_by_key(*id)
+            revert_by_key(id)
         )),
         UndoError::NoSuchRun(_) => Failure::error(&error).hint(list_hint()),
-        UndoError::PartialRevert { id, obstacle } => Failure::error(&error).hint(instead_of_revert(*id, obstacle)),
+        UndoError::PartialRevert { id, ref obstacle } => Failure::error(&error).hint(instead_of_revert(id, obstacle)),
         UndoError::NoSuchDeletion(_) | UndoError::NoSuchRelease | UndoError::NotDeleted(_) => {
             Failure::error(&error).hint(format!("`{}` lists the deletions", Suggestion::here("dolmen undo")))
         }
@@ -109,41 +83,6 @@ pub fn failure(error: UndoError) -> Failure {
         | UndoError::SavedKeysMissing => Failure::error(&error),
         UndoError::TakenOver(_) => Failure::interrupted(&error).hint(list_hint()),
     }
-}
-
-/// Advice for an undo run that cannot be reverted as a whole.
-pub fn instead_of_revert(id: i64, obstacle: &Obstacle) -> String {
-    let named = |keys: &[Bytes]| -> String {
-        match keys {
-            [first, _, ..] => format!("{} and {}", escape::name(first), humanize::count(keys.len() - 1, "other key")),
-            keys => keys.iter().map(escape::name).collect(),
-        }
-    };
-    match obstacle {
-        Obstacle::Containers(containers) => {
-            let delete = |(kind, name): &(&str, Bytes)| {
-                let command = Suggestion::elsewhere(&format!("kubectl delete {kind}"));
-                format!("`{}`", command.arg(&words::from_bytes(name.to_vec())))
-            };
-            let commands: Vec<String> = containers.iter().map(delete).collect();
-            format!("nothing was changed; to delete it again with all its objects, run {}", commands.join(" and "))
-        }
-        Obstacle::HiddenChanges(keys) | Obstacle::KeptObjects(keys) => {
-            format!("nothing was changed; use kubectl, or on Dolmen, {}. Kept: {}", revert_by_key(id), named(keys))
-        }
-        Obstacle::Owners(keys) => format!(
-            "nothing was changed; use kubectl to delete the owners together with all that they own, or with \
-             --cascade=orphan to keep that, and revert again. Owners: {}",
-            named(keys)
-        ),
-    }
-}
-
-fn revert_by_key(id: i64) -> String {
-    format!(
-        "`{}` reverts a key together with its later changes, and also takes --prefix, or --namespace instead of KEY",
-        command::undo_command(&UndoRequest::Revert(id), id, b"KEY", true)
-    )
 }
 
 /// The hint that says how to list the undo runs.

@@ -1,16 +1,20 @@
 //! `undo -w yaml`: prints the chosen objects for `kubectl create`, and writes nothing.
 
+mod output;
+
 use std::time::Duration;
 
-use dolmen_admin::undo::UndoError;
-use dolmen_admin::undo::driver::{Driver, Event};
-use dolmen_admin::undo::manifests::Objects;
-use dolmen_admin::undo::request::{Restore, Source, Target, UndoRequest};
 use dolmen_cli::{Call, Failure, note};
+use dolmen_ctl::past;
 use dolmen_kubernetes::PREFIXES;
+use dolmen_undo::UndoError;
+use dolmen_undo::driver::{Driver, Event};
+use dolmen_undo::manifests::Objects;
+use dolmen_undo::request::{Restore, Source, Target, UndoRequest};
+use dolmen_undo::text::plan;
 
-use crate::undo::{self, alternatives, revisions, snapshot};
-use crate::{connect, past};
+use super::{alternatives, errors, revisions, snapshot};
+use crate::connect;
 
 /// Flags that cannot be combined with `-w yaml`, because they write to the cluster or concern changes to existing keys.
 const REFUSED: &[&str] = &["apply", "plan-hash", "continue", "revert", "exact", "since", "until", "author"];
@@ -33,7 +37,7 @@ pub(super) fn run(call: &Call) -> Result<(), Failure> {
         Source::Snapshot(_) | Source::Repository { .. } => read_saved(&mut request)?,
         _ => connect::block_on(read_cluster(call, &mut request))?,
     };
-    undo::manifests::print(restore_of(&mut request), &objects)
+    output::print(restore_of(&mut request), &objects)
 }
 
 fn restore_of(request: &mut UndoRequest) -> &mut Restore {
@@ -65,7 +69,7 @@ fn read_saved(request: &mut UndoRequest) -> Result<Objects, Failure> {
             let failure = Failure::error("the snapshot's newest state has nothing of that name");
             return Err(earlier_states.iter().fold(failure, Failure::hint).hint("add -w yaml to that command too"));
         }
-        outcome => outcome.map_err(undo::failure)?,
+        outcome => outcome.map_err(errors::failure)?,
     };
     if !saved.has_checksum {
         note(snapshot::NO_CHECKSUM);
@@ -77,13 +81,13 @@ fn read_saved(request: &mut UndoRequest) -> Result<Objects, Failure> {
 /// Reads the objects from the cluster. Does not wait for a deletion in progress to end, because it may be stuck.
 async fn read_cluster(call: &Call, request: &mut UndoRequest) -> Result<Objects, Failure> {
     let link = super::connect(call).await?;
-    request.detect_prefix(&link.client).await.map_err(undo::failure)?;
+    request.detect_prefix(&link.client).await.map_err(errors::failure)?;
     let link = revisions::shadow_or_etcd(link, request).await?;
     if let Some(opened) = revisions::open(&link, request).await? {
         opened.findings.remarks.iter().for_each(note);
         return Objects::from_revision(&link.client, restore_of(request), &opened.snapshot)
             .await
-            .map_err(undo::failure);
+            .map_err(errors::failure);
     }
     let (history, wait) = (past::history_source(&link).await?.0, Duration::ZERO);
     let mut driver = Driver { history, wait, watch: wait, may_plan_early: false, report: |_: Event<'_>| {} };
@@ -91,6 +95,6 @@ async fn read_cluster(call: &Call, request: &mut UndoRequest) -> Result<Objects,
     let proposal =
         driver.propose_again(request.clone()).await.map_err(|error| alternatives::failure(request, wait, error))?;
     super::warn_of_missed(&driver.history, &proposal).await;
-    undo::plan::earlier(&proposal).into_iter().for_each(note);
-    Objects::from_history(&driver.history, restore_of(request), &proposal).await.map_err(undo::failure)
+    plan::earlier(&proposal).into_iter().for_each(note);
+    Objects::from_history(&driver.history, restore_of(request), &proposal).await.map_err(errors::failure)
 }

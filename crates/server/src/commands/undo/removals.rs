@@ -1,11 +1,11 @@
 //! Prints the removals that etcd's own revisions show.
 
-use dolmen_admin::undo::history::folder;
-use dolmen_admin::undo::removals::{Cause, Removal};
 use dolmen_cli::escape;
 use dolmen_cli::humanize::count;
 use dolmen_cli::json::{self, Object};
 use dolmen_kubernetes::Layout;
+use dolmen_undo::history::folder;
+use dolmen_undo::removals::{Cause, Removal};
 
 /// With more removals than this, consecutive deletions under one key prefix are merged into one table row, and all but
 /// this many last rows are summarized in one line.

@@ -3,22 +3,23 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use dolmen_admin::undo::driver::{Driver, Event};
-use dolmen_admin::undo::removals::{Cause, Choice, Removal, Removals};
-use dolmen_admin::undo::request::{Point, Release, Restore, Source, Target, UndoRequest};
-use dolmen_admin::undo::snapshot::Snapshot;
-use dolmen_admin::undo::{UndoError, cancel, history, revisions, sources};
+use dolmen_admin::history::{beginning, sources};
 use dolmen_cli::humanize::count;
 use dolmen_cli::shell::Suggestion;
 use dolmen_cli::{Failure, escape, note};
+use dolmen_ctl::output::{Format, write_stdout};
+use dolmen_ctl::past;
+use dolmen_undo::driver::{Driver, Event};
+use dolmen_undo::removals::{Cause, Choice, Removal, Removals};
+use dolmen_undo::request::{Point, Release, Restore, Source, Target, UndoRequest};
+use dolmen_undo::snapshot::Snapshot;
+use dolmen_undo::text::command::{repeat_command, suggest, undo_command};
+use dolmen_undo::{UndoError, cancel, revisions};
 use jiff::Timestamp;
 
-use super::command::{repeat_command, suggest, undo_command};
 use super::progress::Progress;
 use super::removals;
 use crate::connect::{Limit, Link};
-use crate::output::{Format, write_stdout};
-use crate::past;
 
 /// The file name that hints suggest for saving a snapshot. It contains the time, so that a later snapshot, taken after
 /// a compaction, does not overwrite the one that still has the revisions.
@@ -46,7 +47,7 @@ pub async fn shadow_or_etcd(link: Link, request: &UndoRequest) -> Result<Link, F
         return Ok(link);
     }
     let (history, coverage) = past::history_source(&link).await?;
-    let (first, etcd) = (history::beginning(&coverage).revision, options.clone().link(Limit::IfGiven).await?);
+    let (first, etcd) = (beginning(&coverage).revision, options.clone().link(Limit::IfGiven).await?);
     let earlier = etcd.client.get(request.scope().ranges[0].0.clone()).revision(first - 1).count_only(true);
     let is_too_young = match restore.source {
         _ if first <= 1 || earlier.await.is_err() => false,
@@ -98,7 +99,7 @@ pub async fn open(link: &Link, request: &mut UndoRequest) -> Result<Option<Opene
         return Ok(None);
     }
     if only_history_reverts(restore) {
-        return Err(super::failure(UndoError::OnlyCreates));
+        return Err(super::errors::failure(UndoError::OnlyCreates));
     }
     if let Source::Release { namespace, name } = restore.source.clone() {
         restore.selection.release = Some(Release { namespace, name });
@@ -107,9 +108,12 @@ pub async fn open(link: &Link, request: &mut UndoRequest) -> Result<Option<Opene
     let (scope, is_found) = (UndoRequest::Restore(restore.clone()).scope(), restore.source == Source::Deletion);
     let (revision, mut remarks) = match restore.source {
         Source::History(Point::Revision(revision)) => (revision, Vec::new()),
-        _ => find(restore, &revisions::search(&link.client, &scope).await.map_err(super::failure)?.narrow(restore))?,
+        _ => find(
+            restore,
+            &revisions::search(&link.client, &scope).await.map_err(super::errors::failure)?.narrow(restore),
+        )?,
     };
-    let snapshot = revisions::read(&link.client, &scope, revision).await.map_err(super::failure)?;
+    let snapshot = revisions::read(&link.client, &scope, revision).await.map_err(super::errors::failure)?;
     restore.source = Source::History(Point::Revision(revision));
     remarks.extend(deleted_with(link, restore, revision).await.unwrap_or_default());
     Ok(Some(Opened { snapshot, findings: Findings { is_found, remarks } }))
@@ -305,7 +309,7 @@ pub fn save_now() -> String {
 /// Prints the removals of all keys on etcd.
 pub async fn list(link: &Link, restore: Restore) -> Result<(), Failure> {
     let scope = UndoRequest::Restore(restore.clone()).scope();
-    let found = revisions::search(&link.client, &scope).await.map_err(super::failure)?;
+    let found = revisions::search(&link.client, &scope).await.map_err(super::errors::failure)?;
     if found.list.is_empty() {
         return Err(nothing_found(&restore, &found));
     }

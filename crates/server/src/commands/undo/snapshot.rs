@@ -3,18 +3,18 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use dolmen_admin::undo::SnapshotError;
-use dolmen_admin::undo::missing::{self, Listing, Loss, Mismatch};
-use dolmen_admin::undo::request::{Point, Restore, Source, UndoRequest};
-use dolmen_admin::undo::snapshot::Snapshot;
 use dolmen_cli::humanize::count;
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::moment::Moment;
 use dolmen_cli::{Failure, escape, note, shell, words};
+use dolmen_ctl::output::{Format, write_stdout};
+use dolmen_undo::SnapshotError;
+use dolmen_undo::missing::{self, Listing, Loss, Mismatch};
+use dolmen_undo::request::{Point, Restore, Source, UndoRequest};
+use dolmen_undo::snapshot::Snapshot;
 
-use crate::archived;
+use super::archived;
 use crate::connect::Link;
-use crate::output::{Format, write_stdout};
 
 /// Maximum number of names in a line of the list.
 const NAMES: usize = 5;
@@ -94,7 +94,8 @@ pub async fn warn(link: &Link, request: &UndoRequest, snapshot: Option<&Snapshot
 
 /// Prints what the snapshot has and the cluster lacks.
 pub async fn list(link: &Link, request: &UndoRequest, snapshot: &Snapshot) -> Result<(), Failure> {
-    let listing = missing::list(&link.client, snapshot, &request.scope().layout).await.map_err(super::failure)?;
+    let listing =
+        missing::list(&link.client, snapshot, &request.scope().layout).await.map_err(super::errors::failure)?;
     let output = match link.printer.format() {
         Format::Json => listing.losses.iter().map(object).collect(),
         _ => text(snapshot.revision, &listing),

@@ -1,7 +1,7 @@
 //! No plan writes what the API server cannot read.
 
 use super::*;
-use crate::undo::warning::Unreadable;
+use crate::warning::Unreadable;
 
 const CRD: &str = "~apiextensions.k8s.io/customresourcedefinitions/routes.x.org";
 const ROUTE: &str = "~x.org/routes/a/r";

@@ -1,7 +1,7 @@
 //! No plan makes Kubernetes delete a claim with a disk, or an object that stays.
 
 use super::*;
-use crate::undo::journal::deleted_meanwhile;
+use crate::journal::deleted_meanwhile;
 
 const DB: &str = "~statefulsets/a/db";
 const DATA: &str = "~persistentvolumeclaims/a/data-db-0";

@@ -1,7 +1,7 @@
 //! `backup now`: asks a member to create a base backup; with a label, one in each of its repositories.
 
-use dolmen_backup::without_keys;
 use dolmen_cli::json::Object;
+use dolmen_cli::redact::without_keys;
 use dolmen_cli::{Call, Failure, humanize, note};
 use dolmen_client::{Client, Error};
 use dolmen_proto::dolmen::v1::{BackupBase, BackupNowRequest, BackupNowResponse, BackupStatusRequest};
@@ -9,7 +9,6 @@ use tokio::task::JoinSet;
 
 use super::{line, object, refused, show};
 use crate::connect::{self, Limit, Link};
-use crate::tasks;
 
 /// A base backup that was just created.
 struct NewBase {
@@ -54,7 +53,7 @@ pub fn run(call: &Call) -> Result<(), Failure> {
     connect::run(call, Limit::IfGiven, async |link| {
         if repository.is_empty() && !label.is_empty() {
             // Scripts for 0.2.0, which had only etcdctl's command, expect success if the first repository works.
-            let needs_all = tasks::is_top_level(call);
+            let needs_all = !call.is_old_spelling();
             return report(&link, &make_in_each(&link, label).await?, needs_all);
         }
         let made = NewBase::request(link.client.clone(), repository.to_owned(), label.to_owned()).await;

@@ -3,18 +3,19 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use dolmen_admin::undo::manifests::{Manifests, Objects, Remark, Unprintable};
-use dolmen_admin::undo::request::{Restore, Source, UndoRequest};
-use dolmen_admin::undo::rows::{self, Reason};
+use dolmen_admin::readable::numbers;
 use dolmen_cli::humanize::count;
 use dolmen_cli::shell::{self, Suggestion};
 use dolmen_cli::{Failure, escape, moment, note, words};
+use dolmen_ctl::output::write_stdout;
+use dolmen_undo::manifests::{Manifests, Objects, Remark, Unprintable};
+use dolmen_undo::request::{Restore, Source, UndoRequest};
+use dolmen_undo::rows::{self, Reason};
+use dolmen_undo::text::progress::RETAIN;
+use dolmen_undo::text::rows::explain as explain_left_out;
 use jiff::ZonedDateTime;
 
-use super::progress::RETAIN;
-use super::report::INCOMPLETE;
-use crate::numbers;
-use crate::output::write_stdout;
+use crate::commands::undo::outcome::INCOMPLETE;
 
 /// Maximum number of keys under one remark, unless they grant access.
 const MAX_LISTED: usize = 20;
@@ -83,7 +84,7 @@ fn note_left_out(restore: &Restore, result: &Manifests) {
     }
     let layout = UndoRequest::Restore(restore.clone()).scope().layout;
     for row in rows::left_out(&layout, &result.left_out) {
-        let (name, why) = (shell::quote(&words::from_bytes(row.name.to_vec())), super::rows::explain(&row.kind).1);
+        let (name, why) = (shell::quote(&words::from_bytes(row.name.to_vec())), explain_left_out(&row.kind).1);
         match row.kind {
             // The user did not ask for these objects; only a plan lists them as optional.
             Reason::Nearby { .. } | Reason::Routine => continue,
