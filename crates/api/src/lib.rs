@@ -33,6 +33,28 @@
 //! # Not here
 //!
 //! Enforcement of `--grpc-keepalive-min-time`: every ping is answered, and frequent ones are not punished.
+//!
+//! # Paths through the code
+//!
+//! **Conditions.** Ports, transport and edge record their problems in bounded lists (`crates/net/src/conditions.rs`).
+//! `crates/api/src/services/conditions.rs` joins them for status, health, metrics and tools, and
+//! `crates/api/src/startup_gate.rs` serves them before the member has caught up with a leader
+//! (`docs/internals/adr/0020-members-report-conditions.md`).
+//!
+//! **Space.** Writes that grow the store need room, both under the quota and on disk. `crates/api/src/request/space.rs`
+//! classifies a write once and checks both, and prefix quotas, at the edge; `crates/member/src/services/space.rs`
+//! raises and clears the alarm. A failed allocation takes space from `crates/env/src/ballast.rs`.
+//! `crates/member/src/services/disk` watches that and the member's files, `crates/node/src/disk_space.rs` decides, and
+//! `crates/api/src/state/suspension.rs` stops serving (`docs/internals/adr/0023-serve-until-space-runs-out.md`). Under
+//! Kubernetes, `crates/member/src/services/quota.rs` compacts early and measures the newest records, and
+//! `crates/api/src/reserve` decides which writes may exceed it
+//! (`docs/internals/adr/0017-a-reserve-above-the-quota.md`).
+//!
+//! **Traces.** `crates/api/src/telemetry/spans.rs` records a span for each traced call, and
+//! `crates/member/src/services/traces.rs` exports them.
+//!
+//! **JSON gateway.** `crates/api/src/http/gateway.rs` turns a JSON request into the equivalent gRPC call, which then
+//! takes the usual path.
 
 #![forbid(unsafe_code)]
 // This crate is at the edge, where clock and file system are real.

@@ -25,6 +25,12 @@
 //!
 //! Each operation is atomic: killed at any moment, it leaves either the state before or the state after, and nothing that a
 //! server would mistake for one of them.
+//!
+//! # Paths through the code
+//!
+//! **Branches.** `dolmen branch` (`crates/datadir/src/branch.rs`) begins a cluster from such a state:
+//! `crates/revlog/src/branch.rs` gives the sealed segments another name, and ends the copy at a revision.
+//! `docs/internals/adr/0008-local-points.md` says why a member makes no such copies by itself.
 
 #![forbid(unsafe_code)]
 

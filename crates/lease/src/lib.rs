@@ -26,6 +26,13 @@
 //!
 //! Not included: threads, clocks, storage, proposals and authentication. Time is an argument. The machine reads what
 //! must be stored with [`Lessor::record`], and writes it in the same batch as the entry's other effects.
+//!
+//! # Paths through the code
+//!
+//! **Lease renewals** only move a deadline, so the leader's edge handles them itself while the node vouches for its
+//! leadership (`crates/lease/src/renewals.rs`); the node decides all but the simple cases. A follower forwards renewals
+//! to the leader's peer port as etcd does, many at a time over one connection per runtime
+//! (`crates/transport/src/leases.rs`).
 
 #![forbid(unsafe_code)]
 

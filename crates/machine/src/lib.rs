@@ -13,6 +13,19 @@
 //!
 //! Effects are returned as values: [`Applied`] holds the response and the changes. The machine knows nothing about callers or
 //! watchers.
+//!
+//! # Paths through the code
+//!
+//! **Snapshots** for a member that is far behind pass through `crates/transport/src/snapshot`.
+//! `crates/machine/src/install.rs` builds the new store beside the old one: while a Dolmen leader's stream arrives, or
+//! afterwards from etcd's bbolt file. `crates/machine/src/etcd_members.rs` determines the members of such a file, also
+//! for imports: for etcd 3.5, from the raft snapshot and the log. `crates/machine/src/snapshot_file.rs` shrinks the
+//! file while it is converted.
+//!
+//! **Authors.** `crates/machine/src/authors` records who made each revision (`docs/internals/adr/0021-authors.md`), and
+//! `crates/member/src/services/author_backfill.rs` copies that after a snapshot. The audit log is separate:
+//! `crates/api/src/request/observation.rs` follows a call, `crates/api/src/request/audit.rs` describes it, and
+//! `crates/member/src/logging/audit.rs` writes the line.
 
 #![forbid(unsafe_code)]
 

@@ -12,6 +12,24 @@
 //!             StoreDone ───┘                         └─> status, members, metrics   │
 //!                 ^──────────────────────────────────────────────────────────────────┘
 //! ```
+//!
+//! # Paths through the code
+//!
+//! **Linearizable reads.** `completion` adds the read to its runtime's next read round, and `crates/node/src/reads.rs`
+//! asks raft once for all waiting reads. A leader confirms itself once for all members that ask meanwhile
+//! (`crates/node/src/node/confirm.rs`). When a quorum has confirmed the index and the member has applied it, the edge
+//! reads the store. Serializable reads skip the round. The only member of a cluster needs none, either: its edges do
+//! not even ask the node (`Shared::leads_alone` in `crates/node/src/shared.rs`). In a cluster of three, the question of
+//! a follower is already the proof (`crates/raft/src/raft/read.rs`). A range's payloads are read up to 64 at a time
+//! (`crates/mvcc/src/range.rs`).
+//!
+//! **Slow disks.** Members tell each other whose log hangs and whom they reach (`crates/node/src/node/fitness.rs`).
+//! `crates/types/src/quorum.rs` says whether a quorum can sync, for handovers (`crates/node/src/node/succession.rs`),
+//! membership changes, drain and StatefulSets. `crates/node/src/node/stalls.rs` tells the health checks when writes
+//! make no progress.
+//!
+//! **Read replicas** are learners that `Call::admit` lets serve everything, on a follower's paths.
+//! `crates/node/src/node/replica.rs` notices when one is cut off or behind.
 
 #![forbid(unsafe_code)]
 

@@ -36,6 +36,24 @@
 //!
 //! Stored data may be damaged later. [`Reader::verify`] checks all sealed records, and [`Log::repair`] rewrites a segment with
 //! payloads obtained from another member.
+//!
+//! # Paths through the code
+//!
+//! **Damage.** Damaged records are found when they are read, or by `crates/member/src/services/scrub.rs`.
+//! `crates/member/src/services/repair.rs` fetches the lost data from other members, and `crates/revlog/src/repair.rs`
+//! rewrites the segment. Until then, whoever needs the record waits (a watcher: `crates/watch/src/catch_up.rs`) or gets
+//! an error (a caller: `crates/machine/src/unread.rs`). If the outcome of a log entry depends on the record, the member
+//! applies nothing more until it is repaired (`crates/node/src/node/records.rs`).
+//!
+//! **History.** Records superseded by a compaction leave the index but stay in the log for a while
+//! (`crates/revlog/src/history.rs`). `crates/mvcc/src/past.rs` reconstructs an earlier state by walking record headers,
+//! `crates/machine/src/times.rs` maps times to revisions, and `crates/api/src/services/history.rs` serves both.
+//! `crates/api/src/services/usage.rs` walks the store in the same way to report what uses the space. Above its size,
+//! `crates/member/src/services/history_size.rs` has the history thinned out (`crates/mvcc/src/routine.rs`,
+//! `crates/mvcc/src/thinning.rs`), and readers report the gaps. A member that began with a snapshot copies the history
+//! of another one (`crates/member/src/services/history_backfill.rs`, `crates/revlog/src/backfill.rs`). `dolmen history
+//! purge` is an entry of the log: `crates/machine/src/purges.rs` keeps it until `crates/revlog/src/purge.rs` has taken
+//! the superseded values of the keys off the disk.
 
 #![forbid(unsafe_code)]
 

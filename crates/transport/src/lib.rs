@@ -37,6 +37,12 @@
 //! A [`PeerApi`] serves the requests outside raft (`/members`, `/version`, leases, hashes), and [`PeerClient`] makes them.
 //! The node determines the members ([`PeerSender::set_peers`]); the transport only remembers other members that introduce
 //! themselves, in order to reply to them.
+//!
+//! # Paths through the code
+//!
+//! **Dolmen's own peer paths** and their messages are declared in `crates/transport/src/ext.rs`, and routed in
+//! `crates/member/src/member/peer_port.rs`; `may-promote` is declared in `crates/node/src/peers.rs`. Those that return
+//! values admit only members (`crates/member/src/peers/auth.rs`).
 
 #![forbid(unsafe_code)]
 // This crate does real I/O, so it may use the system clock and the file system.

@@ -40,6 +40,31 @@
 //!   the client cancels it or the stream ends.
 //!
 //! Not included: permissions (the caller rejects requests with [`Hub::refuse`]), gRPC, threads and clocks.
+//!
+//! # The path of an event
+//!
+//! 1. `crates/api/src/services/watch.rs` passes the create request to the node, which owns the `Hub`
+//!    (`crates/watch/src/hub.rs`). It stops reading a stream that has 128 unanswered requests.
+//! 2. Applying an entry returns the changes as values. After the commit, `Hub::notify` takes them, and `Hub::work`,
+//!    called once per turn, distributes them: it finds the watchers of each key (`crates/watch/src/index.rs`) and
+//!    encodes each event once, however many watchers want it (`crates/watch/src/live.rs`, `crates/watch/src/event.rs`).
+//!    One turn touches about 4,096 watchers; the rest, like other work that affects many watchers, continues in the
+//!    next turn.
+//! 3. A revision with more than 512 events is not distributed. Watchers that want part of it fall behind and read it
+//!    from the store. It may arrive in parts, before readers see it.
+//! 4. Each stream has a bounded outbox (`crates/watch/src/outbox.rs`) of 128 entries and 16 MiB, in which an event is
+//!    one entry for all watchers of the stream. When the outbox is full its watchers become victims; nothing waits for
+//!    them, and they resume when draining makes room. A global budget (`crates/watch/src/budget.rs`) covers everything
+//!    queued or being sent: above 128 MiB no new responses are built, and watchers fall behind. The streams of a
+//!    connection may together hold a quarter of what is free, and the last quarter of the budget is for those that hold
+//!    nothing, so a client that reads nothing holds up nobody else. While more than half is used, connections that have
+//!    taken nothing for 10 seconds are closed (`watch_watches` in `crates/api/src/edge.rs`).
+//! 5. A watcher that is behind (it starts in the past, was a victim, or met a large revision) is served from the store
+//!    (`crates/watch/src/catch_up.rs`). Up to 256 revisions behind, the node's thread does it from memory. Beyond that,
+//!    the `history` thread reads and encodes 1 MiB slices (`crates/watch/src/scan.rs`), one at a time, each for up to
+//!    4,096 watchers at similar positions; those that want the same events share the bytes. If the start revision has
+//!    been compacted, the watcher is cancelled with the compact revision.
+//! 6. The stream's task drains the outbox into the connection, sending large events by reference.
 
 #![forbid(unsafe_code)]
 
