@@ -83,4 +83,40 @@ mod tests {
         assert_eq!(program_headers(b"#!/bin/sh"), None);
         assert_eq!(program_headers(&elf[..70]), None);
     }
+
+    /// The lines of a profile and of its overrides for packages, each as the full name of a setting and its value.
+    fn settings(manifest: &str, profile: &str) -> Vec<(String, String)> {
+        let mut section = "";
+        let mut found = Vec::new();
+        for line in manifest.lines().filter(|line| !line.starts_with('#')) {
+            if let Some(header) = line.strip_prefix('[') {
+                section = header.trim_end_matches(']');
+            } else if let Some((key, value)) = line.split_once(" = ")
+                && let Some(name) = format!("{section}.{key}").strip_prefix(&format!("profile.{profile}."))
+            {
+                found.push((name.to_owned(), value.to_owned()));
+            }
+        }
+        found
+    }
+
+    /// The settings that leave something below level 3 in `dist`, which inherits from `release`.
+    fn lowered(manifest: &str) -> Vec<String> {
+        let both = [settings(manifest, "release"), settings(manifest, "dist")].concat();
+        let effective: std::collections::BTreeMap<String, String> = both.into_iter().collect();
+        let is_lowered = |name: &str, value: &str| {
+            name.ends_with("opt-level") && value != "3"
+                || value.contains("opt-level") && !value.contains("opt-level = 3")
+        };
+        effective.into_iter().filter(|(name, value)| is_lowered(name, value)).map(|(name, _)| name).collect()
+    }
+
+    #[test]
+    fn every_crate_of_the_shipped_binary_is_at_level_3() {
+        let manifest = run::read(&run::root().join("Cargo.toml")).expect("the workspace's manifest");
+        assert!(settings(&manifest, "dist").contains(&("inherits".into(), "\"release\"".into())));
+        assert_eq!(lowered(&manifest), Vec::<String>::new());
+        let forgotten = manifest.replace("dolmen-undo.opt-level = 3\n", "");
+        assert_eq!(lowered(&forgotten), ["package.dolmen-undo.opt-level"]);
+    }
 }
