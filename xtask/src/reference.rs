@@ -15,6 +15,8 @@ use crate::{monitoring, tidy, wait};
 const GENERATED: &str =
     "<!-- Written by `cargo xtask reference` from the binary's own texts. Edit those, not this page. -->";
 
+const SPELLINGS: &str = "crates/server/src/spellings.rs";
+
 /// Runs `cargo xtask reference` with the given arguments.
 pub fn run(arguments: &[String]) -> Result {
     let (mut check, mut server) = (false, None);
@@ -175,7 +177,7 @@ fn commands_page(dolmen: &Path) -> Result<String> {
         "# Commands\n\n{GENERATED}\n\n\
          One binary has them all: [dolmen](#dolmen), [etcdctl](#etcdctl) (`dolmen ctl`), [etcdutl](#etcdutl) (`dolmen utl`),\n\
          [etcd-defrag](#etcd-defrag) (`dolmen defrag`), [etcd gateway](#etcd-gateway) and [etcd grpc-proxy](#etcd-grpc-proxy).\n\
-         Add `--help` to a command for its full text.\n\
+         Add `--help` to a command for its full text. [Old spellings](#old-spellings) keep working.\n\
          See also [Server flags](flags.md), [Exit codes](exit-codes.md) and the [differences from etcd's tools](compatibility.md#etcdctl).\n"
     );
     let tools: [(&str, &[&str]); 6] = [
@@ -199,7 +201,28 @@ fn commands_page(dolmen: &Path) -> Result<String> {
         page += &format!("\n## {title}\n{}", help.flag_table());
         subcommands(dolmen, tool, &[], &help, &hidden_flags(tool)?, &mut page)?;
     }
-    Ok(page)
+    Ok(page + &old_spellings(&run::read(&run::root().join(SPELLINGS))?))
+}
+
+/// The section on old spellings, from rows such as `etcdctl("cluster rescue", "rescue", ...)`. No help lists them.
+fn old_spellings(source: &str) -> String {
+    let mut by_command: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for line in source.lines() {
+        if let [program @ ("dolmen(" | "etcdctl(" | "etcdutl("), old, _, new, _] =
+            line.trim().split('"').collect::<Vec<_>>()[..]
+        {
+            by_command.entry(new).or_default().push(format!("`{} {old}`", program.trim_end_matches('(')));
+        }
+    }
+    let rows: String =
+        by_command.iter().map(|(new, old)| format!("| `dolmen {new}` | {} |\n", old.join(", "))).collect();
+    format!(
+        "\n## Old spellings\n\n\
+         These keep their flags, behaviour and exit codes, also after `dolmen ctl` and `dolmen utl`. Unlike the present commands,\n\
+         they [search for no local cluster](connecting.md). `list`, `verify` and `drill` of `etcdctl backup` always ask a member,\n\
+         and the spellings of `etcdutl` never do.\n\n\
+         | command | old spellings |\n|---|---|\n{rows}"
+    )
 }
 
 /// Adds a section for each command below `parent`, whose words after `tool` are `path`.
@@ -369,6 +392,14 @@ mod tests {
         let source = r#"Flag::boolean("shown", "no"), Flag::text("at", "", "a time (rev:N)").hidden(),"#;
         assert_eq!(hidden_flags_in(source), [("--at string".to_owned(), "a time (rev:N)".to_owned())]);
         assert!(hidden_flags(&["ctl"]).expect("the sources").iter().any(|(names, _)| names == "--at string"));
+    }
+
+    #[test]
+    fn old_spellings_are_read_from_the_source() {
+        let section = old_spellings(&run::read(&run::root().join(SPELLINGS)).expect("the source"));
+        assert!(
+            section.contains("| `dolmen rescue` | `etcdutl rescue`, `etcdctl cluster`, `etcdctl cluster rescue` |")
+        );
     }
 
     #[test]

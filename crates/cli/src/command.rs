@@ -116,6 +116,11 @@ impl Command {
             && (self.run.is_some() || self.commands.iter().any(|child| child.available()))
     }
 
+    /// Whether help lists it after all others. An old spelling is not listed at all.
+    pub(crate) fn is_listed_apart(&self) -> bool {
+        self.hidden && self.old_spelling_of.is_empty()
+    }
+
     /// Mistakes in this command and those below it, one sentence each; for a unit test of the tool.
     pub fn faults(&'static self) -> Vec<String> {
         let mut faults = Vec::new();

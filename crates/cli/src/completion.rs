@@ -251,7 +251,7 @@ fn words_for(tool: &Tool, path: &[&'static Command], set: &FlagSet, positional: 
     let own_flag_given = set.entries().iter().any(|entry| !entry.inherited && !entry.persistent && entry.changed);
     let mut children = tool.children(path);
     children.sort_by_key(|child| child.name());
-    children.retain(|child| child.available() || child.hidden && tool.is_own(path));
+    children.retain(|child| child.available() || child.is_listed_apart() && tool.is_own(path));
     if positional.is_empty() && !own_flag_given {
         for child in children {
             directive = Directive::NoFiles;

@@ -17,6 +17,9 @@ impl Tool {
     pub(crate) fn help_text(&self, path: &[&'static Command], flag: bool) -> String {
         let command = last(path);
         let mut text = String::new();
+        if let Some(present) = present_spelling(path) {
+            text.push_str(&format!("This is an old spelling of `dolmen {present}`.\n\n"));
+        }
         if self.help == Help::Full || self.is_own(path) {
             let long = self.long(command);
             let long = long.trim_end();
@@ -32,7 +35,7 @@ impl Tool {
             text.push_str(footer);
             text.push('\n');
         }
-        let mut own: Vec<_> = command.commands.iter().filter(|child| child.hidden).collect();
+        let mut own: Vec<_> = command.commands.iter().filter(|child| child.is_listed_apart()).collect();
         own.sort_by_key(|child| child.name());
         if !own.is_empty() {
             // All subcommands of Dolmen's own commands are only in Dolmen, so their heading need not say so.
@@ -40,6 +43,9 @@ impl Tool {
             text.push_str(&format!("\n{title}\n"));
             let lines = own.iter().map(|child| format!("  {:MIN_NAME_WIDTH$} {}\n", child.name(), child.short));
             text.extend(lines);
+        }
+        if !self.is_own(path) {
+            text.push_str(&pointer_to_present_commands(command, own.is_empty()));
         }
         text
     }
@@ -115,6 +121,25 @@ impl Tool {
         }
         text
     }
+}
+
+/// The words with which `dolmen` runs the last command of `path`, if that was reached through an old spelling.
+fn present_spelling(path: &[&'static Command]) -> Option<String> {
+    let at = path.iter().rposition(|command| !command.old_spelling_of.is_empty())?;
+    let below = path[at + 1..].iter().map(|command| command.name());
+    Some(std::iter::once(path[at].old_spelling_of).chain(below).collect::<Vec<_>>().join(" "))
+}
+
+/// Names the commands of `dolmen` that have an old spelling below `command`, for users who look for them there.
+fn pointer_to_present_commands(command: &Command, needs_heading: bool) -> String {
+    let present = command.commands.iter().map(|child| child.old_spelling_of);
+    let mut names: Vec<&str> = present.filter(|name| !name.is_empty()).collect();
+    if names.is_empty() {
+        return String::new();
+    }
+    names.sort_unstable();
+    let heading = if needs_heading { format!("\n{OWN_COMMANDS}\n") } else { String::new() };
+    format!("{heading}Use \"dolmen --help\" to see {}.\n", names.join(", "))
 }
 
 /// `etcdctl get [options] <key> [range_end] [flags]`

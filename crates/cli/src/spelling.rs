@@ -40,7 +40,7 @@ fn insert(parent: &'static Command, path: &[&str], spelling: &Spelling) -> &'sta
         }
         None => Box::leak(Box::new(Command {
             old_spelling_of: spelling.new,
-            // Only the first old word of a command line is set apart from the tool's present commands.
+            // The first old word of a command line is neither listed nor abbreviated. Those below it are.
             hidden: parent.old_spelling_of.is_empty(),
             group: "",
             footer: "",

@@ -209,7 +209,19 @@ fn read_active(store: &Store, manifest: &Manifest, sealed: &mut Vec<Segment>) ->
     tail.remap(&active)?;
     let Stamp { seq, index, term, compact, .. } = kept.stamp;
     let base_index = kept.frames.first().map_or(index, |checkpoint| checkpoint.stamp.index);
-    Ok(Tip { active: Arc::new(active), tail, tables, seq, base_index, index, term, compact, last_compaction, last, record_bytes })
+    Ok(Tip {
+        active: Arc::new(active),
+        tail,
+        tables,
+        seq,
+        base_index,
+        index,
+        term,
+        compact,
+        last_compaction,
+        last,
+        record_bytes,
+    })
 }
 
 /// The last compaction recorded in the active file. `sealed`: the last main revision of the sealed segments. Those may

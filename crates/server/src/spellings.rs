@@ -1,6 +1,7 @@
 //! The old spellings of Dolmen's commands. Each has been released, so it keeps its behaviour and its exit codes.
 //!
-//! A command can ask [`dolmen_cli::Call::is_old_spelling`]. Old spellings search for no local cluster.
+//! A command can ask [`dolmen_cli::Call::is_old_spelling`]. Old spellings search for no local cluster, and are listed
+//! only in the table that `cargo xtask reference` makes of these rows.
 
 use dolmen_cli::{Command, Spelling};
 
@@ -50,6 +51,7 @@ pub static SPELLINGS: &[Spelling] = &[
     etcdctl("cluster rescue", "rescue", &rescue::COMMAND),
     etcdctl("console", "console", &console::COMMAND),
     etcdctl("doctor", "doctor", &doctor::COMMAND),
+    dolmen("backup restore", "restore", &restore::WITHOUT_POINTS),
 ];
 
 static BACKUP: Command =
@@ -57,6 +59,10 @@ static BACKUP: Command =
 
 static CLUSTER: Command =
     Command { usage: "cluster <subcommand>", short: "Help a cluster that has lost its quorum", ..Command::NEW };
+
+const fn dolmen(old: &'static str, new: &'static str, command: &'static Command) -> Spelling {
+    Spelling { program: "dolmen", old, new, command }
+}
 
 const fn etcdctl(old: &'static str, new: &'static str, command: &'static Command) -> Spelling {
     Spelling { program: "etcdctl", old, new, command }
@@ -87,6 +93,18 @@ mod tests {
             assert_eq!(reached(tool, old), *old, "{program}");
             assert_eq!(reached(&Tool::new(&table::ROOT), new), *new, "{program} {old}");
         }
+    }
+
+    #[test]
+    fn help_lists_no_old_spelling_but_leads_from_it_to_the_present_one() {
+        let lists = |help: &str, name: &str| help.contains(&format!("\n  {name} "));
+        let etcdctl = table::etcdctl().help(&[]);
+        assert!(lists(&etcdctl, "get") && !lists(&etcdctl, "undo") && etcdctl.contains("undo"), "{etcdctl}");
+        assert!(!lists(&table::etcdutl().help(&[]), "backup"));
+        let backup = table::dolmen().help(&["backup"]);
+        assert!(lists(&backup, "prune") && !lists(&backup, "restore"), "{backup}");
+        assert!(table::etcdctl().help(&["cluster", "rescue"]).contains("`dolmen rescue`"));
+        assert!(table::etcdctl().help(&["quota", "set"]).contains("`dolmen quota set`"));
     }
 
     /// `history`, `restore`, `rewind` and `undo` have the same prefixes as these.

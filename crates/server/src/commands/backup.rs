@@ -29,7 +29,6 @@ pub static COMMAND: Command = Command {
         &repository::PRUNE,
         &timelines::TIMELINE,
         &timelines::RELEASE,
-        &restore::WITHOUT_POINTS,
     ],
     ..Command::NEW
 };

@@ -28,7 +28,7 @@ use super::backup::repository::{
 /// The file name that means stdout.
 const STDOUT: &str = "-";
 
-pub const TO_REV: Flag = Flag::int64("to-rev", "0", "Same as --at rev:N");
+pub const TO_REV: Flag = Flag::int64("to-rev", "0", "Same as --at rev:N").hidden();
 pub const TO_TIME: Flag =
     Flag::text("at", "", "Use the state at this time or revision (rev:N, 14:03, 14:03:11, -20m, a date and time)")
         .alias("to-time");
@@ -79,6 +79,8 @@ const RESTORE_FLAGS: [Flag; restore::FLAGS.len() + 8] = {
     let mut at = 0;
     while at < restore::FLAGS.len() {
         flags[at] = restore::FLAGS[at];
+        // It has no effect, and is only accepted for scripts written for etcdutl.
+        flags[at].hidden |= flags[at].name.eq_ignore_ascii_case("initial-memory-map-size");
         at += 1;
     }
     flags[at + 1] = TO_TIME;

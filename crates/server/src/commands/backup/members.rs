@@ -15,6 +15,7 @@ use dolmen_proto::dolmen::v1::{
     BackupStatusRequest, BackupVerifyRequest,
 };
 
+use crate::commands::restore::TO_REV;
 use crate::connect::{self, Limit, Link};
 
 const REPO: Flag = Flag::text("repo", "", "One of the member's --backup-repo URLs (default: the first)");
@@ -62,11 +63,7 @@ pub static VERIFY: Command = Command {
 pub static DRILL: Command = Command {
     usage: "drill [base]",
     short: "Test a backup: restore it, start a temporary member, and report the recovery time",
-    flags: &[
-        REPO,
-        Flag::text("at", "", "Use the state at this revision (rev:N)"),
-        Flag::int64("to-rev", "0", "Same as --at rev:N"),
-    ],
+    flags: &[REPO, Flag::text("at", "", "Use the state at this revision (rev:N)"), TO_REV],
     args: Args::AtMost(1),
     run: Some(drill),
     ..Command::NEW
