@@ -104,9 +104,10 @@ impl Call {
         }
     }
 
-    /// Whether the flag was given on the command line or set from the environment.
+    /// Whether the flag was given on the command line or set from the environment. `name` is not an alias: in another
+    /// command, that may be the name of another flag.
     pub fn changed(&self, name: &str) -> bool {
-        self.set.entry(name).is_some_and(|entry| entry.changed)
+        self.set.entry(name).is_some_and(|entry| entry.changed && entry.flag.name == name)
     }
 
     /// Whether the command or one of its parents is one that etcd's tools do not have.

@@ -88,6 +88,7 @@ pub mod humanize;
 pub mod json;
 pub mod moment;
 mod output;
+pub mod plan;
 pub mod progress;
 pub mod redact;
 mod running;

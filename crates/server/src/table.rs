@@ -243,6 +243,38 @@ mod tests {
         }
     }
 
+    /// Every command at or below `command`.
+    fn all(command: &'static Command) -> Vec<&'static Command> {
+        command.commands.iter().flat_map(|child| all(child)).chain([command]).collect()
+    }
+
+    #[test]
+    fn equal_things_take_equal_flags() {
+        for command in all(&ROOT).into_iter().chain(all(&dolmen_utl::ROOT)) {
+            let takes = |name: &str| command.flags.iter().any(|flag| [flag.name, flag.alias].contains(&name));
+            assert_eq!(takes("repo"), takes("from"), "{}", command.usage);
+            assert!(takes("plan") || !takes("apply"), "{}", command.usage);
+        }
+    }
+
+    #[test]
+    fn plan_is_refused_beside_a_flag_that_acts() {
+        for line in [
+            "undo key --apply",
+            "undo --continue 1",
+            "rewind --at rev:1 --apply",
+            "rescue --apply",
+            "rescue absent --apply",
+            "utl rescue absent --apply",
+            "utl revert-import --data-dir absent --apply",
+            "backup prune --repo absent --apply",
+            "backup timeline remove 1 --repo absent --apply",
+        ] {
+            let endpoint = if line.starts_with("utl") { "" } else { "--endpoints unix://absent:0" };
+            assert_eq!(run("dolmen", words(&format!("{line} --plan {endpoint}"))), ExitCode::from(128), "{line}");
+        }
+    }
+
     #[test]
     fn links_and_leading_flags_stand_for_a_command() {
         for (started_as, line, expected) in [

@@ -54,7 +54,8 @@ static DRILL: Command = Command {
 /// Replaces the first flag, which is the mandatory `--repo`.
 const fn with_optional_repo<const N: usize>(flags: &[Flag]) -> [Flag; N] {
     let mut flags = *flags.first_chunk::<N>().expect("N is their number");
-    flags[0] = Flag::text("repo", "", "Directory or URL of the repository (default: ask a member about its first one)");
+    flags[0] = Flag::text("repo", "", "Directory or URL of the repository (default: ask a member about its first one)")
+        .alias("from");
     flags
 }
 

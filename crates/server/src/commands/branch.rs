@@ -25,7 +25,7 @@ pub static COMMAND: Command = Command {
            If the original is running, its writes of the last second may be missing.",
     flags: &[
         Flag::text("data-dir", "", "Path to the data directory of a Dolmen member").dir(),
-        Flag::text("repo", "", "Directory or URL of a backup repository, instead of --data-dir"),
+        Flag::text("repo", "", "Directory or URL of a backup repository, instead of --data-dir").alias("from"),
         IDENTITY,
         TIMELINE,
         Flag::text(

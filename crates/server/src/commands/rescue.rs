@@ -6,7 +6,7 @@ use dolmen_admin::cluster::rescue::{RescueError, SurveyedMember, Verdict, survey
 use dolmen_admin::hints;
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::shell::Suggestion;
-use dolmen_cli::{Call, Command, Failure, escape};
+use dolmen_cli::{Call, Command, Failure, escape, plan};
 use dolmen_ctl::output::{Format, write_stdout};
 use dolmen_proto::etcdserverpb as pb;
 use dolmen_types::conditions::Kind;
@@ -30,6 +30,7 @@ pub static COMMAND: Command = Command {
 };
 
 fn run(call: &Call) -> Result<(), Failure> {
+    plan::check(call)?;
     if let Some(rescue) = RESCUE.run.filter(|_| !call.args().is_empty()) {
         return rescue(call);
     }

@@ -1,5 +1,6 @@
 //! `rewind`: restores all keys to an earlier moment on a running cluster, like `undo --exact` for everything.
 
+use dolmen_cli::plan::{self, PLAN};
 use dolmen_cli::{Call, Command, Failure, Flag};
 use dolmen_undo::request::{Target, UndoRequest};
 
@@ -29,12 +30,18 @@ pub static COMMAND: Command = Command {
             "force",
             "Also restore objects in a version or encryption that the API server may be unable to read",
         ),
+        PLAN,
         Flag::boolean("apply", "Apply the plan; needs --plan-hash"),
         Flag::text("plan-hash", "", "Hash of the plan to apply, as printed without --apply"),
     ],
-    run: Some(|call| propose(call, request(call)?)),
+    run: Some(run),
     ..Command::NEW
 };
+
+fn run(call: &Call) -> Result<(), Failure> {
+    plan::check(call)?;
+    propose(call, request(call)?)
+}
 
 pub(super) fn request(call: &Call) -> Result<UndoRequest, Failure> {
     if !call.args().is_empty() {

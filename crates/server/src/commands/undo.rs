@@ -20,6 +20,7 @@ use dolmen_admin::authors::RevisionAuthors;
 use dolmen_backup::command_line::is_repository;
 use dolmen_cli::json::Object;
 use dolmen_cli::moment::Moment;
+use dolmen_cli::plan::{self, PLAN};
 use dolmen_cli::shell::{self, Suggestion};
 use dolmen_cli::{Call, Command, Failure, Flag, ValueKind, escape, humanize, note, parse, words};
 use dolmen_client::Client;
@@ -112,6 +113,7 @@ pub static COMMAND: Command = Command {
             "force",
             "Also restore objects in a version or encryption that the API server may be unable to read",
         ),
+        PLAN,
         Flag::boolean("apply", "Apply the plan; needs --plan-hash"),
         Flag::text("plan-hash", "", "Hash of the plan to apply, as printed without --apply"),
         Flag::text("revert", "", "Revert the changes of the run with this `id`"),
@@ -136,7 +138,7 @@ pub(super) const FROM: Flag = Flag::text(
     "from",
     "",
     "Read the values from this `source`: a snapshot (also gzip, zip or member/snap/db), or a backup repository (directory or URL)",
-);
+).alias("repo");
 /// The flag `--identity`, for decrypting the repository in `--from`; read by [`source`].
 pub(super) const IDENTITY: Flag =
     Flag::text("identity", "", "File with the age secret key of an encrypted repository; may be repeated").repeatable();
@@ -166,6 +168,7 @@ pub(super) const WATCH: Flag = Flag::new(
 );
 
 fn run(call: &Call) -> Result<(), Failure> {
+    plan::check(call)?;
     let is_selecting = ["include", "exclude"].iter().any(|flag| call.changed(flag));
     match call.text("continue") {
         _ if manifests::is_wanted(call) => manifests::run(call),
@@ -488,8 +491,8 @@ async fn plan_and_apply(
             check_hash(call, &proposal.plan)?;
         }
         while !call.boolean("apply") || proposal.plan.steps.is_empty() {
-            let is_approved =
-                show(link, &proposal, !proposal.deletions.is_empty() || proposal.edits.is_some() || findings.is_found)?;
+            let is_found = !proposal.deletions.is_empty() || proposal.edits.is_some() || findings.is_found;
+            let is_approved = show(link, &proposal, is_found && may_prompt(call))?;
             if proposal.plan.steps.is_empty() {
                 remark();
                 outcome::without_steps(&proposal.request, &proposal.plan, !proposal.deletions.is_empty())?;
@@ -520,7 +523,12 @@ fn may_offer_to_cancel(call: &Call, link: &Link, request: &UndoRequest) -> bool 
         && !call.boolean("apply")
         && !call.changed("wait")
         && link.printer.format() == Format::Simple
-        && process::is_interactive()
+        && may_prompt(call)
+}
+
+/// Whether the command may ask the user, and make changes if the answer says so.
+fn may_prompt(call: &Call) -> bool {
+    !call.boolean("plan") && process::is_interactive()
 }
 
 fn agrees_to_cancel(early: &Proposal) -> Result<bool, Failure> {
@@ -639,7 +647,7 @@ async fn choose(call: &Call) -> Result<(), Failure> {
     if listing.deletions.is_empty() {
         return Ok(());
     }
-    if !process::is_interactive() {
+    if !may_prompt(call) {
         let command = Suggestion::here("dolmen undo --deletion ID").flag("etcd-prefix", prefix);
         return write_stdout(format!("`{command}` shows the plan that restores one.\n").as_bytes());
     }
@@ -728,7 +736,7 @@ fn show(link: &Link, proposal: &Proposal, may_ask: bool) -> Result<bool, Failure
         }
         0 if is_one_key => "Nothing to do. For all keys that begin with this one, add --prefix.\n".to_owned(),
         0 => "Nothing to do.\n".to_owned(),
-        _ if may_ask && process::is_interactive() => {
+        _ if may_ask => {
             let agreed = process::confirm("Apply this plan?")?;
             return if agreed { Ok(true) } else { Err(Failure::error("cancelled: nothing was changed")) };
         }
@@ -795,7 +803,7 @@ fn resume(call: &Call, id: i64) -> Result<(), Failure> {
                 note(format!(
                     "run {id} began with another plan, without a history or with an older release; this is what remains:"
                 ));
-                if !show(&link, &remainder.proposal, true)? {
+                if !show(&link, &remainder.proposal, may_prompt(call))? {
                     let command = continue_command(id).switch("apply").flag("plan-hash", &plan.hash());
                     return Err(Failure::error(format!("run {id} was not continued"))
                         .hint(format!("`{command}` finishes it with this plan")));

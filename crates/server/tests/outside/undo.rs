@@ -673,6 +673,24 @@ async fn on_a_terminal_a_deletion_is_cancelled_at_once_to_save_its_volumes() {
 }
 
 #[test]
+fn with_plan_an_answer_on_the_terminal_changes_nothing() {
+    let server = Server::start();
+    script(&server, "put a 1;del a");
+    for (flags, restored) in [(" --plan", ""), ("", "1")] {
+        let mut ours = File::from(openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal"));
+        grantpt(&ours).and_then(|()| unlockpt(&ours)).expect("a terminal");
+        let name = ptsname(&ours, Vec::new()).expect("a terminal").into_string().expect("text");
+        let theirs = || File::options().read(true).write(true).open(&name).expect("a terminal");
+        let mut command = server.ctl_command(&format!("undo a{flags}"));
+        let undo = command.stdin(theirs()).stdout(theirs()).stderr(Stdio::piped()).spawn().expect("the tool starts");
+        ours.write_all(b"y\n").expect("a terminal");
+        let output = undo.wait_with_output().expect("our child");
+        assert!(output.status.success(), "{output:?}");
+        assert_eq!(ctl(&server, "get --print-value-only a").trim(), restored, "undo a{flags}");
+    }
+}
+
+#[test]
 fn a_scope_in_which_objects_keep_being_deleted_is_planned_with_a_warning() {
     let golden = golden!();
     let server = Server::start();

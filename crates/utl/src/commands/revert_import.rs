@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use dolmen_cli::plan::{self, PLAN};
 use dolmen_cli::{Args, Call, Command, Failure, Flag, print, shell};
 use dolmen_datadir::{EtcdCopy, RevertOptions, revert};
 use dolmen_env::RealDisk;
@@ -21,6 +22,7 @@ pub(super) static COMMAND: Command = Command {
         DATA_DIR,
         WAL_DIR,
         Flag::text("copy", "", "Name of the folder with etcd's files, such as member.etcd-2, if there are several"),
+        PLAN,
         Flag::boolean("apply", "Replace the files; without this flag, only print the plan"),
     ],
     args: Args::None,
@@ -29,6 +31,7 @@ pub(super) static COMMAND: Command = Command {
 };
 
 fn run(call: &Call) -> Result<(), Failure> {
+    plan::check(call)?;
     let options = RevertOptions { layout: layout(call), copy: given(call, "copy") };
     if !call.boolean("apply") {
         let EtcdCopy { files } = EtcdCopy::find(&RealDisk, &options).map_err(|error| failed(with_causes(&error)))?;

@@ -18,7 +18,7 @@ use dolmen_proto::dolmen::v1::{
 use crate::commands::restore::TO_REV;
 use crate::connect::{self, Limit, Link};
 
-const REPO: Flag = Flag::text("repo", "", "One of the member's --backup-repo URLs (default: the first)");
+const REPO: Flag = Flag::text("repo", "", "One of the member's --backup-repo URLs (default: the first)").alias("from");
 
 pub static STATUS: Command = Command {
     usage: "status",

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use dolmen_backup::command_line::{self, DAMAGED, refused};
 use dolmen_backup::{Base, Error, Finding, Pruning, Resolved, Retention, Run, Site, Standing, Timeline, Wanted};
 use dolmen_cli::json::Object;
+use dolmen_cli::plan::{self, PLAN};
 use dolmen_cli::progress::Bar;
 use dolmen_cli::shell::Suggestion;
 use dolmen_cli::{Args, Call, Command, Failure, Flag, escape, humanize, moment, note, print, table};
@@ -19,7 +20,7 @@ use dolmen_utl::printer::Format;
 use super::timelines::warn_of_conflict;
 
 /// Read by [`open_site`].
-pub const REPO: Flag = Flag::text("repo", "", "Directory or URL of the repository").required();
+pub const REPO: Flag = Flag::text("repo", "", "Directory or URL of the repository").alias("from").required();
 /// Read by [`open_site`].
 pub const IDENTITY: Flag =
     Flag::text("identity", "", "File with the age secret key for an encrypted repository; may be repeated")
@@ -68,6 +69,7 @@ pub static PRUNE: Command = Command {
             "Retention rules; hourly=N and max-bytes=200GiB are also accepted",
         ),
         Flag::boolean("all", "Also prune the subdirectories of other clusters, such as restored ones"),
+        PLAN,
         Flag::boolean("apply", "Delete the backups that are not kept"),
     ],
     args: Args::None,
@@ -333,6 +335,7 @@ fn verify_base(call: &Call, site: &Site, wanted: &Wanted) -> Result<(Vec<Base>, 
 }
 
 fn prune(call: &Call) -> Result<(), Failure> {
+    plan::check(call)?;
     let format = Format::of(call)?;
     let keep: Retention = call.text("keep").parse().map_err(|error| Failure::new(2, error))?;
     let site = open_site(call)?;

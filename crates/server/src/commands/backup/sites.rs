@@ -30,7 +30,7 @@ pub static COPY: Command = Command {
 pub static CHECK_REPO: Command = Command {
     usage: "check-repo {directory or URL}",
     short: "Test whether a directory or bucket supports backup and restore (exit code 3 if not)",
-    flags: &[Flag::text("repo", "", "Directory or URL, as an alternative to the argument")],
+    flags: &[Flag::text("repo", "", "Directory or URL, as an alternative to the argument").alias("from")],
     args: Args::AtMost(1),
     run: Some(check),
     ..Command::NEW

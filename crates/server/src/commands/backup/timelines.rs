@@ -3,6 +3,7 @@
 use dolmen_backup::command_line::refused;
 use dolmen_backup::{Site, Standing, Timeline, rfc3339};
 use dolmen_cli::json::{self, Object};
+use dolmen_cli::plan::{self, PLAN};
 use dolmen_cli::shell::Suggestion;
 use dolmen_cli::{Args, Call, Command, Failure, Flag, escape, note, print, table};
 use dolmen_utl::printer::Format;
@@ -43,7 +44,7 @@ static REMOVE: Command = Command {
     usage: "remove <timeline>",
     aliases: &["rm"],
     short: "List the backups of a timeline; delete them with --apply",
-    flags: &[REPO, IDENTITY, Flag::boolean("apply", "Delete the backups")],
+    flags: &[REPO, IDENTITY, PLAN, Flag::boolean("apply", "Delete the backups")],
     args: Args::Exactly(1),
     run: Some(remove),
     ..Command::NEW
@@ -131,6 +132,7 @@ fn choose(call: &Call) -> Result<(), Failure> {
 }
 
 fn remove(call: &Call) -> Result<(), Failure> {
+    plan::check(call)?;
     let (format, apply) = (Format::of(call)?, call.boolean("apply"));
     let site = open_site(call)?;
     let mut done = site.remove(&call.args()[0], apply).map_err(|error| refused(&error))?;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use dolmen_backup::command_line::refused;
 use dolmen_backup::{Site, Wanted, known_repositories};
 use dolmen_cli::json::{self, Object};
+use dolmen_cli::plan::{self, PLAN};
 use dolmen_cli::shell::Suggestion;
 use dolmen_cli::{Args, Call, Command, Failure, Flag, escape, humanize, moment, print, table};
 use dolmen_datadir::{Counters, Survivor, survivor};
@@ -26,6 +27,7 @@ pub static RESCUE: Command = Command {
            Use it when the quorum is permanently lost. Stop the remaining members and name their data directories; add a backup\n\
            repository to compare it with them. Nothing changes without --apply. The other members must rejoin with empty directories.\n",
     flags: &[
+        PLAN,
         Flag::boolean("apply", "Make the best member a single-member cluster at its next start"),
         Flag::list("wal-dir", "", "WAL directories, if separate: one for each data directory, in the same order").dir(),
         IDENTITY,
@@ -46,6 +48,7 @@ struct Archive {
 }
 
 fn run(call: &Call) -> Result<(), Failure> {
+    plan::check(call)?;
     let format = Format::of(call)?;
     if !matches!(format, Format::Simple | Format::Table | Format::Json) {
         return Err(unsupported());

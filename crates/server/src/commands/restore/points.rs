@@ -33,7 +33,8 @@ pub static COMMAND: Command = Command {
         )
         .alias("around"),
         Flag::new("within", ValueKind::OwnDuration, "10m", "Period to show before and after the time in --at"),
-        Flag::text("from", "", "Read the changes from this backup `repository` (directory or URL) instead of a member"),
+        Flag::text("from", "", "Read the changes from this backup `repository` (directory or URL) instead of a member")
+            .alias("repo"),
         Flag::text("timeline", "", "With --from, read the timeline with this `id` and its ancestors"),
         AUTHOR,
         IDENTITY,
