@@ -26,6 +26,8 @@ pub struct Command {
     pub groups: &'static [(&'static str, &'static str)],
     /// Flags of this command only.
     pub flags: &'static [Flag],
+    /// Sections of the help for some of `flags`, in order: (title, names).
+    pub flag_groups: &'static [(&'static str, &'static [&'static str])],
     /// Flags of this command and all below it. The global flags are declared on the root.
     pub persistent: &'static [Flag],
     /// The command does not take the `persistent` flags of those above it.
@@ -89,6 +91,7 @@ impl Command {
         group: "",
         groups: &[],
         flags: &[],
+        flag_groups: &[],
         persistent: &[],
         standalone: false,
         commands: &[],
@@ -152,6 +155,11 @@ impl Command {
             }
             if let Err(why) = Value::parse(flag.kind, flag.default) {
                 faults.push(format!("{name}: default of --{}: {why}", flag.name));
+            }
+        }
+        for grouped in self.flag_groups.iter().flat_map(|(_, names)| *names) {
+            if self.flags.iter().all(|flag| flag.name != *grouped) {
+                faults.push(format!("{name}: --{grouped} is in a group, but not declared"));
             }
         }
         for (at, child) in self.commands.iter().enumerate() {

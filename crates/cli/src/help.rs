@@ -20,16 +20,22 @@ impl Tool {
         if let Some(present) = present_spelling(path) {
             text.push_str(&format!("This is an old spelling of `dolmen {present}`.\n\n"));
         }
+        // In Dolmen's own commands, the examples follow the first paragraph. etcd's have them after the usage.
+        let leads_with_examples = self.is_own(path) && !command.example.is_empty();
         if self.help == Help::Full || self.is_own(path) {
             let long = self.long(command);
-            let long = long.trim_end();
+            let mut long = long.trim_end().to_owned();
+            if leads_with_examples {
+                let end = long.find("\n\n").unwrap_or(long.len());
+                long.insert_str(end, &format!("\n\nExamples:\n{}", command.example));
+            }
             if !long.is_empty() {
-                text.push_str(long);
+                text.push_str(&long);
                 text.push_str("\n\n");
             }
         }
         if self.help == Help::Usage || command.run.is_some() || !self.children(path).is_empty() {
-            text.push_str(&self.usage_text(path, flag));
+            text.push_str(&self.usage_with(path, flag, if leads_with_examples { "" } else { command.example }));
         }
         if let Some(footer) = path.iter().rev().map(|one| one.footer).find(|footer| !footer.is_empty()) {
             text.push_str(footer);
@@ -60,6 +66,10 @@ impl Tool {
 
     /// The usage, including the final line feed; `flag`: `--help` is among its flags.
     pub(crate) fn usage_text(&self, path: &[&'static Command], flag: bool) -> String {
+        self.usage_with(path, flag, last(path).example)
+    }
+
+    fn usage_with(&self, path: &[&'static Command], flag: bool, example: &str) -> String {
         let command = last(path);
         let name = path_name(path);
         let set = self.set(path, flag);
@@ -80,14 +90,21 @@ impl Tool {
             let names: Vec<&str> = std::iter::once(command.name()).chain(command.aliases.iter().copied()).collect();
             text.push_str(&format!("\n\nAliases:\n  {}", names.join(", ")));
         }
-        if !command.example.is_empty() {
-            text.push_str(&format!("\n\nExamples:\n{}", command.example));
+        if !example.is_empty() {
+            text.push_str(&format!("\n\nExamples:\n{example}"));
         }
         if listed {
             text.push_str(&self.lists(command, &children));
         }
-        for (title, inherited) in [("Flags:", false), ("Global Flags:", true)] {
-            let lines = usages(set.entries().iter().filter(|entry| entry.inherited == inherited));
+        for (title, names) in command.flag_groups {
+            let lines = usages(names.iter().filter_map(|name| set.entry(name)));
+            text.push_str(&format!("\n\n{title}:\n{}", lines.trim_end()));
+        }
+        let is_grouped = |name| command.flag_groups.iter().any(|(_, names)| names.contains(&name));
+        let rest = if command.flag_groups.is_empty() { "Flags:" } else { "Other flags:" };
+        for (title, inherited) in [(rest, false), ("Global Flags:", true)] {
+            let entries = set.entries().iter().filter(|entry| entry.inherited == inherited);
+            let lines = usages(entries.filter(|entry| !is_grouped(entry.flag.name)));
             if !lines.is_empty() {
                 text.push_str(&format!("\n\n{title}\n{}", lines.trim_end()));
             }

@@ -249,6 +249,23 @@ mod tests {
     }
 
     #[test]
+    fn the_help_of_each_task_begins_with_examples_that_parse() {
+        for command in ROOT.commands.iter().filter(|command| command.group == TASKS) {
+            let help = TOOL.help(&[command.name()]);
+            let second = help.split("\n\n").nth(1).unwrap_or_default();
+            let examples = second.strip_prefix("Examples:\n").unwrap_or_else(|| panic!("{help}"));
+            for example in examples.lines() {
+                let line = example.split('#').next().unwrap_or_default().replacen("dolmen", "", 1);
+                // With --help, a command line is parsed but not run.
+                let mut arguments = words(&line);
+                arguments
+                    .insert(arguments.iter().position(|word| word == "--").unwrap_or(arguments.len()), "--help".into());
+                assert_eq!(run("dolmen", arguments), ExitCode::SUCCESS, "{example}");
+            }
+        }
+    }
+
+    #[test]
     fn equal_things_take_equal_flags() {
         for command in all(&ROOT).into_iter().chain(all(&dolmen_utl::ROOT)) {
             let takes = |name: &str| command.flags.iter().any(|flag| [flag.name, flag.alias].contains(&name));

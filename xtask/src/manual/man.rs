@@ -64,12 +64,15 @@ fn page(name: &str, summary: &str, body: &str, related: &[String]) -> (String, S
 /// Converts a help text. `heading` is the macro for its headings.
 fn sections(help: &str, heading: &str) -> String {
     let (description, rest) = help.split_once("Usage:\n").unwrap_or((help, ""));
+    let (examples, description): (Vec<&str>, Vec<&str>) =
+        description.split("\n\n").partition(|paragraph| paragraph.starts_with("Examples:\n"));
+    let description = description.join("\n\n");
     let mut paragraphs = rest.trim_start_matches('\n').split("\n\n");
     let mut roff = format!("{heading} SYNOPSIS\n{}", prose(paragraphs.next().unwrap_or_default()));
     if !description.is_empty() {
         roff += &format!("{heading} DESCRIPTION\n{}", prose(description.trim_end()));
     }
-    for paragraph in paragraphs.filter(|paragraph| !paragraph.starts_with("Use \"")) {
+    for paragraph in examples.into_iter().chain(paragraphs).filter(|paragraph| !paragraph.starts_with("Use \"")) {
         let titled =
             paragraph.split_once('\n').filter(|(title, body)| !title.starts_with(' ') && body.starts_with(' '));
         let Some((title, body)) = titled else {
@@ -121,6 +124,13 @@ fn escape(line: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn examples_have_their_section_wherever_the_help_has_them() {
+        let first = "Reads.\n\nExamples:\n  a get b\n\nMore.\n\nUsage:\n  a get";
+        let last = "Reads.\n\nMore.\n\nUsage:\n  a get\n\nExamples:\n  a get b";
+        assert_eq!(sections(first, ".SH"), sections(last, ".SH"));
+    }
 
     #[test]
     fn a_help_becomes_sections() {

@@ -17,6 +17,9 @@ pub static COMMAND: Command = Command {
     long: "Create, list, verify and test backups. Members write them to their --backup-repo.\n\n\
            status and now ask a member. So do list, verify and drill, unless you give --repo without --endpoints: then they read\n\
            the repository directly and need no cluster, like all the others.",
+    example: "  dolmen backup status                           # are the backups current?\n  \
+              dolmen backup now --label before-upgrade       # make one, and keep it\n  \
+              dolmen backup drill --repo /var/backups/etcd   # test a restore, without a cluster",
     commands: &[
         &members::STATUS,
         &LIST,

@@ -23,6 +23,8 @@ pub static COMMAND: Command = Command {
     long: "Creates a test copy of a member or a backup at an earlier time.\n\n\
            The copy is a separate single-member cluster. It shares unchanged files with the original, and neither affects the other.\n\
            If the original is running, its writes of the last second may be missing.",
+    example: "  dolmen branch --data-dir /var/lib/dolmen --at -1h --to copy\n  \
+              dolmen branch --repo /var/backups/etcd --at 14:03 --to copy",
     flags: &[
         Flag::text("data-dir", "", "Path to the data directory of a Dolmen member").dir(),
         Flag::text("repo", "", "Directory or URL of a backup repository, instead of --data-dir").alias("from"),

@@ -25,6 +25,9 @@ pub static COMMAND: Command = Command {
     long: "Opens a web console for the cluster: health, keys, history, undo, space, backups and access.\n\n\
            It listens on loopback, uses this command's endpoints and credentials, and prints a link that works once.\n\
            With --listen it serves a team instead: over TLS, and each visitor logs in as an etcd user.\n",
+    example: "  dolmen console                         # read-only\n  \
+              dolmen console --write                 # also allow edits, undo and backups\n  \
+              dolmen console --no-open --port 8080   # for ssh -L",
     flags: &[
         Flag::boolean("write", "Allow changes: edits, imports, undo, backups and drills"),
         Flag::text("cluster-name", "", "Name of the cluster in the header and title (default: the first endpoint)"),

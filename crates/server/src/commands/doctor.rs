@@ -21,6 +21,9 @@ pub static COMMAND: Command = Command {
            It changes nothing, ends within ten seconds, and works without a quorum and on etcd. It exits with 1 if a check\n\
            fails. Most checks need the role root if authentication is on.\n\n\
            --migration hashes a store of any size, and etcd can stall writes meanwhile. --command-timeout lengthens that wait.\n",
+    example: "  dolmen doctor                            # check this machine's cluster\n  \
+              dolmen doctor --bundle support.json.gz   # also write a support bundle\n  \
+              dolmen doctor --migration                # can Dolmen take over this etcd cluster?",
     flags: &[
         Flag::boolean("all", "Show every check with its evidence"),
         Flag::boolean("quick", "Leave out the checks that read the whole store"),

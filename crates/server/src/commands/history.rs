@@ -35,6 +35,7 @@ const MAX_LISTED_GAPS: usize = 10;
 pub static COMMAND: Command = Command {
     usage: "history [options] [key]",
     short: "Show what changed, when, and who changed it",
+    long: "Shows the changes of a key or a prefix and their authors, including compacted changes.",
     example: "  dolmen history --prefix /app/ --since -1h\n  dolmen history --namespace shop\n  dolmen history /app/flags --diff 9670101 9670131",
     commands: &[&members::STATUS, &members::PURGE],
     flags: &[

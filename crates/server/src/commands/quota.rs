@@ -15,6 +15,9 @@ use crate::connect::{self, Limit, Link};
 pub static COMMAND: Command = Command {
     usage: "quota <subcommand>",
     short: "Limit the bytes and keys under a prefix",
+    example: "  dolmen quota set /app/ --bytes 500MB\n  \
+              dolmen quota list\n  \
+              dolmen quota remove /app/",
     commands: &[&SET, &LIST, &REMOVE],
     ..Command::NEW
 };

@@ -24,6 +24,9 @@ pub static COMMAND: Command = Command {
            Without arguments it asks the members that still answer, and says what to run where.\n\n\
            With the data directories of stopped members, it finds the one with the most data; add a backup repository to compare it\n\
            with them. --apply makes that member a single-member cluster. The others must rejoin with empty directories.\n",
+    example: "  dolmen rescue                           # ask the members what to do\n  \
+              dolmen rescue /var/lib/dolmen           # check a stopped member's data\n  \
+              dolmen rescue /var/lib/dolmen --apply   # make it a cluster of one",
     flags: RESCUE.flags,
     run: Some(run),
     ..Command::NEW

@@ -46,10 +46,10 @@ pub static EXPORT: Command = Command {
 /// `dolmen restore`
 pub static COMMAND: Command = Command {
     short: "Build a new cluster from a backup, at its latest state or at a time",
-    example: "  dolmen restore points --from /var/backups/etcd\n  \
+    example: "  dolmen restore points --repo /var/backups/etcd\n  \
               dolmen restore --repo /var/backups/etcd --at 14:03 --data-dir /var/lib/dolmen/restored\n  \
-              dolmen restore FILE --data-dir DIR                 # from a snapshot file instead\n  \
-              dolmen rewind --at 14:03                           # a running cluster, without a backup",
+              dolmen restore FILE --data-dir DIR   # from a snapshot file instead\n  \
+              dolmen rewind --at 14:03             # a running cluster, without a backup",
     commands: &[&points::COMMAND],
     ..WITHOUT_POINTS
 };

@@ -12,6 +12,8 @@ pub static COMMAND: Command = Command {
     short: "Restore all keys to an earlier state, while the cluster runs",
     long: "Restores all keys to an earlier state, as new revisions. Keys created since then are deleted.\n\n\
            Without --apply it only prints the plan and its hash. `undo list` shows the run, and `undo --revert` reverts it.\n",
+    example: "  dolmen rewind --at 14:03                            # print the plan and its hash\n  \
+              dolmen rewind --at 14:03 --apply --plan-hash HASH   # carry it out",
     flags: &[
         Flag::text(
             "at",

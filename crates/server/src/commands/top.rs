@@ -22,6 +22,9 @@ pub static COMMAND: Command = Command {
            key prefix, the default without Kubernetes objects. WRITES/S are puts and deletions of the last minute,\n\
            WATCHERS the watches on all members. SUPERSEDED are old versions, which count for the quota until compacted.\n\
            Rows are ordered by BYTES plus SUPERSEDED.\n",
+    example: "  dolmen top\n  \
+              dolmen top --by namespace\n  \
+              dolmen top --by prefix --depth 2",
     flags: &[
         Flag::text("by", "resource", "Group keys by resource, namespace or prefix").choices(&[
             "resource",

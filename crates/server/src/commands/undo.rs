@@ -65,6 +65,9 @@ pub static COMMAND: Command = Command {
            On etcd, undo reads the revisions since the last compaction, or the snapshot given with --from.\n\
            There it creates missing keys. With --exact, it also overwrites the keys that you give as arguments.\n\n\
            `undo list` shows earlier runs, which you can continue or revert.\n",
+    example: "  dolmen undo                                    # list the deletions, and choose one\n  \
+              dolmen undo --namespace shop                   # bring back a deleted namespace\n  \
+              dolmen undo --prefix /app/ --at -20m --exact   # plan to put a prefix back as it was",
     commands: &[&LIST],
     flags: &[
         Flag::text(
@@ -118,6 +121,13 @@ pub static COMMAND: Command = Command {
         Flag::text("plan-hash", "", "Hash of the plan to apply, as printed without --apply"),
         Flag::text("revert", "", "Revert the changes of the run with this `id`"),
         Flag::text("continue", "", "Continue the interrupted run with this `id`"),
+    ],
+    flag_groups: &[
+        ("What to restore", &["prefix", "namespace", "crd", "helm-release", "deletion"]),
+        ("From which state", &["at", "from", "identity", "since", "until", "author"]),
+        ("Adjusting the plan", &["include", "exclude", "exact", "with-leased", "with-volatile", "force"]),
+        ("Applying it", &["plan", "apply", "plan-hash", "wait", "watch"]),
+        ("Earlier runs", &["continue", "revert"]),
     ],
     run: Some(run),
     ..Command::NEW
